@@ -448,7 +448,8 @@ export class SessionRegistry implements Sessions {
    * node asks for the session, or fences it.
    */
   async #finishPublishes(clientId: string, { kind }: DetachCause): Promise<void> {
-    if (this.#across !== undefined && kind !== "shutdown") await this.#context.wills.idleOf?.(clientId);
+    if (this.#across !== undefined && kind !== "shutdown")
+      await this.#context.wills.idleOf?.(clientId);
   }
 
   /** Another node has its client now. */
