@@ -125,10 +125,10 @@ export class SubscribePath {
     // A filter that is not legal was never subscribed.
     const filters = request.filters.map((filter) => filter.text);
     const fail = (): void => {
-      core.unsuback(
-        request.packetId,
-        filters.map(() => reason.implementationSpecificError),
-      );
+      const codes = filters.map(() => reason.implementationSpecificError);
+      // UNSUBACK of MQTT 3.1.1 has no codes: it would say that the change is durable.
+      if (core.version === 5) core.unsuback(request.packetId, codes);
+      else core.disconnect(reason.implementationSpecificError);
     };
     this.#begin();
     const { clock, settings, counters } = this.#parts;

@@ -1,5 +1,7 @@
 // Waits until what was acked before, at any node of a cluster, is applied here. On a single node there
 // is nothing to wait for, and none of it runs.
+//
+// Keeps: a wait that is given up rejects, so that nobody takes it for one that came to its end.
 
 import { type Clock, isCodedError, sleep } from "../base/index.ts";
 import type { Store } from "../store/index.ts";
@@ -7,8 +9,8 @@ import type { Store } from "../store/index.ts";
 export type BarrierParts = {
   readonly store: Pick<Store, "logShards" | "stateShards" | "barrier">;
   readonly clock: Clock;
-  /** Nobody waits any more. */
-  readonly isOver: () => boolean;
+  /** Throws when nobody waits any more. */
+  readonly throwIfStopped: () => void;
 };
 
 /** Pause before a shard is asked again of which no quorum has answered. */
@@ -31,8 +33,10 @@ async function reach(parts: BarrierParts, shards: readonly number[]): Promise<vo
   await Promise.all(shards.map((shard) => reachOne(parts, shard)));
 }
 
-async function reachOne({ store, clock, isOver }: BarrierParts, shard: number): Promise<void> {
-  while (!isOver()) {
+async function reachOne(parts: BarrierParts, shard: number): Promise<void> {
+  const { store, clock, throwIfStopped } = parts;
+  for (;;) {
+    throwIfStopped();
     try {
       return await store.barrier(shard);
     } catch (error) {

@@ -10,8 +10,9 @@
 // of a later connection, behind newer messages. So a message may come before the SUBACK (3.8.4-3).
 // Where other nodes write too, a filter starts behind what was acked anywhere before the SUBSCRIBE, and
 // what is retained is taken for older than the subscription only behind a barrier that follows its row.
+// A write of unknown fate is made again: to take it back here alone would part session and store.
 
-import type { Clock, CodedError } from "../base/index.ts";
+import { type Clock, type CodedError, isCodedError } from "../base/index.ts";
 import type { MapWrite, Positions, Store, SubscriberFilter } from "../store/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates } from "./barriers.ts";
@@ -98,6 +99,7 @@ export class DurableSubscriptions {
     if (!this.#options.store.isShared) return this.#subscribe(subscriptions);
     return this.#inTurn(async () => {
       await reachLogs(this.#barrierParts);
+      this.#throwIfStopped();
       return this.#subscribe(subscriptions);
     });
   }
@@ -110,7 +112,7 @@ export class DurableSubscriptions {
   /** Begins when what was asked for before has been written. */
   #inTurn<T>(work: () => Promise<T>): Promise<T> {
     const turn = this.#turn.then(() => {
-      if (this.#options.isStopped()) throw this.#options.stoppedError();
+      this.#throwIfStopped();
       return work();
     });
     this.#turn = turn.catch(() => undefined);
@@ -118,8 +120,12 @@ export class DurableSubscriptions {
   }
 
   get #barrierParts(): BarrierParts {
-    const { store, clock, isStopped } = this.#options;
-    return { store, clock, isOver: isStopped };
+    const { store, clock } = this.#options;
+    return { store, clock, throwIfStopped: () => this.#throwIfStopped() };
+  }
+
+  #throwIfStopped(): void {
+    if (this.#options.isStopped()) throw this.#options.stoppedError();
   }
 
   #subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
@@ -212,7 +218,11 @@ export class DurableSubscriptions {
     this.#options.writer.submit({
       build: () => this.#build(changes, jobs),
       done: (error) => {
-        const { interest } = this.#options;
+        const { interest, isStopped } = this.#options;
+        if (isCodedError(error, "STORE_FATE_UNKNOWN") && !isStopped()) {
+          this.#submit(changes, jobs, then);
+          return;
+        }
         for (const { filter, after } of changes) if (isLasting(after)) interest.release(filter);
         if (error !== undefined) {
           this.#undo(changes);

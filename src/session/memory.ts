@@ -23,6 +23,7 @@ import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
 import type { InFlightSource } from "./core/records.ts";
 import { asksRetained } from "./durable-subscriptions.ts";
+import { sessionErrors } from "./errors.ts";
 import { FilterBudget, filterLimits } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
@@ -131,9 +132,13 @@ export class MemorySession implements Session, LiveTarget {
   async #retainedReached(results: readonly SubscribeResult[]): Promise<readonly SubscribeResult[]> {
     const { store, clock } = this.#context;
     if (store.isShared && !this.#jobs.isIdle) {
-      await reachStates({ store, clock, isOver: () => this.#stopped });
+      await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
     }
     return results;
+  }
+
+  #throwIfStopped(): void {
+    if (this.#stopped) throw sessionErrors.stopped({ clientId: JSON.stringify(this.clientId) });
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {

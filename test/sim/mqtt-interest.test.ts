@@ -149,6 +149,30 @@ test("a message that nobody wants is refused where no majority says so, and coun
   expect(first.parts?.broker?.counters.publishesRefused).toBe(1);
 });
 
+test("a SUBSCRIBE that is left at a node that is cut off starts no filter in the past", async () => {
+  const { machines, network, clock } = await start("left");
+  const [first, second, third] = machines as [MqttMachine, MqttMachine, MqttMachine];
+  const left = await SimClient.connect(first, "reader");
+  const writer = await SimClient.connect(second, "writer");
+  await writer.ask(subscribePacket("t", 1), "suback");
+  const mends = [second, third].flatMap(({ name }) => [
+    network.silence(first.name, name),
+    network.silence(name, first.name),
+  ]);
+  await writer.ask(publishPacket("t", "before", 1), "puback");
+  left.say(subscribePacket("t", 1));
+  await clock.advance(100);
+  left.drop();
+  await clock.advance(6_000);
+  for (const mend of mends) mend();
+  await clock.advance(10_000);
+  const reader = await SimClient.connect(third, "reader");
+  await reader.ask(subscribePacket("t", 1), "suback");
+  await writer.ask(publishPacket("t", "after", 1), "puback");
+  await clock.runUntil(() => reader.payloads("t").includes("after"));
+  expect(reader.payloads("t")).toEqual(["after"]);
+});
+
 test("a subscriber gets what was retained at any node before, and what is retained behind", async () => {
   const whole = await start("retained");
   const { machines, random, clock } = whole;

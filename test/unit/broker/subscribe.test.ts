@@ -144,6 +144,31 @@ describe("SUBSCRIBE", () => {
     }
   });
 
+  test.each([
+    [5, durable, ["unsuback #2 0x83"]],
+    [4, { cleanStart: false }, []],
+  ] as const)(
+    "an UNSUBSCRIBE that is not durable is not acked: level %i",
+    async (level, fields, told) => {
+      const world = await BrokerWorld.start({
+        store: { commitMs: 1_000 },
+        settings: { subscribeWaitMs: 1_500 },
+      });
+      const c = await world.dial();
+      c.connect("c", { ...fields, level });
+      c.subscribe("a");
+      await world.advance(5_000);
+      expect(c.take()).toEqual(["connack 0x00", "suback #1 0x01"]);
+      // Its write waits behind another one.
+      c.subscribe("b");
+      await world.advance(100);
+      c.say({ type: "unsubscribe", packetId: 2, filters: ["a"], properties: {} });
+      await world.advance(1_600);
+      expect(c.take()).toEqual(["suback #1 0x01", ...told]);
+      expect(c.isClosed).toBe(level === 4);
+    },
+  );
+
   test("every matching identifier comes in the one copy", async () => {
     const world = await BrokerWorld.start();
     for (const fields of [{}, durable]) {

@@ -47,6 +47,7 @@ describe("a takeover between nodes", () => {
     expect(two.sessionPresent).toBe(true);
     expect(one.take()).toEqual([]);
     const late = one.subscribeLater("late");
+    await clock.advance(10); // its write is on its way
     world.node(1).heal();
     expect((await clock.complete(late))[0]?.reasonCode).toBeGreaterThanOrEqual(0x80);
     await clock.advance(100);
@@ -214,6 +215,34 @@ describe("a claim whose fate is not known", () => {
     world.node(1).cut();
     await expect(clock.complete(coming)).rejects.toMatchObject({ kind: "retry" });
   });
+});
+
+describe("a change of subscriptions that the cluster keeps waiting", () => {
+  const rows = () => world.keys().filter((key) => key.startsWith("sub/"));
+
+  test("nothing is written behind the close of a session whose barrier comes late", async () => {
+    const one = await world.node(1).client("s").connect();
+    const left = one.subscribeLater("a").catch((error) => error.code);
+    await clock.advance(0.5);
+    await one.drop();
+    expect(await clock.complete(left)).toBe("SESSION_STOPPED");
+    expect(rows()).toEqual([]);
+  });
+
+  test.each(["happens", "lost"] as const)(
+    "session and store agree behind a write of unknown fate: %s",
+    async (fate) => {
+      const one = await world.node(1).client("s").connect();
+      const held = () => [one.session?.subscriptionCount, rows().length];
+      world.node(1).fates = [fate];
+      await one.subscribe("a");
+      expect(held()).toEqual([1, 1]);
+      await clock.advance(2_000);
+      world.node(1).fates = [fate];
+      await one.unsubscribe("a");
+      expect(held()).toEqual([0, 0]);
+    },
+  );
 });
 
 describe("what each node knows of the sessions of all", () => {
