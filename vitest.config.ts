@@ -6,6 +6,10 @@ import { isBuilt } from "./scripts/set-up.mjs";
 /** Full counts take their time: 3,000 histories in a file about ten minutes on two idle cores. */
 const longFactor = process.env.FLAGSTONE_LONG === "1" ? 6 : 1;
 
+// With it each Node that a test starts parses all root certificates first, which takes twice as long
+// as the rest of its start. Tests trust only certificates of their own.
+delete process.env.NODE_EXTRA_CA_CERTS;
+
 const root = fileURLToPath(new URL(".", import.meta.url));
 const src = join(root, "src/");
 const dist = join(root, "dist/");

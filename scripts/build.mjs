@@ -1,4 +1,4 @@
-// `npm run build`: compiles src/ to dist/ and links the launcher.
+// `npm run build`: compiles src/ to dist/, bundles the command line and links the launcher.
 
 import { build } from "./set-up.mjs";
 

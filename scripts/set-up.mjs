@@ -111,6 +111,7 @@ export function build() {
     join(root, "tsconfig.json"),
   ]);
   removeOrphans();
+  run(process.execPath, [join(root, "scripts/bundle.mjs")]);
   linkMain();
   writeFileSync(buildStamp, "");
   utimesSync(buildStamp, startedAt, startedAt);

@@ -10,4 +10,7 @@ if (!(Number(process.env.UV_THREADPOOL_SIZE) >= threadsMin)) {
   process.env.UV_THREADPOOL_SIZE = String(threadsMin);
 }
 
-void import("./entry.ts");
+/** entry.ts and all behind it, as the build has joined it (docs/decisions/043-bundled-command.md). */
+const bundledEntry = "../command/entry.js";
+
+void import(bundledEntry);

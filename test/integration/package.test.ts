@@ -176,6 +176,7 @@ test("the package holds what runs and what explains it, and nothing else", () =>
     "config/flagstone.schema.json",
     "docs/reference/configuration.md",
     "dist/cli/main.cjs",
+    "dist/command/entry.js",
     "dist/node/index.js",
     "dist/node/index.d.ts",
     "dist/store/index.d.ts",

@@ -6,6 +6,7 @@ import { decodeBlock, encodeBlock } from "../../src/store/layout/block.ts";
 import { mayMatch, summarize } from "../../src/store/layout/summary.ts";
 import { matchTopics, nextMatch } from "../../src/store/layout/ttv-view.ts";
 import { packFlags, type Ttv } from "../../src/store/types.ts";
+import { amount } from "../support/amount.ts";
 import { blockOf, ttvsOf } from "../unit/store/blocks.ts";
 
 const word = fc.oneof(
@@ -48,7 +49,7 @@ test("what is encoded is decoded, from the open block and from its bytes", () =>
       expect(ttvsOf(block, structure)).toEqual(all);
       expect(ttvsOf(decodeBlock(encodeBlock(block), 3), structure)).toEqual(all);
     }),
-    { numRuns: 200 },
+    { numRuns: amount(40, 200) },
   );
 });
 
@@ -67,7 +68,7 @@ test("bytes that are not a block are refused with a code, whatever they are", ()
         expect(["STORE_BLOCK_CORRUPT", "STORE_VERSION_UNKNOWN"]).toContain(error.code);
       }
     }),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });
 
@@ -100,6 +101,6 @@ test("a summary never hides a match, and open and decoded blocks find the same o
         expect(mayMatch(summary, own)).toBe(true);
       },
     ),
-    { numRuns: 300 },
+    { numRuns: amount(60, 300) },
   );
 });

@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { ByteReader, ByteSource, ByteWriter, isCodedError, viewOf } from "../../src/base/index.ts";
+import { amount } from "../support/amount.ts";
 
 const safeInteger = fc.oneof(fc.maxSafeNat(), fc.nat(300));
 
@@ -94,7 +95,7 @@ test("many varints are read as they are one by one, and cut anywhere refused wit
       const cut = new ByteReader(bytes.subarray(0, at % bytes.length));
       expect(() => cut.varints(new Float64Array(values.length))).toThrow(/ends early/);
     }),
-    { numRuns: 300, endOnFailure: true },
+    { numRuns: amount(60, 300), endOnFailure: true },
   );
 });
 
@@ -119,6 +120,6 @@ test("pieces of any length are copied whole, and nothing beside them is touched"
       const all = [Buffer.from([1]), bytes.subarray(from, from + length), Buffer.from([2])];
       expect(writer.finish().equals(Buffer.concat(all))).toBe(true);
     }),
-    { numRuns: 300, endOnFailure: true },
+    { numRuns: amount(60, 300), endOnFailure: true },
   );
 });

@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { ClientOrder } from "../../src/session/inspect/client-order.ts";
+import { amount } from "../support/amount.ts";
 
 type One = { readonly clientId: string };
 
@@ -29,7 +30,7 @@ test("sessions that come and go between looks are in order, each once", () => {
       expect(order.list(there.values()).every((one) => there.get(one.clientId) === one)).toBe(true);
       expect(ids(order.list(there.values()))).toEqual([...there.keys()].sort());
     }),
-    { numRuns: 2000 },
+    { numRuns: amount(400, 2000) },
   );
 });
 

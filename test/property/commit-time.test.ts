@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { CommitClock, StoreTime } from "../../src/store/commit-clock.ts";
+import { amount } from "../support/amount.ts";
 
 const shardCount = 3;
 const shard = fc.nat(shardCount - 1);
@@ -89,6 +90,6 @@ test("of a store's times none is below one given before, by whichever shard, and
       run(1_000);
       expect(clocks[1]!.next() - clocks[0]!.next()).toBe(0);
     }),
-    { numRuns: 1_000, endOnFailure: true },
+    { numRuns: amount(200, 1_000), endOnFailure: true },
   );
 });

@@ -2,6 +2,7 @@ import fc from "fast-check";
 import { expect, test } from "vitest";
 import { type ReadRecord, RecentWrites, type WriteRecord } from "../../src/store/core/conflicts.ts";
 import { matches, parseTopicFilter, splitTopic, type TopicFilter } from "../../src/topic/index.ts";
+import { amount } from "../support/amount.ts";
 
 const topics = ["a", "a/a", "a/b", "b", "b/a", "b/b"];
 const target: fc.Arbitrary<string | TopicFilter> = fc.oneof(
@@ -50,6 +51,6 @@ test("no transaction passes that a later write overtook, and none fails inside t
         expect(window.count).toBeLessThanOrEqual(writesMax);
       },
     ),
-    { numRuns: 1000 },
+    { numRuns: amount(200, 1000) },
   );
 });

@@ -3,6 +3,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { FilterRows } from "../../src/session/inspect/filter-rows.ts";
+import { amount } from "../support/amount.ts";
 
 const step = fc.record({
   filter: fc.integer({ min: 0, max: 60 }).map((number) => `f/${number}`),
@@ -34,6 +35,6 @@ test("whatever is set and deleted, the filters and rows of a session are those o
       // What has none is shared by all that have none.
       expect(new FilterRows().size).toBe(0);
     }),
-    { numRuns: 300, endOnFailure: true },
+    { numRuns: amount(60, 300), endOnFailure: true },
   );
 });

@@ -5,6 +5,7 @@ import { createLts, inheritLts, loadLts } from "../../src/store/core/lts-start.t
 import type { LtsRecord } from "../../src/store/core/lts-trie.ts";
 import { formatTopic, residualMatches } from "../../src/store/core/structure.ts";
 import { matches, parseTopicFilter, splitTopic } from "../../src/topic/index.ts";
+import { amount } from "../support/amount.ts";
 
 const word = fc.constantFrom("", "a", "b", "c", "d", "e", "$S");
 const topic = fc.array(word, { minLength: 1, maxLength: 5 }).map((words) => words.join("/"));
@@ -47,7 +48,7 @@ test("a topic never changes its stream within a generation, and its words give i
       for (const [name, stream] of places) expect(lts.lookup(name)?.stream).toBe(stream);
       expect(lts.streamCount).toBeLessThanOrEqual(chosen.streamsMax);
     }),
-    { numRuns: 400 },
+    { numRuns: amount(80, 400) },
   );
 });
 
@@ -64,7 +65,7 @@ test("a plan leaves out no topic that the filter matches and lets no other one p
         expect([name, passes]).toEqual([name, matches(wanted, splitTopic(name))]);
       }
     }),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });
 
@@ -84,7 +85,7 @@ test("replicas that apply the records place every topic as the leader did", () =
       expect(replica.records()).toEqual(leader.records());
       expect(replica.sizeBytes).toBe(leader.sizeBytes);
     }),
-    { numRuns: 200 },
+    { numRuns: amount(40, 200) },
   );
 });
 
@@ -107,7 +108,7 @@ test("entries refused in between leave the trie as if they had never come", () =
       expect(lts.records()).toEqual(clean.records());
       expect(lts.sizeBytes).toBe(clean.sizeBytes);
     }),
-    { numRuns: 200 },
+    { numRuns: amount(40, 200) },
   );
 });
 
@@ -126,6 +127,6 @@ test("an inherited trie takes every topic, within the same limits", () => {
       }
       expect(second.streamCount).toBeLessThanOrEqual(chosen.streamsMax);
     }),
-    { numRuns: 200 },
+    { numRuns: amount(40, 200) },
   );
 });

@@ -1,6 +1,7 @@
 import * as fc from "fast-check";
 import { test } from "vitest";
 import { Merge } from "../../src/store/pools/merge.ts";
+import { amount } from "../support/amount.ts";
 
 const step = fc.oneof(
   { weight: 3, arbitrary: fc.record({ kind: fc.constant("push"), by: fc.nat(50) }) },
@@ -48,6 +49,6 @@ test("the first of a merge is the earliest, and the second the earliest of all o
         if (fault !== undefined) throw new Error(fault);
       }
     }),
-    { numRuns: 300, endOnFailure: true },
+    { numRuns: amount(60, 300), endOnFailure: true },
   );
 });

@@ -21,6 +21,7 @@ import {
   PublishReader,
   rebuildPublish,
 } from "../../src/mqtt/index.ts";
+import { amount } from "../support/amount.ts";
 import { client4, client5, collect, decodeOne, server4, server5 } from "../unit/mqtt/support.ts";
 import { anyPacket, publishPacket } from "./mqtt-arbitraries.ts";
 import { fromTheirs, toTheirs } from "./mqtt-packet-bridge.ts";
@@ -38,7 +39,7 @@ describe("packets", () => {
         const bytes = encodePacket(packet, version);
         expect(decodeOne(bytes, contexts[sender][version])).toEqual(packet);
       }),
-      { numRuns: 400 },
+      { numRuns: amount(80, 400) },
     );
   });
 
@@ -55,7 +56,7 @@ describe("packets", () => {
         expect(seen).toHaveLength(1);
         expect(fromTheirs(seen[0]!, version)).toEqual(sorted(packet));
       }),
-      { numRuns: 400 },
+      { numRuns: amount(80, 400) },
     );
   });
 
@@ -67,7 +68,7 @@ describe("packets", () => {
         const decoded = decodeOne(bytes, contexts[sender][version]);
         expect(sorted(decoded)).toEqual(sorted(packet));
       }),
-      { numRuns: 400 },
+      { numRuns: amount(80, 400) },
     );
   });
 
@@ -93,7 +94,7 @@ describe("packets", () => {
           }
         }
       }),
-      { numRuns: 200 },
+      { numRuns: amount(40, 200) },
     );
   });
 
@@ -112,7 +113,7 @@ describe("packets", () => {
           }
         },
       ),
-      { numRuns: 2000 },
+      { numRuns: amount(400, 2000) },
     );
   });
 
@@ -140,7 +141,7 @@ describe("packets", () => {
           expect(frames).toEqual(parts);
         },
       ),
-      { numRuns: 300 },
+      { numRuns: amount(60, 300) },
     );
   });
 });
@@ -169,7 +170,7 @@ describe("PUBLISH frames", () => {
         });
         expect(hot).toEqual(plain);
       }),
-      { numRuns: 600 },
+      { numRuns: amount(120, 600) },
     );
   });
 
@@ -213,7 +214,7 @@ describe("PUBLISH frames", () => {
         const expected = expectedForward(publish.topic, packet, kept, options);
         expect(decodeOne(out, contexts.server[options.version])).toEqual(expected);
       }),
-      { numRuns: 600 },
+      { numRuns: amount(120, 600) },
     );
   });
 });

@@ -3,6 +3,7 @@
 import fc from "fast-check";
 import { describe, expect, test } from "vitest";
 import { encodePacket, type Packet } from "../../src/mqtt/index.ts";
+import { amount } from "../support/amount.ts";
 import { Conversation, connect4, connect5, publishing, pubrel } from "../unit/mqtt/conversation.ts";
 import { anyPacket } from "./mqtt-arbitraries.ts";
 
@@ -40,7 +41,7 @@ describe("the server connection", () => {
           }
         },
       ),
-      { numRuns: 300 },
+      { numRuns: amount(60, 300) },
     );
   });
 
@@ -69,7 +70,7 @@ describe("the server connection", () => {
         }
         expect(heard).toEqual(expected);
       }),
-      { numRuns: 200 },
+      { numRuns: amount(40, 200) },
     );
   });
 });

@@ -4,6 +4,7 @@ import { isCodedError } from "../../src/base/index.ts";
 import { decodeEntry, decodeMessage, encodeEntry, encodeMessage } from "../../src/raft/codec.ts";
 import { createConfiguration } from "../../src/raft/core/membership.ts";
 import type { Entry, Message, MessageType } from "../../src/raft/core/types.ts";
+import { amount } from "../support/amount.ts";
 
 const natural = fc.maxSafeNat();
 const node = fc.integer({ min: 1, max: 2 ** 40 });
@@ -125,13 +126,13 @@ test("every message and entry comes back as it was", () => {
     fc.property(message, (one) => {
       expect(decodeMessage(encodeMessage(one))).toEqual(one);
     }),
-    { numRuns: 2000 },
+    { numRuns: amount(400, 2000) },
   );
   fc.assert(
     fc.property(entry, (one) => {
       expect(decodeEntry(encodeEntry(one))).toEqual(one);
     }),
-    { numRuns: 1000 },
+    { numRuns: amount(200, 1000) },
   );
 });
 
@@ -146,7 +147,7 @@ test("a message cut or with one bit flipped anywhere is refused, never misread",
         expect(attempt(decodeMessage, flipped)).toBeUndefined();
       }
     }),
-    { numRuns: 150 },
+    { numRuns: amount(30, 150) },
   );
 });
 
@@ -161,7 +162,7 @@ test("an entry cut or with one bit flipped anywhere is refused, never misread", 
         expect(attempt(decodeEntry, flipped)).toBeUndefined();
       }
     }),
-    { numRuns: 150 },
+    { numRuns: amount(30, 150) },
   );
 });
 
@@ -171,6 +172,6 @@ test("noise is refused with a code", () => {
       attempt(decodeMessage, bytes);
       attempt(decodeEntry, bytes);
     }),
-    { numRuns: 5000 },
+    { numRuns: amount(1000, 5000) },
   );
 });

@@ -5,6 +5,7 @@ import fc from "fast-check";
 import { expect, test } from "vitest";
 import { decodeIds, encodeIds } from "../../src/session/core/records.ts";
 import { Reservation } from "../../src/session/core/reservation.ts";
+import { amount } from "../support/amount.ts";
 
 const settings = { windowMax: 4, sentAheadUs: 2_000 };
 const shard = 1;
@@ -75,6 +76,6 @@ test("whatever an owner may have sent is in doubt for the next, and its ids are 
       }
       next();
     }),
-    { numRuns: 300, endOnFailure: true },
+    { numRuns: amount(60, 300), endOnFailure: true },
   );
 });

@@ -11,6 +11,7 @@ import {
   type TopicFilter,
   TopicIndex,
 } from "../../src/topic/index.ts";
+import { amount } from "../support/amount.ts";
 
 const word = fc.constantFrom("", "a", "b", "c", "$S");
 const topic = fc
@@ -49,7 +50,7 @@ test("the trie visits exactly what matching filter by filter finds", () => {
         expect(trie.some(name)).toBe(wanted.length > 0);
       }
     }),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });
 
@@ -60,7 +61,7 @@ test("the text of a filter, shared or not, matches what the parsed filter matche
       const found = allTopics.filter((words) => filterTextMatches(`${share}${each.text}`, words));
       expect(found).toEqual(wanted);
     }),
-    { numRuns: 100 },
+    { numRuns: amount(20, 100) },
   );
 });
 
@@ -87,7 +88,7 @@ test("adding and removing in any order leaves a trie as if only the rest had bee
       for (const { filter: each, value } of held.values()) trie.remove(each, value);
       expect([trie.nodeCount, trie.filterCount, trie.valueCount]).toEqual([1, 0, 0]);
     }),
-    { numRuns: 300 },
+    { numRuns: amount(60, 300) },
   );
 });
 
@@ -97,7 +98,7 @@ test("a filter covers another exactly when no topic of the other escapes it", ()
       const escapes = allTopics.some((words) => matches(inner, words) && !matches(outer, words));
       expect(covers(outer, inner)).toBe(!escapes);
     }),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });
 
@@ -108,7 +109,7 @@ test("two filters intersect exactly when some topic is matched by both", () => {
       expect(intersects(one, other)).toBe(both);
       expect(intersects(other, one)).toBe(both);
     }),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });
 
@@ -131,6 +132,6 @@ test("the topic index finds exactly what matching topic by topic finds", () => {
         expect(index.nodeCount).toBe(1);
       },
     ),
-    { numRuns: 500 },
+    { numRuns: amount(100, 500) },
   );
 });

@@ -31,6 +31,7 @@ export const sideDoors: ReadonlyArray<readonly [room: string, file: string]> = [
   ),
   ["cli", "src/aedes/errors.ts"],
   ["cli", "src/node/errors.ts"],
+  ["cli", "src/node/version.ts"],
   ["cli", "src/kv/kv.ts"],
   // Of members of a cluster: a node by itself loads nothing of it.
   ["node", "src/broker/peers/live-routes.ts"],

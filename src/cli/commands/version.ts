@@ -1,6 +1,6 @@
 // `flagstone version`.
 
-import { readFileSync } from "node:fs";
+import { version } from "../../node/version.ts";
 import type { Command } from "../command.ts";
 import { exitCodes } from "../exit-codes.ts";
 
@@ -10,9 +10,6 @@ export const versionCommand: Command = {
   options: [],
   examples: ["version", "version | cut -d' ' -f2"],
   run: async ({ io }) => {
-    // Not through the node's face: that would load the whole broker to print one line.
-    const text = readFileSync(new URL("../../../package.json", import.meta.url), "utf8");
-    const { version } = JSON.parse(text) as { version: string };
     io.out(`flagstone ${version} (node ${process.versions.node}, ${process.platform})\n`);
     return exitCodes.ok;
   },

@@ -61,6 +61,7 @@ class Project {
   constructor(root: string) {
     this.root = root;
     cpSync(scripts, this.at("scripts"), { recursive: true });
+    this.write("scripts/bundle.mjs", "");
     this.write("package.json", "{}");
     this.write("tsconfig.json", "{}");
     this.write("package-lock.json", JSON.stringify(lock));

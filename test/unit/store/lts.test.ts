@@ -10,6 +10,7 @@ import {
 import { createLts, inheritLts, loadLts } from "../../../src/store/core/lts-start.ts";
 import type { LtsRecord } from "../../../src/store/core/lts-trie.ts";
 import { parseTopicFilter } from "../../../src/topic/index.ts";
+import { amount } from "../../support/amount.ts";
 
 const lts = (settings: Partial<LtsSettings> = {}): Lts =>
   createLts({ ...ltsSettingsDefault, ...settings });
@@ -116,7 +117,7 @@ describe("learning", () => {
   test("hosts, sockets and cores end up in one stream without a pattern", () => {
     const trie = lts();
     const counts = new Map<string, number>();
-    const topics = cpuTopics(200, 16, 64);
+    const topics = cpuTopics(200, 16, amount(12, 64));
     for (const topic of topics) {
       const structure = structureFor(trie, topic);
       counts.set(structure, (counts.get(structure) ?? 0) + 1);

@@ -1,0 +1,14 @@
+// Joins the compiled modules of the command line into few files (docs/decisions/043-bundled-command.md).
+// What is loaded lazily stays a file of its own, and packages stay where npm has put them.
+
+import { isAbsolute } from "node:path";
+import { build } from "rolldown";
+
+await build({
+  input: "./dist/cli/entry.js",
+  platform: "node",
+  external: (name) => !name.startsWith(".") && !isAbsolute(name),
+  checks: { pluginTimings: false },
+  // As deep as dist/node: src/node/version.ts finds package.json from there.
+  output: { dir: "dist/command", cleanDir: true, comments: false },
+});
