@@ -12,6 +12,7 @@ import {
   networkErrors,
   type PeerCertificate,
 } from "./network.ts";
+import { eventReads, type SocketReads } from "./node-reads.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
@@ -19,12 +20,14 @@ export class NodeConnection implements ByteConnection {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
   readonly #socket: net.Socket;
+  readonly #reads: SocketReads;
   #handlers: ConnectionHandlers | undefined;
   #isClosing = false;
   #awaitsDrain = false;
   #error: Error | undefined;
 
-  constructor(socket: net.Socket, remote: string, certificate?: PeerCertificate) {
+  constructor(socket: net.Socket, remote: string, certificate?: PeerCertificate, reads = eventReads(socket)) {
+    this.#reads = reads;
     this.#socket = socket;
     this.remote = remote;
     this.certificate = certificate;
@@ -34,7 +37,7 @@ export class NodeConnection implements ByteConnection {
   serve(handlers: ConnectionHandlers): void {
     this.#handlers = handlers;
     const socket = this.#socket;
-    socket.on("data", (bytes: Buffer) => {
+    this.#reads.start((bytes) => {
       if (!socket.destroyed) handlers.onData(bytes);
     });
     socket.on("error", (error) => {
@@ -57,11 +60,11 @@ export class NodeConnection implements ByteConnection {
   }
 
   pause(): void {
-    this.#socket.pause();
+    this.#reads.pause();
   }
 
   resume(): void {
-    this.#socket.resume();
+    this.#reads.resume();
   }
 
   end(): void {

@@ -27,6 +27,7 @@ import {
   StagedConnection,
 } from "./node-connection.ts";
 import { ProxyDoor } from "./node-proxy.ts";
+import { shareReadBuffer, type SocketReads } from "./node-reads.ts";
 import type { TlsDoor } from "./node-tls.ts";
 import type { WebSocketDoor } from "./node-websocket.ts";
 
@@ -73,6 +74,11 @@ function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
     server.once("error", reject);
     server.listen({ ...address, backlog: waitingAcceptsMax }, () => {
       server.off("error", reject);
+      if (door.isPlain) {
+        shareReadBuffer(server, (socket, reads) => {
+          door.openPlain(socket.setNoDelay().setKeepAlive(true, probeAfterMs), reads);
+        });
+      }
       resolve(new NodeListener(server, door));
     });
   });
@@ -108,6 +114,16 @@ class Door {
 
   setTls(material: TlsMaterial): void {
     this.#tls?.setMaterial(material);
+  }
+
+  /** Nothing stands between the socket and MQTT. */
+  get isPlain(): boolean {
+    return this.#proxy === undefined && this.#tls === undefined && this.#webSocket === undefined;
+  }
+
+  openPlain(socket: net.Socket, reads: SocketReads): void {
+    const connection = new NodeConnection(socket, remoteOf(socket), undefined, reads);
+    connection.serve(this.#accept(connection));
   }
 
   open(socket: net.Socket): void {
