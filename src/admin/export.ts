@@ -102,7 +102,12 @@ async function writePages(
   run.reached(messages);
   while (!run.isStopped() && !start.isDone) {
     const page = await readHistory(store, clock, {
-      ...{ filter, fromUs, toUs, after, countMax: pageMax, bytesMax: pageBytesMax },
+      filter,
+      fromUs,
+      toUs,
+      after,
+      countMax: pageMax,
+      bytesMax: pageBytesMax,
       show: (ttv) => `${JSON.stringify(lineOf(ttv))}\n`,
     });
     const text = Buffer.from(page.messages.join(""));

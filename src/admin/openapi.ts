@@ -55,8 +55,12 @@ const beside: Readonly<Record<string, Record<string, Json>>> = {
   "/livez": probe("isAlive", "200 unless the node has failed: restart it then", "text/plain"),
   "/readyz": probe("isReady", "200 when new clients may come", "text/plain", [
     {
-      ...{ name: "verbose", in: "query", required: false, allowEmptyValue: true },
-      ...{ description: "the named checks, a line each", schema: { type: "string" } },
+      name: "verbose",
+      in: "query",
+      required: false,
+      allowEmptyValue: true,
+      description: "the named checks, a line each",
+      schema: { type: "string" },
     },
   ]),
   "/startupz": probe("isStarted", "200 once started; 503 says how far it is", "text/plain"),
@@ -64,7 +68,9 @@ const beside: Readonly<Record<string, Record<string, Json>>> = {
   [`${apiPrefix}/openapi.json`]: probe("readOpenApi", "This document", "application/json"),
   [`${apiPrefix}/events`]: {
     get: {
-      ...{ operationId: "readEvents", tags: ["node"], description: "Role: viewer." },
+      operationId: "readEvents",
+      tags: ["node"],
+      description: "Role: viewer.",
       summary: "Server-sent events: status each second, alarms and tasks when they change",
       responses: {
         200: {
@@ -78,7 +84,9 @@ const beside: Readonly<Record<string, Record<string, Json>>> = {
   },
   [`${apiPrefix}/tasks/{task}/export`]: {
     get: {
-      ...{ operationId: "downloadExport", tags: ["tasks"], description: "Role: operator." },
+      operationId: "downloadExport",
+      tags: ["tasks"],
+      description: "Role: operator.",
       summary: "The file of an export that is done: stored messages, one JSON object a line",
       parameters: parametersOf(contract.getTask.params, "path"),
       responses: {

@@ -257,7 +257,12 @@ export class Tasks {
     live.sinceMs = clock.elapsedMs();
     live.progress = undefined;
     await workOff({
-      ...{ stored, store, clock, disk, exportsDir: this.#exportsDir, isStopped },
+      stored,
+      store,
+      clock,
+      disk,
+      exportsDir: this.#exportsDir,
+      isStopped,
       onProgress: (progress) => {
         if (progress === undefined) live.sinceMs = clock.elapsedMs();
         live.progress = progress;
@@ -286,7 +291,12 @@ export class Tasks {
     const shardsBehind = isByShard ? Math.max(0, shardsLeft.length - 1) : 0;
     const left = Math.max(0, total - done) + shardsBehind * total;
     return {
-      ...{ id, kind, state, options: { ...options }, startedMs, endedMs },
+      id,
+      kind,
+      state,
+      options: { ...options },
+      startedMs,
+      endedMs,
       phase: isRunning && !isByShard ? (progress?.what ?? "starting") : phaseOf(stored, shardsDone),
       done: isRunning || !isByShard ? done : shardsDone,
       total: isRunning || !isByShard ? total : shardsTotal,

@@ -150,7 +150,10 @@ function wantsOf({ clientId, filter }: TraceSpec): (event: TapEvent) => boolean 
 function lineOf({ event, clientId, topic, facts }: TapEvent, number: number, timeUs: number) {
   const shown = Object.entries(facts).map(([key, value]) => [key, clipped(value)]);
   return {
-    ...{ number, timeUs, event, clientId: clip(clientId) },
+    number,
+    timeUs,
+    event,
+    clientId: clip(clientId),
     ...(topic === undefined ? {} : { topic: clip(topic) }),
     facts: Object.fromEntries(shown) as TraceLine["facts"],
   };
@@ -171,6 +174,10 @@ function viewOf({ id, spec, startedMs, endsMs, count, lines, unlogged, end }: Li
     ...(spec.clientId === undefined ? {} : { clientId: spec.clientId }),
     ...(spec.filter === undefined ? {} : { filter: spec.filter }),
     state: end === undefined ? "ended" : "running",
-    ...{ startedMs, endsMs, lines: count, linesGone: count - lines.length, unlogged },
+    startedMs,
+    endsMs,
+    lines: count,
+    linesGone: count - lines.length,
+    unlogged,
   };
 }

@@ -169,7 +169,11 @@ export class Queues {
     // Stored before Aedes named it: its place is its name.
     const { brokerId = earlyBrokerId, brokerCounter = order } = packet;
     const entry: QueueEntry = {
-      ...{ kind: "publish", messageId: undefined, brokerId, brokerCounter, body },
+      kind: "publish",
+      messageId: undefined,
+      brokerId,
+      brokerCounter,
+      body,
     };
     writes.push({ key: this.#entryKey(client, order), value: encodeEntry(entry) });
     this.#remember(client, entry, order);
@@ -263,7 +267,9 @@ export function queuedPacket(
     retain: false,
     dup: false,
     ...body,
-    ...{ messageId, brokerId, brokerCounter },
+    messageId,
+    brokerId,
+    brokerCounter,
   };
 }
 

@@ -56,7 +56,7 @@ export class AedesState {
     let from: { afterKey?: string } = {};
     for (;;) {
       if (this.#isClosed) throw aedesErrors.closed();
-      const page = await this.#shard.list(prefix, { ...from, countMax: pageMax });
+      const page = await this.#shard.list(prefix, { countMax: pageMax, ...from });
       yield* page;
       const last = page.at(-1);
       if (page.length < pageMax || last === undefined) return;
@@ -69,7 +69,7 @@ export class AedesState {
     let from: { afterKey?: string } = {};
     for (;;) {
       if (this.#isClosed) throw aedesErrors.closed();
-      const page = await this.#shard.match(prefix, filter, { ...from, countMax: pageMax });
+      const page = await this.#shard.match(prefix, filter, { countMax: pageMax, ...from });
       yield* page.entries;
       if (page.nextAfterKey === undefined) return;
       from = { afterKey: page.nextAfterKey };

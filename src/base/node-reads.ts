@@ -1,9 +1,9 @@
 // How the bytes of a socket come to its connection: by `data` events, for each of which Node allocates
 // a buffer, or out of one buffer that all sockets of a listener share.
 //
-// Node has `onread` for that, but not for the sockets that a server makes. So they are made here, of the
-// handles that it accepts. This is the one file that touches what Node does not document; where a server
-// does not look as expected it is left alone, and its sockets are read by events.
+// Node has `onread` for that, but not for the sockets that a server makes. So they are made here, of
+// the handles that it accepts. This is the one file that touches what Node does not document; where a
+// server does not look as expected it is left alone, and its sockets are read by events.
 
 import net from "node:net";
 
@@ -28,8 +28,8 @@ type ServerHandle = { onconnection?: (errno: number, handle: unknown) => void };
 const readBytes = 64 * 1024;
 
 /**
- * From now on sockets of a listening server come to `accept` in place of its `connection` event, without
- * its options. Does nothing where the runtime has no such handles.
+ * From now on sockets of a listening server come to `accept` in place of its `connection` event,
+ * without its options. Does nothing where the runtime has no such handles.
  */
 export function shareReadBuffer(
   server: net.Server,

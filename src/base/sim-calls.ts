@@ -58,7 +58,7 @@ export class SimCalls<Operation extends string> {
     return new Promise((resolve, reject) => {
       const done = (error: Error | undefined, value?: T): void =>
         error === undefined ? resolve(value as T) : reject(error);
-      this.start<T>(generation, { ...call, done });
+      this.start<T>(generation, { done, ...call });
     });
   }
 

@@ -131,13 +131,25 @@ export class Broker implements ConnectionOwner {
       sets.length === 0 ? undefined : new HookRunner(sets, { clock, counters, logger, timeoutMs });
     this.#hooks = hooks;
     const peers = components.peers?.({
-      ...{ trie: live, clock, counters, log },
+      trie: live,
+      clock,
+      counters,
+      log,
       isClosed: (topic) => rights.isClosed(topic),
       onRoom: () => path.roomAgain(),
     });
     this.#peers = peers;
     const path = new PublishPath({
-      ...{ store, retained, live, rights, clock, counters, log, storeQos0, hooks, peers },
+      store,
+      retained,
+      live,
+      rights,
+      clock,
+      counters,
+      log,
+      storeQos0,
+      hooks,
+      peers,
       publishWaitMs: settings.publishWaitMs,
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
@@ -154,7 +166,9 @@ export class Broker implements ConnectionOwner {
     const isSheddingQos0 = () => this.#overload.level === 2;
     this.#startedMs = clock.elapsedMs();
     const sys = new SysTopics({
-      ...{ live, clock, intervalMs: settings.sysIntervalMs },
+      live,
+      clock,
+      intervalMs: settings.sysIntervalMs,
       facts: () => this.#sysFacts(),
       sent: () => {
         counters.sysPublishes++;
@@ -162,8 +176,23 @@ export class Broker implements ConnectionOwner {
     });
     this.#sys = sys;
     this.#parts = {
-      ...{ settings, clock, random, rights, counters, log, turn, runs, path, sessions },
-      ...{ flapping, isSheddingQos0, hooks, sys, tap: this.tap, peers, moves: this.#moves },
+      settings,
+      clock,
+      random,
+      rights,
+      counters,
+      log,
+      turn,
+      runs,
+      path,
+      sessions,
+      flapping,
+      isSheddingQos0,
+      hooks,
+      sys,
+      tap: this.tap,
+      peers,
+      moves: this.#moves,
       reservedUser: components.reservedUser,
     };
   }
@@ -305,7 +334,10 @@ export class Broker implements ConnectionOwner {
     const { durable, connected } = this.sessions.counts();
     this.#connectedMax = Math.max(this.#connectedMax, connected);
     return {
-      ...{ version, counters: this.counters, connected, connectedMax: this.#connectedMax },
+      version,
+      counters: this.counters,
+      connected,
+      connectedMax: this.#connectedMax,
       uptimeS: (clock.elapsedMs() - this.#startedMs) / 1000,
       durableSessions: durable,
       durableConnected: [...this.#connections].filter((one) => one.isDurable).length,

@@ -17,11 +17,11 @@ type Ended = {
 export function reportEnd(parts: EndParts, end: ConnectionEnd, ended: Ended): void {
   const { log, counters } = parts;
   const { cause, reasonCode, error } = end;
-  const { isAccepted, isStopping, ...names } = ended;
+  const { isAccepted, isStopping, clientId, remote } = ended;
   countEnd(counters, end, isAccepted);
   const isTakenOver = reasonCode === reason.sessionTakenOver;
-  if (isTakenOver) noteTakeover(parts, names);
-  const fields = { ...names, cause, reason: reasonName(reasonCode) };
+  if (isTakenOver) noteTakeover(parts, { clientId, remote });
+  const fields = { clientId, remote, cause, reason: reasonName(reasonCode) };
   if (cause === "client_disconnect" || cause === "transport" || isTakenOver) {
     log.debug("broker.connection_ended", fields);
   } else if (!isStopping) {

@@ -125,8 +125,11 @@ export class ClientConnection
     const { counters, log } = parts;
     const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
-    const own = { core: this.#core, output: this.#output, timers: this.#timers };
-    this.#reading = new Reading({ ...own, transport, traffic, clock, counters }, this);
+    const [core, output, timers] = [this.#core, this.#output, this.#timers];
+    this.#reading = new Reading(
+      { core, output, timers, transport, traffic, clock, counters },
+      this,
+    );
     this.#timers.watch();
   }
 
@@ -286,8 +289,17 @@ export class ClientConnection
     const device = deviceProfileOf(settings.devices, this.client.clientId);
     const paced = (waitMs: number) => this.#pace(waitMs);
     const tap = this.#tap;
-    const shared = { core, output, owner: this, rights, clock, counters };
-    const own = new ClientLink({ ...shared, device, paced, tap });
+    const own = new ClientLink({
+      core,
+      output,
+      owner: this,
+      rights,
+      clock,
+      counters,
+      device,
+      paced,
+      tap,
+    });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
     const { session, sessionPresent, tookOver } = await sessions.connect(request, link);
@@ -318,15 +330,24 @@ export class ClientConnection
       return;
     }
     const { session, sessionPresent, inbox } = opened;
-    const { counters } = this.#parts;
+    const { path, rights, clock, counters, log, sys, settings, peers } = this.#parts;
     const hooks = this.#hooks;
     const queue = new PublishQueue(this.answers, {
-      ...this.#parts,
+      path,
+      clock,
+      counters,
+      settings,
       inbox,
       published: hooks?.published,
     });
     const subscribes = new SubscribePath({
-      ...this.#parts,
+      rights,
+      clock,
+      counters,
+      log,
+      sys,
+      settings,
+      peers,
       subscribed: hooks?.subscribed,
       core: this.#core,
       session,
@@ -337,8 +358,15 @@ export class ClientConnection
     const { protocol } = request;
     const connectedAtMs = this.#nowMs();
     const gates = hooks?.accept({ session, queue, subscribes });
-    const served = { session, queue, publishes: queue, subscribes, ...gates };
-    this.#accepted = { ...served, protocol, connectedAtMs };
+    this.#accepted = {
+      session,
+      queue,
+      publishes: queue,
+      subscribes,
+      protocol,
+      connectedAtMs,
+      ...gates,
+    };
     counters.clientsConnected++;
     this.#tap.connected(sessionPresent, session.durable);
     this.#ticket.decided();
@@ -502,7 +530,7 @@ export class ClientConnection
     this.#tap.ended(end);
     const { isAccepted } = this;
     const isStopping = this.#leaves !== undefined;
-    reportEnd(this.#parts, end, { ...this.#names(), isAccepted, isStopping });
+    reportEnd(this.#parts, end, { isAccepted, isStopping, ...this.#names() });
     this.#ticket.decided();
     const accepted = this.#accepted;
     if (accepted === undefined) return;

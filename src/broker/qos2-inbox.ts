@@ -50,7 +50,7 @@ export async function openDurableInbox(
       taken.add(packetId);
       return "new";
     },
-    evidenceOf: (packetId) => ({ ...claim, packetId }),
+    evidenceOf: (packetId) => ({ packetId, ...claim }),
     forget: (packetId) => {
       taken.delete(packetId);
     },

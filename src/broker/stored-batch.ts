@@ -91,9 +91,17 @@ export class StoredBatch implements AppendRun {
       for (let index = from; index < from + count; index++) {
         const message = this.message(index, error === undefined ? timeUs + index - from : 0);
         steps.push({
-          ...{ kind: "publish", token: this.token + index, packetId: 0, message, plan: keptPlan },
-          ...{ count: 1, sizeBytes: message.frame.length, isDecided: false, isRepeat: false },
-          ...{ state: error === undefined ? "done" : "open", error },
+          kind: "publish",
+          token: this.token + index,
+          packetId: 0,
+          message,
+          plan: keptPlan,
+          count: 1,
+          sizeBytes: message.frame.length,
+          isDecided: false,
+          isRepeat: false,
+          state: error === undefined ? "done" : "open",
+          error,
         });
       }
     }

@@ -93,7 +93,14 @@ function wantsValues({ subscription, isNew }: SubscribeResult): boolean {
 
 function messageOf(topic: string, value: string, retain: boolean): Ttv {
   return {
-    ...{ topic, timeUs: 0, publisher: "", form: "raw", qos: 0, retain },
-    ...{ expiryUs: 0, expiryOffset: 0, frame: Buffer.from(value) },
+    topic,
+    timeUs: 0,
+    publisher: "",
+    form: "raw",
+    qos: 0,
+    retain,
+    expiryUs: 0,
+    expiryOffset: 0,
+    frame: Buffer.from(value),
   };
 }

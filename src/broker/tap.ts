@@ -101,8 +101,13 @@ export class ConnectionTap {
   connect(packet: ConnectPacket, listener: string): void {
     const { level, cleanStart, keepAliveS, will, userName, properties } = packet;
     this.#tell("connect", () => ({
-      ...{ remote: this.#of.remote, listener, protocol: level, cleanStart, keepAliveS },
-      ...{ expiryS: properties.sessionExpiryS ?? 0, hasUserName: userName !== undefined },
+      remote: this.#of.remote,
+      listener,
+      protocol: level,
+      cleanStart,
+      keepAliveS,
+      expiryS: properties.sessionExpiryS ?? 0,
+      hasUserName: userName !== undefined,
       ...(will === undefined ? {} : { willTopic: will.topic, willQos: will.qos }),
     }));
   }
@@ -148,7 +153,9 @@ export class ConnectionTap {
 
   ended({ cause, reasonCode, publishWill, error }: ConnectionEnd): void {
     this.#tell("ended", () => ({
-      ...{ cause, reason: reasonName(reasonCode), publishWill },
+      cause,
+      reason: reasonName(reasonCode),
+      publishWill,
       ...(error === undefined ? {} : { code: error.code }),
     }));
   }

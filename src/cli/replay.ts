@@ -98,8 +98,15 @@ function incomingOf(message: Message): IncomingMessage {
   const { topic, timeUs, qos, payload, payloadBase64 = "" } = message;
   const bytes = payload === undefined ? Buffer.from(payloadBase64, "base64") : Buffer.from(payload);
   return {
-    ...{ topic, timeUs, qos, payload: bytes, isRetained: false, isDuplicate: false },
-    ...{ userProperties: [], contentType: undefined, responseTopic: undefined },
+    topic,
+    timeUs,
+    qos,
+    payload: bytes,
+    isRetained: false,
+    isDuplicate: false,
+    userProperties: [],
+    contentType: undefined,
+    responseTopic: undefined,
     messageExpiryS: undefined,
   };
 }

@@ -212,7 +212,16 @@ async function openInto(
   await store.start();
   const close = (): Promise<void> => closer.close();
   return {
-    ...{ identity, node, host, log, logs, roster, controller, channel, store, close },
+    identity,
+    node,
+    host,
+    log,
+    logs,
+    roster,
+    controller,
+    channel,
+    store,
+    close,
     [Symbol.asyncDispose]: close,
   };
 }
@@ -392,7 +401,10 @@ function createForwarder(
 ): Forwarder {
   const { node, start, logs } = opened;
   const forwarder = new Forwarder({
-    ...{ peers: logs, clock, logger, counters: logs.counters },
+    peers: logs,
+    clock,
+    logger,
+    counters: logs.counters,
     name: `node ${node}.${start}`,
   });
   logs.onTold = (shard, from, bytes) => forwarder.receive(shard, from, bytes);
@@ -411,7 +423,11 @@ function createChannel(
 ): MemberChannel {
   const { node, start, host, machine, logs } = opened;
   const channel = new MemberChannel({
-    ...{ node, start, clock, logger, counters: logs.counters },
+    node,
+    start,
+    clock,
+    logger,
+    counters: logs.counters,
     members: () => servingSites(machine.roster),
     send: (to, bytes) => host.tell(rosterGroup, to, bytes),
   });

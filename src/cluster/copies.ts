@@ -50,7 +50,10 @@ export class Copies {
   from(shard: number, node: number): RemoteCopy {
     const { clock, settings = defaultCopySettings } = this.#parts;
     const source = new RemoteCopy({
-      ...{ clock, settings, node, nextId: () => ++this.#lastId },
+      clock,
+      settings,
+      node,
+      nextId: () => ++this.#lastId,
       send: (id, question) => {
         this.#parts.counters.copyQuestions++;
         const bytes = encodeCopyMessage({ kind: "question", id, question });

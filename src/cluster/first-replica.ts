@@ -161,11 +161,15 @@ async function prepareBeside(
   };
   await beginReplicas(disk, beside, node, [
     {
-      ...{ group: rosterGroup, index: 1, machineVersion: rosterVersion },
+      group: rosterGroup,
+      index: 1,
+      machineVersion: rosterVersion,
       pieces: [encodeRoster(roster)],
     },
     ...shards.map(({ number: group, checkpointIndex: index }) => ({
-      ...{ group, index, machineVersion: 1 },
+      group,
+      index,
+      machineVersion: 1,
       pieces: index === 0 ? [] : [encodeMark(noFence)],
     })),
   ]);

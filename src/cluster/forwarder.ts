@@ -83,7 +83,12 @@ export class Forwarder implements ShardFronts {
     const send = (to: number, message: ForwardMessage): void => this.#send(shard, to, message);
     const leader = (): number => this.#parts.peers.leaderOf(shard);
     const calls = new ShardCalls({
-      ...{ replica, name, clock, settings: this.#settings, leader, send },
+      replica,
+      name,
+      clock,
+      settings: this.#settings,
+      leader,
+      send,
       refused: (error) => this.#refused(error),
     });
     const ask = this.#enter(replica, calls);

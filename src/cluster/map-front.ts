@@ -30,10 +30,8 @@ export class MapFront implements MapShard {
     this.#replica = replica;
     this.#ask = ask;
     this.#transactions = new TransactionRunner({
-      ...{
-        get: (key) => replica.get(key),
-        list: (prefix, options) => replica.list(prefix, options),
-      },
+      get: (key) => replica.get(key),
+      list: (prefix, options) => replica.list(prefix, options),
       readUs: () => replica.appliedUs,
       commit: (commit) => {
         return new Promise((resolve, reject) => {

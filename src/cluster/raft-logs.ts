@@ -43,7 +43,9 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     this.#clock = parts.clock;
     this.#log = parts.log;
     this.#copies = new Copies({
-      ...{ clock: parts.clock, logger: parts.logger, counters: this.counters },
+      clock: parts.clock,
+      logger: parts.logger,
+      counters: this.counters,
       settings: settings.copies,
       send: (shard, to, bytes) => void this.send(shard, to, bytes),
       supplyOf: (shard) => this.#logs.get(shard)?.supply,

@@ -443,8 +443,16 @@ function appendAs(
   over: Partial<AppendRequest> = {},
 ): Promise<AppendOutcome> {
   const request: AppendRequest = {
-    ...{ topic, frame, publisher: "p", form: "raw", qos: 1, retain: false },
-    ...{ expiryUs: 0, expiryOffset: 0, keep: true, evidence: undefined },
+    topic,
+    frame,
+    publisher: "p",
+    form: "raw",
+    qos: 1,
+    retain: false,
+    expiryUs: 0,
+    expiryOffset: 0,
+    keep: true,
+    evidence: undefined,
     ...over,
   };
   return new Promise((resolve, reject) => {

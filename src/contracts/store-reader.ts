@@ -36,7 +36,10 @@ export class StoreReader implements SubscriberPort<string> {
     this.#room = options.room ?? Number.POSITIVE_INFINITY;
     this.subscriber = store.subscribe<string>({
       filters: filters.map((filter) => ({
-        ...{ filter, start: new Map<number, number>(), durable: true, context: filter },
+        filter,
+        start: new Map<number, number>(),
+        durable: true,
+        context: filter,
       })),
       positions: options.positions ?? new Map(),
       port: this,

@@ -444,9 +444,9 @@ class ClassicCursor implements KvCursor {
     this.#isReverse = isReverse;
     const lowerBound = bounds.gte === undefined ? {} : { gte: bounds.gte };
     this.#iterator = level.iterator({
-      ...(isReverse ? lowerBound : bounds),
       reverse: isReverse,
       highWaterMarkBytes: cursorBytes,
+      ...(isReverse ? lowerBound : bounds),
     });
     if (isReverse && bounds.lt !== undefined) this.seek(bounds.lt);
   }

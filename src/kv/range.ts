@@ -17,7 +17,8 @@ export function boundsOf(range: KvRange): KvBounds {
   ];
   const gte = lower.sort(Buffer.compare).at(-1);
   const lt = upper.sort(Buffer.compare).at(0);
-  return { ...(gte === undefined ? {} : { gte }), ...(lt === undefined ? {} : { lt }) };
+  if (gte === undefined) return lt === undefined ? {} : { lt };
+  return lt === undefined ? { gte } : { gte, lt };
 }
 
 /** The least key above `key`. */

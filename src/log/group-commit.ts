@@ -367,8 +367,12 @@ export class GroupCommit {
       if (syncTimes !== undefined) observe(syncTimes, tookMs);
       if (tookMs > this.#counters.syncMsMax) this.#counters.syncMsMax = tookMs;
       tellLog(() => ({
-        ...{ event: "flush", path: this.#dir, number: this.#nextFlush },
-        ...{ records: this.#group.records.length, sizeBytes, syncMs: tookMs },
+        event: "flush",
+        path: this.#dir,
+        number: this.#nextFlush,
+        records: this.#group.records.length,
+        sizeBytes,
+        syncMs: tookMs,
       }));
       this.#complete(current.segment, sizeBytes);
     });

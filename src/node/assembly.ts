@@ -48,7 +48,12 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
     await openLog(
       logSettings(settings, dataDir.space),
       {
-        ...{ disk, clock, random, logger, syncTimes, onFailure },
+        disk,
+        clock,
+        random,
+        logger,
+        syncTimes,
+        onFailure,
         onFull: (full) => full && context.spendBallast(),
       },
       paths.log,
@@ -60,7 +65,12 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
   const hooks = phase === undefined ? {} : { phase };
   const store = closer.own(
     await openStore(storeSettings(settings, paths), {
-      ...{ disk, kv, log, clock, logger, onFailure },
+      disk,
+      kv,
+      log,
+      clock,
+      logger,
+      onFailure,
       ...hooks,
     }),
   );

@@ -76,7 +76,9 @@ export async function composeNode(
     const assembled = closer.own(
       await assembleWithRoom(
         {
-          ...{ settings, dataDir, components },
+          settings,
+          dataDir,
+          components,
           fail: (error) => {
             operated?.failed();
             failure.fail(error);
@@ -101,7 +103,10 @@ export async function composeNode(
     };
     logger.debug("node.ready", { siteId: dataDir.siteId, readyMs: Math.round(readyMs) });
     return {
-      ...{ settings, listeners, dataDir, readyMs },
+      settings,
+      listeners,
+      dataDir,
+      readyMs,
       store: parts.store,
       admin: operated?.address,
       member: parts.member?.label,

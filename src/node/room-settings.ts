@@ -114,10 +114,15 @@ function databaseSpec(name: string, database: Settings["databases"][string]): Da
   const { rootThreshold, threshold, patterns, streamsMax, trieBytesMax } = layoutOptions;
   const rootThresholds = rootThresholdsOf(layoutOptions.rootThresholds);
   return {
-    ...{ name, layout, shards, topics },
+    name,
+    layout,
+    shards,
+    topics,
     retention: { ageMs: retention.ageMs, bytes: retention.sizeBytes },
     layoutOptions: {
-      ...{ patterns, streamsMax, trieBytesMax },
+      patterns,
+      streamsMax,
+      trieBytesMax,
       thresholds: [rootThreshold, threshold],
       ...(Object.keys(rootThresholds).length > 0 && { rootThresholds }),
     },
@@ -214,7 +219,9 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
       unhurriedMax: protection.flappingSlowdown,
     },
     devices: Object.values(devices).map(({ clientIds, packetBytesMax, messageRate }) => ({
-      ...{ clientIds, packetBytesMax, messagesPerS: messageRate },
+      clientIds,
+      packetBytesMax,
+      messagesPerS: messageRate,
     })),
     sysIntervalMs: protection.sysIntervalMs,
   };
@@ -226,7 +233,8 @@ const drainPaceMs = 100;
 function drainSettings({ moveRate, drainTimeMs }: Settings["cluster"]) {
   return {
     closeBatchMax: Math.ceil((moveRate * drainPaceMs) / 1_000),
-    ...{ closePaceMs: drainPaceMs, closeMsMax: drainTimeMs },
+    closePaceMs: drainPaceMs,
+    closeMsMax: drainTimeMs,
   };
 }
 

@@ -59,19 +59,38 @@ export async function prepareServing(
   const { meta } = store;
   const isShared = nodes !== undefined;
   const security = await openSecurity(settings, {
-    ...{ clock, random, logger, meta, exchanges, isShared },
+    clock,
+    random,
+    logger,
+    meta,
+    exchanges,
+    isShared,
   });
   closer.defer(() => security.close());
   const hooks = phase === undefined ? {} : { phase };
   const broker = createBroker(brokerSettings(settings), {
-    ...{ network, clock, random, logger, store, memoryBytes, version, access: security.access },
-    ...{ hooks: components.hooks ?? [], reservedUser: insideUser },
+    network,
+    clock,
+    random,
+    logger,
+    store,
+    memoryBytes,
+    version,
+    access: security.access,
+    hooks: components.hooks ?? [],
+    reservedUser: insideUser,
     ...(peers === undefined ? {} : { peers }),
     ...(isStuck === undefined ? {} : { isStuck }),
     ...(references === undefined ? {} : { references }),
     createSessions: (ports) =>
       createSessions(sessionSettings(settings), {
-        ...{ store, clock, logger, nodes, createAcross, ...ports, ...hooks },
+        store,
+        clock,
+        logger,
+        nodes,
+        createAcross,
+        ...ports,
+        ...hooks,
       }),
   });
   context.began("loading the filters of durable sessions");

@@ -181,7 +181,7 @@ class Clients implements AsyncIterable<ClientEntries> {
   async #peek(): Promise<MapEntry | undefined> {
     if (this.#page.length === 0 && !this.#isEnd) {
       const from = this.#afterKey === undefined ? {} : { afterKey: this.#afterKey };
-      this.#page = await this.#shard.list(this.#prefix, { ...from, countMax: pageMax });
+      this.#page = await this.#shard.list(this.#prefix, { countMax: pageMax, ...from });
       this.#afterKey = this.#page.at(-1)?.key ?? this.#afterKey;
       this.#isEnd = this.#page.length < pageMax;
     }

@@ -229,7 +229,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     if (outbound.dispatch({ message: ttv, choice, source, dup: inDoubt }) === "wait") {
       if (choice.qos !== 0 || outbound.blocked) return false;
       this.#context.counters.qos0Dropped++;
-    } else jobs.noteLive(ttv, { ...ttv.ref, bringsNext: matches.some(bringsAll) });
+    } else jobs.noteLive(ttv, { bringsNext: matches.some(bringsAll), ...ttv.ref });
     this.#taken(choice);
     return true;
   }

@@ -110,14 +110,19 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     };
     this.#outbound = createOutbound(context, host, this.#reservation);
     this.#shared = new SharedMember({
-      ...{ clientId: this.clientId, durable: true, link, outbound: this.#outbound },
+      clientId: this.clientId,
+      durable: true,
+      link,
+      outbound: this.#outbound,
       mayTake: () => this.#opened && !this.#stopped,
       took: () => this.#dispatch.renewIfWanted(),
       pump: () => this.#dispatch.pump(),
     });
     const ready = (): void => this.#dispatch.pump();
     this.#resends = new Resends(context, {
-      ...{ clientId: this.clientId, outbound: this.#outbound, ready },
+      clientId: this.clientId,
+      outbound: this.#outbound,
+      ready,
     });
     this.#jobs = createJobs(context, host, {
       subscription: (filter) => this.#subscriptions.get(filter),
@@ -125,8 +130,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       ready,
     });
     const parts = {
-      ...{ clientId: this.clientId, outbound: this.#outbound, reservation: this.#reservation },
-      ...{ resends: this.#resends, jobs: this.#jobs },
+      clientId: this.clientId,
+      outbound: this.#outbound,
+      reservation: this.#reservation,
+      resends: this.#resends,
+      jobs: this.#jobs,
       filters: () => this.#filters(),
       freed: () => this.#shared.freed(),
       lost: (count: number) => link.lost?.(count),
@@ -302,7 +310,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#dispatch.collected();
     const writes = this.#writes(changes, jobs, ids);
     const settle: Settle = (error) => this.#settle(error, { changes, jobs, ids });
-    return { ...guarded(this.#stored.keys, this.epoch, writes), settle };
+    return { settle, ...guarded(this.#stored.keys, this.epoch, writes) };
   }
 
   /** The exact state at an orderly end, and what settles it. REQUIRES: stopped. */
@@ -339,7 +347,9 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const { store, clock, settings, counters, live } = this.#context;
     return new DurableSubscriptions(
       {
-        ...{ store, clock, isStopped: () => this.#stopped },
+        store,
+        clock,
+        isStopped: () => this.#stopped,
         stoppedError: () => this.#stoppedError(),
         interest: interestOf(this.#context, this.clientId),
         counters,

@@ -85,7 +85,10 @@ export class MemorySession implements Session, LiveTarget {
     this.#outbound = createOutbound(context, host, new PacketIds());
     this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
     this.#shared = new SharedMember({
-      ...{ clientId: this.clientId, durable: false, link, outbound: this.#outbound },
+      clientId: this.clientId,
+      durable: false,
+      link,
+      outbound: this.#outbound,
       mayTake: () => !this.#stopped && this.#waiting.length === 0,
       took: () => undefined,
       pump: () => this.#pump(),

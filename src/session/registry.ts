@@ -156,14 +156,18 @@ export class SessionRegistry implements Sessions {
       },
     });
     this.#claiming = new Claiming({
-      ...{ context: this.#context, timeline: this.#timeline, wills: this.#wills },
+      context: this.#context,
+      timeline: this.#timeline,
+      wills: this.#wills,
       detach: this.#detachDurable,
       created: () => {
         this.#durableCount++;
       },
     });
     const inspector = new Inspector({
-      ...{ context: this.#context, table: this.#table, turnstile: this.#turnstile },
+      context: this.#context,
+      table: this.#table,
+      turnstile: this.#turnstile,
       closing: this.#closing,
       attached: (clientId) => {
         const session = this.#active.get(clientId);
@@ -186,9 +190,15 @@ export class SessionRegistry implements Sessions {
 
   #acrossParts(nodes: SessionNodes, inspector: Inspector): AcrossParts {
     return {
-      ...{ context: this.#context, nodes, turnstile: this.#turnstile, closing: this.#closing },
-      ...{ claiming: this.#claiming, timeline: this.#timeline, timers: this.#timers },
-      ...{ wills: this.#wills, attached: this.#active },
+      context: this.#context,
+      nodes,
+      turnstile: this.#turnstile,
+      closing: this.#closing,
+      claiming: this.#claiming,
+      timeline: this.#timeline,
+      timers: this.#timers,
+      wills: this.#wills,
+      attached: this.#active,
       dropped: (session) => this.#dropped(session),
       operated: (operation) => inspector.operateHere(operation),
     };
@@ -305,7 +315,8 @@ export class SessionRegistry implements Sessions {
     if (this.#across === undefined) return { active, stored, takenOver: false };
     const wasOpen = stored.closed === undefined && this.#across.isAlive(stored.claim.owner);
     return {
-      ...{ active, takenOver: wasOpen || cleared.isReleased },
+      active,
+      takenOver: wasOpen || cleared.isReleased,
       stored: await this.#across.secured(stored, cleared),
     };
   }

@@ -224,7 +224,7 @@ export class RetainedStore implements Retained {
     const shards = this.#store.stateShards;
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
-    const found = await shard.match(retainedPrefix, filter, { ...afterKey, countMax });
+    const found = await shard.match(retainedPrefix, filter, { countMax, ...afterKey });
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);

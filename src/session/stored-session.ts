@@ -70,7 +70,7 @@ export async function listAll(shard: MapShard, prefix: string): Promise<MapEntry
   let afterKey: string | undefined;
   for (;;) {
     const from = afterKey === undefined ? {} : { afterKey };
-    const page = await shard.list(prefix, { ...from, countMax: pageMax });
+    const page = await shard.list(prefix, { countMax: pageMax, ...from });
     for (const entry of page) all.push(entry);
     if (page.length < pageMax) return all;
     afterKey = (page[page.length - 1] as MapEntry).key;
@@ -85,7 +85,7 @@ export async function eachEntry(
 ): Promise<void> {
   let from: { afterKey?: string } = {};
   for (;;) {
-    const page = await shard.list(prefix, { ...from, countMax: pageMax });
+    const page = await shard.list(prefix, { countMax: pageMax, ...from });
     for (const entry of page) {
       const waiting = visit(entry);
       if (waiting !== undefined) await waiting;

@@ -130,7 +130,7 @@ export class SessionTimers {
     let failed = false;
     let from = this.#listFrom();
     for (;;) {
-      const page = await shard.list(duePrefix, { ...from, countMax: duePageMax });
+      const page = await shard.list(duePrefix, { countMax: duePageMax, ...from });
       for (const entry of page) {
         if (this.#stopped) return;
         const dueUs = dueOfKey(entry.key);

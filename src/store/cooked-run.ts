@@ -109,9 +109,9 @@ export class CookedRun implements Item {
 
   /** Puts all of it into the slab, and before those who read there. REQUIRES: its trie is `lts`. */
   applyTo(slab: LogSlab, { firstUs, live }: CommittedRun): void {
-    const { topics, publisher, bytes, starts } = this.#run;
+    const { topics, publisher, starts } = this.#run;
     const [first, flags] = [this.#from, this.#flags];
-    const common = { publisher, flags, bytes: asBuffer(bytes), starts, firstUs: firstUs - first };
+    const bytes = asBuffer(this.#run.bytes);
     for (let at = 0; at < this.count; ) {
       const place = this.#places[at] as Place;
       const topic = topics[first + at] as string;
@@ -119,7 +119,14 @@ export class CookedRun implements Item {
       const from = first + at;
       // One topic has one place.
       for (at++; at < this.count && this.#places[at] === place; at++);
-      const run: TtvRunSource = { ...common, topic };
+      const run: TtvRunSource = {
+        topic,
+        publisher,
+        flags,
+        bytes,
+        starts,
+        firstUs: firstUs - first,
+      };
       const span = { from, to: first + at };
       slab.appendRun(run, span, place);
       live.addRun(run, span, { generation: slab.generation, stream: place.stream });
@@ -183,8 +190,15 @@ function sizeBytesMax(
 export function requestOf(run: AppendRun, index: number): AppendRequest {
   const { publisher, form, qos, topics, bytes, starts } = run;
   return {
-    ...{ topic: topics[index] as string, publisher, form, qos, retain: false },
-    ...{ expiryUs: 0, expiryOffset: 0, keep: true, evidence: undefined },
+    topic: topics[index] as string,
+    publisher,
+    form,
+    qos,
+    retain: false,
+    expiryUs: 0,
+    expiryOffset: 0,
+    keep: true,
+    evidence: undefined,
     frame: bytes.subarray(starts[index], starts[index + 1]),
   };
 }

@@ -165,7 +165,12 @@ export class Databases {
     const gate = (): CodedError | undefined =>
       group.state === "full" ? group.gate.refusal : undefined;
     const database: OpenDatabase = {
-      ...{ record, group, shards, closer, logs, maps },
+      record,
+      group,
+      shards,
+      closer,
+      logs,
+      maps,
       logFronts: logs.map((log) => fronts?.log(new LedLog(log, gate)) ?? log),
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
@@ -177,7 +182,9 @@ export class Databases {
   #openLog(record: DatabaseRecord, number: ShardNumber, group: Group): Promise<OpenLogShard> {
     const { opener, interest, lts, onSealed, onMoved } = this.#parts;
     return opener.openLog(record, number, {
-      ...{ group, interest, onMoved },
+      group,
+      interest,
+      onMoved,
       ordinal: assertPresent(this.#ordinals.get(number), "a log shard has its ordinal"),
       lts: () =>
         ltsSettingsOf(

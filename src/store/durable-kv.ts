@@ -91,7 +91,7 @@ export class DurableKv {
           const last = entries.at(-1);
           if (last === undefined) return;
           const { gte: _, ...end } = rest;
-          rest = { ...end, gt: last[0] };
+          rest = { gt: last[0], ...end };
           for (const [key, value] of entries) visit(key, value);
         }
       } finally {

@@ -84,7 +84,7 @@ export class EvidenceTable {
     if (this.#reopen(publisher, claim)) return;
     if (claim.ownerEpoch < claimUs) throw storeErrors.ownerFenced({ publisher });
     const claimed = claimUs > 0;
-    const owner: Owner = { ...claim, ids: new Map(), claimed, opens: 1, proposed: 0 };
+    const owner: Owner = { ids: new Map(), claimed, opens: 1, proposed: 0, ...claim };
     for (const [id, isRouted] of ids) {
       owner.ids.set(id, { applied: true, routed: isRouted, waiters: [] });
     }

@@ -52,7 +52,11 @@ export async function explainFilter(
   return {
     filter: text,
     databases: databases.filter(({ logs }) => logs.length > 0).map(({ record }) => record.name),
-    ...{ streams, streamsTotal, blocks, blocksToRead, isComplete: budget.rows > 0 },
+    streams,
+    streamsTotal,
+    blocks,
+    blocksToRead,
+    isComplete: budget.rows > 0,
     advice: adviceFor(streams, blocks, blocksToRead),
   };
 }
@@ -76,10 +80,15 @@ async function explainStream(
   const counts = log.generations.list.find(({ number }) => number === slab.generation)?.streams;
   const amount = counts?.get(stream);
   return {
-    ...{ shard: log.number, generation: slab.generation, stream, structure: structure.join("/") },
-    ...{ ttvs: amount?.ttvs ?? 0, logicalBytes: amount?.sizeBytes ?? 0 },
+    shard: log.number,
+    generation: slab.generation,
+    stream,
+    structure: structure.join("/"),
+    ttvs: amount?.ttvs ?? 0,
+    logicalBytes: amount?.sizeBytes ?? 0,
     residual: residual === "all" ? "all" : residual.join("/"),
-    ...{ blocks, blocksToRead },
+    blocks,
+    blocksToRead,
   };
 }
 

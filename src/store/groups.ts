@@ -42,8 +42,11 @@ export class Groups {
     for (const each of all) {
       const group: Group = new Group(
         {
-          ...{ settings: each, pendingBytesMax: settings.pendingBytesMax },
-          ...{ volumeBytes: parts.volumeBytes, log: parts.log, clock: parts.clock },
+          settings: each,
+          pendingBytesMax: settings.pendingBytesMax,
+          volumeBytes: parts.volumeBytes,
+          log: parts.log,
+          clock: parts.clock,
           refusal: () => this.#keeper?.refusal,
           relieve: () => {
             for (const { log } of this.shardsOf(group)) log?.relieve();
@@ -57,8 +60,13 @@ export class Groups {
     }
     this.#default = this.#groups.get(groupSettingsDefault.name) as Group;
     this.#keeperParts = {
-      ...{ clock: parts.clock, logger: parts.logger, disk: parts.disk, log: parts.log },
-      ...{ dir: settings.dir, watermarks: settings.watermarks, groups: this.list },
+      clock: parts.clock,
+      logger: parts.logger,
+      disk: parts.disk,
+      log: parts.log,
+      dir: settings.dir,
+      watermarks: settings.watermarks,
+      groups: this.list,
       shardsOf: (group) => this.shardsOf(group),
       consumed: parts.consumed,
     };

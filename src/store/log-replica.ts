@@ -121,7 +121,9 @@ export class LedLog implements LogReplica {
     const notNow = this.#refusal(stamp, request);
     if (notNow !== undefined) return done(notNow, 0, 0);
     if (request.kind === "append" && isPlain(request)) {
-      return log.append({ ...request.request, writer: stamp }, (error, outcome) => {
+      // Not a spread, which would give each its own hidden class (docs/decisions/052-shapes.md).
+      const stamped = Object.assign({}, request.request, { writer: stamp });
+      return log.append(stamped, (error, outcome) => {
         done(error, outcome?.kind === "stored" ? outcome.timeUs : 0, 0);
       });
     }
@@ -219,7 +221,9 @@ export class LedLog implements LogReplica {
 
   #cook(kind: number, name: string, encode: (writer: ByteWriter) => unknown): void {
     const item = {
-      ...{ kind, sizeBytes: namesBytesMax(name), done: () => undefined },
+      kind,
+      sizeBytes: namesBytesMax(name),
+      done: () => undefined,
       encode: (writer: ByteWriter) => void encode(writer),
     };
     this.#log.shard.cook(this.#log.stamping.wrap(item));

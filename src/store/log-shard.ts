@@ -215,7 +215,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     const sizeBytes = namesBytesMax(item.publisher);
     const reign = this.#reign;
     const release: Item = {
-      ...{ kind: logItemKind.release, sizeBytes },
+      kind: logItemKind.release,
+      sizeBytes,
       encode: (writer) => writeEvidence(writer, item),
       done: (error) => {
         const isLost = error !== undefined && reign === this.#reign;
@@ -364,8 +365,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       if (refusal !== undefined) return reject(refusal);
       const reign = this.#reign;
       const timeUs = this.shard.cook({
-        ...item,
         done: (error) => (error === undefined ? resolve(timeUs) : reject(error)),
+        ...item,
       });
       // Deposed within it, by an entry that was refused: what it decides is forgotten already.
       if (reign === this.#reign) onCooked();

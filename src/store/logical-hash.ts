@@ -48,7 +48,7 @@ export async function hashMapShard(map: MapShard): Promise<string> {
   const hash = createHash("sha256");
   for (let afterKey: string | undefined; ; ) {
     const from = afterKey === undefined ? {} : { afterKey };
-    const page = await map.list("", { ...from, countMax: pageEntries });
+    const page = await map.list("", { countMax: pageEntries, ...from });
     for (const { key, timeUs, value } of page) {
       add(hash, key, timeUs, value.length);
       hash.update(value);

@@ -144,7 +144,10 @@ export async function compactStores(
   await eachStep("compact", "stores", steps, options);
   await log.trim();
   return {
-    ...{ slabs: slabs.length, shards: shards.length, bytesBefore, bytesAfter: await measured() },
+    slabs: slabs.length,
+    shards: shards.length,
+    bytesBefore,
+    bytesAfter: await measured(),
     logBytesFreed: Math.max(0, logBytes - log.sizeBytes),
   };
 }

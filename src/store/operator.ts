@@ -283,7 +283,13 @@ function describeGeneration(
   const { number, layout, state, fromUs, toUs } = generation;
   const { ttvs, sizeBytes } = totalOf(generation);
   return {
-    ...{ shard: log.number, number, layout, state, fromUs, toUs, ttvs },
+    shard: log.number,
+    number,
+    layout,
+    state,
+    fromUs,
+    toUs,
+    ttvs,
     logicalBytes: sizeBytes,
     physicalBytes: log.generations.physicalOf(number),
     streams: generation.streams.size,

@@ -54,8 +54,12 @@ export async function rebuildLogStore(parts: RebuildParts): Promise<void> {
     for (const [key, value] of rows) batch.put(key, value);
   });
   logger.error("store.shard_store_rebuilt", {
-    ...{ shard: store.shard, path: parts.dir, checkpoint: index, untilUs },
-    ...{ generations: table.generations.length, lost: lost.length },
+    shard: store.shard,
+    path: parts.dir,
+    checkpoint: index,
+    untilUs,
+    generations: table.generations.length,
+    lost: lost.length,
     advice: "evidence of QoS 2 publishes, holds and writers of this shard are lost",
   });
 }

@@ -27,8 +27,12 @@ export type WaitingEntry = {
 
 /** Nobody will ever see it in the log. */
 export const neverProposed = ({ items, ends }: OpenEntry): WaitingEntry => ({
-  ...{ items, ends, payload: undefined },
-  ...{ index: 0, told: 0, isEarlyTold: false },
+  items,
+  ends,
+  payload: undefined,
+  index: 0,
+  told: 0,
+  isEarlyTold: false,
 });
 
 const shardCounterHelp = {

@@ -243,7 +243,7 @@ export class LocalLog implements ShardLog {
 
   #append(proposal: Proposal): void {
     if (this.#failed) return; // its owner knows already
-    const record = { ...proposal, shard: this.shard, epoch: this.#parts.epoch(), term: 1 };
+    const record = { shard: this.shard, epoch: this.#parts.epoch(), term: 1, ...proposal };
     const onWritten = this.#handlers?.onWritten;
     this.#parts.log.append(
       record,

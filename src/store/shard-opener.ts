@@ -208,7 +208,12 @@ export class ShardOpener {
     const { phase } = this.#parts;
     const place = { dir, store, phase, kv: this.#mendParts };
     const log: LogShard = new LogShard({
-      ...{ ordinal, interest, acksEarly, phase, load, state: await load() },
+      ordinal,
+      interest,
+      acksEarly,
+      phase,
+      load,
+      state: await load(),
       stage: (source, facts) => stageLog(source, facts, { ...place, generations: log.generations }),
       onMoved: (tailUs) => context.onMoved(log, tailUs),
     });
@@ -243,7 +248,14 @@ export class ShardOpener {
     const { log: wal, shardLogs, logger, reader, openSlabs, slabCounters, phase } = this.#parts;
     return Generations.open(
       {
-        ...{ dir, openSlabs, slabCounters, reader, lts, logger, phase, kv: this.#mendParts },
+        dir,
+        openSlabs,
+        slabCounters,
+        reader,
+        lts,
+        logger,
+        phase,
+        kv: this.#mendParts,
         whenCopied: (run) => store.whenCopied(run),
         staged: () => stagedFolders({ dir, ...this.#mendParts }, store.checkpoint.index),
         logged: async (visit) => {
@@ -315,8 +327,14 @@ export class ShardOpener {
     const { logger, endTurn, phase, onFailure } = this.#parts;
     const number = store.shard;
     const shard: Shard = new Shard({
-      ...{ log: this.#makeLog(dir, number, () => shard.epoch), store, machine, acksEarly },
-      ...{ logger, endTurn, phase, onFailure },
+      log: this.#makeLog(dir, number, () => shard.epoch),
+      store,
+      machine,
+      acksEarly,
+      logger,
+      endTurn,
+      phase,
+      onFailure,
       time: new CommitClock(this.#time),
     });
     return shard;

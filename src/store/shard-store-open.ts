@@ -78,8 +78,12 @@ export async function openShardStore(
     if (damage !== undefined || isNewer || isRemnant) {
       store.markMended();
       parts.logger.error("store.shard_store_mended", {
-        ...{ shard, path, reason: damage?.reason ?? (isRemnant ? remnantReason : olderReason) },
-        ...{ checkpoint: store.checkpoint.index, fromCopy, isEvidenceLost },
+        shard,
+        path,
+        reason: damage?.reason ?? (isRemnant ? remnantReason : olderReason),
+        checkpoint: store.checkpoint.index,
+        fromCopy,
+        isEvidenceLost,
         ...(isEvidenceLost && { advice: evidenceAdvice }),
       });
     } else if (!store.isCopied) {

@@ -135,7 +135,12 @@ export class LocalStore implements Store {
     this.openSlabs = new OpenSlabs(settings.openSlabsMax, settings.restingTriesBytesMax);
     this.#interest = new InterestTable((ordinal) => this.#sources[ordinal]?.appliedUs ?? 0);
     this.#groups = new Groups(settings, {
-      ...{ log, clock, logger, disk, volumeBytes, counters: this.counters },
+      log,
+      clock,
+      logger,
+      disk,
+      volumeBytes,
+      counters: this.counters,
       databases: () => this.#databases.list,
       consumed: () => this.#consumed,
     });
@@ -150,15 +155,28 @@ export class LocalStore implements Store {
     };
     const opener = new ShardOpener({
       reader,
-      ...{ dir, quarantineDir, disk, kv, log, clock, logger, openSlabs: this.openSlabs },
+      dir,
+      quarantineDir,
+      disk,
+      kv,
+      log,
+      clock,
+      logger,
+      openSlabs: this.openSlabs,
       shardLogs: components.shardLogs,
-      ...{ slabCounters: this.slabCounters, mapCopySizes: settings.mapCopySizes },
+      slabCounters: this.slabCounters,
+      mapCopySizes: settings.mapCopySizes,
       phase: (name) => components.phase?.(name),
       endTurn: (shard) => this.#endTurn(shard),
       onFailure: (error) => this.#fail(error),
     });
     this.#databases = new Databases({
-      ...{ opener, log, clock, logger, lts: settings.lts, interest: this.#interest },
+      opener,
+      log,
+      clock,
+      logger,
+      lts: settings.lts,
+      interest: this.#interest,
       fronts: components.fronts,
       checkpointer: this.#checkpointer,
       groupOf: (name) => this.#groups.of(name),
@@ -227,7 +245,9 @@ export class LocalStore implements Store {
     const retained = (): RetainedDatabase[] =>
       this.#databases.list.map((each) => this.#retained(each));
     this.#retention = new RetentionKeeper({
-      ...{ clock, logger, counters: this.counters },
+      clock,
+      logger,
+      counters: this.counters,
       databases: retained,
     });
     this.#groups.start();

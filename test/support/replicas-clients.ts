@@ -136,7 +136,7 @@ export async function publishOnce(clients: ReplicaClients, client: number): Prom
       if (++tries > 1) coverage.ownersReplaced++;
       await store.evidence.open(publisher, claim);
       try {
-        const evidence = { ...claim, packetId };
+        const evidence = { packetId, ...claim };
         const request = appendRequest(`q/${client}`, value, { publisher, qos: 2, evidence });
         return await new Promise<AppendOutcome>((resolve, reject) => {
           store.append(request, (error, done) => (done ? resolve(done) : reject(error)));

@@ -144,7 +144,7 @@ export class Publisher {
     }
     if (held.state === "releasing") return;
     const { sent } = held;
-    this.#send(store, sent, { evidence: { ...this.#claim, packetId } }, (outcome, shard) => {
+    this.#send(store, sent, { evidence: { packetId, ...this.#claim } }, (outcome, shard) => {
       if (held.state === "publishing") held.state = "taken";
       this.#ack(sent, outcome, shard);
     });

@@ -106,6 +106,16 @@ export function testTimeRule(tree: FileTree): Fault[] {
   return faults;
 }
 
+/** `{ ...{ a, b }, c }` saves lines and costs forty times as much (docs/decisions/052-shapes.md). */
+export function spreadsRule(tree: FileTree): Fault[] {
+  const message = "a literal is spread: write its fields out";
+  return codeIn(tree, "src").flatMap((path) =>
+    scanOf(tree, path)
+      .tokens.filter((token, at, all) => isMark(token, "{") && isMark(all[at - 1], "."))
+      .map(({ line }) => ({ rule: "spreads", path, line, message })),
+  );
+}
+
 export function sizesRule(tree: FileTree): Fault[] {
   const faults: Fault[] = [];
   for (const path of ["src", "test", "scripts"].flatMap((folder) => codeIn(tree, folder))) {

@@ -139,6 +139,11 @@ const planted: Record<RuleName, Record<string, Record<string, string | null>>> =
     "an unseeded draw": { "test/property/kv.test.ts": "const seed = Math.random();\n" },
     "the wall clock": { "test/sim/kv.test.ts": "const at = Date.now();\n" },
   },
+  spreads: {
+    "a literal that is spread": {
+      "src/kv/kv.ts": `${head}export const a = { ...{ b: 1 }, c: 2 };\n`,
+    },
+  },
   sizes: {
     "a file of 601 lines": { "src/kv/kv.ts": head + "export {};\n".repeat(599) },
     "a test of 601 lines": { "test/unit/kv/kv.test.ts": head + "export {};\n".repeat(599) },

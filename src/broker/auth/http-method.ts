@@ -48,7 +48,10 @@ export class HttpMethod implements AuthMethod {
 
 function bodyOf({ clientId, userName, password, certificate, remote, listener }: LoginRequest) {
   return JSON.stringify({
-    ...{ clientId, userName, remote, listener },
+    clientId,
+    userName,
+    remote,
+    listener,
     password: password?.toString("utf8"),
     certificate: certificate && { commonName: certificate.commonName },
   });

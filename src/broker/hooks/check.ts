@@ -5,8 +5,14 @@ import { brokerErrors } from "../errors.ts";
 import type { HookName, Hooks } from "./types.ts";
 
 const known: Readonly<Record<HookName, true>> = {
-  ...{ preConnect: true, authenticate: true, connected: true, authorizePublish: true },
-  ...{ authorizeSubscribe: true, authorizeForward: true, published: true, subscribed: true },
+  preConnect: true,
+  authenticate: true,
+  connected: true,
+  authorizePublish: true,
+  authorizeSubscribe: true,
+  authorizeForward: true,
+  published: true,
+  subscribed: true,
   closed: true,
 };
 

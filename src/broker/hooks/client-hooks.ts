@@ -48,7 +48,9 @@ export function createClientHooks(
   const { remote } = connection;
   const { clientId, user } = connection.client;
   return new ClientHooks({
-    ...{ hooks, path, client: Object.freeze({ clientId, user, remote }) },
+    hooks,
+    path,
+    client: Object.freeze({ clientId, user, remote }),
     bytesMax: settings.publishBytesMax,
     subscribesMax: settings.subscribesMax,
     isClosed: (topic) => rights.isClosed(topic),
@@ -96,14 +98,15 @@ export class ClientHooks {
     this.#session = session;
     const { path } = this.#parts;
     const publishes: PublishGate = new PublishGate({
-      ...{ ...this.#parts, queue },
+      queue,
       ended: () => path.unregister(client.clientId, publishes),
+      ...this.#parts,
     });
     // A will waits for what stands before hooks too.
     path.register(client.clientId, publishes);
     this.#publishes = publishes;
     this.#tell("connected");
-    const gated = { ...this.#parts, path: subscribes, waitingMax: subscribesMax };
+    const gated = { waitingMax: subscribesMax, ...this.#parts, path: subscribes };
     return {
       publishes,
       subscribes: hooks.has("authorizeSubscribe") ? new SubscribeGate(gated) : subscribes,

@@ -144,7 +144,9 @@ export class LiveRoutes implements LivePeers {
   #addPeer(node: number): PeerTarget {
     const { clock, counters, settings } = this.#parts;
     const outbox = new Outbox({
-      ...{ clock, counters, settings: { ...defaultOutboxSettings, ...settings } },
+      clock,
+      counters,
+      settings: { ...defaultOutboxSettings, ...settings },
       send: (batch) => this.#words.tell(node, messagesWord, batch),
       isReached: () => this.#words.peers().includes(node),
       changed: () => this.#crowdChanged(),

@@ -76,7 +76,12 @@ export function readMessages(
     const groups: string[] = [];
     for (let left = reader.varint(); left > 0; left--) groups.push(reader.string());
     const message: Ttv = {
-      ...{ topic, timeUs, publisher, expiryUs, expiryOffset, frame },
+      topic,
+      timeUs,
+      publisher,
+      expiryUs,
+      expiryOffset,
+      frame,
       form: forms[flags & 3] ?? "raw",
       qos: Math.min((flags >> 2) & 3, 2) as 0 | 1 | 2,
       retain: (flags & 16) !== 0,

@@ -66,7 +66,10 @@ async function details(admin: AdminClient): Promise<Record<string, unknown>> {
       .map(({ path, value, reload }) => ({ path, value, reload })),
     alarms: alarms.items.map(({ name, severity, sinceMs }) => ({ name, severity, sinceMs })),
     tasks: tasks.items.map(({ kind, state, startedMs, endedMs }) => ({
-      ...{ kind, state, startedMs, endedMs },
+      kind,
+      state,
+      startedMs,
+      endedMs,
     })),
   };
 }

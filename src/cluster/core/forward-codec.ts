@@ -124,7 +124,9 @@ function readMessage(reader: ByteReader): ForwardMessage | undefined {
     }
     case kinds.returned:
       return {
-        ...{ kind: "returned", id: reader.varint(), value: reader.varint() },
+        kind: "returned",
+        id: reader.varint(),
+        value: reader.varint(),
         timeUs: reader.varint(),
       };
     default:

@@ -197,8 +197,16 @@ function readAppend(from: ByteReader): AppendRequest {
   const evidence = owner && (has(append.routed) ? { ...owner, routed: true } : owner);
   const writer = has(append.writer) ? readStamp(from) : undefined;
   return {
-    ...{ topic, publisher, form, qos: qos as 0 | 1 | 2, expiryUs, expiryOffset, evidence },
-    ...{ retain: has(append.retain), keep: has(append.keep), frame: from.bytes() },
+    topic,
+    publisher,
+    form,
+    qos: qos as 0 | 1 | 2,
+    expiryUs,
+    expiryOffset,
+    evidence,
+    retain: has(append.retain),
+    keep: has(append.keep),
+    frame: from.bytes(),
     ...(writer && { writer }),
   };
 }

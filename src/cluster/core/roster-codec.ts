@@ -147,7 +147,9 @@ function readCommand(
       return { kind, site: readSite(reader) };
     case "moved":
       return {
-        ...{ kind, node: reader.varint(), address: readAddress(reader) },
+        kind,
+        node: reader.varint(),
+        address: readAddress(reader),
         zone: reader.string(),
       };
     case "replicas":

@@ -175,7 +175,7 @@ export class PacketSender {
     const topic = options.topic ?? describeFrame(stored.bytes, stored.version).topic;
     const topicAlias = this.#aliases.find(topic);
     if (topicAlias === undefined) return this.#write(stored, plain);
-    if (this.#write(stored, { ...plain, topicAlias }) === "sent") {
+    if (this.#write(stored, { topicAlias, ...plain }) === "sent") {
       this.#aliases.confirm(topic, topicAlias);
       return "sent";
     }

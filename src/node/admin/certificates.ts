@@ -29,7 +29,9 @@ function faultAlarms({ listener, fault }: ListenerCertificate): Alarm[] {
   if (fault === undefined) return [];
   return [
     {
-      ...{ name: "certificate_refused", subject: `listener ${listener}`, severity: "critical" },
+      name: "certificate_refused",
+      subject: `listener ${listener}`,
+      severity: "critical",
       sinceMs: fault.sinceMs,
       message: `its files are not taken, the former ones are used: ${fault.reason}`,
       help: "Mend certificate and key; a node takes files that change within seconds. The next start would not come up.",

@@ -145,7 +145,10 @@ export class NodeView implements AdminHost, Viewed {
     const { sinceMs, reason } = refusal;
     return [
       {
-        ...{ name: "reload_refused", subject: "configuration", severity: "warning", sinceMs },
+        name: "reload_refused",
+        subject: "configuration",
+        severity: "warning",
+        sinceMs,
         message: `the last reload changed nothing: ${reason.split("\n")[0]}`,
         help: "Mend the files (`flagstone config check`) and reload; the next start would not come up.",
       },

@@ -61,7 +61,8 @@ export async function openOperator(
       const running = view.running();
       if (running === undefined) return;
       tasks.begin({
-        ...{ operator: running.operator, messages: running.store },
+        operator: running.operator,
+        messages: running.store,
         door: () => running.door,
       });
     },

@@ -91,8 +91,16 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
       const { topic, qos, frame, expiryOffset, messageExpiryS: expiryS } = ownMessage(message);
       const expiryUs = expiryS === undefined ? 0 : clock.wallUs() + expiryS * 1_000_000;
       await member.append({
-        ...{ topic, publisher: "", form: "v5", qos, retain: false, expiryUs, expiryOffset, frame },
-        ...{ keep: true, evidence: undefined },
+        topic,
+        publisher: "",
+        form: "v5",
+        qos,
+        retain: false,
+        expiryUs,
+        expiryOffset,
+        frame,
+        keep: true,
+        evidence: undefined,
       });
     },
   };
@@ -151,7 +159,12 @@ function ownMessage(message: OutgoingMessage): Parameters<Broker["publish"]>[0] 
   };
   const frame = createFrame({ topic, payload: Buffer.from(payload), qos, retain, properties });
   return {
-    ...{ topic, qos, retain, delayS: 0, version: 5, messageExpiryS },
+    topic,
+    qos,
+    retain,
+    delayS: 0,
+    version: 5,
+    messageExpiryS,
     frame: frame.bytes,
     expiryOffset: frame.expiryOffset,
   };

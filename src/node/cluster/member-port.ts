@@ -67,12 +67,18 @@ async function look(member: ClusterNode): Promise<ClusterView> {
     store.operator.shards().map(({ number, database }) => [number, database]),
   );
   return {
-    ...{ name: cluster, clusterId: identity.clusterId, node, replicas },
+    name: cluster,
+    clusterId: identity.clusterId,
+    node,
+    replicas,
     hasMajority: status.every(({ leader }) => leader !== 0),
     sites: [...sites.values()].map((site) => {
       const aheadMs = heard.get(site.node);
       return {
-        ...{ node: site.node, name: site.name, zone: site.zone, state: site.state },
+        node: site.node,
+        name: site.name,
+        zone: site.zone,
+        state: site.state,
         address: formatAddress(site.address),
         answers: site.node === node || aheadMs !== undefined,
         ...(aheadMs === undefined ? {} : { aheadMs: -Math.round(aheadMs) }),
@@ -85,7 +91,10 @@ async function look(member: ClusterNode): Promise<ClusterView> {
         return {
           group,
           ...(database === undefined ? {} : { database }),
-          ...{ leader, state, applied, commit },
+          leader,
+          state,
+          applied,
+          commit,
           voters: [...configuration.voters],
           learners: [...configuration.learners],
         };

@@ -35,7 +35,10 @@ export async function initCluster(
     const { dir, name, log, store } = memberSettings(settings, dataDir);
     return await becomeFirstReplica(
       {
-        ...{ dir, name, log, store },
+        dir,
+        name,
+        log,
+        store,
         cluster: settings.cluster.name,
         address: ownAddressOf(settings),
       },
@@ -83,7 +86,11 @@ export async function joinCluster(
     const { node: name, zone } = settings.cluster;
     const address = formatAddress(ownAddressOf(settings));
     const { node, members } = await welcome({
-      ...{ siteId, diskId, name, address, zone },
+      siteId,
+      diskId,
+      name,
+      address,
+      zone,
       kind: kindOf(settings),
     });
     if (await isMemberDir(disk, dir)) return node;

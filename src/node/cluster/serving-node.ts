@@ -41,7 +41,10 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       return routes;
     };
     serving = await prepareServing(context, closer, {
-      ...{ ...opened, peers, references, nodes: sessionNodes(opened) },
+      ...opened,
+      peers,
+      references,
+      nodes: sessionNodes(opened),
       createAcross: (of) => new Across(of),
       isStuck: () => opened.host.status().some(({ leader }) => leader === 0),
     });

@@ -20,13 +20,15 @@ export function memberSettings(
     ...store
   } = storeSettings(settings, dataPaths(path));
   return {
-    ...{ dir: path, name: node, founding: foundingOf(settings), listen: { host, port } },
-    ...{
-      raft: defaultHostSettings,
-      kind: kindOf(settings),
-      log: logSettings(settings, space),
-      store,
-    },
+    dir: path,
+    name: node,
+    founding: foundingOf(settings),
+    listen: { host, port },
+
+    raft: defaultHostSettings,
+    kind: kindOf(settings),
+    log: logSettings(settings, space),
+    store,
   };
 }
 

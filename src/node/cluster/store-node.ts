@@ -55,7 +55,12 @@ export async function openMember(
   let isFailed = false;
   const member = closer.own(
     await openClusterNode(memberSettings(settings, dataDir), {
-      ...{ disk, kv, clock, random, logger, syncTimes },
+      disk,
+      kv,
+      clock,
+      random,
+      logger,
+      syncTimes,
       network: await memberNetwork(settings, components.network),
       prepare,
       onFull: (full) => full && context.spendBallast(),

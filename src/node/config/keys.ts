@@ -19,8 +19,21 @@ import { store } from "./keys/store.ts";
 import type { SettingsOf } from "./schema.ts";
 
 export const keyTable = {
-  ...{ data, listeners, authentication, authorization, protection, devices, logger, log },
-  ...{ databases, groups, mqtt, sessions, store, admin, cluster },
+  data,
+  listeners,
+  authentication,
+  authorization,
+  protection,
+  devices,
+  logger,
+  log,
+  databases,
+  groups,
+  mqtt,
+  sessions,
+  store,
+  admin,
+  cluster,
 };
 
 /** The configuration of a node: plain data, all defaults filled in. */

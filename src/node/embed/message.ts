@@ -55,11 +55,11 @@ export const payloadRule: Rule = {
 export function messageOf(ttv: Ttv): InsideMessage {
   const { topic, qos, retain, publisher, timeUs, form, frame, expiryOffset } = ttv;
   const facts = { topic, qos, retain, publisher, timeUs };
-  if (form === "raw") return { ...facts, payload: Buffer.from(frame), properties: {} };
+  if (form === "raw") return { payload: Buffer.from(frame), properties: {}, ...facts };
   const stored = { bytes: frame, version: form === "v5" ? 5 : 4, expiryOffset } as const;
   const payload = Buffer.from(framePayload(stored));
   const properties = form === "v5" ? frameProperties(stored) : {};
-  return { ...facts, payload, properties };
+  return { payload, properties, ...facts };
 }
 
 /** In the form in which the broker publishes by itself. */
@@ -71,7 +71,12 @@ export function frameOf(
   const bytes = Buffer.from(payload as Uint8Array);
   const frame = createFrame({ topic, payload: bytes, qos, retain, properties });
   return {
-    ...{ topic, qos, retain, delayS: 0, version: 5, frame: frame.bytes },
+    topic,
+    qos,
+    retain,
+    delayS: 0,
+    version: 5,
+    frame: frame.bytes,
     messageExpiryS: properties.messageExpiryS,
     expiryOffset: frame.expiryOffset,
   };

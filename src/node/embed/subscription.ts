@@ -108,7 +108,11 @@ export async function openSubscription(
   try {
     const results = await session.subscribe(
       filters.map((filter) => ({
-        ...{ filter, qos, noLocal: false, retainAsPublished: true, identifier: 0 },
+        filter,
+        qos,
+        noLocal: false,
+        retainAsPublished: true,
+        identifier: 0,
         retainHandling: !retained ? 2 : sessionPresent ? 1 : 0,
       })),
     );

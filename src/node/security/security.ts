@@ -176,8 +176,10 @@ export class Security {
     const listener = this.#settings.listeners[name] as Settings["listeners"][string];
     const { connectionsMax, connectRate, messageRate, byteRateBytes } = listener;
     const limits = {
-      ...{ connectionsMax, connectsPerS: connectRate },
-      ...{ messagesPerS: messageRate, bytesPerS: byteRateBytes },
+      connectionsMax,
+      connectsPerS: connectRate,
+      messagesPerS: messageRate,
+      bytesPerS: byteRateBytes,
     };
     return { name, auth: this.#chain(chainOf(this.#settings, listener)), limits };
   }

@@ -76,7 +76,7 @@ export class DiskQueue {
     const place = { shard: this.#group, epoch: this.#epoch, index: index + 1 };
     for (;;) {
       try {
-        await appendDurably(this.#log, { ...place, term, ...cut });
+        await appendDurably(this.#log, { term, ...cut, ...place });
         return;
       } catch (error) {
         if (!isCodedError(error, "LOG_PENDING_FULL")) throw error;

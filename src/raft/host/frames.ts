@@ -116,7 +116,8 @@ export function decodeLetters(body: Buffer): Letter[] | undefined {
     if (count > lettersMax) return undefined;
     const letters: Letter[] = [];
     for (let left = count; left > 0; left--) {
-      letters.push({ ...readAddress(reader), message: reader.bytes() });
+      const { group, epoch, incarnation } = readAddress(reader);
+      letters.push({ group, epoch, incarnation, message: reader.bytes() });
     }
     return letters;
   });
@@ -222,11 +223,10 @@ export function encodeNote(note: GroupAddress & { node: number; data: Uint8Array
 }
 
 export function decodeNote(body: Buffer): Note | undefined {
-  return read(body, (reader) => ({
-    ...readAddress(reader),
-    node: reader.varint(),
-    data: reader.bytes(),
-  }));
+  return read(body, (reader) => {
+    const { group, epoch, incarnation } = readAddress(reader);
+    return { group, epoch, incarnation, node: reader.varint(), data: reader.bytes() };
+  });
 }
 
 function writeAddress(writer: ByteWriter, address: GroupAddress): ByteWriter {

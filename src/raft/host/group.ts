@@ -152,7 +152,7 @@ export class Group {
     const state = this.#failure ? "failed" : this.#isRemoved ? "removed" : up;
     const { id: group } = this;
     const failure = this.#failure;
-    return { ...this.#raft.status(), group, epoch, incarnation, state, failure };
+    return { group, epoch, incarnation, state, failure, ...this.#raft.status() };
   }
 
   /**

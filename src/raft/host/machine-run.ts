@@ -120,6 +120,7 @@ export class MachineRun {
 
 export function positionAfter(before: SnapshotMeta, entry: Entry): SnapshotMeta {
   const { index, term } = entry;
-  if (entry.kind !== "membership") return { ...before, index, term };
+  const { configuration, configurationIndex } = before;
+  if (entry.kind !== "membership") return { index, term, configuration, configurationIndex };
   return { index, term, configuration: entry.configuration, configurationIndex: index };
 }

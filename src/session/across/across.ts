@@ -87,7 +87,8 @@ export class Across {
     this.#parts = parts;
     const { nodes, attached } = parts;
     this.#presence = new Presence({
-      ...{ context: parts.context, nodes },
+      context: parts.context,
+      nodes,
       arrivedUs: (clientId) => attached.get(clientId)?.arrivedUs,
       inMemory: function* () {
         for (const session of attached.values()) if (!session.durable) yield session;

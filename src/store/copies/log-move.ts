@@ -21,7 +21,10 @@ export class LogMove {
     let end = (): void => undefined;
     const nothing = async (): Promise<void> => undefined;
     return {
-      ...{ rows, counts, settle: nothing, abandon: nothing },
+      rows,
+      counts,
+      settle: nothing,
+      abandon: nothing,
       leave: () => {
         this.over = new Promise((resolve) => {
           end = resolve;

@@ -92,8 +92,11 @@ function decodeNote(reader: ByteReader): StagingNote {
   const slabs: StagedSlab[] = [];
   for (let left = reader.varint(); left > 0; left--) {
     slabs.push({
-      ...{ number: reader.u32(), pack: reader.varint() },
-      ...{ fromUs: reader.u64(), toUs: reader.u64(), origin: reader.string() },
+      number: reader.u32(),
+      pack: reader.varint(),
+      fromUs: reader.u64(),
+      toUs: reader.u64(),
+      origin: reader.string(),
       after: Buffer.from(reader.bytes()),
       proofs: reader.u8() === 0 ? undefined : readProofs(reader),
     });

@@ -101,7 +101,13 @@ export class GenerationTable {
     }
     this.#nextNumber = number + 1;
     const next: Generation = {
-      ...{ number, layout, pack: 0, fromUs, toUs: undefined, firstUs: 0, state: "current" },
+      number,
+      layout,
+      pack: 0,
+      fromUs,
+      toUs: undefined,
+      firstUs: 0,
+      state: "current",
       streams: new Map(),
     };
     this.#generations.push(next);

@@ -103,8 +103,10 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   readonly #proposed = new Map<string, Version>();
   readonly #queue: Decision[] = [];
   readonly #transactions = new TransactionRunner({
-    ...{ get: (key) => this.get(key), list: (prefix, options) => this.list(prefix, options) },
-    ...{ commit: (commit) => this.#commit(commit), afterConflict: () => this.#afterConflict() },
+    get: (key) => this.get(key),
+    list: (prefix, options) => this.list(prefix, options),
+    commit: (commit) => this.#commit(commit),
+    afterConflict: () => this.#afterConflict(),
     readUs: () => this.appliedUs,
   });
   /** Those who wait for what was proposed when they came, in order. */
@@ -282,7 +284,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.#writers.decideOpen(name, this.appliedUs);
     return new Promise((resolve, reject) => {
       const timeUs = this.shard.cook({
-        ...{ kind: mapItemKind.openWriter, sizeBytes },
+        kind: mapItemKind.openWriter,
+        sizeBytes,
         encode: (writer) => void writer.string(name),
         done: (error) => (error === undefined ? resolve(timeUs) : reject(error)),
       });
@@ -531,7 +534,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     const old = this.#slab;
     const copied = facts.filter(([key]) => key[0] === rowPrefix.writer);
     return {
-      ...{ rows: async () => [...staged.rows, ...copied], counts: staged.counts },
+      rows: async () => [...staged.rows, ...copied],
+      counts: staged.counts,
       leave: async () => undefined,
       enter: async () => {
         const writers = await loadWriters();

@@ -103,8 +103,8 @@ export class MapSlab {
     const start = encodeMapKey(prefix);
     const { afterKey, countMax } = options;
     const from = afterKey === undefined ? { gte: start } : { gt: encodeMapKey(afterKey) };
-    const end = start.length === 0 ? {} : { lt: prefixEnd(start) };
-    const cursor = await this.#kv.cursor({ ...from, ...end });
+    const range = start.length === 0 ? from : { lt: prefixEnd(start), ...from };
+    const cursor = await this.#kv.cursor(range);
     const entries: MapEntry[] = [];
     try {
       while (entries.length < countMax) {
@@ -137,7 +137,7 @@ export class MapSlab {
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const from =
       afterKey === undefined ? { gte: childrenOf(level) } : { gt: encodeMapKey(afterKey) };
-    const cursor = await this.#kv.cursor({ ...from, lt: afterSubtree(level) });
+    const cursor = await this.#kv.cursor({ lt: afterSubtree(level), ...from });
     const entries: MapEntry[] = [];
     try {
       const keysRead = await scanMatching(cursor, level, filter.split("/"), (key, value) => {

@@ -70,7 +70,7 @@ class RowFollow implements MapWatcher {
     const touched = new Map<string, boolean>();
     this.#touched = touched;
     for (let from: { afterKey?: string } = {}; ; ) {
-      const page = await this.#shard.list(this.#prefix, { ...from, countMax: this.#pageMax });
+      const page = await this.#shard.list(this.#prefix, { countMax: this.#pageMax, ...from });
       // The rows were exchanged meanwhile: the listing that began then says what is there.
       if (this.#touched !== touched) return this.#listing;
       for (const { key, value } of page) {

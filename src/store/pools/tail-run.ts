@@ -85,7 +85,7 @@ export class TailRun implements TtvRun {
       expiryUs: 0,
       expiryOffset: 0,
       frame: this.frames.subarray(this.frameStart(index), this.frameStart(index + 1)),
-      ref: { ...this.ref, timeUs },
+      ref: { timeUs, ...this.ref },
     };
     this.#ttvs[index] = ttv;
     return ttv;

@@ -74,8 +74,13 @@ export class BlockReader {
     this.counters.blocksLost++;
     const quarantinePath = bytes === undefined ? undefined : await this.#keep(stores, row, bytes);
     this.#parts.logger.error("store.block_lost", {
-      ...{ slab: stores.path, stream: row.stream, fromUs: row.firstTimeUs, toUs: row.lastTimeUs },
-      ...{ count: row.count, reason, quarantinePath },
+      slab: stores.path,
+      stream: row.stream,
+      fromUs: row.firstTimeUs,
+      toUs: row.lastTimeUs,
+      count: row.count,
+      reason,
+      quarantinePath,
     });
     return new LostBatch(row);
   }

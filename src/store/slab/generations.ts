@@ -109,7 +109,9 @@ export class Generations {
     this.#table = table;
     this.#dropped = new DroppedSpans(saved.dropped);
     this.packs = new Packs({
-      ...{ table, shelf: this.#shelf, create: (name) => this.#create(name) },
+      table,
+      shelf: this.#shelf,
+      create: (name) => this.#create(name),
       makeSlab: (stores, lts, span) => this.#makeSlab(stores, lts, span),
       onSwitched: (number) => {
         this.#trust.switched(number);
@@ -482,10 +484,8 @@ export class Generations {
     const stores = await this.#create({ number: next, pack: 0 });
     const { number } = this.#table.rotate(fromUs, layoutName);
     const lts = createLts(this.#parts.lts());
-    const slab = this.#makeSlab(stores, lts, {
-      ...{ ...freshSpan, generation: number, fromUs },
-      writtenUs: fromUs - 1,
-    });
+    const span = { ...freshSpan, generation: number, fromUs, writtenUs: fromUs - 1 };
+    const slab = this.#makeSlab(stores, lts, span);
     slab.remember(lts.records(), fromUs);
     this.#adopt(slab);
   }
@@ -531,10 +531,11 @@ export class Generations {
 
   #makeSlab(stores: SlabStores, lts: Lts, span: LogSlabSpan): LogSlab {
     const { reader, logger, phase, onMemory, openSlabs } = this.#parts;
+    const handedOn = { stores, lts, reader, logger, phase };
     const slab: LogSlab = new LogSlab(
       {
-        ...{ stores, lts, reader, logger, phase },
         loadLts: () => loadLtsOf(stores, this.#parts.lts()),
+        ...handedOn,
         onMemory: (deltaBytes) => {
           this.#memoryBytes += deltaBytes;
           onMemory(deltaBytes);

@@ -1,0 +1,18 @@
+// Objects that are alike must be alike to V8 too, or each use of one is a miss of its inline caches
+// (docs/decisions/052-shapes.md). Time differs from machine to machine, the number of hidden classes does not.
+
+import { execFile } from "node:child_process";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { expect, test } from "vitest";
+
+const program = fileURLToPath(new URL("programs/shapes.mjs", import.meta.url));
+const clients = 200;
+
+test("no connection and no session has a hidden class of its own", async () => {
+  const { stdout } = await promisify(execFile)(process.execPath, [program, String(clients)]);
+  const { before, gained } = JSON.parse(stdout) as { before: number; gained: number };
+  expect(before).toBeGreaterThan(1_000);
+  // Half of the sessions are durable: one class for each of either kind would show.
+  expect(gained).toBeLessThan(clients / 2);
+});
