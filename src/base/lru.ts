@@ -11,22 +11,36 @@ export interface Lru<V extends object> {
   readonly count: number;
 }
 
+/** Tables of fewer entries are not worth making anew. */
+const shrinkCountMin = 1_024;
+
 /** A cache bounded by the bytes of its values and keys, as `sizeOf` counts them. */
 export function createLru<V extends object>(
   bytesMax: number,
   sizeOf: (value: V, key: string) => number,
 ): Lru<V> {
-  const cache = new LRUCache<string, V>({
+  const options = {
     maxSize: Math.max(1, bytesMax),
-    sizeCalculation: (value, key) => Math.max(1, sizeOf(value, key)),
-  });
+    sizeCalculation: (value: V, key: string) => Math.max(1, sizeOf(value, key)),
+  };
+  let cache = new LRUCache<string, V>(options);
+  let countHighest = 0;
+  // The package keeps its tables as long as they ever were.
+  const shrink = (): void => {
+    const entries = cache.dump();
+    cache = new LRUCache<string, V>(options);
+    cache.load(entries);
+    countHighest = cache.size;
+  };
   return {
     get: (key) => cache.get(key),
     set: (key, value) => {
       cache.set(key, value);
+      countHighest = Math.max(countHighest, cache.size);
     },
     delete: (key) => {
       cache.delete(key);
+      if (countHighest >= shrinkCountMin && cache.size < countHighest / 8) shrink();
     },
     clear: () => cache.clear(),
     get sizeBytes() {

@@ -121,7 +121,7 @@ export class LedLog implements LogReplica {
     const notNow = this.#refusal(stamp, request);
     if (notNow !== undefined) return done(notNow, 0, 0);
     if (request.kind === "append" && isPlain(request)) {
-      // Not a spread, which would give each its own hidden class (docs/decisions/052-shapes.md).
+      // Not a spread, which would give each its own hidden class (docs/decisions/053-shapes.md).
       const stamped = Object.assign({}, request.request, { writer: stamp });
       return log.append(stamped, (error, outcome) => {
         done(error, outcome?.kind === "stored" ? outcome.timeUs : 0, 0);

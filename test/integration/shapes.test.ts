@@ -1,5 +1,5 @@
 // Objects that are alike must be alike to V8 too, or each use of one is a miss of its inline caches
-// (docs/decisions/052-shapes.md). Time differs from machine to machine, the number of hidden classes does not.
+// (docs/decisions/053-shapes.md). Time differs from machine to machine, the number of hidden classes does not.
 
 import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";

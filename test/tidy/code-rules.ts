@@ -106,7 +106,7 @@ export function testTimeRule(tree: FileTree): Fault[] {
   return faults;
 }
 
-/** `{ ...{ a, b }, c }` saves lines and costs forty times as much (docs/decisions/052-shapes.md). */
+/** `{ ...{ a, b }, c }` saves lines and costs forty times as much (docs/decisions/053-shapes.md). */
 export function spreadsRule(tree: FileTree): Fault[] {
   const message = "a literal is spread: write its fields out";
   return codeIn(tree, "src").flatMap((path) =>

@@ -18,6 +18,8 @@ import { decodeMapValue, encodeMapValue, type Version } from "./value.ts";
 
 /** Read cache of a shard. Offline sessions do not stay in it for long. */
 const cacheBytesMax = 16 * 1024 * 1024;
+/** Of keys that are not there. Clients make them up without end: they push out no row that is. */
+const absentBytesMax = 256 * 1024;
 const versionOverheadBytes = 128;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
@@ -36,6 +38,7 @@ export class MapSlab {
   readonly #copier: MapCopier | undefined;
   readonly #overlay = new Map<string, Version>();
   readonly #cache: Lru<Version> = createLru(cacheBytesMax, bytesOf);
+  readonly #absent: Lru<Version> = createLru(absentBytesMax, bytesOf);
   readonly #loads = new Map<string, Load>();
   #writing: Promise<void> | undefined;
   #closed = false;
@@ -66,6 +69,7 @@ export class MapSlab {
     this.#copier?.changed(key);
     this.#onMemory(bytesOf(version, key) - beforeBytes);
     this.#cache.delete(key);
+    this.#absent.delete(key);
     const load = this.#loads.get(key);
     if (load !== undefined) load.overtaken = true;
     this.#kick();
@@ -73,7 +77,7 @@ export class MapSlab {
 
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
-    return this.#overlay.get(key) ?? this.#cache.get(key);
+    return this.#overlay.get(key) ?? this.#cache.get(key) ?? this.#absent.get(key);
   }
 
   /** The applied version; brings it into the cache. */
@@ -203,7 +207,7 @@ export class MapSlab {
       if (newer !== undefined) return newer;
       if (load.overtaken) continue;
       const version: Version = row === undefined ? absent : decodeMapValue(row);
-      this.#cache.set(key, version);
+      (row === undefined ? this.#absent : this.#cache).set(key, version);
       return version;
     }
   }

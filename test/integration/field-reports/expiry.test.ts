@@ -18,7 +18,6 @@ import {
   pubrel,
   subscribe4,
   subscribe5,
-  unsubscribe5,
 } from "../../support/mqtt-bytes.ts";
 import { numbers, pause, publishNumbered } from "../../support/numbered-run.ts";
 import type { RawClient } from "../../support/raw-client.ts";
@@ -201,24 +200,11 @@ async function compacted(operator: ReturnType<typeof createAdminClient>): Promis
   }
 }
 
-/** What is looked up of retained messages is remembered, up to 16 MiB a shard: fills that up. */
-async function rememberAbsent(own: LaunchedBroker): Promise<void> {
-  const { client } = await own.connect("looks up");
-  for (let round = 1; round <= 1000; round++) {
-    const filters = Array.from({ length: 50 }, () => `absent/${randomBytes(1000).toString("hex")}`);
-    const asked = filters.map((filter): [string, number] => [filter, 1]);
-    client.send(subscribe5(round, asked));
-    await client.expect("suback", 30_000);
-    client.send(unsubscribe5(round, filters));
-    await client.expect("unsuback", 30_000);
-  }
-  client.drop();
-  await client.close();
-}
-
 test("R14: of clients with random ids that never come back nothing stays behind their expiry", async () => {
   const count = isLong ? 100_000 : 300;
   const expiryS = isLong ? 60 : 1;
+  // Few sessions show on the disk only with long filters.
+  const filterBytes = isLong ? 8 : 1000;
   // What the log keeps for later use shows in the short run too; the ballast would hide much else.
   const segmentBytes = isLong ? "8MiB" : "256KiB";
   const args = ["--admin-port", "0", "--set", "data.ballast=0"];
@@ -237,7 +223,7 @@ test("R14: of clients with random ids that never come back nothing stays behind 
               connect({ clientId: `${name} ${at + n}`, clean: false, properties: expiry }),
               subscribe5(1, [
                 ["r14", 1],
-                [`${at + n}/${randomBytes(1000).toString("hex")}`, 1],
+                [`${at + n}/${randomBytes(filterBytes).toString("hex")}`, 1],
               ]),
             ),
           );
@@ -260,7 +246,6 @@ test("R14: of clients with random ids that never come back nothing stays behind 
   const { client: present } = await own.resume("present", { expiryS });
   expect(await total()).toBe(1);
   present.drop();
-  if (isLong) await rememberAbsent(own);
   await comeAndGo("warm", isLong ? 5000 : 100);
   await gone();
   await compacted(operator);
@@ -284,6 +269,7 @@ test("R14: of clients with random ids that never come back nothing stays behind 
     await pause(5000);
     grownBytes = await grown();
   }
+  console.log(`R14: ${count} sessions; heap ${heapBytes} bytes before, ${grownBytes} more after`);
   expect(grownBytes).toBeLessThan(growthMax);
   // The disk was another matter while they were there, and is what it was behind a compaction.
   expect(loadedBytes).toBeGreaterThan(1.2 * diskBytes);
