@@ -36,7 +36,8 @@ type Armed = { cancel: Cancel | undefined; dueUs: number; sweeping: boolean; aga
 
 /** A real timer waits at most this long, so that what it computes stays exact. */
 const timerMsMax = 2 ** 31 - 1;
-/** Deadlines read at a time. */
+/** Deadlines read at a time: few first, since most sweeps find one or two that are due. */
+const duePageMin = 8;
 const duePageMax = 256;
 
 export class SessionTimers {
@@ -129,8 +130,8 @@ export class SessionTimers {
     const lanes = new Lanes(settings.timerJobsMax);
     let failed = false;
     let from = this.#listFrom();
-    for (;;) {
-      const page = await shard.list(duePrefix, { countMax: duePageMax, ...from });
+    for (let countMax = duePageMin; ; countMax = Math.min(2 * countMax, duePageMax)) {
+      const page = await shard.list(duePrefix, { countMax, ...from });
       for (const entry of page) {
         if (this.#stopped) return;
         const dueUs = dueOfKey(entry.key);
@@ -143,7 +144,7 @@ export class SessionTimers {
         });
       }
       const last = page.at(-1);
-      if (last === undefined || page.length < duePageMax || dueOfKey(last.key) > nowUs) break;
+      if (last === undefined || page.length < countMax || dueOfKey(last.key) > nowUs) break;
       from = { afterKey: last.key };
     }
     await lanes.idle();

@@ -353,3 +353,23 @@ describe("wills", () => {
 function allKeys(world: World): string[] {
   return world.store.stateShards.flatMap((shard) => shard.keys());
 }
+
+test("R14: deadlines that fall due one by one cost a few rows each, however many lie behind", async () => {
+  const world = await World.start();
+  const count = 400;
+  for (let n = 0; n < count; n++) {
+    await (await world.client(`c${n}`).connect({ expiryS: 1_000 + n })).drop();
+  }
+  let rows = 0;
+  for (const shard of world.store.stateShards) {
+    const list = shard.list.bind(shard);
+    shard.list = async (prefix, options) => {
+      const page = await list(prefix, options);
+      if (prefix === "due/") rows += page.length;
+      return page;
+    };
+  }
+  await world.advance(2_000_000);
+  expect(world.sessions.counts().durable).toBe(0);
+  expect(rows).toBeLessThan(10 * count);
+});

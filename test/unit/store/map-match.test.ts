@@ -126,3 +126,16 @@ describe("match", () => {
     }
   });
 });
+
+test("few absent keys are remembered, and none that has come since", async () => {
+  const { bench, slab } = await slabWith(["there"]);
+  const absent = (n: number): string => `${n} ${"x".repeat(1_000)}`;
+  for (let n = 0; n < 300; n++) await bench.run(slab.load(absent(n)));
+  expect(slab.peek(absent(0))).toBeUndefined();
+  expect(slab.peek(absent(299))).toEqual({ timeUs: 0, value: undefined });
+  expect(slab.peek("there")?.value).toEqual(value);
+  // Too large for the cache of rows, which would hide an absence that was kept.
+  slab.set(absent(299), { timeUs: 2, value: Buffer.alloc(16 * 2 ** 20) });
+  await bench.run(slab.sync());
+  expect(slab.peek(absent(299))).toBeUndefined();
+});
