@@ -24,18 +24,22 @@ export class EarlyStores {
   readonly #store: StoreEarly;
   readonly #stored = new WeakMap<Uint8Array, Stored>();
   #authorize: AuthorizePublish;
+  /** What Aedes calls; undefined once released. */
+  #outermost: AuthorizePublish | undefined;
 
   /** REQUIRES: the broker has `authorizePublish`. Setting another one later works as before. */
   constructor(broker: AedesBroker, store: StoreEarly) {
     this.#broker = broker;
     this.#store = store;
     this.#authorize = broker.authorizePublish as AuthorizePublish;
+    this.#outermost = this.#around(this.#authorize);
     Object.defineProperty(broker, "authorizePublish", {
       configurable: true,
       enumerable: true,
-      get: () => this.#authorizeAndStore,
+      get: () => this.#outermost,
       set: (authorize: AuthorizePublish) => {
         this.#authorize = authorize;
+        this.#outermost = this.#around(authorize);
       },
     });
   }
@@ -47,9 +51,19 @@ export class EarlyStores {
 
   /** Gives the broker its own function back. */
   release(): void {
+    this.#outermost = undefined;
     const value = this.#authorize;
     const own = { configurable: true, enumerable: true, writable: true, value };
     Object.defineProperty(this.#broker, "authorizePublish", own);
+  }
+
+  /** A program may keep the function and ask it from the next one: only the last word stores. */
+  #around(authorize: AuthorizePublish): AuthorizePublish {
+    const around: AuthorizePublish = (client, packet, done) => {
+      if (around === this.#outermost) this.#authorizeAndStore(client, packet, done);
+      else authorize.call(this.#broker, client, packet, done);
+    };
+    return around;
   }
 
   readonly #authorizeAndStore: AuthorizePublish = (client, packet, done) => {

@@ -10,6 +10,7 @@
 
 import { type Cancel, type Clock, systemClock } from "../base/index.ts";
 import { FilterTrie, parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import { checkOptions, demand } from "./arguments.ts";
 import { aedesErrors } from "./errors.ts";
 import { decodePacket, encodePacket } from "./records.ts";
 import type { AedesPacket } from "./types.ts";
@@ -81,11 +82,12 @@ export class FlagstoneEmitter {
   #pending = 0;
   #number = 0;
 
-  constructor(
-    client: MqttBusClient,
-    { prefix = "aedes-bus", id, pendingMax = 10_000 }: EmitterOptions,
-    clock: Clock = systemClock,
-  ) {
+  constructor(client: MqttBusClient, options: EmitterOptions, clock: Clock = systemClock) {
+    const call = "FlagstoneEmitter";
+    demand(typeof client?.publish === "function", call, "it wants a client of MQTT.js");
+    checkOptions(call, options, { id: "string", prefix: "string", pendingMax: "number" });
+    const { prefix = "aedes-bus", id, pendingMax = 10_000 } = options;
+    demand(Boolean(id), call, 'the option "id" is missing');
     this.#clock = clock;
     this.#client = client;
     this.#prefix = `${prefix}/`;

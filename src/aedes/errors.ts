@@ -33,6 +33,12 @@ export const aedesErrors = defineErrors({
     message: "the source cannot be read: {reason}",
     help: "Give an open database of the kind that the reader is for.",
   },
+  argumentInvalid: {
+    code: "AEDES_ARGUMENT_INVALID",
+    kind: "invalid",
+    message: "{call}: {reason}",
+    help: "The call is wrong, and nothing was done: change it as the message says.",
+  },
   nameInvalid: {
     code: "AEDES_NAME_INVALID",
     kind: "invalid",

@@ -2,9 +2,12 @@
 // wills and QoS 2 packets, in this order, with progress. Nothing of the source is changed.
 //
 // A source is a reader of a stored format (`level`, `redis`, `mongodb` in sources.ts) or any list of
-// items. Copying again is safe for all but queues: a client whose queue is not empty here is left
-// alone, so that a run that was broken off and begun anew doubles nothing of the clients it did.
+// items. Copying again goes on where a run was broken off: a queue that is here the beginning of the
+// source's gets the rest, one that holds anything else is left alone.
 
+import { crc32, isCodedError, toError } from "../base/index.ts";
+import { checkOptions } from "./arguments.ts";
+import { aedesErrors } from "./errors.ts";
 import type { StorePersistence } from "./persistence.ts";
 import type { AedesPacket, AedesSubscription } from "./types.ts";
 
@@ -28,7 +31,7 @@ export type MigrationSource = {
 };
 
 export type MigrationCounts = Readonly<Record<MigrationItem["kind"], number>> & {
-  /** Queued packets of clients that had a queue here before. */
+  /** Queued packets that are here already, or whose client has another queue here. */
   readonly skipped: number;
 };
 
@@ -47,11 +50,13 @@ export async function migrate(
   target: StorePersistence,
   options: MigrationOptions = {},
 ): Promise<MigrationCounts> {
+  const types = { dryRun: "boolean", onProgress: "function", progressEvery: "number" };
+  checkOptions("migrate", options, types);
   const { dryRun = false, onProgress = () => undefined, progressEvery = 1000 } = options;
   const counts = { subscription: 0, queued: 0, inbound: 0, retained: 0, will: 0, skipped: 0 };
   const copier = new Copier(target, dryRun);
   let items = 0;
-  for await (const item of source.items()) {
+  for await (const item of itemsOf(source)) {
     if (await copier.copy(item)) counts[item.kind]++;
     else counts.skipped++;
     items++;
@@ -61,11 +66,26 @@ export async function migrate(
   return counts;
 }
 
+async function* itemsOf(source: MigrationSource): AsyncGenerator<MigrationItem> {
+  try {
+    yield* source.items();
+  } catch (error) {
+    if (isCodedError(error)) throw error;
+    throw aedesErrors.migrationSource({ reason: toError(error).message }, error);
+  }
+}
+
+/** Enough of a queued packet to know it again. */
+function markOf({ cmd, topic, payload, messageId }: AedesPacket): number {
+  if (cmd === "pubrel") return crc32(`pubrel ${messageId}`);
+  return crc32(payload ?? "", crc32(`${messageId ?? ""} ${topic}`));
+}
+
 class Copier {
   readonly #target: StorePersistence;
   readonly #dryRun: boolean;
-  /** Clients of this run, and whether their queues are copied. */
-  readonly #queues = new Map<string, boolean>();
+  /** By client: marks of what is here and is yet to come from the source, the next one last. */
+  readonly #queues = new Map<string, number[] | "other">();
 
   constructor(target: StorePersistence, dryRun: boolean) {
     this.#target = target;
@@ -74,7 +94,8 @@ class Copier {
 
   /** False: left alone. */
   async copy(item: MigrationItem): Promise<boolean> {
-    if (item.kind === "queued" && !(await this.#isQueueNew(item.clientId))) return false;
+    if (item.kind === "queued" && !(await this.#isMissing(item.clientId, item.packet)))
+      return false;
     if (!this.#dryRun) await this.#write(item);
     return true;
   }
@@ -85,7 +106,7 @@ class Copier {
       case "subscription":
         return target.addSubscriptions({ id: item.clientId }, [item.subscription]);
       case "queued":
-        return this.#writeQueued(item.clientId, item.packet);
+        return target.restoreQueued(item.clientId, item.packet);
       case "inbound":
         return target.incomingStorePacket({ id: item.clientId }, item.packet);
       case "retained":
@@ -95,33 +116,17 @@ class Copier {
     }
   }
 
-  /** A packet keeps the message id under which it was sent: its client may know it. */
-  async #writeQueued(clientId: string, packet: AedesPacket): Promise<void> {
-    const { messageId } = packet;
-    const client = { id: clientId };
-    if (packet.cmd === "pubrel") {
-      // Its message is done with; a name is needed for the moment between the two calls.
-      const name = { brokerId: "migration", brokerCounter: messageId ?? 0 };
-      await this.#target.outgoingEnqueue({ clientId }, { topic: "", qos: 2, ...name });
-      await this.#target.outgoingUpdate(client, { cmd: "publish", messageId, ...name });
-      await this.#target.outgoingUpdate(client, { cmd: "pubrel", messageId });
-      return;
-    }
-    await this.#target.outgoingEnqueue({ clientId }, packet);
-    if (typeof messageId === "number") await this.#target.outgoingUpdate(client, packet);
+  async #isMissing(clientId: string, packet: AedesPacket): Promise<boolean> {
+    const marks = this.#queues.get(clientId) ?? (await this.#readMarks(clientId));
+    if (marks === "other") return false;
+    const mark = marks.pop();
+    this.#queues.set(clientId, mark === undefined || mark === markOf(packet) ? marks : "other");
+    return mark === undefined;
   }
 
-  async #isQueueNew(clientId: string): Promise<boolean> {
-    let isNew = this.#queues.get(clientId);
-    if (isNew === undefined) {
-      const stream = this.#target.outgoingStream({ id: clientId });
-      isNew = true;
-      for await (const _ of stream) {
-        isNew = false;
-        break;
-      }
-      this.#queues.set(clientId, isNew);
-    }
-    return isNew;
+  async #readMarks(id: string): Promise<number[]> {
+    const marks: number[] = [];
+    for await (const packet of this.#target.outgoingStream({ id })) marks.push(markOf(packet));
+    return marks.reverse();
   }
 }

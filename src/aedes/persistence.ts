@@ -9,11 +9,12 @@ import { Readable } from "node:stream";
 import { isCodedError, type Logger, silentLogger } from "../base/index.ts";
 import type { MapWrite, Store } from "../store/index.ts";
 import { matches, parseTopicFilter, splitTopic, type TopicFilter } from "../topic/index.ts";
+import { demand } from "./arguments.ts";
 import { Bodies } from "./bodies.ts";
 import { EarlyStores, type Stored } from "./early.ts";
 import { aedesErrors } from "./errors.ts";
 import { Inbox } from "./inbox.ts";
-import { Turns } from "./lock.ts";
+import { KeyedLock, Turns } from "./lock.ts";
 import { Queues } from "./queues.ts";
 import { decodePacket, encodePacket } from "./records.ts";
 import { AedesState } from "./state.ts";
@@ -46,6 +47,12 @@ export type PersistenceComponents = {
 const namePattern = /^[A-Za-z0-9_-]{1,64}$/;
 const anyFilter = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 
+/** @throws AEDES_NAME_INVALID, AEDES_ARGUMENT_INVALID. */
+export function checkValues({ name = "default", acks = "durable" }: PersistenceOptions): void {
+  if (!namePattern.test(name)) throw aedesErrors.nameInvalid({ name: JSON.stringify(name) });
+  demand(acks === "durable" || acks === "early", "a persistence", '"acks" is "durable" or "early"');
+}
+
 export class StorePersistence {
   readonly #components: PersistenceComponents;
   readonly #logger: Logger;
@@ -56,14 +63,16 @@ export class StorePersistence {
   readonly #inbox: Inbox;
   /** Publishes of one client are stored in their order. */
   readonly #turns = new Turns();
+  /** A delete reads first: a will that is put meanwhile must not go with it. */
+  readonly #willLock = new KeyedLock();
   #broker: AedesBroker | undefined;
   #early: EarlyStores | undefined;
   #destroyed: Promise<void> | undefined;
 
-  /** @throws AEDES_NAME_INVALID. */
+  /** @throws as `checkValues`. */
   constructor(components: PersistenceComponents, options: PersistenceOptions = {}) {
     const { name = "default", acks = "durable", logger = silentLogger } = options;
-    if (!namePattern.test(name)) throw aedesErrors.nameInvalid({ name: JSON.stringify(name) });
+    checkValues(options);
     this.#components = components;
     this.#logger = logger;
     this.#acks = acks;
@@ -185,6 +194,11 @@ export class StorePersistence {
     await this.#queues.enqueue([receiver.clientId], packet);
   }
 
+  /** A packet or a PUBREL as another persistence had queued it, with the id that it was sent under. */
+  async restoreQueued(clientId: string, packet: AedesPacket): Promise<void> {
+    await this.#queues.restore(clientId, packet);
+  }
+
   /** One body for all, one copy for each client. */
   async outgoingEnqueueCombi(
     receivers: ReadonlyArray<{ clientId: string }>,
@@ -272,15 +286,14 @@ export class StorePersistence {
   async putWill(client: AedesClient, packet: AedesPacket): Promise<void> {
     packet.brokerId = this.#broker?.id;
     packet.clientId = client.id;
-    await this.#state.write([
-      { key: this.#state.keys.will(client.id), value: encodePacket(packet) },
-    ]);
+    await this.restoreWill(client.id, packet);
   }
 
   /** A will as another persistence had it: the broker that it names is that of then. */
   async restoreWill(clientId: string, packet: AedesPacket): Promise<void> {
     const value = encodePacket({ ...packet, clientId });
-    await this.#state.write([{ key: this.#state.keys.will(clientId), value }]);
+    const key = this.#state.keys.will(clientId);
+    await this.#willLock.run(clientId, () => this.#state.write([{ key, value }]));
   }
 
   async getWill(client: AedesClient): Promise<AedesPacket | undefined> {
@@ -290,6 +303,10 @@ export class StorePersistence {
 
   /** A will that another broker has put since then stays. */
   async delWill(client: AedesClient): Promise<AedesPacket | undefined> {
+    return this.#willLock.run(client.id, () => this.#deleteWill(client));
+  }
+
+  async #deleteWill(client: AedesClient): Promise<AedesPacket | undefined> {
     const will = await this.getWill(client);
     const { brokerId } = client;
     if (will === undefined || (brokerId !== undefined && will.brokerId !== brokerId))

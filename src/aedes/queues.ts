@@ -77,6 +77,24 @@ export class Queues {
     return orders;
   }
 
+  /** Queues what may have been sent before, with its message id, in one entry of the log. */
+  async restore(client: string, packet: AedesPacket): Promise<void> {
+    const writes: MapWrite[] = [];
+    const body = packet.cmd === "pubrel" ? undefined : this.#bodies.share(packet, 1, writes);
+    const order = this.#state.takeNumber(writes);
+    const { brokerId = earlyBrokerId, brokerCounter = order } = packet;
+    const messageId = packet.messageId ?? undefined;
+    const entry: QueueEntry =
+      body === undefined
+        ? releaseEntry(messageId)
+        : { kind: "publish", messageId, brokerId, brokerCounter, body };
+    writes.push({ key: this.#entryKey(client, order), value: encodeEntry(entry) });
+    if (messageId !== undefined) {
+      writes.push({ key: this.#state.keys.sent(client, messageId), value: encodeNumber(order) });
+    }
+    await this.#write(writes, body);
+  }
+
   /** The packets that stand there have this name now. */
   rename(orders: ReadonlyMap<string, number>, { brokerId, brokerCounter }: AedesPacket): void {
     if (brokerId === undefined || brokerCounter === undefined) return;
@@ -106,9 +124,7 @@ export class Queues {
         const isReleased = isRelease && entry.kind === "publish";
         if (isReleased) await this.#bodies.release(entry.body, writes);
         const { messageId } = packet;
-        const changed: QueueEntry = isRelease
-          ? { kind: "release", messageId, brokerId: undefined, brokerCounter: 0, body: 0 }
-          : { ...entry, messageId };
+        const changed: QueueEntry = isRelease ? releaseEntry(messageId) : { ...entry, messageId };
         writes.push({ key: this.#entryKey(client, order), value: encodeEntry(changed) });
         await this.#moveId(client, entry.messageId, messageId, order, writes);
         const written = this.#write(writes, isReleased ? entry.body : undefined);
@@ -151,7 +167,7 @@ export class Queues {
       const order = orderOf(key);
       if (order > until) return;
       try {
-        const entry = decodeEntry(key, value);
+        const entry = this.#namedApart(client, decodeEntry(key, value), order);
         const packet = await this.#packetOf(entry);
         if (packet === undefined) continue;
         this.#remember(client, entry, order);
@@ -244,6 +260,15 @@ export class Queues {
     }
   }
 
+  /** An Aedes with a fixed id counts anew at each start: a name that is taken yields to the place. */
+  #namedApart(client: string, entry: QueueEntry, order: number): QueueEntry {
+    const { brokerId, brokerCounter } = entry;
+    if (brokerId === undefined) return entry;
+    const known = this.#places.get(placeName(client, brokerId, brokerCounter));
+    if (known === undefined || known.order === order) return entry;
+    return { ...entry, brokerId: earlyBrokerId, brokerCounter: order };
+  }
+
   #remember(client: string, entry: QueueEntry, order: number): void {
     const { brokerId, brokerCounter } = entry;
     if (brokerId === undefined) return;
@@ -271,6 +296,10 @@ export function queuedPacket(
     brokerId,
     brokerCounter,
   };
+}
+
+function releaseEntry(messageId: number | undefined): QueueEntry {
+  return { kind: "release", messageId, brokerId: undefined, brokerCounter: 0, body: 0 };
 }
 
 function placeName(client: string, brokerId: string, brokerCounter: number): string {

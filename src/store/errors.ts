@@ -39,6 +39,12 @@ export const storeErrors = defineErrors({
     message: "{dir} is a replica of a cluster, and no store of a process alone",
     help: "Ask the cluster by its nodes; or choose another folder.",
   },
+  placeMissing: {
+    code: "STORE_PLACE_MISSING",
+    kind: "invalid",
+    message: "a store needs a place: the option `dir` with a folder, or `memory` with a machine",
+    help: "Name a folder, or give a MemoryMachine.",
+  },
   inUse: {
     code: "STORE_IN_USE",
     kind: "invalid",

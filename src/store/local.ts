@@ -62,10 +62,12 @@ type Components = {
 /**
  * Opens a store and starts it. `await using opened = await openLocalStore({ dir: "./data" })`.
  *
- * @throws STORE_IN_USE, STORE_REPLICATED; what log and store refuse to open with.
+ * @throws STORE_PLACE_MISSING, STORE_IN_USE, STORE_REPLICATED; what log and store refuse to open with.
  */
 export async function openLocalStore(options: LocalStoreOptions): Promise<OpenedStore> {
-  const { dir = "store" } = options;
+  // Programs without types may give anything; no folder is made that nobody has named.
+  const dir = options?.dir ?? (options?.memory?.disk === undefined ? "" : "store");
+  if (typeof dir !== "string" || dir === "") throw storeErrors.placeMissing();
   const components = componentsOf(options);
   const closer = new Closer();
   let fail: (error: CodedError) => void = () => undefined;

@@ -139,3 +139,9 @@ test("an own message that was lost on its way back is not waited for", async () 
   await clock.advance(200);
   expect([done, emitter.length]).toEqual([[1, 2], 0]);
 });
+
+test("an emitter without an id or a client is refused", () => {
+  const client = { publish: () => undefined };
+  expect(() => new FlagstoneEmitter(client as never, {} as never)).toThrow('"id"');
+  expect(() => new FlagstoneEmitter("mqtt://x" as never, { id: "one" })).toThrow("MQTT.js");
+});

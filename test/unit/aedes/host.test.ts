@@ -230,3 +230,42 @@ test("a damaged record is passed over and keeps nobody from the others", async (
   const topics = await persistence.createRetainedStream("#").toArray();
   expect(topics.map(({ topic }) => topic)).toEqual(["b"]);
 });
+
+test("an authorizePublish that asks the one before it has the last word, and stores once", async () => {
+  const machine = createMachine();
+  const { aedes, persistence } = await machine.start();
+  await persistence.addSubscriptions({ id: "away" }, [{ topic: "#", qos: 1 }]);
+  const before = aedes.authorizePublish;
+  aedes.authorizePublish = (client, packet, done) =>
+    before(client, packet, (error) => done(packet.topic === "secret" ? new Error("no") : error));
+  const publisher = await machine.connect({ clientId: "p" });
+  await publisher.publishAsync("open", "x", { qos: 1 });
+  const closed = new Promise<void>((resolve) => publisher.once("close", () => resolve()));
+  publisher.publish("secret", "x", { qos: 1 });
+  await closed;
+  const queued = await persistence.outgoingStream({ id: "away" }).toArray();
+  expect(queued).toMatchObject([{ topic: "open" }]);
+});
+
+test("the will of a new connection is not deleted with that of the one before", async () => {
+  const { persistence } = await createMachine().start();
+  const client = { id: "c" };
+  await persistence.putWill(client, { topic: "old" });
+  await Promise.all([persistence.delWill(client), persistence.putWill(client, { topic: "new" })]);
+  expect(await persistence.getWill(client)).toMatchObject({ topic: "new" });
+});
+
+test("an ack takes its own message where an Aedes of one id has counted anew after a restart", async () => {
+  const { persistence } = await createMachine().start();
+  const client = { id: "away" };
+  for (const payload of ["first life", "second life"]) {
+    const name = { brokerId: "host", brokerCounter: 1 };
+    await persistence.outgoingEnqueue(away, { topic: "t", qos: 1, payload, ...name });
+  }
+  for (const left of [[{ payload: "second life" }], []]) {
+    const [first] = await persistence.outgoingStream(client).toArray();
+    await persistence.outgoingUpdate(client, { ...first, messageId: 1 });
+    await persistence.outgoingClearMessageId(client, { messageId: 1 });
+    expect(await persistence.outgoingStream(client).toArray()).toMatchObject(left);
+  }
+});

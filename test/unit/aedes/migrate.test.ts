@@ -88,6 +88,36 @@ test("copying again doubles no queue", async () => {
   expect(await target.outgoingStream({ id: "z" }).toArray()).toHaveLength(12);
 });
 
+test("a copy that was broken off within a queue goes on there", async () => {
+  const target = await openTarget();
+  for (let count = 1; count <= all.queued; count++) {
+    const onProgress = ({ queued }: { queued: number }): void => {
+      if (queued === 1) throw new Error("broken off");
+    };
+    const copy = migrate(level(levelDatabase), target, { progressEvery: 1, onProgress });
+    await expect(copy).rejects.toThrow("broken off");
+  }
+  expect(await migrate(level(levelDatabase), target)).toEqual({ ...all, queued: 0, skipped: 24 });
+  await checkCopied(target);
+});
+
+test("a queue that holds something else is left alone", async () => {
+  const target = await openTarget();
+  await target.outgoingEnqueue({ clientId: "z" }, { topic: "other", qos: 1 });
+  expect(await migrate(level(levelDatabase), target)).toEqual({ ...all, queued: 12, skipped: 12 });
+  expect(await target.outgoingStream({ id: "z" }).toArray()).toHaveLength(1);
+});
+
+test("a misspelt dry run copies nothing, and what is no database is told with a code", async () => {
+  const target = await openTarget();
+  const copy = migrate(level(levelDatabase), target, { dryrun: true } as never);
+  await expect(copy).rejects.toMatchObject({ code: "AEDES_ARGUMENT_INVALID" });
+  const code = "AEDES_MIGRATION_SOURCE_INVALID";
+  for (const reader of [level, redis, mongodb]) {
+    await expect(migrate(reader("./old" as never), target)).rejects.toMatchObject({ code });
+  }
+});
+
 function valuesUnder(prefix: string): Array<[string, Buffer]> {
   return [...values].filter(([key]) => key.startsWith(prefix));
 }
