@@ -96,7 +96,11 @@ export function isCodedError(error: unknown, code?: string): error is CodedError
 
 /** Any thrown value as an `Error`, so that it can be a `cause` and be logged. */
 export function toError(value: unknown): Error {
-  return value instanceof Error ? value : new Error(String(value));
+  try {
+    return value instanceof Error ? value : new Error(String(value));
+  } catch (cause) {
+    return new Error("a value that cannot be made a text", { cause });
+  }
 }
 
 function fillTemplate(template: string, details: ErrorDetails): string {

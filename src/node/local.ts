@@ -6,8 +6,24 @@ import { createClassicDriver } from "../kv/index.ts";
 import type { Assemble, Components } from "./assemble.ts";
 import { assembleNode } from "./assembly.ts";
 import type { Settings } from "./config/keys.ts";
+import { checkArgument, checkOptions, type Rule, type Rules, rules } from "./embed/arguments.ts";
 import { lockHolder } from "./lock-holder.ts";
 import { composeNode, type RunningNode } from "./node.ts";
+
+/** Known by a value that the shape of the file does not have. */
+const settingsRule: Rule = {
+  expected: 'what createSettings gives, as in createSettings({ data: { dir: "./data" } })',
+  holds: (value) =>
+    typeof (value as Partial<Settings> | undefined)?.data?.ballastBytes === "number",
+};
+
+const { record, call, list, logger } = rules;
+
+const componentRules: Rules<Components> = {
+  ...{ clock: record, random: record, disk: record, kv: record, network: record, logger },
+  ...{ configuration: record, exchanges: list, hooks: list },
+  ...{ phase: call, lockHolder: call, memoryBytes: call },
+};
 
 /**
  * Starts a node that listens when the promise resolves. Several may run in one process, each on its
@@ -15,10 +31,12 @@ import { composeNode, type RunningNode } from "./node.ts";
  *
  * @throws NODE_* with a sentence for the operator, or what a room refused to start with.
  */
-export function startNode(
+export async function startNode(
   settings: Settings,
   components: Partial<Components> = {},
 ): Promise<RunningNode> {
+  checkArgument("the settings of startNode", settings, settingsRule);
+  checkOptions<Components>("startNode", components, componentRules);
   const all = { ...localComponents(), ...components };
   if (settings.cluster.name === "") return composeNode(settings, all, assembleNode);
   // A node by itself loads nothing of clusters.

@@ -16,10 +16,19 @@ const known: Readonly<Record<HookName, true>> = {
   closed: true,
 };
 
+/** A hook with more waits for a callback, as those of Aedes do; its silence would let all pass. */
+const parametersMax = 2;
+
+/** A literal, a module or an instance of a program's class: no list, promise, Error or their like. */
+export function isOrdinary(value: unknown): value is object {
+  const tag = Object.prototype.toString.call(value);
+  return tag === "[object Object]" || tag === "[object Module]";
+}
+
 /** Fields that are no functions are the program's own. @throws BROKER_HOOKS_INVALID. */
 export function checkHooks(sets: readonly Hooks[]): void {
   for (const hooks of sets) {
-    if (typeof hooks !== "object" || hooks === null) {
+    if (!isOrdinary(hooks)) {
       throw brokerErrors.hooksInvalid({ reason: "a set of hooks is an object with functions" });
     }
     for (const [name, value] of Object.entries(hooks)) {
@@ -33,6 +42,10 @@ export function checkHooks(sets: readonly Hooks[]): void {
       const value: unknown = hooks[name];
       if (value !== undefined && typeof value !== "function") {
         throw brokerErrors.hooksInvalid({ reason: `${name} is no function` });
+      }
+      if (value !== undefined && value.length > parametersMax) {
+        const reason = `${name} is given no callback: it returns its answer, or a promise of it`;
+        throw brokerErrors.hooksInvalid({ reason });
       }
     }
   }

@@ -6,7 +6,7 @@ import { createFrame, type Properties, publishPropertiesFault } from "../../mqtt
 import type { Qos } from "../../session/index.ts";
 import { topicNameFault } from "../../topic/index.ts";
 import type { BrokerCounters } from "../counters.ts";
-import { checkHooks } from "./check.ts";
+import { checkHooks, isOrdinary } from "./check.ts";
 import { frozen } from "./content.ts";
 import type {
   HookClient,
@@ -211,6 +211,14 @@ function passes(answer: unknown): boolean {
   return answer === undefined || answer === true;
 }
 
+/**
+ * What a hook may have meant by a field that is none, such as `allow: false`, is not guessed; nor by an
+ * Error, a list or a Response, which have no fields to be seen.
+ */
+function hasOnly(answer: unknown, fields: readonly string[]): answer is Record<string, unknown> {
+  return isOrdinary(answer) && Object.keys(answer).every((field) => fields.includes(field));
+}
+
 function readPass<T>(answer: unknown, value: T): Decided<T> | "nonsense" {
   if (answer === false) return refused;
   return passes(answer) ? { value } : "nonsense";
@@ -221,11 +229,9 @@ function readUser(login: HookLogin): Read<UserDecision> {
     if (answer === undefined) return { value };
     if (answer === false) return refused;
     if (answer === true) return { value: { kind: "in", user: login.userName } };
-    const { user } = (answer ?? {}) as { user?: unknown };
-    const isUser = user === undefined || (typeof user === "string" && user !== "");
-    if (typeof answer !== "object" || answer === null || !("user" in answer) || !isUser) {
-      return "nonsense";
-    }
+    if (!hasOnly(answer, ["user"]) || !("user" in answer)) return "nonsense";
+    const { user } = answer;
+    if (user !== undefined && (typeof user !== "string" || user === "")) return "nonsense";
     return { value: { kind: "in", user } };
   };
 }
@@ -236,7 +242,8 @@ function readSubscription(
 ): Decided<HookSubscription> | "nonsense" {
   if (answer === false) return refused;
   if (passes(answer)) return { value };
-  const { qos, filter = value.filter } = (answer ?? {}) as { qos?: unknown; filter?: unknown };
+  if (!hasOnly(answer, Object.keys(value))) return "nonsense";
+  const { qos, filter = value.filter } = answer;
   if (!isQos(qos) || qos > value.qos || filter !== value.filter) return "nonsense";
   return { value: Object.freeze({ ...value, qos }) };
 }
@@ -244,9 +251,7 @@ function readSubscription(
 function readPublish(answer: unknown, value: HookPublish): Decided<HookPublish> | "nonsense" {
   if (answer === false) return refused;
   if (passes(answer)) return { value };
-  if (typeof answer !== "object" || answer === null) return "nonsense";
-  // What it may have meant by a field that is none, such as `allow: false`, is not guessed.
-  if (Object.keys(answer).some((field) => !Object.hasOwn(value, field))) return "nonsense";
+  if (!hasOnly(answer, Object.keys(value))) return "nonsense";
   const changed = { ...value, ...(answer as PublishChange) };
   const { topic, payload, qos, retain, properties } = changed as Record<string, unknown>;
   if (typeof topic !== "string" || topicNameFault(topic) !== undefined) return "nonsense";

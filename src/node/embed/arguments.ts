@@ -16,11 +16,25 @@ export function isRecord(value: unknown): value is Readonly<Record<string, unkno
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
+const loggerLevels = ["debug", "info", "warn", "error"] as const;
+
 export const rules = {
   flag: { expected: "true or false", holds: (value) => typeof value === "boolean" },
   text: {
     expected: "a text that is not empty",
     holds: (value) => typeof value === "string" && value !== "",
+  },
+  /** Half of a surrogate pair has no UTF-8: on disk it would be another name. */
+  name: {
+    expected: "a text that is not empty, of whole characters",
+    holds: (value) => typeof value === "string" && value !== "" && !/\p{Surrogate}/u.test(value),
+  },
+  record: { expected: "an object", holds: isRecord },
+  list: { expected: "a list", holds: Array.isArray },
+  logger: {
+    expected: `an object with the functions ${loggerLevels.join(", ")}`,
+    holds: (value) =>
+      isRecord(value) && loggerLevels.every((level) => typeof value[level] === "function"),
   },
   qos: { expected: "0, 1 or 2", holds: (value) => value === 0 || value === 1 || value === 2 },
   call: { expected: "a function", holds: (value) => typeof value === "function" },

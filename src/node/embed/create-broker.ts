@@ -63,7 +63,10 @@ type GivenSettings = {
   readonly log?: object;
 };
 
-const loggerLevels = ["debug", "info", "warn", "error"] as const;
+const durationRule = {
+  expected: `${amountRule.expected} that is finite`,
+  holds: (value: unknown) => amountRule.holds(value) && Number.isFinite(value),
+};
 
 const brokerRules: Rules<BrokerOptions> = {
   memory: rules.flag,
@@ -74,16 +77,12 @@ const brokerRules: Rules<BrokerOptions> = {
     expected: '"system" or "manual"',
     holds: (value) => value === "system" || value === "manual",
   },
-  settings: { expected: "an object", holds: isRecord },
+  settings: rules.record,
   seed: {
     expected: "a number or a text",
     holds: (value) => typeof value === "string" || Number.isFinite(value),
   },
-  logger: {
-    expected: `an object with the functions ${loggerLevels.join(", ")}`,
-    holds: (value) =>
-      isRecord(value) && loggerLevels.every((level) => rules.call.holds(value[level])),
-  },
+  logger: rules.logger,
   // Hooks are looked at by the broker, which knows their names.
   hooks: { expected: "a set of hooks or a list", holds: (value) => typeof value === "object" },
 };
@@ -99,7 +98,7 @@ export type BrokerClock = {
 
 export interface EmbeddedBroker extends Inside {
   readonly clock: BrokerClock;
-  /** `mqtt://127.0.0.1:PORT`. The same after a crash. */
+  /** `mqtt://127.0.0.1:PORT`, of the first listener of plain TCP. The same after a crash. */
   readonly url: string;
   readonly host: string;
   readonly port: number;
@@ -158,6 +157,7 @@ class LocalBroker implements EmbeddedBroker {
   #fail: (error: CodedError) => void = () => undefined;
   #node: RunningNode | undefined;
   #process: MortalProcess | undefined;
+  #host: string;
   #port: number;
   /** Where it listened last: the next start takes the same ports. */
   #bound: readonly BoundListener[] = [];
@@ -166,6 +166,7 @@ class LocalBroker implements EmbeddedBroker {
 
   constructor(options: BrokerOptions) {
     this.#options = options;
+    this.#host = options.host ?? "127.0.0.1";
     this.#port = options.port ?? 0;
     const manual = options.clock === "manual" ? new ManualClock() : undefined;
     this.#manual = manual;
@@ -175,7 +176,7 @@ class LocalBroker implements EmbeddedBroker {
       wallUs: () => this.#base.wallUs(),
       advance: async (durationMs) => {
         if (manual === undefined) throw nodeErrors.clockNotManual();
-        checkArgument("the time of clock.advance", durationMs, amountRule);
+        checkArgument("the time of clock.advance", durationMs, durationRule);
         await manual.advance(durationMs);
       },
     };
@@ -207,7 +208,7 @@ class LocalBroker implements EmbeddedBroker {
   }
 
   get host(): string {
-    return this.#options.host ?? "127.0.0.1";
+    return this.#host;
   }
 
   get port(): number {
@@ -227,7 +228,9 @@ class LocalBroker implements EmbeddedBroker {
     this.#process = process;
     this.#node = node;
     this.#bound = node.listeners;
-    this.#port = node.listeners[0]?.port ?? this.#port;
+    const plain = node.listeners.find(({ type }) => type === "tcp");
+    this.#host = this.#options.host ?? plain?.host ?? this.#host;
+    this.#port = (plain ?? node.listeners[0])?.port ?? this.#port;
     node.failed.catch((error: CodedError) => this.#fail(error));
   }
 

@@ -135,11 +135,11 @@ export class InsideFace implements Inside {
 
   async transact<T>(owner: string, body: (tx: MapTransaction) => Promise<T>): Promise<T> {
     this.#checkOpen();
-    checkArgument("the owner of transact", owner, rules.text);
+    checkArgument("the owner of transact", owner, rules.name);
     checkArgument("the body of transact", body, rules.call);
     const prefix = `app/${escapeLevel(owner)}/`;
     const shard = this.#parts.store.state(prefix);
-    const { value } = await this.#calls.track(shard.transact((tx) => body(under(prefix, tx))));
+    const { value } = await this.#calls.track(shard.transact((tx) => runBody(body, prefix, tx)));
     return value;
   }
 
@@ -192,8 +192,27 @@ function isKey(text: string): boolean {
   return !text.includes("\0") && !/\p{Surrogate}/u.test(text);
 }
 
+/** What a body has begun and not waited for would write into nothing: it is told. */
+async function runBody<T>(
+  body: (tx: MapTransaction) => Promise<T>,
+  prefix: string,
+  tx: MapTransaction,
+): Promise<T> {
+  let hasEnded = false;
+  const open = (): MapTransaction => {
+    if (!hasEnded) return tx;
+    const reason = "the body of its transaction has ended; wait there for all that uses it";
+    throw nodeErrors.argumentInvalid({ what: "tx", reason });
+  };
+  try {
+    return await body(under(prefix, open));
+  } finally {
+    hasEnded = true;
+  }
+}
+
 /** The program's keys, as it calls them. */
-function under(prefix: string, tx: MapTransaction): MapTransaction {
+function under(prefix: string, open: () => MapTransaction): MapTransaction {
   const own = <E extends { readonly key: string }>(entry: E): E => ({
     ...entry,
     key: entry.key.slice(prefix.length),
@@ -204,25 +223,25 @@ function under(prefix: string, tx: MapTransaction): MapTransaction {
   };
   return {
     get: async (key) => {
-      const entry = await tx.get(full("get", key));
+      const entry = await open().get(full("get", key));
       return entry === undefined ? undefined : own(entry);
     },
     list: async (start, countMax) => {
       checkArgument("the prefix of tx.list", start, prefixRule);
       checkArgument("the count of tx.list", countMax, amountRule);
-      return (await tx.list(prefix + start, countMax)).map(own);
+      return (await open().list(prefix + start, countMax)).map(own);
     },
     put: (key, value) => {
       checkArgument("the value of tx.put", value, valueRule);
       // A copy: the program may use its memory again before the transaction is written.
-      tx.put(full("put", key), Buffer.from(value));
+      open().put(full("put", key), Buffer.from(value));
     },
-    delete: (key) => tx.delete(full("delete", key)),
+    delete: (key) => open().delete(full("delete", key)),
     deletePrefix: async (start) => {
       checkArgument("the prefix of tx.deletePrefix", start, prefixRule);
-      return tx.deletePrefix(prefix + start);
+      return open().deletePrefix(prefix + start);
     },
-    assertPresent: (key) => tx.assertPresent(full("assertPresent", key)),
-    assertAbsent: (key) => tx.assertAbsent(full("assertAbsent", key)),
+    assertPresent: (key) => open().assertPresent(full("assertPresent", key)),
+    assertAbsent: (key) => open().assertAbsent(full("assertAbsent", key)),
   };
 }

@@ -12,6 +12,7 @@ const freeStepMs = 50;
 export class ManualClock implements Clock {
   readonly #sim: SimClock;
   #isFree = false;
+  #turned: Promise<unknown> = Promise.resolve();
 
   /** `wallUs`: where the wall clock begins; default 2026-01-01T00:00:00Z. */
   constructor(options: { readonly wallUs?: number } = {}) {
@@ -36,9 +37,15 @@ export class ManualClock implements Clock {
 
   /**
    * Moves time on; timers that fall due run in their order, each at its moment, and the turns of the
-   * event loop between them are run too.
+   * event loop between them are run too. Calls go one after the other, or time could step back.
    */
-  async advance(durationMs: number): Promise<void> {
+  advance(durationMs: number): Promise<void> {
+    const turned = this.#turned.then(() => this.#advance(durationMs));
+    this.#turned = turned.catch(() => undefined); // told to its caller
+    return turned;
+  }
+
+  async #advance(durationMs: number): Promise<void> {
     await turns();
     await this.#sim.advance(durationMs);
     await turns();

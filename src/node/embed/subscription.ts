@@ -17,6 +17,8 @@ import { type InsideMessage, messageOf } from "./message.ts";
 export type SubscribeOptions = {
   /** Keeps the place while nobody loops: a durable session under this name. */
   readonly name?: string;
+  /** Filters that the name had before and that are not asked for now go, with what waits for them. */
+  readonly dropOtherFilters?: boolean;
   /** Highest QoS of delivery. Default 1. */
   readonly qos?: Qos;
   /** How long the place is kept after the loop ended; default 7 days. Only with a name. */
@@ -35,9 +37,9 @@ const nameBytesMax = 1000;
 export const subscribeRules: Rules<SubscribeOptions> = {
   name: {
     expected: `a text of 1 to ${nameBytesMax} bytes`,
-    holds: (name) =>
-      typeof name === "string" && name !== "" && Buffer.byteLength(name) <= nameBytesMax,
+    holds: (name) => rules.name.holds(name) && Buffer.byteLength(name as string) <= nameBytesMax,
   },
+  dropOtherFilters: rules.flag,
   qos: rules.qos,
   expiryS: countRule(1, 0xffff_ffff),
   windowMax: countRule(1, 0xffff),
@@ -120,6 +122,10 @@ export async function openSubscription(
     if (refused !== undefined) {
       const { filter } = refused.subscription;
       throw nodeErrors.subscribeRefused({ filter, reasonCode: refused.reasonCode });
+    }
+    if (options.dropOtherFilters === true) {
+      const had = [...session.subscriptions()].map(({ filter }) => filter);
+      await session.unsubscribe(had.filter((filter) => !filters.includes(filter)));
     }
     options.signal?.throwIfAborted();
     session.open();

@@ -1,10 +1,17 @@
 // What a program may get wrong, and what may end under it: told with codes, and nothing is waited for
 // in vain.
 
+import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { openPersistence } from "../../../../src/aedes/index.ts";
-import { createBroker, type Hooks, type InsideMessage } from "../../../../src/node/index.ts";
+import {
+  createBroker,
+  createSettings,
+  type Hooks,
+  type InsideMessage,
+  startNode,
+} from "../../../../src/node/index.ts";
 import { openLocalStore } from "../../../../src/store/index.ts";
 import { codeOf, connectTo, openBroker, takeTexts } from "../../../support/embedded.ts";
 import { withTemporaryFolder } from "../../../support/temporary-folder.ts";
@@ -45,6 +52,9 @@ test("hooks that would never be asked are refused at the start", async () => {
       'there is no hook "authorisePublish", there are preConnect',
     ],
     [{ authenticate: true }, "authenticate is no function"],
+    [Promise.resolve({ authenticate: () => false }), "a set of hooks is an object with functions"],
+    [[[{ authenticate: () => false }]], "a set of hooks is an object with functions"],
+    [{ authorizePublish: (_client: 0, _packet: 0, _done: 0) => undefined }, "is given no callback"],
     [[{}, null], "a set of hooks is an object with functions"],
   ];
   for (const [hooks, message] of wrong) {
@@ -70,6 +80,8 @@ test("what a hook keeps for itself beside its functions is its own", async () =>
 const nonsense: Array<[string, unknown]> = [
   ["a field that means nothing", { allow: false }],
   ["a property that cannot be sent", { properties: { contentType: 5 } }],
+  ["an error that was meant to be thrown", new Error("not allowed")],
+  ["the rows of a query that found no right", []],
   ["an alias", { properties: { topicAlias: 3 } }],
   ["a property that is none", { properties: { colour: "red" } }],
 ];
@@ -315,4 +327,86 @@ test("a broker leaves the process as it was", async () => {
   expect(facts()).toEqual(before);
   await Promise.all([one.close(), other.close()]);
   expect(facts()).toEqual(before);
+});
+
+test("a field that means nothing lets in no client and no filter", async () => {
+  const hooks: Hooks = {
+    authenticate: ({ clientId }) => clientId === "good" || { user: "u", allow: false },
+    authorizeSubscribe: (_client, { qos }) => ({ qos, allow: false }),
+  };
+  const broker = await openBroker({ hooks });
+  expect(await codeOf(connectTo(broker))).toBe(0x88);
+  const client = await connectTo(broker, { clientId: "good" });
+  await expect(client.subscribeAsync("a")).rejects.toThrow("Implementation specific error");
+});
+
+test("a hook that throws what cannot be made a text refuses like any other", async () => {
+  const authorizePublish: Hooks["authorizePublish"] = (_client, { topic }) => {
+    if (topic === "later") return Promise.reject(Object.create(null));
+    throw Object.create(null);
+  };
+  const client = await connectTo(await openBroker({ hooks: { authorizePublish } }));
+  for (const topic of ["now", "later"]) {
+    expect(await codeOf(client.publishAsync(topic, "x", { qos: 1 }))).toBe(0x83);
+  }
+});
+
+test("startNode names settings that are none, and components that would never be used", async () => {
+  for (const settings of [undefined, { dataDir: "data" }, { data: { dir: "data" } }]) {
+    expect(await reasonOf(startNode(settings as never))).toContain("createSettings");
+  }
+  await withTemporaryFolder(async (dir) => {
+    const settings = createSettings({ data: { dir }, listeners: { tcp: { port: 0 } } });
+    for (const components of [{ hook: [] }, { hooks: {} }, { logger: "debug" }]) {
+      expect(await codeOf(startNode(settings, components as never))).toBe(invalid);
+    }
+  });
+});
+
+test("a store or a persistence with wrong options opens no folder", async () => {
+  await withTemporaryFolder(async (dir) => {
+    for (const options of [undefined, dir, { path: dir }, { dir: "" }]) {
+      expect(await codeOf(openPersistence(options as never))).toBe("AEDES_ARGUMENT_INVALID");
+      expect(await codeOf(openLocalStore(options as never))).toBe("STORE_PLACE_MISSING");
+    }
+    expect(await reasonOf(openPersistence({ dir, acks: "late" as never }))).toContain('"acks"');
+    expect(await codeOf(openPersistence({ dir, name: "a b" }))).toBe("AEDES_NAME_INVALID");
+    expect(readdirSync(dir)).toEqual([]);
+  });
+});
+
+test("a loop under a known name drops its former filters when it says so", async () => {
+  const broker = await openBroker();
+  await (await broker.subscribe(["old", "kept"], { name: "n" })).close();
+  for (const topic of ["old", "kept"]) await broker.publish(topic, topic);
+  const messages = await broker.subscribe(["kept", "new"], { name: "n", dropOtherFilters: true });
+  for (const topic of ["old", "new"]) await broker.publish(topic, topic);
+  expect(await takeTexts(messages, 2)).toEqual(["kept", "new"]);
+});
+
+test("a name or an owner that would be another one on disk is refused", async () => {
+  const broker = await openBroker();
+  expect(await codeOf(broker.subscribe("a", { name: "\ud800" }))).toBe(invalid);
+  expect(await codeOf(broker.transact("\ud800", async () => 1))).toBe(invalid);
+});
+
+test("turns of a manual clock at the same time add up, and none is without end", async () => {
+  const { clock } = await openBroker({ clock: "manual" });
+  const beforeUs = clock.wallUs();
+  await Promise.all([clock.advance(5000), clock.advance(1000)]);
+  expect(clock.wallUs() - beforeUs).toBe(6_000_000);
+  expect(await codeOf(clock.advance(Number.POSITIVE_INFINITY))).toBe(invalid);
+});
+
+test("the address of a broker with several listeners is that of its plain one", async () => {
+  const listeners = { web: { type: "ws", port: 0 }, plain: { port: 0 } };
+  const broker = await openBroker({ settings: { listeners } });
+  expect(broker.url).toBe(`mqtt://127.0.0.1:${broker.listeners[1]?.port}`);
+});
+
+test("a write that comes when the body of its transaction has ended is refused, not dropped", async () => {
+  const broker = await openBroker();
+  const kept = await broker.transact("owner", async (tx) => tx);
+  expect(() => kept.put("late", Buffer.from("x"))).toThrow("has ended");
+  expect(await codeOf(kept.deletePrefix(""))).toBe(invalid);
 });
