@@ -38,7 +38,7 @@ import { checkInput } from "./input.ts";
 import { type ApiKeys, withoutKeys } from "./keys.ts";
 import { familiesOf, metricsContentType, metricsText } from "./metrics.ts";
 import { openApiDocument } from "./openapi.ts";
-import type { Role } from "./operations.ts";
+import { parseSegments, type Role } from "./operations.ts";
 import { Places } from "./places.ts";
 import type { AdminHost, RunningParts } from "./ports.ts";
 import { problemOf, problemType } from "./problem.ts";
@@ -191,7 +191,7 @@ class Api {
       if (!("always" in operation)) this.#needsReady();
       body = await readBody(context, this.#settings.bodyBytesMax);
       const raw = {
-        params: context.req.param() as Record<string, string>,
+        params: parseSegments(context.req.param()),
         query: new URL(context.req.url).searchParams,
         body,
       };
@@ -308,7 +308,7 @@ class Api {
       role: caller.role,
       remote: caller.remote,
       operation: name,
-      target: targetOf(context.req.param() as Record<string, string>, body),
+      target: targetOf(parseSegments(context.req.param()), body),
       status: problem?.status ?? 200,
       code: problem?.code,
     };

@@ -10,7 +10,7 @@
 import { CodedError, toError } from "../base/errors.ts";
 import type { AnswerOf, CallOf, OperationName } from "./contract.ts";
 import { adminErrors } from "./errors.ts";
-import { apiPrefix, operationNames, operations } from "./operations.ts";
+import { apiPrefix, formatSegment, operationNames, operations } from "./operations.ts";
 
 export type * from "./contract.ts";
 
@@ -97,7 +97,7 @@ async function request(
 
 function pathOf(name: OperationName, { params = {}, query = {} }: Call): string {
   const path = operations[name].path.replaceAll(/\{(\w+)\}/g, (_all, key: string) =>
-    encodeURIComponent(String(params[key])),
+    formatSegment(String(params[key])),
   );
   const search = new URLSearchParams();
   for (const [key, value] of Object.entries(query)) {

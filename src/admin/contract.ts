@@ -71,6 +71,10 @@ const sessionsBody = v.pipe(
       [clientIdPrefix, one, state, backlog, dropped, all].some((each) => each !== undefined),
     "say which sessions: clientId, clientIdPrefix, state, backlog, dropped, or all: true",
   ),
+  v.check(
+    ({ clientIdPrefix }) => clientIdPrefix !== "",
+    "an empty prefix would match every session",
+  ),
 );
 
 /** Which options each kind of task takes; those with a "!" it needs. */

@@ -500,3 +500,18 @@ export const operationNames = Object.keys(operations) as OperationName[];
 export function isAllowed(has: Role, needs: Role): boolean {
   return roles.indexOf(has) >= roles.indexOf(needs);
 }
+
+/**
+ * A name as a part of a path. URLs take `.` and `..` for steps, however they are escaped, and a client
+ * may call itself so: these two go behind U+0000, which is in no name.
+ */
+export function formatSegment(name: string): string {
+  return encodeURIComponent(name === "." || name === ".." ? `\0${name}` : name);
+}
+
+/** The names in a path, from its parts without their percent escapes. */
+export function parseSegments(parts: Readonly<Record<string, string>>): Record<string, string> {
+  const nameOf = (part: string): string =>
+    part === "\0." || part === "\0.." ? part.slice(1) : part;
+  return Object.fromEntries(Object.entries(parts).map(([key, part]) => [key, nameOf(part)]));
+}

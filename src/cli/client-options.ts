@@ -11,6 +11,7 @@ export const connectOptions: readonly OptionSpec[] = [
   { flags: "-h, --host <address>", doc: "broker to connect to", fallback: "127.0.0.1" },
   { flags: "-p, --port <port>", doc: "its port", fallback: "1883" },
   { flags: "-i, --id <id>", doc: "client id (default: a random one)" },
+  { flags: "-c, --disable-clean-session", doc: "keep the session (needs -i)" },
   { flags: "-u, --username <name>", doc: "user name" },
   { flags: "-P, --pw <password>", doc: "password" },
   { flags: "-V, --protocol-version <version>", doc: "5, 311 or 31", fallback: "5" },
@@ -25,10 +26,11 @@ export const connectOptions: readonly OptionSpec[] = [
 const uint32Max = 0xffff_ffff;
 
 /** @throws CLI_USAGE. */
-export function clientOptionsOf(
-  { options }: Pick<CommandInput, "options">,
-  session: { readonly isClean: boolean },
-): ClientOptions {
+export function clientOptionsOf({ options }: Pick<CommandInput, "options">): ClientOptions {
+  const isClean = !options.isOn("disableCleanSession");
+  if (!isClean && !options.has("id")) {
+    throw cliErrors.usage({ reason: "-c needs a client id to come back to (-i)" });
+  }
   const version = versionOf(options);
   const expiry = options.whole("sessionExpiry", "-x", [0, uint32Max]);
   if (expiry !== undefined && version !== 5) {
@@ -38,13 +40,13 @@ export function clientOptionsOf(
     throw cliErrors.usage({ reason: "before MQTT 5, -P needs -u" });
   }
   // In 3.1.1 a session that is not clean lives on by itself; in 5 it has to be asked for.
-  const wished = expiry ?? (session.isClean ? undefined : uint32Max);
+  const wished = expiry ?? (isClean ? undefined : uint32Max);
   return {
     host: options.text("host") ?? "127.0.0.1",
     port: options.whole("port", "-p", [1, 65_535]) ?? 1883,
     version,
     clientId: options.text("id") ?? `flagstone-${systemRandom.bytes(6).toString("hex")}`,
-    isClean: session.isClean,
+    isClean,
     sessionExpiryS: version === 5 ? wished : undefined,
     keepAliveS: options.whole("keepalive", "-k", [0, 65_535]) ?? 60,
     user: options.text("username"),

@@ -7,7 +7,7 @@ import { type Command, type CommandFamily, type Io, type OptionSpec, Options } f
 import { commandRows } from "./commands/rows.ts";
 import { cliErrors } from "./errors.ts";
 import { exitCodes } from "./exit-codes.ts";
-import { reportError } from "./report.ts";
+import { complain, reportError } from "./report.ts";
 
 /** Runs one command line and returns its exit code. Never throws. */
 export function runCli(argv: readonly string[], io: Io): Promise<number> {
@@ -91,7 +91,7 @@ function bare(name: string, summary: string, io: Io): Commander {
   commander.helpOption("--help", "show this help").helpCommand(false).exitOverride();
   commander.configureOutput({
     writeOut: (text) => io.out(text),
-    writeErr: (text) => io.error(text),
+    writeErr: (text) => complain(text, io),
     outputError: (text, write) => write(text.replace(/^error: /, "")),
   });
   return commander;

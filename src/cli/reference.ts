@@ -74,6 +74,7 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
   does everything. \`flagstone keys\` makes and revokes keys. Every change is in the audit log.
 - **Lists** take \`limit\` (at most 1,000, default 100) and \`after\`, the \`next\` of the page before; \`total\` counts
   all pages where that can be known without reading them.
+- **Names** in a path are percent-encoded; \`.\` and \`..\` are written \`%00.\` and \`%00..\`.
 - **Failures** are \`application/problem+json\` with \`code\`, \`kind\`, \`detail\` and \`help\`
   ([errors](errors.md)): 400 what was asked is wrong, 401 and 403 the key, 404 there is no such thing, 409
   in conflict, 413 too large, 429 a limit, 501 not here, 503 not now, 507 no room.

@@ -8,10 +8,15 @@ import { type ExitCode, exitCodeOf, exitCodes } from "./exit-codes.ts";
 export function reportError(error: unknown, io: Pick<Io, "error">): ExitCode {
   const code = exitCodeOf(error);
   if (error instanceof CodedError && code !== exitCodes.ourBug) {
-    io.error(`${error.message}\n`);
+    complain(`${error.message}\n`, io);
   } else {
     const stack = error instanceof Error ? (error.stack ?? error.message) : String(error);
-    io.error(`this is a fault of Flagstone, please report it:\n${stack}\n`);
+    complain(`this is a fault of Flagstone, please report it:\n${stack}\n`, io);
   }
   return code;
+}
+
+/** Complaints repeat what was typed, and end up in logs of scripts: API keys lose their secret. */
+export function complain(text: string, io: Pick<Io, "error">): void {
+  io.error(text.replaceAll(/(fs_[a-z0-9]{8}_)[\w-]{20,}/g, "$1..."));
 }

@@ -158,7 +158,12 @@ export function timeUsOf(text: string, flag: string, nowUs: number): number {
   const ago = /^(\d{1,6})(s|m|h|d)$/.exec(text);
   if (ago !== null) return Math.max(0, nowUs - Number(ago[1]) * (unitMs[ago[2] ?? ""] ?? 0) * 1000);
   const ms = /^\d{4}-\d\d-\d\d/.test(text) ? Date.parse(text) : Number.NaN;
-  if (Number.isFinite(ms) && ms >= 0) return ms * 1000;
+  if (Number.isFinite(ms) && ms >= 0 && isDay(text.slice(0, 10))) return ms * 1000;
   const reason = `${flag} expects 15m, 1h, 7d or 2026-01-31T12:00:00Z, got "${text}"`;
   throw cliErrors.usage({ reason });
+}
+
+/** `Date` takes the 31st of February for a day in March. */
+function isDay(text: string): boolean {
+  return new Date(text).getUTCDate() === Number(text.slice(-2));
 }

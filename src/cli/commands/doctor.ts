@@ -88,7 +88,7 @@ function writeBundle(path: string, { doctor: found, more }: Found): void {
   try {
     writeFileSync(path, `${JSON.stringify({ ...found, ...more }, null, 2)}\n`, { mode: 0o600 });
   } catch (error) {
-    throw cliErrors.unreadableFile({ path, reason: toError(error).message }, error);
+    throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
   }
 }
 

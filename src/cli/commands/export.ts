@@ -1,7 +1,7 @@
 // `flagstone export`: stored messages of a filter as a file of one JSON object a line. The node writes
 // them as a task, which can be paused and survives a restart; when it is done they are fetched.
 
-import { closeSync, existsSync, openSync, unlinkSync, writeSync } from "node:fs";
+import { closeSync, existsSync, openSync, unlinkSync, writeFileSync } from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
@@ -88,7 +88,8 @@ async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<num
   let isWhole = false;
   try {
     for await (const chunk of await downloadExport(targetOf(input), id)) {
-      writeSync(file, chunk);
+      // Unlike `writeSync` it does not take a part for the whole where the volume fills up.
+      writeFileSync(file, chunk);
       sizeBytes += chunk.length;
     }
     isWhole = true;

@@ -45,10 +45,11 @@ async function runPub(input: CommandInput, connect: ConnectClient): Promise<numb
   const source = sourceOf(options);
   const topic = topicOf(options);
   const base = { topic, qos: qosOf(options), isRetained: options.isOn("retain") };
-  const clientOptions = clientOptionsOf(input, { isClean: true });
+  const clientOptions = clientOptionsOf(input);
   const payload = source === "lines" ? undefined : await readPayload(source, options, io);
   await withinTimeout(input, async () => {
-    const client = await connect(clientOptions, () => true);
+    // What waits in a kept session is not printed, so it is not acknowledged.
+    const client = await connect(clientOptions, () => false);
     const work =
       payload === undefined ? publishLines(client, base, io) : client.publish({ ...base, payload });
     await Promise.race([work, client.closed]);

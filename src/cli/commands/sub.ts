@@ -47,7 +47,6 @@ export function createSub(connect: ConnectClient): Command {
         flags: "--from <time>",
         doc: "first what was stored since then: 1h, 7d or 2026-01-31T12:00:00Z (asks --url)",
       },
-      { flags: "-c, --disable-clean-session", doc: "keep the session (needs -i)" },
       ...connectOptions,
       ...targetOptions,
     ],
@@ -92,13 +91,9 @@ function planOf(input: CommandInput): Plan {
   const filters = options.texts("topic");
   if (filters.length === 0) throw cliErrors.usage({ reason: "give a topic filter with -t" });
   for (const filter of filters) checkTopic(filter, "topic filter", subscriptionFilterFault);
-  const keepsSession = options.isOn("disableCleanSession");
-  if (keepsSession && !options.has("id")) {
-    throw cliErrors.usage({ reason: "-c needs a client id to come back to (-i)" });
-  }
-  const client = clientOptionsOf(input, { isClean: !keepsSession });
+  const client = clientOptionsOf(input);
   const past = pastOf(input, filters);
-  return { filters, qos: qosOf(options), client, reconnects: keepsSession, past };
+  return { filters, qos: qosOf(options), client, reconnects: !client.isClean, past };
 }
 
 function pastOf({ options, io }: CommandInput, filters: readonly string[]): Past | undefined {

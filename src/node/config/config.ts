@@ -30,13 +30,16 @@ export type ConfigSources = {
 export type Config = {
   readonly settings: Settings;
   readonly effective: ReadonlyMap<string, Effective>;
+  /** Name of the file, where it has not a byte. */
+  readonly emptyFile?: string;
 };
 
 /** @throws CONFIG_INVALID with all faults in its message and in `details.faults`. */
 export function readConfig(sources: ConfigSources): Config {
   const faults: Fault[] = [];
   const resolved = readSources(keyTable, sources, faults);
-  return finish(resolved, faults);
+  const { file } = sources;
+  return { ...finish(resolved, faults), ...(file?.bytes.length === 0 && { emptyFile: file.name }) };
 }
 
 /** Files in which somebody has written a secret: nobody else should be able to read them. */

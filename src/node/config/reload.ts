@@ -4,6 +4,7 @@
 // was read last holds in the end.
 
 import { type Logger, toError } from "../../base/index.ts";
+import { configErrors } from "../errors.ts";
 import { type ConfigChange, changesBetween, describeChange, withPaths } from "./changes.ts";
 import type { Config } from "./config.ts";
 import type { Settings } from "./keys.ts";
@@ -82,6 +83,7 @@ export class RunningConfiguration {
   async #reload(dryRun: boolean): Promise<ConfigChange[]> {
     const { read, apply, logger } = this.#reloading;
     const next = read();
+    checkWritten(this.#running, next);
     const changes = changesBetween(this.#running, next);
     if (dryRun) return changes;
     await this.#security();
@@ -100,4 +102,13 @@ export class RunningConfiguration {
   async onSignal(): Promise<void> {
     await this.reload(false).catch(() => undefined);
   }
+}
+
+/** Whoever writes a file in place empties it first. @throws CONFIG_FILE_UNREADABLE. */
+function checkWritten(running: Config, { emptyFile: path }: Config): void {
+  if (path === undefined) return;
+  if (![...running.effective.values()].some(({ place }) => place.kind === "file")) return;
+  const reason =
+    "it is empty, as while it is being written; for all defaults leave a comment in it";
+  throw configErrors.unreadable({ path, reason });
 }

@@ -320,7 +320,7 @@ test("--watch asks again until it is stopped", async () => {
 });
 
 test("times are given as ago or in full", async () => {
-  for (const bad of ["yesterday", "1y", "-1h", "2026", "2026-13-01"]) {
+  for (const bad of ["yesterday", "1y", "-1h", "2026", "2026-13-01", "2026-02-31"]) {
     expect((await run(["history", "a", "--from", bad])).code, bad).toBe(2);
   }
   expect((await run(["history", "a", "--from", "2026-01-31", "--to", "1h"])).code).toBe(0);
@@ -405,4 +405,38 @@ describe("users and rules of a node", () => {
     expect(world.node.calls.map(({ name }) => name)).toContain("access.replaceRules");
     expect((await run(["acl", "apply", join(folder, "none")])).code).toBe(2);
   });
+});
+
+test("a key that was typed in the wrong place is in no complaint", async () => {
+  const key = world.adminKey;
+  const lines = [
+    [key],
+    ["status", `--kye=${key}`],
+    ["status", "--url", key],
+    ["context", "use", key],
+  ];
+  for (const line of lines) {
+    const { code, error } = await run(line);
+    expect(code).toBe(2);
+    expect(error).not.toContain(key.slice(-20));
+  }
+});
+
+test("an empty prefix, as of a variable that is not set, ends and purges no session", async () => {
+  for (const verb of ["end", "purge"]) {
+    expect((await run(["sessions", verb, "--prefix", "", "--offline", "--yes"])).code).toBe(1);
+  }
+  expect(world.node.calls.filter(({ name }) => name.startsWith("sessions."))).toEqual([]);
+});
+
+test("no client hides behind an id that a URL takes for a step of its path", async () => {
+  for (const clientId of [".", "..", "..."]) {
+    await run(["sessions", "show", clientId]);
+    expect(world.node.calls.at(-1)).toEqual({ name: "sessions.get", args: [clientId] });
+  }
+});
+
+test("a bundle that cannot be written is told as that", async () => {
+  const { error } = await run(["doctor", "--bundle", join(folder, "missing", "report.json")]);
+  expect(error).toContain("cannot write");
 });

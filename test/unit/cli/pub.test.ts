@@ -141,3 +141,16 @@ test("-W bounds the wait", async () => {
   expect(io.stderr()).toBe("timed out after 3 s\n");
   expect(broker.endCount).toBe(0);
 });
+
+test("-c keeps the session, and takes nothing of what waits in it", async () => {
+  const broker = new FakeBroker();
+  let isTaken: unknown;
+  const command = createPub((options, onMessage) => {
+    isTaken = onMessage({ topic: "waits" } as never);
+    return broker.connect(options, onMessage);
+  });
+  expect(await run(command, "-t a -m x -c -i me".split(" "), createFakeIo({})).exit).toBe(0);
+  expect(broker.connects).toMatchObject([{ isClean: false, sessionExpiryS: 0xffff_ffff }]);
+  expect(isTaken).toBe(false);
+  expect((await pub("-t a -m x -c".split(" "))).exit).toBe(2);
+});

@@ -169,3 +169,15 @@ test("users and rules are read again by a reload and not by a dry run; a fault i
   await to({ set: ["logger.level=debug"] });
   expect([reads, applied.length]).toEqual([2, 1]);
 });
+
+test("a file that was emptied to be written anew changes nothing; one with a comment does", async () => {
+  const holding = (text: string) => ({ file: { name: "f.yaml", bytes: Buffer.from(text) } });
+  const { to, applied, configuration } = world(holding("logger:\n  level: debug\n"));
+  await to(holding(""));
+  expect(applied).toEqual([]);
+  expect(configuration.refusal()?.reason).toContain("empty");
+  await to(holding("# defaults\n"));
+  expect(applied.at(-1)?.logger.level).toBe("info");
+  await to(holding(""));
+  expect(configuration.refusal()).toBeUndefined();
+});
