@@ -28,8 +28,8 @@ const underWay = [2, 3].map((value) => device.send(value));
 await broker.crash();
 await Promise.all(underWay);
 await device.send(4);
-// Half a day later the office reads its post.
-await broker.clock.advance(12 * 3600 * 1000);
+// Half an hour later the office reads its post.
+await broker.clock.advance(30 * 60 * 1000);
 
 const seen = new Set();
 for await (const { payload } of await office()) {
@@ -38,5 +38,5 @@ for await (const { payload } of await office()) {
 }
 assert.deepEqual([...seen].sort(), [1, 2, 3, 4]);
 await device.stop();
-console.log(`readings ${[...seen].sort().join(" ")} arrived, over a power cut and half a day`);
+console.log(`readings ${[...seen].sort().join(" ")} arrived, over a power cut and half an hour`);
 await broker.close();

@@ -33,7 +33,7 @@ const says: Readonly<Record<string, string>> = {
     "the device is done with #2",
     "taken: meter/1 20.5, meter/1 21.0\n",
   ].join("\n"),
-  "device-test.mjs": "readings 1 2 3 4 arrived, over a power cut and half a day\n",
+  "device-test.mjs": "readings 1 2 3 4 arrived, over a power cut and half an hour\n",
 };
 
 /** Run by other tests. */

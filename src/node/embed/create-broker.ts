@@ -90,7 +90,7 @@ const brokerRules: Rules<BrokerOptions> = {
 export type BrokerClock = {
   wallUs(): number;
   /**
-   * Moves time on and runs what falls due, turn by turn: a day takes a second or two.
+   * Moves time on and runs what falls due, turn by turn: an hour takes up to a second or two.
    * @throws NODE_CLOCK_NOT_MANUAL, NODE_ARGUMENT_INVALID.
    */
   advance(durationMs: number): Promise<void>;
