@@ -20,9 +20,18 @@ const settingsRule: Rule = {
 const { record, call, list, logger } = rules;
 
 const componentRules: Rules<Components> = {
-  ...{ clock: record, random: record, disk: record, kv: record, network: record, logger },
-  ...{ configuration: record, exchanges: list, hooks: list },
-  ...{ phase: call, lockHolder: call, memoryBytes: call },
+  clock: record,
+  random: record,
+  disk: record,
+  kv: record,
+  network: record,
+  logger,
+  configuration: record,
+  exchanges: list,
+  hooks: list,
+  phase: call,
+  lockHolder: call,
+  memoryBytes: call,
 };
 
 /**

@@ -25,6 +25,7 @@ import type {
   TtvRef,
   WriterStamp,
 } from "../../src/store/index.ts";
+import { FakeRows } from "./fake-rows.ts";
 import { FakeSubscriber, type Row, topicMatches } from "./fake-subscriber.ts";
 
 export { topicMatches };
@@ -35,7 +36,7 @@ type Evidence = { ownerEpoch: number; incarnation: number; ids: Set<number> };
 /** What lies on the disk. */
 export type FakeData = {
   readonly logs: Map<ShardNumber, Row[]>;
-  readonly maps: Map<ShardNumber, Map<string, MapEntry>>;
+  readonly maps: Map<ShardNumber, FakeRows>;
   readonly lastUs: Map<ShardNumber, number>;
   readonly evidence: Map<string, Evidence>;
   readonly writers: Map<string, FakeWriter>;
@@ -55,8 +56,9 @@ type Item = { apply(): () => void };
 
 export function createFakeData(options: FakeOptions = {}): FakeData {
   const logs = new Map<ShardNumber, Row[]>();
-  const maps = new Map<ShardNumber, Map<string, MapEntry>>();
-  for (let index = 0; index < (options.stateShards ?? 2); index++) maps.set(1 + index, new Map());
+  const maps = new Map<ShardNumber, FakeRows>();
+  for (let index = 0; index < (options.stateShards ?? 2); index++)
+    maps.set(1 + index, new FakeRows());
   for (let index = 0; index < (options.logShards ?? 2); index++) logs.set(101 + index, []);
   return { logs, maps, lastUs: new Map(), evidence: new Map(), writers: new Map() };
 }
@@ -413,7 +415,7 @@ export class FakeMapShard implements MapShard {
     return this.#store.data.lastUs.get(this.number) ?? 0;
   }
 
-  get #map(): Map<string, MapEntry> {
+  get #map(): FakeRows {
     return this.#store.data.maps.get(this.number)!;
   }
 
@@ -526,10 +528,7 @@ export class FakeMapShard implements MapShard {
   }
 
   #sorted(prefix: string): Array<readonly [order: string, key: string]> {
-    const keys: Array<readonly [string, string]> = [];
-    for (const key of this.#map.keys()) {
-      if (key.startsWith(prefix)) keys.push([sortKey(key), key]);
-    }
+    const keys = this.#map.keysFrom(prefix).map((key) => [sortKey(key), key] as const);
     return keys.sort(([a], [b]) => (a < b ? -1 : 1));
   }
 

@@ -17,6 +17,7 @@ import {
   type Will,
 } from "../../src/session/index.ts";
 import type { MapGuard, MapShard, MapWrite, Store, WriterStamp } from "../../src/store/index.ts";
+import { FakeRows } from "./fake-rows.ts";
 import {
   createFakeData,
   type FakeData,
@@ -383,7 +384,7 @@ export class SessionNode implements SessionNodes {
 
 function copyOf(data: FakeData): FakeData {
   const copy = createFakeData({ stateShards: 0, logShards: 0 });
-  for (const [number, rows] of data.maps) copy.maps.set(number, new Map(rows));
+  for (const [number, rows] of data.maps) copy.maps.set(number, new FakeRows(rows));
   for (const [number, rows] of data.logs) copy.logs.set(number, [...rows]);
   for (const [number, timeUs] of data.lastUs) copy.lastUs.set(number, timeUs);
   return copy;

@@ -85,7 +85,17 @@ export class ClientHooks {
     if (!hooks.has("authorizeForward")) return link;
     const complete = (delivery: Delivery): void => this.#complete(delivery);
     const room = (): void => this.#session?.drained();
-    this.#forwards = new ForwardGate({ hooks, client, link, bytesMax, complete, room, failed });
+    const isDurable = (): boolean => this.#session?.durable === true;
+    this.#forwards = new ForwardGate({
+      hooks,
+      client,
+      link,
+      bytesMax,
+      isDurable,
+      complete,
+      room,
+      failed,
+    });
     return this.#forwards;
   }
 

@@ -1,6 +1,7 @@
 // Between a session and its connection, where hooks decide what may be delivered: in the order of the
 // session, which counts a message as sent from here on. One that a hook refuses is acknowledged in
-// the client's place.
+// the client's place. Where a hook fails, what a durable session is owed stays in flight and the
+// connection ends: the next one asks again.
 //
 // Bounded: with more than `bytesMax` waiting for hooks the session is told "full", and that there is
 // room again once half of it has gone.
@@ -17,6 +18,7 @@ export type ForwardGateParts = {
   readonly client: HookClient;
   readonly link: SessionLink;
   readonly bytesMax: number;
+  readonly isDurable: () => boolean;
   /** Acknowledges a delivery that was not made. */
   readonly complete: (delivery: Delivery) => void;
   readonly room: () => void;
@@ -33,6 +35,7 @@ export class ForwardGate implements SessionLink {
   #bytes = 0;
   #isAsking = false;
   #isFull = false;
+  #hasFailed = false;
   /** The first one may go, and the connection has no room for it. */
   #isStuck = false;
 
@@ -45,12 +48,13 @@ export class ForwardGate implements SessionLink {
   publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
     if (this.#waiting.length === 0) {
       const decided = this.#ask(message);
-      if (!(decided instanceof Promise)) {
+      if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {
         // Refused: to the session it is as good as done.
         return "refusal" in decided ? "too_large" : this.#parts.link.publish(message, delivery);
       }
       this.#wait(message, delivery);
-      this.#await(decided);
+      // Also a failure: no connection ends within a call of its session.
+      this.#await(Promise.resolve(decided));
       return "sent";
     }
     if (this.#bytes + message.frame.length > this.#parts.bytesMax) {
@@ -104,7 +108,7 @@ export class ForwardGate implements SessionLink {
   }
 
   #next(): void {
-    while (!this.#isAsking && !this.#isStuck) {
+    while (!this.#isAsking && !this.#isStuck && !this.#hasFailed) {
       const first = this.#waiting[0];
       if (first === undefined) break;
       const decided = this.#ask(first.message);
@@ -120,8 +124,16 @@ export class ForwardGate implements SessionLink {
   }
 
   #decided(decided: Decided<undefined>): void {
-    if ("refusal" in decided) this.#leave("refused");
+    if (this.#staysOwed(decided, (this.#waiting[0] as Waiting).delivery)) {
+      this.#hasFailed = true;
+      this.#parts.failed(new Error("authorizeForward gave no answer for a message that is owed"));
+    } else if ("refusal" in decided) this.#leave("refused");
     else this.#send();
+  }
+
+  #staysOwed(decided: Decided<undefined>, { qos }: Delivery): boolean {
+    const isFailure = "refusal" in decided && decided.refusal === "failed";
+    return isFailure && qos > 0 && this.#parts.isDurable();
   }
 
   /** The first one, which may go. */

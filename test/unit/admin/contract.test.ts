@@ -1,3 +1,4 @@
+import { Validator } from "@seriousme/openapi-schema-validator";
 import { expect, test } from "vitest";
 import { createAdminClient } from "../../../src/admin/client.ts";
 import { operationNames, operations } from "../../../src/admin/contract.ts";
@@ -37,6 +38,13 @@ test("the OpenAPI document has every operation, with parameters, body, answer an
     description: "items of a page; 100 when it is not given",
     schema: { type: "integer", minimum: 1, maximum: 1000 },
   });
+});
+
+test("the OpenAPI document that is served is valid by the schema of OpenAPI 3.1", async () => {
+  const { text } = await (await adminWorld()).ask("/api/v1/openapi.json");
+  const validator = new Validator();
+  expect(await validator.validate(JSON.parse(text))).toEqual({ valid: true });
+  expect(validator.version).toBe("3.1");
 });
 
 test("the OpenAPI document has every route that there is, and no other", async () => {

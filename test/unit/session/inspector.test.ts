@@ -32,7 +32,7 @@ async function payloads(client: TestClient): Promise<string[]> {
 }
 
 describe("finding sessions", () => {
-  const many = amount(500, 2_000);
+  const many = amount(500, 2_000, 50_000);
   test("of very many sessions the 3 with a backlog are found, reading only theirs", async () => {
     const world = await World.start();
     for (let n = 0; n < many; n++) await offline(world, `c${String(n).padStart(4, "0")}`);
@@ -57,7 +57,7 @@ describe("finding sessions", () => {
       expect(reads).toBeLessThan(20);
     }
     expect((await list(world, { backlog: false })).total).toBe(many - 3);
-  }, 60_000);
+  });
 
   test("very many sessions are looked at in slices, between which others get their turn", async () => {
     const world = await World.start();

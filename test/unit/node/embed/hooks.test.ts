@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { assert, expect, test } from "vitest";
 import type { HookPublish, Hooks } from "../../../../src/node/index.ts";
 import {
   beginConnect,
@@ -301,6 +301,26 @@ test("what a durable client may not have is done with: it does not come again", 
     });
   });
   expect(texts).toEqual(["open 1", "open 2"]);
+});
+
+test.each([
+  ["throws", (): never => assert.fail("down")],
+  ["rejects", () => Promise.reject(new Error("down"))],
+])("a durable session loses nothing to an authorizeForward that %s", async (_how, fail) => {
+  let isDown = true;
+  const broker = await openBroker({
+    hooks: { authorizeForward: (_client, { topic }) => (isDown && topic === "a" ? fail() : true) },
+  });
+  const kept = { clientId: "kept", clean: false, properties: { sessionExpiryInterval: 600 } };
+  const texts: string[] = [];
+  const first = await connectTo(broker, kept);
+  first.on("message", (topic) => texts.push(topic));
+  await first.subscribeAsync("#", { qos: 1 });
+  await Promise.all(["a", "b"].map((topic) => broker.publish(topic, "x", { qos: 1 })));
+  await expect.poll(() => first.connected, { timeout: 20_000 }).toBe(false);
+  isDown = false;
+  beginConnect(broker, kept).on("message", (topic) => texts.push(topic));
+  await expect.poll(() => texts, { timeout: 20_000 }).toEqual(["a", "b"]);
 });
 
 test("a stored message that waits for a hook arrives whole, at clients of both versions", async () => {
