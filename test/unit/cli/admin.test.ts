@@ -440,3 +440,13 @@ test("a bundle that cannot be written is told as that", async () => {
   const { error } = await run(["doctor", "--bundle", join(folder, "missing", "report.json")]);
   expect(error).toContain("cannot write");
 });
+
+test("in a terminal an error names its code, in a command that explains it", async () => {
+  const paper = createFakeIo({
+    environment: { FLAGSTONE_KEY: world.adminKey, XDG_CONFIG_HOME: folder },
+  });
+  await runCli(["sessions", "show", "nobody"], { ...paper, clock: systemClock, isTerminal: true });
+  const [, code = ""] = /\nmore: .* explain ([A-Z_]+)\n$/.exec(paper.stderr()) ?? [];
+  expect(code).toMatch(/^(ADMIN|SESSION)_/);
+  expect(await run(["explain", code])).toMatchObject({ code: 0, error: "" });
+});
