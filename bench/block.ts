@@ -22,9 +22,13 @@ let consumed = 0;
 
 function ttvsOver(hosts: number): Ttv[] {
   return Array.from({ length: blockTtvs }, (_, index) => ({
-    ...{ topic: `m/h${random.below(hosts)}/cpu/${random.below(4)}`, publisher: `p${index % 4}` },
-    ...{ timeUs: 1_767_225_600_000_000 + index * 40, flags: packFlags(5, 1), frame },
-    ...{ expiryUs: 0, expiryOffset: 0 },
+    topic: `m/h${random.below(hosts)}/cpu/${random.below(4)}`,
+    publisher: `p${index % 4}`,
+    timeUs: 1_767_225_600_000_000 + index * 40,
+    flags: packFlags(5, 1),
+    frame,
+    expiryUs: 0,
+    expiryOffset: 0,
   }));
 }
 

@@ -97,7 +97,8 @@ async function measure(children) {
   const cpuMs = answers.reduce((sum, each) => sum + each.cpuMs, 0);
   return {
     perSecond: Math.round(acked / seconds),
-    ...{ ackMsP50: at(0.5), ackMsP99: at(0.99) },
+    ackMsP50: at(0.5),
+    ackMsP99: at(0.99),
     cpuUsPerMessage: Math.round((cpuMs / Math.max(1, acked)) * 10_000) / 10,
     failed: answers.reduce((sum, each) => sum + each.failed, 0),
   };
@@ -122,9 +123,14 @@ async function comeBack(children) {
   const { copyBytesTaken } = await last.ask({ op: "counters" });
   const rate = Math.round(missed / Math.max(0.001, (caughtUpMs - readyMs) / 1000));
   print({
-    ...{ scenario: "comes back", nodes: children.length, awayS, missed },
-    ...{ readyMs: Math.round(readyMs), caughtUpMs: Math.round(caughtUpMs) },
-    ...{ messagesPerSecondBehindReady: rate, copyBytesTaken },
+    scenario: "comes back",
+    nodes: children.length,
+    awayS,
+    missed,
+    readyMs: Math.round(readyMs),
+    caughtUpMs: Math.round(caughtUpMs),
+    messagesPerSecondBehindReady: rate,
+    copyBytesTaken,
   });
   const counts = await Promise.all(children.map((child) => child.ask({ op: "count" })));
   const acked = await Promise.all(children.map((child) => child.ask({ op: "acked" })));

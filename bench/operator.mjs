@@ -144,8 +144,10 @@ async function emptyStarts(dir) {
   }
   times.sort((a, b) => a - b);
   emit({
-    ...{ scenario: "ready on an empty folder", ms_min: rounded(times[0]) },
-    ...{ ms_p50: rounded(quantile(times, 0.5)), ms_max: rounded(times.at(-1)) },
+    scenario: "ready on an empty folder",
+    ms_min: rounded(times[0]),
+    ms_p50: rounded(quantile(times, 0.5)),
+    ms_max: rounded(times.at(-1)),
   });
 }
 
@@ -282,8 +284,11 @@ async function measure() {
   const plain = { p50: (before.p50 + after.p50) / 2, p99: (before.p99 + after.p99) / 2 };
   const { total } = await get(node, "/subscriptions?limit=1");
   emit({
-    ...{ scenario: "walk all subscriptions with a filter", subscriptions: total, pages },
-    ...{ seconds: rounded(seconds), acksMeanwhile: during.count },
+    scenario: "walk all subscriptions with a filter",
+    subscriptions: total,
+    pages,
+    seconds: rounded(seconds),
+    acksMeanwhile: during.count,
     ackMs: {
       plainP50: rounded(plain.p50),
       walkP50: rounded(during.p50),
@@ -305,8 +310,10 @@ async function measure() {
   for (const [index, args] of commands.entries()) {
     const command = args[0] === cli ? ["flagstone", ...args.slice(1)] : ["node", ...args];
     emit({
-      ...{ scenario: "first output", command: command.join(" ") },
-      ...{ ms_min: rounded(outputs[index][0]), ms_p50: rounded(quantile(outputs[index], 0.5)) },
+      scenario: "first output",
+      command: command.join(" "),
+      ms_min: rounded(outputs[index][0]),
+      ms_p50: rounded(quantile(outputs[index], 0.5)),
       ms_max: rounded(outputs[index].at(-1)),
     });
   }

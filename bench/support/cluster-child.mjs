@@ -32,8 +32,12 @@ const node = await openClusterNode(
     store: {},
   },
   {
-    ...{ disk: nodeDisk, kv: createClassicDriver({ disk: nodeDisk }), clock: systemClock },
-    ...{ random: systemRandom, network: nodeNetwork, logger: silentLogger },
+    disk: nodeDisk,
+    kv: createClassicDriver({ disk: nodeDisk }),
+    clock: systemClock,
+    random: systemRandom,
+    network: nodeNetwork,
+    logger: silentLogger,
     onFailure: (error) => {
       console.error(error);
       process.exit(5);
@@ -47,12 +51,16 @@ let acked = 0;
 
 function append(value) {
   const request = {
-    ...{
-      topic: `bench/${options.name}/${number % 16}`,
-      publisher: `${options.name} ${number % 8}`,
-    },
-    ...{ form: "raw", qos: 1, retain: false, expiryUs: 0, expiryOffset: 0, keep: true },
-    ...{ frame: value, evidence: undefined },
+    topic: `bench/${options.name}/${number % 16}`,
+    publisher: `${options.name} ${number % 8}`,
+    form: "raw",
+    qos: 1,
+    retain: false,
+    expiryUs: 0,
+    expiryOffset: 0,
+    keep: true,
+    frame: value,
+    evidence: undefined,
   };
   return new Promise((done, fail) => {
     store.append(request, (error, outcome) => (outcome?.kind === "stored" ? done() : fail(error)));

@@ -57,7 +57,13 @@ export const connecting = (clientId, more = {}) => ({
 });
 
 export const publishing = (topic, payload, qos, packetId, retain = false) => ({
-  ...{ type: "publish", topic, payload: Buffer.from(payload), qos, packetId, retain, dup: false },
+  type: "publish",
+  topic,
+  payload: Buffer.from(payload),
+  qos,
+  packetId,
+  retain,
+  dup: false,
   properties: {},
 });
 

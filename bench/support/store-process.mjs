@@ -21,7 +21,10 @@ export async function open(dir, settings = {}) {
   const store = await openStore(
     {
       ...storeSettingsDefault,
-      ...{ shards: 1, dir: `${dir}/db`, quarantineDir: `${dir}/quarantine`, ...settings },
+      shards: 1,
+      dir: `${dir}/db`,
+      quarantineDir: `${dir}/quarantine`,
+      ...settings,
     },
     { ...parts, kv, log },
   );

@@ -65,7 +65,7 @@ async function logBaseline({ dir, fill, bytes, streams, runMs, outstanding }) {
       const append = () => {
         const body = Buffer.concat([Buffer.from(topicOf(sent)), payload(sent)]);
         const record = { shard: 1, epoch: 1, index: ++sent, term: 1, kind: 1, version: 1 };
-        log.append({ ...record, payload: body }, (error) => {
+        log.append({ payload: body, ...record }, (error) => {
           if (error !== undefined) return reject(error);
           acked++;
           if (acked % 65_536 === 0) log.release(1, acked);
@@ -102,7 +102,9 @@ async function appendRuns(options) {
   return appendsBy(options, async (store, goesOn) => {
     const first = number;
     const parts = {
-      ...{ size: blockTtvs, outstanding, goesOn },
+      size: blockTtvs,
+      outstanding,
+      goesOn,
       topicOf: (n) => topicOf(first + n),
       payload: (n) => payload(first + n),
     };
