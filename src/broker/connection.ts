@@ -200,11 +200,19 @@ export class ClientConnection
 
   onData(bytes: Buffer): void {
     this.#parts.counters.bytesReceived += bytes.length;
-    this.#core.receive(bytes, this.#nowMs());
+    this.#reading.take(bytes);
+  }
+
+  read(bytes: Buffer): number {
+    const readBytes = bytes.length - (this.#core.receive(bytes, this.#nowMs())?.length ?? 0);
     this.#accepted?.queue.flush();
-    this.#reading.charge(this.#published, bytes.length);
+    this.#reading.charge(this.#published, readBytes);
     this.#published = 0;
-    this.#reading.update();
+    return readBytes;
+  }
+
+  wantsBreak(): boolean {
+    return this.#reading.isSpent;
   }
 
   onDrain(): void {
@@ -212,10 +220,12 @@ export class ClientConnection
   }
 
   onClose(_error: Error | undefined): void {
-    this.#core.transportClosed();
-    this.#cancelLinger?.();
-    this.#ticket.closed();
-    this.#owner.closed(this);
+    this.#reading.closeBehindUnread(() => {
+      this.#core.transportClosed();
+      this.#cancelLinger?.();
+      this.#ticket.closed();
+      this.#owner.closed(this);
+    });
   }
 
   // -------------------------------------------------------------- CONNECT
@@ -375,7 +385,8 @@ export class ClientConnection
       ...answerProperties(packet, request),
       ...authData(data),
     };
-    this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());
+    const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());
+    if (unread !== undefined) this.#reading.putBack(unread);
     queue.flush();
     // What was pipelined behind CONNECT may have ended it already.
     if (this.hasEnded()) return;
@@ -409,6 +420,7 @@ export class ClientConnection
     const { counters, path } = this.#parts;
     const { qos, topic } = publish;
     this.#published++;
+    this.#reading.spendPublish(publish);
     this.#tap.publish(publish);
     if (qos === 0) counters.publishesQos0++;
     else if (qos === 1) counters.publishesQos1++;
@@ -421,6 +433,7 @@ export class ClientConnection
       this.#accepted?.publishes.publish(publish, token);
       return;
     }
+    this.#accepted?.queue.flush();
     this.answers.denied(token, topic);
   }
 
@@ -470,12 +483,14 @@ export class ClientConnection
 
   onSubscribe(request: SubscribeRequest): void {
     this.#tap.subscribe(request);
+    this.#reading.spendFilters(request.filters.length);
     this.#accepted?.queue.flush();
     this.#accepted?.subscribes.subscribe(request);
   }
 
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
+    this.#reading.spendFilters(request.filters.length);
     this.#accepted?.queue.flush();
     this.#accepted?.subscribes.unsubscribe(request);
   }

@@ -11,7 +11,7 @@
 // - `blocked` says that the client must not be read.
 // What was given to the store goes on when the connection ends; what was only held is dropped.
 
-import type { CodedError } from "../base/index.ts";
+import { assert, type CodedError } from "../base/index.ts";
 import {
   type AckToken,
   canonicalFrame,
@@ -173,19 +173,18 @@ export class PublishQueue implements StoreWaitOwner {
 
   #collect(run: PublishRun): boolean {
     const { path } = this.#parts;
-    if (run.qos === 0 || !path.takesBatches || this.#isStuck) return false;
+    if (this.#batch?.admits(run) === false) this.flush();
+    if (run.qos === 0 || !path.takesBatches || this.#isStuck || this.#isEnded) return false;
     if (path.store.refusalOf(run.topic.text) !== undefined) return false;
     const token = this.#owner.oweRun(run);
     if (token === undefined) return false;
     let batch = this.#batch;
-    // What was answered in between has a token of its own.
-    const follows = batch !== undefined && batch.token + batch.count === token;
-    if (batch === undefined || !follows || !batch.admits(run)) {
-      this.flush();
+    if (batch === undefined) {
       batch = new StoredBatch(this.#owner.client.clientId, run.version, token);
       this.#steps.add(batch);
       this.#batch = batch;
     }
+    assert(batch.token + batch.count === token, "what is answered in between ends a batch");
     batch.add(run);
     this.#steps.grown(run.count, run.end - run.start);
     return true;
@@ -429,6 +428,7 @@ export class PublishQueue implements StoreWaitOwner {
    * which those that came after it shall be.
    */
   #refuseBehind(step: Publish): void {
+    if (this.#steps.behind + this.#steps.deciding === 0) return;
     for (const other of this.#steps.listBehind(step)) {
       if (other.kind !== "publish") continue;
       if (other.state !== "behind" && other.state !== "deciding") continue;

@@ -1,9 +1,13 @@
 // When one client is read. Its transport is paused while CONNECT waits for its answer, while its
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for. The keep alive stands still while the broker is the cause.
+//
+// These limits are looked at between portions, so a portion is bounded: in bytes, and in what its packets
+// cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in order, and
+// the end of the transport behind it.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
-import type { ServerConnection } from "../mqtt/index.ts";
+import type { InboundPublish, ServerConnection } from "../mqtt/index.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Traffic } from "./limits/rate.ts";
@@ -23,13 +27,31 @@ export interface ReadingOwner {
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
   hasEnded(): boolean;
+  /** Returns how many of them it has read: all, unless `isSpent`. */
+  read(bytes: Buffer): number;
 }
+
+/** One read of a TCP socket; a message of WebSocket may have megabytes. */
+const portionBytesMax = 64 * 1024;
+/** Between two breaks: an alias of three bytes may stand for a topic of 65,535. */
+const costMax = 1024 * 1024;
+/** 256 filters between two breaks. */
+const filterCost = 4 * 1024;
+/** Each is an entry of the log by itself. */
+const retainedCost = 1024;
 
 export class Reading {
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
   #isPaused = false;
+  #isBehind = false;
+  /** The transport is paused while there is any: it is what that had in its hands. */
+  readonly #unread: Buffer[] = [];
+  #cost = 0;
+  #isTurnPlanned = false;
+  /** The transport has closed behind what is unread. */
+  #close: (() => void) | undefined;
 
   constructor(parts: ReadingParts, owner: ReadingOwner) {
     this.#parts = parts;
@@ -38,6 +60,40 @@ export class Reading {
 
   get isPaused(): boolean {
     return this.#isPaused;
+  }
+
+  /** Nothing more is to be read in this turn. */
+  get isSpent(): boolean {
+    return this.#cost >= costMax;
+  }
+
+  spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
+    if (aliasOffset > 0) this.#cost += topic.length;
+    if (retain) this.#cost += retainedCost;
+  }
+
+  spendFilters(count: number): void {
+    this.#cost += count * filterCost;
+  }
+
+  /** The next bytes of the transport, valid during the call. */
+  take(bytes: Buffer): void {
+    const readBytes = this.#unread.length > 0 || this.isSpent ? 0 : this.#readPortion(bytes);
+    if (readBytes < bytes.length && !this.#owner.hasEnded()) {
+      this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
+    }
+    this.update();
+  }
+
+  /** These are read before all others. REQUIRES: nobody changes them. */
+  putBack(bytes: Buffer): void {
+    this.#unread.unshift(bytes);
+  }
+
+  closeBehindUnread(close: () => void): void {
+    if (this.#unread.length === 0) return close();
+    this.#close = close;
+    this.update();
   }
 
   /** What was read counts for the rates of the client and its address. */
@@ -57,12 +113,18 @@ export class Reading {
   /** One of the reasons to be read or not may have changed. */
   update(): void {
     if (this.#owner.hasEnded()) return;
-    const { core, transport, output, timers, clock, counters } = this.#parts;
+    const { core, transport, timers, clock, counters } = this.#parts;
     const isBehind = this.#isTooFast || this.#owner.isBlocked;
     const nowMs = clock.elapsedMs();
     if (isBehind) core.pauseKeepAlive(nowMs);
     else core.resumeKeepAlive(nowMs);
-    const isPaused = isBehind || !core.readingWanted || output.isOver();
+    // Also where it stays paused: who does not read its answers is timed again.
+    if (this.#isBehind && !isBehind) timers.watch();
+    this.#isBehind = isBehind;
+    const mayRead = this.#mayRead();
+    const hasUnread = this.#unread.length > 0;
+    if (mayRead && hasUnread) this.#planTurn();
+    const isPaused = !mayRead || hasUnread;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
     if (isPaused) {
@@ -78,5 +140,44 @@ export class Reading {
   end(): void {
     if (this.#isPaused) this.#parts.transport.resume();
     this.#isPaused = false;
+    this.#unread.length = 0;
+    if (this.#close !== undefined) this.#planTurn();
+  }
+
+  #mayRead(): boolean {
+    const { core, output } = this.#parts;
+    if (this.#isTooFast || this.#owner.isBlocked || !core.readingWanted) return false;
+    // Answers to a peer that has gone never leave.
+    return this.#close !== undefined || !output.isOver();
+  }
+
+  #readPortion(bytes: Buffer): number {
+    const portion = bytes.length > portionBytesMax ? bytes.subarray(0, portionBytesMax) : bytes;
+    return this.#owner.read(portion);
+  }
+
+  #planTurn(): void {
+    if (this.#isTurnPlanned) return;
+    this.#isTurnPlanned = true;
+    this.#parts.clock.soon(() => this.#takeTurn());
+  }
+
+  #takeTurn(): void {
+    this.#isTurnPlanned = false;
+    this.#cost = 0;
+    const unread = this.#unread;
+    for (let left = portionBytesMax; left > 0 && !this.isSpent && this.#mayRead(); ) {
+      // It stays in its place meanwhile: the transport must not be resumed.
+      const bytes = unread[0];
+      if (bytes === undefined) break;
+      const readBytes = this.#readPortion(bytes);
+      left -= readBytes;
+      if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
+      else unread[0] = bytes.subarray(readBytes);
+    }
+    const close = this.#close;
+    if (close === undefined || unread.length > 0) return this.update();
+    this.#close = undefined;
+    close();
   }
 }

@@ -2,7 +2,12 @@
 // most specific one wins: compared level by level, a word is before "+", "+" before "#". Of two
 // equal ones the older database keeps the topic. What nobody names belongs to `messages`.
 
-import { FilterTrie, parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import {
+  FilterTrie,
+  parseTopicFilter,
+  rememberedTopicMax,
+  type TopicFilter,
+} from "../topic/index.ts";
 
 type Route = { readonly filter: TopicFilter; readonly database: string; readonly age: number };
 
@@ -15,6 +20,11 @@ export class Routes {
   readonly #routes = new Map<string, Route[]>();
   readonly #known = new Map<string, string>();
   #ages = 0;
+
+  /** Topics whose route is remembered. */
+  get knownCount(): number {
+    return this.#known.size;
+  }
 
   /** The filters of a database, in place of those it had. REQUIRES: they parse. */
   set(database: string, filters: readonly string[]): void {
@@ -48,6 +58,7 @@ export class Routes {
       if (best === undefined || isBefore(route, best)) best = route;
     });
     const database = best?.database ?? defaultDatabase;
+    if (topic.length > rememberedTopicMax) return database;
     if (this.#known.size >= knownTopicsMax) this.#known.clear();
     this.#known.set(topic, database);
     return database;

@@ -3,6 +3,7 @@
 //
 // Bounded by a number of topics and by their length; when it is full all are forgotten, which costs
 // each its next look-up. An entry that somebody still holds stays valid: it only is not found again.
+// Clients choose topics, and so their slots: one that finds no slot near its own is not remembered.
 
 import { rememberedTopicMax } from "../../topic/index.ts";
 
@@ -36,6 +37,8 @@ export class KnownTopic {
 const hashBasis = 0x811c9dc5;
 const hashPrime = 0x01000193;
 const slotsMin = 64;
+/** Slots that a look-up tries. At half load hardly a topic needs more by chance. */
+const probesMax = 16;
 
 export class TopicTable {
   readonly #countMax: number;
@@ -54,10 +57,11 @@ export class TopicTable {
   find(bytes: Uint8Array, start: number, end: number): KnownTopic | undefined {
     const slots = this.#slots;
     const mask = slots.length - 1;
-    let at = hashOf(bytes, start, end) & mask;
-    for (let entry = slots[at]; entry !== undefined; entry = slots[at]) {
-      if (entry.equals(bytes, start, end)) return entry;
-      at = (at + 1) & mask;
+    const hash = hashOf(bytes, start, end);
+    for (let probe = 0; probe < probesMax; probe++) {
+      const entry = slots[(hash + probe) & mask];
+      if (entry === undefined) break;
+      if (entry.hash === hash && entry.equals(bytes, start, end)) return entry;
     }
     return undefined;
   }
@@ -68,9 +72,8 @@ export class TopicTable {
     const entry = new KnownTopic(text, own, hashOf(bytes, start, end));
     if (text.length > rememberedTopicMax) return entry;
     if (this.#count >= this.#countMax) this.#clear();
-    this.#count++;
-    if (2 * this.#count > this.#slots.length) this.#grow();
-    place(this.#slots, entry);
+    if (2 * this.#count >= this.#slots.length) this.#grow();
+    if (place(this.#slots, entry)) this.#count++;
     return entry;
   }
 
@@ -86,11 +89,14 @@ export class TopicTable {
   }
 }
 
-function place(slots: Array<KnownTopic | undefined>, entry: KnownTopic): void {
-  const mask = slots.length - 1;
-  let at = entry.hash & mask;
-  while (slots[at] !== undefined) at = (at + 1) & mask;
-  slots[at] = entry;
+function place(slots: Array<KnownTopic | undefined>, entry: KnownTopic): boolean {
+  for (let probe = 0; probe < probesMax; probe++) {
+    const at = (entry.hash + probe) & (slots.length - 1);
+    if (slots[at] !== undefined) continue;
+    slots[at] = entry;
+    return true;
+  }
+  return false;
 }
 
 function hashOf(bytes: Uint8Array, start: number, end: number): number {

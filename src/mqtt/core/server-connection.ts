@@ -176,16 +176,15 @@ export class ServerConnection implements PlainOwner {
 
   // --- inputs ---------------------------------------------------------------------------------
 
-  /** The next bytes of the peer, valid during the call. */
-  receive(bytes: Buffer, nowMs: number): void {
+  /** The next bytes of the peer, valid during the call. Returns what a break has left unread. */
+  receive(bytes: Buffer, nowMs: number): Buffer | undefined {
     if (this.#state === "ended") return;
     this.#nowMs = nowMs;
-    if (!this.readingWanted) {
-      this.#hold(bytes);
-      return;
-    }
-    const used = this.#framer.push(bytes);
-    if (used < bytes.length && !this.readingWanted) this.#hold(bytes.subarray(used));
+    const used = this.readingWanted ? this.#framer.push(bytes) : 0;
+    if (used === bytes.length || this.#ended()) return undefined;
+    if (this.readingWanted) return bytes.subarray(used);
+    this.#hold(bytes.subarray(used));
+    return undefined;
   }
 
   tick(nowMs: number): void {
@@ -221,7 +220,8 @@ export class ServerConnection implements PlainOwner {
 
   // --- commands of the owner ------------------------------------------------------------------
 
-  acceptConnect(answer: ConnectAnswer, nowMs: number): void {
+  /** Reads what was pipelined behind CONNECT, and returns as `receive` does. */
+  acceptConnect(answer: ConnectAnswer, nowMs: number): Buffer | undefined {
     if (this.#state === "ended") return;
     assert(this.#state === "deciding", "no CONNECT to accept");
     const connect = this.connectPacket;
@@ -239,7 +239,7 @@ export class ServerConnection implements PlainOwner {
     this.#keepAlive.start(keepAliveOf(connect, answer, this.#settings).keepAliveS, nowMs);
     this.#framer.setSizeBytesMax(this.#settings.maxPacketSize);
     const held = this.#held.take();
-    if (held !== undefined) this.receive(held, nowMs);
+    return held && this.receive(held, nowMs);
   }
 
   /** CONNACK with the reason, or what the client's version has for it, then the end. */
@@ -388,7 +388,7 @@ export class ServerConnection implements PlainOwner {
     } else {
       this.#onPacket(bytes, start, bodyStart, end);
     }
-    return !this.#ended() && this.readingWanted;
+    return !this.#ended() && this.readingWanted && this.#events.wantsBreak?.() !== true;
   }
 
   // The state changes under way, which the compiler does not see through calls.

@@ -112,6 +112,11 @@ export interface ServerEvents {
   onConnect(packet: ConnectPacket): void;
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */
   onPublish(publish: InboundPublish, token: AckToken): void;
+  /**
+   * Asked behind a packet that came by itself. True: the call that brought it returns what it has not
+   * read, which the owner hands in again before anything else.
+   */
+  wantsBreak?(): boolean;
   /** Asked before a run is looked for. False: it would be declined, whatever it is. */
   takesRuns?(qos: 0 | 1): boolean;
   /**

@@ -27,6 +27,13 @@ const ttvs = async (m: StoreMachine, store: LocalStore, database: string): Promi
 };
 
 describe("routes", () => {
+  test("long topics are routed and not remembered: clients would choose how much memory", () => {
+    const routes = new Routes();
+    routes.set("a", ["x/#"]);
+    for (const last of ["1", "1".repeat(2000)]) expect(routes.databaseOf(`x/${last}`)).toBe("a");
+    expect(routes.knownCount).toBe(1);
+  });
+
   test("the most specific filter wins, whatever the order; of two equal ones the older database", () => {
     const routes = new Routes();
     routes.set("a", ["#", "x/+"]);

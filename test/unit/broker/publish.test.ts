@@ -479,6 +479,22 @@ describe("what cannot be stored", () => {
     expect(p.take()).toEqual(["puback #5"]);
   });
 
+  test.each([
+    ["a denied publish", ["t", "$SYS/no", "t"], 1],
+    ["its own size", Array<string>(1025).fill("t"), 1024],
+  ])("no batch is tried behind a failed one that was ended by %s", async (_, topics, tried) => {
+    const world = await BrokerWorld.start({ isWhole: true });
+    (await world.connect("s", durable)).subscribe("t");
+    const p = await world.connect("p", { level: 4, cleanStart: true });
+    world.store.failAppends = noQuorum;
+    p.say(...topics.map((topic, at) => publishing(topic, "", { id: at + 1 })));
+    await world.advance();
+    expect(world.store.appended.length).toBe(tried);
+    world.store.failAppends = undefined;
+    await world.advance(200);
+    expect(p.take()).toEqual(topics.map((_topic, at) => `puback #${at + 1}`));
+  });
+
   test("behind one that has failed nothing is given to the store before it has its answer", async () => {
     const world = await BrokerWorld.start();
     const s = await world.connect("s", durable);

@@ -92,6 +92,18 @@ describe("the table of topics", () => {
     expect(table.find(Buffer.from("plant/1000"), 0, 10)).toBeUndefined();
   });
 
+  test("topics that were chosen for one slot make no long row that each look-up must walk", () => {
+    const table = new TopicTable();
+    const add = (to: TopicTable, text: string) => to.add(text, Buffer.from(text), 0, text.length);
+    const other = new TopicTable();
+    for (let n = 0, chosen = 0; chosen < 60; n++) {
+      if ((add(other, `t${n}`).hash & 127) !== 0) continue;
+      expect(add(table, `t${n}`).text).toBe(`t${n}`);
+      chosen++;
+    }
+    expect(table.size).toBe(16);
+  });
+
   test("forgets all when it is full, and never keeps very long ones", () => {
     const table = new TopicTable(10);
     for (let n = 0; n < 11; n++) table.add(`t${n}`, Buffer.from(`t${n}`), 0, `t${n}`.length);

@@ -1,0 +1,97 @@
+// What comes in one piece, as a message of WebSocket does, and what costs more than its bytes.
+
+import { expect, test } from "vitest";
+import type { ByteConnection } from "../../../src/base/index.ts";
+import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+
+const hello = connecting("p", { cleanStart: true });
+const goodbye: Packet = { type: "disconnect", reasonCode: 0, properties: {} };
+const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
+/** Four of them pass 64 KiB. */
+const large = numbers(40).map((id) => publishing("t", `${id}`.padEnd(20_000), { id }));
+/** The topics of eighteen pass 1 MiB. */
+const aliased = numbers(40).map((id) =>
+  publishing(id === 1 ? "t".repeat(60_000) : "", `${id}`, { id, properties: { topicAlias: 1 } }),
+);
+
+/** A store that takes nothing, and a transport that hands on what it has, paused or not. */
+async function start() {
+  const world = await BrokerWorld.start({ isWhole: true });
+  const reader = await world.connect("s", { properties: { sessionExpiryS: 60 } });
+  reader.subscribe("#").autoAck = true;
+  await world.advance();
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  const nothing = (): void => undefined;
+  const transport: ByteConnection = {
+    ...{ remote: "10.0.0.1:1", unsentBytes: 0, write: nothing },
+    ...{ pause: nothing, resume: nothing, end: nothing, destroy: nothing },
+  };
+  const handlers = world.broker.accept(transport);
+  const say = (...packets: Packet[]): void => {
+    const bytes = Buffer.concat(packets.map((packet) => encodePacket(packet, 5)));
+    handlers.onData(bytes);
+    bytes.fill(0xff);
+  };
+  const received = (): number[] =>
+    reader.packets.flatMap((one) => (one.type === "publish" ? [Number(`${one.payload}`)] : []));
+  return { world, handlers, say, received };
+}
+
+test.each([
+  ["a large piece", [hello], [large], 3],
+  ["aliases of a long topic", [hello], [aliased], 18],
+  ["aliases, each a piece", [hello], aliased.map((one) => [one]), 18],
+  ["aliases behind CONNECT", [hello, ...aliased], [], 18],
+])("%s: one portion is held, the rest is read later, in order", async (_, first, pieces, held) => {
+  const { world, say, received } = await start();
+  say(...first);
+  await world.advance();
+  for (const piece of pieces) say(...piece);
+  await world.advance();
+  expect(world.broker.counters.publishesHeld).toBe(held);
+  world.store.recover();
+  await world.advance(500);
+  expect(received()).toEqual(numbers(40));
+});
+
+test("the end of a transport counts behind what came before it", async () => {
+  const { world, handlers, say, received } = await start();
+  say(hello);
+  await world.advance();
+  say(...large, goodbye);
+  handlers.onClose(undefined);
+  world.store.recover();
+  await world.advance(500);
+  expect(received()).toEqual(numbers(40));
+  expect(world.broker.counts().connections).toBe(1);
+});
+
+test("a takeover drops what is unread of a client that has gone, and its connection", async () => {
+  const { world, handlers, say } = await start();
+  say(hello);
+  await world.advance();
+  say(...large);
+  handlers.onClose(undefined);
+  await world.connect("p", { cleanStart: true });
+  world.store.recover();
+  await world.advance(500);
+  expect(world.broker.counters.publishesQos1).toBe(3);
+  expect(world.broker.counts().connections).toBe(2);
+});
+
+test.each([
+  ["SUBSCRIBEs", numbers(300).map((id) => subscribing(["x"], {}, id))],
+  ["retained messages", numbers(1100).map(() => publishing("x", "", { qos: 0, retain: true }))],
+])("a flood of %s leaves turns to others", async (_, flood) => {
+  const { world, say } = await start();
+  say(hello);
+  await world.advance();
+  world.store.recover();
+  say(...flood, publishing("t", "last"));
+  expect(world.broker.counters.publishesQos1).toBe(0);
+  await world.advance();
+  expect(world.broker.counters.publishesQos1).toBe(1);
+});
