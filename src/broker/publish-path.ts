@@ -119,6 +119,14 @@ export class PublishPath implements WillPublisher {
     return { retained, append };
   }
 
+  /** Why the store would not take this now. What only deletes passes a quota: it makes room. */
+  refusalOf(topic: string, plan: PublishPlan | undefined): CodedError | undefined {
+    const refusal = this.#parts.store.refusalOf(topic);
+    if (plan?.retained !== "clear" || plan.append?.keep === true) return refusal;
+    const passes = refusal?.code === "STORE_QUOTA_EXCEEDED" || refusal?.code === "STORE_VOLUME_LOW";
+    return passes ? undefined : refusal;
+  }
+
   messageOf(publish: Published, frame: StoredFrame, publisher: string): Message {
     const { topic, qos, retain, version, messageExpiryS } = publish;
     return {
@@ -361,7 +369,6 @@ export class PublishPath implements WillPublisher {
   }
 
   async #publishWhole(will: Will, clientId: string, stamp: WriterStamp | undefined): Promise<void> {
-    const { store } = this.#parts;
     const { topic, qos, retain } = will;
     const { version, frame, expiryOffset } = will;
     const message = this.messageOf(will, { bytes: frame, version, expiryOffset }, clientId);
@@ -372,7 +379,7 @@ export class PublishPath implements WillPublisher {
       this.deliver(this.match(topic), message, false);
       return;
     }
-    const refusal = plan === undecided ? undefined : store.refusalOf(topic);
+    const refusal = plan === undecided ? undefined : this.refusalOf(topic, plan);
     if (refusal !== undefined) throw refusal;
     await new Promise<void>((resolve, reject) => {
       this.#recordWhole(message, plan, (error, decided) => {

@@ -233,7 +233,7 @@ export class PublishQueue implements StoreWaitOwner {
     plan: PublishPlan | undefined,
   ): PublishPlan | undefined {
     if (plan === undefined || qos > 0) return plan;
-    const refusal = this.#parts.path.store.refusalOf(topic);
+    const refusal = this.#parts.path.refusalOf(topic, plan);
     if (refusal === undefined || refusal.kind === "retry") return plan;
     this.#parts.counters.qos0Unstored++;
     return undefined;
@@ -254,7 +254,7 @@ export class PublishQueue implements StoreWaitOwner {
 
   #mayWrite(step: Publish): boolean {
     if (this.#isStuck) return false;
-    return !writes(step) || this.#parts.path.store.refusalOf(step.message.topic) === undefined;
+    return !writes(step) || this.#parts.path.refusalOf(step.message.topic, step.plan) === undefined;
   }
 
   #write(step: Publish): void {

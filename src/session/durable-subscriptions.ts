@@ -133,10 +133,11 @@ export class DurableSubscriptions {
     const changes: Change[] = [];
     const jobs: MapWrite[] = [];
     const budget = new FilterBudget(this.#options.limits, this.#wanted.keys());
+    const mayGrow = this.#options.store.growthRefusal === undefined;
     const results = subscriptions.map((subscription) => {
       const { filter } = subscription;
       const before = this.#wanted.get(filter);
-      if (before === undefined && !budget.take(filter)) {
+      if (before === undefined && !(mayGrow && budget.take(filter))) {
         this.#options.counters.subscriptionsRefused++;
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }

@@ -374,7 +374,9 @@ export class SessionRegistry implements Sessions {
       session = resumed.session;
       marked = resumed.marked;
     } else {
+      const { growthRefusal } = this.#context.store;
       if (stored !== undefined) await this.#closing.remove(stored, true);
+      else if (request.expiryS > 0 && growthRefusal !== undefined) throw growthRefusal;
       session =
         request.expiryS === 0
           ? new MemorySession(this.#context, request, link, this.#detachMemory)

@@ -83,6 +83,9 @@ export type CollectedJobs = ReadonlyArray<{
   readonly pageTopic: string | undefined;
 }>;
 
+/** `liveTopicsMax` is of topics up to this length. */
+const usualTopicLength = 256;
+
 export class RetainedJobs {
   readonly #options: JobOptions;
   readonly #jobs = new Map<string, Job>();
@@ -174,7 +177,8 @@ export class RetainedJobs {
   noteLive({ topic, retain }: Pick<Ttv, "topic" | "retain">, place?: LivePlace): void {
     if (!retain) return;
     const { liveTopicsMax, counters } = this.#options;
-    let room = liveTopicsMax;
+    // Fewer of long ones: clients would choose how much memory.
+    let room = liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
     for (const { sentLive } of this.#jobs.values()) room -= sentLive.size;
     for (const { tail, sentLive } of this.#jobs.values()) {
       const isKnown = sentLive.has(topic);

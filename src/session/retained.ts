@@ -170,6 +170,12 @@ export class RetainedStore implements Retained {
       done(sessionErrors.retainedTopicTooLong({ max: retainedTopicBytesMax, size }));
       return undefined;
     }
+    // The publisher has asked the group of its topic, which need not be that of the state.
+    const refusal = isEmpty ? undefined : this.#store.growthRefusal;
+    if (refusal !== undefined) {
+      done(refusal);
+      return undefined;
+    }
     const key = retainedPrefix + message.topic;
     return { key, value: isEmpty ? undefined : encodeMessage(message) };
   }

@@ -208,14 +208,18 @@ export interface MapShard {
   ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }>;
   /**
    * Blind writes with guards, decided in call order and applied as one entry. `done` gets the
-   * commit time, or STORE_GUARD_FAILED when a guard does not hold.
+   * commit time, or STORE_GUARD_FAILED when a guard does not hold. They are for progress: no quota
+   * refuses them.
    */
   write(
     writes: readonly MapWrite[],
     guards: readonly MapGuard[],
     done: (error: CodedError | undefined, timeUs: number) => void,
   ): void;
-  /** Optimistic transaction; runs `body` again on a conflict, at most 8 times. */
+  /**
+   * Optimistic transaction; runs `body` again on a conflict, at most 8 times. At the quota of a
+   * single node one that puts ends with STORE_QUOTA_EXCEEDED; reads and deletes pass.
+   */
   transact<T>(body: (tx: MapTransaction) => Promise<T>): Promise<{ timeUs: number; value: T }>;
   /** Tells of rows under `prefix` from now on; what is there already has to be listed. */
   watch(prefix: string, watcher: MapWatcher): Cancel;
@@ -386,7 +390,9 @@ export interface Store {
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */
   readonly refusal: CodedError | undefined;
-  /** The same for what is published to this topic: databases may have quotas of their own. */
+  /** Why nothing that lasts is to be added to the state. Its `write` takes anything: callers ask. */
+  readonly growthRefusal?: CodedError | undefined;
+  /** `refusal` for what is published to this topic: databases may have quotas of their own. */
   refusalOf(topic: string): CodedError | undefined;
   /**
    * Calls back once when `refusal`, or `refusalOf` the topic, has become undefined, unless it is

@@ -53,7 +53,7 @@ export type GroupKeeperParts = {
 };
 
 const lookIntervalMs = 1_000;
-/** Measured at least this often, and when so much was sealed since. */
+/** Measured at least this often, and when so much was written since. */
 const measureIntervalMs = 30_000;
 const measureShare = 1 / 64;
 /** A log that takes more of the quota than this is shortened. */
@@ -109,7 +109,7 @@ export class GroupKeeper {
   }
 
   isDue(group: Group): boolean {
-    return group.sinceBytes > group.quotaBytes * measureShare;
+    return group.writtenBytes > group.quotaBytes * measureShare;
   }
 
   close(): void {

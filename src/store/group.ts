@@ -1,8 +1,9 @@
 // A group: what its databases share on this node. Disk quota, write buffer, work slots.
 //
 // What is used is measured (slabs and shard stores as the volume counts them), plus what was sealed
-// since, plus the group's share of the log. Over the quota new TTVs are refused; progress is always
-// admitted, so that readers can free space. Nothing is refused when it is applied.
+// since, plus the group's share of the log. Over the quota new TTVs and transactions that put are
+// refused; progress is always admitted, so that readers can free space.
+// Nothing is refused when it is applied.
 
 import type { Clock, CodedError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
@@ -82,6 +83,7 @@ export class Group {
   #state: QuotaState = "open";
   #measuredBytes = 0;
   #sinceBytes = 0;
+  #rowsBytes = 0;
   #changedAtMs = 0;
 
   constructor(parts: GroupParts, counters: Record<keyof typeof groupCounterHelp, number>) {
@@ -101,7 +103,7 @@ export class Group {
     );
     this.slots = new WorkSlots(settings.workSlots);
     const buffers = { writeBufferBytesMax: this.writeBufferBytesMax, pendingBytesMax };
-    const more = (): CodedError | undefined => parts.refusal() ?? this.#quotaRefusal();
+    const more = (): CodedError | undefined => parts.refusal() ?? this.quotaRefusal;
     this.gate = new WriteGate({ settings: buffers, log, clock, relieve, more });
   }
 
@@ -133,6 +135,17 @@ export class Group {
     return this.#sinceBytes;
   }
 
+  /** Blocks and rows since the last measurement. Rows may replace others: they count when measured. */
+  get writtenBytes(): number {
+    return this.#sinceBytes + this.#rowsBytes;
+  }
+
+  /** The memory of rows that wait for the store of a map has changed: what leaves it is written. */
+  rowsChanged(deltaBytes: number): void {
+    this.gate.addMemory(deltaBytes);
+    if (deltaBytes < 0) this.#rowsBytes -= deltaBytes;
+  }
+
   /** A block was sealed: it will be on the disk soon. */
   grown(sizeBytes: number): void {
     this.#sinceBytes += sizeBytes;
@@ -142,6 +155,7 @@ export class Group {
   /** `sinceBytes` as it was when the measurement began. */
   measured(sizeBytes: number, sinceBytes: number): void {
     this.#measuredBytes = sizeBytes;
+    this.#rowsBytes = 0;
     this.#sinceBytes = Math.max(0, this.#sinceBytes - sinceBytes);
     this.update();
   }
@@ -157,7 +171,13 @@ export class Group {
     this.#changedAtMs = Math.round(this.#parts.clock.wallUs() / 1_000);
   }
 
-  #quotaRefusal(): CodedError | undefined {
+  /** The reserve is used up too: nothing that lasts is to be added to maps. */
+  get growthRefusal(): CodedError | undefined {
+    const isOver = this.#state === "full" && this.physicalBytes > this.quotaBytes;
+    return isOver ? this.quotaRefusal : undefined;
+  }
+
+  get quotaRefusal(): CodedError | undefined {
     if (this.#state !== "full") return undefined;
     return storeErrors.quotaExceeded({ group: this.name, quotaBytes: this.quotaBytes });
   }

@@ -115,7 +115,7 @@ export class ShardOpener {
       const makeSlab = (opened: DurableKv): MapSlab =>
         new MapSlab(
           opened,
-          (deltaBytes) => group.gate.addMemory(deltaBytes),
+          (deltaBytes) => group.rowsChanged(deltaBytes),
           new MapCopier({ dir, ...this.#mendParts }, this.#parts.mapCopySizes),
         );
       let place = folder;
@@ -129,7 +129,9 @@ export class ShardOpener {
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
-      const map = new MapShard(makeSlab(kv), isLocal ? undefined : replica);
+      // Who alters or drops a database to make room writes to `meta`.
+      const putRefusal = () => (database.name === "meta" ? undefined : group.quotaRefusal);
+      const map = new MapShard(makeSlab(kv), putRefusal, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);

@@ -276,6 +276,10 @@ export class LocalStore implements Store {
     return this.#failure ?? this.#groups.of(defaultDatabase).gate.refusal;
   }
 
+  get growthRefusal(): CodedError | undefined {
+    return this.#groups.of("state").growthRefusal;
+  }
+
   refusalOf(topic: string): CodedError | undefined {
     return this.#failure ?? this.#databases.byTopic(topic).group.gate.refusal;
   }

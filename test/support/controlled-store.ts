@@ -62,6 +62,10 @@ export class ControlledStore implements Store {
     return this.#refusal ?? this.inner.refusal;
   }
 
+  get growthRefusal(): CodedError | undefined {
+    return this.inner.growthRefusal;
+  }
+
   refusalOf(): CodedError | undefined {
     return this.refusal;
   }

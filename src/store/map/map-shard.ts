@@ -96,6 +96,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   /** Another one once its rows were copied from another replica. */
   #slab: MapSlab;
   readonly #replica: MapReplicaParts | undefined;
+  /** Why no transaction may put now. */
+  readonly #putRefusal: () => CodedError | undefined;
   /** Of the nodes that ask for writes. */
   #writers = new WriterTable();
   readonly #stamping = new Stamping(mapItemKind.stamped);
@@ -121,7 +123,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #pumping = false;
   #shard: Shard | undefined;
 
-  constructor(slab: MapSlab, replica?: MapReplicaParts) {
+  constructor(slab: MapSlab, putRefusal: () => CodedError | undefined, replica?: MapReplicaParts) {
+    this.#putRefusal = putRefusal;
     this.#slab = slab;
     this.#replica = replica;
   }
@@ -258,6 +261,9 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   // -------------------------------------------------------------- deciding
 
   #commit(commit: Commit): Promise<number> {
+    const puts = commit.writes.some(({ value }) => value !== undefined);
+    const refusal = puts ? this.#putRefusal() : undefined;
+    if (refusal !== undefined) return Promise.reject(refusal);
     return new Promise((resolve, reject) => {
       this.#submit({
         needs: [...commit.present, ...commit.absent],

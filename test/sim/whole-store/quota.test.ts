@@ -122,6 +122,37 @@ describe("a group at its quota", () => {
     expect(store.operator.alarms()).toMatchObject([{ name: "quota_full", severity: "critical" }]);
   });
 
+  test("filled by rows refuses transactions that put; reads, deletes and a compaction free it", async () => {
+    const m = machine({ quotaBytes: 4 * 2 ** 20 });
+    const { store } = await m.boot();
+    await m.clock.advance(100);
+    const shard = store.state("owner");
+    const put = (key: string, sizeBytes: number, to = shard) =>
+      m.clock.complete(to.transact(async (tx) => tx.put(key, Buffer.alloc(sizeBytes))));
+    for (let n = 0; n < 40; n++) await put(`rows/${n}`, 100_000);
+    await m.clock.advance(3_000);
+    await expect(put("more", 1)).rejects.toMatchObject({ code: "STORE_QUOTA_EXCEEDED" });
+    expect(store.growthRefusal?.code).toBe("STORE_QUOTA_EXCEEDED");
+    await put("of the operator", 1, store.meta);
+    await m.clock.complete(shard.transact((tx) => tx.get("rows/1")));
+    await m.clock.complete(shard.transact((tx) => tx.deletePrefix("rows/")));
+    await m.clock.complete(store.operator.compact());
+    await m.clock.advance(3_000);
+    expect(store.growthRefusal).toBeUndefined();
+    await put("more", 1);
+  });
+
+  test("rows that are written bring the next measurement forward", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.advance(100);
+    const value = Buffer.alloc(2 ** 20);
+    await m.clock.complete(store.state("owner").transact(async (tx) => tx.put("row", value)));
+    await m.clock.advance(2_000);
+    const { physicalBytes, logBytes } = store.operator.groups()[0]!;
+    expect(physicalBytes - logBytes).toBeGreaterThan(value.length);
+  });
+
   test("drops what is consumed, and takes more, without a restart", async () => {
     const m = machine();
     const { store } = await m.boot();

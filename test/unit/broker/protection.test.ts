@@ -277,3 +277,14 @@ describe("the broker's own topics", () => {
     expect(world.broker.counters.publishesStored).toBe(0);
   });
 });
+
+test("a reader that stalls in its retained messages has few long topics remembered for it", async () => {
+  const world = await BrokerWorld.start({ sessions: { liveTopicsMax: 16 }, isWhole: true });
+  const p = await world.connect("p");
+  for (const id of [1, 2, 3]) p.publish(`r/${id}`, "x", { id, retain: true });
+  (await world.connect("s", { properties: { receiveMaximum: 1 } })).subscribe("#");
+  await world.advance();
+  for (const letter of "abcde") p.publish(letter.repeat(2048), "", { qos: 0, retain: true });
+  await world.advance();
+  expect(world.broker.sessions.counters.liveTopicsFull).toBe(3);
+});

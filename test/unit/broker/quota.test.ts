@@ -1,0 +1,41 @@
+// What clients may add to, and take from, the state of a store whose quota is used up.
+
+import { expect, test, vi } from "vitest";
+import { storeErrors } from "../../../src/store/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { subscribing } from "../../support/raw-mqtt.ts";
+
+const durable = { properties: { sessionExpiryS: 3600 } };
+const usedUp = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+
+test.each([0, 1] as const)("R91: at the quota QoS %i clears a retained message", async (qos) => {
+  const world = await BrokerWorld.start();
+  const p = await world.connect("p");
+  p.publish("t", "kept", { retain: true });
+  await world.advance();
+  p.take();
+  world.store.refusal = usedUp;
+  p.publish("t", "", { retain: true, qos });
+  await world.advance();
+  expect(p.take()).toEqual(qos === 0 ? [] : ["puback #1 0x10"]);
+  const s = await world.connect("s");
+  s.subscribe("t");
+  await world.advance();
+  expect(s.take()).toEqual(["suback #1 0x01"]);
+});
+
+test("beyond the reserve no session, filter or retained message is added; those there go on", async () => {
+  const world = await BrokerWorld.start();
+  (await world.connect("old", durable)).subscribe("a");
+  await world.advance();
+  vi.spyOn(world.store, "growthRefusal", "get").mockReturnValue(usedUp);
+  expect((await world.connect("new", durable)).take()).toEqual(["connack 0x97"]);
+  const old = await world.connect("old", durable);
+  old.say(subscribing(["a", "b"]));
+  const passing = await world.connect("passing");
+  passing.publish("r", "x", { retain: true }).subscribe("b");
+  await world.advance();
+  expect(old.take()).toEqual(["connack 0x00 present", "suback #1 0x01 0x97"]);
+  expect(passing.take()).toEqual(["puback #1 0x97", "suback #1 0x01"]);
+  expect((await world.connect("old", { ...durable, cleanStart: true })).isClosed).toBe(false);
+});
