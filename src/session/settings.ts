@@ -104,7 +104,8 @@ export function createSessionCounters() {
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupMessagesDropped: "messages of shared groups that nobody was left to take",
     memoryQueueFull: "expiry-0 sessions ended because their queue was full",
-    subscriptionsRefused: "subscriptions refused by subscriptionsMax, subscriptionBytesMax or quota",
+    subscriptionsRefused:
+      "subscriptions refused by subscriptionsMax, subscriptionBytesMax or quota",
     liveTopicsFull:
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",

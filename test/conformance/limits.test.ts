@@ -230,7 +230,7 @@ describe("sizes", () => {
     client.send(publish5("x", "x", { properties: many }));
     const [answer] = await client.expectClosed();
     expect(answer?.bytes[0]).toBe(0xe0);
-    expect(answer?.bytes[2]).toBeGreaterThanOrEqual(0x80);
+    expect(answer?.bytes[2]).toBe(0x97);
     const { client: other } = await broker().connect("enough properties");
     const enough = "26 0001 61 0001 62".repeat(64);
     other.send(publish5("x", "x", { qos: 1, id: 1, properties: enough }));

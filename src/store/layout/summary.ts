@@ -4,6 +4,8 @@
 //
 // Two kinds of keys go in: (level, word) for filters with wildcards, and whole topics for filters
 // that name one, since a block may hold host 7 and core 3 without holding core 3 of host 7.
+// Keys of the first kind take "1" at level 1 for "2" at level 2, since the level only changes the first
+// character. So where several levels are numbers each has a third kind of key, told by the length.
 // Stored bytes: the hashes (base/hash.ts) and the probe sequence here are part of the format.
 
 import { hash32 } from "../../base/index.ts";
@@ -19,16 +21,23 @@ const granuleBytes = 8;
 export const summaryBytesMax = 512;
 /** Seed of whole-topic keys; no topic has as many levels. */
 const topicSeed = 0x7fff_ffff;
+/** Bytes beyond whole granules, which say that there are keys of numbers. */
+const numbersMark = 4;
+const levelStride = 0x9e37_79b9;
 
 const noSummary = Buffer.alloc(0);
+const noKeys = new Uint32Array(0);
 
 /** Empty where nothing varies: then every block of the stream matches alike. */
 export function summarize(batch: TtvBatch): Buffer {
   const keys = keysOf(batch);
   const count = keys.length;
   if (count === 0) return noSummary;
-  const wantedBytes = Math.ceil((count * bitsPerKey) / 8 / granuleBytes) * granuleBytes;
-  const summary = Buffer.alloc(Math.min(wantedBytes, summaryBytesMax));
+  const numbers = numberKeysOf(batch);
+  const markedBytes = bytesFor(count + numbers.length) + numbersMark;
+  const isMarked = numbers.length > 0 && markedBytes <= summaryBytesMax;
+  const summary = Buffer.alloc(isMarked ? markedBytes : Math.min(bytesFor(count), summaryBytesMax));
+  if (isMarked) for (const key of numbers) addKey(summary, key);
   for (let at = 0; at < count; at++) addKey(summary, keys[at] as number);
   return summary;
 }
@@ -36,15 +45,47 @@ export function summarize(batch: TtvBatch): Buffer {
 /** False only when no topic of the block matches the residual. */
 export function mayMatch(summary: Uint8Array, residual: Residual): boolean {
   if (residual === "all" || summary.length === 0) return true;
+  const isMarked = summary.length % granuleBytes === numbersMark;
   let literals = 0;
   for (let level = 0; level < residual.length; level++) {
     const word = residual[level] as string;
     if (word === "+" || word === "#") continue;
     literals++;
-    if (!hasKey(summary, hash32(word, level))) return false;
+    const key = hash32(word, level);
+    if (!hasKey(summary, key)) return false;
+    if (isMarked && isNumber(word) && !hasKey(summary, numberKey(key, level))) return false;
   }
   const namesOne = literals === residual.length && literals > 1;
   return !namesOne || hasKey(summary, topicKey(residual));
+}
+
+function bytesFor(keyCount: number): number {
+  return Math.ceil((keyCount * bitsPerKey) / 8 / granuleBytes) * granuleBytes;
+}
+
+function isNumber(word: string): boolean {
+  const first = word.charCodeAt(0);
+  return first >= 0x30 && first <= 0x39;
+}
+
+function numberKey(wordKey: number, level: number): number {
+  return (wordKey + Math.imul(level + 1, levelStride)) >>> 0;
+}
+
+/** Of all numbers, or none: the first topic stands for the others in whether they are worth it. */
+function numberKeysOf(batch: TtvBatch): Uint32Array {
+  if (batch.varying(0).filter(isNumber).length < 2) return noKeys;
+  const { topicCount, places } = batch;
+  const keys = new KeySet(varyingWords(batch));
+  for (let topic = 0; topic < topicCount; topic++) {
+    const words = batch.varying(topic);
+    const known = places?.[topic]?.keys;
+    for (let level = 0; level < words.length; level++) {
+      const word = words[level] as string;
+      if (isNumber(word)) keys.add(numberKey(known?.[level] ?? hash32(word, level), level) | 0);
+    }
+  }
+  return keys.found();
 }
 
 /** Each key once, in no order. */

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import type { LocalStore, WorkProgress } from "../../../src/store/index.ts";
 import { decodeBlockKey } from "../../../src/store/layout/index-row.ts";
+import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader, type Received } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -38,8 +39,10 @@ function blocksWith({ kv }: StoreMachine, received: readonly Received[]): number
 
 describe("explain", () => {
   /** `metrics/<host>/cpu/socket/<s>/core/<c>`, hosts in the outer loop of time. */
-  const topics = Array.from({ length: 60 * 16 * 12 }, (_, n) => {
-    const [core, socket, host] = [n % 12, Math.floor(n / 12) % 16, Math.floor(n / 192)];
+  const [hosts, cores] = [amount(12, 12, 200), 64];
+  const topics = Array.from({ length: hosts * 16 * cores }, (_, n) => {
+    const [core, socket] = [n % cores, Math.floor(n / cores) % 16];
+    const host = Math.floor(n / cores / 16);
     return `metrics/${host === 7 ? "my_host" : `host${host}`}/cpu/socket/${socket}/core/${core}`;
   });
 

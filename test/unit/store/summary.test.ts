@@ -39,6 +39,24 @@ describe("summary", () => {
     expect(exact).toBeLessThan(wide / 2);
   });
 
+  test("a number at one level is not taken for another number at another", () => {
+    const batches = Array.from({ length: 16 }, (_, socket) =>
+      blockOf(
+        Array.from({ length: 64 }, (_, core) =>
+          makeTtv({ topic: `m/${socket}/cpu/${core}`, timeUs: core + 1 }),
+        ),
+      ),
+    );
+    for (let socket = 0; socket < 16; socket++) {
+      const [read, hit] = readCounts(batches, [`${socket}`, "+"]);
+      expect(hit).toBe(1);
+      expect(read).toBeLessThanOrEqual(2);
+    }
+    for (let core = 0; core < 64; core++) {
+      expect(readCounts(batches, ["+", `${core}`])).toEqual([16, 16]);
+    }
+  });
+
   test("a few topics take a few bytes, and the size is bounded", () => {
     const sizeOf = (hosts: number): number => summarize(blocks(1, hosts)[0]!).length;
     expect(sizeOf(1)).toBeLessThanOrEqual(16);
@@ -56,5 +74,7 @@ describe("summary", () => {
   test("the bytes of a summary never change: stored rows hold them", () => {
     const summary = summarize(blockOf([makeTtv({ topic: "m/h1/cpu/0" })]));
     expect(summary.toString("hex")).toBe("002194008102040c");
+    const marked = summarize(blockOf([makeTtv({ topic: "m/1/cpu/2" })]));
+    expect(marked.toString("hex")).toBe("140a1400c1205000000c282a");
   });
 });
