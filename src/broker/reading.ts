@@ -2,9 +2,9 @@
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for. The keep alive stands still while the broker is the cause.
 //
-// These limits are looked at between portions, so a portion is bounded: in bytes, and in what its packets
-// cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in order, and
-// the end of the transport behind it.
+// These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
+// packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
+// order, and the end of the transport behind it.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
 import type { InboundPublish, ServerConnection } from "../mqtt/index.ts";
