@@ -55,7 +55,9 @@ test.each(["data-log-v1.json.gz", "data-log-v2.json.gz"])("%s", { timeout: 60_00
   withTemporaryFolder(async (folder) => {
     const dataDir = join(folder, "data");
     unpack(fixture, dataDir);
-    const args = ["--admin-port", "0"];
+    // Fixtures grow old: neither retention nor the expiry of their sessions is to race the readers.
+    const ageless = ["databases.messages.retention.age=0", "mqtt.restartGrace=1d"];
+    const args = ["--admin-port", "0", ...ageless.flatMap((each) => ["--set", each])];
     const key = /"first"/.test(readFileSync(join(dataDir, "admin/keys.json"), "utf8"));
     expect(key).toBe(true);
     {
