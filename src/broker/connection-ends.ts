@@ -1,6 +1,8 @@
 // How connections end, as counters and the log tell it.
 
 import { type ConnectionEnd, type ReasonCode, reason, reasonName } from "../mqtt/index.ts";
+import type { DetachCause } from "../session/index.ts";
+import { cappedExpiryS } from "./connect-path.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import type { BrokerCounters } from "./counters.ts";
 
@@ -77,4 +79,12 @@ function countServerEnd(
     if (reasonCode === reason.serverUnavailable) counters.clientsUnavailable++;
     if (reasonCode === reason.connectionRateExceeded) counters.clientsHeld++;
   }
+}
+
+/** What the session is told, where the broker does not leave by itself. */
+export function detachCauseOf(end: ConnectionEnd, expiryMaxS: number): DetachCause {
+  const { sessionExpiryS } = end;
+  const expiryS =
+    sessionExpiryS === undefined ? undefined : cappedExpiryS(sessionExpiryS, expiryMaxS);
+  return { kind: end.publishWill ? "lost" : "disconnect", expiryS };
 }

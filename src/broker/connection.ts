@@ -24,13 +24,12 @@ import type { Client } from "./access.ts";
 import type { ClientView } from "./clients.ts";
 import {
   answerProperties,
-  cappedExpiryS,
   clientIdFault,
   clientIdOf,
   connectRequestOf,
   willFault,
 } from "./connect-path.ts";
-import { noteTakeover, reportEnd } from "./connection-ends.ts";
+import { detachCauseOf, noteTakeover, reportEnd } from "./connection-ends.ts";
 import type { Admitted, ConnectionParts } from "./connection-parts.ts";
 import { ConnectionTimers } from "./connection-timers.ts";
 import {
@@ -551,16 +550,9 @@ export class ClientConnection
     if (accepted === undefined) return;
     accepted.publishes.end();
     this.#hooks?.closed(end.cause);
-    this.#detach(accepted.session, this.#causeOf(end));
-  }
-
-  #causeOf(end: ConnectionEnd): DetachCause {
-    if (this.#leaves !== undefined) return { kind: this.#leaves };
-    const { sessionExpiryS } = end;
-    const { sessionExpiryMaxS } = this.#parts.settings;
-    const expiryS =
-      sessionExpiryS === undefined ? undefined : cappedExpiryS(sessionExpiryS, sessionExpiryMaxS);
-    return { kind: end.publishWill ? "lost" : "disconnect", expiryS };
+    const kind = this.#leaves;
+    const cause = kind === undefined ? detachCauseOf(end, settings.sessionExpiryMaxS) : { kind };
+    this.#detach(accepted.session, cause);
   }
 
   #detach(session: Session, cause: DetachCause): void {
