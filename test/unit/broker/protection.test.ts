@@ -286,5 +286,5 @@ test("a reader that stalls in its retained messages has few long topics remember
   await world.advance();
   for (const letter of "abcde") p.publish(letter.repeat(2048), "", { qos: 0, retain: true });
   await world.advance();
-  expect(world.broker.sessions.counters.liveTopicsFull).toBe(3);
+  expect(world.broker.sessions).toHaveProperty("counters.liveTopicsFull", 3);
 });

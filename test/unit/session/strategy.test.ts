@@ -9,7 +9,9 @@ function deal(strategy: SharedStrategy, inFlight = [0, 0, 0]): string {
   const choice = new MemberChoice(strategy);
   let takers = "";
   for (let n = 0; n < 12; n++) {
-    const at = choice.first(members, makeTtv({ topic: `t/${n}`, publisher: `p${n % 4}` }));
+    const ttv = makeTtv({ topic: `t/${n}`, publisher: `p${n % 4}` });
+    const frame = Buffer.from(ttv.frame);
+    const at = choice.first(members, { ...ttv, frame, form: "raw", qos: 1, retain: false });
     choice.took(members, at);
     members[at]!.inFlightCount++;
     takers += members[at]!.clientId;
