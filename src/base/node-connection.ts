@@ -26,7 +26,12 @@ export class NodeConnection implements ByteConnection {
   #awaitsDrain = false;
   #error: Error | undefined;
 
-  constructor(socket: net.Socket, remote: string, certificate?: PeerCertificate, reads = eventReads(socket)) {
+  constructor(
+    socket: net.Socket,
+    remote: string,
+    certificate?: PeerCertificate,
+    reads = eventReads(socket),
+  ) {
     this.#reads = reads;
     this.#socket = socket;
     this.remote = remote;

@@ -27,7 +27,7 @@ import {
   StagedConnection,
 } from "./node-connection.ts";
 import { ProxyDoor } from "./node-proxy.ts";
-import { shareReadBuffer, type SocketReads } from "./node-reads.ts";
+import { type SocketReads, shareReadBuffer } from "./node-reads.ts";
 import type { TlsDoor } from "./node-tls.ts";
 import type { WebSocketDoor } from "./node-websocket.ts";
 

@@ -1,6 +1,7 @@
 // What operators may set, and what clients are told of it; the end of the broker.
 
 import { expect, test } from "vitest";
+import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker, sharedBroker } from "../support/launched-broker.ts";
 import {
   connect,
@@ -15,6 +16,7 @@ const broker = sharedBroker([
   ...["--set", "mqtt.keepAliveMax=2s"],
   ...["--set", "mqtt.refuseControlCharacters=true"],
   ...["--set", "mqtt.topicAliasMaximum=0"],
+  ...["--admin-port", "0"],
 ]);
 
 test("[3.1.2-21] Server Keep Alive in CONNACK overrides the client's value", async () => {
@@ -45,6 +47,28 @@ test("[3.2.2-18] without topic aliases none is announced, and any is refused wit
   expect(connack.properties?.topicAliasMaximum ?? 0).toBe(0);
   client.send(publish5("a", "x", { properties: "23 0001" }));
   await client.expectRefused(0x94);
+});
+
+test("a client that an operator ends is told 0x98", async () => {
+  const { client } = await broker().connect("kicked");
+  await adminOf(broker()).kickClient({ params: { clientId: "kicked" } });
+  await client.expectRefused(0x98);
+});
+
+test("the expiry of a delayed will counts from its publication", async () => {
+  const { client: watch } = await broker().connect("watch expiry", { level: 4 });
+  watch.send(subscribe4(1, [["late/will", 0]]));
+  await watch.expect("suback");
+  const client = await broker().raw();
+  // Delay and expiry of 2 s: counted from any earlier moment nothing would be left of it.
+  const will = [properties("18 00000002 02 00000002"), field("late/will"), field("gone")];
+  client.send(connect({ clientId: "late", properties: "11 00000009", flags: 0x26, rest: will }));
+  await client.expect("connack");
+  client.drop();
+  await watch.expectBytes(publish("late/will", "gone"));
+  watch.send(subscribe4(2, [["late/will", 0]]));
+  await watch.expect("suback");
+  await watch.expectBytes(publish("late/will", "gone", { retain: true }));
 });
 
 test("[3.1.2-8] [3.1.3-9] Will Delay: waits, is cancelled by a return, ends with the session", async () => {

@@ -153,7 +153,14 @@ test("R144: old retained messages, sessions and subscriptions go, dry first, and
     const dry = await run(["retained", "delete", "a/#"]);
     expect(dry.stdout).toContain("2 retained messages would be cleared; do it with --yes");
     expect((await admin.listRetained({ query: {} })).items).toHaveLength(3);
+    const live = await connect(broker.port, "live", { clean: true, reconnectPeriod: 0 });
+    const cleared: string[] = [];
+    live.on("message", (topic, payload) => payload.length === 0 && cleared.push(topic));
+    await live.subscribeAsync("#");
     await run(["retained", "delete", "a/#", "--yes"]);
+    await expect.poll(() => cleared.toSorted(), { timeout: 20_000 }).toEqual(["a/1", "a/2"]);
+    await live.unsubscribeAsync("#");
+    await live.endAsync();
     const ending = await run(["sessions", "end", "--prefix", "old-"]);
     expect(ending.stdout).toContain("would be ended");
     await run(["sessions", "end", "--prefix", "old-", "--yes"]);

@@ -5,8 +5,8 @@ import { execFile } from "node:child_process";
 import { promisify } from "node:util";
 import { connectAsync, type MqttClient } from "mqtt";
 import { afterEach, expect, test } from "vitest";
-import { createAdminClient } from "../../src/admin/client.ts";
 import { isLong } from "../support/amount.ts";
+import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
 
 const mib = 2 ** 20;
@@ -115,9 +115,7 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
   expect(stored * payloadBytes).toBeGreaterThan(quotaMib * mib * 0.5);
   const takenBytes = await diskBytes(broker.dataDir);
   expect(takenBytes).toBeLessThanOrEqual(quotaMib * mib);
-  const { adminPort, startLines } = broker.process;
-  const key = /\bfs_\w{8}_[\w-]{43}/.exec(startLines.join("\n"))?.[0] ?? "";
-  const operator = createAdminClient({ url: `http://127.0.0.1:${adminPort}`, key });
+  const operator = adminOf(broker);
   // What the quota is judged by: slabs and log, as the volume sees them.
   const { physicalBytes = 0 } = (await operator.listGroups({})).items[0] ?? {};
   expect(Math.abs(physicalBytes / takenBytes - 1)).toBeLessThan(0.05);

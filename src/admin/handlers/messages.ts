@@ -1,6 +1,6 @@
 // Retained messages, publishing, history.
 
-import type { Clock, CodedError } from "../../base/index.ts";
+import { type Clock, type CodedError, isCodedError } from "../../base/index.ts";
 import type { Retained } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
@@ -42,7 +42,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       if (message === undefined) throw missing("retained message at", topic);
       return messageView(message, show);
     },
-    deleteRetained: ({ body }) => deleteRetained(running().retained, body),
+    deleteRetained: ({ body }) => deleteRetained(running(), body),
     publish: async ({ body }) => {
       const { payload = "", payloadBase64 } = body;
       await running().publish({
@@ -98,18 +98,40 @@ async function retainedPage(
   return { messages, next };
 }
 
+type Clearing = Pick<ReturnType<Running>, "retained" | "publish">;
+
 async function deleteRetained(
-  retained: Retained,
+  parts: Clearing,
   { filter, dryRun, after, limit }: InputOf<"deleteRetained">["body"],
 ): Promise<AnswerOf<"deleteRetained">> {
   const { text } = parseTopicFilter(filter);
-  const page = await retainedPage(retained, text, after, limit ?? limitDefault);
-  if (!dryRun) await Promise.all(page.messages.map((message) => clear(retained, message)));
+  const page = await retainedPage(parts.retained, text, after, limit ?? limitDefault);
+  if (!dryRun) await Promise.all(page.messages.map((message) => clear(parts, message)));
   const topics = page.messages.map(({ topic }) => topic);
   return given({ topics, next: page.next, dryRun });
 }
 
-function clear(retained: Retained, message: Ttv): Promise<void> {
+/** As a client does it, so that who is connected hears of it (3.3.1-6). */
+async function clear(parts: Clearing, message: Ttv): Promise<void> {
+  try {
+    await parts.publish({
+      topic: parseTopicName(message.topic),
+      payload: Buffer.alloc(0),
+      qos: 0,
+      retain: true,
+      messageExpiryS: undefined,
+      contentType: undefined,
+      responseTopic: undefined,
+      userProperties: [],
+    });
+  } catch (error) {
+    // A topic that is closed to publishers, or no room to store the word: it goes all the same.
+    if (!isCodedError(error)) throw error;
+    await remove(parts.retained, message);
+  }
+}
+
+function remove(retained: Retained, message: Ttv): Promise<void> {
   return new Promise((resolve, reject) => {
     const done = (error: CodedError | undefined): void =>
       error === undefined ? resolve() : reject(error);

@@ -3,10 +3,10 @@
 
 import { randomBytes } from "node:crypto";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { createAdminClient } from "../../../src/admin/client.ts";
 import { isLong } from "../../support/amount.ts";
 import { diskList, diskUsage } from "../../support/disk-usage.ts";
 import { collectedHeapBytes, withInspector } from "../../support/heap-size.ts";
+import { adminOf } from "../../support/launched-admin.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import {
   bytes,
@@ -23,12 +23,7 @@ import { numbers, pause, publishNumbered } from "../../support/numbered-run.ts";
 import type { RawClient } from "../../support/raw-client.ts";
 
 let broker: LaunchedBroker;
-let admin: ReturnType<typeof createAdminClient>;
-
-function adminOf({ process: { adminPort, startLines } }: LaunchedBroker) {
-  const key = /\bfs_\w{8}_[\w-]{43}/.exec(startLines.join("\n"))?.[0] ?? "";
-  return createAdminClient({ url: `http://127.0.0.1:${adminPort}`, key });
-}
+let admin: ReturnType<typeof adminOf>;
 
 beforeAll(async () => {
   const args = ["--set", "mqtt.sessionExpiryMax=60s", "--admin-port", "0"];
@@ -190,7 +185,7 @@ describe.concurrent("sessions", () => {
   });
 });
 
-async function compacted(operator: ReturnType<typeof createAdminClient>): Promise<void> {
+async function compacted(operator: ReturnType<typeof adminOf>): Promise<void> {
   const { id } = await operator.startTask({ body: { kind: "compact" } });
   for (;;) {
     const { state, error } = await operator.getTask({ params: { task: id } });

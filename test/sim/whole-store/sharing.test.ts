@@ -20,6 +20,47 @@ test("one pass of reads serves a thousand readers of one stream", async () => {
   expect(blocksShared).toBeGreaterThan(900 * blocks);
 });
 
+test("readers of a backlog take turns: none is through before the other has half of it", async () => {
+  const m = new StoreMachine({ seed: 6, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const count = 5_120;
+  for (let n = 0; n < count; n += 320) {
+    const part = Array.from({ length: 320 }, () => append(store, appendRequest("a", "x")));
+    await m.clock.complete(Promise.all(part));
+  }
+  // The second time all blocks are in the cache, and no read of the disk makes anybody wait.
+  for (const _ of ["cold", "warm"]) {
+    const readers = ["a", "#"].map((filter) => new Reader(store, [filter], new Map()));
+    const counts = () => readers.map(({ received }) => received.length);
+    await m.clock.runUntil(() => Math.max(...counts()) > 0);
+    expect(Math.max(...counts())).toBeLessThan(count / 2);
+    await m.clock.runUntil(() => counts().includes(count));
+    expect(Math.min(...counts())).toBeGreaterThan(count / 2);
+  }
+});
+
+test("a reader that fell behind uses each free slot, and changes pools only when nothing waits", async () => {
+  const m = new StoreMachine({ seed: 7, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const reader = new Reader(store, ["a"], new Map(), { room: 0 });
+  const appendOne = () => m.clock.complete(append(store, appendRequest("a", "x")));
+  const grant = async (): Promise<void> => {
+    reader.room++;
+    reader.subscriber.wake();
+    await m.clock.advance(100);
+  };
+  await m.clock.advance(100);
+  await appendOne();
+  for (let n = 1; n <= 20; n++) {
+    await appendOne();
+    await grant();
+    expect(reader.received).toHaveLength(n);
+  }
+  expect(store.counters).toMatchObject({ handOvers: 1, fallBehinds: 1 });
+  await grant();
+  expect(store.counters).toMatchObject({ handOvers: 2, fallBehinds: 1 });
+});
+
 test("readers that come while others read, write and hand over miss nothing and get nothing twice", async () => {
   for (let seed = 1; seed <= 30; seed++) {
     const m = new StoreMachine({ seed, store: { shards: 1, blockCacheBytesMax: 16 * 1024 } });
