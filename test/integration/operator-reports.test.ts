@@ -164,6 +164,8 @@ test("R144: old retained messages, sessions and subscriptions go, dry first, and
     const ending = await run(["sessions", "end", "--prefix", "old-"]);
     expect(ending.stdout).toContain("would be ended");
     await run(["sessions", "end", "--prefix", "old-", "--yes"]);
+    const asked = await run(["sessions", "unsubscribe", "new", "y", "--dry-run"]);
+    expect(asked.stdout).toBe("new would be unsubscribed from y\n");
     await run(["sessions", "unsubscribe", "new", "x"]);
     await broker.kill();
     const again = await startOperated({ folder, key: first.key });

@@ -4,6 +4,7 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { createAdminClient } from "../../src/admin/client.ts";
 import { formatAddress } from "../../src/base/index.ts";
 import { launcherPath } from "./broker-process.ts";
 import { ProxyLinks } from "./raft-links.ts";
@@ -95,9 +96,18 @@ export class ServingProcess implements Struck {
     this.#child?.kill(signal);
   }
 
+  get #adminPort(): string | undefined {
+    return /^ready mqtt=\S+ admin=\S+:(\d+) /m.exec(this.#said)?.[1];
+  }
+
+  /** REQUIRES: it is ready. */
+  get admin() {
+    return createAdminClient({ url: `http://127.0.0.1:${this.#adminPort}`, key: this.#key });
+  }
+
   /** How the cluster looks from here; undefined: it does not say. */
   async look(): Promise<ClusterLook | undefined> {
-    const port = /^ready mqtt=\S+ admin=\S+:(\d+) /m.exec(this.#said)?.[1];
+    const port = this.#adminPort;
     if (port === undefined || !this.isUp) return undefined;
     try {
       const response = await fetch(`http://127.0.0.1:${port}/api/v1/cluster`, {

@@ -227,10 +227,17 @@ const unsubscribe = askCommand({
     { name: "[client]", doc: "its client id" },
     { name: "[filter]", doc: "the filter, as it was subscribed" },
   ],
+  options: [{ flags: "--dry-run", doc: "only show whether there is such a subscription" }],
   examples: ["sessions unsubscribe billing 'orders/#'", "sessions unsubscribe x '$share/g/a/+'"],
   show: async (input) => {
     const clientId = argument(input, 0, "the client id");
     const filter = argument(input, 1, "the filter");
+    if (input.options.isOn("dryRun")) {
+      const { filters } = await input.admin.getSession({ params: { clientId } });
+      const dropped = filters.filter((each) => each.filter === filter);
+      const said = dropped.length === 0 ? "is not subscribed to" : "would be unsubscribed from";
+      return { value: { dropped, dryRun: true }, table: () => `${clientId} ${said} ${filter}\n` };
+    }
     const value = await input.admin.removeSubscription({ params: { clientId }, query: { filter } });
     return { value, table: () => `${clientId} is not subscribed to ${filter} any more\n` };
   },

@@ -217,6 +217,38 @@ test("R62: the first SUBSCRIBE of a client nobody has seen gets what was retaine
   expect(receiver.arrivals).toMatchObject([{ text: "kept", retain: true }]);
 });
 
+test("R144: what an operator clears at one node is gone at all, and subscribers elsewhere hear of it", async () => {
+  await publishOne(n1, "r144/kept", "kept", true);
+  await subscribed(n1, "r144 old", "r144/other", 1);
+  await subscribed(n1, "r144 stays", "r144/other", 1);
+  const receiver = new Receiver();
+  const s = await joined(n3, "r144 live", { clean: true });
+  receiver.attach(s);
+  s.send(subscribe5(1, [["r144/kept", 1]]));
+  await receiver.until(1, waitMs);
+  const held = async ({ admin }: ServingProcess) => {
+    const query = { clientIdPrefix: "r144" };
+    return [
+      (await admin.listRetained({ query: { filter: "r144/#" } })).items.length,
+      (await admin.listSessions({ query })).items.length,
+      (await admin.listSubscriptions({ query: { filter: "r144/other" } })).items.length,
+    ];
+  };
+  await expect.poll(() => held(n2), { timeout: waitMs }).toEqual([1, 2, 2]);
+  const { admin } = n2;
+  await admin.deleteRetained({ body: { filter: "r144/#", dryRun: false } });
+  await admin.endSessions({ body: { clientId: "r144 old", dryRun: false } });
+  await admin.removeSubscription({
+    params: { clientId: "r144 stays" },
+    query: { filter: "r144/other" },
+  });
+  await receiver.until(2, waitMs);
+  expect(receiver.texts("r144/kept")).toEqual(["kept", ""]);
+  for (const node of nodes()) {
+    await expect.poll(() => held(node), { timeout: waitMs }).toEqual([0, 1, 0]);
+  }
+});
+
 const cutOff = (...cut: readonly ServingProcess[]): void => {
   for (const one of cut) {
     for (const other of nodes()) {

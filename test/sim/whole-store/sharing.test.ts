@@ -20,7 +20,7 @@ test("one pass of reads serves a thousand readers of one stream", async () => {
   expect(blocksShared).toBeGreaterThan(900 * blocks);
 });
 
-test("readers of a backlog take turns: none is through before the other has half of it", async () => {
+test("readers of a backlog take turns: none gets more than 1,024 TTVs in one", async () => {
   const m = new StoreMachine({ seed: 6, store: { shards: 1 } });
   const { store } = await m.boot();
   const count = 5_120;
@@ -28,14 +28,16 @@ test("readers of a backlog take turns: none is through before the other has half
     const part = Array.from({ length: 320 }, () => append(store, appendRequest("a", "x")));
     await m.clock.complete(Promise.all(part));
   }
-  // The second time all blocks are in the cache, and no read of the disk makes anybody wait.
-  for (const _ of ["cold", "warm"]) {
-    const readers = ["a", "#"].map((filter) => new Reader(store, [filter], new Map()));
-    const counts = () => readers.map(({ received }) => received.length);
-    await m.clock.runUntil(() => Math.max(...counts()) > 0);
-    expect(Math.max(...counts())).toBeLessThan(count / 2);
-    await m.clock.runUntil(() => counts().includes(count));
-    expect(Math.min(...counts())).toBeGreaterThan(count / 2);
+  // The second time all blocks are in the cache, and no read of the disk ends a turn.
+  for (const cache of ["cold", "warm"]) {
+    const { received } = new Reader(store, ["a"], new Map());
+    let [before, most] = [0, 0];
+    await m.clock.runUntil(() => {
+      most = Math.max(most, received.length - before);
+      before = received.length;
+      return before === count;
+    });
+    expect(most, cache).toBeLessThanOrEqual(1_024);
   }
 });
 
