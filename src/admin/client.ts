@@ -14,6 +14,24 @@ import { apiPrefix, formatSegment, operationNames, operations } from "./operatio
 
 export type * from "./contract.ts";
 
+/** What a client uses of `fetch`. */
+export type AdminFetch = (url: string, request: FetchRequest) => Promise<FetchResponse>;
+
+type FetchRequest = {
+  readonly method?: string;
+  readonly headers?: Record<string, string>;
+  readonly body?: string;
+  readonly signal?: AbortSignal;
+  readonly redirect?: "error";
+};
+
+type FetchResponse = {
+  readonly ok: boolean;
+  readonly status: number;
+  readonly body: AsyncIterable<Uint8Array> | null;
+  text(): Promise<string>;
+};
+
 export type AdminClientOptions = {
   /** `http://127.0.0.1:18083`. */
   readonly url: string;
@@ -21,7 +39,7 @@ export type AdminClientOptions = {
   /** Default 30 s. */
   readonly timeoutMs?: number;
   /** Default: the global one. */
-  readonly fetch?: typeof fetch;
+  readonly fetch?: AdminFetch;
 };
 
 export type AdminClient = {
@@ -55,7 +73,7 @@ export async function downloadExport(
   const send = options.fetch ?? fetch;
   const headers: Record<string, string> = {};
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
-  let response: Response;
+  let response: FetchResponse;
   try {
     response = await send(url, { headers, redirect: "error" });
     if (response.ok && response.body !== null) return response.body;
@@ -76,7 +94,7 @@ async function request(
   const headers: Record<string, string> = { accept: "application/json" };
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
   if (call.body !== undefined) headers["content-type"] = "application/json";
-  let response: Response;
+  let response: FetchResponse;
   let text: string;
   try {
     response = await send(url, {

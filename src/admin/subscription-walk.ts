@@ -35,8 +35,8 @@ const shortLengthMax = 128;
 /** Clients looked at for one page; a page of a rare filter may come empty with a `next`. */
 const clientsPerPageMax = 2000;
 
-/** A client is a row, and so is each of its filters: some 50 us of work. */
-export const rowsPerTurnMax = 500;
+/** A client is a row, and so is each of its filters: tens of microseconds, a small part of a sync. */
+export const rowsPerTurnMax = 100;
 const pauseMs = 1;
 
 export function walkSlices(clock: Clock): Slices {

@@ -2,6 +2,7 @@
 // flags and help pages, `reference.ts` into the reference page; commands know neither.
 
 import type { Readable } from "node:stream";
+import type { AdminFetch } from "../admin/client.ts";
 import type { Clock } from "../base/index.ts";
 import { cliErrors } from "./errors.ts";
 
@@ -53,6 +54,7 @@ export type Io = {
   /** How this program was called, for lines to copy. */
   readonly command: string;
   readonly clock: Clock;
+  readonly fetch: AdminFetch;
   out(text: string | Uint8Array): void;
   /** From now on a reader of standard output that goes away ends nothing. */
   outliveReader(): void;

@@ -17,11 +17,15 @@ let needsReader = true;
 
 const io: Io = {
   environment: process.env,
-  stdin: process.stdin,
+  // Node opens it at the first look.
+  get stdin() {
+    return process.stdin;
+  },
   isTerminal: process.stderr.isTTY === true,
   isScreen: process.stdout.isTTY === true,
   command: commandName(process.argv[1] ?? ""),
   clock: systemClock,
+  fetch: async (url, request) => (await import("./admin/http.ts")).plainFetch(url, request),
   signals: process,
   out: (text) => {
     process.stdout.write(text);

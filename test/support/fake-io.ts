@@ -26,6 +26,7 @@ export function createFakeIo(
     environment: options.environment ?? {},
     stdin: stdin instanceof Readable ? stdin : Readable.from([Buffer.from(stdin)]),
     isTerminal: false,
+    fetch: (url, request) => fetch(url, request),
     isScreen: false,
     command: "flagstone",
     clock: new SimClock(),

@@ -49,7 +49,7 @@ export function targetUrlOf({ options, io }: Asking, saved = contextOf(options, 
 
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */
 export function clientOf(asking: Asking): AdminClient {
-  return createAdminClient(targetOf(asking));
+  return createAdminClient({ ...targetOf(asking), fetch: asking.io.fetch });
 }
 
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */

@@ -3,7 +3,7 @@
 
 import { toError } from "../../base/errors.ts";
 import { targetUrlOf, urlOptions } from "../admin/target.ts";
-import type { Command } from "../command.ts";
+import type { Command, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
 
@@ -24,15 +24,15 @@ export const health: Command = {
     const url = targetUrlOf(input);
     const seconds = options.whole("within", "--within", [1, 600]) ?? 3;
     const path = options.isOn("live") ? "/livez" : "/readyz?verbose";
-    const { status, text } = await ask(url, path, seconds * 1000);
+    const { status, text } = await ask(io, url, path, seconds * 1000);
     io.out(text.endsWith("\n") ? text : `${text}\n`);
     return status === 200 ? exitCodes.ok : exitCodes.failed;
   },
 };
 
-async function ask(url: string, path: string, timeoutMs: number) {
+async function ask(io: Io, url: string, path: string, timeoutMs: number) {
   try {
-    const response = await fetch(`${url.replace(/\/+$/, "")}${path}`, {
+    const response = await io.fetch(`${url.replace(/\/+$/, "")}${path}`, {
       redirect: "error",
       signal: AbortSignal.timeout(timeoutMs),
     });
