@@ -5,7 +5,7 @@
 import type { ClusterPort } from "../admin/index.ts";
 import type { Clock, CodedError, Disk, Histogram, Logger, Network, Random } from "../base/index.ts";
 import type { Broker, ExchangeMethod, Hooks } from "../broker/index.ts";
-import type { NodeChannel } from "../cluster/index.ts";
+import type { ClusterNode, NodeChannel } from "../cluster/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { AppendRequest, LocalStore } from "../store/index.ts";
@@ -78,6 +78,8 @@ export type StoreMember = {
   readonly label: string;
   readonly port: ClusterPort;
   readonly channel: NodeChannel;
+  /** Its members of the Raft groups. */
+  readonly host: Pick<ClusterNode["host"], "group">;
   /** Resolves when a majority has the message. */
   append(request: AppendRequest): Promise<void>;
   /** Groups that nobody leads, as far as this node knows. */

@@ -4,13 +4,8 @@
 // Two steps, with the store's own start between them: its replay must know the filters of durable
 // sessions. Nothing listens before the second.
 
-import { type Clock, type Closer, isCodedError, type Logger, sleep } from "../base/index.ts";
-import {
-  type Broker,
-  type BrokerComponents,
-  createBroker,
-  type References,
-} from "../broker/index.ts";
+import { type Clock, type Closer, isCodedError, sleep } from "../base/index.ts";
+import { type BrokerComponents, createBroker, type References } from "../broker/index.ts";
 import type { NodeChannel } from "../cluster/index.ts";
 import {
   consumedFloors,
@@ -38,6 +33,7 @@ export type Place = {
   /** The same as sessions speak them. */
   readonly nodes?: SessionNodes;
   readonly createAcross?: SessionComponents["createAcross"];
+  readonly createGroups?: SessionComponents["createGroups"];
 };
 
 export type Serving = {
@@ -51,7 +47,7 @@ export type Serving = {
 export async function prepareServing(
   context: AssembleContext,
   closer: Closer,
-  { store, peers, isStuck, references, nodes, createAcross }: Place,
+  { store, peers, isStuck, references, nodes, createAcross, createGroups }: Place,
 ): Promise<Serving> {
   const { settings, components } = context;
   const { clock, random, logger, network, phase } = components;
@@ -89,6 +85,7 @@ export async function prepareServing(
         logger,
         nodes,
         createAcross,
+        createGroups,
         ...ports,
         ...hooks,
       }),
@@ -99,7 +96,6 @@ export async function prepareServing(
   return {
     begin: async () => {
       if (isShared) await caughtUp(meta, clock);
-      if (isShared) warnOfGroups(broker, logger);
       closer.own(broker);
       broker.start();
       // Loops of the program end while the broker can still take their acknowledgements.
@@ -114,13 +110,6 @@ export async function prepareServing(
       return { listeners: listeners.bound, security, parts: { broker, inside } };
     },
   };
-}
-
-/** From the time when the data were those of a node by itself: new ones are refused. */
-function warnOfGroups({ sessions }: Broker, logger: Logger): void {
-  const { groups } = sessions.sharedGroups.list({}, { countMax: 1_000 });
-  const names = groups.filter(({ durable }) => durable).map(({ group }) => group);
-  if (names.length > 0) logger.warn("node.shared_groups_not_shared", { groups: names.join(" ") });
 }
 
 /** Who was locked out anywhere before does not get in here. Without a majority nobody gets in. */

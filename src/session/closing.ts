@@ -76,6 +76,7 @@ export class Closing {
       dropsWill: !fireWill,
       store: context.store,
       interest: interestOf(context, clientId),
+      groups: context.groups,
       writer: this.#writer(clientId),
       session: stored,
       lastWrites: fire === undefined ? [] : [fire.write],

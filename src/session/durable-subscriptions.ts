@@ -231,7 +231,7 @@ export class DurableSubscriptions {
           return;
         }
         this.#apply(changes);
-        this.#whenCounted(changes, () => then(undefined));
+        this.#whenCounted(changes, then);
       },
     });
   }
@@ -240,11 +240,30 @@ export class DurableSubscriptions {
    * What makes a shared group durable is durable before the subscription that needs it is told, and
    * what retained messages are compared with is known.
    */
-  #whenCounted(changes: readonly Change[], then: () => void): void {
-    const waits = changes.flatMap(({ filter }) => this.#options.interest.settled(filter) ?? []);
-    if (this.#options.store.isShared) waits.push(this.#startJobs(changes));
-    if (waits.length === 0) then();
-    else Promise.all(waits).then(then, then);
+  #whenCounted(changes: readonly Change[], then: (error: CodedError | undefined) => void): void {
+    const { interest, store } = this.#options;
+    const done = (): void => then(undefined);
+    if (store.isShared) {
+      const jobs = Promise.allSettled([this.#startJobs(changes)]);
+      const lasting = changes.filter(({ after }) => isLasting(after));
+      Promise.all([jobs, ...lasting.map(({ filter }) => this.#groupMade(filter))]).then(done, then);
+      return;
+    }
+    const waits = changes.flatMap(({ filter }) => interest.settled(filter) ?? []);
+    if (waits.length === 0) done();
+    else Promise.all(waits).then(done, done);
+  }
+
+  /** Nothing is kept for a group of a cluster before that: waited for while the client is here. */
+  async #groupMade(filter: string): Promise<void> {
+    for (;;) {
+      try {
+        return await this.#options.interest.settled(filter);
+      } catch (error) {
+        if (!isCodedError(error, "SESSION_GROUP_UNSETTLED")) throw error;
+        this.#throwIfStopped();
+      }
+    }
   }
 
   #build(changes: readonly Change[], jobs: readonly MapWrite[]): BuiltWrites {

@@ -114,6 +114,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       durable: true,
       link,
       outbound: this.#outbound,
+      sessionEpoch: stored.epoch,
       mayTake: () => this.#opened && !this.#stopped,
       took: () => this.#dispatch.renewIfWanted(),
       pump: () => this.#dispatch.pump(),

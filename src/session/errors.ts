@@ -27,6 +27,12 @@ export const sessionErrors = defineErrors({
     message: "client {clientId} has gone on at another node: its retained message is not put here",
     help: "The client publishes it again at its new node. Nothing needs to be done.",
   },
+  groupUnsettled: {
+    code: "SESSION_GROUP_UNSETTLED",
+    kind: "retry",
+    message: "a shared group of this session was not brought up to date within {waitedMs} ms",
+    help: "The state shard of the group has no leader or no majority; see `cluster status`. The client may try again.",
+  },
   stopped: {
     code: "SESSION_STOPPED",
     kind: "closed",

@@ -5,7 +5,7 @@
 //   session/<client>/job/<filter>                   retained messages still owed to a SUBSCRIBE
 //   sub/<client>/<filter>                           subscriptions: a start reads only them
 //   live/<client>  or  due/<time>/<client>          exactly one of them per durable session
-//   group/<shared filter>/claim|cursor|ids          durable shared groups, sharded by their names
+//   group/<shared filter>/claim|start|cursor|ids    durable shared groups, sharded by their names
 //   group/<shared filter>/out/<number>              messages that members hold
 //   fire/<client>/<epoch>                           wills that are being published
 //   fence/<client>                                  in each shard: against former owners
@@ -31,6 +31,7 @@ export const groupPrefix = "group/";
 export const retainedPrefix = "retained/";
 /** Of the key under `group/` that stands for the group. */
 export const groupClaimSuffix = "/claim";
+export const groupStartSuffix = "/start";
 
 /** Foreign text as one level of a key; different texts give different levels. */
 export function keyLevel(text: string): string {
@@ -102,6 +103,7 @@ export function fenceKey(clientId: string): string {
 export type GroupKeys = {
   readonly prefix: string;
   readonly claim: string;
+  readonly start: string;
   readonly cursor: string;
   readonly ids: string;
   readonly outPrefix: string;
@@ -115,6 +117,7 @@ export function groupKeys(name: string): GroupKeys {
   return {
     prefix,
     claim: `${groupPrefix}${keyLevel(name)}${groupClaimSuffix}`,
+    start: `${groupPrefix}${keyLevel(name)}${groupStartSuffix}`,
     cursor: `${prefix}cursor`,
     ids: `${prefix}ids`,
     outPrefix,

@@ -89,6 +89,7 @@ export class MemorySession implements Session, LiveTarget {
       durable: false,
       link,
       outbound: this.#outbound,
+      sessionEpoch: 0,
       mayTake: () => !this.#stopped && this.#waiting.length === 0,
       took: () => undefined,
       pump: () => this.#pump(),
@@ -136,6 +137,10 @@ export class MemorySession implements Session, LiveTarget {
     const { store, clock } = this.#context;
     if (store.isShared && !this.#jobs.isIdle) {
       await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
+    }
+    const { groups } = this.#context;
+    if (groups.seated !== undefined) {
+      await Promise.all(results.map(({ subscription }) => groups.seated?.(subscription.filter)));
     }
     return results;
   }

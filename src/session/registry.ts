@@ -27,7 +27,7 @@ import { willAtConnect } from "./core/deadline.ts";
 import { decodeDue, decodeLive } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
-import { SharedGroups } from "./groups/groups.ts";
+import { type NodeGroups, SharedGroups } from "./groups/groups.ts";
 import { interestOf } from "./groups/interest.ts";
 import type { Groups } from "./groups/member.ts";
 import { Inspector } from "./inspect/inspector.ts";
@@ -61,6 +61,9 @@ export type SessionComponents = {
   readonly nodes?: SessionNodes | undefined;
   /** Beside `nodes`: what a node by itself does not load. */
   readonly createAcross?: ((parts: AcrossParts) => Across) | undefined;
+  readonly createGroups?:
+    | ((context: SessionContext, nodes: SessionNodes) => NodeGroups)
+    | undefined;
   /** Told each time a named phase is reached: tests stop the process there. */
   readonly phase?: (name: string) => void;
 };
@@ -90,7 +93,7 @@ export class SessionRegistry implements Sessions {
   readonly sharedGroups: GroupInspector;
   readonly #table = new SessionTable();
   readonly #wills: WillFirer;
-  readonly #groups: SharedGroups;
+  readonly #groups: NodeGroups;
   readonly #rows: StoredRows;
   readonly #closing: Closing;
   readonly #claiming: Claiming;
@@ -136,7 +139,8 @@ export class SessionRegistry implements Sessions {
         return groups;
       },
     };
-    const groups = new SharedGroups(this.#context);
+    const groups: NodeGroups =
+      (nodes && components.createGroups?.(this.#context, nodes)) ?? new SharedGroups(this.#context);
     this.#groups = groups;
     this.#rows = new StoredRows({
       context: this.#context,

@@ -100,6 +100,7 @@ export function createSessionCounters() {
     bodyGone: "in-flight messages whose body had been removed before the resend",
     missed: "messages that retention or damage removed before a session got them",
     backlogDropped: "messages dropped by backlogMax when their client came back",
+    groupsClaimed: "times that this node of a cluster began to deal for a shared group",
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupMessagesDropped: "messages of shared groups that nobody was left to take",

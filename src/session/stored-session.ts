@@ -32,6 +32,7 @@ import {
   type SubscriptionRecord,
 } from "./core/records.ts";
 import type { Interest } from "./groups/interest.ts";
+import type { Groups } from "./groups/member.ts";
 import { type SessionKeys, sendNumberOfKey, sessionKeys } from "./keys.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
@@ -152,6 +153,7 @@ export type Removal = {
   readonly dropsWill: boolean;
   readonly store: Store;
   readonly interest: Interest;
+  readonly groups: Pick<Groups, "release">;
   readonly writer: StateWriter;
   readonly session: StoredSession;
   /** Written together with the last deletes: a will that the end of the session sets off. */
@@ -172,6 +174,7 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
     guards = [{ key: keys.claim, timeUs }];
   };
   if (isShared && !removing) await mark();
+  if (isShared) await removal.groups.release?.(clientId);
   await store.evidence.end(clientId, session.incarnation);
   if (!isShared && many.length > deletesMax) await mark();
   while (many.length > deletesMax) {

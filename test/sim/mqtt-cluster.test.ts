@@ -131,12 +131,9 @@ test("a node stops in bounded time, also where no majority takes what its sessio
   expect(reader.received.some(({ type }) => type === "puback")).toBe(false);
 });
 
-test("a shared subscription of a durable session is refused, that of one in memory is dealt over all nodes", async () => {
+test("a shared group of sessions in memory is dealt over all nodes", async () => {
   const { machines, clock } = await start("shared");
   const [first, second, third] = machines as [MqttMachine, MqttMachine, MqttMachine];
-  const durable = await SimClient.connect(first, "durable");
-  const refused = await durable.ask(subscribePacket("$share/g/t", 1), "suback");
-  expect(refused).toMatchObject({ reasonCodes: [0x9e] });
   const members: SimClient[] = [];
   for (const machine of [first, second]) {
     const member = await SimClient.connect(machine, `at ${machine.name}`, clean);

@@ -102,6 +102,34 @@ export class MqttCluster {
     for (const { failure } of alive()) if (failure !== undefined) throw failure;
   }
 
+  /** Nothing passes between it and these others until the result is called; its clients stay. */
+  cut(machine: MqttMachine, from = this.machines): () => void {
+    const silenced = from
+      .filter((other) => other !== machine)
+      .flatMap(({ name }) => [
+        this.network.silence(name, machine.name),
+        this.network.silence(machine.name, name),
+      ]);
+    return () => {
+      for (const cancel of silenced) cancel();
+    };
+  }
+
+  /** Who takes itself for the leader of the state shard of a client id or shared filter. */
+  leaderOf(key: string): MqttMachine | undefined {
+    return this.machines.find((machine) => {
+      const group = machine.stateGroup(key);
+      return group !== undefined && group.leader === machine.parts?.member?.channel.node;
+    });
+  }
+
+  /** Begins to hand that leadership over. */
+  moveLeader(key: string, to: MqttMachine): void {
+    const node = to.parts?.member?.channel.node;
+    const leader = this.leaderOf(key);
+    if (node !== undefined && leader !== to) leader?.stateGroup(key)?.transfer(node);
+  }
+
   /** Ends everything, so that nothing of it runs on. */
   end(): void {
     for (const machine of this.machines) machine.die("kill");
@@ -149,6 +177,11 @@ export class MqttMachine {
   /** Numbers of the other nodes that it reaches. */
   get peers(): readonly number[] {
     return this.parts?.member?.channel.peers() ?? [];
+  }
+
+  /** Its member of the Raft group of the state shard of a key. */
+  stateGroup(key: string) {
+    return this.parts?.member?.host.group(this.parts.store.state(key).number);
   }
 
   /** Begins to start a process; `node` is there when it is ready. */

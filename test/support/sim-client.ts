@@ -21,6 +21,8 @@ export type Dialled = Pick<BrokerMachine, "clock" | "network"> & {
 
 export class SimClient {
   readonly received: Packet[] = [];
+  /** It answers no message. */
+  isMute = false;
   readonly #machine: Dialled;
   readonly #transport: ByteConnection;
 
@@ -119,7 +121,7 @@ export class SimClient {
 
   #got(packet: Packet): void {
     this.received.push(packet);
-    if (packet.type !== "publish" || packet.qos === 0) return;
+    if (packet.type !== "publish" || packet.qos === 0 || this.isMute) return;
     const { packetId } = packet;
     const type = packet.qos === 1 ? "puback" : "pubrec";
     this.say({ type, packetId, reasonCode: 0, properties: {} });

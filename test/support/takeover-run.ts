@@ -46,12 +46,16 @@ const takenOver = 0x8e;
 /** What a client has of one connection. */
 type Line = { readonly client: SimClient; taken: number };
 
+/** What clients write down for a history. */
+export type Notes = Pick<TakeoverRun, "coverage" | "acked">;
+
 /** A client with a session of its own, at one node at a time. */
-abstract class Wanderer {
+export abstract class Wanderer {
   readonly clientId: string;
-  readonly run: TakeoverRun;
+  readonly run: Notes;
   machine: MqttMachine | undefined;
   isIn = false;
+  isDurable = true;
   #line: Line | undefined;
   /** Still open when the next one was begun: the broker is to end it. */
   #former: Line | undefined;
@@ -59,7 +63,7 @@ abstract class Wanderer {
   /** It has been told of its session. */
   #hasSession = false;
 
-  constructor(run: TakeoverRun, clientId: string) {
+  constructor(run: Notes, clientId: string) {
     this.run = run;
     this.clientId = clientId;
   }
@@ -139,7 +143,7 @@ abstract class Wanderer {
       if (this.#hasSession && !packet.sessionPresent) {
         throw new Error(`${this.clientId} at ${this.machine?.name}: no session`);
       }
-      this.#hasSession = true;
+      this.#hasSession = this.isDurable;
       this.isIn = true;
       this.#dropFormer();
       this.welcomed();
@@ -217,14 +221,14 @@ class Reader extends Wanderer {
 }
 
 /** Several of its messages are under way at once. */
-class Writer extends Wanderer {
+export class Writer extends Wanderer {
   readonly windowMax: number;
   isDone = false;
   #sent = 0;
   /** By packet id, in the order of sending. */
   readonly #open = new Map<number, { readonly text: string; isReleased: boolean }>();
 
-  constructor(run: TakeoverRun, clientId: string, windowMax: number) {
+  constructor(run: Notes, clientId: string, windowMax: number) {
     super(run, clientId);
     this.windowMax = windowMax;
   }

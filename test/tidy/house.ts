@@ -36,6 +36,7 @@ export const sideDoors: ReadonlyArray<readonly [room: string, file: string]> = [
   // Of members of a cluster: a node by itself loads nothing of it.
   ["node", "src/broker/peers/live-routes.ts"],
   ["node", "src/session/across/across.ts"],
+  ["node", "src/session/dealing/cluster-groups.ts"],
   // `cluster init` and `join` work on a directory, and load no node.
   ["cli", "src/node/cluster/offline.ts"],
   // `config`, `user` and `acl` read what a node reads, and load no node.

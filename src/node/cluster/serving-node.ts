@@ -8,6 +8,7 @@ import { assertPresent, Closer, sleep } from "../../base/index.ts";
 import { LiveRoutes, type LiveRoutesParts } from "../../broker/peers/live-routes.ts";
 import { type ClusterNode, type ClusterNodeComponents, servingSites } from "../../cluster/index.ts";
 import { Across } from "../../session/across/across.ts";
+import { ClusterGroups } from "../../session/dealing/cluster-groups.ts";
 import type { Assemble, AssembleContext, Assembled } from "../assemble.ts";
 import { closeAfterFailure } from "../failed-start.ts";
 import { prepareServing, type Serving } from "../serving.ts";
@@ -46,6 +47,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       references,
       nodes: sessionNodes(opened),
       createAcross: (of) => new Across(of),
+      createGroups: (of, nodes) => new ClusterGroups(of, nodes),
       isStuck: () => opened.host.status().some(({ leader }) => leader === 0),
     });
   };

@@ -96,6 +96,7 @@ function memberOf(member: ClusterNode, settings: Settings, clients: Above["clien
     label: `${name} (node ${node}) of the cluster ${roster.roster.cluster}`,
     port: clusterPort(member, { kind: kindOf(settings), clients }),
     channel,
+    host,
     append: (request: AppendRequest) =>
       new Promise<void>((resolve, reject) => {
         store.append(request, (error: CodedError | undefined) =>

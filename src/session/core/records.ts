@@ -13,6 +13,7 @@ const version = 1;
 const versionWithUser = 2;
 /** At a node of a cluster `claim` and `live` name it; by itself a node writes the version before. */
 const claimWithOwner = 2;
+const assignedWithHolder = 2;
 const liveWithOwner = 3;
 
 /** Session Expiry Interval that never passes. */
@@ -91,6 +92,15 @@ export type AssignedRecord = {
   readonly clientId: string;
   /** Somebody may have seen it. */
   readonly sent: boolean;
+  /** At QoS 2 on a cluster. */
+  readonly holder?: Holder;
+};
+
+/** Who can say what has become of a deal: a start of a node, and an owner of a session. */
+export type Holder = Owner & {
+  /** 0: the session is in memory. */
+  readonly sessionEpoch: number;
+  readonly ticket: string;
 };
 
 export type JobRecord = {
@@ -361,21 +371,26 @@ export function decodeGroup(bytes: Uint8Array): string {
   return decode("group", bytes, (input) => input.string());
 }
 
-export function encodeAssigned({ ref, qos, clientId, sent }: AssignedRecord): Buffer {
-  const out = begin()
+export function encodeAssigned({ ref, qos, clientId, sent, holder }: AssignedRecord): Buffer {
+  const out = begin(holder === undefined ? version : assignedWithHolder)
     .u8(qos | (sent ? sentFlag : 0))
     .string(clientId);
   writeRef(out, ref);
-  return out.finish();
+  if (holder === undefined) return out.finish();
+  return writeOwner(out, holder).varint(holder.sessionEpoch).string(holder.ticket).finish();
 }
 
 export function decodeAssigned(bytes: Uint8Array): AssignedRecord {
-  return decode("assigned", bytes, (input) => {
+  const read = (input: ByteReader, found: number): AssignedRecord => {
     const flags = input.u8();
     const clientId = input.string();
     const qos = (flags & 3) === 2 ? 2 : 1;
-    return { qos, clientId, sent: (flags & sentFlag) !== 0, ref: readRef(input) };
-  });
+    const record = { qos, clientId, sent: (flags & sentFlag) !== 0, ref: readRef(input) } as const;
+    if (found < assignedWithHolder) return record;
+    const holder = { ...readOwner(input), sessionEpoch: input.varint(), ticket: input.string() };
+    return { ...record, holder };
+  };
+  return decode("assigned", bytes, read, assignedWithHolder);
 }
 
 function readSource(input: ByteReader, flags: number): InFlightSource {
@@ -386,11 +401,11 @@ function readSource(input: ByteReader, flags: number): InFlightSource {
     : { kind: "log", ref, group: input.string() };
 }
 
-function writeRef(out: ByteWriter, { shard, generation, stream, timeUs }: TtvRef): void {
+export function writeRef(out: ByteWriter, { shard, generation, stream, timeUs }: TtvRef): void {
   out.varint(shard).varint(generation).varint(stream).varint(timeUs);
 }
 
-function readRef(input: ByteReader): TtvRef {
+export function readRef(input: ByteReader): TtvRef {
   const shard = input.varint();
   const generation = input.varint();
   const stream = input.varint();

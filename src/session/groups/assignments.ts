@@ -7,7 +7,7 @@
 
 import type { TtvRef } from "../../store/index.ts";
 import type { Dealt } from "../core/dealt.ts";
-import type { AssignedRecord } from "../core/records.ts";
+import type { AssignedRecord, Holder } from "../core/records.ts";
 import type { Member } from "./member.ts";
 
 /** Whoever keeps an assignment. */
@@ -19,12 +19,17 @@ export interface AssignmentHost {
   unsure(assignment: Assignment): void;
 }
 
+/** Who an assignment is dealt to. */
+export type Taker = Pick<Member, "clientId" | "durable" | "assigned"> & {
+  readonly holder?: Holder;
+};
+
 export class Assignment implements Dealt {
   readonly number: number;
   readonly ref: TtvRef;
   readonly #host: AssignmentHost;
   /** Undefined: nobody holds it. */
-  member: Member | undefined;
+  member: Taker | undefined;
   qos: 1 | 2 = 1;
   /** Somebody may have seen it. */
   sent = false;
@@ -49,7 +54,7 @@ export class Assignment implements Dealt {
     return this.qos === 2 && this.member?.durable === false;
   }
 
-  to(member: Member, qos: 1 | 2): void {
+  to(member: Taker, qos: 1 | 2): void {
     this.member = member;
     this.qos = qos;
     this.round++;
@@ -178,7 +183,8 @@ export class Assignments {
 
   /** Everything that is open, for an orderly end. REQUIRES: no member holds anything. */
   collectExact(): CollectedAssignments {
-    for (const assignment of this.#open.values()) this.#dirty.add(assignment);
+    // In the order of dealing, as in any other write.
+    this.#dirty = new Set(this.#open.values());
     return this.collect();
   }
 
@@ -209,5 +215,6 @@ export class Assignments {
 function recordOf({ ref, qos, sent, member }: Assignment): AssignedRecord {
   // What is with a member may have been sent, at QoS 1; at QoS 2 the member's own record says so.
   const isOut = qos === 1 && member !== undefined;
-  return { ref: { ...ref }, qos, clientId: member?.clientId ?? "", sent: sent || isOut };
+  const record = { ref: { ...ref }, qos, clientId: member?.clientId ?? "", sent: sent || isOut };
+  return member?.holder === undefined ? record : { ...record, holder: member.holder };
 }

@@ -53,6 +53,8 @@ export interface GroupHost {
   finished(assignment: Assignment): void;
   /** Members may be able to go on, or the group to end. */
   ready(): void;
+  /** It is tried again, unless the store is closed now. */
+  writeFailed?(): void;
 }
 
 export type GroupStoreOptions = {
@@ -350,8 +352,9 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     return { ...this.#guarded(this.#writes({ changes, ids }), epoch), settle };
   }
 
-  /** One group has one owner in a process: only damage of its claim leads here. */
+  /** At a node by itself only damage of its claim leads here; a dealer has heard of it already. */
   fenced(): void {
+    if (this.#host.writeFailed !== undefined) return;
     this.#context.logger.error("session.group_fenced", { group: this.name });
     this.close();
   }
@@ -361,6 +364,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
       this.assignments.failed(changes);
       this.#cursorChanged = true;
       if (ids !== undefined) this.#reservation.failed();
+      this.#host.writeFailed?.();
       return;
     }
     if (ids !== undefined) this.#reservation.committed(ids);

@@ -3,7 +3,7 @@
 
 import { toError } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
-import type { GroupInspector, GroupPage, GroupQuery, PageRequest } from "../api.ts";
+import type { GroupInspector, GroupPage, GroupQuery, GroupSummary, PageRequest } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import type { InFlightRecord } from "../core/records.ts";
 import { checkedCount } from "../inspect/page.ts";
@@ -14,7 +14,15 @@ import { type GroupHost, GroupStore } from "./group-store.ts";
 import { type Groups, sharedTopicFilter } from "./member.ts";
 import { boundName, boundRefs, listGroups, readStoredGroup } from "./stored-group.ts";
 
-export class SharedGroups implements Groups, GroupInspector {
+/** As the registry has them: of a node by itself, or of one of a cluster. */
+export interface NodeGroups extends Groups, GroupInspector {
+  loadInterest(member: string, filter: string, start: Positions): void;
+  load(): Promise<void>;
+  start(): void;
+  close(): Promise<void>;
+}
+
+export class SharedGroups implements NodeGroups {
   readonly #context: SessionContext;
   readonly #groups = new Map<string, SharedGroup>();
   /** Of stored subscriptions, until `load`: where a group begins that is not stored itself. */
@@ -51,16 +59,8 @@ export class SharedGroups implements Groups, GroupInspector {
     return this.#groups.get(filter)?.created ?? Promise.resolve();
   }
 
-  list({ prefix = "", backlog }: GroupQuery, page: PageRequest): GroupPage {
-    const countMax = checkedCount(page);
-    const names = [...this.#groups.keys()].filter((name) => name.startsWith(prefix)).sort();
-    const all = names.flatMap((name) => this.#groups.get(name)?.summary ?? []);
-    const found = all.filter((one) => backlog === undefined || one.backlog === backlog);
-    const { after } = page;
-    const rest = after === undefined ? found : found.filter(({ group }) => group > after);
-    const groups = rest.slice(0, countMax);
-    const next = rest.length > countMax ? groups.at(-1)?.group : undefined;
-    return { groups, next, total: found.length };
+  list(query: GroupQuery, page: PageRequest): GroupPage {
+    return pageOfGroups(this.#groups.keys(), (name) => this.group(name).summary, query, page);
   }
 
   // -------------------------------------------------------------- start and end
@@ -140,6 +140,23 @@ export class SharedGroups implements Groups, GroupInspector {
     this.#context.counters.recordsCorrupt++;
     this.#context.logger.error("session.record_corrupt", { key, error });
   };
+}
+
+export function pageOfGroups(
+  names: Iterable<string>,
+  summaryOf: (name: string) => GroupSummary,
+  { prefix = "", backlog }: GroupQuery,
+  page: PageRequest,
+): GroupPage {
+  const countMax = checkedCount(page);
+  const asked = [...names].filter((name) => name.startsWith(prefix)).sort();
+  const all = asked.map(summaryOf);
+  const found = all.filter((one) => backlog === undefined || one.backlog === backlog);
+  const { after } = page;
+  const rest = after === undefined ? found : found.filter(({ group }) => group > after);
+  const groups = rest.slice(0, countMax);
+  const next = rest.length > countMax ? groups.at(-1)?.group : undefined;
+  return { groups, next, total: found.length };
 }
 
 function isIn(bound: ReadonlySet<string | undefined>, { clientId }: SharedGroup) {

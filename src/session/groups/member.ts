@@ -10,6 +10,12 @@ import type { Candidate } from "./strategy.ts";
 
 export interface Member extends Candidate {
   readonly durable: boolean;
+  /** Owner epoch of its session; 0 for one in memory. */
+  readonly sessionEpoch: number;
+  /** Unfinished messages that its client takes. */
+  readonly windowMax: number;
+  /** A slot is free, and nothing else comes first. */
+  readonly hasRoom: boolean;
   /** "wait": no room now; `MemberGroup.freed` is called when there is. */
   deal(outgoing: Outgoing): "taken" | "wait" | "too_large";
   /** The group has it durably that this member holds the message. */
@@ -43,6 +49,10 @@ export interface Groups {
     clientId: string,
     inFlight: ReadonlyArray<{ readonly record: InFlightRecord }>,
   ): Promise<void>;
+  /** On a cluster: resolves when whoever deals knows the members here, or after a short while. */
+  seated?(filter: string): Promise<void>;
+  /** On a cluster: resolves when the in-flight records of a session without owner may be removed. */
+  release?(clientId: string): Promise<void>;
 }
 
 /** The filter that messages are matched with; undefined for one that is not shared. */
@@ -56,6 +66,7 @@ const sharePrefix = "$share/";
 export type MemberHost = {
   readonly clientId: string;
   readonly durable: boolean;
+  readonly sessionEpoch: number;
   readonly link: SessionLink;
   readonly outbound: Outbound;
   /** Nothing that the session owes by itself comes first. */
@@ -79,6 +90,19 @@ export class SharedMember implements Member {
 
   get durable(): boolean {
     return this.#host.durable;
+  }
+
+  get sessionEpoch(): number {
+    return this.#host.sessionEpoch;
+  }
+
+  get windowMax(): number {
+    return this.#host.link.receiveMaximum;
+  }
+
+  get hasRoom(): boolean {
+    const { outbound } = this.#host;
+    return !outbound.blocked && outbound.admits(0) && this.#host.mayTake();
   }
 
   get inFlightCount(): number {

@@ -372,6 +372,7 @@ export class Inspector implements SessionInspector {
     const { context, table } = this.#parts;
     await this.#inTurn(clientId, async (stored) => {
       const { keys, epoch, incarnation, dropped, closed, claim } = stored;
+      if (context.store.isShared) await context.groups.release?.(clientId);
       const cursor = context.store.tail();
       // This replica may be behind what another node has dispatched.
       for (const [shard, timeUs] of stored.cursor) {

@@ -54,6 +54,13 @@ const examples: Record<
     clientId: "s",
     sent: true,
   }),
+  "assigned at a node": example(records.encodeAssigned, records.decodeAssigned, {
+    ref: { shard: 3, generation: 1, stream: 2, timeUs: 1000 },
+    qos: 2,
+    clientId: "s",
+    sent: false,
+    holder: { node: 3, start: "ab", sessionEpoch: 2000, ticket: "a.1" },
+  }),
   cursor: example(records.encodeCursor, records.decodeCursor, {
     positions: new Map([
       [3, 1000],

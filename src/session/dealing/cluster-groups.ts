@@ -1,0 +1,283 @@
+// The shared groups of a node of a cluster (decision 096): a desk for each that has members here or
+// is stored, and a dealer for each stored one whose state shard this node leads. Who leads only says
+// who tries: the claim of the group decides.
+//
+// Keeps: the records of what a session has bound are given to no new owner and are not removed while
+// a group may still ask for them.
+//
+// A node by itself has none of this.
+
+import { type Cancel, isCodedError, sleep } from "../../base/index.ts";
+import type { GroupPage, GroupQuery, GroupSummary, PageRequest } from "../api.ts";
+import type { SessionContext } from "../context.ts";
+import {
+  decodeReport,
+  decodeRound,
+  encodeReport,
+  encodeRound,
+  knockKind,
+  type Report,
+  type Round,
+  roundKind,
+} from "../core/deal-words.ts";
+import type { InFlightRecord, Owner } from "../core/records.ts";
+import { sessionErrors } from "../errors.ts";
+import { type NodeGroups, pageOfGroups } from "../groups/groups.ts";
+import { boundName, boundRefs } from "../groups/stored-group.ts";
+import type { SessionNodes } from "../nodes.ts";
+import { areForgotten } from "./bindings.ts";
+import { Dealer } from "./dealer.ts";
+import { Desk } from "./desk.ts";
+import { claimGroup, endGroup, keepGroup, readStart } from "./group-life.ts";
+import { GroupRows } from "./group-rows.ts";
+
+const lookMs = 250;
+/** A desk answers at once: the channel gives up a silent peer sooner. */
+const roundMs = 5_000;
+/** For a quorum and a dealer: longer than a fail-over. */
+const storeWaitMs = 15_000;
+/** For a round that nothing depends on but who gets the next messages. */
+const roundWaitMs = 2_000;
+/** Groups that are being claimed or ended at a time; the others wait. */
+const changesMax = 64;
+
+export class ClusterGroups implements NodeGroups {
+  readonly #context: SessionContext;
+  readonly #nodes: SessionNodes;
+  readonly #rows = new GroupRows();
+  readonly #desks = new Map<string, Desk>();
+  readonly #dealers = new Map<string, Dealer>();
+  readonly #changing = new Set<string>();
+  #cancelLook: Cancel | undefined;
+  #isClosed = false;
+
+  constructor(context: SessionContext, nodes: SessionNodes) {
+    this.#context = context;
+    this.#nodes = nodes;
+    nodes.handle(roundKind, (from, bytes) => {
+      const round = decodeRound(bytes);
+      return encodeReport(this.group(round.group).round(from, round));
+    });
+    nodes.handle(knockKind, (from, bytes) => {
+      this.#dealers.get(Buffer.from(bytes).toString())?.knocked(from);
+      return new Uint8Array(0);
+    });
+    nodes.onPeersChanged((node) => {
+      for (const dealer of this.#dealers.values()) dealer.lost(node);
+    });
+  }
+
+  // -------------------------------------------------------------- sessions
+
+  group(name: string): Desk {
+    const known = this.#desks.get(name);
+    if (known !== undefined) return known;
+    const knock = (node: number): void => this.#knock(node, name);
+    const desk = new Desk({ context: this.#context, rows: this.#rows, name, knock });
+    this.#desks.set(name, desk);
+    return desk;
+  }
+
+  loadInterest(): void {
+    // Members count by their rows.
+  }
+
+  addInterest(): void {
+    // Likewise.
+  }
+
+  removeInterest(): void {
+    // Likewise.
+  }
+
+  async created(name: string): Promise<void> {
+    await this.#insist(async () => (await keepGroup(this.#context.store, name)) > 0);
+    this.#desks.get(name)?.admitAll();
+    await this.seated(name);
+  }
+
+  async seated(name: string): Promise<void> {
+    const isSeated = () => !this.#rows.isClaimed(name) || this.#desks.get(name)?.isSeated !== false;
+    await this.#until(isSeated, roundWaitMs);
+  }
+
+  async resolve(
+    _clientId: string,
+    inFlight: ReadonlyArray<{ readonly record: InFlightRecord }>,
+  ): Promise<void> {
+    await this.#forgotten(
+      new Set(inFlight.flatMap(({ record }) => boundName(record.source) ?? [])),
+    );
+  }
+
+  async release(clientId: string): Promise<void> {
+    const shard = this.#context.store.state(clientId);
+    await this.#forgotten(await boundRefs(shard, clientId, this.#onCorrupt));
+  }
+
+  async #forgotten(bound: ReadonlySet<string>): Promise<void> {
+    await this.#insist(() => areForgotten(this.#context.store, bound, this.#onCorrupt));
+  }
+
+  /** @throws SESSION_GROUP_UNSETTLED. */
+  async #insist(attempt: () => Promise<boolean>): Promise<void> {
+    const isDone = (): Promise<boolean> =>
+      attempt().catch((error: unknown) => {
+        if (!mayPass(error)) throw error;
+        return false;
+      });
+    if (await this.#until(isDone, storeWaitMs)) return;
+    throw sessionErrors.groupUnsettled({ waitedMs: storeWaitMs });
+  }
+
+  /** False: not in that time. */
+  async #until(isDone: () => boolean | Promise<boolean>, waitMs: number): Promise<boolean> {
+    const { clock } = this.#context;
+    const endMs = clock.elapsedMs() + waitMs;
+    for (let delayMs = 2; !(await isDone()); delayMs = Math.min(2 * delayMs, lookMs)) {
+      if (this.#isClosed || clock.elapsedMs() >= endMs) return false;
+      await sleep(clock, delayMs);
+    }
+    return true;
+  }
+
+  list(query: GroupQuery, page: PageRequest): GroupPage {
+    const names = this.#rows.names();
+    for (const [name, desk] of this.#desks) if (!desk.isUnused) names.add(name);
+    return pageOfGroups(names, (name) => this.#summary(name), query, page);
+  }
+
+  #summary(name: string): GroupSummary {
+    const desk = this.group(name);
+    return {
+      ...desk.live.summary,
+      ...(this.#dealers.get(name) ?? desk).figures,
+      durable: this.#rows.isClaimed(name),
+      durableMembers: this.#rows.memberCount(name),
+    };
+  }
+
+  // -------------------------------------------------------------- start and end
+
+  async load(): Promise<void> {
+    await Promise.all(this.#context.store.stateShards.map((shard) => this.#rows.follow(shard)));
+  }
+
+  start(): void {
+    this.#look();
+  }
+
+  async close(): Promise<void> {
+    // What members have given back is known to nobody else.
+    await this.#until(() => ![...this.#desks.values()].some((desk) => desk.hasNews), roundWaitMs);
+    this.#isClosed = true;
+    this.#cancelLook?.();
+    const handOver = ([name, dealer]: [string, Dealer]) =>
+      dealer.handOver().catch((error: unknown) => this.#failed(name, error));
+    await Promise.all([...this.#dealers].map(handOver));
+  }
+
+  // -------------------------------------------------------------- dealers
+
+  #look(): void {
+    this.#cancelLook = this.#context.clock.schedule(lookMs, () => this.#look());
+    for (const [name, dealer] of this.#dealers) this.#lookAtDealer(name, dealer);
+    for (const name of this.#rows.names()) {
+      if (this.#dealers.has(name) || !this.#leads(name)) continue;
+      this.#change(name, () => this.#claim(name));
+    }
+    for (const [name, desk] of this.#desks) this.#lookAtDesk(name, desk);
+  }
+
+  #lookAtDealer(name: string, dealer: Dealer): void {
+    const { store, counters } = this.#context;
+    const isWanted = (): boolean => this.#rows.memberCount(name) > 0;
+    dealer.look();
+    if (dealer.isClosed) this.#dealers.delete(name);
+    else if (!this.#leads(name)) this.#change(name, () => dealer.handOver());
+    else if (!isWanted() && dealer.isDeserted) {
+      this.#change(name, async () => {
+        const { returned } = dealer.figures;
+        dealer.close();
+        await endGroup(store, name, isWanted);
+        if (!this.#rows.isClaimed(name)) counters.groupMessagesDropped += returned;
+      });
+    }
+  }
+
+  #lookAtDesk(name: string, desk: Desk): void {
+    const { epoch } = desk;
+    desk.look();
+    if (desk.isUnused) this.#desks.delete(name);
+    if (epoch === undefined || this.#rows.isClaimed(name)) return;
+    // Its claim is gone, or has not come yet.
+    this.#change(name, async () => {
+      const start = await readStart(this.#context.store, name);
+      if (start === "none" && desk.epoch === epoch) desk.ended();
+    });
+  }
+
+  #leads(name: string): boolean {
+    return this.#nodes.leads(this.#context.store.state(name).number);
+  }
+
+  /** One at a time for a group. What is not begun, or fails, is found again by the next look. */
+  #change(name: string, work: () => Promise<void>): void {
+    if (this.#changing.has(name) || this.#changing.size >= changesMax) return;
+    this.#changing.add(name);
+    work()
+      .catch(async (error: unknown) => {
+        this.#failed(name, error);
+        const { clock, settings } = this.#context;
+        if (!mayPass(error) && !this.#isClosed) await sleep(clock, settings.retryDelayMsMax);
+      })
+      .finally(() => this.#changing.delete(name));
+  }
+
+  #failed(group: string, error: unknown): void {
+    // Another node was faster.
+    if (isCodedError(error, "STORE_GUARD_FAILED")) return;
+    this.#context.logger.warn("session.group_change_failed", { group, error });
+  }
+
+  async #claim(name: string): Promise<void> {
+    const context = this.#context;
+    const onCorrupt = this.#onCorrupt;
+    const stored = await claimGroup(context.store, name, onCorrupt);
+    if (stored === undefined || this.#isClosed) return;
+    context.counters.groupsClaimed++;
+    const parts = { context, onCorrupt, present: this.#present, ask: this.#ask };
+    this.#dealers.set(name, new Dealer(parts, stored));
+  }
+
+  readonly #present = (): Owner[] => {
+    const nodes = this.#nodes;
+    const others = nodes.peers().map((node) => ({ node, start: nodes.startOf(node) ?? "" }));
+    return [{ node: nodes.node, start: nodes.start }, ...others];
+  };
+
+  readonly #ask = async (node: number, round: Round): Promise<Report | undefined> => {
+    if (node === this.#nodes.node) return this.group(round.group).round(node, round);
+    return decodeReport(await this.#nodes.ask(node, roundKind, encodeRound(round), roundMs));
+  };
+
+  #knock(node: number, name: string): void {
+    if (node === this.#nodes.node) this.#dealers.get(name)?.knocked(node);
+    else if (this.#nodes.startOf(node) !== undefined) {
+      // Counted by the channel; the desk knocks again at its next look.
+      this.#nodes.ask(node, knockKind, Buffer.from(name), roundMs).catch(() => undefined);
+    }
+  }
+
+  readonly #onCorrupt = (key: string, error: unknown): void => {
+    this.#context.counters.recordsCorrupt++;
+    this.#context.logger.error("session.record_corrupt", { key, error });
+  };
+}
+
+function mayPass(error: unknown): boolean {
+  if (!isCodedError(error)) return false;
+  return (
+    error.kind === "retry" || ["STORE_GUARD_FAILED", "STORE_FATE_UNKNOWN"].includes(error.code)
+  );
+}

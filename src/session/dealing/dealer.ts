@@ -1,0 +1,450 @@
+// Deals what the cursor of one shared group brings to the members at all nodes that are reached, under
+// one claim of the group (decision 096). A write that fails is its end: the next begins from the rows.
+//
+// Keeps
+// - A deal at QoS 2 leaves when its record, which names who is to hold it, is durable. It is dealt
+//   again only when the desk says that it was not sent and will not be, or the rows of the member's
+//   session say that it is not bound and cannot be any more.
+// - Any other deal goes back when its line ends.
+// - A member gets deals in the order of dealing; what came back is dealt before anything new.
+
+import { assertPresent } from "../../base/index.ts";
+import type { Ttv } from "../../store/index.ts";
+import type { Qos } from "../api.ts";
+import type { SessionContext } from "../context.ts";
+import { isExpired } from "../core/choose.ts";
+import type { Deal, Fate, Figures, Report, Round, SeatWord } from "../core/deal-words.ts";
+import { keepMessage } from "../core/kept-message.ts";
+import type { Holder, Owner } from "../core/records.ts";
+import type { Assignment } from "../groups/assignments.ts";
+import { type DealOutcome, type GroupHost, GroupStore } from "../groups/group-store.ts";
+import { sharedTopicFilter } from "../groups/member.ts";
+import { Returned } from "../groups/returned.ts";
+import { boundName, type StoredGroup } from "../groups/stored-group.ts";
+import { MemberChoice } from "../groups/strategy.ts";
+import { type OnCorrupt, readBindings } from "./bindings.ts";
+import { Line } from "./line.ts";
+
+export type DealerParts = {
+  readonly context: SessionContext;
+  /** This node, and those that are reached. */
+  readonly present: () => readonly Owner[];
+  readonly ask: (node: number, round: Round) => Promise<Report | undefined>;
+  readonly onCorrupt: OnCorrupt;
+};
+
+/** A node, for as long as one line lasts. */
+type Place = Owner & {
+  readonly line: Line;
+  /** Deals that have not left, in order. */
+  readonly queue: Map<Open, Deal>;
+  readonly forgotten: string[];
+};
+
+type Seat = Omit<SeatWord, "dealsMax"> & {
+  readonly place: Place;
+  dealsMax: number;
+  inFlightCount: number;
+  inFlightBytes: number;
+};
+
+/** A deal that is not decided, or whose record is on its way out. */
+type Open = {
+  readonly assignment: Assignment;
+  readonly clientId: string;
+  readonly holder: Holder;
+  readonly qos: Qos;
+  readonly sizeBytes: number;
+  /** Undefined: it was dealt on a line that has ended. */
+  seat: Seat | undefined;
+  stage: "recording" | "ready" | "out" | "ending";
+  /** When it is looked into without a word of its desk. */
+  dueMs: number;
+};
+
+/** Open deals of a group; at the brim its cursor waits. */
+const openMax = 65_536;
+/** Of the messages of a round; one is taken whatever its size. */
+const roundBytesMax = 1024 * 1024;
+/** Between two looks at the session of a member whose desk does not say that it has bound. */
+const bindMs = 1_000;
+/** Of a record that a node wrote by itself: no node and no owner of a session is that one. */
+const formerHolder = { node: 0, start: "", sessionEpoch: 1 };
+
+export class Dealer implements GroupHost {
+  isClosed = false;
+  readonly #parts: DealerParts;
+  readonly #name: string;
+  readonly #epoch: number;
+  readonly #store: GroupStore;
+  readonly #returned: Returned;
+  readonly #choice: MemberChoice;
+  readonly #places = new Map<number, Place>();
+  /** By ticket. */
+  readonly #open = new Map<string, Open>();
+  readonly #refusedBy = new WeakMap<Assignment, Set<Seat>>();
+  /** They may have been sent at QoS 0, which is at most once. */
+  readonly #inDoubt = new WeakSet<Assignment>();
+  /** Clients whose sessions are being read. */
+  readonly #reading = new Set<string>();
+  #seats: Seat[] = [];
+  #dealCount = 0;
+  #isPumpPlanned = false;
+
+  constructor(parts: DealerParts, stored: StoredGroup) {
+    const { context } = parts;
+    const { name, epoch } = stored;
+    this.#parts = parts;
+    this.#name = name;
+    this.#epoch = epoch;
+    this.#choice = new MemberChoice(context.settings.sharedStrategy);
+    this.#returned = new Returned(context, name, () => this.ready());
+    const filter = sharedTopicFilter(name) ?? name;
+    this.#store = new GroupStore({ context, name, filter, host: this }, stored);
+    for (const { assignment, record } of this.#store.restored.splice(0)) {
+      const { clientId, qos } = record;
+      // Below QoS 2 a deal leaves before its record says so.
+      assignment.sent = true;
+      this.#inDoubt.add(assignment);
+      if (qos === 1 || clientId === "") {
+        this.#returned.add(assignment);
+        continue;
+      }
+      const holder = record.holder ?? { ...formerHolder, ticket: this.#ticket() };
+      const open = this.#hold({ assignment, clientId, holder, qos, sizeBytes: 0, seat: undefined });
+      this.#orphan(open);
+    }
+    this.#store.begin();
+    this.look();
+  }
+
+  /** Every node that is reached has said that it has no member. */
+  get isDeserted(): boolean {
+    const isHeard = ({ node }: Owner): boolean => this.#places.get(node)?.line.isOpen === true;
+    return this.#seats.length === 0 && this.#parts.present().every(isHeard);
+  }
+
+  get figures(): Figures {
+    const returned = this.#returned.size;
+    const { hasWaiting, dropped } = this.#store;
+    const counts = { connectedMembers: this.#seats.length, inFlight: this.#open.size };
+    return { ...counts, returned, dropped, backlog: returned > 0 || hasWaiting };
+  }
+
+  /** A few times a second. */
+  look(): void {
+    if (this.isClosed) return;
+    for (const owner of this.#parts.present()) {
+      (this.#places.get(owner.node) ?? this.#addPlace(owner)).line.look();
+    }
+    this.#lookIntoDue();
+  }
+
+  knocked(node: number): void {
+    this.#places.get(node)?.line.want();
+  }
+
+  /** Deals and writes nothing more. */
+  close(): void {
+    this.isClosed = true;
+    this.#store.close();
+    for (const { line } of this.#places.values()) line.close();
+  }
+
+  /** Spares the next dealer its doubts, unless that one has claimed the group already. */
+  async handOver(): Promise<void> {
+    if (this.isClosed) return;
+    this.close();
+    await this.#store.writeExact();
+  }
+
+  writeFailed(): void {
+    this.close();
+  }
+
+  // -------------------------------------------------------------- dealing
+
+  get isBusy(): boolean {
+    return this.#returned.size > 0 || this.#open.size >= openMax;
+  }
+
+  deal(message: Ttv, assignment: Assignment, inDoubt: boolean): DealOutcome {
+    const seats = this.#seats;
+    if (seats.length === 0) return "wait";
+    if (inDoubt) {
+      assignment.sent = true;
+      this.#inDoubt.add(assignment);
+    }
+    const { settings, counters } = this.#parts.context;
+    const refusers = this.#refusedBy.get(assignment);
+    const first = this.#choice.first(seats, message);
+    let mayBeTaken = false;
+    for (let step = 0; step < seats.length; step++) {
+      const at = (first + step) % seats.length;
+      const seat = seats[at] as Seat;
+      const qos = Math.min(seat.qos, message.qos) as Qos;
+      if (refusers?.has(seat) || (qos === 0 && this.#inDoubt.has(assignment))) continue;
+      mayBeTaken = true;
+      if (seat.inFlightCount >= seat.dealsMax) continue;
+      if (seat.inFlightBytes >= settings.inflightBytesMax) continue;
+      this.#choice.took(seats, at);
+      this.#give(seat, assignment, keepMessage(message), qos);
+      return "taken";
+    }
+    if (mayBeTaken || [...this.#places.values()].some(({ line }) => !line.isOpen)) return "wait";
+    if (refusers === undefined) counters.groupMessagesDropped++;
+    else counters.tooLargeDropped++;
+    assignment.done();
+    return "refused";
+  }
+
+  #give(seat: Seat, assignment: Assignment, message: Ttv, qos: Qos): void {
+    const { place, clientId, sessionEpoch } = seat;
+    const ticket = this.#ticket();
+    const holder = { node: place.node, start: place.start, sessionEpoch, ticket };
+    const sizeBytes = message.frame.length;
+    const open = this.#hold({ assignment, clientId, holder, qos, sizeBytes, seat });
+    const { ref, sent: dup } = assignment;
+    place.queue.set(open, { ticket, seat: seat.seat, qos, dup, ref, message });
+    seat.inFlightCount++;
+    seat.inFlightBytes += sizeBytes;
+    this.#parts.context.counters.groupMessagesDealt++;
+    assignment.taken();
+    if (qos < 2) place.line.want();
+  }
+
+  #hold(deal: Omit<Open, "stage" | "dueMs">): Open {
+    const { assignment, clientId, holder, qos } = deal;
+    const stage = qos === 2 ? "recording" : "ready";
+    const open: Open = { ...deal, stage, dueMs: Number.POSITIVE_INFINITY };
+    this.#open.set(holder.ticket, open);
+    const assigned = (): void => {
+      if (open.stage !== "recording") return;
+      open.stage = "ready";
+      open.seat?.place.line.want();
+    };
+    // One in memory outlives this dealer too, so it has a record like a durable one.
+    const taker = { clientId, durable: true, assigned };
+    if (qos === 2) assignment.to({ ...taker, holder }, 2);
+    else assignment.to(taker, 1);
+    return open;
+  }
+
+  #ticket(): string {
+    return `${this.#epoch.toString(36)}.${(++this.#dealCount).toString(36)}`;
+  }
+
+  returned(assignment: Assignment): void {
+    this.#parts.context.counters.groupMessagesReturned++;
+    this.#returned.add(assignment);
+    // Its record is to name nobody.
+    if (assignment.qos === 2) this.#store.dealt(assignment);
+  }
+
+  finished(assignment: Assignment): void {
+    this.#returned.remove(assignment);
+  }
+
+  unsure(): void {
+    // No member has an assignment itself: desks tell their doubts.
+  }
+
+  ready(): void {
+    if (this.#isPumpPlanned) return;
+    this.#isPumpPlanned = true;
+    this.#parts.context.clock.soon(() => {
+      this.#isPumpPlanned = false;
+      if (!this.isClosed && this.#seats.length > 0) this.#pump();
+    });
+  }
+
+  #pump(): void {
+    const { clock, counters } = this.#parts.context;
+    for (let next = this.#returned.take(); next !== undefined; next = this.#returned.take()) {
+      const assignment = assertPresent(next.assignment, "all of them are stored");
+      if (isExpired(next.message, clock.wallUs())) {
+        counters.expiredDropped++;
+        assignment.done();
+      } else if (this.deal(next.message, assignment, false) === "wait") {
+        this.#returned.putBack(next);
+        return;
+      }
+    }
+    this.#store.wake();
+  }
+
+  // -------------------------------------------------------------- nodes
+
+  #addPlace({ node, start }: Owner): Place {
+    const { context, ask } = this.#parts;
+    const line = new Line({
+      clock: context.clock,
+      ask: (round) => ask(node, round),
+      next: (isFirst) => this.#nextRound(place, isFirst),
+      heard: (report, isFirst) => this.#heard(place, report, isFirst),
+      refused: () => this.close(),
+      failed: (error) => {
+        context.logger.warn("session.group_round_failed", { group: this.#name, node, error });
+        this.lost(node);
+      },
+    });
+    const place: Place = { node, start, line, queue: new Map(), forgotten: [] };
+    this.#places.set(node, place);
+    return place;
+  }
+
+  /** What was said to a node may not have come. */
+  lost(node: number): void {
+    const place = this.#places.get(node);
+    if (place === undefined || this.isClosed) return;
+    this.#places.delete(node);
+    place.line.close();
+    this.#setSeats(place, []);
+    for (const open of this.#open.values()) {
+      if (open.holder.node !== node || open.stage !== "out") continue;
+      if (open.qos === 0) this.#inDoubt.add(open.assignment);
+      if (open.qos === 2) this.#orphan(open);
+      else this.#decide(open, "sent");
+    }
+  }
+
+  #nextRound({ queue, line, forgotten }: Place, isFirst: boolean): Round {
+    const deals: Deal[] = [];
+    let bytes = 0;
+    for (const [open, deal] of queue) {
+      if (open.stage === "recording") break;
+      bytes += open.sizeBytes + deal.message.topic.length + deal.message.publisher.length;
+      if (deals.length > 0 && bytes > roundBytesMax) {
+        line.want();
+        break;
+      }
+      queue.delete(open);
+      deals.push(deal);
+      open.stage = "out";
+      if (open.qos === 2 && binds(open)) open.dueMs = this.#nowMs + bindMs;
+    }
+    const head = { group: this.#name, epoch: this.#epoch, isFirst, figures: this.figures };
+    return { ...head, forgotten: forgotten.splice(0), deals };
+  }
+
+  #heard(place: Place, { seats, fates }: Report, isFirst: boolean): void {
+    for (const [ticket, fate] of fates) {
+      const open = this.#open.get(ticket);
+      if (open === undefined) this.#forget(place.node, ticket);
+      else this.#decide(open, fate);
+    }
+    for (const open of isFirst ? this.#open.values() : []) {
+      const { node, start, ticket } = open.holder;
+      if (node !== place.node || fates.has(ticket)) continue;
+      if (start === place.start) this.#decide(open, "unsent");
+      else open.dueMs = 0;
+    }
+    if (seats !== undefined) this.#setSeats(place, seats);
+  }
+
+  #setSeats(place: Place, words: readonly SeatWord[]): void {
+    const fresh = new Map(words.map((word) => [word.seat, word]));
+    this.#seats = this.#seats.filter((seat) => {
+      if (seat.place !== place) return true;
+      seat.dealsMax = fresh.get(seat.seat)?.dealsMax ?? 0;
+      return fresh.delete(seat.seat);
+    });
+    for (const word of fresh.values()) {
+      this.#seats.push({ ...word, place, inFlightCount: 0, inFlightBytes: 0 });
+    }
+    for (const open of place.queue.keys()) {
+      if (open.seat?.dealsMax !== 0) continue;
+      place.queue.delete(open);
+      this.#decide(open, "unsent");
+    }
+    this.ready();
+  }
+
+  #forget(node: number, ticket: string): void {
+    // Without a line it is named in the first report of the next.
+    const place = this.#places.get(node);
+    place?.forgotten.push(ticket);
+    place?.line.want();
+  }
+
+  // -------------------------------------------------------------- what becomes of deals
+
+  #decide(open: Open, fate: Fate): void {
+    if (open.stage === "ending" || this.isClosed) return;
+    if (fate === "held" || fate === "unsure") {
+      open.dueMs = binds(open) ? 0 : Number.POSITIVE_INFINITY;
+      return;
+    }
+    const { assignment, seat, holder, qos } = open;
+    open.stage = "ending";
+    if (seat !== undefined) {
+      seat.inFlightCount--;
+      seat.inFlightBytes -= open.sizeBytes;
+      if (fate === "refused") {
+        this.#refusedBy.set(assignment, new Set(this.#refusedBy.get(assignment)).add(seat));
+      }
+    }
+    const forget = (): void => {
+      this.#open.delete(holder.ticket);
+      if (qos === 2) this.#forget(holder.node, holder.ticket);
+    };
+    this.ready();
+    if (fate === "done" && qos === 2) return assignment.bound(forget);
+    forget();
+    if (fate === "done") assignment.done();
+    else assignment.back(fate === "sent");
+  }
+
+  get #nowMs(): number {
+    return this.#parts.context.clock.elapsedMs();
+  }
+
+  /** Its desk cannot be asked now. Of a member in memory nobody else knows anything. */
+  #orphan(open: Open): void {
+    open.seat = undefined;
+    open.stage = "out";
+    const graceMs = binds(open) ? 0 : this.#parts.context.settings.restartGraceMs;
+    open.dueMs = Math.min(open.dueMs, this.#nowMs + graceMs);
+  }
+
+  #lookIntoDue(): void {
+    const { counters, logger } = this.#parts.context;
+    const nowMs = this.#nowMs;
+    const byClient = new Map<string, Open[]>();
+    for (const open of this.#open.values()) {
+      if (open.stage !== "out" || open.dueMs > nowMs) continue;
+      if (!binds(open)) {
+        // It may have been half delivered, and must reach nobody else (4.8.2).
+        counters.groupMessagesDropped++;
+        this.#decide(open, "done");
+      } else if (!this.#reading.has(open.clientId)) {
+        open.dueMs = nowMs + bindMs;
+        if (!byClient.has(open.clientId)) byClient.set(open.clientId, []);
+        byClient.get(open.clientId)?.push(open);
+      }
+    }
+    for (const [clientId, due] of byClient) {
+      this.#reading.add(clientId);
+      this.#askSession(clientId, due)
+        .finally(() => this.#reading.delete(clientId))
+        .catch((error: unknown) => {
+          logger.warn("session.group_read_failed", { group: this.#name, clientId, error });
+        });
+    }
+  }
+
+  async #askSession(clientId: string, due: readonly Open[]): Promise<void> {
+    const { context, onCorrupt } = this.#parts;
+    const { bound, openEpoch } = await readBindings(context.store, clientId, onCorrupt);
+    for (const open of due) {
+      const name = boundName({ kind: "log", ref: open.assignment.ref, group: this.#name });
+      if (bound.has(name)) this.#decide(open, "done");
+      else if (open.holder.sessionEpoch !== openEpoch) this.#decide(open, "unsent");
+    }
+  }
+}
+
+/** Its member has a stored session. */
+function binds({ holder }: Open): boolean {
+  return holder.sessionEpoch !== 0;
+}

@@ -1,0 +1,290 @@
+// A shared group at one node of a cluster: the members that are connected here, and what the dealer
+// has dealt to them. The desk of the dealer's own node is like any other.
+//
+// Keeps
+// - Rounds of a dealer are refused once one with a later claim has been here.
+// - A deal at QoS 2 that a member has taken is remembered until it goes back unsent, or a dealer has
+//   forgotten it. A first round drops what no member has taken: so what its report does not name has
+//   not been sent from here, and never will be.
+// - What waits for a member is bounded by its seat, and goes back when the member takes nothing.
+
+import type { Subscription } from "../api.ts";
+import type { SessionContext } from "../context.ts";
+import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
+import type { Deal, Fate, Figures, Report, Round, SeatWord } from "../core/deal-words.ts";
+import type { Dealt } from "../core/dealt.ts";
+import type { Member, MemberGroup } from "../groups/member.ts";
+import type { GroupRows } from "./group-rows.ts";
+import { LiveShare } from "./live-share.ts";
+
+export type DeskParts = {
+  readonly context: SessionContext;
+  readonly rows: GroupRows;
+  readonly name: string;
+  /** Asks the dealer at this node for a round. It may not hear it. */
+  readonly knock: (node: number) => void;
+};
+
+type Seat = {
+  readonly number: number;
+  readonly member: Member;
+  subscription: Subscription;
+  readonly waiting: Deal[];
+  /** Since when the first that waits has been the first. */
+  sinceMs: number;
+  /** It has given back what waited, and takes nothing until the dealer knows and there is room. */
+  isFull: boolean;
+};
+
+/** A deal that a member has taken. */
+type Hand = { readonly isRemembered: boolean; fate: Fate; onForgotten?: () => void };
+
+/** Enough for a member to be busy between two rounds; little to go back, or to end with a node. */
+const seatDealsMax = 256;
+/** Longer than a binding takes; short for messages that another member could have had. */
+const stalledMsMax = 500;
+
+export class Desk implements MemberGroup {
+  readonly live: LiveShare;
+  /** As the dealer told them last. */
+  figures: Figures | undefined;
+  readonly #parts: DeskParts;
+  readonly #seats = new Map<number, Seat>();
+  readonly #hands = new Map<string, Hand>();
+  #dealer: { readonly node: number; readonly epoch: number } | undefined;
+  #fates = new Map<string, Fate>();
+  #seatsChanged = false;
+  #lastSeat = 0;
+  #isPlanned = false;
+  #hasKnocked = false;
+
+  constructor(parts: DeskParts) {
+    this.#parts = parts;
+    this.live = new LiveShare(parts.context, parts.rows, parts.name);
+  }
+
+  /** Of the last dealer that was here. */
+  get epoch(): number | undefined {
+    return this.#dealer?.epoch;
+  }
+
+  get isUnused(): boolean {
+    return this.#seats.size === 0 && this.#dealer === undefined;
+  }
+
+  /** A dealer has been told of all members. */
+  get isSeated(): boolean {
+    return !this.#seatsChanged;
+  }
+
+  get hasNews(): boolean {
+    return this.#dealer !== undefined && (this.#seatsChanged || this.#fates.size > 0);
+  }
+
+  // -------------------------------------------------------------- members
+
+  connect(member: Member, subscription: Subscription): void {
+    const known = this.#seatOf(member);
+    if (known?.subscription.qos === subscription.qos) known.subscription = subscription;
+    else {
+      // What was dealt at another QoS is not for it any more.
+      if (known !== undefined) this.#unseat(known);
+      const number = ++this.#lastSeat;
+      const seat = { number, member, subscription, waiting: [], sinceMs: 0, isFull: false };
+      this.#seats.set(number, seat);
+      this.#changeSeats();
+    }
+    // One that makes the group durable takes no turns until it is: its first round will say so.
+    const isEarly = member.durable && subscription.qos > 0;
+    if (!isEarly || this.#parts.rows.isClaimed(this.#parts.name)) {
+      this.live.connect(member, subscription);
+    }
+  }
+
+  disconnect(member: Member): void {
+    this.live.disconnect(member);
+    const seat = this.#seatOf(member);
+    if (seat !== undefined) this.#unseat(seat);
+  }
+
+  freed(): void {
+    this.live.freed();
+    this.#plan();
+  }
+
+  #seatOf(member: Member): Seat | undefined {
+    return [...this.#seats.values()].find((seat) => seat.member === member);
+  }
+
+  #unseat(seat: Seat): void {
+    this.#seats.delete(seat.number);
+    this.#giveBack(seat);
+  }
+
+  #giveBack(seat: Seat): void {
+    for (const { ticket } of seat.waiting.splice(0)) this.#fates.set(ticket, "unsent");
+    this.#changeSeats();
+  }
+
+  #changeSeats(): void {
+    this.#seatsChanged = true;
+    this.#plan();
+  }
+
+  // -------------------------------------------------------------- the dealer
+
+  /** Undefined: refused. */
+  round(node: number, { epoch, isFirst, figures, forgotten, deals }: Round): Report | undefined {
+    if (isFirst ? epoch < (this.epoch ?? 0) : epoch !== this.epoch) return undefined;
+    this.#dealer = { node, epoch };
+    this.figures = figures;
+    if (isFirst) this.#beginAnew();
+    for (const ticket of forgotten) this.#forget(ticket);
+    for (const deal of deals) {
+      const seat = this.#seats.get(deal.seat);
+      if (seat === undefined || seat.isFull) this.#fates.set(deal.ticket, "unsent");
+      else if (seat.waiting.push(deal) === 1) seat.sinceMs = this.#nowMs;
+    }
+    for (const seat of this.#seats.values()) this.#serve(seat);
+    const seats = this.#seatsChanged ? [...this.#seats.values()].map(wordOf) : undefined;
+    const fates = this.#fates;
+    this.#fates = new Map();
+    this.#seatsChanged = false;
+    this.#hasKnocked = false;
+    if (seats !== undefined) this.admitAll();
+    return { seats, fates };
+  }
+
+  /** The group is durable: all members take turns at what is not stored. */
+  admitAll(): void {
+    if (this.live.summary.connectedMembers === this.#seats.size) return;
+    for (const { member, subscription } of this.#seats.values()) {
+      this.live.connect(member, subscription);
+    }
+  }
+
+  /** The group is not stored any more: nobody will ask. */
+  ended(): void {
+    this.#dealer = undefined;
+    this.figures = undefined;
+    for (const ticket of this.#hands.keys()) this.#forget(ticket);
+    this.#beginAnew();
+  }
+
+  /** A few times a second. */
+  look(): void {
+    for (const seat of this.#seats.values()) {
+      if (seat.waiting.length === 0 || this.#nowMs - seat.sinceMs < stalledMsMax) continue;
+      seat.isFull = true;
+      this.#giveBack(seat);
+    }
+    this.#hasKnocked = false;
+    this.#plan();
+  }
+
+  #beginAnew(): void {
+    for (const seat of this.#seats.values()) seat.waiting.length = 0;
+    this.#seatsChanged = true;
+    this.#fates.clear();
+    for (const [ticket, hand] of this.#hands) {
+      if (hand.isRemembered) this.#fates.set(ticket, hand.fate);
+      else this.#hands.delete(ticket);
+    }
+  }
+
+  #forget(ticket: string): void {
+    this.#hands.get(ticket)?.onForgotten?.();
+    this.#hands.delete(ticket);
+    this.#fates.delete(ticket);
+  }
+
+  // -------------------------------------------------------------- handing out
+
+  get #nowMs(): number {
+    return this.#parts.context.clock.elapsedMs();
+  }
+
+  /** Once per turn, however much has happened. */
+  #plan(): void {
+    if (this.#isPlanned || this.#dealer === undefined) return;
+    this.#isPlanned = true;
+    this.#parts.context.clock.soon(() => {
+      const isTold = !this.#seatsChanged;
+      for (const seat of this.#seats.values()) {
+        this.#serve(seat);
+        if (!seat.isFull || !isTold || !seat.member.hasRoom) continue;
+        seat.isFull = false;
+        this.#seatsChanged = true;
+      }
+      this.#isPlanned = false;
+      if (this.#dealer === undefined || this.#hasKnocked || !this.hasNews) return;
+      this.#hasKnocked = true;
+      this.#parts.knock(this.#dealer.node);
+    });
+  }
+
+  #serve(seat: Seat): void {
+    // Taken out first: the member may leave while it is being sent to.
+    for (let deal = seat.waiting.shift(); deal !== undefined; deal = seat.waiting.shift()) {
+      if (this.#handOut(seat, deal)) {
+        seat.sinceMs = this.#nowMs;
+        continue;
+      }
+      seat.waiting.unshift(deal);
+      if (!this.#seats.has(seat.number)) this.#giveBack(seat);
+      return;
+    }
+  }
+
+  /** False: the member has no room now. */
+  #handOut({ member, subscription }: Seat, { ticket, qos, dup, ref, message }: Deal): boolean {
+    const { context, name } = this.#parts;
+    const hand: Hand = { isRemembered: qos === 2, fate: "held" };
+    this.#hands.set(ticket, hand);
+    if (isExpired(message, context.clock.wallUs())) {
+      context.counters.expiredDropped++;
+      this.#tell(ticket, "done");
+      return true;
+    }
+    const choice = { ...(chooseDelivery(message, [subscription], "") as Choice), qos };
+    const dealt = this.#dealt(ticket, hand);
+    const source = { kind: "log", ref, group: name } as const;
+    const outcome = member.deal({ message, choice, source, dup, dealt });
+    if (outcome === "wait") this.#hands.delete(ticket);
+    else if (outcome === "too_large") this.#tell(ticket, "refused");
+    else if (qos === 0) this.#tell(ticket, "done");
+    // Its record was durable before it left the dealer.
+    else if (qos === 2) member.assigned(dealt);
+    return outcome !== "wait";
+  }
+
+  #dealt(ticket: string, hand: Hand): Dealt {
+    return {
+      waitsForGroup: true,
+      done: () => this.#tell(ticket, "done"),
+      back: (sent) => this.#tell(ticket, sent ? "sent" : "unsent"),
+      unsure: () => this.#tell(ticket, "unsure"),
+      bound: (then) => {
+        if (!this.#hands.has(ticket)) return then();
+        hand.onForgotten = then;
+        this.#tell(ticket, "done");
+      },
+    };
+  }
+
+  #tell(ticket: string, fate: Fate): void {
+    const hand = this.#hands.get(ticket);
+    if (hand === undefined) return;
+    hand.fate = fate;
+    const stays = hand.isRemembered && (fate === "done" || fate === "unsure");
+    if (!stays) this.#hands.delete(ticket);
+    this.#fates.set(ticket, fate);
+    this.#plan();
+  }
+}
+
+function wordOf({ number, member, subscription, isFull }: Seat): SeatWord {
+  const { clientId, sessionEpoch, windowMax } = member;
+  const dealsMax = isFull ? 0 : Math.min(windowMax, seatDealsMax);
+  return { seat: number, clientId, sessionEpoch, qos: subscription.qos, dealsMax };
+}

@@ -1,0 +1,277 @@
+// Shared groups with durable members at several nodes, on simulated machines (docs/decisions/096).
+
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import type { ConnectPacket } from "../../src/mqtt/index.ts";
+import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
+import type { SessionRegistry } from "../../src/session/index.ts";
+import { groupKeys } from "../../src/session/keys.ts";
+import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+
+const group = "$share/g/t";
+const inMemory = { cleanStart: true, properties: {} } as const;
+
+let cluster: MqttCluster;
+/** Leads the shard of the group at first. */
+let dealer: MqttMachine;
+/** Has the writer. */
+let near: MqttMachine;
+let far: MqttMachine;
+let writer: SimClient;
+let published: string[];
+
+beforeEach(async () => {
+  cluster = new MqttCluster("shared", { mqtt: { restartGrace: "8s" } });
+  await cluster.start();
+  // Leaderships are spread.
+  await cluster.clock.advance(3_000);
+  dealer = cluster.leaderOf(group)!;
+  [near, far] = cluster.machines.filter((one) => one !== dealer) as [MqttMachine, MqttMachine];
+  writer = await SimClient.connect(near, "writer", inMemory);
+  published = [];
+});
+afterEach(() => cluster.end());
+
+async function join(at: MqttMachine, id: string, qos: 1 | 2, more: Partial<ConnectPacket> = {}) {
+  const client = await SimClient.connect(at, id, more);
+  const suback = await client.ask(subscribePacket(group, qos), "suback");
+  expect(suback).toMatchObject({ reasonCodes: [qos] });
+  return client;
+}
+
+function nextPublish(qos: 0 | 1 | 2) {
+  const text = `${published.length}`.padStart(3, "0");
+  const packetId = published.push(text);
+  return publishPacket("t", text, qos, qos === 0 ? {} : { packetId });
+}
+
+async function publish(count: number, qos: 1 | 2 = 2): Promise<void> {
+  for (let left = count; left > 0; left--) {
+    const ack = await writer.ask(nextPublish(qos), qos === 1 ? "puback" : "pubrec");
+    expect(ack).toMatchObject({ reasonCode: 0 });
+  }
+}
+
+const got = (...clients: SimClient[]) => clients.flatMap((client) => client.payloads("t"));
+const until = (done: () => boolean) => cluster.clock.runUntil(done, 40_000);
+const sessionsAt = (machine: MqttMachine) => machine.parts!.broker!.sessions as SessionRegistry;
+const groupsAt = (at: MqttMachine) => sessionsAt(at).sharedGroups.list({}, { countMax: 9 }).groups;
+
+async function expectEachOnce(...clients: SimClient[]): Promise<void> {
+  await until(() => got(...clients).length >= published.length);
+  await cluster.clock.advance(2_500);
+  expect(got(...clients).sort()).toEqual(published);
+}
+
+/** Rounds to `far` go wrong from the next one with a message on; the logs are not touched. */
+function spoilRounds(lost: "round" | "report") {
+  const { channel } = dealer.parts!.member!;
+  const ask = channel.ask.bind(channel);
+  const to = far.parts!.member!.channel.node;
+  let isSpoiled = false;
+  return vi.spyOn(channel, "ask").mockImplementation(async (node, kind, bytes, timeoutMs) => {
+    if (node !== to || kind !== "group.round") return ask(node, kind, bytes, timeoutMs);
+    if (!isSpoiled) {
+      isSpoiled = Buffer.from(bytes).includes("writer");
+      if (!isSpoiled) return ask(node, kind, bytes, timeoutMs);
+      if (lost === "report") await ask(node, kind, bytes, timeoutMs);
+    }
+    throw new Error("lost");
+  });
+}
+
+test("members at all nodes take turns, durable or in memory, and every node shows the group", async () => {
+  const members = [
+    await join(dealer, "one", 2),
+    await join(near, "two", 1),
+    await join(far, "three", 2, inMemory),
+  ];
+  await publish(6);
+  for (let left = 3; left > 0; left--) writer.say(nextPublish(0));
+  await expectEachOnce(...members);
+  expect(members.map((member) => got(member).length)).toEqual([3, 3, 3]);
+  for (const machine of cluster.machines) {
+    const figures = { durable: true, connectedMembers: 3, durableMembers: 2, backlog: false };
+    expect(groupsAt(machine)).toMatchObject([figures]);
+  }
+});
+
+test("the backlog outlives its dealer, and goes in order to the first member that is back", async () => {
+  (await join(dealer, "one", 2)).drop();
+  (await join(near, "two", 2)).drop();
+  await publish(5);
+  dealer.die("power");
+  await publish(5);
+  const back = await SimClient.connect(far, "one");
+  await expectEachOnce(back);
+  expect(got(back)).toEqual(published);
+});
+
+test("QoS 1 that was not acked at a node that dies goes to another member, with DUP", async () => {
+  const mute = await join(far, "mute", 1);
+  mute.isMute = true;
+  await publish(2, 1);
+  const other = await join(near, "other", 1);
+  expect(got(mute)).toEqual(published);
+  far.die("power");
+  await expectEachOnce(other);
+  expect(other.received.at(-1)).toMatchObject({ dup: true });
+});
+
+test("what waits for a member whose window stays full goes to another", async () => {
+  const properties = { sessionExpiryS: 60, receiveMaximum: 2 };
+  const slow = await join(far, "slow", 2, { properties });
+  const other = await join(near, "other", 2);
+  await publish(12);
+  await expectEachOnce(slow, other);
+  expect(got(slow)).toHaveLength(2);
+});
+
+test("what is too large for a member at one node goes to a member at another", async () => {
+  const properties = { sessionExpiryS: 60, maximumPacketSize: 100 };
+  await join(far, "small", 1, { properties });
+  const other = await join(near, "other", 1);
+  published.push("x".repeat(200));
+  writer.say(publishPacket("t", published[0]!, 1));
+  await expectEachOnce(other);
+});
+
+test("QoS 2 that a member may have bound goes to another only when its owner is fenced", async () => {
+  await join(far, "one", 2);
+  const other = await join(near, "other", 2);
+  spoilRounds("round");
+  await publish(1);
+  await cluster.clock.advance(2_000);
+  expect(got(other)).toEqual([]);
+  far.die("kill");
+  await expectEachOnce(other);
+});
+
+test.each(["completes it at another node", "discards its session"])(
+  "QoS 2 of which the dealer has not heard goes to nobody else when its member %s",
+  async (how) => {
+    const one = await join(far, "one", 2);
+    const other = await join(near, "other", 2);
+    spoilRounds("report");
+    // For a while the dealer cannot read the session either.
+    const shard = dealer.parts!.store.state("one");
+    const blind = vi.spyOn(shard, "barrier").mockRejectedValue(new Error("no quorum"));
+    cluster.clock.schedule(1_500, () => blind.mockRestore());
+    await publish(1);
+    await one.has("pubrel");
+    const again = await SimClient.connect(near, "one", how.startsWith("disc") ? inMemory : {});
+    expect(again.received[0]).toMatchObject({ reasonCode: 0 });
+    again.say({ type: "pubcomp", packetId: 1, reasonCode: 0, properties: {} });
+    await expectEachOnce(one, again, other);
+  },
+);
+
+test.each(["round", "report"] as const)(
+  "QoS 2 for a member in memory comes once though the %s is lost and the dealer dies",
+  async (lost) => {
+    const one = await join(far, "one", 2, inMemory);
+    (await join(near, "other", 2)).drop();
+    await cluster.clock.advance(100);
+    spoilRounds(lost);
+    await publish(1);
+    await cluster.clock.advance(100);
+    expect(got(one)).toHaveLength(lost === "round" ? 0 : 1);
+    dealer.die("kill");
+    await publish(1);
+    await expectEachOnce(one);
+  },
+);
+
+test("QoS 2 in the hands of a member in memory ends with its node, and is counted", async () => {
+  (await join(near, "other", 2)).drop();
+  const one = await join(far, "one", 2, inMemory);
+  await publish(1);
+  await one.has("publish");
+  const other = await SimClient.connect(near, "other");
+  far.die("kill");
+  await until(() => [dealer, near].some((at) => sessionsAt(at).counters.groupMessagesDropped > 0));
+  await expectEachOnce(one, other);
+  expect(groupsAt(near)).toMatchObject([{ inFlight: 0 }]);
+});
+
+test("rounds of a former dealer that come late are refused", async () => {
+  const rounds = spoilRounds("round");
+  await join(near, "other", 2).then((other) => other.drop());
+  const one = await join(far, "one", 2, inMemory);
+  await publish(1);
+  await cluster.clock.advance(100);
+  const late = rounds.mock.calls.filter(([, kind]) => kind === "group.round");
+  cluster.moveLeader(group, near);
+  await one.has("publish");
+  rounds.mockRestore();
+  for (const round of late) {
+    await cluster.clock.complete(dealer.parts!.member!.channel.ask(...round));
+  }
+  await expectEachOnce(one);
+});
+
+test("a group that becomes durable under traffic deals each message once", async () => {
+  // Somebody else has them stored all along.
+  await (await SimClient.connect(near, "reader")).ask(subscribePacket("t", 1), "suback");
+  const one = await join(far, "one", 2, inMemory);
+  const two = await SimClient.connect(near, "two");
+  // Its replica hears of the group late.
+  const heal = cluster.cut(far, [dealer]);
+  cluster.clock.schedule(400, heal);
+  two.say(subscribePacket(group, 2));
+  for (let left = 40; left > 0; left--) {
+    writer.say(nextPublish(2));
+    await cluster.clock.advance(left > 10 ? 2 : 50);
+  }
+  await expectEachOnce(one, two);
+});
+
+test("rows as a node by itself leaves them are dealt from: no start, and no holder", async () => {
+  const one = await join(far, "one", 2);
+  spoilRounds("round");
+  await publish(1);
+  await cluster.clock.advance(100);
+  await publish(2);
+  const keys = groupKeys(group);
+  const rewritten = near.parts!.store.state(group).transact(async (rows) => {
+    const [row] = await rows.list(keys.outPrefix, 1);
+    const { holder: _, ...record } = decodeAssigned(row!.value);
+    rows.put(row!.key, encodeAssigned(record));
+    rows.delete(keys.start);
+  });
+  await cluster.clock.complete(rewritten);
+  dealer.die("kill");
+  await expectEachOnce(one);
+});
+
+test("a group ends with its last member, leaves no row, and begins anew at the tail", async () => {
+  const one = await join(far, "one", 1);
+  one.isMute = true;
+  await publish(2, 1);
+  await SimClient.connect(near, "one", inMemory);
+  await until(() => cluster.machines.every((machine) => groupsAt(machine).length === 0));
+  const rows = near.parts!.store.state(group).list("group/", { countMax: 9 });
+  expect(await cluster.clock.complete(rows)).toEqual([]);
+  expect(await writer.ask(nextPublish(1), "puback")).toMatchObject({ reasonCode: 0x10 });
+  published = [];
+  const two = await join(far, "two", 1);
+  await publish(1, 1);
+  await expectEachOnce(two);
+});
+
+test("a group that is ending does not end under a new member", async () => {
+  const one = await join(far, "one", 1);
+  const shard = dealer.parts!.store.state(group);
+  const write = shard.write.bind(shard);
+  let goOn: (() => void) | undefined;
+  const slow = vi.spyOn(shard, "write").mockImplementation((...all) => {
+    goOn = () => write(...all);
+  });
+  one.say({ type: "unsubscribe", packetId: 2, filters: [group], properties: {} });
+  await until(() => goOn !== undefined);
+  slow.mockRestore();
+  const two = await join(near, "two", 1);
+  await publish(2, 1);
+  goOn?.();
+  await expectEachOnce(two);
+});
