@@ -128,7 +128,7 @@ export class Dealer implements GroupHost {
     const returned = this.#returned.size;
     const { hasWaiting, dropped } = this.#store;
     const counts = { connectedMembers: this.#seats.length, inFlight: this.#open.size };
-    return { ...counts, returned, dropped, backlog: returned > 0 || hasWaiting };
+    return { returned, dropped, backlog: returned > 0 || hasWaiting, ...counts };
   }
 
   /** A few times a second. */
@@ -216,7 +216,7 @@ export class Dealer implements GroupHost {
   #hold(deal: Omit<Open, "stage" | "dueMs">): Open {
     const { assignment, clientId, holder, qos } = deal;
     const stage = qos === 2 ? "recording" : "ready";
-    const open: Open = { ...deal, stage, dueMs: Number.POSITIVE_INFINITY };
+    const open: Open = { stage, dueMs: Number.POSITIVE_INFINITY, ...deal };
     this.#open.set(holder.ticket, open);
     const assigned = (): void => {
       if (open.stage !== "recording") return;
@@ -225,7 +225,7 @@ export class Dealer implements GroupHost {
     };
     // One in memory outlives this dealer too, so it has a record like a durable one.
     const taker = { clientId, durable: true, assigned };
-    if (qos === 2) assignment.to({ ...taker, holder }, 2);
+    if (qos === 2) assignment.to({ holder, ...taker }, 2);
     else assignment.to(taker, 1);
     return open;
   }
@@ -324,7 +324,7 @@ export class Dealer implements GroupHost {
       if (open.qos === 2 && binds(open)) open.dueMs = this.#nowMs + bindMs;
     }
     const head = { group: this.#name, epoch: this.#epoch, isFirst, figures: this.figures };
-    return { ...head, forgotten: forgotten.splice(0), deals };
+    return { forgotten: forgotten.splice(0), deals, ...head };
   }
 
   #heard(place: Place, { seats, fates }: Report, isFirst: boolean): void {
@@ -350,7 +350,7 @@ export class Dealer implements GroupHost {
       return fresh.delete(seat.seat);
     });
     for (const word of fresh.values()) {
-      this.#seats.push({ ...word, place, inFlightCount: 0, inFlightBytes: 0 });
+      this.#seats.push({ place, inFlightCount: 0, inFlightBytes: 0, ...word });
     }
     for (const open of place.queue.keys()) {
       if (open.seat?.dealsMax !== 0) continue;

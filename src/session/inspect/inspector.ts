@@ -378,8 +378,11 @@ export class Inspector implements SessionInspector {
       for (const [shard, timeUs] of stored.cursor) {
         cursor.set(shard, Math.max(timeUs, cursor.get(shard) ?? 0));
       }
-      // An exchange that has begun at QoS 2 has to be completed.
-      const kept = stored.inFlight.filter(({ record }) => record.qos === 2 && record.sent);
+      // An exchange that has begun at QoS 2 has to be completed; behind an unclean end any may have.
+      const isExact = stored.ids?.exact === true;
+      const kept = stored.inFlight.filter(
+        ({ record }) => record.qos === 2 && (record.sent || !isExact),
+      );
       const gone = stored.inFlight.filter((one) => !kept.includes(one));
       const state = { cursor, inFlight: kept.length, dropped };
       const writes: MapWrite[] = [

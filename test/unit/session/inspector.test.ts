@@ -283,6 +283,17 @@ describe("changing sessions", () => {
     expect(names(await list(world))).toEqual(["device-10", "device-2"]);
   });
 
+  test("purge behind a crash leaves an exchange at QoS 2 that may have begun", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t", { qos: 2 });
+    await world.publish("p", "t", "begun", { qos: 2 });
+    await world.clock.runUntil(() => s.take().includes("publish 1 q2 t begun"));
+    await world.crash();
+    await world.clock.complete(world.sessions.inspector.purge({}, everything));
+    expect(await payloads(world.client("s"))).toEqual(["begun"]);
+  });
+
   test("purge of a connected session passes over what it has no room for", async () => {
     const world = await World.start();
     const s = await world.client("s").connect({ receiveMaximum: 1 });
