@@ -2,7 +2,6 @@
 // Python, and MQTT.js inside Chromium over WSS. (Mosquitto's tools: security.test.ts.)
 
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
-import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -13,6 +12,7 @@ import { type BrokerProcess, startBroker } from "../support/broker-process.ts";
 import { BrowserPage } from "../support/browser.ts";
 import { alice, authority, server } from "../support/certificates.ts";
 import { runProgram } from "../support/child-process.ts";
+import { freePort } from "../support/free-port.ts";
 
 const password = "correct horse battery staple";
 const ports = { tls: 0, wss: 0 };
@@ -21,15 +21,6 @@ let broker: BrokerProcess;
 
 const programs = (name: string): string =>
   fileURLToPath(new URL(`programs/${name}`, import.meta.url));
-
-async function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const probe = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = probe.address() as AddressInfo;
-      probe.close(() => resolve(port));
-    });
-  });
-}
 
 beforeAll(async () => {
   folder = await mkdtemp(join(tmpdir(), "flagstone-clients-"));

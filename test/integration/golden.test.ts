@@ -7,6 +7,8 @@ import { gunzipSync } from "node:zlib";
 import mqtt, { type MqttClient } from "mqtt";
 import { expect, test } from "vitest";
 import { startBroker } from "../support/broker-process.ts";
+import { runFlagstone } from "../support/command-line.ts";
+import { freePort } from "../support/free-port.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 function unpack(fixture: string, dataDir: string): void {
@@ -51,13 +53,34 @@ const numberOf = (value: string): number => Number(value.split(" ")[1]);
 const metricsOf = (got: readonly string[]): string[] =>
   got.filter((value) => value.startsWith("value")).sort((a, b) => numberOf(a) - numberOf(b));
 
-test.each(["data-log-v1.json.gz", "data-log-v2.json.gz"])("%s", { timeout: 60_000 }, (fixture) =>
+/** Makes the directory the first replica of a cluster; what its node is started with. */
+async function initCluster(dataDir: string, set: readonly string[]): Promise<string[]> {
+  const keys = ["name=golden", "node=n1", `port=${await freePort()}`];
+  const args = keys.flatMap((each) => ["--set", `cluster.${each}`]);
+  const made = await runFlagstone([
+    "cluster",
+    "init",
+    "--set",
+    `data.dir=${dataDir}`,
+    ...set,
+    ...args,
+  ]);
+  expect(made.code, made.stderr).toBe(0);
+  return args;
+}
+
+test.each([
+  ["data-log-v1.json.gz", "by itself"],
+  ["data-log-v2.json.gz", "by itself"],
+  ["data-log-v2.json.gz", "as a first replica"],
+] as const)("%s %s", { timeout: 120_000 }, (fixture, how) =>
   withTemporaryFolder(async (folder) => {
     const dataDir = join(folder, "data");
     unpack(fixture, dataDir);
     // Fixtures grow old: neither retention nor the expiry of their sessions is to race the readers.
     const ageless = ["databases.messages.retention.age=0", "mqtt.restartGrace=1d"];
     const args = ["--admin-port", "0", ...ageless.flatMap((each) => ["--set", each])];
+    if (how === "as a first replica") args.push(...(await initCluster(dataDir, args.slice(2))));
     const key = /"first"/.test(readFileSync(join(dataDir, "admin/keys.json"), "utf8"));
     expect(key).toBe(true);
     {

@@ -3,25 +3,16 @@
 
 import { readFileSync, symlinkSync } from "node:fs";
 import { cp } from "node:fs/promises";
-import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
+import { freePort } from "../support/free-port.ts";
 import { parseDocument, runDocument } from "../support/readme-commands.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const readme = readFileSync(join(root, "README.md"), "utf8");
 const copied = "src scripts examples package.json package-lock.json tsconfig.json".split(" ");
-
-function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const server = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address() as AddressInfo;
-      server.close(() => resolve(port));
-    });
-  });
-}
 
 test("the README's commands print what it shows", async () => {
   await withTemporaryFolder(async (folder) => {

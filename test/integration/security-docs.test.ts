@@ -2,25 +2,16 @@
 // configuration that it shows.
 
 import { copyFileSync, readFileSync } from "node:fs";
-import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
 import { readConfig } from "../../src/node/index.ts";
+import { freePort } from "../support/free-port.ts";
 import { parseDocument, runDocument } from "../support/readme-commands.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const page = readFileSync(join(root, "docs/operating/security.md"), "utf8");
-
-function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const server = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address() as AddressInfo;
-      server.close(() => resolve(port));
-    });
-  });
-}
 
 test("the page's commands print what it shows", async () => {
   await withTemporaryFolder(async (folder) => {

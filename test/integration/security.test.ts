@@ -11,7 +11,7 @@ import {
   stat,
   writeFile,
 } from "node:fs/promises";
-import { type AddressInfo, connect, createServer } from "node:net";
+import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import tls from "node:tls";
@@ -23,6 +23,7 @@ import { encodePacket } from "../../src/mqtt/index.ts";
 import { type BrokerProcess, startBroker, startRefused } from "../support/broker-process.ts";
 import { alice, authority, mallory, renewed, server } from "../support/certificates.ts";
 import { runProgram, startProgram } from "../support/child-process.ts";
+import { freePort } from "../support/free-port.ts";
 import { waitUntil } from "../support/numbered-run.ts";
 import { connecting } from "../support/raw-mqtt.ts";
 
@@ -30,15 +31,6 @@ let folder = "";
 let broker: BrokerProcess;
 const ports = { tls: 0, ws: 0, wss: 0 };
 const password = "correct horse battery staple";
-
-async function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const probe = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = probe.address() as AddressInfo;
-      probe.close(() => resolve(port));
-    });
-  });
-}
 
 const file = (name: string): string => join(folder, name);
 const socketPath = (): string => file("mqtt.sock");

@@ -3,11 +3,11 @@
 // devices fight over.
 
 import { mkdtemp, readFile, rename, rm, writeFile } from "node:fs/promises";
-import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { isLong } from "../../support/amount.ts";
+import { freePort } from "../../support/free-port.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import {
   bytes,
@@ -52,15 +52,6 @@ afterAll(async () => {
   await broker?.[Symbol.asyncDispose]();
   await rm(folder, { recursive: true, force: true });
 });
-
-async function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const probe = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = probe.address() as AddressInfo;
-      probe.close(() => resolve(port));
-    });
-  });
-}
 
 async function writeRules(text: string): Promise<void> {
   await writeFile(join(folder, "rules.new"), text);
