@@ -5,7 +5,8 @@
 // Invariants: every counter is there exactly once; no label comes from outside (no client ids, topics
 // or addresses); names carry their unit.
 
-import { Registry } from "prom-client";
+import { createRequire } from "node:module";
+import type * as Prom from "prom-client";
 import { type Histogram, helpOf } from "../base/index.ts";
 
 export type Sample = { readonly labels?: Readonly<Record<string, string>>; readonly value: number };
@@ -175,10 +176,14 @@ function histogramSamples(histogram: Histogram): Sample[] {
   ];
 }
 
-export const metricsContentType = Registry.PROMETHEUS_CONTENT_TYPE;
+export const metricsContentType = "text/plain; version=0.0.4; charset=utf-8";
+
+const require = createRequire(import.meta.url);
 
 /** The text of one scrape. */
 export function metricsText(families: readonly Family[]): Promise<string> {
+  // With the first scrape: it would be a tenth of a start.
+  const { Registry }: typeof Prom = require("prom-client");
   const registry = new Registry();
   for (const family of families) registry.registerMetric(metricOf(family) as never);
   return registry.metrics();
