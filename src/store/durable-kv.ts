@@ -91,7 +91,7 @@ export class DurableKv {
           const last = entries.at(-1);
           if (last === undefined) return;
           const { gte: _, ...end } = rest;
-          rest = { gt: last[0], ...end };
+          rest = { ...end, gt: last[0] };
           for (const [key, value] of entries) visit(key, value);
         }
       } finally {

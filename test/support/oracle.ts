@@ -127,7 +127,7 @@ export class DeliveryOracle {
     else {
       const order = this.#sent.size + this.#forgotten.sent;
       const fate = { ackedAtNs: undefined, isRefused: false };
-      this.#sent.set(keyOf(message), { qos, order, times: 1, sentAtNs: atNs, ...fate, ...message });
+      this.#sent.set(keyOf(message), { ...message, qos, order, times: 1, sentAtNs: atNs, ...fate });
     }
   }
 

@@ -1,5 +1,5 @@
-// As much of `fetch` as a command needs, on node:http: to load Node's own takes as long as all else that
-// a command does. It fails as that does, with the reason as the cause, and follows no redirect.
+// As much of `fetch` as a command needs, on node:http: to load Node's own takes as long as all else
+// that a command does. It fails as that does, with the reason as the cause, and follows no redirect.
 
 import type { IncomingMessage } from "node:http";
 import type { AdminFetch } from "../../admin/client.ts";
