@@ -101,7 +101,14 @@ test("users and rules that change at one node hold at every other", async () => 
   await clock.complete(security(first).users.put("mia", hash, 1));
   await clock.complete(security(first).replaceRules("everyone\ntopic readwrite #\n"));
   const login = { userName: "mia", password: Buffer.from("secret"), ...clean };
-  const client = await SimClient.connect(second, "c", login);
+  // Passwords are hashed by a real thread: simulated time must not run to the login's limit meanwhile.
+  const logIn = async (): Promise<SimClient> => {
+    const begun = await SimClient.begin(second, "c", login);
+    const answers = () => clock.advance(5).then(() => begun.received.length);
+    await expect.poll(answers, { timeout: 60_000 }).toBeGreaterThan(0);
+    return begun;
+  };
+  const client = await logIn();
   expect(client.received[0]).toMatchObject({ type: "connack", reasonCode: 0 });
   await clock.runUntil(() => security(second).rules.text !== "");
   const allowed = await client.ask(publishPacket("t", "x", 1), "puback");
@@ -113,8 +120,8 @@ test("users and rules that change at one node hold at every other", async () => 
   await clock.complete(security(first).users.remove("mia"));
   await clock.runUntil(() => client.received.some(({ type }) => type === "disconnect"));
   expect(client.received.at(-1)).toMatchObject({ reasonCode: 0x87 });
-  const again = await SimClient.connect(second, "c", login);
-  expect(again.received[0]).not.toMatchObject({ reasonCode: 0 });
+  const again = await logIn();
+  expect(again.received[0]).toMatchObject({ reasonCode: 0x86 });
 });
 
 test("a node stops in bounded time, also where no majority takes what its sessions would write", async () => {
