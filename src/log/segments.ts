@@ -89,6 +89,9 @@ export function isSpaceError(error: unknown): boolean {
  */
 const starterBytes = 4 * 1024 * 1024;
 
+/** The first segment of full size is filled so much later: each sync of a start would wait for it. */
+const firstFillDelayMs = 1000;
+
 const probeDelayMsMin = 250;
 const probeDelayMsMax = 10_000;
 
@@ -118,7 +121,7 @@ export class SegmentPool {
   #retiring: Promise<void> = Promise.resolve();
   #full = false;
   #probeDelayMs = probeDelayMsMin;
-  #cancelProbe: Cancel | undefined;
+  #cancelTimer: Cancel | undefined;
   #stopped = false;
   #fileBytes = 0;
   /** What the flush that waits for a segment needs. */
@@ -173,7 +176,7 @@ export class SegmentPool {
   /** Makes the next segment ready in the background, unless it is. */
   prepare(): void {
     if (this.#stopped || this.#ready !== undefined || this.#preparing !== undefined) return;
-    this.#cancelProbe?.();
+    this.#cancelTimer?.();
     this.#preparing = this.#makeReady().then(
       () => {
         this.#preparing = undefined;
@@ -194,13 +197,15 @@ export class SegmentPool {
    */
   async take(order: number, firstFlush: number, flushBytes: number): Promise<OpenSegment> {
     this.#needBytes = flushBytes + 2 * segmentHeaderBytes;
+    const isFirst = this.#fileNumber === 0;
     const spare = await this.#spareOf(this.#needBytes);
     this.#needBytes = 0;
     const id = this.#components.random.bytes(idBytes);
     const header = { id, order, firstFlush, sizeBytes: spare.sizeBytes };
     try {
       const path = await this.#startUse(spare, encodeSegmentHeader(header));
-      this.prepare();
+      if (isFirst && spare.sizeBytes < this.#settings.segmentBytes) this.#prepareLater();
+      else this.prepare();
       return { segment: createSegment(path, header), file: spare.file };
     } catch (error) {
       // Nothing of the use has become durable in a way that counts: the same file may try again.
@@ -250,7 +255,12 @@ export class SegmentPool {
 
   stop(): void {
     this.#stopped = true;
-    this.#cancelProbe?.();
+    this.#cancelTimer?.();
+  }
+
+  #prepareLater(): void {
+    if (this.#stopped) return;
+    this.#cancelTimer = this.#components.clock.schedule(firstFillDelayMs, () => this.prepare());
   }
 
   async #startUse(spare: Spare, header: Buffer): Promise<string> {
@@ -432,8 +442,8 @@ export class SegmentPool {
 
   #noteFull(): void {
     this.#counters.spaceWaits++;
-    this.#cancelProbe?.();
-    this.#cancelProbe = this.#components.clock.schedule(this.#probeDelayMs, () => this.#probe());
+    this.#cancelTimer?.();
+    this.#cancelTimer = this.#components.clock.schedule(this.#probeDelayMs, () => this.#probe());
     this.#probeDelayMs = Math.min(this.#probeDelayMs * 2, probeDelayMsMax);
     if (this.#full) return;
     this.#full = true;

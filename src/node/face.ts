@@ -29,6 +29,6 @@ export type { HistoryOptions } from "./embed/history.ts";
 export type { Inside } from "./embed/inside.ts";
 export type { InsideMessage, PublishOptions } from "./embed/message.ts";
 export type { InsideSubscription, SubscribeOptions } from "./embed/subscription.ts";
-export { startNode } from "./local.ts";
+export { type NodePlace, startNode } from "./local.ts";
 export type { RunningNode } from "./node.ts";
 export { version } from "./version.ts";

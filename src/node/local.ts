@@ -5,14 +5,33 @@ import { nodeDisk, nodeNetwork, silentLogger, systemClock, systemRandom } from "
 import { createClassicDriver } from "../kv/index.ts";
 import type { Assemble, Components } from "./assemble.ts";
 import { assembleNode } from "./assembly.ts";
+import { createSettings } from "./config/config.ts";
 import type { Settings } from "./config/keys.ts";
-import { checkArgument, checkOptions, type Rule, type Rules, rules } from "./embed/arguments.ts";
+import {
+  checkArgument,
+  checkOptions,
+  countRule,
+  isRecord,
+  type Rule,
+  type Rules,
+  rules,
+} from "./embed/arguments.ts";
 import { lockHolder } from "./lock-holder.ts";
 import { composeNode, type RunningNode } from "./node.ts";
 
+/** All that a node with default settings needs to be told. */
+export type NodePlace = {
+  readonly dataDir: string;
+  /** Of MQTT on the loopback address; 0 for any free one. Default 1883. */
+  readonly port?: number;
+};
+
+const placeRules: Rules<NodePlace> = { dataDir: rules.text, port: countRule(0, 65_535) };
+
 /** Known by a value that the shape of the file does not have. */
 const settingsRule: Rule = {
-  expected: 'what createSettings gives, as in createSettings({ data: { dir: "./data" } })',
+  expected:
+    '{ dataDir }, or what createSettings gives, as in createSettings({ data: { dir: "./data" } })',
   holds: (value) =>
     typeof (value as Partial<Settings> | undefined)?.data?.ballastBytes === "number",
 };
@@ -36,15 +55,15 @@ const componentRules: Rules<Components> = {
 
 /**
  * Starts a node that listens when the promise resolves. Several may run in one process, each on its
- * own data directory: `await startNode(createSettings({ data: { dir: "./data" } }))`.
+ * own data directory: `await startNode({ dataDir: "./data" })`; any other settings by `createSettings`.
  *
  * @throws NODE_* with a sentence for the operator, or what a room refused to start with.
  */
 export async function startNode(
-  settings: Settings,
+  given: Settings | NodePlace,
   components: Partial<Components> = {},
 ): Promise<RunningNode> {
-  checkArgument("the settings of startNode", settings, settingsRule);
+  const settings = settingsOf(given);
   checkOptions<Components>("startNode", components, componentRules);
   const all = { ...localComponents(), ...components };
   if (settings.cluster.name === "") return composeNode(settings, all, assembleNode);
@@ -53,6 +72,17 @@ export async function startNode(
     ? async (context) => (await import("./cluster/store-node.ts")).assembleStoreNode(context)
     : async (context) => (await import("./cluster/serving-node.ts")).assembleServingNode(context);
   return composeNode(settings, all, assemble);
+}
+
+function settingsOf(given: unknown): Settings {
+  if (!isRecord(given) || given.dataDir === undefined) {
+    checkArgument("the settings of startNode", given, settingsRule);
+    return given as Settings;
+  }
+  checkOptions<NodePlace>("startNode", given, placeRules);
+  const { dataDir, port } = given;
+  const data = { dir: dataDir };
+  return createSettings(port === undefined ? { data } : { data, listeners: { tcp: { port } } });
 }
 
 export function localComponents(): Components {

@@ -185,7 +185,10 @@ describe("segments", () => {
     const harness = new LogHarness({ settings: { ...sizes, flushBytesMax: 1024 * 1024 } });
     let log = await harness.open();
     expect(harness.disk.peek(`${logDir}/00000001.wal`)).toHaveLength(4 * 1024 * 1024);
-    await harness.clock.advance(1000);
+    // Nor does the rest of the start share the disk with its filling.
+    await harness.clock.advance(500);
+    expect(log.counters.segmentsCreated).toBe(1);
+    await harness.clock.advance(1500);
     expect(harness.disk.peek(`${logDir}/00000002.free`)).toHaveLength(8 * 1024 * 1024);
     await harness.appendAll(log, recordsOf(1, 1, 5));
     await harness.close(log);

@@ -352,7 +352,7 @@ test("a hook that throws what cannot be made a text refuses like any other", asy
 });
 
 test("startNode names settings that are none, and components that would never be used", async () => {
-  for (const settings of [undefined, { dataDir: "data" }, { data: { dir: "data" } }]) {
+  for (const settings of [undefined, { dir: "data" }, { data: { dir: "data" } }]) {
     expect(await reasonOf(startNode(settings as never))).toContain("createSettings");
   }
   await withTemporaryFolder(async (dir) => {
@@ -360,6 +360,16 @@ test("startNode names settings that are none, and components that would never be
     for (const components of [{ hook: [] }, { hooks: {} }, { logger: "debug" }]) {
       expect(await codeOf(startNode(settings, components as never))).toBe(invalid);
     }
+  });
+});
+
+test("startNode takes a folder in place of settings, and no settings beside it", async () => {
+  await withTemporaryFolder(async (dataDir) => {
+    expect(await reasonOf(startNode({ dataDir, auth: {} } as never))).toContain('no option "auth"');
+    const node = await startNode({ dataDir, port: 0 });
+    expect(node.listeners).toMatchObject([{ host: "127.0.0.1" }]);
+    await node.close();
+    expect(readdirSync(dataDir)).toContain("FLAGSTONE");
   });
 });
 
