@@ -42,6 +42,8 @@ const countMax = 2_000_000;
 const smokeCountMax = 2000;
 const results = fileURLToPath(new URL("results", import.meta.url));
 const lines = [];
+/** Of brokers that run on Node. */
+const warmMs = 6000;
 let isWrong = false;
 let runNumber = 0;
 
@@ -93,6 +95,10 @@ async function countFor(scenario, broker, core) {
   if (isSmoke) return Math.min(countMin, smokeCountMax);
   const warm = await runOnce(scenario, broker, core, countMin);
   if (scenario.ratePinned !== undefined) return scenario.ratePinned * (seconds + 1);
+  // A compiler that shares the one core with the broker takes seconds to finish.
+  const warmAtMs =
+    performance.now() + (broker.name === "mosquitto" || broker.name === "nats" ? 0 : warmMs);
+  while (performance.now() < warmAtMs) await runOnce(scenario, broker, core, countMin);
   if (scenario.countMax === countMin) return countMin;
   const field = scenario.countRate ?? scenario.rate;
   const middle = Math.max(countMin, Math.round((warm[scenario.name][field] * seconds) / 3));

@@ -1,15 +1,13 @@
 // The live trie: who is to get a message by direct fan-out, now. Sessions in memory are served this
 // way alone; durable ones only with what is not stored.
 //
-// Invariants: a target appears once in a match, with all of its subscriptions that match; a match is
-// remembered per topic and forgotten with the next change of any subscription, so that it never
+// Invariants: a target appears once in a match, with all of its subscriptions that match; a match never
 // names a target that has left.
 
 import type { LiveSubscriptions, LiveTarget, Subscription } from "../session/index.ts";
 import {
-  FilterTrie,
+  CachedTrie,
   parseTopicFilter,
-  rememberedTopicMax,
   type TopicFilter,
   type TopicLimits,
 } from "../topic/index.ts";
@@ -26,14 +24,11 @@ type Held = { readonly filter: TopicFilter; readonly entry: Entry };
 const anyFilter: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 
 export class LiveTrie implements LiveSubscriptions {
-  readonly #trie = new FilterTrie<Entry>();
+  readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
   readonly #targets = new Map<LiveTarget, Map<string, Held>>();
-  readonly #cacheMax: number;
-  readonly #cache = new Map<string, readonly LiveMatch[]>();
-  #cacheRevision = 0;
 
   constructor(topicCacheMax: number) {
-    this.#cacheMax = topicCacheMax;
+    this.#trie = new CachedTrie(topicCacheMax, byTarget);
   }
 
   get filterCount(): number {
@@ -42,7 +37,7 @@ export class LiveTrie implements LiveSubscriptions {
 
   /** Topics whose matches are remembered. */
   get cachedCount(): number {
-    return this.#cache.size;
+    return this.#trie.cachedCount;
   }
 
   get targetCount(): number {
@@ -87,26 +82,16 @@ export class LiveTrie implements LiveSubscriptions {
 
   /** The result may be kept: later changes of subscriptions do not show in it. */
   match(topic: string): readonly LiveMatch[] {
-    if (this.#cacheRevision !== this.#trie.revision) {
-      this.#cache.clear();
-      this.#cacheRevision = this.#trie.revision;
-    }
-    const known = this.#cache.get(topic);
-    if (known !== undefined) return known;
-    const found = this.#search(topic);
-    if (topic.length > rememberedTopicMax) return found;
-    if (this.#cache.size >= this.#cacheMax) this.#cache.clear();
-    this.#cache.set(topic, found);
-    return found;
+    return this.#trie.match(topic);
   }
+}
 
-  #search(topic: string): readonly LiveMatch[] {
-    const found = new Map<LiveTarget, Subscription[]>();
-    this.#trie.match(topic, ({ target, subscription }) => {
-      const subscriptions = found.get(target);
-      if (subscriptions === undefined) found.set(target, [subscription]);
-      else subscriptions.push(subscription);
-    });
-    return [...found].map(([target, subscriptions]) => ({ target, subscriptions }));
+function byTarget(entries: readonly Entry[]): readonly LiveMatch[] {
+  const found = new Map<LiveTarget, Subscription[]>();
+  for (const { target, subscription } of entries) {
+    const subscriptions = found.get(target);
+    if (subscriptions === undefined) found.set(target, [subscription]);
+    else subscriptions.push(subscription);
   }
+  return [...found].map(([target, subscriptions]) => ({ target, subscriptions }));
 }

@@ -1,4 +1,6 @@
 // The face of the topic room.
+
+export { CachedTrie } from "./cached-trie.ts";
 export * from "./errors.ts";
 export {
   covers,

@@ -36,7 +36,6 @@ export class FilterTrie<V> {
   #nodeCount = 1;
   #filterCount = 0;
   #valueCount = 0;
-  #revision = 0;
 
   /** Nodes held, the root included. */
   get nodeCount(): number {
@@ -53,11 +52,6 @@ export class FilterTrie<V> {
     return this.#valueCount;
   }
 
-  /** Changes with every add and remove that did something: what a cached match is valid for. */
-  get revision(): number {
-    return this.#revision;
-  }
-
   /** False when the value was there already. */
   add(filter: TopicFilter, value: V): boolean {
     const node = this.#reach(filter);
@@ -69,7 +63,6 @@ export class FilterTrie<V> {
     else node.here = after;
     if (held === undefined) this.#filterCount++;
     this.#valueCount++;
-    this.#revision++;
     return true;
   }
 
@@ -85,7 +78,6 @@ export class FilterTrie<V> {
     if (wide) node.below = after;
     else node.here = after;
     this.#valueCount--;
-    this.#revision++;
     if (after === undefined) {
       this.#filterCount--;
       this.#prune(path, filter);
@@ -107,6 +99,20 @@ export class FilterTrie<V> {
 
   /** As `match`, for a caller that has split the topic already. */
   matchWords(words: readonly string[], visit: Visit<V>): void {
+    this.#walk(words, (held) => visitHeld(held, visit));
+  }
+
+  /**
+   * A mark for each filter that matches, at a cost that does not depend on its values. Until the next
+   * change equal marks mean equal values.
+   */
+  marksOf(words: readonly string[]): unknown[] {
+    const marks: unknown[] = [];
+    this.#walk(words, (held) => marks.push(held));
+    return marks;
+  }
+
+  #walk(words: readonly string[], visit: Visit<Held<V>>): void {
     const root = this.#root;
     if (!isDollarTopic(words[0] ?? "")) {
       walk(root, words, 0, visit);
@@ -199,10 +205,15 @@ function isEmpty<V>(node: Node<V>): boolean {
   );
 }
 
-function walk<V>(node: Node<V>, words: readonly string[], level: number, visit: Visit<V>): void {
-  visitHeld(node.below, visit);
+function walk<V>(
+  node: Node<V>,
+  words: readonly string[],
+  level: number,
+  visit: Visit<Held<V>>,
+): void {
+  if (node.below !== undefined) visit(node.below);
   if (level === words.length) {
-    visitHeld(node.here, visit);
+    if (node.here !== undefined) visit(node.here);
     return;
   }
   const exact = node.children?.get(words[level] as string);

@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import {
+  CachedTrie,
   covers,
   FilterTrie,
   filterTextMatches,
@@ -35,6 +36,31 @@ const extend = (words: string[]): void => {
   for (const next of ["", "a", "b", "c", "z", "$S"]) extend([...words, next]);
 };
 extend([]);
+
+test("a trie that remembers answers as one that does not, whatever is added and removed", () => {
+  const steps = fc.array(fc.tuple(fc.nat(5), fc.nat(2), fc.boolean()), { minLength: 20 });
+  const filters = fc.array(filter, { minLength: 6, maxLength: 6 });
+  const topics = fc.array(topic, { minLength: 8, maxLength: 16 });
+  fc.assert(
+    fc.property(filters, topics, steps, fc.constantFrom(1, 1000), (f, t, changes, topicsMax) => {
+      const plain = new FilterTrie<number>();
+      const cached = new CachedTrie(topicsMax, (values: number[]) => values);
+      const names = [...t, ...f.map(({ text }) => text.replace(/[+#]/g, "a"))];
+      for (const [index, value, isAdded] of changes) {
+        for (const trie of [plain, cached]) {
+          trie[isAdded ? "add" : "remove"](f[index] as TopicFilter, value);
+        }
+        const wanted = names.map((name) => {
+          const values: number[] = [];
+          plain.match(name, (each) => values.push(each));
+          return values;
+        });
+        expect(names.map((name) => cached.match(name))).toEqual(wanted);
+      }
+    }),
+    { numRuns: amount(50, 200, 5000) },
+  );
+});
 
 test("the trie visits exactly what matching filter by filter finds", () => {
   fc.assert(

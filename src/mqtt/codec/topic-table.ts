@@ -10,11 +10,11 @@ import { rememberedTopicMax } from "../../topic/index.ts";
 /** A valid topic name. */
 export class KnownTopic {
   readonly text: string;
-  /** Its UTF-8, in memory of its own. */
-  readonly bytes: Buffer;
+  /** Its UTF-8, a character for each byte: most often `text` itself. A buffer would hold its pool. */
+  readonly bytes: string;
   readonly hash: number;
 
-  constructor(text: string, bytes: Buffer, hash: number) {
+  constructor(text: string, bytes: string, hash: number) {
     this.text = text;
     this.bytes = bytes;
     this.hash = hash;
@@ -27,7 +27,7 @@ export class KnownTopic {
     if (own.length !== length) return false;
     // From the end: topics of one publisher differ there.
     for (let index = length - 1; index >= 0; index--) {
-      if (own[index] !== bytes[start + index]) return false;
+      if (own.charCodeAt(index) !== bytes[start + index]) return false;
     }
     return true;
   }
@@ -68,7 +68,8 @@ export class TopicTable {
 
   /** REQUIRES: `text` is what the bytes say and a valid name, and is not here yet. */
   add(text: string, bytes: Uint8Array, start: number, end: number): KnownTopic {
-    const own = Buffer.from(bytes.subarray(start, end));
+    const isAscii = text.length === end - start;
+    const own = isAscii ? text : Buffer.from(bytes.subarray(start, end)).toString("latin1");
     const entry = new KnownTopic(text, own, hashOf(bytes, start, end));
     if (text.length > rememberedTopicMax) return entry;
     if (this.#count >= this.#countMax) this.#clear();

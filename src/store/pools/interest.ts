@@ -11,12 +11,7 @@
 
 import { assert } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
-import {
-  FilterTrie,
-  parseTopicFilter,
-  rememberedTopicMax,
-  type TopicFilter,
-} from "../../topic/index.ts";
+import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
 import type { Structure } from "../core/structure.ts";
@@ -54,10 +49,7 @@ export class InterestTable<Use> implements InterestFace {
   readonly #shards: ShardNumber[] = [];
   readonly #ordinals = new Map<ShardNumber, number>();
   readonly #entries = new Map<string, FilterEntry<Use>>();
-  readonly #trie = new FilterTrie<FilterEntry<Use>>();
-  /** Entries that a topic matches; forgotten with every change of the trie. */
-  readonly #known = new Map<string, ReadonlyArray<FilterEntry<Use>>>();
-  #knownRevision = 0;
+  readonly #trie = new CachedTrie(knownTopicsMax, (entries: Array<FilterEntry<Use>>) => entries);
   readonly #times = new MatchTimesTable();
   /**
    * By shard ordinal: filters without a subscription any more, whose rows are to be deleted. Undefined
@@ -120,7 +112,7 @@ export class InterestTable<Use> implements InterestFace {
 
   /** Topics whose matches are remembered. */
   get cachedCount(): number {
-    return this.#known.size;
+    return this.#trie.cachedCount;
   }
 
   wants(topic: string): boolean {
@@ -301,19 +293,7 @@ export class InterestTable<Use> implements InterestFace {
 
   /** Every message asks twice, when it is cooked and when it is applied. */
   #entriesOf(topic: string): ReadonlyArray<FilterEntry<Use>> {
-    if (this.#entries.size === 0) return none;
-    if (this.#knownRevision !== this.#trie.revision) {
-      this.#known.clear();
-      this.#knownRevision = this.#trie.revision;
-    }
-    const known = this.#known.get(topic);
-    if (known !== undefined) return known;
-    const found: Array<FilterEntry<Use>> = [];
-    this.#trie.match(topic, (entry) => found.push(entry));
-    if (topic.length > rememberedTopicMax) return found;
-    if (this.#known.size >= knownTopicsMax) this.#known.clear();
-    this.#known.set(topic, found);
-    return found;
+    return this.#entries.size === 0 ? none : this.#trie.match(topic);
   }
 
   #entryFor(text: string, start: Positions): FilterEntry<Use> {

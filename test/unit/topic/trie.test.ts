@@ -56,22 +56,10 @@ describe("filter trie", () => {
 
   test("removing what is not there changes nothing", () => {
     const trie = trieOf("a/b/#");
-    const revision = trie.revision;
     for (const filter of ["a/b", "a/b/+", "a/#", "c"]) {
       expect(trie.remove(parseTopicFilter(filter), "a/b/#")).toBe(false);
     }
-    expect(trie.revision).toBe(revision);
     expect(matched(trie, "a/b")).toEqual(["a/b/#"]);
-  });
-
-  test("the revision changes with every change, and only then", () => {
-    const trie = trieOf();
-    trie.add(parseTopicFilter("a"), "x");
-    const revision = trie.revision;
-    trie.add(parseTopicFilter("a"), "x");
-    expect(trie.revision).toBe(revision);
-    trie.remove(parseTopicFilter("a"), "x");
-    expect(trie.revision).not.toBe(revision);
   });
 });
 

@@ -1,0 +1,122 @@
+// A trie of filters that remembers what its owner made of the match of a topic.
+//
+// - Topics that match the same filters share one result: 10,000 topics for 10,000 subscribers of "#"
+//   are one list, which the processor's cache holds too.
+// - A change forgets its branch only: the topic of an exact filter, else those of its first level.
+// - Bounded in topics and in the values of all results; at either bound everything is forgotten.
+
+import type { TopicFilter } from "./filter.ts";
+import { FilterTrie } from "./trie.ts";
+import { rememberedTopicMax, splitTopic } from "./words.ts";
+
+/** Values in all results, for each topic that may be remembered. */
+const valuesPerTopic = 8;
+
+/** The filters on the way to it are those of its result. */
+type Shared<R> = { result: R | undefined; next: Map<unknown, Shared<R>> | undefined };
+
+export class CachedTrie<V, R extends object> {
+  readonly #trie = new FilterTrie<V>();
+  readonly #topicsMax: number;
+  readonly #resultOf: (values: V[]) => R;
+  readonly #results = new Map<string, R>();
+  /** Topics by their first level. */
+  readonly #branches = new Map<string, string[]>();
+  #shared: Shared<R> | undefined;
+  /** Since everything was last forgotten. */
+  #topicsTaken = 0;
+  #valuesTaken = 0;
+
+  /** `resultOf` gets the values of all filters that match, and may keep the list. */
+  constructor(topicsMax: number, resultOf: (values: V[]) => R) {
+    this.#topicsMax = topicsMax;
+    this.#resultOf = resultOf;
+  }
+
+  /** Distinct filters. */
+  get filterCount(): number {
+    return this.#trie.filterCount;
+  }
+
+  /** Topics whose results are remembered. */
+  get cachedCount(): number {
+    return this.#results.size;
+  }
+
+  add(filter: TopicFilter, value: V): void {
+    if (this.#trie.add(filter, value)) this.#forget(filter);
+  }
+
+  remove(filter: TopicFilter, value: V): void {
+    if (this.#trie.remove(filter, value)) this.#forget(filter);
+  }
+
+  /** The result may be kept, not changed: later changes of filters do not show in it. */
+  match(topic: string): R {
+    return this.#results.get(topic) ?? this.#search(topic);
+  }
+
+  #search(topic: string): R {
+    if (this.#topicsTaken >= this.#topicsMax) this.#forgetAll();
+    const words = splitTopic(topic);
+    const result = this.#sharedFor(words).result ?? this.#make(words);
+    if (topic.length > rememberedTopicMax) return result;
+    this.#topicsTaken++;
+    this.#results.set(topic, result);
+    const first = words[0] as string;
+    const branch = this.#branches.get(first);
+    if (branch === undefined) this.#branches.set(first, [topic]);
+    else branch.push(topic);
+    return result;
+  }
+
+  #make(words: readonly string[]): R {
+    const values: V[] = [];
+    this.#trie.matchWords(words, (value) => values.push(value));
+    // Beside the bound, so that the one list of a large broadcast never pushes itself out.
+    const valuesMax = this.#topicsMax * valuesPerTopic + this.#trie.valueCount;
+    if (this.#valuesTaken + values.length > valuesMax) this.#forgetAll();
+    this.#valuesTaken += values.length;
+    const result = this.#resultOf(values);
+    this.#sharedFor(words).result = result;
+    return result;
+  }
+
+  #sharedFor(words: readonly string[]): Shared<R> {
+    this.#shared ??= { result: undefined, next: undefined };
+    let shared = this.#shared;
+    for (const mark of this.#trie.marksOf(words)) {
+      shared.next ??= new Map();
+      const next = shared.next.get(mark) ?? { result: undefined, next: undefined };
+      shared.next.set(mark, next);
+      shared = next;
+    }
+    return shared;
+  }
+
+  #forget({ words }: TopicFilter): void {
+    this.#shared = undefined;
+    if (this.#results.size === 0) return;
+    const first = words[0] as string;
+    if (isWildcard(first)) {
+      this.#forgetAll();
+    } else if (words.some(isWildcard)) {
+      for (const topic of this.#branches.get(first) ?? []) this.#results.delete(topic);
+      this.#branches.delete(first);
+    } else {
+      this.#results.delete(words.join("/"));
+    }
+  }
+
+  #forgetAll(): void {
+    this.#results.clear();
+    this.#branches.clear();
+    this.#shared = undefined;
+    this.#topicsTaken = 0;
+    this.#valuesTaken = 0;
+  }
+}
+
+function isWildcard(word: string): boolean {
+  return word === "+" || word === "#";
+}

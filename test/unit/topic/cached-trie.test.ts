@@ -1,0 +1,33 @@
+import { expect, test } from "vitest";
+import { CachedTrie, parseTopicFilter } from "../../../src/topic/index.ts";
+
+function trieWithCrowd(): CachedTrie<number, number[]> {
+  const trie = new CachedTrie(100, (values: number[]) => values);
+  for (let value = 0; value < 1000; value++) trie.add(parseTopicFilter("#"), value);
+  return trie;
+}
+
+test("topics that match the same filters share one list, however long it is", () => {
+  const trie = trieWithCrowd();
+  const lists = new Set(Array.from({ length: 100 }, (_, n) => trie.match(`t/${n}`)));
+  expect([lists.size, trie.cachedCount]).toEqual([1, 100]);
+});
+
+test("long lists that differ are not kept for each topic", () => {
+  const trie = trieWithCrowd();
+  for (let n = 0; n < 50; n++) trie.add(parseTopicFilter(`t/${n}`), -1 - n);
+  for (let n = 0; n < 50; n++) expect(trie.match(`t/${n}`)).toHaveLength(1001);
+  expect(trie.cachedCount).toBe(1);
+});
+
+test.each([
+  ["elsewhere/#", 3],
+  ["a/1", 2],
+  ["a/+", 1],
+  ["+/1", 0],
+])("a change of %s leaves %i of three topics remembered", (filter, count) => {
+  const trie = trieWithCrowd();
+  for (const topic of ["a/1", "a/2", "b/1"]) trie.match(topic);
+  trie.add(parseTopicFilter(filter), -1);
+  expect(trie.cachedCount).toBe(count);
+});
