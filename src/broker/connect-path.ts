@@ -91,3 +91,7 @@ export function answerProperties(packet: ConnectPacket, request: ConnectRequest)
     ...(request.expiryS !== askedExpiryS(packet) && { sessionExpiryS: request.expiryS }),
   };
 }
+
+export function authData(data: Buffer | undefined): Properties {
+  return data === undefined ? {} : { authenticationData: data };
+}

@@ -10,7 +10,6 @@ import {
   type ConnectionEnd,
   type ConnectPacket,
   type InboundPublish,
-  type Properties,
   type PublishRun,
   type ReasonCode,
   reason,
@@ -24,6 +23,7 @@ import type { Client } from "./access.ts";
 import type { ClientView } from "./clients.ts";
 import {
   answerProperties,
+  authData,
   clientIdFault,
   clientIdOf,
   connectRequestOf,
@@ -444,6 +444,10 @@ export class ClientConnection
     return qos > 0 || !this.#parts.isSheddingQos0();
   }
 
+  goesWith(run: PublishRun, topic: string): boolean {
+    return this.#parts.path.goesWith(this.client, run, topic);
+  }
+
   onPublishRun(run: PublishRun): boolean {
     const { counters, path } = this.#parts;
     if (!path.mayPublish(this.client, run.topic.text)) return false;
@@ -591,7 +595,3 @@ export class ClientConnection
 }
 
 const lost: DetachCause = { kind: "lost", expiryS: undefined };
-
-function authData(data: Buffer | undefined): Properties {
-  return data === undefined ? {} : { authenticationData: data };
-}

@@ -29,10 +29,6 @@ export class LiveRun implements MessageRun {
     return this.#frames as PublishRun;
   }
 
-  get topic(): string {
-    return this.frames.topic.text;
-  }
-
   get qos(): 0 | 1 {
     return this.frames.qos;
   }
@@ -55,7 +51,7 @@ export class LiveRun implements MessageRun {
     if (made !== undefined) return made;
     const { frames, publisher } = this;
     const message: Ttv = {
-      topic: frames.topic.text,
+      topic: frames.topicAt(index).text,
       timeUs: 0,
       publisher,
       form: frames.version === 5 ? "v5" : "v4",

@@ -99,6 +99,15 @@ export class PublishPath implements WillPublisher {
     return (qos > 0 || storeQos0) && store.interest.wants(topic);
   }
 
+  /** Whether it is allowed, and is stored as the first of the run or has the same subscribers. */
+  goesWith(client: Client, { topic: first, qos }: PublishRun, topic: string): boolean {
+    const isWanted = this.isWanted(topic, qos);
+    if (isWanted !== this.isWanted(first.text, qos) || !this.mayPublish(client, topic))
+      return false;
+    if (isWanted) return this.#parts.store.refusalOf(topic) === undefined;
+    return this.match(topic) === this.match(first.text);
+  }
+
   /** Whether what is not wanted, as far as is known here, may be wanted all the same. */
   isUnsure(qos: Qos): boolean {
     return qos > 0 && this.#unwanted !== undefined;

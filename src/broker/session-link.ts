@@ -101,10 +101,12 @@ export class ClientLink implements SessionLink {
 
   #liveFrames(run: MessageRun): FrameRun | undefined {
     const { owner, rights } = this.#parts;
-    if (!(run instanceof LiveRun) || !rights.may("receive", owner.client, run.topic)) {
-      return undefined;
+    if (!(run instanceof LiveRun)) return undefined;
+    const { frames } = run;
+    for (let index = 0; index < (frames.isMixed ? frames.count : 1); index++) {
+      if (!rights.may("receive", owner.client, frames.topicAt(index).text)) return undefined;
     }
-    return run.frames;
+    return frames;
   }
 
   #storedFrames(run: TtvRun, count: number): FrameRun | undefined {

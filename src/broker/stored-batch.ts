@@ -65,7 +65,7 @@ export class StoredBatch implements AppendRun {
       const id = (run.idOffsets[index] as number) + shift;
       this.bytes[id] = 0;
       this.bytes[id + 1] = 0;
-      this.topics.push(run.topic.text);
+      this.topics.push(run.topicAt(index).text);
       this.starts.push((run.starts[index + 1] as number) + shift);
     }
   }

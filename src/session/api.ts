@@ -21,12 +21,11 @@ export type Delivery = {
 };
 
 /**
- * Messages of one topic and publisher, none of them retained or with properties, in the order they
- * came. Only valid during the call that hands it out.
+ * Messages of one publisher for the same subscriptions, none of them retained or with properties, in
+ * the order they came. Only valid during the call that hands it out.
  */
 export interface MessageRun {
   readonly kind: "live";
-  readonly topic: string;
   readonly publisher: string;
   readonly qos: 0 | 1;
   readonly retain: false;

@@ -42,6 +42,8 @@ export type DispatchParts = {
   readonly lost: (count: number) => void;
   /** Records have changed. `urgent`: sending waits for them. */
   readonly changed: (urgent: boolean) => void;
+  /** The reservation wants a new record. */
+  readonly renew: () => void;
 };
 
 export class Dispatch implements SubscriberPort<Subscription> {
@@ -255,8 +257,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   renewIfWanted(): void {
-    const { reservation, changed } = this.#parts;
-    if (reservation.wanted) changed(reservation.urgent);
+    const { reservation, renew } = this.#parts;
+    if (reservation.wanted) renew();
   }
 
   // -------------------------------------------------------------- going on

@@ -27,6 +27,7 @@ import type { Outbound } from "./core/outbound.ts";
 import {
   type ClaimRecord,
   encodeCursor,
+  encodeIds,
   encodeJob,
   type IdsRecord,
   type SubscriptionRecord,
@@ -56,6 +57,8 @@ export type ClaimedSession = {
 };
 
 const serverTakenOver = 0x8e;
+/** Messages in flight from which on a renewal is not made to write their records. */
+const unrecordedMany = 16;
 
 export type DetachDurable = (session: DurableSession, cause: DetachCause) => Promise<void>;
 
@@ -139,6 +142,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       filters: () => this.#filters(),
       freed: () => this.#shared.freed(),
       lost: (count: number) => link.lost?.(count),
+      renew: () => this.#renew(),
       changed: (urgent: boolean) => this.#changed(urgent),
     };
     const from = { positions: stored.cursor, dropped: stored.dropped };
@@ -304,10 +308,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     if (this.#stopped || !this.#hasChanges()) return undefined;
     const changes = this.#outbound.collect();
     const jobs = this.#jobs.collect();
-    const { store, clock } = this.#context;
-    const ids = this.#reservation.wanted
-      ? this.#reservation.renewal({ tail: store.tail(), wallUs: clock.wallUs() }, this.#positions)
-      : undefined;
+    const ids = this.#reservation.wanted ? this.#renewal(this.#positions) : undefined;
     this.#dispatch.collected();
     const writes = this.#writes(changes, jobs, ids);
     const settle: Settle = (error) => this.#settle(error, { changes, jobs, ids });
@@ -419,6 +420,42 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   #changed(urgent: boolean): void {
     if (!this.#stopped) this.#checkpointer.mark(this, urgent);
+  }
+
+  /** By itself where a checkpoint would record many messages that are about to be acked. */
+  #renew(): void {
+    if (this.#outbound.unrecordedCount < unrecordedMany || this.#checkpointer.writer.failing) {
+      this.#changed(this.#reservation.urgent);
+    } else if (this.#outbound.hasStraggler) {
+      // Its id needs a record before the reservation comes round to it.
+      this.#changed(true);
+    } else {
+      this.#renewAlone();
+    }
+  }
+
+  #renewAlone(): void {
+    // No cursor is written with it: no doubt is settled.
+    const ids = this.#renewal(new Map());
+    const writes = [{ key: this.keys.ids, value: encodeIds(ids) }];
+    this.#submit({
+      build: () => (this.#stopped ? undefined : guarded(this.keys, this.epoch, writes)),
+      done: (error) => {
+        if (this.#stopped) return;
+        if (error === undefined) {
+          this.#reservation.committed(ids);
+          this.#dispatch.pump();
+        } else {
+          this.#reservation.failed();
+          this.#changed(true);
+        }
+      },
+    });
+  }
+
+  #renewal(cursor: Positions): IdsRecord {
+    const { store, clock } = this.#context;
+    return this.#reservation.renewal({ tail: store.tail(), wallUs: clock.wallUs() }, cursor);
   }
 
   #cursorWrite(): MapWrite {

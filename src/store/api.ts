@@ -264,7 +264,7 @@ export interface TtvRun {
   readonly ref: Omit<TtvRef, "timeUs">;
   /** Frames back to back, those of the run among them; views, never to be written to. */
   readonly frames: Buffer;
-  /** Distinct topics where the run comes from; ids are below it. */
+  /** Ids of topics are below it; equal ids are equal topics. */
   readonly topicCount: number;
   timeUs(index: number): number;
   /** In `frames`; for `count` the end of the last one. */

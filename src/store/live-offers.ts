@@ -21,8 +21,6 @@ export class LiveOffers {
   readonly #ordinal: number;
   readonly #number: () => ShardNumber;
   #waiting: Offer[] = [];
-  /** Of the TTV that is being added. */
-  #matched: UseEntry[] = [];
 
   /** Everything up to here has been offered. */
   dispatchedUs = 0;
@@ -36,10 +34,10 @@ export class LiveOffers {
   /** Counts what the TTV matches, and keeps it where somebody reads that. */
   add(ttv: TtvSource, generation: number, stream: number): void {
     const { timeUs } = ttv;
-    this.#interest.match(this.#ordinal, ttv, timeUs, this.#matched);
-    if (!this.#isRead()) return;
+    const entries = this.#interest.match(this.#ordinal, ttv, timeUs);
+    if (!entries.some(isRead)) return;
     const ref = { shard: this.#number(), generation, stream, timeUs };
-    this.#keep(sourceToDeliverable(ttv, ref));
+    this.#waiting.push({ offered: sourceToDeliverable(ttv, ref), entries });
   }
 
   /** The same for those of a run from `from` on and before `to`. */
@@ -49,10 +47,11 @@ export class LiveOffers {
     { generation, stream }: { readonly generation: number; readonly stream: number },
   ): void {
     const matchable = { topic: run.topic, expiryUs: 0 };
-    this.#interest.match(this.#ordinal, matchable, run.firstUs + to - 1, this.#matched);
-    if (!this.#isRead()) return;
+    const entries = this.#interest.match(this.#ordinal, matchable, run.firstUs + to - 1);
+    if (!entries.some(isRead)) return;
+    if (this.#lastRun(entries, generation, stream)?.extend(run, from, to)) return;
     const ref = { shard: this.#number(), generation, stream };
-    this.#keep(new TailRun(run, from, { count: to - from, ref }));
+    this.#waiting.push({ offered: new TailRun(run, from, { count: to - from, ref }), entries });
   }
 
   /** Offers all that was added; nothing up to `timeUs` is still to come. */
@@ -61,17 +60,12 @@ export class LiveOffers {
     this.dispatchedUs = timeUs;
   }
 
-  #isRead(): boolean {
-    const matched = this.#matched;
-    if (matched.length === 0) return false;
-    if (matched.some((entry) => (entry.uses?.size ?? 0) > 0)) return true;
-    matched.length = 0;
-    return false;
-  }
-
-  #keep(offered: DeliverableTtv | TailRun): void {
-    this.#waiting.push({ offered, entries: this.#matched });
-    this.#matched = [];
+  /** The run that was added last, if it is of this stream and for the same readers. */
+  #lastRun(entries: readonly UseEntry[], generation: number, stream: number): TailRun | undefined {
+    const last = this.#waiting.at(-1);
+    if (last?.entries !== entries || !(last.offered instanceof TailRun)) return undefined;
+    const { ref } = last.offered;
+    return ref.generation === generation && ref.stream === stream ? last.offered : undefined;
   }
 
   #offerAll(): void {
@@ -120,4 +114,8 @@ export class LiveOffers {
     }
     return receivers;
   }
+}
+
+function isRead({ uses }: UseEntry): boolean {
+  return (uses?.size ?? 0) > 0;
 }

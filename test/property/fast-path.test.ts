@@ -25,7 +25,17 @@ type Step = { readonly from: number; readonly acks: boolean; readonly sent: read
 const publishers = [{ level: 4 }, { level: 5 }, { level: 5 }] as const;
 
 const plain = fc.record({
-  topic: fc.constantFrom("a/1", "a/1", "a/1", "a/2", "own", "kept", "no/body/there"),
+  topic: fc.constantFrom(
+    "a/1",
+    "a/1",
+    "a/1",
+    "a/2",
+    "a/three",
+    "a/ä",
+    "own",
+    "kept",
+    "no/body/there",
+  ),
   qos: fc.constantFrom<Qos>(0, 1, 1, 1, 1, 2),
   retain: fc.constantFrom(false, false, false, false, false, true),
   dup: fc.constantFrom(false, false, false, false, false, true),

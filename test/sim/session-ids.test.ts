@@ -53,6 +53,46 @@ test("R25: 70,000 messages leave nothing to resend and no record", async () => {
   expect(keys.filter((key) => key.includes("/out/"))).toEqual([]);
 });
 
+/** A reader with 100 in flight through a backlog of 6,000, in a time without a lazy checkpoint. */
+async function hurry(heldId: number | undefined) {
+  const never = { checkpointDelayMs: 60_000, checkpointDelayMsMax: 60_000 };
+  const world = await World.start({ store: { commitMs: 0.1 }, settings: never });
+  const s = await world.client("s").connect({ receiveMaximum: 100 });
+  await s.subscribe("t");
+  const ids: number[] = [];
+  s.onPublish = (_message, { packetId }) => void ids.push(packetId);
+  await world.clock.complete(
+    Promise.all(range(1, 6000).map(() => world.publishLater("p", "t", "x"))),
+  );
+  for (let acked = 0; acked < 5900; acked++) {
+    if (acked % 50 === 0) await world.advance(1);
+    if (ids[acked] !== heldId) s.puback(ids[acked] as number);
+  }
+  await world.advance(5);
+  expect(ids.length).toBeGreaterThan(5990);
+  const keys = world.store.stateShards.flatMap((shard) => shard.keys());
+  const records = keys.filter((key) => key.includes("/out/")).length;
+  const lastId = ids.at(-1) as number;
+  await world.crash();
+  const next = world.client("s");
+  const again: Array<{ packetId: number; dup: boolean }> = [];
+  next.onPublish = (_message, { packetId, dup }) => void again.push({ packetId, dup });
+  await next.connect();
+  await world.advance(100);
+  return { records, lastId, again };
+}
+
+test("a busy reader reserves ids without writing what is in flight; none is taken again", async () => {
+  const { records, lastId, again } = await hurry(undefined);
+  expect(records).toBe(0);
+  expect(again.length).toBeGreaterThan(0);
+  expect(again.filter(({ packetId, dup }) => packetId <= lastId || !dup)).toEqual([]);
+});
+
+test("what a busy reader leaves unacked is recorded long before its id comes again", async () => {
+  expect((await hurry(7)).again[0]).toEqual({ packetId: 7, dup: true });
+});
+
 /** The fake store searches its arrays: what everybody has got is taken out. */
 function prune(world: World): void {
   for (const rows of world.store.data.logs.values()) rows.length = 0;

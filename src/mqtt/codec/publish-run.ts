@@ -1,5 +1,5 @@
-// Runs: consecutive plain PUBLISH frames of one topic, located together and handed on without an
-// object for each.
+// Runs: consecutive plain PUBLISH frames of one topic, or of topics that go the same way, located
+// together and handed on without an object for each.
 //
 // Plain is: QoS 0 or 1, no DUP, no RETAIN, a topic in full, and in MQTT 5 no properties. Whatever else
 // a frame is, also a faulty one, ends the run before it: it is read by `PublishReader`, which knows
@@ -8,6 +8,7 @@
 // A run and the bytes it speaks of are valid during the call that hands it out: there is one scratch
 // run for each `RunReader`.
 
+import { rememberedTopicMax } from "../../topic/index.ts";
 import type { DecodeContext } from "./decode-context.ts";
 import type { MqttVersion } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
@@ -30,7 +31,12 @@ export class PublishRun {
   count = 0;
   qos: 0 | 1 = 0;
   version: MqttVersion = 4;
+  /** Of the first frame. */
   topic: KnownTopic;
+  /** Some frames have another. */
+  isMixed = false;
+  /** By frame. */
+  readonly topics: KnownTopic[] = [];
   /** Bytes of the largest frame. */
   frameBytesMax = 0;
   /** By frame; `starts[count]` is `end`. */
@@ -44,8 +50,12 @@ export class PublishRun {
     this.topic = topic;
   }
 
+  topicAt(index: number): KnownTopic {
+    return this.topics[index] as KnownTopic;
+  }
+
   bodyStart(index: number): number {
-    return (this.idOffsets[index] as number) - this.topic.bytes.length - 2;
+    return (this.idOffsets[index] as number) - this.topicAt(index).bytes.length - 2;
   }
 
   /** A view, valid as long as the run. */
@@ -85,6 +95,11 @@ export function isPlainPublish(firstByte: number): boolean {
   return firstByte === plainQos0 || firstByte === plainQos1;
 }
 
+export interface RunWays {
+  /** Whether all that is decided for the first topic of the run holds for this one too. */
+  goesWith?(run: PublishRun, topic: string): boolean;
+}
+
 /** Reads runs, for all connections of an owner: topics are known by their bytes to all of them. */
 export class RunReader {
   readonly #topics: TopicTable;
@@ -117,8 +132,27 @@ export class RunReader {
     run.topic = topic;
     run.version = context.version;
     run.qos = bytes[offset] === plainQos1 ? 1 : 0;
-    collect(run, sizeBytesMax);
+    run.end = offset;
+    run.count = 0;
+    run.frameBytesMax = 0;
+    run.isMixed = false;
+    collect(run, topic, sizeBytesMax);
     return run.count === 0 ? undefined : run;
+  }
+
+  /** Lets the run that was just read go on over other topics, as long as they go its way. */
+  extend(run: PublishRun, sizeBytesMax: number, context: DecodeContext, ways: RunWays): void {
+    // Nobody remembers the way of such a topic: it would be searched anew for each frame.
+    if (run.topic.text.length > rememberedTopicMax) return;
+    const { bytes } = run;
+    while (run.end < bytes.length && bytes[run.end] === bytes[run.start]) {
+      const { count } = run;
+      const topic = this.#topicAt(bytes, run.end, context, undefined);
+      if (topic === undefined || ways.goesWith?.(run, topic.text) !== true) return;
+      collect(run, topic, sizeBytesMax);
+      if (run.count === count) return;
+      run.isMixed = true;
+    }
   }
 
   /** The topic of the frame, if it is one that may stand there. */
@@ -147,17 +181,17 @@ export class RunReader {
   }
 }
 
-/** Fills the tables of the run with the frames that belong to it. */
-function collect(run: PublishRun, sizeBytesMax: number): void {
-  const { bytes, starts, idOffsets, packetIds, topic } = run;
+/** Adds the frames of `topic` that follow the run. REQUIRES: the next frame has that topic. */
+function collect(run: PublishRun, topic: KnownTopic, sizeBytesMax: number): void {
+  const { bytes, starts, idOffsets, packetIds, topics } = run;
   const limit = bytes.length;
   const first = bytes[run.start];
   const topicLength = topic.bytes.length;
   const idBytes = run.qos === 1 ? 2 : 0;
   const fixedBytes = 2 + topicLength + idBytes + (run.version === 5 ? 1 : 0);
-  let count = 0;
-  let largest = 0;
-  let at = run.start;
+  let count = run.count;
+  let largest = run.frameBytesMax;
+  let at = run.end;
   while (count < runFramesMax && at + 3 <= limit && bytes[at] === first) {
     let body = at + 2;
     let remaining = bytes[at + 1] as number;
@@ -172,7 +206,7 @@ function collect(run: PublishRun, sizeBytesMax: number): void {
     if (end > limit || end - at > sizeBytesMax || remaining < fixedBytes) break;
     if ((((bytes[body] as number) << 8) | (bytes[body + 1] as number)) !== topicLength) break;
     const idAt = body + 2 + topicLength;
-    if (count > 0 && !topic.equals(bytes, body + 2, idAt)) break;
+    if (count > run.count && !topic.equals(bytes, body + 2, idAt)) break;
     if (run.version === 5 && bytes[idAt + idBytes] !== 0) break;
     if (idBytes > 0) {
       const packetId = ((bytes[idAt] as number) << 8) | (bytes[idAt + 1] as number);
@@ -183,6 +217,7 @@ function collect(run: PublishRun, sizeBytesMax: number): void {
     }
     starts[count] = at;
     idOffsets[count] = idAt;
+    topics[count] = topic;
     if (end - at > largest) largest = end - at;
     count++;
     at = end;

@@ -67,7 +67,8 @@ export class PlainPackets {
     if (events.takesRuns?.(qos) === false) return offset;
     const run = this.#reader.read(bytes, offset, sizeBytesMax, this.#owner.context, this.#last);
     if (run === undefined) return offset;
-    this.#last = run.topic;
+    this.#reader.extend(run, sizeBytesMax, this.#owner.context, events);
+    this.#last = run.topicAt(run.count - 1);
     this.#owner.heard();
     const { end } = run;
     if (events.onPublishRun(run)) return end;

@@ -5,7 +5,7 @@ import type { SubscriptionFilter, TopicFault } from "../../topic/index.ts";
 import type { AuthPacket, ConnectPacket, Qos, SubscriptionOptions } from "../codec/packets.ts";
 import type { Properties } from "../codec/properties.ts";
 import type { InboundPublish } from "../codec/publish-frame.ts";
-import type { PublishRun } from "../codec/publish-run.ts";
+import type { PublishRun, RunWays } from "../codec/publish-run.ts";
 import type { ReasonCode } from "../codec/reasons.ts";
 import type { AckToken } from "./ack-queue.ts";
 
@@ -107,7 +107,7 @@ export type ConnectionEnd = {
  * only valid during the call; everything else may be kept. After `onEnd` nothing follows: write
  * what the output holds, then close the transport.
  */
-export interface ServerEvents {
+export interface ServerEvents extends RunWays {
   /** Answer with `acceptConnect`, `refuseConnect` or a challenge, now or later. */
   onConnect(packet: ConnectPacket): void;
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */
@@ -120,7 +120,7 @@ export interface ServerEvents {
   /** Asked before a run is looked for. False: it would be declined, whatever it is. */
   takesRuns?(qos: 0 | 1): boolean;
   /**
-   * Plain PUBLISHes of one topic, valid during the call. True: all of them were taken, and at QoS 1
+   * Plain PUBLISHes of one way, valid during the call. True: all of them were taken, and at QoS 1
    * acked by `ackRun`; false: nothing was done, and they follow one by one through `onPublish`.
    */
   onPublishRun?(run: PublishRun): boolean;

@@ -68,6 +68,10 @@ export class InFlightTable {
     return this.#dirty.size > 0 || this.#deletes.size > 0;
   }
 
+  get nextSendNumber(): number {
+    return this.#nextSendNumber;
+  }
+
   takeSendNumber(): number {
     return this.#nextSendNumber++;
   }

@@ -16,28 +16,10 @@ import { type Choice, isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { keepMessage } from "./kept-message.ts";
+import type { Outlet, SendResult } from "./outlet.ts";
 import { type Origin, PlainInFlight, sentEntry } from "./plain-in-flight.ts";
 import type { InFlightSource } from "./records.ts";
 import { Window } from "./window.ts";
-
-export type SendResult = "sent" | "too_large" | "full";
-
-export type OutboundEvent =
-  | "delivered"
-  | "resent"
-  | "expiredDropped"
-  | "tooLargeDropped"
-  | "bodyGone";
-
-export interface Outlet {
-  publish(message: Ttv, delivery: Delivery): SendResult;
-  /** See `SessionLink.publishRun`. */
-  publishRun(run: MessageRun | TtvRun, count: number, packetIds: Uint16Array): boolean;
-  pubrel(packetId: number, reasonCode: number): void;
-  /** Records have changed. `urgent`: something waits to be sent until they are durable. */
-  changed(urgent: boolean): void;
-  count(event: OutboundEvent, times?: number): void;
-}
 
 export type IdSource = {
   take(inUse: (packetId: number) => boolean): number | undefined;
@@ -72,6 +54,9 @@ type Queued = QueuedQos0 | InFlight;
 
 /** Packet ids of a run that is being sent: scratch of one call. */
 const rowIds = new Uint16Array(1024);
+
+/** With a whole reservation behind these, most packet ids still lie before its own comes again. */
+const stragglerBehind = 4096;
 
 /** Result codes of the ack calls: a protocol error of the client, or nothing to complain of. */
 const protocolError = 0x82;
@@ -300,6 +285,17 @@ export class Outbound {
   /** Messages at QoS 1 and 2 that are not finished. */
   get inFlightCount(): number {
     return this.table.size + this.#plain.size;
+  }
+
+  /** Those of them that get their records with the next `collect`. */
+  get unrecordedCount(): number {
+    return this.#plain.size;
+  }
+
+  /** Thousands have been sent behind one of these. Looks at each. */
+  get hasStraggler(): boolean {
+    const sentSince = this.table.nextSendNumber - this.#plain.firstSendNumber();
+    return sentSince > stragglerBehind;
   }
 
   get hasChanges(): boolean {

@@ -99,6 +99,16 @@ export class PlainInFlight {
     return this.#places.sizes[at];
   }
 
+  /** Of the oldest. REQUIRES: all are owed. */
+  firstSendNumber(): number {
+    const { ids, owed } = this.#places;
+    let first = Number.POSITIVE_INFINITY;
+    for (let at = 0; at < ids.length; at++) {
+      if (ids[at] !== 0) first = Math.min(first, owed?.sendNumbers[at] as number);
+    }
+    return first;
+  }
+
   /** Takes out all that are here, in the order they were sent. REQUIRES: all are owed. */
   takeOwed(): OwedMessage[] {
     const taken: OwedMessage[] = [];

@@ -14,7 +14,7 @@ import type { IdsRecord } from "./records.ts";
 const reservedMax = 16_384;
 /** Smallest: small windows still take ids quickly. */
 const reservedMin = 256;
-/** In windows: a renewal writes what is in flight too, so it must be rare at full speed. */
+/** In windows: a renewal is a synced write, so it must be rare at full speed. */
 const reservedWindows = 16;
 /** With less than this part left a renewal is urgent. */
 const urgentPart = 8;

@@ -193,18 +193,18 @@ export class InterestTable<Use> implements InterestFace {
     this.#release(entry);
   }
 
-  /** A TTV is applied: notes its time and adds the entries that it matched to `matched`. */
+  /** A TTV is applied: notes its time in the entries that it matches. Topics share their list. */
   match(
     ordinal: number,
     { topic, expiryUs }: Matchable,
     timeUs: number,
-    matched: Array<FilterEntry<Use>>,
-  ): void {
-    for (const entry of this.#entriesOf(topic)) {
+  ): ReadonlyArray<FilterEntry<Use>> {
+    const entries = this.#entriesOf(topic);
+    for (const entry of entries) {
       this.#times.matched(ordinal, entry.row, timeUs, expiryUs);
       if (entry.refs > 0) this.#times.outdate(ordinal, entry.row);
-      matched.push(entry);
     }
+    return entries;
   }
 
   /**

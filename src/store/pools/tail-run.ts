@@ -1,4 +1,4 @@
-// TTVs of one topic and publisher that were appended together, for readers at the tail: handed on as
+// TTVs of one stream and publisher that were appended together, for readers at the tail: handed on as
 // one, or one by one where a reader cannot take them so.
 
 import type { DeliverableTtv, TtvForm, TtvRef, TtvRun } from "../api.ts";
@@ -7,12 +7,13 @@ import { isRetain, type Qos, qosOf, type TtvRunSource } from "../types.ts";
 
 export class TailRun implements TtvRun {
   readonly kind = "stored";
-  readonly count: number;
+  count: number;
   readonly ref: Omit<TtvRef, "timeUs">;
   readonly frames: Buffer;
-  readonly topicCount = 1;
   readonly #run: TtvRunSource;
   readonly #first: number;
+  /** By TTV, once they differ. */
+  #topics: string[] | undefined;
   /** Made when the first reader asks for one. */
   #ttvs: Array<DeliverableTtv | undefined> | undefined;
 
@@ -27,6 +28,22 @@ export class TailRun implements TtvRun {
     this.count = options.count;
     this.ref = options.ref;
     this.frames = run.bytes;
+  }
+
+  /** Takes those of another topic, if they follow its own in memory and in time. */
+  extend(run: TtvRunSource, from: number, to: number): boolean {
+    const own = this.#run;
+    const follows =
+      run.bytes === own.bytes && run.starts === own.starts && run.firstUs === own.firstUs;
+    if (!follows || from !== this.#first + this.count) return false;
+    this.#topics ??= new Array(this.count).fill(own.topic);
+    for (let at = from; at < to; at++) this.#topics.push(run.topic);
+    this.count += to - from;
+    return true;
+  }
+
+  get topicCount(): number {
+    return this.#topics?.length ?? 1;
   }
 
   get form(): TtvForm {
@@ -61,12 +78,12 @@ export class TailRun implements TtvRun {
     return this.frameStart(index + 1) - this.frameStart(index);
   }
 
-  topicId(): number {
-    return 0;
+  topicId(index: number): number {
+    return this.#topics === undefined ? 0 : index;
   }
 
-  topic(): string {
-    return this.#run.topic;
+  topic(index: number): string {
+    return this.#topics?.[index] ?? this.#run.topic;
   }
 
   /** One by itself: one object for all readers. */
@@ -76,7 +93,7 @@ export class TailRun implements TtvRun {
     if (made !== undefined) return made;
     const timeUs = this.timeUs(index);
     const ttv: DeliverableTtv = {
-      topic: this.#run.topic,
+      topic: this.topic(index),
       timeUs,
       publisher: this.#run.publisher,
       form: this.form,

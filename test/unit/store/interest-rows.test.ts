@@ -50,7 +50,7 @@ test("filters that come and go while no checkpoint is taken leave nothing behind
     // Every other is granted QoS 0, and not counted.
     if (n % 2 === 0) {
       table.add(filter, nowhere);
-      table.match(0, lasting(`a/${n}/x`), n + 1, []);
+      table.match(0, lasting(`a/${n}/x`), n + 1);
       table.remove(filter);
     }
     table.removeUse(entry, use);
@@ -118,7 +118,7 @@ describe("after any history, a checkpoint leaves exactly the rows of the filters
         table.remove(filter);
         refs.set(filter, count - 1);
       },
-      match: () => table.match(0, lasting(random.pick(["a", "b", "c"])), 1, []),
+      match: () => void table.match(0, lasting(random.pick(["a", "b", "c"])), 1),
       capture: () => {
         write ??= table.capture(0);
       },
@@ -162,9 +162,9 @@ describe("what has expired does not wait", () => {
     let table = createTable();
     const rows = new Rows();
     table.add("a", nowhere);
-    table.match(0, lasting("a"), 10, []);
-    table.match(0, { topic: "a", expiryUs: 500 }, 20, []);
-    table.match(0, { topic: "a", expiryUs: 400 }, 30, []);
+    table.match(0, lasting("a"), 10);
+    table.match(0, { topic: "a", expiryUs: 500 }, 20);
+    table.match(0, { topic: "a", expiryUs: 400 }, 30);
     for (const how of ["now", "behind a start"]) {
       expect(waits(table, 9, 999), how).toBe(true);
       expect(waits(table, 10, 499), how).toBe(true);

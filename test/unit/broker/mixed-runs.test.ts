@@ -1,0 +1,88 @@
+// Publishes of many topics in one read go as one run, and each still goes its own way.
+
+import { expect, test, vi } from "vitest";
+import type { AccessPort } from "../../../src/broker/access.ts";
+import { ClientLink } from "../../../src/broker/session-link.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
+
+const access: AccessPort = {
+  authorize: (action, { clientId }, topic) =>
+    action === "publish" ? topic !== "t/denied" : topic !== "t/secret" || clientId === "trusted",
+};
+
+/** Topics that came since the last call. */
+function topicsOf(client: RawMqtt): string[] {
+  return client.packets.splice(0).flatMap((each) => (each.type === "publish" ? [each.topic] : []));
+}
+
+async function open(sessionExpiryS: number) {
+  const world = await BrokerWorld.start({ access, isWhole: true });
+  const reader = async (name: string, filter: string, expiryS = sessionExpiryS) => {
+    const client = await world.connect(name, { properties: { sessionExpiryS: expiryS } });
+    client.autoAck = true;
+    client.subscribe(filter);
+    await world.advance();
+    return client;
+  };
+  const publisher = await world.connect("publisher");
+  const send = async (topics: readonly string[]) => {
+    publisher.say(...topics.map((topic, n) => publishing(topic, "x", { qos: 1, id: n + 1 })));
+    await world.advance(200);
+  };
+  const trusted = await reader("trusted", "t/#");
+  // The store learns that these are one stream.
+  for (const round of ["a", "b"])
+    await send(Array.from({ length: 90 }, (_, n) => `t/${round}${n}`));
+  topicsOf(trusted);
+  return { world, reader, send, trusted };
+}
+
+const kinds = [
+  ["clean", 0],
+  ["durable", 100],
+] as const;
+
+test.each(kinds)(
+  "topics that go the same way reach a %s session as one run",
+  async (_, expiryS) => {
+    const { send, trusted } = await open(expiryS);
+    const topics = ["t/1", "t/longer", "t/longer", "t/ä", "t/1"];
+    const sending = vi.spyOn(ClientLink.prototype, "publishRun");
+    await send(topics);
+    const counts = sending.mock.calls.map(([, count]) => count);
+    sending.mockRestore();
+    expect(counts).toEqual([topics.length]);
+    expect(topicsOf(trusted)).toEqual(topics);
+  },
+);
+
+test.each(kinds)("rights and filters of %s sessions hold within a run", async (_, expiryS) => {
+  const { reader, send, trusted } = await open(expiryS);
+  const other = await reader("other", "t/#");
+  const narrow = await reader("narrow", "t/3");
+  await send(["t/1", "t/secret", "t/2", "t/denied", "t/2", "t/3", "t/4"]);
+  expect(topicsOf(trusted)).toEqual(["t/1", "t/secret", "t/2", "t/2", "t/3", "t/4"]);
+  expect(topicsOf(other)).toEqual(["t/1", "t/2", "t/2", "t/3", "t/4"]);
+  expect(topicsOf(narrow)).toEqual(["t/3"]);
+});
+
+test("what a durable session wants is stored, also between what nobody keeps", async () => {
+  const { reader, send } = await open(0);
+  const durable = await reader("durable", "t/kept", 100);
+  await send(["t/1", "t/kept", "t/2"]);
+  expect(topicsOf(durable)).toEqual(["t/kept"]);
+});
+
+test("what was in flight of several streams is found again for the next connection", async () => {
+  const { world, send, trusted } = await open(100);
+  const topics = ["t/1", "t/2", "t/a0", "t/1/deeper", "t/3"];
+  trusted.autoAck = false;
+  await send(topics);
+  const again = await world.connect("trusted", {
+    cleanStart: false,
+    properties: { sessionExpiryS: 100 },
+  });
+  await world.advance(200);
+  expect(topicsOf(again)).toEqual(topics);
+});
