@@ -53,3 +53,9 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
   expect(lines.map(({ scenario }) => scenario)).toEqual(["qos0", "qos1", "fanout"]);
   expect(code, JSON.stringify(lines)).toBe(0);
 });
+
+test("a paced client loses nothing beside a drain, a compaction and a drop", async () => {
+  const { code, lines } = await bench("pauses", ["--backlog", "2000", "--rate", "100"]);
+  expect(code).toBe(0);
+  expect(lines).toHaveLength(5);
+});

@@ -1,0 +1,127 @@
+// What a paced client feels of heavy work beside it: `npm run bench -- pauses`.
+//
+//   --backlog 1000000   messages that are drained, compacted and dropped      --rate 5000
+//   --dir bench-data    a folder on a real disk
+//   --save NAME         keeps the lines under this name in bench/results
+//
+// A line for each kind of work: the latency of QoS 1 through a durable session meanwhile, of the worst
+// stretch of three seconds, and how often the broker's event loop was more than 50 ms late.
+
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as pause } from "node:timers/promises";
+import { parseArgs } from "node:util";
+import { createAdminClient } from "flagstone/admin";
+import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
+import { conditions, settle } from "./support/machine.mjs";
+
+const { values } = parseArgs({
+  options: {
+    backlog: { type: "string", default: "1000000" },
+    rate: { type: "string", default: "5000" },
+    dir: { type: "string", default: "bench-data" },
+    save: { type: "string" },
+  },
+});
+const stretchS = 3;
+const topics = ["-q", "1", "-t", "%RUN/%i", "-f", "%RUN/#"];
+const backlog = [...topics, "-P", "4", "-w", "1000", "--fill", "json", "-n", values.backlog];
+const paced = [
+  "paced",
+  ...topics,
+  "-w",
+  "1000",
+  "-r",
+  values.rate,
+  "-n",
+  String(values.rate * stretchS),
+];
+const lines = [];
+const results = [];
+
+function say(line) {
+  lines.push(JSON.stringify(line));
+  console.log(lines.at(-1));
+}
+
+async function load(args, name = `r${results.length}`) {
+  const result = await runLoad(args, { broker, name, timeoutS: 600 });
+  results.push(result);
+  return result;
+}
+
+async function lateTurns() {
+  const text = await (await fetch(`${url}/metrics`)).text();
+  const upTo = (bound) =>
+    Number.parseInt(text.split(`event_loop_delay_seconds_bucket{le="${bound}"}`)[1], 10);
+  return upTo("+Inf") - upTo("0.05");
+}
+
+async function beside(scenario, work) {
+  await settle();
+  const lateBefore = await lateTurns();
+  let isOver = false;
+  const stretches = [];
+  const pace = async () => {
+    while (!isOver) stretches.push(latencyOf((await load(paced)).latency_us));
+  };
+  const timed = async () => {
+    await pause(300); // until the paced client is connected
+    const beganMs = performance.now();
+    await work().finally(() => {
+      isOver = true;
+    });
+    return Math.round(performance.now() - beganMs);
+  };
+  const [workMs] = await Promise.all([timed(), pace()]);
+  const [latencyUs] = stretches.sort((a, b) => b.p99 - a.p99);
+  say({ scenario, workMs, latencyUs, pausesOver50Ms: (await lateTurns()) - lateBefore });
+}
+
+async function compact(admin) {
+  let task = await admin.startTask({ body: { kind: "compact" } });
+  while (task.state !== "done") {
+    if (task.state === "failed") throw new Error(JSON.stringify(task));
+    await pause(100);
+    task = await admin.getTask({ params: { task: task.id } });
+  }
+}
+
+async function drop(admin) {
+  const params = { database: "messages" };
+  await admin.rotateDatabase({ params });
+  const { generations } = await admin.dropGenerations({
+    params,
+    body: { untilUs: (Date.now() + 1000) * 1000 },
+  });
+  if (generations === 0) throw new Error("no generation was dropped");
+}
+
+buildLoad();
+mkdirSync(values.dir, { recursive: true });
+const dir = mkdtempSync(join(values.dir, "pauses-"));
+say({ bench: "pauses", ...(await conditions(dir)) });
+let banner = "";
+const onOutput = (text) => {
+  banner += text;
+};
+const broker = await startBroker(brokerOf("flagstone"), { dir, onOutput });
+const url = `http://127.0.0.1:${broker.metricsPort}`;
+try {
+  await load(["store", ...backlog], "backlog");
+  const admin = createAdminClient({ url, key: /fs_\w{8}_[\w-]{43}/.exec(banner)[0] });
+  await load(paced);
+  await beside("nothing", async () => undefined);
+  await beside("drain", () => load(["replay", ...backlog], "backlog"));
+  await beside("compaction", () => compact(admin));
+  await beside("rotation and drop", () => drop(admin));
+} finally {
+  await broker.stop();
+  rmSync(dir, { recursive: true, force: true });
+}
+const faults = faultsOf(results);
+if (Object.keys(faults).length > 0) throw new Error(`wrong: ${JSON.stringify(faults)}`);
+if (values.save !== undefined) {
+  writeFileSync(new URL(`results/${values.save}.json`, import.meta.url), `${lines.join("\n")}\n`);
+}
