@@ -84,6 +84,8 @@ export type StoreMember = {
   append(request: AppendRequest): Promise<void>;
   /** Groups that nobody leads, as far as this node knows. */
   leaderless(): readonly number[];
+  /** Databases whose `replicationFactor` is above what the cluster keeps. */
+  underReplicated(): readonly string[];
   readonly counters: object;
 };
 

@@ -78,10 +78,11 @@ export function storeSettings(settings: Settings, paths: DataPaths): StoreSettin
     checkpoint: { bytesMax: store.checkpointBytes, ageMsMax: store.checkpointAgeMs },
     groups: Object.entries(groups).map(([name, group]): GroupSettings => {
       const { databases: members, quotaBytes, onFull, fsync, workSlots } = group;
+      const joined = Object.keys(databases).filter((each) => databases[each]?.group === name);
       const writeBufferBytesMax = group.writeBufferBytes;
       return {
         name,
-        databases: members,
+        databases: [...new Set([...members, ...joined])],
         quotaBytes,
         onFull,
         fsync,

@@ -44,9 +44,14 @@ function listenerCheck(listeners: Ready["listeners"], broker: Ready["broker"]): 
 
 function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]>): Check {
   const groups = member.leaderless();
-  if (groups.length === 0) return { name: "cluster", state: "ok", message: member.label };
-  const message = `${member.label}: no leader of groups ${groups.join(", ")}, nothing is acked there`;
-  return { name: "cluster", state: "failed", message };
+  if (groups.length > 0) {
+    const message = `${member.label}: no leader of groups ${groups.join(", ")}, nothing is acked there`;
+    return { name: "cluster", state: "failed", message };
+  }
+  const lacking = member.underReplicated().join(", ");
+  if (lacking === "") return { name: "cluster", state: "ok", message: member.label };
+  const message = `${member.label}: fewer replicas than the replicationFactor of ${lacking}; see \`flagstone cluster replicas\``;
+  return { name: "cluster", state: "warning", message };
 }
 
 async function diskCheck(view: Viewed): Promise<Check> {

@@ -104,6 +104,10 @@ function memberOf(member: ClusterNode, settings: Settings, clients: Above["clien
         );
       }),
     leaderless: () => host.status().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
+    underReplicated: () =>
+      Object.entries(settings.databases)
+        .filter(([, { replicationFactor }]) => replicationFactor > roster.roster.replicas)
+        .map(([database]) => database),
     counters: logs.counters,
   };
 }

@@ -26,6 +26,10 @@ export function checkCluster(
       const isOther = path.startsWith("cluster.") && path !== "cluster.name";
       if (isOther && isWritten(path)) report(path, "is of no use without cluster.name");
     }
+    for (const [name, { replicationFactor }] of Object.entries(settings.databases)) {
+      if (replicationFactor === 1) continue;
+      report(`databases.${name}.replicationFactor`, "is 1 on a node without cluster.name");
+    }
     return;
   }
   if (cluster.node === "") report("cluster.node", "is missing: every member has a name of its own");

@@ -62,4 +62,11 @@ function checkGroups(settings: Settings, report: Report): void {
       else report(path, `${quote(database)} belongs to group ${other} already`);
     }
   }
+  for (const [name, { group }] of Object.entries(settings.databases)) {
+    if (group === "") continue;
+    const path = `databases.${name}.group`;
+    const other = groupOf.get(name) ?? group;
+    if (!Object.hasOwn(settings.groups, group)) report(path, `there is no group ${quote(group)}`);
+    else if (other !== group) report(path, `${quote(name)} belongs to group ${other} already`);
+  }
 }

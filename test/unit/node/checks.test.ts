@@ -7,13 +7,21 @@ const gib = 2 ** 30;
 
 type Look = {
   readonly space?: object;
+  readonly member?: object;
   readonly log?: object;
   readonly refusal?: Error;
   readonly alarms?: readonly object[];
   readonly wallMs?: number;
 };
 
-async function checked({ space, log, refusal, alarms = [], wallMs = Date.UTC(2026, 1, 1) }: Look) {
+async function checked({
+  space,
+  member,
+  log,
+  refusal,
+  alarms = [],
+  wallMs = Date.UTC(2026, 1, 1),
+}: Look) {
   const clock = new SimClock();
   const roomy = { freeBytes: 50 * gib, totalBytes: 100 * gib, type: "ext4", ...space };
   const view = {
@@ -26,6 +34,7 @@ async function checked({ space, log, refusal, alarms = [], wallMs = Date.UTC(202
       store: { refusal },
       listeners: [{ name: "tcp", port: 1883 }],
       broker: {},
+      member,
     },
   } as unknown as Viewed;
   const checks = await nodeChecks(view);
@@ -69,4 +78,10 @@ test("a store that refuses, a clock that was never set and alarms are warnings t
   expect(found.alarms?.[0]).toBe("warning");
   expect(found.alarms?.[1]).toContain("quota_near (group 0), ");
   expect(found.alarms?.[1]).toContain(", 2 more");
+});
+
+test("a cluster that keeps fewer replicas than a database needs is a warning", async () => {
+  const member = { label: "n1", leaderless: () => [], underReplicated: () => ["orders"] };
+  const { cluster } = await checked({ member });
+  expect(cluster).toEqual(["warning", expect.stringContaining("replicationFactor of orders")]);
 });

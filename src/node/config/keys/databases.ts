@@ -1,6 +1,6 @@
 // Keys: databases and the groups that share resources. See `../keys.ts` for the rules.
 
-import { choice, count, duration, group, list, named, size } from "../schema.ts";
+import { choice, count, duration, group, list, named, size, text } from "../schema.ts";
 import { day, gib, kib, mib, second } from "./units.ts";
 
 const shards = count({
@@ -91,6 +91,20 @@ export const databases = named(
       fallback: "log",
     }),
     shards,
+    replicationFactor: count({
+      doc: "Replicas that it needs. A node by itself does not start with more than 1. A cluster has one number for all databases (`flagstone cluster replicas`): `/readyz` warns while that is lower.",
+      reload: "restart",
+      fallback: "1",
+      min: 1,
+      max: 7,
+    }),
+    group: text({
+      doc: "Its group on this node; empty: the one that lists it, else `default`.",
+      reload: "restart",
+      fallback: "",
+      pattern: /^\S*$/,
+      expected: "the name of a group",
+    }),
     topics: list({
       doc: "Topic filters whose messages are stored here; the most specific of all databases wins.",
       reload: "restart",

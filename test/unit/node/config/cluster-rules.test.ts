@@ -2,6 +2,8 @@ import { expect, test } from "vitest";
 import { isCodedError } from "../../../../src/base/index.ts";
 import { parseHostPort, parseSeed } from "../../../../src/node/config/cluster-rules.ts";
 import { createSettings } from "../../../../src/node/config/config.ts";
+import type { DataPaths } from "../../../../src/node/data-dir.ts";
+import { storeSettings } from "../../../../src/node/room-settings.ts";
 
 function faultOf(cluster: object, others: object = {}): string {
   try {
@@ -67,4 +69,20 @@ test("addresses of members are hosts with ports", () => {
   for (const text of ["7400", ":7400", "h:", "h:65536", "::1:7400", "h :1", "http://h:1"]) {
     expect(parseHostPort(text), text).toBeUndefined();
   }
+});
+
+test("a database that needs several replicas needs a cluster", () => {
+  const databases = { messages: { replicationFactor: 3 } };
+  expect(faultOf({}, { databases })).toContain("replicationFactor: is 1 on a node without");
+  expect(faultOf(own, { databases })).toBe("no fault");
+});
+
+test("a database names its group, which is there and is the only one that has it", () => {
+  const databases = { metrics: { group: "bulk" } };
+  const groups = { bulk: { databases: ["later"] } };
+  const made = storeSettings(createSettings({ databases, groups }), {} as DataPaths);
+  expect(made.groups.find(({ name }) => name === "bulk")?.databases).toEqual(["later", "metrics"]);
+  expect(faultOf({}, { databases })).toContain('there is no group "bulk"');
+  const both = { ...groups, default: { databases: ["metrics"] } };
+  expect(faultOf({}, { databases, groups: both })).toContain("belongs to group default already");
 });
