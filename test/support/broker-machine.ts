@@ -53,7 +53,7 @@ export type MachineEvent = {
 
 const limitMs = 600_000;
 
-const settings = createSettings({
+const smallSettings = createSettings({
   data: { dir: "data", ballast: "0" },
   listeners: { tcp: { port: brokerPort } },
   log: { segmentBytes: "64KiB", spareSegmentsMax: 2 },
@@ -73,17 +73,20 @@ export class BrokerMachine {
   failure: Error | undefined;
   /** Running and ready. */
   node: RunningNode | undefined;
+  readonly #settings: typeof smallSettings;
   readonly #random: SeededRandom;
   #process: ReturnType<SimClock["createProcess"]> | undefined;
   #boots = 0;
   #aim: { readonly aim: Aim; left: number } | undefined;
 
-  constructor(seed: number | string) {
+  /** Stores that can lose their power remember each write for a while. */
+  constructor(seed: number | string, { settings = smallSettings, losesPower = true } = {}) {
+    this.#settings = settings;
     const random = new SeededRandom(seed);
     this.#random = random;
     this.clock = new SimClock({ random: random.split("clock") });
     this.disk = new SimDisk({ clock: this.clock, random });
-    this.kv = new MemoryDriver({ clock: this.clock, random });
+    this.kv = new MemoryDriver({ clock: this.clock, ...(losesPower && { random }) });
     const { clock } = this;
     this.network = new SimNetwork({ clock, random, delayMs: [0.02, 0.4], cutEvery: 8 });
   }
@@ -103,7 +106,7 @@ export class BrokerMachine {
     this.#process = process;
     const isAlive = (): boolean => this.#process === process;
     const started = composeNode(
-      settings,
+      this.#settings,
       {
         clock: process,
         random: this.#random.split(`boot ${++this.#boots}`),

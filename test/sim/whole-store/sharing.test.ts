@@ -41,7 +41,27 @@ test("readers of a backlog take turns: none gets more than 1,024 TTVs in one", a
   }
 });
 
-test("a reader that fell behind uses each free slot, and changes pools only when nothing waits", async () => {
+test("the catch-up pool is fair: readers that begin together stay together, beside one without room", async () => {
+  const m = new StoreMachine({ seed: 6, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const count = 5_120;
+  const all = Array.from({ length: count }, () => append(store, appendRequest("a", "x")));
+  await m.clock.complete(Promise.all(all));
+  for (const cache of ["cold", "warm"]) {
+    const stuck = new Reader(store, ["a"], new Map(), { room: 1 });
+    const readers = Array.from({ length: 4 }, () => new Reader(store, ["a"], new Map()));
+    let lead = 0;
+    await m.clock.runUntil(() => {
+      const counts = readers.map(({ received }) => received.length);
+      lead = Math.max(lead, Math.max(...counts) - Math.min(...counts));
+      return Math.min(...counts) === count;
+    });
+    expect(lead, cache).toBeLessThanOrEqual(1_024);
+    expect(stuck.received).toHaveLength(1);
+  }
+});
+
+test("hysteresis: a reader that fell behind uses each free slot, and changes pools only when nothing waits", async () => {
   const m = new StoreMachine({ seed: 7, store: { shards: 1 } });
   const { store } = await m.boot();
   const reader = new Reader(store, ["a"], new Map(), { room: 0 });
