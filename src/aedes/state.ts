@@ -82,16 +82,21 @@ export class AedesState {
     const { numbers } = this.keys;
     const bound = writes.find(({ key }) => key === numbers)?.value;
     const done = new Promise<void>((resolve, reject) => {
-      this.#shard.write(writes, [], (error) => {
-        if (error !== undefined) {
-          reject(error);
-          return;
-        }
-        if (bound !== undefined) {
-          this.#reserved = Math.max(this.#reserved, decodeNumber(numbers, Buffer.from(bound)));
-        }
-        resolve();
-      });
+      this.#shard.write(
+        writes,
+        [],
+        (error) => {
+          if (error !== undefined) {
+            reject(error);
+            return;
+          }
+          if (bound !== undefined) {
+            this.#reserved = Math.max(this.#reserved, decodeNumber(numbers, Buffer.from(bound)));
+          }
+          resolve();
+        },
+        "admitted",
+      );
     });
     this.#underWay.add(done);
     const ended = (): boolean => this.#underWay.delete(done);

@@ -1,7 +1,8 @@
 // A map shard at any node of a cluster: reads are of the replica here, writes go to whoever leads it.
 //
 // Keeps: a transaction reads what the replica has applied; the leader judges its reads against all that
-// was written since, wherever; whoever is told of a write finds it in the next read here.
+// was written since, wherever; whoever is told of a write finds it in the next read here. Room is asked
+// for here, before a write is on its way: one that the leader held back would hold up progress behind it.
 
 import type { Cancel } from "../base/index.ts";
 import type {
@@ -34,6 +35,8 @@ export class MapFront implements MapShard {
       list: (prefix, options) => replica.list(prefix, options),
       readUs: () => replica.appliedUs,
       commit: (commit) => {
+        const refusal = replica.roomRefusal(commit.writes);
+        if (refusal !== undefined) return Promise.reject(refusal);
         return new Promise((resolve, reject) => {
           this.#write({ kind: "commit", commit }, commit.writes, (error, timeUs) =>
             error === undefined ? resolve(timeUs) : reject(error),
@@ -73,7 +76,10 @@ export class MapFront implements MapShard {
     writes: readonly MapWrite[],
     guards: readonly MapGuard[],
     done: Parameters<MapShard["write"]>[2],
+    admission?: "admitted",
   ): void {
+    const refusal = admission === "admitted" ? undefined : this.#replica.roomRefusal(writes);
+    if (refusal !== undefined) return done(refusal, 0);
     this.#write({ kind: "write", writes, guards }, writes, done);
   }
 

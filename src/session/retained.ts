@@ -107,7 +107,7 @@ export class RetainedStore implements Retained {
   put(message: Ttv, isEmpty: boolean, done: Done): void {
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    this.#store.state(message.topic).write([write], [], (error) => done(error));
+    this.#store.state(message.topic).write([write], [], (error) => done(error), "admitted");
   }
 
   putOwned(message: Ttv, isEmpty: boolean, done: Done): void {
@@ -119,10 +119,15 @@ export class RetainedStore implements Retained {
     const name = `${shard.number} ${clientId}`;
     if (this.#fenced.has(name)) return this.#putFenced(name, { shard, clientId, write }, done);
     const guard = { key: fenceKey(clientId), timeUs: this.#fences.get(name)?.timeUs };
-    shard.write([write], [guard], (error) => {
-      if (error?.code !== "STORE_GUARD_FAILED") return done(error);
-      this.#putFenced(name, { shard, clientId, write }, done);
-    });
+    shard.write(
+      [write],
+      [guard],
+      (error) => {
+        if (error?.code !== "STORE_GUARD_FAILED") return done(error);
+        this.#putFenced(name, { shard, clientId, write }, done);
+      },
+      "admitted",
+    );
   }
 
   /** In the order of the calls. */
@@ -153,7 +158,7 @@ export class RetainedStore implements Retained {
         throw sessionErrors.putFenced({ clientId: JSON.stringify(clientId) });
       }
       const error = await new Promise<CodedError | undefined>((resolve) => {
-        shard.write([write], [{ key, timeUs }], resolve);
+        shard.write([write], [{ key, timeUs }], resolve, "admitted");
       });
       const isMet = error?.code === "STORE_GUARD_FAILED" && attempt < fenceAttemptsMax;
       if (error !== undefined && !isMet) throw error;

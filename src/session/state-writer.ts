@@ -168,10 +168,15 @@ export class StateWriter {
   ): void {
     this.#counters.checkpointWrites++;
     this.#counters.checkpointKeys += writes.length;
-    this.#shard.write(writes, guards, (error, timeUs) => {
-      this.#failing = error !== undefined && !isCodedError(error, "STORE_GUARD_FAILED");
-      done(error, timeUs);
-    });
+    this.#shard.write(
+      writes,
+      guards,
+      (error, timeUs) => {
+        this.#failing = error !== undefined && !isCodedError(error, "STORE_GUARD_FAILED");
+        done(error, timeUs);
+      },
+      "admitted",
+    );
   }
 }
 

@@ -208,17 +208,18 @@ export interface MapShard {
   ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }>;
   /**
    * Blind writes with guards, decided in call order and applied as one entry. `done` gets the
-   * commit time, or STORE_GUARD_FAILED when a guard does not hold. They are for progress: no quota
-   * refuses them.
+   * commit time, or STORE_GUARD_FAILED when a guard does not hold. Those that put are refused as
+   * transactions are, unless they are `admitted`: progress, or what has asked `growthRefusal`.
    */
   write(
     writes: readonly MapWrite[],
     guards: readonly MapGuard[],
     done: (error: CodedError | undefined, timeUs: number) => void,
+    admission?: "admitted",
   ): void;
   /**
-   * Optimistic transaction; runs `body` again on a conflict, at most 8 times. At the quota of a
-   * single node one that puts ends with STORE_QUOTA_EXCEEDED; reads and deletes pass.
+   * Optimistic transaction; runs `body` again on a conflict, at most 8 times. One that puts ends
+   * with STORE_QUOTA_EXCEEDED or STORE_VOLUME_LOW where this node has no room; reads and deletes pass.
    */
   transact<T>(body: (tx: MapTransaction) => Promise<T>): Promise<{ timeUs: number; value: T }>;
   /** Tells of rows under `prefix` from now on; what is there already has to be listed. */
@@ -390,7 +391,7 @@ export interface Store {
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */
   readonly refusal: CodedError | undefined;
-  /** Why nothing that lasts is to be added to the state. Its `write` takes anything: callers ask. */
+  /** Why nothing that lasts is to be added to the state. Who writes as `admitted` asks here. */
   readonly growthRefusal?: CodedError | undefined;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */
   refusalOf(topic: string): CodedError | undefined;

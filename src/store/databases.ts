@@ -161,7 +161,7 @@ export class Databases {
     }
     const { fronts } = this.#parts;
     const logs = shards.flatMap(({ log }) => (log === undefined ? [] : [log]));
-    const maps = shards.flatMap((shard) => ("map" in shard ? [shard.map] : []));
+    const maps = shards.flatMap(({ map }) => (map === undefined ? [] : [map]));
     const gate = (): CodedError | undefined =>
       group.state === "full" ? group.gate.refusal : undefined;
     const database: OpenDatabase = {

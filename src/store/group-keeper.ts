@@ -3,7 +3,8 @@
 // The order of freeing: sealed generations that nobody needs any more (below the consumed floor),
 // oldest first; the log, by checkpoints of the shards that pin it; with `onFull: drop_oldest` the
 // oldest sealed generation, whoever needs it. Generations that hold little and are needed by nobody
-// are ended, so that the next look can drop them. Holds are kept by all of it.
+// are ended, so that the next look can drop them. Holds are kept by all of it. Beside that the maps of
+// a full group are compacted.
 //
 // One look at a time. A look that fails is logged and tried again.
 
@@ -23,6 +24,8 @@ import { nextSpaceState, type SpaceState, type Watermarks } from "./core/waterma
 import { storeErrors } from "./errors.ts";
 import type { Group } from "./group.ts";
 import type { LogShard } from "./log-shard.ts";
+import { MapReclaimer } from "./map/map-reclaimer.ts";
+import type { MapShard } from "./map/map-shard.ts";
 import { droppable } from "./retention.ts";
 import type { Shard } from "./shard.ts";
 
@@ -31,6 +34,7 @@ export type GroupShard = {
   readonly shard: Shard;
   /** Undefined for a map shard. */
   readonly log: LogShard | undefined;
+  readonly map?: MapShard;
   /** Asks the disk; `sizeBytes` is what it said last. */
   measure(): Promise<number>;
   sizeBytes(): number;
@@ -64,6 +68,8 @@ const floorPause = 4;
 export class GroupKeeper {
   readonly #parts: GroupKeeperParts;
   readonly #measuredAtMs = new Map<Group, number>();
+  readonly #told = new Map<Group, Group["state"]>();
+  readonly #reclaimers = new Map<Group, MapReclaimer>();
   #floors: ConsumedFloors | undefined;
   #floorsAtMs = Number.NEGATIVE_INFINITY;
   #floorsTookMs = 0;
@@ -77,6 +83,7 @@ export class GroupKeeper {
 
   constructor(parts: GroupKeeperParts) {
     this.#parts = parts;
+    for (const group of parts.groups) this.#reclaimers.set(group, new MapReclaimer(group, parts));
     this.#arm(0);
   }
 
@@ -84,6 +91,11 @@ export class GroupKeeper {
   get refusal(): CodedError | undefined {
     if (this.#space === "roomy") return undefined;
     return storeErrors.volumeLow({ dir: this.#parts.dir, freeBytes: this.#freeBytes });
+  }
+
+  /** The last room belongs to deletes and progress. */
+  get lastRoomRefusal(): CodedError | undefined {
+    return this.#space === "critical" ? this.refusal : undefined;
   }
 
   get space(): {
@@ -135,11 +147,16 @@ export class GroupKeeper {
       for (const group of this.#parts.groups) {
         await this.#measure(group);
         if (group.state !== "open") await this.#free(group);
+        if (group.state === "full") this.#reclaim(group);
       }
     } catch (error) {
-      if (this.#closed) return;
-      this.#parts.logger.warn("store.quota_look_failed", { reason: toError(error).message });
+      this.#failed(error);
     }
+  }
+
+  #failed(error: unknown): void {
+    if (this.#closed) return;
+    this.#parts.logger.warn("store.quota_look_failed", { reason: toError(error).message });
   }
 
   async #lookAtVolume(): Promise<void> {
@@ -161,19 +178,19 @@ export class GroupKeeper {
     const isOld = nowMs - lastMs >= measureIntervalMs || group.state !== "open";
     if (!isOld && !this.isDue(group)) return group.update();
     this.#measuredAtMs.set(group, nowMs);
-    const sinceBytes = group.sinceBytes;
+    const { sinceBytes, rowsBytes } = group;
     let sizeBytes = 0;
     for (const shard of this.#parts.shardsOf(group)) {
       if (this.#closed) return;
       sizeBytes += await shard.measure();
     }
-    const before = group.state;
-    group.measured(sizeBytes, sinceBytes);
-    this.#tell(group, before);
+    group.measured(sizeBytes, sinceBytes, rowsBytes);
+    this.#tell(group);
   }
 
-  #tell(group: Group, before: Group["state"]): void {
-    if (group.state === before) return;
+  #tell(group: Group): void {
+    if (group.state === (this.#told.get(group) ?? "open")) return;
+    this.#told.set(group, group.state);
     const { physicalBytes, quotaBytes, logBytes } = group;
     const fields = { group: group.name, physicalBytes, quotaBytes, logBytes };
     if (group.state === "full") this.#parts.logger.error("store.quota_full", fields);
@@ -202,6 +219,19 @@ export class GroupKeeper {
     const freed = await this.#drop(group, logs, 1, () => true, "sacrificed");
     if (freed === 0) await this.#endConsumed(logs, () => true);
     this.#measureSoon(group);
+  }
+
+  /** Beside the looks: it takes as long as the maps are large. */
+  #reclaim(group: Group): void {
+    if (this.#closed) return;
+    const maps = this.#parts
+      .shardsOf(group)
+      .flatMap(({ map, sizeBytes }) => (map === undefined ? [] : { map, sizeBytes: sizeBytes() }));
+    const pass = this.#reclaimers.get(group)?.begin(maps, this.#freeBytes);
+    pass?.then(
+      () => this.#measureSoon(group),
+      (error: unknown) => this.#failed(error),
+    );
   }
 
   #measureSoon(group: Group): void {

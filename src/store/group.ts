@@ -1,8 +1,8 @@
 // A group: what its databases share on this node. Disk quota, write buffer, work slots.
 //
 // What is used is measured (slabs and shard stores as the volume counts them), plus what was sealed
-// since, plus the group's share of the log. Over the quota new TTVs and transactions that put are
-// refused; progress is always admitted, so that readers can free space.
+// since, plus the group's share of the log; what is on its way there counts too. Over the quota new TTVs
+// and puts are refused; progress is always admitted, so that readers can free space.
 // Nothing is refused when it is applied.
 
 import type { Clock, CodedError } from "../base/index.ts";
@@ -49,12 +49,15 @@ export const groupCounterHelp = {
   quotaFullTimes: "times a group reached its quota",
   generationsConsumed: "generations dropped near the quota because nobody needed them any more",
   generationsSacrificed: "generations dropped by `onFull: drop_oldest`, whoever needed them",
+  mapsCompacted: "map shards compacted because their group was at its quota",
 };
 
 const quotaVolumeShare = 0.8;
 const quotaBytesMin = 1024 * 1024 * 1024;
 /** Blocks in memory are on the disk soon: no more of them than this part of the quota. */
 const bufferQuotaShare = 1 / 16;
+/** The state is judged anew when rows of this part of the quota have come: not for each row. */
+const judgeQuotaShare = 1 / 512;
 
 export type GroupParts = {
   readonly settings: GroupSettings;
@@ -64,6 +67,10 @@ export type GroupParts = {
   readonly clock: Clock;
   /** Why nothing may be stored now that is not the group's matter: the volume. */
   readonly refusal: () => CodedError | undefined;
+  /** The same where the last room of the volume is left to deletes and progress. */
+  readonly lastRoomRefusal?: () => CodedError | undefined;
+  /** Many rows have come. */
+  readonly onRows?: () => void;
   /** Seals what is open in the shards of the group. */
   readonly relieve: () => void;
   /** The group's share of the log's bytes, 0 to 1. */
@@ -84,6 +91,8 @@ export class Group {
   #measuredBytes = 0;
   #sinceBytes = 0;
   #rowsBytes = 0;
+  #expectedBytes = 0;
+  #unjudgedBytes = 0;
   #changedAtMs = 0;
 
   constructor(parts: GroupParts, counters: Record<keyof typeof groupCounterHelp, number>) {
@@ -135,7 +144,12 @@ export class Group {
     return this.#sinceBytes;
   }
 
-  /** Blocks and rows since the last measurement. Rows may replace others: they count when measured. */
+  /** Bytes of rows written since the last measurement. They may have replaced others. */
+  get rowsBytes(): number {
+    return this.#rowsBytes;
+  }
+
+  /** Blocks and rows since the last measurement. */
   get writtenBytes(): number {
     return this.#sinceBytes + this.#rowsBytes;
   }
@@ -143,7 +157,21 @@ export class Group {
   /** The memory of rows that wait for the store of a map has changed: what leaves it is written. */
   rowsChanged(deltaBytes: number): void {
     this.gate.addMemory(deltaBytes);
-    if (deltaBytes < 0) this.#rowsBytes -= deltaBytes;
+    if (deltaBytes < 0) this.rowsWritten(-deltaBytes);
+  }
+
+  rowsWritten(sizeBytes: number): void {
+    this.#rowsBytes += sizeBytes;
+  }
+
+  /** What rows will take of the disk, and do not take yet, has changed. */
+  expect(deltaBytes: number): void {
+    this.#expectedBytes += deltaBytes;
+    if (deltaBytes <= 0) return;
+    this.#unjudgedBytes += deltaBytes;
+    if (this.#unjudgedBytes < this.quotaBytes * judgeQuotaShare) return;
+    this.update();
+    this.#parts.onRows?.();
   }
 
   /** A block was sealed: it will be on the disk soon. */
@@ -152,18 +180,22 @@ export class Group {
     this.update();
   }
 
-  /** `sinceBytes` as it was when the measurement began. */
-  measured(sizeBytes: number, sinceBytes: number): void {
+  /** `sinceBytes` and `rowsBytes` as they were when the measurement began. */
+  measured(sizeBytes: number, sinceBytes: number, rowsBytes = 0): void {
     this.#measuredBytes = sizeBytes;
-    this.#rowsBytes = 0;
+    this.#rowsBytes -= rowsBytes;
     this.#sinceBytes = Math.max(0, this.#sinceBytes - sinceBytes);
     this.update();
   }
 
+  /** Blocks and rows in memory are on the disk soon; what was just written counts twice for a moment. */
+  get #usedBytes(): number {
+    return this.physicalBytes + this.gate.memoryBytes + this.#rowsBytes + this.#expectedBytes;
+  }
+
   update(): void {
-    // Blocks in memory are on the disk soon; those just sealed count twice for a moment.
-    const usedBytes = this.physicalBytes + this.gate.memoryBytes;
-    const state = nextQuotaState(this.#state, usedBytes, this.quotaBytes);
+    this.#unjudgedBytes = 0;
+    const state = nextQuotaState(this.#state, this.#usedBytes, this.quotaBytes);
     if (state === this.#state) return;
     if (state === "full") this.counters.quotaFullTimes++;
     if (state === "near" && this.#state === "open") this.counters.quotaNearTimes++;
@@ -171,10 +203,15 @@ export class Group {
     this.#changedAtMs = Math.round(this.#parts.clock.wallUs() / 1_000);
   }
 
-  /** The reserve is used up too: nothing that lasts is to be added to maps. */
+  /** The reserve of the quota, or of the volume, is used up: nothing that lasts is to be added to maps. */
   get growthRefusal(): CodedError | undefined {
-    const isOver = this.#state === "full" && this.physicalBytes > this.quotaBytes;
-    return isOver ? this.quotaRefusal : undefined;
+    const isOver = this.#state === "full" && this.#usedBytes > this.quotaBytes;
+    return isOver ? this.quotaRefusal : this.#parts.lastRoomRefusal?.();
+  }
+
+  /** Why maps take no puts but those of progress. */
+  get putRefusal(): CodedError | undefined {
+    return this.quotaRefusal ?? this.#parts.lastRoomRefusal?.();
   }
 
   get quotaRefusal(): CodedError | undefined {

@@ -48,6 +48,8 @@ export class Groups {
           log: parts.log,
           clock: parts.clock,
           refusal: () => this.#keeper?.refusal,
+          lastRoomRefusal: () => this.#keeper?.lastRoomRefusal,
+          onRows: () => this.grown(group),
           relieve: () => {
             for (const { log } of this.shardsOf(group)) log?.relieve();
           },
@@ -101,7 +103,7 @@ export class Groups {
     for (const group of this.list) group.gate.close();
   }
 
-  /** A block of the group was sealed. */
+  /** A block of the group was sealed, or many rows have come. */
   grown(group: Group): void {
     if (this.#keeper?.isDue(group) === true) this.#keeper.kick();
   }

@@ -153,11 +153,8 @@ export async function compactStores(
 }
 
 async function compactShard(open: OpenMapShard | OpenLogShard): Promise<void> {
-  const { shard, store } = open;
-  const map = "map" in open ? open.map : undefined;
-  map?.renewCopy();
-  await shard.checkpoint();
-  await map?.compact();
+  const { shard, store, map } = open;
+  await (map === undefined ? shard.checkpoint() : map.compact());
   await store.compact();
 }
 

@@ -31,6 +31,7 @@ import { visitLogged } from "./logged-ttvs.ts";
 import type { ShardMachine } from "./machine.ts";
 import { MapCopier, type MapCopySizes } from "./map/map-copy.ts";
 import { removeMaps } from "./map/map-folder.ts";
+import { MapRoom } from "./map/map-room.ts";
 import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
@@ -129,9 +130,8 @@ export class ShardOpener {
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
-      // Who alters or drops a database to make room writes to `meta`.
-      const putRefusal = () => (database.name === "meta" ? undefined : group.quotaRefusal);
-      const map = new MapShard(makeSlab(kv), putRefusal, isLocal ? undefined : replica);
+      const room = new MapRoom(group, database.name);
+      const map = new MapShard(makeSlab(kv), room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);

@@ -2,9 +2,10 @@
 // amount goes through while sessions read it, and what cannot be stored is told.
 
 import { execFile } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { promisify } from "node:util";
 import { connectAsync, type MqttClient } from "mqtt";
-import { afterEach, expect, test } from "vitest";
+import { afterEach, expect, test, vi } from "vitest";
 import { isLong } from "../support/amount.ts";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
@@ -144,4 +145,43 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
     )
     .toBe(true);
   expect(back.connected).toBe(true);
+});
+
+test("a flood of retained messages ends within the quota; clearing them makes room by itself", async () => {
+  const quotaBytes = 32 * mib;
+  const args = [...quotaOf(32), "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
+  broker = await LaunchedBroker.open(args);
+  const { dataDir } = broker;
+  const publisher = await client("publisher", 5, true);
+  const retain = (topic: string, sizeBytes: number): Promise<number | undefined> =>
+    publisher.publishAsync(topic, randomBytes(sizeBytes), { qos: 1, retain: true }).then(
+      () => 0,
+      (error: { code?: number }) => error.code,
+    );
+  const codes: Array<number | undefined> = [];
+  let highest = 0;
+  while (!codes.includes(0x97) && codes.length < 8_000) {
+    const batch = Array.from({ length: 50 }, (_, n) => retain(`r/${codes.length + n}`, 16_000));
+    codes.push(...(await Promise.all(batch)));
+    highest = Math.max(highest, await diskBytes(dataDir));
+  }
+  expect(new Set(codes)).toEqual(new Set([0, 0x97]));
+  expect(codes.indexOf(0x97) * 16_000).toBeGreaterThan(quotaBytes / 5);
+  // Store and copy of one of four shards may be there twice, while they are written anew.
+  expect(highest).toBeLessThanOrEqual(quotaBytes * 1.25);
+  const operator = adminOf(broker);
+  await vi.waitFor(
+    async () => {
+      const { physicalBytes = 0 } = (await operator.listGroups({})).items[0] ?? {};
+      const takenBytes = await diskBytes(dataDir);
+      expect(takenBytes).toBeLessThanOrEqual(quotaBytes);
+      expect(Math.abs(physicalBytes / takenBytes - 1)).toBeLessThan(0.05);
+    },
+    { timeout: 40_000, interval: 200 },
+  );
+  for (const n of codes.keys()) expect(await retain(`r/${n}`, 0)).toBe(0);
+  // Nearly as much again has no room beside what was cleared.
+  for (let n = 0; n < 100; n++) {
+    await expect.poll(() => retain(`again/${n}`, 100_000), { timeout: 60_000 }).toBe(0);
+  }
 });

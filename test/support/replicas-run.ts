@@ -461,7 +461,7 @@ export class ReplicasRun {
           }
         } catch (error) {
           const mayTryAgain = isCodedError(error) && ["retry", "conflict"].includes(error.kind);
-          if (!mayTryAgain) throw error;
+          if (!mayTryAgain && !isCodedError(error, "STORE_VOLUME_LOW")) throw error;
         }
       }
       await this.#pause(this.#random.between(2, 20));

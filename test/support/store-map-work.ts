@@ -47,10 +47,15 @@ export class MapWork {
     state.inFlight.add(value);
     state.ever.add(value);
     this.counts.mapWrites++;
-    map.write([{ key, value: Buffer.from(value) }], [], (error) => {
-      if (error !== undefined) return this.#hooks.onRefused(error.code);
-      settle(state, value);
-    });
+    map.write(
+      [{ key, value: Buffer.from(value) }],
+      [],
+      (error) => {
+        if (error !== undefined) return this.#hooks.onRefused(error.code);
+        settle(state, value);
+      },
+      "admitted",
+    );
   }
 
   increment(map: MapShard): void {
@@ -68,7 +73,11 @@ export class MapWork {
         this.#counterAcked++;
         if (attempts > 1) this.counts.conflicts++;
       },
-      (error: { code?: string }) => this.#hooks.onRefused(error.code ?? String(error)),
+      (error: { code?: string }) => {
+        // A volume that was filled refuses puts before they are proposed: this one must never count.
+        if (error.code === "STORE_VOLUME_LOW") this.#counterTried--;
+        else this.#hooks.onRefused(error.code ?? String(error));
+      },
     );
   }
 

@@ -182,7 +182,12 @@ export class Across {
     const fencing = this.#parts.context.store.stateShards.map(
       (shard) =>
         new Promise<void>((resolve, reject) => {
-          shard.write([write], [], (error) => (error === undefined ? resolve() : reject(error)));
+          shard.write(
+            [write],
+            [],
+            (error) => (error === undefined ? resolve() : reject(error)),
+            "admitted",
+          );
         }),
     );
     await Promise.all(fencing);

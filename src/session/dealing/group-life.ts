@@ -101,8 +101,11 @@ async function reachLogs(store: Store): Promise<void> {
 
 function write(shard: MapShard, writes: MapWrite[], guards: MapGuard[]): Promise<number> {
   return new Promise((resolve, reject) => {
-    shard.write(writes, guards, (error, timeUs) =>
-      error === undefined ? resolve(timeUs) : reject(error),
+    shard.write(
+      writes,
+      guards,
+      (error, timeUs) => (error === undefined ? resolve(timeUs) : reject(error)),
+      "admitted",
     );
   });
 }

@@ -7,7 +7,7 @@ export type Watermark = { readonly usedShare: number; readonly freeBytes: number
 export type Watermarks = {
   /** New TTVs are refused from here on. */
   readonly low: Watermark;
-  /** Only an alarm more: the last room belongs to deletes and progress. */
+  /** Puts, new sessions and filters too: the last room belongs to deletes and progress. */
   readonly critical: Watermark;
 };
 

@@ -41,7 +41,15 @@ import { mapProofKey, rowPrefix, type ShardStore } from "../shard-store.ts";
 import { readStamped, Stamping } from "../stamped.ts";
 import { type Decided, refusalOf, refusals, type ShardRequest } from "../verdict.ts";
 import { WriterTable } from "../writers.ts";
+import {
+  type Asked,
+  type Decision,
+  guardsError,
+  type Newest,
+  preconditionsError,
+} from "./decision.ts";
 import { mapKeyError } from "./keys.ts";
+import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
 import { encodeWrites, readRecords, writesBytesMax } from "./map-writes.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
@@ -64,26 +72,6 @@ export type StageMap = (
   Pick<StagedMap, "rows" | "counts"> & { readonly slab: MapSlab; settle(): Promise<void> }
 >;
 
-/** The newest version of a key, proposed ones included. */
-type Newest = (key: string) => Version;
-
-/** A write that waits for its turn to be decided. */
-type Decision = {
-  /** Keys whose newest version must be known before `decide` runs. */
-  readonly needs: readonly string[];
-  readonly decide: (newest: Newest) => CodedError | undefined;
-  readonly writes: readonly MapWrite[];
-  readonly done: (error: CodedError | undefined, timeUs: number) => void;
-  /** Asked for by another node: decided once under its stamp, whatever comes of it. */
-  readonly asked?: Asked;
-};
-
-type Asked = {
-  readonly stamp: WriterStamp;
-  readonly request: ShardRequest;
-  readonly decided: Decided;
-};
-
 /** What becomes of a shard that is replicated. */
 export type MapReplicaParts = {
   readonly stage: StageMap;
@@ -93,11 +81,10 @@ export type MapReplicaParts = {
 
 export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   readonly counters: Counters<typeof mapCounterHelp> = createCounters(mapCounterHelp);
+  readonly room: MapRoom;
   /** Another one once its rows were copied from another replica. */
   #slab: MapSlab;
   readonly #replica: MapReplicaParts | undefined;
-  /** Why no transaction may put now. */
-  readonly #putRefusal: () => CodedError | undefined;
   /** Of the nodes that ask for writes. */
   #writers = new WriterTable();
   readonly #stamping = new Stamping(mapItemKind.stamped);
@@ -123,8 +110,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #pumping = false;
   #shard: Shard | undefined;
 
-  constructor(slab: MapSlab, putRefusal: () => CodedError | undefined, replica?: MapReplicaParts) {
-    this.#putRefusal = putRefusal;
+  constructor(slab: MapSlab, room: MapRoom, replica?: MapReplicaParts) {
+    this.room = room;
     this.#slab = slab;
     this.#replica = replica;
   }
@@ -203,14 +190,23 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return this.#read((slab) => slab.match(prefix, filter, options));
   }
 
-  /** The copy that the next checkpoint writes says nothing of deleted rows. */
-  renewCopy(): void {
-    this.#slab.renewCopy();
+  /** Deleted rows give their room back: in the copy, the log and the store. */
+  async compact(): Promise<void> {
+    this.room.churn = { writtenBytes: 0, hasDeleted: false };
+    try {
+      // One that is under way may only add to the copy.
+      if (this.shard.isCheckpointing) await this.shard.checkpoint();
+      this.#slab.renewCopy();
+      await this.shard.checkpoint();
+      await this.#read((slab) => slab.compact());
+    } catch (error) {
+      this.room.churn.hasDeleted = true;
+      throw error;
+    }
   }
 
-  /** Deleted rows give their room back. */
-  compact(): Promise<void> {
-    return this.#read((slab) => slab.compact());
+  roomRefusal(writes: readonly MapWrite[]): CodedError | undefined {
+    return this.room.refusalOf(writes);
   }
 
   /** Once more where the slab gave way to another while it was read. */
@@ -229,7 +225,10 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     writes: readonly MapWrite[],
     guards: readonly MapGuard[],
     done: (error: CodedError | undefined, timeUs: number) => void,
+    admission?: "admitted",
   ): void {
+    const refusal = admission === "admitted" ? undefined : this.roomRefusal(writes);
+    if (refusal !== undefined) return done(refusal, 0);
     this.#submit({
       needs: guards.map((guard) => guard.key),
       decide: (newest) => this.#checkGuards(guards, newest),
@@ -261,8 +260,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   // -------------------------------------------------------------- deciding
 
   #commit(commit: Commit): Promise<number> {
-    const puts = commit.writes.some(({ value }) => value !== undefined);
-    const refusal = puts ? this.#putRefusal() : undefined;
+    const refusal = this.roomRefusal(commit.writes);
     if (refusal !== undefined) return Promise.reject(refusal);
     return new Promise((resolve, reject) => {
       this.#submit({
@@ -455,6 +453,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     for (const { key, value } of writes) {
       const bytes = value === undefined ? undefined : Buffer.from(value);
       this.#proposed.set(key, { timeUs, value: bytes });
+      this.room.proposed(key, value);
       this.#recent.record(putRecord(key, timeUs));
     }
     // Proposed at once: a store append of the same turn must come behind it in the log.
@@ -467,32 +466,16 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   #checkGuards(guards: readonly MapGuard[], newest: Newest): CodedError | undefined {
-    for (const { key, timeUs } of guards) {
-      const version = newest(key);
-      const holds =
-        timeUs === undefined
-          ? version.value === undefined
-          : version.value !== undefined && version.timeUs === timeUs;
-      if (holds) continue;
-      this.counters.guardsFailed++;
-      return storeErrors.guardFailed({ key });
-    }
-    return undefined;
+    const error = guardsError(guards, newest);
+    if (error !== undefined) this.counters.guardsFailed++;
+    return error;
   }
 
   #checkTransaction(commit: Commit, newest: Newest): CodedError | undefined {
     if (this.#recent.check(readRecords(commit), commit.readUs) !== undefined) {
       return storeErrors.txConflict({ attempts: commit.attempt });
     }
-    for (const key of commit.present) {
-      if (newest(key).value !== undefined) continue;
-      return storeErrors.preconditionFailed({ key, expected: "present" });
-    }
-    for (const key of commit.absent) {
-      if (newest(key).value === undefined) continue;
-      return storeErrors.preconditionFailed({ key, expected: "absent" });
-    }
-    return undefined;
+    return preconditionsError(commit, newest);
   }
 
   // -------------------------------------------------------------- machine
@@ -512,6 +495,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       // Copied: the entry's bytes go back to the log when it has been applied.
       const value = body.u8() === 0 ? undefined : Buffer.from(body.bytes());
       this.#slab.set(key, { timeUs, value });
+      this.room.applied(key, value);
       this.#watches.applied(key, value);
       if (this.#proposed.get(key)?.timeUs === timeUs) this.#proposed.delete(key);
       this.counters.keysWritten++;
@@ -571,6 +555,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.#reign++;
     this.#writers.depose(reason);
     this.#proposed.clear();
+    this.room.depose();
     this.dispatch(Number.MAX_SAFE_INTEGER);
   }
 
@@ -578,11 +563,13 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.#recent.forgetThrough(this.appliedUs);
     let proof: Uint8Array | undefined;
     const addWriters = this.#writers.capture();
+    const { uncopiedBytes } = this.room;
     const point = { index: this.shard.appliedIndex, timeUs: this.appliedUs };
     return {
       prepare: async () => {
         proof = await this.#slab.sync();
         await this.#slab.copy(point);
+        this.room.copied(uncopiedBytes);
       },
       addRows: (batch) => {
         if (proof !== undefined) batch.put(mapProofKey, proof);
@@ -593,6 +580,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   close(): Promise<void> {
+    this.room.close();
     return this.#slab.close();
   }
 }

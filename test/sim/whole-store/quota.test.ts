@@ -1,12 +1,14 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { excessBytes, nextQuotaState } from "../../../src/store/core/quota.ts";
 import { nextSpaceState, watermarksDefault } from "../../../src/store/core/watermarks.ts";
 import {
   type GroupSettings,
   groupSettingsDefault,
   type LocalStore,
+  type MapShard,
 } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
+import { ReplicaThree } from "../../support/replica-three.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -100,6 +102,104 @@ async function fillUp(m: StoreMachine, store: LocalStore): Promise<number> {
 
 const usedOf = (store: LocalStore): number => store.operator.groups()[0]!.physicalBytes;
 
+/** Resolves with the code of the refusal. */
+function write(
+  shard: MapShard,
+  key: string,
+  value: Buffer | undefined,
+  admission?: "admitted",
+): Promise<string | undefined> {
+  return new Promise((resolve) => {
+    shard.write([{ key, value }], [], (error) => resolve(error?.code), admission);
+  });
+}
+
+async function expectOnlyProgress(store: LocalStore, code: string): Promise<void> {
+  const [shard, value] = [store.state("owner"), Buffer.from("x")];
+  expect(store.growthRefusal?.code).toBe(code);
+  expect(await write(shard, "new", value)).toBe(code);
+  await expect(shard.transact(async (tx) => tx.put("new", value))).rejects.toMatchObject({ code });
+  expect(await write(shard, "cursor", value, "admitted")).toBeUndefined();
+  expect(await write(shard, "cursor", undefined)).toBeUndefined();
+  expect(await write(store.meta, "of the operator", value)).toBeUndefined();
+  expect(await shard.get("new")).toBeUndefined();
+}
+
+describe("rows of maps", () => {
+  const smallBytes = 2 * 2 ** 20;
+
+  test("that come all at once are stopped by what they will take, their copy included", async () => {
+    const m = machine({ quotaBytes: smallBytes });
+    const { store } = await m.boot();
+    let taken = 0;
+    for (let round = 0; round < 6; round++) {
+      const flood = Array.from({ length: 400 }, (_, n) =>
+        write(store.state(`${n}`), `rows/${round}/${n}`, Buffer.alloc(8_000)),
+      );
+      taken += (await m.clock.complete(Promise.all(flood))).filter((code) => !code).length;
+      await m.clock.advance(3_000);
+      expect(usedOf(store)).toBeLessThanOrEqual(smallBytes);
+    }
+    expect(taken * 8_000).toBeGreaterThan(smallBytes / 3);
+  });
+
+  test("that replace one another go through in any amount", async () => {
+    const m = machine({ quotaBytes: smallBytes });
+    const { store } = await m.boot();
+    for (let n = 0; n < 600; n++) {
+      const written = write(store.state("owner"), "row", Buffer.alloc(8_000));
+      expect(await m.clock.complete(written)).toBeUndefined();
+      await m.clock.advance(100);
+    }
+  });
+
+  test("that fill a group are compacted once, and again when one is deleted", async () => {
+    const m = machine({ quotaBytes: smallBytes });
+    const { store } = await m.boot();
+    const shard = store.state("owner");
+    await m.clock.complete(write(shard, "large", Buffer.alloc(smallBytes)));
+    await m.clock.advance(10_000);
+    const { mapsCompacted } = store.counters;
+    await m.clock.advance(120_000);
+    expect(store.refusal?.code).toBe("STORE_QUOTA_EXCEEDED");
+    await m.clock.complete(write(shard, "large", undefined));
+    await m.clock.advance(3_000);
+    expect(store.counters.mapsCompacted - mapsCompacted).toBe(1);
+    expect(store.refusal).toBeUndefined();
+  });
+
+  test("leave the last room of the volume to deletes and progress", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const free = vi.spyOn(m.disk, "freeBytes", "get");
+    const leave = (freeBytes: number): Promise<void> => {
+      free.mockReturnValue(freeBytes);
+      return m.clock.advance(2_000);
+    };
+    await leave(2 ** 28);
+    await m.clock.complete(expectOnlyProgress(store, "STORE_VOLUME_LOW"));
+    await leave(2 ** 30);
+    expect(store.refusal?.code).toBe("STORE_VOLUME_LOW");
+    expect(store.growthRefusal).toBeUndefined();
+  });
+
+  test("ask the quota at every node of a cluster", async () => {
+    const three = new ReplicaThree("quota");
+    const { clock } = three.world;
+    const groups = [{ ...groupSettingsDefault, quotaBytes: smallBytes }];
+    const shard = (await clock.complete(three.open({ shards: 1, groups }))).state("owner");
+    const stores = three.machines.map(({ process }) => process!.store!);
+    for (let n = 0; n < 22; n++) {
+      await clock.complete(write(shard, `rows/${n}`, Buffer.alloc(50_000), "admitted"));
+    }
+    await clock.advance(3_000);
+    for (const store of stores) {
+      await clock.complete(expectOnlyProgress(store, "STORE_QUOTA_EXCEEDED"));
+    }
+    three.close();
+  });
+});
+
 describe("a group at its quota", () => {
   test("refuses what is new, takes progress, and says so", async () => {
     const m = machine();
@@ -116,27 +216,30 @@ describe("a group at its quota", () => {
     const progress = append(store, appendRequest("a", "x", { keep: false, evidence, qos: 2 }));
     expect(await m.clock.complete(progress)).toMatchObject({ kind: "stored" });
     const write = new Promise<unknown>((resolve) => {
-      store.state("c").write([{ key: "session/c/cursor", value: Buffer.from("1") }], [], resolve);
+      store
+        .state("c")
+        .write([{ key: "session/c/cursor", value: Buffer.from("1") }], [], resolve, "admitted");
     });
     expect(await m.clock.complete(write)).toBeUndefined();
     expect(store.operator.alarms()).toMatchObject([{ name: "quota_full", severity: "critical" }]);
   });
 
-  test("filled by rows refuses transactions that put; reads, deletes and a compaction free it", async () => {
+  test("filled by rows refuses transactions that put; reads and deletes pass, and free it", async () => {
     const m = machine({ quotaBytes: 4 * 2 ** 20 });
     const { store } = await m.boot();
     await m.clock.advance(100);
     const shard = store.state("owner");
     const put = (key: string, sizeBytes: number, to = shard) =>
       m.clock.complete(to.transact(async (tx) => tx.put(key, Buffer.alloc(sizeBytes))));
-    for (let n = 0; n < 40; n++) await put(`rows/${n}`, 100_000);
+    for (let n = 0; n < 40; n++) {
+      await m.clock.complete(write(shard, `rows/${n}`, Buffer.alloc(100_000), "admitted"));
+    }
     await m.clock.advance(3_000);
     await expect(put("more", 1)).rejects.toMatchObject({ code: "STORE_QUOTA_EXCEEDED" });
     expect(store.growthRefusal?.code).toBe("STORE_QUOTA_EXCEEDED");
     await put("of the operator", 1, store.meta);
     await m.clock.complete(shard.transact((tx) => tx.get("rows/1")));
     await m.clock.complete(shard.transact((tx) => tx.deletePrefix("rows/")));
-    await m.clock.complete(store.operator.compact());
     await m.clock.advance(3_000);
     expect(store.growthRefusal).toBeUndefined();
     await put("more", 1);

@@ -1,6 +1,7 @@
 // What clients may add to, and take from, the state of a store whose quota is used up.
 
 import { expect, test, vi } from "vitest";
+import { Group } from "../../../src/store/group.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { subscribing } from "../../support/raw-mqtt.ts";
@@ -38,4 +39,19 @@ test("beyond the reserve no session, filter or retained message is added; those 
   expect(old.take()).toEqual(["connack 0x00 present", "suback #1 0x01 0x97"]);
   expect(passing.take()).toEqual(["puback #1 0x97", "suback #1 0x01"]);
   expect((await world.connect("old", { ...durable, cleanStart: true })).isClosed).toBe(false);
+});
+
+test("where maps refuse puts a session is resumed, and what it acks stays acked", async () => {
+  const world = await BrokerWorld.start();
+  const first = (await world.connect("s", durable)).subscribe("a");
+  (await world.connect("p")).publish("a", "x");
+  await world.advance();
+  first.drop();
+  using _full = vi.spyOn(Group.prototype, "putRefusal", "get").mockReturnValue(usedUp);
+  const second = await world.connect("s", durable);
+  expect(second.take()).toEqual(["connack 0x00 present", "publish a x q1 #1 dup"]);
+  second.ack("puback", 1).disconnect();
+  await world.advance();
+  await world.crash();
+  expect((await world.connect("s", durable)).take()).toEqual(["connack 0x00 present"]);
 });

@@ -1,0 +1,53 @@
+// A write to a map shard that is to be decided, and the conditions that it may have.
+
+import type { CodedError } from "../../base/index.ts";
+import type { MapGuard, MapWrite, WriterStamp } from "../api.ts";
+import { storeErrors } from "../errors.ts";
+import type { Decided, ShardRequest } from "../verdict.ts";
+import type { Commit } from "./transaction.ts";
+import type { Version } from "./value.ts";
+
+/** The newest version of a key, proposed ones included. */
+export type Newest = (key: string) => Version;
+
+/** A write that waits for its turn to be decided. */
+export type Decision = {
+  /** Keys whose newest version must be known before `decide` runs. */
+  readonly needs: readonly string[];
+  readonly decide: (newest: Newest) => CodedError | undefined;
+  readonly writes: readonly MapWrite[];
+  readonly done: (error: CodedError | undefined, timeUs: number) => void;
+  /** Asked for by another node: decided once under its stamp, whatever comes of it. */
+  readonly asked?: Asked;
+};
+
+export type Asked = {
+  readonly stamp: WriterStamp;
+  readonly request: ShardRequest;
+  readonly decided: Decided;
+};
+
+export function guardsError(guards: readonly MapGuard[], newest: Newest): CodedError | undefined {
+  for (const { key, timeUs } of guards) {
+    const version = newest(key);
+    const holds =
+      timeUs === undefined
+        ? version.value === undefined
+        : version.value !== undefined && version.timeUs === timeUs;
+    if (holds) continue;
+    return storeErrors.guardFailed({ key });
+  }
+  return undefined;
+}
+
+export function preconditionsError(commit: Commit, newest: Newest): CodedError | undefined {
+  for (const key of commit.present) {
+    if (newest(key).value !== undefined) continue;
+    return storeErrors.preconditionFailed({ key, expected: "present" });
+  }
+  for (const key of commit.absent) {
+    if (newest(key).value === undefined) continue;
+    return storeErrors.preconditionFailed({ key, expected: "absent" });
+  }
+  return undefined;
+}

@@ -1,0 +1,81 @@
+// What the rows of a map shard mean for the room of its group, before a measurement can say it.
+//
+// A row goes to the log, to the store and, with the next checkpoint, to the copy. It counts for each of
+// them from the moment it is proposed: a flood is stopped by what it will take, not by what it took.
+// A row that replaces another counts like a new one, until it is measured.
+
+import type { CodedError } from "../../base/index.ts";
+import type { MapWrite } from "../api.ts";
+import type { Group } from "../group.ts";
+
+/** Log, store and copy. */
+const placesOfRow = 3;
+/** Time, flags and lengths. */
+const rowOverheadBytes = 24;
+
+/** What may have left dead rows behind. */
+export type Churn = { writtenBytes: number; hasDeleted: boolean };
+
+export class MapRoom {
+  /** Since the last compaction. What a process before this one has deleted is not known. */
+  churn: Churn = { writtenBytes: 0, hasDeleted: true };
+  readonly #group: Group;
+  readonly #database: string;
+  #proposedBytes = 0;
+  #uncopiedBytes = 0;
+
+  constructor(group: Group, database: string) {
+    this.#group = group;
+    this.#database = database;
+  }
+
+  get uncopiedBytes(): number {
+    return this.#uncopiedBytes;
+  }
+
+  /** Deletes pass, and `meta` does: who alters or drops a database to make room writes there. */
+  refusalOf(writes: readonly MapWrite[]): CodedError | undefined {
+    const puts = this.#database !== "meta" && writes.some(({ value }) => value !== undefined);
+    return puts ? this.#group.putRefusal : undefined;
+  }
+
+  proposed(key: string, value: Uint8Array | undefined): void {
+    const sizeBytes = bytesOf(key, value);
+    this.#proposedBytes += sizeBytes;
+    this.#group.expect(placesOfRow * sizeBytes);
+  }
+
+  /** Log and store count it from here on. It may have been proposed by another process. */
+  applied(key: string, value: Uint8Array | undefined): void {
+    const sizeBytes = bytesOf(key, value);
+    const ownBytes = Math.min(sizeBytes, this.#proposedBytes);
+    this.#proposedBytes -= ownBytes;
+    this.#uncopiedBytes += sizeBytes;
+    this.churn.writtenBytes += sizeBytes;
+    if (value === undefined) this.churn.hasDeleted = true;
+    this.#group.expect(sizeBytes - placesOfRow * ownBytes);
+  }
+
+  /** `uncopiedBytes` as it was when the checkpoint began. */
+  copied(uncopiedBytes: number): void {
+    const sizeBytes = Math.min(uncopiedBytes, this.#uncopiedBytes);
+    this.#uncopiedBytes -= sizeBytes;
+    this.#group.expect(-sizeBytes);
+    this.#group.rowsWritten(sizeBytes);
+  }
+
+  /** What was proposed may never be applied. */
+  depose(): void {
+    this.#group.expect(-placesOfRow * this.#proposedBytes);
+    this.#proposedBytes = 0;
+  }
+
+  close(): void {
+    this.depose();
+    this.copied(this.#uncopiedBytes);
+  }
+}
+
+function bytesOf(key: string, value: Uint8Array | undefined): number {
+  return rowOverheadBytes + Buffer.byteLength(key) + (value?.length ?? 0);
+}
