@@ -225,14 +225,15 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#handlers?.onFailed(reason);
   }
 
-  wantSnapshot(): void {
+  wantSnapshot(extent?: "all"): void {
     const group = this.#group;
+    const needsMore = extent === "all" && this.#releasedIndex <= this.#snapshotIndex;
     // Its damage is covered by a snapshot of what it holds now, or is found again at each start.
-    if (group?.status().repairing === true) {
+    if (group !== undefined && (needsMore || group.status().repairing)) {
       this.#passOwn(group);
       this.#handlers?.onWantCheckpoint?.();
     }
-    this.#takeSnapshot();
+    this.#takeSnapshot(extent);
   }
 
   /** Entries of the group itself behind the last one for the shard, which would wait for its next. */
@@ -290,13 +291,13 @@ export class RaftLog implements ShardLog, StateMachine {
 
   /**
    * A mark: the state is in the slabs. A member that is alone needs nothing of its log below it; one
-   * among others keeps what they may lack, unless it has to cover damage.
+   * among others keeps what they may lack, unless it has to cover damage or to make room.
    */
-  #takeSnapshot(): void {
+  #takeSnapshot(extent?: "all"): void {
     const group = this.#group;
     if (group === undefined || this.#isEnded) return;
     const cutIndex =
-      this.#isAlone(group) || group.status().repairing
+      extent === "all" || this.#isAlone(group) || group.status().repairing
         ? this.#releasedIndex
         : this.#kept.cutIndex(this.#nowMs);
     const index = Math.min(cutIndex, this.#releasedIndex, group.appliedIndex, this.#takenIndex);

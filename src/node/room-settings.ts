@@ -43,12 +43,18 @@ function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
   return Math.min(wantedBytes, Math.max(segmentBytesMin, share));
 }
 
+/** What the log has to fit into: it counts against quotas too. */
+export function roomBytesOf(groups: Settings["groups"], { totalBytes }: DiskSpace): number {
+  return Math.min(
+    totalBytes,
+    ...Object.values(groups).map(({ quotaBytes }) => quotaBytes || totalBytes),
+  );
+}
+
 export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): LogSettings {
-  // The log counts against quotas too.
-  const quotas = Object.values(groups).map(({ quotaBytes }) => quotaBytes || space.totalBytes);
   return {
     ...defaultLogSettings,
-    segmentBytes: segmentBytesOf(log.segmentBytes, Math.min(space.totalBytes, ...quotas)),
+    segmentBytes: segmentBytesOf(log.segmentBytes, roomBytesOf(groups, space)),
     flushBytesMax: log.flushBytesMax,
     flushRecordsMax: log.maxItems,
     flushIntervalMs: log.flushIntervalMs,

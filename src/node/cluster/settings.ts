@@ -6,7 +6,7 @@ import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
 import { parseHostPort, parseSeed } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
-import { dataPaths, logSettings, storeSettings } from "../room-settings.ts";
+import { dataPaths, logSettings, roomBytesOf, storeSettings } from "../room-settings.ts";
 import { readSecurityFile } from "../security/files.ts";
 
 export function memberSettings(
@@ -19,13 +19,18 @@ export function memberSettings(
     quarantineDir: _quarantineDir,
     ...store
   } = storeSettings(settings, dataPaths(path));
+  // An eighth, as on a node by itself.
+  const logBytesMax = Math.min(
+    defaultHostSettings.logBytesMax,
+    roomBytesOf(settings.groups, space) / 8,
+  );
   return {
     dir: path,
     name: node,
     founding: foundingOf(settings),
     listen: { host, port },
 
-    raft: defaultHostSettings,
+    raft: { ...defaultHostSettings, logBytesMax },
     kind: kindOf(settings),
     log: logSettings(settings, space),
     store,

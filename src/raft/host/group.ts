@@ -281,6 +281,12 @@ export class Group {
     this.#host.wake(this);
   }
 
+  /** Its entries keep the shared log at this size, which is too much: one step to let them go. */
+  giveWay(logBytes: number): void {
+    if (!this.isUp || this.#snapshots.isUnderWay || !this.#snapshots.mayBegin) return;
+    if (this.#snapshots.cutKept(logBytes) === "needs_snapshot") this.#autoSnapshot("all");
+  }
+
   /** What was sent to the node may be lost. */
   noteUnreachable(node: NodeId): void {
     if (this.isUp) this.#raft.noteUnreachable(node);
@@ -473,10 +479,10 @@ export class Group {
     });
   }
 
-  #autoSnapshot(): void {
+  #autoSnapshot(extent?: "all"): void {
     if (this.#snapshots.isUnderWay || this.#run.isBusy || !this.isUp) return;
     if (this.appliedIndex <= this.#snapshots.index) return;
-    if (this.machine.wantSnapshot !== undefined) return this.machine.wantSnapshot();
+    if (this.machine.wantSnapshot !== undefined) return this.machine.wantSnapshot(extent);
     this.#snapshots.begin(this.#headOf(this.#run.base), this.machine.capture());
   }
 

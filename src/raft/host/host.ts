@@ -390,11 +390,19 @@ export class RaftHost {
     const isAfterStall = this.#graceTicks > 0;
     if (isAfterStall) this.#graceTicks--;
     for (const group of this.#groups.values()) group.tick(isAfterStall);
+    this.#shortenLog();
     this.#transfers.tick();
     for (const settle of this.#paced.splice(0)) settle();
     // All groups' heartbeats of this tick are in one frame a peer.
     this.#turn();
     this.#planTick();
+  }
+
+  /** It goes from its oldest end: a group at rest would keep all that the others write, for ever. */
+  #shortenLog(): void {
+    const pin = this.#components.log.pinnedBy();
+    if (pin === undefined || pin.bytes <= this.#settings.logBytesMax) return;
+    this.#groups.get(pin.shard)?.giveWay(pin.bytes);
   }
 
   #wake(group: Group): void {

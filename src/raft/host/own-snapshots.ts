@@ -98,6 +98,17 @@ export class OwnSnapshots {
     }
   }
 
+  /** Cuts what the last one has left below it, as far as a shared log of this size asks for. */
+  cutKept(logBytes: number): "cut" | "held" | "needs_snapshot" {
+    const { log, settings } = this.#host;
+    const wanted = logBytes > 2 * settings.logBytesMax ? this.index : this.#sparing(this.index);
+    const cut = Math.min(wanted, this.#raft.persisted);
+    if (!this.#raft.compact(cut).accepted) return cut < this.index ? "held" : "needs_snapshot";
+    log.release(this.#group, cut);
+    this.#keptBytes = log.bytesSinceRelease(this.#group);
+    return "cut";
+  }
+
   #cut(index: number): void {
     const { log } = this.#host;
     const cut = this.#cutIndex(index);
@@ -111,6 +122,11 @@ export class OwnSnapshots {
     const { settings, log } = this.#host;
     const cut = Math.max(0, index - settings.keptEntries);
     if (log.bytesSinceRelease(this.#group) > settings.keptLogBytes) return cut;
+    return this.#sparing(cut);
+  }
+
+  /** No further than followers that answer have come. */
+  #sparing(cut: number): number {
     const needed = this.#raft.status().peers.filter(({ active }) => active);
     return Math.min(cut, ...needed.map(({ match }) => match));
   }

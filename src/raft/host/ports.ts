@@ -43,9 +43,9 @@ export interface StateMachine {
   install(head: SnapshotHead, pieces: AsyncIterable<Uint8Array>): Promise<void>;
   /**
    * For a machine that makes its state durable itself: instead of `capture`, the host asks for
-   * `Group.snapshotAt`, soon.
+   * `Group.snapshotAt`, soon. `"all"`: of all that is applied, whatever it would like to keep.
    */
-  wantSnapshot?(): void;
+  wantSnapshot?(extent?: "all"): void;
   /** This node leads the group in `term`; with undefined, it leads no more. */
   led?(term: number | undefined): void;
   /** The machine of another member says something, by `RaftHost.tell`; checked no further. */
@@ -131,6 +131,11 @@ export type HostSettings = {
   readonly keptEntries: number;
   /** Up to this much of the log a follower that answers is not cut off from. */
   readonly keptLogBytes: number;
+  /**
+   * Of the log that all groups share. Beyond it the group with the oldest entries keeps only what
+   * followers that answer lack, beyond twice as much not even that.
+   */
+  readonly logBytesMax: number;
 };
 
 /** Ticks of 100 ms; a wait of 15 s outlasts a fail-over. */
@@ -150,4 +155,5 @@ export const defaultHostSettings: HostSettings = {
   snapshotLogBytes: 64 * 1024 * 1024,
   keptEntries: 1024,
   keptLogBytes: 512 * 1024 * 1024,
+  logBytesMax: 4 * 1024 * 1024 * 1024,
 };
