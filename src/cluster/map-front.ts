@@ -1,8 +1,8 @@
 // A map shard at any node of a cluster: reads are of the replica here, writes go to whoever leads it.
 //
 // Keeps: a transaction reads what the replica has applied; the leader judges its reads against all that
-// was written since, wherever; whoever is told of a write finds it in the next read here. Room is asked
-// for here, before a write is on its way: one that the leader held back would hold up progress behind it.
+// was written since, wherever; whoever is told of a write finds it in the next read here.
+// Room is asked for here: a write that the leader held back would hold up the progress behind it.
 
 import type { Cancel } from "../base/index.ts";
 import type {

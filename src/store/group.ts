@@ -1,8 +1,8 @@
 // A group: what its databases share on this node. Disk quota, write buffer, work slots.
 //
 // What is used is measured (slabs and shard stores as the volume counts them), plus what was sealed
-// since, plus the group's share of the log; what is on its way there counts too. Over the quota new TTVs
-// and puts are refused; progress is always admitted, so that readers can free space.
+// since, plus the group's share of the log; what is on its way there counts too. Over the quota
+// new TTVs and puts are refused; progress is always admitted, so that readers can free space.
 // Nothing is refused when it is applied.
 
 import type { Clock, CodedError } from "../base/index.ts";
@@ -188,7 +188,7 @@ export class Group {
     this.update();
   }
 
-  /** Blocks and rows in memory are on the disk soon; what was just written counts twice for a moment. */
+  /** What is in memory is on the disk soon; what was just written counts twice for a moment. */
   get #usedBytes(): number {
     return this.physicalBytes + this.gate.memoryBytes + this.#rowsBytes + this.#expectedBytes;
   }
@@ -203,7 +203,7 @@ export class Group {
     this.#changedAtMs = Math.round(this.#parts.clock.wallUs() / 1_000);
   }
 
-  /** The reserve of the quota, or of the volume, is used up: nothing that lasts is to be added to maps. */
+  /** The reserve of quota or volume is used up: nothing that lasts is to be added to maps. */
   get growthRefusal(): CodedError | undefined {
     const isOver = this.#state === "full" && this.#usedBytes > this.quotaBytes;
     return isOver ? this.quotaRefusal : this.#parts.lastRoomRefusal?.();

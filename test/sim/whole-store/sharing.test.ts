@@ -51,11 +51,14 @@ test("the catch-up pool is fair: readers that begin together stay together, besi
     const stuck = new Reader(store, ["a"], new Map(), { room: 1 });
     const readers = Array.from({ length: 4 }, () => new Reader(store, ["a"], new Map()));
     let lead = 0;
-    await m.clock.runUntil(() => {
-      const counts = readers.map(({ received }) => received.length);
-      lead = Math.max(lead, Math.max(...counts) - Math.min(...counts));
-      return Math.min(...counts) === count;
-    });
+    // With each TTV: between two turns of the clock all may have had everything, one after the other.
+    for (const { received } of readers) {
+      received.push = (...ttvs) => {
+        for (const other of readers) lead = Math.max(lead, received.length - other.received.length);
+        return Array.prototype.push.apply(received, ttvs);
+      };
+    }
+    await m.clock.runUntil(() => readers.every(({ received }) => received.length === count));
     expect(lead, cache).toBeLessThanOrEqual(1_024);
     expect(stuck.received).toHaveLength(1);
   }

@@ -2,8 +2,7 @@ import { expect, test } from "vitest";
 import { isCodedError } from "../../../../src/base/index.ts";
 import { parseHostPort, parseSeed } from "../../../../src/node/config/cluster-rules.ts";
 import { createSettings } from "../../../../src/node/config/config.ts";
-import type { DataPaths } from "../../../../src/node/data-dir.ts";
-import { storeSettings } from "../../../../src/node/room-settings.ts";
+import { dataPaths, storeSettings } from "../../../../src/node/room-settings.ts";
 
 function faultOf(cluster: object, others: object = {}): string {
   try {
@@ -80,7 +79,7 @@ test("a database that needs several replicas needs a cluster", () => {
 test("a database names its group, which is there and is the only one that has it", () => {
   const databases = { metrics: { group: "bulk" } };
   const groups = { bulk: { databases: ["later"] } };
-  const made = storeSettings(createSettings({ databases, groups }), {} as DataPaths);
+  const made = storeSettings(createSettings({ databases, groups }), dataPaths("data"));
   expect(made.groups.find(({ name }) => name === "bulk")?.databases).toEqual(["later", "metrics"]);
   expect(faultOf({}, { databases })).toContain('there is no group "bulk"');
   const both = { ...groups, default: { databases: ["metrics"] } };
