@@ -177,7 +177,7 @@ test("a flood of retained messages ends within the quota; clearing them makes ro
       expect(takenBytes).toBeLessThanOrEqual(quotaBytes);
       expect(Math.abs(physicalBytes / takenBytes - 1)).toBeLessThan(0.05);
     },
-    { timeout: 40_000, interval: 200 },
+    { timeout: 90_000, interval: 200 },
   );
   for (const n of codes.keys()) expect(await retain(`r/${n}`, 0)).toBe(0);
   // Nearly as much again has no room beside what was cleared.

@@ -49,7 +49,10 @@ test("the catch-up pool is fair: readers that begin together stay together, besi
   await m.clock.complete(Promise.all(all));
   for (const cache of ["cold", "warm"]) {
     const stuck = new Reader(store, ["a"], new Map(), { room: 1 });
-    const readers = Array.from({ length: 4 }, () => new Reader(store, ["a"], new Map()));
+    const readers = Array.from(
+      { length: 4 },
+      () => new Reader(store, ["a"], new Map(), { room: 0 }),
+    );
     let lead = 0;
     // With each TTV: between two turns of the clock all may have had everything, one after the other.
     for (const { received } of readers) {
@@ -57,6 +60,11 @@ test("the catch-up pool is fair: readers that begin together stay together, besi
         for (const other of readers) lead = Math.max(lead, received.length - other.received.length);
         return Array.prototype.push.apply(received, ttvs);
       };
+    }
+    await m.clock.advance(100);
+    for (const reader of readers) {
+      reader.room = count;
+      reader.subscriber.wake();
     }
     await m.clock.runUntil(() => readers.every(({ received }) => received.length === count));
     expect(lead, cache).toBeLessThanOrEqual(1_024);
