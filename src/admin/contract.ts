@@ -356,6 +356,7 @@ export const contract = {
       address: hostPort,
       zone: v.optional(zone, ""),
       kind: v.optional(v.picklist(["mqtt", "store"])),
+      speaks: v.optional(v.strictObject({ min: whole, max: whole })),
     }),
     answer: answers.joinedCluster,
   },
@@ -372,6 +373,7 @@ export const contract = {
     body: v.strictObject({ count: v.pipe(whole, v.minValue(1), v.maxValue(7)) }),
     answer: answers.done,
   },
+  upgradeCluster: { answer: v.object({ version: whole }) },
   listAudit: { query: v.strictObject(pageQuery), answer: pageOf(answers.auditEntry) },
 } as const satisfies { readonly [K in OperationName]: Shape };
 

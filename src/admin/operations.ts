@@ -482,6 +482,14 @@ export const operations = {
     summary: "How many replicas shards need: no site goes while fewer would be left",
     change: true,
   },
+  upgradeCluster: {
+    method: "post",
+    path: "/cluster/upgrade",
+    role: "admin",
+    tag: "cluster",
+    summary: "Raise the cluster to the newest version of this release, for good",
+    change: true,
+  },
   listAudit: {
     method: "get",
     path: "/audit",

@@ -96,6 +96,8 @@ export interface ClusterPort {
   steer(verb: "evacuate" | "stay" | "forget", node: number): Promise<void>;
   move(node: number, address: string, zone: string | undefined): Promise<void>;
   setReplicas(count: number): Promise<void>;
+  /** Resolves with the version that is in force then. */
+  upgrade(): Promise<number>;
 }
 
 /** What there is once a node is ready. */

@@ -46,6 +46,7 @@ import {
 import { Controller } from "./controller.ts";
 import { type Roster, type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
+import { releaseVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import { Forwarder } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
@@ -54,6 +55,7 @@ import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
 import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
+import { checkVersion } from "./upgrade.ts";
 
 export type ClusterNodeSettings = {
   /** Held by the owner's lock. */
@@ -64,6 +66,8 @@ export type ClusterNodeSettings = {
   readonly founding: Founding | undefined;
   /** Members of one cluster are of one kind; undefined: nobody is told, and nobody asked. */
   readonly kind?: NodeKind;
+  /** Versions of a cluster that this node speaks. Default: all of this release. */
+  readonly versions?: Versions;
   /** A start is refused with a clock that is further off those of a majority. Default 10 s. */
   readonly clockOffMsMax?: number;
   /** Where the other members reach this node. */
@@ -124,11 +128,17 @@ export async function openClusterNode(
   components: ClusterNodeComponents,
 ): Promise<ClusterNode> {
   const closer = new Closer();
+  let outdated: Error | undefined;
+  const onFailure = (error: Error): void => {
+    if (isCodedError(error, "CLUSTER_RELEASE_TOO_OLD")) outdated = error;
+    components.onFailure(error);
+  };
   try {
-    return await openInto(closer, settings, components);
+    return await openInto(closer, settings, { ...components, onFailure });
   } catch (error) {
     await closer.close();
-    throw error;
+    // Whatever else has failed did so for this reason.
+    throw outdated ?? error;
   }
 }
 
@@ -138,7 +148,7 @@ async function openInto(
   components: ClusterNodeComponents,
 ): Promise<ClusterNode> {
   const { disk, kv, clock, random, logger, stop } = components;
-  const { dir } = settings;
+  const { dir, kind, versions = releaseVersions } = settings;
   const membership = await beMember(settings, components);
   const { identity, life, node, voters } = membership;
   // What an earlier start of this node opened or said is another's.
@@ -161,7 +171,7 @@ async function openInto(
     ),
   );
   const logs = new RaftLogs({ node, voters }, { clock, log, logger });
-  const machine = new RosterMachine();
+  const machine = new RosterMachine({ versions, logger, onOutdated: fail });
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
   const transport = createTransport(settings, components, { identity, life });
@@ -182,14 +192,13 @@ async function openInto(
   if (stop.aborted) leave();
 
   const group = await openRosterGroup(host, node, voters);
-  const { kind } = settings;
-  const roster = new RosterClient({ host, machine, group, clock, logger, kind });
+  const roster = new RosterClient({ host, machine, group, clock, logger, kind, versions });
   closer.defer(() => roster.close());
   const founding = foundCommand(settings, host.members());
   const controller = new Controller({ host, roster, clock, logger, founding });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
-  await takePart(settings, { roster, node }, components);
+  await takePart(settings, { roster, node, failure: () => failure }, components);
   components.onPhase?.("opening the store");
 
   await makeFolder(disk, joinPath(dir, "db"));
@@ -297,7 +306,7 @@ async function openRosterGroup(
 }
 
 function foundCommand(
-  { founding }: ClusterNodeSettings,
+  { founding, versions = releaseVersions }: ClusterNodeSettings,
   members: readonly Member[],
 ): (RosterCommand & { kind: "found" }) | undefined {
   if (founding === undefined) return undefined;
@@ -309,18 +318,26 @@ function foundCommand(
   });
   // Two members are no safer than one.
   const replicas = sites.length - (sites.length % 2 === 0 ? 1 : 0);
-  return { kind: "found", cluster: founding.cluster, replicas, sites };
+  return { kind: "found", cluster: founding.cluster, version: versions.max, replicas, sites };
 }
+
+type Taking = {
+  readonly roster: RosterClient;
+  readonly node: number;
+  /** What has ended the node meanwhile. */
+  readonly failure: () => Error | undefined;
+};
 
 /** Waits until the roster has this site, looks at the clock and at the others, and becomes active. */
 async function takePart(
   { clockOffMsMax = 10_000, kind }: ClusterNodeSettings,
-  { roster, node }: { readonly roster: RosterClient; readonly node: number },
+  { roster, node, failure }: Taking,
   { clock, stop, logger }: ClusterNodeComponents,
 ): Promise<void> {
   const evenUntilMs = clock.elapsedMs() + evenMs;
   for (;;) {
     if (stop.aborted) throw clusterErrors.stopped({});
+    if (failure() !== undefined) throw failure();
     const site = roster.roster.sites.get(node);
     if (site === undefined) {
       await sleep(clock, rosterWaitMs);
@@ -330,7 +347,9 @@ async function takePart(
     try {
       const offsets = await roster.clockOffsets();
       checkClock(offsets, clockOffMsMax);
-      const others = kind === undefined ? [] : await roster.kinds(offsets.map((each) => each.node));
+      const answering = offsets.map((each) => each.node);
+      await checkVersion(roster, answering);
+      const others = kind === undefined ? [] : await roster.kinds(answering);
       const found = oddOf(kind, others);
       if (found?.isEven && clock.elapsedMs() < evenUntilMs) {
         await sleep(clock, rosterWaitMs);

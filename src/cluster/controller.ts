@@ -110,7 +110,7 @@ export class Controller {
   async #govern(): Promise<void> {
     const { roster: client, founding, host } = this.#parts;
     if (client.roster.cluster === "") {
-      if (founding !== undefined) await client.change(founding);
+      if (founding !== undefined) await this.#found(founding);
       return;
     }
     const groups = host.status();
@@ -125,6 +125,14 @@ export class Controller {
       if (state !== "evacuating" || groups.some((group) => isIn(group, node))) continue;
       await client.change({ kind: "leave", node });
     }
+  }
+
+  /** At the newest version that all first members speak, of those that answer. */
+  async #found(founding: RosterCommand & { kind: "found" }): Promise<void> {
+    const { roster: client } = this.#parts;
+    const spoken = await client.spoken(founding.sites.map(({ node }) => node));
+    const version = Math.min(founding.version, ...[...spoken.values()].map(({ max }) => max));
+    await client.change({ ...founding, version });
   }
 
   /** One that joins is first told the roster, and becomes active by itself. */

@@ -57,6 +57,20 @@ export const clusterErrors = defineErrors({
     message: "this node {is}, and node {node}, {name}, of the cluster {cluster} {other}",
     help: "Members are of one kind: set cluster.storeOnly to true at all of them, or at none.",
   },
+  releaseOld: {
+    code: "CLUSTER_RELEASE_TOO_OLD",
+    kind: "invalid",
+    message:
+      "the cluster is at version {version}, and this release speaks {speaks}: start the release that the other nodes run",
+    help: "The version of a cluster is never lowered. The directory goes on under a release that speaks it.",
+  },
+  releaseNew: {
+    code: "CLUSTER_RELEASE_TOO_NEW",
+    kind: "invalid",
+    message:
+      "the cluster is at version {version}, and this release speaks {speaks}: raise it to {min} with an earlier release first",
+    help: "Run a release that speaks both at all nodes, say `flagstone cluster upgrade`, then start this one.",
+  },
   dirInUse: {
     code: "CLUSTER_DIR_IN_USE",
     kind: "invalid",

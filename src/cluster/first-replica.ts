@@ -22,6 +22,7 @@ import type { ClusterNodeComponents, ClusterNodeSettings } from "./cluster-node.
 import { noFence } from "./core/claims.ts";
 import type { Roster } from "./core/roster.ts";
 import { encodeRoster, rosterVersion } from "./core/roster-codec.ts";
+import { releaseVersions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import { isName, raftDirOf } from "./founding.ts";
 import { isMemberDir } from "./joining.ts";
@@ -155,6 +156,7 @@ async function prepareBeside(
   await (await MemberTable.open(disk, beside)).admit([{ ...site, removed: false }]);
   const roster: Roster = {
     cluster,
+    version: releaseVersions.max,
     replicas: 1,
     sites: new Map([[node, { ...site, addressNumber: 1, zone: "", state: "active" }]]),
     placements: new Map(),

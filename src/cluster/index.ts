@@ -15,6 +15,7 @@ export {
 export { defaultKeepSettings, type KeepSettings } from "./core/kept-log.ts";
 export * from "./core/roster.ts";
 export type { NodeKind } from "./core/roster-codec.ts";
+export { releaseVersions, type Versions, versionOf } from "./core/versions.ts";
 export { type ClusterCounters, clusterCounterHelp } from "./counters.ts";
 export { clusterErrors } from "./errors.ts";
 export {
@@ -39,3 +40,4 @@ export { type MemberSurvey, recoverMember, surveyMember } from "./recovery.ts";
 export { type CopySettings, defaultCopySettings } from "./remote-copy.ts";
 export { RosterClient } from "./roster-client.ts";
 export { rosterGroup } from "./roster-machine.ts";
+export { raiseVersion, versionRefusal } from "./upgrade.ts";

@@ -19,7 +19,9 @@ import {
   type RosterNote,
   rosterVersion,
 } from "./core/roster-codec.ts";
+import type { Spoken, Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
+import { ReadRounds } from "./read-rounds.ts";
 import { type RosterMachine, rosterGroup } from "./roster-machine.ts";
 
 export type RosterClientParts = {
@@ -30,6 +32,7 @@ export type RosterClientParts = {
   readonly logger: Logger;
   /** What this node is, for others who ask. */
   readonly kind: NodeKind | undefined;
+  readonly versions: Versions;
 };
 
 export type MemberKind = { readonly node: number; readonly kind: NodeKind };
@@ -44,15 +47,23 @@ const patienceMs = 15_000;
 /** Commands of others under way here; more are dropped, and come again. */
 const asksMax = 64;
 
+function unreached(): Error {
+  return clusterErrors.rosterUnreached({ waitedMs: patienceMs });
+}
+
 export class RosterClient {
   readonly #parts: RosterClientParts;
   readonly #waiting = new Map<number, (note: RosterNote) => void>();
+  readonly #reads: ReadRounds;
   #asks = 0;
   #nextId: number;
   #isClosed = false;
 
   constructor(parts: RosterClientParts) {
     this.#parts = parts;
+    const { clock, group } = parts;
+    const read = async () => group.read();
+    this.#reads = new ReadRounds({ clock, read, late: unreached, waitMs: patienceMs });
     // Answers to an earlier start of this node are not taken for those to this one.
     this.#nextId = Math.floor(parts.clock.wallUs() / 1_000) * 1_000;
     parts.machine.onTold = (from, data) => this.#onTold(from, data);
@@ -61,6 +72,11 @@ export class RosterClient {
   /** As applied here. */
   get roster(): Roster {
     return this.#parts.machine.roster;
+  }
+
+  /** Of this release. */
+  get versions(): Versions {
+    return this.#parts.versions;
   }
 
   get group(): Group {
@@ -107,6 +123,26 @@ export class RosterClient {
     return answers.filter((answer) => answer !== undefined);
   }
 
+  /** What those nodes speak, as far as they answer within a second; this one may be among them. */
+  async spoken(nodes: readonly number[]): Promise<Map<number, Spoken>> {
+    const found = new Map<number, Spoken>();
+    const ask = async (node: number): Promise<void> => {
+      const said = node === this.group.node ? this.#spoken : await this.#askSpoken(node);
+      if (said !== undefined) found.set(node, said);
+    };
+    await Promise.all(nodes.map(ask));
+    return found;
+  }
+
+  /** Resolves when all that was committed before is applied here. @throws CLUSTER_ROSTER_UNREACHED. */
+  async catchUp(): Promise<void> {
+    try {
+      await this.#reads.join();
+    } catch (error) {
+      throw isCodedError(error) && error.kind === "retry" ? unreached() : error;
+    }
+  }
+
   close(): void {
     this.#isClosed = true;
     this.#parts.machine.onTold = undefined;
@@ -120,7 +156,7 @@ export class RosterClient {
       if (result !== undefined) return result;
       await sleep(clock, retryMs);
     }
-    throw clusterErrors.rosterUnreached({ waitedMs: patienceMs });
+    throw unreached();
   }
 
   /** Undefined when nobody took it, or nobody answered. */
@@ -159,6 +195,15 @@ export class RosterClient {
     return { node, kind: note.what };
   }
 
+  get #spoken(): Spoken {
+    return { ...this.versions, inForce: this.roster.version };
+  }
+
+  async #askSpoken(node: number): Promise<Spoken | undefined> {
+    const note = await this.#exchange(node, (id) => ({ kind: "speaks", id, spoken: undefined }));
+    return note?.kind === "speaks" ? note.spoken : undefined;
+  }
+
   async #exchange(to: number, noteOf: (id: number) => RosterNote): Promise<RosterNote | undefined> {
     const { host, clock } = this.#parts;
     const id = ++this.#nextId;
@@ -185,6 +230,8 @@ export class RosterClient {
       const { id } = note;
       if (kind === undefined) return; // an answer would be a question
       host.tell(rosterGroup, from, encodeRosterNote({ kind: "serves", id, what: kind }));
+    } else if (note.kind === "speaks" && note.spoken === undefined) {
+      host.tell(rosterGroup, from, encodeRosterNote({ ...note, spoken: this.#spoken }));
     } else this.#waiting.get(note.id)?.(note);
   }
 

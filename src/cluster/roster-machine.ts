@@ -1,13 +1,21 @@
 // The roster as the machine of a Raft group of its own, in memory: snapshots hold all of it.
 //
 // Keeps: a site is known to this node's host, durably, before anybody can name it as the member of a
-// group; one that left is taken for nobody from the entry on that says so.
+// group; one that left is taken for nobody from the entry on that says so; nothing is applied from
+// an entry on that puts a version in force which this release does not speak.
 
-import type { ListenAddress } from "../base/index.ts";
+import type { ListenAddress, Logger } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";
 import { isChannelNote } from "./core/channel-codec.ts";
 import { applyCommand, emptyRoster, type Roster, type RosterAnswer } from "./core/roster.ts";
-import { decodeCommand, decodeRoster, encodeRoster, rosterVersion } from "./core/roster-codec.ts";
+import {
+  decodeCommand,
+  decodeRoster,
+  encodeRoster,
+  rosterVersion,
+  versionOfRoster,
+} from "./core/roster-codec.ts";
+import { formatVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 
 /** The number of the group: shards of the store begin at 1. */
@@ -15,6 +23,14 @@ export const rosterGroup = 0;
 
 /** The table of members of this node's host. */
 export type MemberPort = Pick<RaftHost, "members" | "admit" | "forget">;
+
+export type RosterMachineParts = {
+  /** Of this release. */
+  readonly versions: Versions;
+  readonly logger: Logger;
+  /** The cluster has gone on to a version that this release does not speak: the node ends. */
+  readonly onOutdated: (error: Error) => void;
+};
 
 export class RosterMachine implements StateMachine {
   readonly version = rosterVersion;
@@ -24,7 +40,12 @@ export class RosterMachine implements StateMachine {
   onTold: ((from: number, data: Uint8Array) => void) | undefined;
   /** Takes what else they say: every member is one of this group. */
   onChannel: ((from: number, data: Uint8Array) => void) | undefined;
+  readonly #parts: RosterMachineParts;
   #members: MemberPort | undefined;
+
+  constructor(parts: RosterMachineParts) {
+    this.#parts = parts;
+  }
 
   /** Once, before the group is opened. */
   attach(members: MemberPort): void {
@@ -37,6 +58,11 @@ export class RosterMachine implements StateMachine {
       const command = decodeCommand(data);
       if (command === undefined) throw clusterErrors.rosterCorrupt({ index });
       const { roster, answer } = applyCommand(this.roster, command);
+      const { version } = roster;
+      if (version !== this.roster.version) {
+        this.#checkSpoken(version);
+        this.#parts.logger.info("cluster.version_in_force", { version, index });
+      }
       if (roster !== this.roster) await this.#take(roster);
       answers.push(answer);
     }
@@ -51,6 +77,7 @@ export class RosterMachine implements StateMachine {
     const parts: Uint8Array[] = [];
     for await (const piece of pieces) parts.push(Uint8Array.from(piece));
     const bytes = Buffer.concat(parts);
+    this.#checkSpoken(versionOfRoster(bytes));
     // The snapshot with which a group begins is empty.
     const roster = bytes.length === 0 ? emptyRoster : decodeRoster(bytes);
     if (roster === undefined) throw clusterErrors.rosterCorrupt({ index: meta.index });
@@ -60,6 +87,14 @@ export class RosterMachine implements StateMachine {
   told(from: number, data: Uint8Array): void {
     if (isChannelNote(data)) this.onChannel?.(from, data);
     else this.onTold?.(from, data);
+  }
+
+  #checkSpoken(version: number): void {
+    const { versions, onOutdated } = this.#parts;
+    if (version <= versions.max) return;
+    const error = clusterErrors.releaseOld({ speaks: formatVersions(versions), version });
+    onOutdated(error);
+    throw error;
   }
 
   async #take(roster: Roster): Promise<void> {

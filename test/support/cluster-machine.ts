@@ -19,6 +19,7 @@ import {
   type NodeKind,
   openClusterNode,
   prepareSite,
+  releaseVersions,
 } from "../../src/cluster/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
@@ -54,6 +55,8 @@ export class ClusterMachine {
   /** Of its configuration, at its next start. */
   kind: NodeKind | undefined;
   founding: Founding | undefined;
+  /** Of the release of its next start. */
+  versions = releaseVersions;
   readonly #world: ClusterWorld;
   #process: SimProcessClock | undefined;
   #lives = 0;
@@ -94,6 +97,7 @@ export class ClusterMachine {
       {
         ...{ dir: "data", name: this.name, raft: quickRaft },
         founding: this.founding,
+        versions: this.versions,
         ...(kind === undefined ? {} : { kind }),
         listen: { host: this.name, port },
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },

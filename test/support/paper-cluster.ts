@@ -11,6 +11,7 @@ export function paperCluster(note: Note): ClusterPort {
   return {
     look: async () => ({
       ...{ name: "plant", clusterId: "ab".repeat(16), node: 1, replicas: 3, hasMajority: true },
+      version: 2,
       sites: [1, 2, 3].map((node) => {
         return { ...site, node, name: `n${node}`, address: `n${node}:7400`, answers: node < 3 };
       }),
@@ -24,6 +25,7 @@ export function paperCluster(note: Note): ClusterPort {
     join: note("cluster.join", async () => ({ node: 4, members: [] })) as ClusterPort["join"],
     steer: note("cluster.steer", done) as ClusterPort["steer"],
     move: note("cluster.move", done) as ClusterPort["move"],
+    upgrade: note("cluster.upgrade", async () => 2) as ClusterPort["upgrade"],
     setReplicas: note("cluster.setReplicas", done) as ClusterPort["setReplicas"],
   };
 }

@@ -406,6 +406,9 @@ const site = v.object({
   state: v.picklist(["joining", "active", "evacuating", "left"]),
   answers: v.pipe(flag, v.description("it answered within a second; this node does")),
   aheadMs: v.optional(v.pipe(v.number(), v.description("its clock, against this node's"))),
+  speaks: v.optional(
+    v.pipe(v.object({ min: whole, max: whole }), v.description("versions, of its release")),
+  ),
   leads: v.pipe(whole, v.description("groups it leads, as far as this node knows")),
   clients: v.optional(v.pipe(whole, v.description("connections that it serves"))),
   takesClients: v.optional(v.pipe(flag, v.description("false: it sends them elsewhere"))),
@@ -426,6 +429,7 @@ export const cluster = v.object({
   name: text,
   clusterId: text,
   node: v.pipe(whole, v.description("the one that answers")),
+  version: v.pipe(whole, v.description("in force: what nodes may write and say to each other")),
   replicas: v.pipe(whole, v.description("that shards need")),
   hasMajority: v.pipe(flag, v.description("every group here has a leader")),
   sites: v.array(site),

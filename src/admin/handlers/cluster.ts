@@ -5,7 +5,7 @@ import type { Handlers, Running } from "../handler-types.ts";
 import type { ClusterPort } from "../ports.ts";
 
 export type ClusterHandlers = Handlers<
-  "getCluster" | "joinCluster" | "steerSite" | "moveSite" | "setReplicas"
+  "getCluster" | "joinCluster" | "steerSite" | "moveSite" | "setReplicas" | "upgradeCluster"
 >;
 
 export function clusterHandlers(running: Running): ClusterHandlers {
@@ -25,6 +25,7 @@ export function clusterHandlers(running: Running): ClusterHandlers {
       await cluster().move(node, address, zone);
       return { done: true };
     },
+    upgradeCluster: async () => ({ version: await cluster().upgrade() }),
     setReplicas: async ({ body: { count } }) => {
       await cluster().setReplicas(count);
       return { done: true };

@@ -27,6 +27,7 @@ const siteColumns: readonly Column<Site>[] = [
   { head: "CLOCK", cell: (row) => (row.aheadMs === undefined ? undefined : `${row.aheadMs} ms`) },
   { head: "LEADS", cell: (row) => row.leads, isRight: true },
   { head: "CLIENTS", cell: (row) => clientsOf(row), isRight: true },
+  { head: "SPEAKS", cell: ({ speaks }) => speaks && `${speaks.min}-${speaks.max}` },
 ];
 
 /** Those that it sends elsewhere are marked. */
@@ -80,10 +81,11 @@ function isSettled({ sites, groups, hasMajority }: View): boolean {
 }
 
 function statusText(view: View): string {
-  const { name, node, replicas, hasMajority, sites, groups } = view;
+  const { name, node, version, replicas, hasMajority, sites, groups } = view;
   const facts = factsOf([
     ["cluster", name],
     ["asked", `node ${node}`],
+    ["version", version],
     ["replicas", replicas],
     ["majority", hasMajority ? "yes" : "NO: what has no leader acks nothing"],
   ]);
@@ -247,9 +249,19 @@ const replicas = askCommand({
   },
 });
 
+const upgrade = askCommand({
+  name: "upgrade",
+  summary: "raise the version of the cluster when all nodes run the new release; for good",
+  examples: ["cluster upgrade", "cluster upgrade -o json"],
+  show: async ({ admin }) => {
+    const value = await admin.upgradeCluster();
+    return { value, table: () => `the cluster is at version ${value.version}\n` };
+  },
+});
+
 export const cluster: CommandFamily = {
   name: "cluster",
   summary: "sites of a cluster: form, join, look, let go",
-  commands: [status, init, join, leave, evacuate, stay, forget, move, replicas, recover],
+  commands: [status, init, join, leave, evacuate, stay, forget, move, replicas, upgrade, recover],
   hasDefault: true,
 };

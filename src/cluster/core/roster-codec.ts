@@ -4,17 +4,20 @@
 import { ByteReader, ByteWriter, isCodedError, type ListenAddress } from "../../base/index.ts";
 import type { NewSite, Roster, RosterAnswer, RosterCommand, Site, SiteState } from "./roster.ts";
 import { placementsMax, replicasMax, sitesMax } from "./roster.ts";
+import type { Spoken } from "./versions.ts";
 
+/** Of the layout of commands, and of the group's entries and snapshots as Raft sees them. */
 export const rosterVersion = 1;
 
 const kinds: readonly RosterCommand["kind"][] = [
   ...(["found", "join", "moved", "replicas", "place", "unplace"] as const),
-  ...(["activate", "evacuate", "stay", "leave", "forget"] as const),
+  ...(["activate", "evacuate", "stay", "leave", "forget", "raise"] as const),
 ];
 const states: readonly SiteState[] = ["joining", "active", "evacuating", "left"];
 
 export function encodeCommand(command: RosterCommand): Buffer {
-  const writer = new ByteWriter().u8(rosterVersion).u8(kinds.indexOf(command.kind));
+  const first = command.kind === "found" ? command.version : rosterVersion;
+  const writer = new ByteWriter().u8(first).u8(kinds.indexOf(command.kind));
   switch (command.kind) {
     case "found":
       writer.string(command.cluster).varint(command.replicas).varint(command.sites.length);
@@ -26,6 +29,9 @@ export function encodeCommand(command: RosterCommand): Buffer {
     case "moved":
       writeAddress(writer.varint(command.node), command.address);
       writer.string(command.zone);
+      break;
+    case "raise":
+      writeNumbers(writer.u8(command.version), command.nodes);
       break;
     case "replicas":
       writer.varint(command.count);
@@ -45,14 +51,18 @@ export function encodeCommand(command: RosterCommand): Buffer {
 /** Undefined when the bytes are no command that this release knows. */
 export function decodeCommand(bytes: Uint8Array): RosterCommand | undefined {
   return whole(bytes, (reader) => {
-    if (reader.u8() !== rosterVersion) return undefined;
-    return readCommand(reader, kinds[reader.u8()]);
+    const [version, kind] = [reader.u8(), kinds[reader.u8()]];
+    if (kind === "found") return version === 0 ? undefined : readFound(reader, version);
+    return version === rosterVersion ? readCommand(reader, kind) : undefined;
   });
 }
 
 /** The whole state, in the order of numbers. */
-export function encodeRoster({ cluster, replicas, sites, placements }: Roster): Buffer {
-  const writer = new ByteWriter(1_024).u8(rosterVersion).string(cluster).varint(replicas);
+export function encodeRoster({ cluster, version, replicas, sites, placements }: Roster): Buffer {
+  const writer = new ByteWriter(1_024)
+    .u8(Math.max(version, rosterVersion))
+    .string(cluster)
+    .varint(replicas);
   writer.varint(sites.size);
   for (const site of [...sites.values()].sort((one, other) => one.node - other.node)) {
     writer.varint(site.node).u8(states.indexOf(site.state)).varint(site.addressNumber);
@@ -65,9 +75,16 @@ export function encodeRoster({ cluster, replicas, sites, placements }: Roster): 
   return writer.finish();
 }
 
+/** What a release must speak to read the rest of an encoded roster. */
+export function versionOfRoster(bytes: Uint8Array): number {
+  return bytes[0] ?? 0;
+}
+
+/** REQUIRES: this release speaks `versionOfRoster`. */
 export function decodeRoster(bytes: Uint8Array): Roster | undefined {
   return whole(bytes, (reader) => {
-    if (reader.u8() !== rosterVersion) return undefined;
+    const first = reader.u8();
+    if (first === 0) return undefined;
     const [cluster, replicas] = [reader.string(), reader.varint()];
     const sites = readList(reader, sitesMax, (): Site => {
       const node = reader.varint();
@@ -79,7 +96,8 @@ export function decodeRoster(bytes: Uint8Array): Roster | undefined {
       return [shard, readList(reader, replicasMax, () => reader.varint())];
     });
     const byNode = new Map(sites.map((site) => [site.node, site]));
-    return { cluster, replicas, sites: byNode, placements: new Map(placements) };
+    const version = cluster === "" ? 0 : first;
+    return { cluster, version, replicas, sites: byNode, placements: new Map(placements) };
   });
 }
 
@@ -87,12 +105,14 @@ export function decodeRoster(bytes: Uint8Array): Roster | undefined {
 export type NodeKind = "mqtt" | "store";
 const nodeKinds: readonly (NodeKind | undefined)[] = [undefined, "mqtt", "store"];
 
-/** What nodes say to each other: a command for the leader, its answer, the time, and their kind. */
+/** What nodes say to each other: a command for the leader, its answer, the time, kind and versions. */
 export type RosterNote =
   /** 0 asks for it. */
   | { readonly kind: "clock"; readonly id: number; readonly wallUs: number }
   /** Undefined asks for it. */
   | { readonly kind: "serves"; readonly id: number; readonly what: NodeKind | undefined }
+  /** Undefined asks for it. */
+  | { readonly kind: "speaks"; readonly id: number; readonly spoken: Spoken | undefined }
   | { readonly kind: "ask"; readonly id: number; readonly command: RosterCommand }
   | { readonly kind: "answer"; readonly id: number; readonly answer: RosterAnswer };
 
@@ -106,6 +126,10 @@ export function encodeRosterNote(note: RosterNote): Buffer {
   }
   if (note.kind === "serves") {
     return new ByteWriter().u8(5).varint(note.id).u8(nodeKinds.indexOf(note.what)).finish();
+  }
+  if (note.kind === "speaks") {
+    const { min = 0, max = 0, inForce = 0 } = note.spoken ?? {};
+    return new ByteWriter().u8(6).varint(note.id).u8(min).u8(max).u8(inForce).finish();
   }
   const { answer, id } = note;
   const writer = new ByteWriter().u8(answer.ok ? 2 : 3).varint(id);
@@ -122,6 +146,7 @@ export function decodeRosterNote(bytes: Uint8Array): RosterNote | undefined {
     }
     if (kind === 4) return { kind: "clock", id, wallUs: reader.varint() };
     if (kind === 5) return { kind: "serves", id, what: nodeKinds[reader.u8()] };
+    if (kind === 6) return { kind: "speaks", id, spoken: readSpoken(reader) };
     if (kind === 3) return { kind: "answer", id, answer: { ok: false, reason: reader.string() } };
     if (kind !== 2) return undefined;
     const node = reader.varint();
@@ -129,19 +154,29 @@ export function decodeRosterNote(bytes: Uint8Array): RosterNote | undefined {
   });
 }
 
+function readSpoken(reader: ByteReader): Spoken | undefined {
+  const [min, max, inForce] = [reader.u8(), reader.u8(), reader.u8()];
+  return max === 0 ? undefined : { min, max, inForce };
+}
+
+function readFound(reader: ByteReader, version: number): RosterCommand {
+  const [cluster, replicas] = [reader.string(), reader.varint()];
+  const sites = readList(reader, sitesMax, () => {
+    return { node: reader.varint(), ...readSite(reader) };
+  });
+  return { kind: "found", cluster, version, replicas, sites };
+}
+
 function readCommand(
   reader: ByteReader,
-  kind: RosterCommand["kind"] | undefined,
+  kind: Exclude<RosterCommand["kind"], "found"> | undefined,
 ): RosterCommand | undefined {
   switch (kind) {
     case undefined:
       return undefined;
-    case "found": {
-      const [cluster, replicas] = [reader.string(), reader.varint()];
-      const sites = readList(reader, sitesMax, () => {
-        return { node: reader.varint(), ...readSite(reader) };
-      });
-      return { kind, cluster, replicas, sites };
+    case "raise": {
+      const version = reader.u8();
+      return { kind, version, nodes: readList(reader, sitesMax, () => reader.varint()) };
     }
     case "join":
       return { kind, site: readSite(reader) };

@@ -32,6 +32,8 @@ export type Site = {
 export type Roster = {
   /** Its name; "" before it is founded. */
   readonly cluster: string;
+  /** What nodes may write and say to each other; it only grows. 0 before it is founded. */
+  readonly version: number;
   /** Replicas that each shard needs. */
   readonly replicas: number;
   readonly sites: ReadonlyMap<NodeId, Site>;
@@ -41,6 +43,7 @@ export type Roster = {
 
 export const emptyRoster: Roster = {
   cluster: "",
+  version: 0,
   replicas: 0,
   sites: new Map(),
   placements: new Map(),
@@ -52,6 +55,7 @@ export type RosterCommand =
   | {
       readonly kind: "found";
       readonly cluster: string;
+      readonly version: number;
       readonly replicas: number;
       readonly sites: ReadonlyArray<NewSite & Pick<Site, "node">>;
     }
@@ -63,6 +67,8 @@ export type RosterCommand =
       readonly address: ListenAddress;
       readonly zone: string;
     }
+  /** `nodes` have said that they speak it. */
+  | { readonly kind: "raise"; readonly version: number; readonly nodes: readonly NodeId[] }
   | { readonly kind: "replicas"; readonly count: number }
   | { readonly kind: "place"; readonly shard: number; readonly nodes: readonly NodeId[] }
   | { readonly kind: "unplace"; readonly shard: number };
@@ -88,6 +94,8 @@ export function applyCommand(roster: Roster, command: RosterCommand): RosterStep
       return join(roster, command.site);
     case "moved":
       return moved(roster, command);
+    case "raise":
+      return raise(roster, command);
     case "replicas":
       return setReplicas(roster, command.count);
     case "place":
@@ -118,7 +126,7 @@ export function shardsOn({ placements }: Roster, node: NodeId): number[] {
 }
 
 function found(roster: Roster, command: RosterCommand & { kind: "found" }): RosterStep {
-  const { cluster, replicas } = command;
+  const { cluster, version, replicas } = command;
   if (roster.cluster === cluster) return done(roster);
   if (roster.cluster !== "") {
     return refused(roster, `this is the cluster ${roster.cluster}, not ${cluster}`);
@@ -127,7 +135,7 @@ function found(roster: Roster, command: RosterCommand & { kind: "found" }): Rost
   const fault = replicasFault(replicas, sites.length);
   if (fault !== undefined) return refused(roster, fault);
   const byNode = new Map(sites.map((site) => [site.node, site]));
-  return done({ ...roster, cluster, replicas, sites: byNode });
+  return done({ ...roster, cluster, version, replicas, sites: byNode });
 }
 
 function join(roster: Roster, wanted: NewSite): RosterStep {
@@ -174,6 +182,15 @@ function moved(
   if (typeof site === "string") return refused(roster, site);
   const addressNumber = site.addressNumber + 1;
   return done(withSite(roster, { ...site, address, addressNumber, zone }));
+}
+
+function raise(roster: Roster, { version, nodes }: RosterCommand & { kind: "raise" }): RosterStep {
+  if (version <= roster.version) return done(roster);
+  for (const { node, name, state } of roster.sites.values()) {
+    if (state === "left" || nodes.includes(node)) continue;
+    return refused(roster, `node ${node}, ${name}, has joined meanwhile: start it, and ask again`);
+  }
+  return done({ ...roster, version });
 }
 
 function setReplicas(roster: Roster, count: number): RosterStep {

@@ -7,7 +7,10 @@ import {
   kindMixed,
   membersOf,
   type NodeKind,
+  raiseVersion,
   rosterGroup,
+  versionOf,
+  versionRefusal,
 } from "../../cluster/index.ts";
 import { parseHostPort } from "../config/cluster-rules.ts";
 import { nodeErrors } from "../errors.ts";
@@ -18,6 +21,9 @@ type Shown = {
   readonly clients: (() => Promise<ReadonlyMap<number, ClientPlace>>) | undefined;
 };
 
+/** Of a site that does not say what it speaks. */
+const unsaid = { min: versionOf.first, max: versionOf.first };
+
 export function clusterPort(member: ClusterNode, { kind, clients }: Shown): ClusterPort {
   const { roster, node } = member;
   return {
@@ -26,8 +32,11 @@ export function clusterPort(member: ClusterNode, { kind, clients }: Shown): Clus
       return { ...view, sites: view.sites.map((site) => ({ ...site, ...shown(places, site) })) };
     },
     join: async (site) => {
-      const { address, kind: asked = kind, ...rest } = site;
+      const { address, kind: asked = kind, speaks = unsaid, ...rest } = site;
       if (asked !== kind) throw kindMixed(asked, roster.roster, node);
+      await roster.catchUp();
+      const refusal = versionRefusal(speaks, roster.roster.version);
+      if (refusal !== undefined) throw refusal;
       await roster.change({ kind: "join", site: { ...rest, address: addressOf(address) } });
       return joined(member, site.siteId);
     },
@@ -39,6 +48,7 @@ export function clusterPort(member: ClusterNode, { kind, clients }: Shown): Clus
       const to = addressOf(address);
       await roster.change({ kind: "moved", node, address: to, zone: zone ?? known });
     },
+    upgrade: () => raiseVersion(roster),
     setReplicas: async (count) => {
       await roster.change({ kind: "replicas", count });
     },
@@ -61,7 +71,8 @@ function addressOf(text: string): ListenAddress {
 async function look(member: ClusterNode): Promise<ClusterView> {
   const { roster, host, store, identity, node } = member;
   const heard = new Map((await roster.heard()).map((each) => [each.node, each.aheadMs]));
-  const { cluster, replicas, sites } = roster.roster;
+  const spoken = await roster.spoken([node, ...heard.keys()]);
+  const { cluster, version, replicas, sites } = roster.roster;
   const status = host.status();
   const databases = new Map(
     store.operator.shards().map(({ number, database }) => [number, database]),
@@ -70,10 +81,12 @@ async function look(member: ClusterNode): Promise<ClusterView> {
     name: cluster,
     clusterId: identity.clusterId,
     node,
+    version,
     replicas,
     hasMajority: status.every(({ leader }) => leader !== 0),
     sites: [...sites.values()].map((site) => {
       const aheadMs = heard.get(site.node);
+      const said = spoken.get(site.node);
       return {
         node: site.node,
         name: site.name,
@@ -82,6 +95,7 @@ async function look(member: ClusterNode): Promise<ClusterView> {
         address: formatAddress(site.address),
         answers: site.node === node || aheadMs !== undefined,
         ...(aheadMs === undefined ? {} : { aheadMs: -Math.round(aheadMs) }),
+        ...(said === undefined ? {} : { speaks: { min: said.min, max: said.max } }),
         leads: status.filter(({ leader }) => leader === site.node).length,
       };
     }),

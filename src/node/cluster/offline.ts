@@ -12,7 +12,9 @@ import {
   type NodeKind,
   prepareSite,
   recoverMember as recoverDirectory,
+  releaseVersions,
   surveyMember as surveyDirectory,
+  type Versions,
 } from "../../cluster/index.ts";
 import type { Components } from "../assemble.ts";
 import { parseHostPort } from "../config/cluster-rules.ts";
@@ -57,13 +59,14 @@ export type Applicant = {
   readonly address: string;
   readonly zone: string;
   readonly kind: NodeKind;
+  readonly speaks: Versions;
 };
 
 /** A member takes the site in, and says whom the cluster has. */
 export type Welcome = (applicant: Applicant) => Promise<{
   readonly node: number;
   readonly members: ReadonlyArray<
-    Omit<Applicant, "zone" | "kind"> & { node: number; removed: boolean }
+    Omit<Applicant, "zone" | "kind" | "speaks"> & { node: number; removed: boolean }
   >;
 }>;
 
@@ -92,6 +95,7 @@ export async function joinCluster(
       address,
       zone,
       kind: kindOf(settings),
+      speaks: releaseVersions,
     });
     if (await isMemberDir(disk, dir)) return node;
     await becomeMember(

@@ -70,6 +70,7 @@ const good: Readonly<Record<OperationName, { path: string; body?: unknown }>> = 
   joinCluster: { path: "/cluster/sites", body: { ...ids, name: "n4", address: "n4:7400" } },
   steerSite: { path: "/cluster/sites/3/evacuate" },
   moveSite: { path: "/cluster/sites/3/address", body: { address: "n3:7400", zone: "b" } },
+  upgradeCluster: { path: "/cluster/upgrade" },
   setReplicas: { path: "/cluster/replicas", body: { count: 3 } },
   listAudit: { path: "/audit" },
 };

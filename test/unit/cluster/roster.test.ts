@@ -29,6 +29,7 @@ const siteOf = (number: number, over: Partial<NewSite> = {}): NewSite => ({
 const founding: RosterCommand = {
   kind: "found",
   cluster: "plant",
+  version: 1,
   replicas: 3,
   sites: [1, 2, 3].map((node) => ({ node, ...siteOf(node) })),
 };
@@ -53,6 +54,17 @@ describe("the roster", () => {
     expect(other.told).toBe("this is the cluster plant, not other");
     expect(run([{ ...founding, replicas: 5 }]).told).toContain("join more first");
     expect(run([{ ...founding, replicas: 2 }]).told).toContain("an even one more saves nothing");
+  });
+
+  test("the version is raised only with the word of every site, and never lowered", () => {
+    const raise: RosterCommand = { kind: "raise", version: 2, nodes: [1, 2, 3] };
+    expect(encodeCommand(raise).toString("hex")).toBe("010b0203010203");
+    expect(decodeCommand(encodeCommand(raise))).toEqual(raise);
+    const late = run([raise], joined);
+    expect(late.told).toBe("node 4, n4, has joined meanwhile: start it, and ask again");
+    expect(late.roster.version).toBe(1);
+    const { roster } = run([{ kind: "forget", node: 4 }, raise, { ...raise, version: 1 }], joined);
+    expect(decodeRoster(encodeRoster(roster))?.version).toBe(2);
   });
 
   test("a site that asks again to join is answered as before", () => {

@@ -1,0 +1,24 @@
+// The version of a cluster says what its nodes may write and say to each other; a release speaks a
+// range of them (docs/decisions/097-cluster-versions.md).
+
+/** Both included. */
+export type Versions = { readonly min: number; readonly max: number };
+
+/** The version that each behaviour begins with. */
+export const versionOf = {
+  first: 1,
+  /** Databases are made, altered and dropped while the cluster runs. */
+  changingDatabases: 2,
+} as const;
+
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.changingDatabases };
+
+/** What a node says when it is asked. */
+export type Spoken = Versions & {
+  /** As applied there; 0 before it knows of a roster. */
+  readonly inForce: number;
+};
+
+export function formatVersions({ min, max }: Versions): string {
+  return min === max ? `version ${min}` : `versions ${min} to ${max}`;
+}

@@ -1,0 +1,64 @@
+// Three simulated store nodes that form a cluster, for tests that go step by step.
+
+import type { SimClock } from "../../src/base/index.ts";
+import type { ClusterNode } from "../../src/cluster/index.ts";
+import { StoreReader } from "../../src/contracts/store-reader.ts";
+import { ClusterMachine, ClusterWorld } from "./cluster-machine.ts";
+import { appendRequest } from "./store-calls.ts";
+
+const limitMs = 60_000;
+
+export function nodeOf({ node, name, failure }: ClusterMachine): ClusterNode {
+  if (node === undefined) throw failure ?? new Error(`${name} is not open`);
+  return node;
+}
+
+export class ClusterThree {
+  readonly world: ClusterWorld;
+  readonly clock: SimClock;
+  readonly a: ClusterMachine;
+  readonly b: ClusterMachine;
+  readonly c: ClusterMachine;
+  /** Those that shall run. */
+  machines: ClusterMachine[];
+
+  constructor(seed: string) {
+    this.world = new ClusterWorld(seed, ["a", "b", "c"]);
+    this.clock = this.world.clock;
+    this.a = new ClusterMachine("a", this.world);
+    this.b = new ClusterMachine("b", this.world);
+    this.c = new ClusterMachine("c", this.world);
+    this.machines = [this.a, this.b, this.c];
+  }
+
+  /** Starts those that are down; resolves when all are open, and have had time to connect. */
+  async start(): Promise<void> {
+    for (const each of this.machines) if (!each.isUp) each.start();
+    await this.until(() => this.machines.every(({ node }) => node !== undefined));
+    await this.clock.advance(2_000);
+  }
+
+  /** @throws what has ended a node meanwhile. */
+  async until(isDone: () => boolean): Promise<void> {
+    const failure = () => this.machines.find((each) => each.isUp && each.failure)?.failure;
+    await this.clock.runUntil(() => failure() !== undefined || isDone(), limitMs);
+    if (failure() !== undefined) throw failure();
+  }
+
+  append(machine: ClusterMachine, topic: string, value: string): Promise<void> {
+    const request = appendRequest(topic, value, { publisher: value });
+    const acked = new Promise<void>((resolve, reject) => {
+      nodeOf(machine).store.append(request, (error) => (error ? reject(error) : resolve()));
+    });
+    return this.clock.complete(acked, limitMs);
+  }
+
+  /** All that the shards which are open there hold behind their barriers, sorted. */
+  async values(machine: ClusterMachine): Promise<string[]> {
+    const { store } = nodeOf(machine);
+    await this.clock.complete(Promise.all(store.logShards.map((shard) => store.barrier(shard))));
+    const reader = new StoreReader(store, ["#"]);
+    await this.clock.complete(reader.atTail());
+    return reader.received.map(({ value }) => value).sort();
+  }
+}
