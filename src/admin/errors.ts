@@ -118,12 +118,6 @@ export const adminErrors = defineErrors({
     message: "{what}: this is a store node of a cluster (cluster.storeOnly), which serves no MQTT",
     help: "Clients, sessions, subscriptions, retained messages, users and rules are of nodes that serve MQTT.",
   },
-  databasesFixed: {
-    code: "ADMIN_DATABASES_FIXED",
-    kind: "invalid",
-    message: "{what} on a cluster in this release",
-    help: "Name them in the configuration (`databases`) of all first members before they form the cluster.",
-  },
   notClustered: {
     code: "ADMIN_NOT_CLUSTERED",
     kind: "invalid",

@@ -113,8 +113,6 @@ export type RunningParts = {
   readonly access: AccessControl;
   /** Of a member of a cluster; what such a node does not serve throws ADMIN_NOT_SERVED. */
   readonly cluster?: ClusterPort;
-  /** Databases neither come nor go: other members would know of it at their next start only. */
-  readonly areDatabasesFixed?: boolean;
   /** Resolves when the message is durable, where that is asked for. */
   publish(message: OutgoingMessage): Promise<void>;
 };

@@ -44,6 +44,7 @@ import {
   storeSettingsDefault,
 } from "../store/index.ts";
 import { Controller } from "./controller.ts";
+import type { KeepSettings } from "./core/kept-log.ts";
 import { type Roster, type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
 import { releaseVersions, type Versions } from "./core/versions.ts";
@@ -55,6 +56,7 @@ import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
 import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
+import { ShardGroups } from "./shard-groups.ts";
 import { checkVersion } from "./upgrade.ts";
 
 export type ClusterNodeSettings = {
@@ -73,6 +75,8 @@ export type ClusterNodeSettings = {
   /** Where the other members reach this node. */
   readonly listen: ListenAddress;
   readonly raft: HostSettings;
+  /** Log that is kept for members that are away. */
+  readonly keep?: KeepSettings | undefined;
   readonly log: LogSettings;
   readonly store: Partial<Omit<StoreSettings, "dir" | "quarantineDir">>;
 };
@@ -170,7 +174,7 @@ async function openInto(
       joinPath(dir, "log"),
     ),
   );
-  const logs = new RaftLogs({ node, voters }, { clock, log, logger });
+  const logs = new RaftLogs({ node, voters, keep: settings.keep }, { clock, log, logger });
   const machine = new RosterMachine({ versions, logger, onOutdated: fail });
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
@@ -195,7 +199,9 @@ async function openInto(
   const roster = new RosterClient({ host, machine, group, clock, logger, kind, versions });
   closer.defer(() => roster.close());
   const founding = foundCommand(settings, host.members());
-  const controller = new Controller({ host, roster, clock, logger, founding });
+  let replicas: ShardGroups | undefined;
+  const isGone = (shard: number): boolean => replicas?.isGone(shard) === true;
+  const controller = new Controller({ host, roster, clock, logger, founding, isGone });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
   await takePart(settings, { roster, node, failure: () => failure }, components);
@@ -205,6 +211,7 @@ async function openInto(
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
   const forwarder = createForwarder({ node, start, logs }, components);
+  replicas = new ShardGroups({ host, logs, roster, forwarder });
   const store = closer.own(
     await openStore(
       {
@@ -213,7 +220,17 @@ async function openInto(
         dir: joinPath(dir, "db"),
         quarantineDir: joinPath(dir, "quarantine"),
       },
-      { disk, kv, log, clock, logger, onFailure: fail, shardLogs: logs, fronts: forwarder },
+      {
+        disk,
+        kv,
+        log,
+        clock,
+        logger,
+        onFailure: fail,
+        shardLogs: logs,
+        fronts: forwarder,
+        replicas,
+      },
     ),
   );
   closer.defer(() => forwarder.close());

@@ -42,6 +42,8 @@ export type ControllerParts = {
   readonly logger: Logger;
   /** Of the first members, for whoever leads first; undefined at a node that joined. */
   readonly founding: (RosterCommand & { kind: "found" }) | undefined;
+  /** Its database was dropped. */
+  readonly isGone: (shard: number) => boolean;
   readonly settings?: ControllerSettings;
 };
 
@@ -108,7 +110,7 @@ export class Controller {
 
   /** As the leader of the roster: founds it, places shards, lets empty sites go. */
   async #govern(): Promise<void> {
-    const { roster: client, founding, host } = this.#parts;
+    const { roster: client, founding, host, isGone } = this.#parts;
     if (client.roster.cluster === "") {
       if (founding !== undefined) await this.#found(founding);
       return;
@@ -120,6 +122,9 @@ export class Controller {
       const placed = roster.placements.get(group);
       if (wanted.length === 0 || placed?.join() === wanted.join()) continue;
       await client.change({ kind: "place", shard: group, nodes: wanted });
+    }
+    for (const shard of client.roster.placements.keys()) {
+      if (isGone(shard)) await client.change({ kind: "unplace", shard });
     }
     for (const { node, state } of client.roster.sites.values()) {
       if (state !== "evacuating" || groups.some((group) => isIn(group, node))) continue;

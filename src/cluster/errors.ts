@@ -71,6 +71,13 @@ export const clusterErrors = defineErrors({
       "the cluster is at version {version}, and this release speaks {speaks}: raise it to {min} with an earlier release first",
     help: "Run a release that speaks both at all nodes, say `flagstone cluster upgrade`, then start this one.",
   },
+  versionLow: {
+    code: "CLUSTER_VERSION_LOW",
+    kind: "invalid",
+    message:
+      "{what} from version {needed} of a cluster on, and this one is at {version}: say `flagstone cluster upgrade` first",
+    help: "All nodes must run a release that speaks that version.",
+  },
   dirInUse: {
     code: "CLUSTER_DIR_IN_USE",
     kind: "invalid",

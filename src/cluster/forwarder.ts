@@ -107,6 +107,14 @@ export class Forwarder implements ShardFronts {
     else this.#handle(shard, from, message);
   }
 
+  /** The shard is dropped: nobody waits for it any longer. */
+  leave(shard: number): void {
+    const place = this.#places.get(shard);
+    this.#places.delete(shard);
+    place?.queue.close();
+    place?.calls?.close();
+  }
+
   close(): void {
     this.#isClosed = true;
     this.#cancel?.();
@@ -132,7 +140,7 @@ export class Forwarder implements ShardFronts {
     queue.setLeader(peers.leaderOf(shard), this.#nowMs);
     this.#places.set(shard, { replica, queue, calls });
     return (request, done) => {
-      if (this.#isClosed) return done(storeErrors.closed(), 0, 0);
+      if (this.#isClosed || !this.#places.has(shard)) return done(storeErrors.closed(), 0, 0);
       queue.setLeader(peers.leaderOf(shard), this.#nowMs);
       queue.ask(request, this.#nowMs, (error, timeUs, refusal) => {
         replica.callSafely(() => done(error, timeUs, refusal));

@@ -82,11 +82,15 @@ export class ForwardedLog implements LogFront {
     owner.ids.delete(packetId);
     const asked: ShardRequest = { kind: "release", item };
     this.#parts.ask(asked, (lost, _, why) => {
-      done(lost ?? errorOf(why, asked), why === refusals.none);
+      done(this.#isDropped ? undefined : (lost ?? errorOf(why, asked)), why === refusals.none);
     });
   }
 
-  async openEvidence(publisher: string, claim: PublisherClaim): Promise<void> {
+  openEvidence(publisher: string, claim: PublisherClaim): Promise<void> {
+    return this.#unlessDropped(this.#openEvidence(publisher, claim));
+  }
+
+  async #openEvidence(publisher: string, claim: PublisherClaim): Promise<void> {
     const { incarnation, ownerEpoch } = claim;
     await this.#ask({ kind: "claim", item: { publisher, incarnation, ownerEpoch, packetId: 0 } });
     const taken = await this.#parts.replica.takenIds(publisher, incarnation);
@@ -107,7 +111,7 @@ export class ForwardedLog implements LogFront {
   }
 
   async endEvidence(publisher: string, incarnation: number): Promise<void> {
-    await this.#parts.call({ kind: "end_evidence", publisher, incarnation });
+    await this.#unlessDropped(this.#parts.call({ kind: "end_evidence", publisher, incarnation }));
     if (this.#owners.get(publisher)?.claim.incarnation === incarnation) {
       this.#owners.delete(publisher);
     }
@@ -160,6 +164,19 @@ export class ForwardedLog implements LogFront {
 
   async releaseHold(name: string): Promise<void> {
     await this.#ask({ kind: "release_hold", name });
+  }
+
+  get #isDropped(): boolean {
+    return this.#parts.replica.failure?.code === "STORE_DATABASE_DROPPED";
+  }
+
+  /** Evidence goes with its database: its owner has nothing more to do there. */
+  async #unlessDropped(work: Promise<unknown>): Promise<void> {
+    try {
+      await work;
+    } catch (error) {
+      if (!this.#isDropped) throw error;
+    }
   }
 
   #owner(publisher: string, claim: PublisherClaim): Owner | undefined {

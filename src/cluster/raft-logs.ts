@@ -17,7 +17,7 @@ export type RaftLogsSettings = {
   /** Members of a group that is made here: the same at all of them. None: it is told by others. */
   readonly voters: readonly number[];
   /** Log that is kept for members that are away. */
-  readonly keep?: KeepSettings;
+  readonly keep?: KeepSettings | undefined;
   readonly copies?: CopySettings;
 };
 
@@ -27,12 +27,17 @@ export type RaftLogsParts = {
   readonly log: WriteAheadLog;
 };
 
+/** The other nodes have made a new group by then; else it has its election as any other. */
+const firstCampaignMs = [100, 400, 1_000];
+
 export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly counters: ClusterCounters = createClusterCounters();
   readonly #settings: RaftLogsSettings;
   readonly #clock: Clock;
   readonly #log: WriteAheadLog;
   readonly #logs = new Map<number, RaftLog>();
+  /** Of groups that do not begin with those of the settings. */
+  readonly #voters = new Map<number, readonly number[]>();
   readonly #copies: Copies;
   #host: RaftHost | undefined;
   /** Takes what other members say about a shard. */
@@ -80,6 +85,17 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     return log;
   }
 
+  /** Whom the group of the shard begins with: the same at all nodes. */
+  expect(shard: number, voters: readonly number[]): void {
+    this.#voters.set(shard, voters);
+  }
+
+  /** The shard is dropped. */
+  forget(shard: number): void {
+    this.#logs.delete(shard);
+    this.#voters.delete(shard);
+  }
+
   get node(): number {
     return this.#settings.node;
   }
@@ -95,9 +111,23 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   async #openGroup(log: RaftLog): Promise<Group> {
     const host = this.#host;
     if (host === undefined) throw new Error("a shard was opened before its host");
-    const { node, voters } = this.#settings;
+    const { node } = this.#settings;
     const { shard: group } = log;
-    if (voters.length === 0) return host.ensureGroup({ group, node });
-    return host.ensureGroup({ group, node, configuration: { voters, learners: [] } });
+    const expected = this.#voters.get(group);
+    const voters = expected ?? this.#settings.voters;
+    if (!voters.includes(node)) return host.ensureGroup({ group, node });
+    const opened = await host.ensureGroup({ group, node, configuration: { voters, learners: [] } });
+    if (expected?.[group % expected.length] === node) this.#standSoon(opened);
+    return opened;
+  }
+
+  /** Durable sessions connect and subscribe only while every shard has a leader. */
+  #standSoon(group: Group): void {
+    for (const afterMs of firstCampaignMs) {
+      this.#clock.schedule(afterMs, () => {
+        const { state, term } = group.status();
+        if (state === "up" && term === 0) group.campaign();
+      });
+    }
   }
 }

@@ -111,6 +111,12 @@ export const raftErrors = defineErrors({
     message: "there is no group {group} here",
     help: "Create the group or join it first.",
   },
+  groupDropped: {
+    code: "RAFT_GROUP_DROPPED",
+    kind: "closed",
+    message: "group {group} was dropped",
+    help: "Its number is spent: a new group takes another one.",
+  },
   groupExists: {
     code: "RAFT_GROUP_EXISTS",
     kind: "invalid",

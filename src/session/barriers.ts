@@ -7,7 +7,7 @@ import { type Clock, isCodedError, sleep } from "../base/index.ts";
 import type { Store } from "../store/index.ts";
 
 export type BarrierParts = {
-  readonly store: Pick<Store, "logShards" | "stateShards" | "barrier">;
+  readonly store: Pick<Store, "logShards" | "stateShards" | "barrier" | "catalogueBarrier">;
   readonly clock: Clock;
   /** Throws when nobody waits any more. */
   readonly throwIfStopped: () => void;
@@ -17,8 +17,12 @@ export type BarrierParts = {
 const retryMs = 100;
 
 /** Of what clients publish: where a filter may begin. */
-export function reachLogs(parts: BarrierParts): Promise<void> {
-  return reach(parts, parts.store.logShards);
+export async function reachLogs(parts: BarrierParts): Promise<void> {
+  const { store } = parts;
+  const known = store.logShards;
+  await Promise.all([reach(parts, known), reachOne(parts, () => store.catalogueBarrier?.())]);
+  const made = store.logShards.filter((shard) => !known.includes(shard));
+  await reach(parts, made);
 }
 
 /** Of what sessions and retained messages say. */
@@ -30,15 +34,18 @@ export function reachStates(parts: BarrierParts): Promise<void> {
 }
 
 async function reach(parts: BarrierParts, shards: readonly number[]): Promise<void> {
-  await Promise.all(shards.map((shard) => reachOne(parts, shard)));
+  await Promise.all(shards.map((shard) => reachOne(parts, () => parts.store.barrier(shard))));
 }
 
-async function reachOne(parts: BarrierParts, shard: number): Promise<void> {
-  const { store, clock, throwIfStopped } = parts;
+async function reachOne(
+  parts: BarrierParts,
+  barrier: () => Promise<void> | undefined,
+): Promise<void> {
+  const { clock, throwIfStopped } = parts;
   for (;;) {
     throwIfStopped();
     try {
-      return await store.barrier(shard);
+      return await barrier();
     } catch (error) {
       if (!isCodedError(error) || error.kind !== "retry") throw error;
       await sleep(clock, retryMs);

@@ -124,7 +124,8 @@ export class Claiming {
     const tail = store.tail();
     const behind = new Set<number>();
     const note = (shard: number, timeUs: number): void => {
-      if (timeUs > (tail.get(shard) ?? timeUs)) behind.add(shard);
+      // One that is not known here may be of a database that has just been made.
+      if (timeUs > (tail.get(shard) ?? 0)) behind.add(shard);
     };
     for (const [shard, timeUs] of cursor) note(shard, timeUs);
     for (const { record } of inFlight) {

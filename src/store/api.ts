@@ -404,8 +404,10 @@ export interface Store {
   tail(): Map<ShardNumber, number>;
   /** Other nodes write as well: what is not applied here may have been acked there. */
   readonly isShared: boolean;
-  /** As that of a map shard, for any shard. @throws STORE_SHARD_NOT_FOUND. */
+  /** As that of a map shard, for any shard. @throws STORE_SHARD_NOT_FOUND on a single node. */
   barrier(shard: ShardNumber): Promise<void> | undefined;
+  /** The same for databases that were made, altered or dropped: behind it `logShards` has them. */
+  catalogueBarrier?(): Promise<void> | undefined;
 
   /** Offers begin in a later turn of the event loop, without a `wake`. */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;

@@ -27,10 +27,16 @@ export type DatabaseRecord = {
   readonly layoutOptions: LayoutOptions;
   readonly topics: readonly string[];
   readonly isDropped: boolean;
+  /** On a cluster: the nodes that its shards begin with, if not the first members. */
+  readonly voters?: readonly number[];
 };
 
 export const databasesMax = 256;
 const shardsMax = 256;
+/** On a cluster each is a Raft group at every node, with its heartbeats. */
+const replicatedShardsMax = 1_024;
+/** A node keeps a place for each group that it ever had. */
+const replicatedNumberMax = 65_000;
 const filtersMax = 1_000;
 /** Most streams that a slab may be given: each may hold an open block. */
 const streamsLimit = 16_384;
@@ -54,14 +60,14 @@ export const builtInDatabases: readonly string[] = ["meta", "state", "messages"]
 
 const firstFreeNumber = 2;
 const formatVersion = 1;
-const prefix = "database/";
+export const cataloguePrefix = "database/";
 const nextNumberKey = "next_shard_number";
 
 /** In order of their first shard. */
 export async function readCatalogue(meta: MapShard): Promise<DatabaseRecord[]> {
-  const entries = await meta.list(prefix, { countMax: databasesMax + 1 });
+  const entries = await meta.list(cataloguePrefix, { countMax: databasesMax + 1 });
   return entries
-    .map(({ key, value }) => parseRecord(key.slice(prefix.length), value))
+    .map(({ key, value }) => parseRecord(key.slice(cataloguePrefix.length), value))
     .sort((a, b) => (a.shards[0] ?? 0) - (b.shards[0] ?? 0));
 }
 
@@ -72,6 +78,14 @@ export async function readCatalogue(meta: MapShard): Promise<DatabaseRecord[]> {
 export async function ensureDatabase(meta: MapShard, spec: DatabaseSpec): Promise<DatabaseRecord> {
   const existing = (await readCatalogue(meta)).find((each) => each.name === spec.name);
   if (existing === undefined || existing.isDropped) return createDatabase(meta, spec);
+  const changed = fitDatabase(existing, spec);
+  if (JSON.stringify(changed) === JSON.stringify(existing)) return existing;
+  await putDatabase(meta, changed);
+  return changed;
+}
+
+/** As `spec` wants it. @throws STORE_DATABASE_INVALID, STORE_SHARDS_FIXED, STORE_LAYOUT_FIXED. */
+export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): DatabaseRecord {
   const { name, layout, shards } = existing;
   if (spec.layout !== undefined && spec.layout !== layout) {
     throw storeErrors.layoutFixed({ database: name, layout, wanted: spec.layout });
@@ -79,26 +93,27 @@ export async function ensureDatabase(meta: MapShard, spec: DatabaseSpec): Promis
   if (spec.shards !== undefined && spec.shards !== shards.length) {
     throw storeErrors.shardsFixed({ database: name, shards: shards.length, wanted: spec.shards });
   }
-  const changed = applyChange(existing, spec);
-  if (JSON.stringify(changed) === JSON.stringify(existing)) return existing;
-  await putDatabase(meta, changed);
-  return changed;
+  return applyChange(existing, spec);
 }
 
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */
-export async function createDatabase(meta: MapShard, spec: DatabaseSpec): Promise<DatabaseRecord> {
+export async function createDatabase(
+  meta: MapShard,
+  spec: DatabaseSpec,
+  voters?: readonly number[],
+): Promise<DatabaseRecord> {
   const wanted = parseSpec(spec);
-  const key = prefix + spec.name;
+  const key = cataloguePrefix + spec.name;
   const databases = await readCatalogue(meta);
   if (databases.length >= databasesMax) {
     throw storeErrors.limitReached({ limit: "the number of databases", max: databasesMax });
   }
   try {
     const { value } = await meta.transact(async (tx) => {
-      const next = await tx.get(nextNumberKey);
-      const first = next === undefined ? firstFreeNumber : Number(next.value.toString());
+      const first = await readNextShard(tx);
+      if (voters !== undefined) checkRoom(await readCatalogue(meta), first, wanted.shardCount);
       const shards = Array.from({ length: wanted.shardCount }, (_, at) => first + at);
-      const record: DatabaseRecord = { ...wanted.record, shards };
+      const record: DatabaseRecord = { ...wanted.record, shards, ...(voters && { voters }) };
       tx.assertAbsent(key);
       tx.put(key, formatRecord(record));
       tx.put(nextNumberKey, Buffer.from(String(first + shards.length)));
@@ -111,16 +126,57 @@ export async function createDatabase(meta: MapShard, spec: DatabaseSpec): Promis
   }
 }
 
+/** Within the transaction: other nodes make databases as well. */
+function checkRoom(databases: readonly DatabaseRecord[], first: number, count: number): void {
+  const shards = databases.reduce((sum, each) => sum + each.shards.length, count);
+  const limits = [
+    ["the number of databases", databases.length + 1, databasesMax],
+    ["the number of shards of a cluster", shards, replicatedShardsMax],
+    ["the number of shards in the life of a cluster", first + count - 1, replicatedNumberMax],
+  ] as const;
+  for (const [limit, wanted, max] of limits) {
+    if (wanted > max) throw storeErrors.limitReached({ limit, max });
+  }
+}
+
+/** The lowest number that no shard has had. */
+export async function readNextShard(meta: Pick<MapShard, "get">): Promise<number> {
+  const next = await meta.get(nextNumberKey);
+  return next === undefined ? firstFreeNumber : Number(next.value.toString());
+}
+
+/**
+ * Puts what `change` makes of the record as it is at the commit, or deletes it; resolves with what it
+ * was. @throws STORE_DATABASE_NOT_FOUND.
+ */
+export async function replaceDatabase(
+  meta: MapShard,
+  name: string,
+  change: (record: DatabaseRecord) => DatabaseRecord | undefined,
+): Promise<DatabaseRecord> {
+  const key = cataloguePrefix + name;
+  const { value } = await meta.transact(async (tx) => {
+    const row = await tx.get(key);
+    if (row === undefined) throw storeErrors.databaseMissing({ database: name });
+    const before = parseRecord(name, row.value);
+    const after = change(before);
+    if (after === undefined) tx.delete(key);
+    else tx.put(key, formatRecord(after));
+    return before;
+  });
+  return value;
+}
+
 export async function putDatabase(meta: MapShard, record: DatabaseRecord): Promise<void> {
   await meta.transact(async (tx) => {
-    tx.put(prefix + record.name, formatRecord(record));
+    tx.put(cataloguePrefix + record.name, formatRecord(record));
   });
 }
 
 /** Its folders are gone. */
 export async function forgetDatabase(meta: MapShard, name: string): Promise<void> {
   await meta.transact(async (tx) => {
-    tx.delete(prefix + name);
+    tx.delete(cataloguePrefix + name);
   });
 }
 
@@ -218,7 +274,7 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
   if (record.version > formatVersion) {
     throw storeErrors.formatNewer({ what: `database ${name}`, version: record.version });
   }
-  const { layout, shards } = record;
+  const { layout, shards, voters } = record;
   if (layout === undefined || shards === undefined) {
     throw storeErrors.rowCorrupt({ row: "database", reason: `${name} is not whole` });
   }
@@ -229,5 +285,6 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
     ...plain,
     ...record,
   };
-  return { name, layout, shards, replicationFactor, retention, layoutOptions, topics, isDropped };
+  const rest = { replicationFactor, retention, layoutOptions, topics, isDropped };
+  return { name, layout, shards, ...rest, ...(voters && { voters }) };
 }

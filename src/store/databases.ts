@@ -142,7 +142,11 @@ export class Databases {
     }
   }
 
-  async open(record: DatabaseRecord): Promise<OpenDatabase> {
+  /** `entered` runs in the turn from which on it is among the open ones. */
+  async open(
+    record: DatabaseRecord,
+    entered?: (database: OpenDatabase) => void,
+  ): Promise<OpenDatabase> {
     const group = this.#parts.groupOf(record.name);
     const closer = new Closer();
     const opened = await Promise.allSettled(
@@ -176,6 +180,7 @@ export class Databases {
     };
     this.#open.set(record.name, database);
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
+    entered?.(database);
     return database;
   }
 
@@ -246,20 +251,45 @@ export class Databases {
       if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
       const record = { ...database.record, isDropped: true };
       await putDatabase(this.#meta, record);
-      this.routes.remove(name);
-      this.#open.delete(name);
-      this.#parts.onClosing(database);
-      for (const { shard } of database.shards) {
-        this.#parts.checkpointer.unwatch(shard);
-        shard.close(storeErrors.databaseDropped({ database: name }));
-      }
-      await database.closer.close();
-      for (const { shard } of database.shards) {
-        this.#parts.log.forget(shard.number);
-        this.#parts.interest.removeShard(shard.number);
-      }
-      this.#parts.logger.info("store.database_dropped", { database: name });
+      this.retire(database);
+      await this.release(database);
       this.#removeSoon(record);
+    });
+  }
+
+  /** Of one that is dropped: nobody finds it any more, and its shards take nothing. */
+  retire(database: OpenDatabase): void {
+    const { name } = database.record;
+    this.routes.remove(name);
+    this.#open.delete(name);
+    this.#parts.onClosing(database);
+    for (const { shard } of database.shards) {
+      this.#parts.checkpointer.unwatch(shard);
+      shard.close(storeErrors.databaseDropped({ database: name }));
+    }
+  }
+
+  /** Closes its files. REQUIRES: `retire`. */
+  async release({ closer, shards, record }: OpenDatabase): Promise<void> {
+    await closer.close();
+    for (const { shard } of shards) {
+      this.#parts.log.forget(shard.number);
+      this.#parts.interest.removeShard(shard.number);
+    }
+    this.#parts.logger.info("store.database_dropped", { database: record.name });
+  }
+
+  /** Removes the folders of shards that are gone, in the background. REQUIRES: they are closed. */
+  sweep(isGone: (shard: ShardNumber) => boolean): void {
+    const { opener, groupOf, logger } = this.#parts;
+    this.#change(async () => {
+      for (const { database, number } of await opener.listFolders()) {
+        if (isGone(number))
+          await groupOf(database).slots.run(() => opener.remove(database, number));
+      }
+    }).catch((error: unknown) => {
+      // The next change of the catalogue, or the next start, goes on.
+      logger.warn("store.database_removal_failed", { reason: toError(error).message });
     });
   }
 

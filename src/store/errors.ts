@@ -201,6 +201,12 @@ export const storeErrors = defineErrors({
     message: "database {database} was dropped while it was used",
     help: "Try again: its topics belong to another database now.",
   },
+  databaseUnready: {
+    code: "STORE_DATABASE_UNREADY",
+    kind: "retry",
+    message: "database {database} was made, and not all of its shards have a leader yet",
+    help: "It takes its topics as soon as a majority of the nodes has opened it: see `cluster status`.",
+  },
   shardsFixed: {
     code: "STORE_SHARDS_FIXED",
     kind: "invalid",

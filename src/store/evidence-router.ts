@@ -6,6 +6,7 @@
 // release goes the other way round: `messages` is the last to forget. What was stored before its
 // topic was routed elsewhere is not routed, and a repeat of it stores nothing.
 
+import { isCodedError } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
 import type { LogFront } from "./fronts.ts";
 
@@ -14,12 +15,20 @@ export type EvidenceRouterParts = {
   readonly home: (publisher: string) => LogFront;
   /** The publisher's shards of all other log databases. */
   readonly others: (publisher: string) => readonly LogFront[];
+  /** Where other nodes make databases: behind it `others` has them. */
+  readonly barrier?: (() => Promise<void>) | undefined;
 };
 
 /** An append that waits for those before it, or for its evidence. */
 type Step = { isReady: boolean; run: () => void };
 
-type Claimed = { claim: PublisherClaim; opens: number };
+/** One opening in a shard that came later, for all `opens` that there were by then. */
+type Cover = { opens: number; isOpen: boolean };
+
+type Claimed = { claim: PublisherClaim; opens: number; covers?: WeakMap<LogFront, Cover> };
+
+/** Openings on their way to the leaders of a new database at a time. */
+const coversMax = 512;
 
 export class EvidenceRouter implements EvidenceFace {
   readonly #parts: EvidenceRouterParts;
@@ -35,6 +44,7 @@ export class EvidenceRouter implements EvidenceFace {
 
   async open(publisher: string, claim: PublisherClaim): Promise<void> {
     await this.#parts.home(publisher).openEvidence(publisher, claim);
+    if (this.#parts.barrier !== undefined) return this.#openShared(publisher, claim);
     this.#note(publisher, claim);
     for (const log of this.#parts.others(publisher)) await log.openEvidence(publisher, claim);
   }
@@ -44,9 +54,17 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   close(publisher: string, claim: PublisherClaim): void {
-    for (const log of this.#all(publisher)) log.closeEvidence(publisher, claim);
+    this.#closeIn(this.#all(publisher), publisher, claim);
+  }
+
+  #closeIn(logs: readonly LogFront[], publisher: string, claim: PublisherClaim): void {
     const claims = this.#claims.get(publisher);
     const claimed = claims?.get(claim.incarnation);
+    for (const log of logs) {
+      const cover = claimed?.covers?.get(log);
+      const isOwn = cover === undefined || cover.opens === 0;
+      if (isOwn || (--cover.opens === 0 && cover.isOpen)) log.closeEvidence(publisher, claim);
+    }
     if (claims === undefined || claimed === undefined || --claimed.opens > 0) return;
     claims.delete(claim.incarnation);
     if (claims.size === 0) this.#claims.delete(publisher);
@@ -79,6 +97,57 @@ export class EvidenceRouter implements EvidenceFace {
           await logOf(publisher).openEvidence(publisher, claim);
         }
       }
+    }
+  }
+
+  /**
+   * The same where an opening is an entry at some leader, and publishers come and go meanwhile.
+   * REQUIRES: called in the turn from which on `others` has the database.
+   */
+  async coverShared(
+    logOf: (publisher: string) => LogFront,
+    pause: () => Promise<void>,
+  ): Promise<void> {
+    const openings: Array<() => Promise<void>> = [];
+    for (const [publisher, claims] of this.#claims) {
+      for (const claimed of claims.values()) {
+        const log = logOf(publisher);
+        const cover = { opens: claimed.opens, isOpen: false };
+        claimed.covers ??= new WeakMap();
+        claimed.covers.set(log, cover);
+        openings.push(() => openCover(cover, { log, publisher, claim: claimed.claim }, pause));
+      }
+    }
+    while (openings.length > 0)
+      await Promise.all(openings.splice(-coversMax).map((open) => open()));
+  }
+
+  /** Behind `messages`. Nothing stays open where a leader does not answer. */
+  async #openShared(publisher: string, claim: PublisherClaim): Promise<void> {
+    await this.#reachRouted(publisher, claim);
+    this.#note(publisher, claim);
+    const left = new Set(this.#parts.others(publisher));
+    try {
+      for (const log of left) {
+        await log.openEvidence(publisher, claim);
+        left.delete(log);
+      }
+    } catch (error) {
+      const opened = this.#all(publisher).filter((log) => !left.has(log));
+      this.#closeIn(opened, publisher, claim);
+      throw error;
+    }
+  }
+
+  /** What a former owner has routed may be in a database that is not known here yet. */
+  async #reachRouted(publisher: string, claim: PublisherClaim): Promise<void> {
+    const home = this.#parts.home(publisher);
+    const isRouted = (packetId: number) => home.isRouted({ publisher, ...claim, packetId });
+    try {
+      if (home.listEvidence(publisher, claim).some(isRouted)) await this.#parts.barrier?.();
+    } catch (error) {
+      home.closeEvidence(publisher, claim);
+      throw error;
     }
   }
 
@@ -130,5 +199,25 @@ export class EvidenceRouter implements EvidenceFace {
     const claimed = claims.get(claim.incarnation);
     if (claimed === undefined) claims.set(claim.incarnation, { claim, opens: 1 });
     else Object.assign(claimed, { claim, opens: claimed.opens + 1 });
+  }
+}
+
+async function openCover(
+  cover: Cover,
+  { log, publisher, claim }: { log: LogFront; publisher: string; claim: PublisherClaim },
+  pause: () => Promise<void>,
+): Promise<void> {
+  while (cover.opens > 0 && !cover.isOpen) {
+    try {
+      await log.openEvidence(publisher, claim);
+      cover.isOpen = true;
+      if (cover.opens === 0) log.closeEvidence(publisher, claim);
+    } catch (error) {
+      if (!isCodedError(error)) throw error;
+      // The session is another node's by now, or this node stops.
+      if (error.code === "STORE_OWNER_FENCED" || error.kind === "closed") return;
+      if (error.kind !== "retry" && error.kind !== "limit") throw error;
+      await pause();
+    }
   }
 }

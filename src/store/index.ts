@@ -22,6 +22,7 @@ export { MemoryMachine, memorySegmentBytes } from "./memory-machine.ts";
 export * from "./operator-api.ts";
 export { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-log.ts";
+export type { CatalogueReplicas } from "./shared-catalog.ts";
 export {
   type LocalStore,
   openStore,

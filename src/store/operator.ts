@@ -48,6 +48,7 @@ import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = {
   readonly databases: Databases;
+  readonly changes: Pick<Databases, "create" | "alter" | "drop">;
   readonly groups: Groups;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
@@ -60,12 +61,14 @@ type HoldOptions = {
 
 export class Operator implements StoreOperator {
   readonly #databases: Databases;
+  readonly #changes: OperatorParts["changes"];
   readonly #groups: Groups;
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
 
   constructor(parts: OperatorParts) {
     this.#databases = parts.databases;
+    this.#changes = parts.changes;
     this.#groups = parts.groups;
     this.#log = parts.log;
     this.#clock = parts.clock;
@@ -78,15 +81,15 @@ export class Operator implements StoreOperator {
   }
 
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
-    return describeDatabase(await this.#databases.create(spec));
+    return describeDatabase(await this.#changes.create(spec));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {
-    return describeDatabase(await this.#databases.alter(name, change));
+    return describeDatabase(await this.#changes.alter(name, change));
   }
 
   dropDatabase(name: string): Promise<void> {
-    return this.#databases.drop(name);
+    return this.#changes.drop(name);
   }
 
   mapShard(database: string, ownerKey: string): MapShard {

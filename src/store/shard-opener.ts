@@ -182,6 +182,19 @@ export class ShardOpener {
     }
   }
 
+  /** Shards that have a folder, open or not. */
+  async listFolders(): Promise<Array<{ database: string; number: ShardNumber }>> {
+    const { disk, dir } = this.#parts;
+    const found = [];
+    for (const { name: database, isDirectory } of await disk.list(dir)) {
+      if (!isDirectory) continue;
+      for (const { name } of await disk.list(joinPath(dir, database))) {
+        if (/^s\d+$/.test(name)) found.push({ database, number: Number(name.slice(1)) });
+      }
+    }
+    return found;
+  }
+
   /** Removes what a shard left on disk. REQUIRES: it is closed. */
   async remove(database: string, number: ShardNumber): Promise<void> {
     const { disk, kv } = this.#parts;

@@ -13,6 +13,7 @@ import {
   type Disk,
   isCodedError,
   type Logger,
+  sleep,
 } from "../base/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
@@ -31,7 +32,7 @@ import type {
   TtvRef,
   WriterStamp,
 } from "./api.ts";
-import { ensureDatabase, metaDatabase, readCatalogue } from "./catalog.ts";
+import { type DatabaseRecord, ensureDatabase, metaDatabase, readCatalogue } from "./catalog.ts";
 import { Checkpointer } from "./checkpointer.ts";
 import { requestOf } from "./cooked-run.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
@@ -55,6 +56,7 @@ import type { StoreSettings } from "./settings.ts";
 import type { Shard } from "./shard.ts";
 import type { ShardLogs } from "./shard-log.ts";
 import { ShardOpener } from "./shard-opener.ts";
+import { type CatalogueReplicas, SharedCatalogue } from "./shared-catalog.ts";
 import { BlockReader } from "./slab/block-reader.ts";
 import { OpenSlabs } from "./slab/open-slabs.ts";
 import { slabCounterHelp } from "./slab/slab-stores.ts";
@@ -69,6 +71,8 @@ export type StoreComponents = {
   readonly shardLogs?: ShardLogs;
   /** What sends writes to those who lead the shards. */
   readonly fronts?: ShardFronts;
+  /** With it, and `fronts`, databases follow what any node writes to the catalogue. */
+  readonly replicas?: CatalogueReplicas;
   /** Told each time a named phase is reached: tests stop the process there. */
   readonly phase?: (name: string) => void;
   /** Told once when the store can never write again. */
@@ -121,6 +125,9 @@ export class LocalStore implements Store {
   readonly #subscribers = new Set<SubscriberState>();
   /** By ordinal. */
   readonly #sources: LogShard[] = [];
+  readonly #shared: SharedCatalogue | undefined;
+  /** Log databases that `start` opens. */
+  readonly #announced: DatabaseRecord[] = [];
   #retention: RetentionKeeper | undefined;
   #consumed: (() => Promise<ConsumedFloors>) | undefined;
   #failure: CodedError | undefined;
@@ -188,12 +195,28 @@ export class LocalStore implements Store {
         for (const subscriber of this.#subscribers) subscriber.moved(ordinal, tailUs);
       },
     });
+    const { replicas } = components;
+    const shared = replicas && this.#share(replicas);
+    this.#shared = shared;
     this.evidence = new EvidenceRouter({
       home: (publisher) => this.#databases.home(publisher),
       others: (publisher) => this.#databases.others(publisher),
+      barrier: shared && (() => shared.barrier()),
     });
     const [databases, groups] = [this.#databases, this.#groups];
-    this.operator = new Operator({ databases, groups, log, clock });
+    this.operator = new Operator({ databases, changes: shared ?? databases, groups, log, clock });
+  }
+
+  #share(replicas: CatalogueReplicas): SharedCatalogue {
+    const { clock, logger } = this.#components;
+    return new SharedCatalogue({
+      replicas,
+      clock,
+      logger,
+      databases: this.#databases,
+      onOpened: (database) => this.#followed(database),
+      onFailure: (error) => this.#fail(error),
+    });
   }
 
   async openMaps(): Promise<void> {
@@ -205,10 +228,12 @@ export class LocalStore implements Store {
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;
     await this.#ensure(catalogue, messages);
     for (const spec of databases) await this.#ensure(catalogue, spec);
-    for (const record of await readCatalogue(catalogue)) {
+    for (const record of await (this.#shared?.read() ?? readCatalogue(catalogue))) {
       if (record.isDropped) continue;
-      if (record.layout === "log") this.#databases.announce(record);
-      else await this.#databases.open(record);
+      if (record.layout === "log") {
+        this.#databases.announce(record);
+        this.#announced.push(record);
+      } else await this.#databases.open(record);
     }
   }
 
@@ -216,11 +241,11 @@ export class LocalStore implements Store {
   async #ensure(catalogue: MapShardFace, spec: DatabaseSpec): Promise<void> {
     for (;;) {
       try {
-        await ensureDatabase(catalogue, spec);
+        await (this.#shared?.ensure(spec) ?? ensureDatabase(catalogue, spec));
         return;
       } catch (error) {
         if (this.#components.shardLogs === undefined || this.#failure !== undefined) throw error;
-        if (!isCodedError(error) || error.kind !== "retry") throw error;
+        if (!isCodedError(error) || !["retry", "conflict"].includes(error.kind)) throw error;
         await new Promise<void>((resolve) => {
           this.#components.clock.schedule(leaderWaitMs, resolve);
         });
@@ -230,7 +255,8 @@ export class LocalStore implements Store {
 
   async start(): Promise<void> {
     const catalogue = assertPresent(this.#databases.get("meta").maps[0], "meta has one shard");
-    const records = await readCatalogue(catalogue);
+    // What another node has made since is opened by following.
+    const records = this.#shared === undefined ? await readCatalogue(catalogue) : this.#announced;
     const opened = await Promise.allSettled(
       records
         .filter(({ layout, isDropped }) => layout === "log" && !isDropped)
@@ -241,6 +267,13 @@ export class LocalStore implements Store {
       this.#databases.activate(each.value);
       for (const log of each.value.logs) this.#sources[log.ordinal] = log;
     }
+    // A replica that was away may know a shorter retention than holds now.
+    if (this.#shared === undefined) this.#retain();
+    else this.#shared.follow(() => this.#retain());
+    this.#groups.start();
+  }
+
+  #retain(): void {
     const { clock, logger } = this.#components;
     const retained = (): RetainedDatabase[] =>
       this.#databases.list.map((each) => this.#retained(each));
@@ -250,7 +283,6 @@ export class LocalStore implements Store {
       counters: this.counters,
       databases: retained,
     });
-    this.#groups.start();
   }
 
   // -------------------------------------------------------------- faces
@@ -348,9 +380,25 @@ export class LocalStore implements Store {
     const { list } = this.#databases;
     const map = list.flatMap(({ mapFronts }) => mapFronts).find((each) => each.number === number);
     if (map !== undefined) return map.barrier();
+    if (this.#shared !== undefined) return this.#sharedBarrier(this.#shared, number);
     const log = list.flatMap(({ logs }) => logs).find((each) => each.number === number);
     if (log === undefined) throw storeErrors.shardMissing({ shard: number });
     return log.shard.barrier();
+  }
+
+  catalogueBarrier(): Promise<void> | undefined {
+    return this.#shared?.barrier();
+  }
+
+  /** The shard may not be known here yet; of one that is dropped nothing is to be waited for. */
+  async #sharedBarrier(shared: SharedCatalogue, number: ShardNumber): Promise<void> {
+    const find = () => this.#databases.logs.find((each) => each.number === number);
+    if (find() === undefined) await shared.barrier();
+    try {
+      await find()?.shard.barrier();
+    } catch (error) {
+      if (find() !== undefined) throw error;
+    }
   }
 
   onceWritable(listener: () => void, topic?: string): Cancel {
@@ -429,6 +477,7 @@ export class LocalStore implements Store {
     this.#groups.close();
     this.#failure ??= storeErrors.closed();
     for (const subscriber of this.#subscribers) subscriber.close();
+    if (this.#shared !== undefined) await this.#shared.close();
     for (const { shards } of this.#databases.list) for (const { shard } of shards) shard.close();
     await this.#databases.close();
   }
@@ -456,6 +505,20 @@ export class LocalStore implements Store {
   async #opened({ logs, logFronts }: OpenDatabase): Promise<void> {
     if (logs.length === 0) return;
     await this.evidence.cover((publisher) => shardOf(logFronts, publisher));
+    this.#addSources(logs);
+  }
+
+  /** Other nodes may write to it already: readers do not wait until this one can. */
+  async #followed({ logs, logFronts }: OpenDatabase): Promise<void> {
+    if (logs.length === 0) return;
+    // Filters that came while it was opened know nothing of what was applied by then.
+    for (const { ordinal, appliedUs } of logs) this.#interest.mayHaveMatched(ordinal, appliedUs);
+    this.#addSources(logs);
+    const pause = () => sleep(this.#components.clock, leaderWaitMs);
+    await this.evidence.coverShared((publisher) => shardOf(logFronts, publisher), pause);
+  }
+
+  #addSources(logs: readonly LogShard[]): void {
     for (const log of logs) {
       this.#sources[log.ordinal] = log;
       for (const subscriber of this.#subscribers) subscriber.addSource(log);

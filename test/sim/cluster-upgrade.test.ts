@@ -49,6 +49,17 @@ test("the version is not raised while a node is old or away, nor by itself", asy
   }
 });
 
+test("databases are changed only from the version on at which all nodes follow", async () => {
+  const three = await allNew("behaviour");
+  const { operator } = nodeOf(three.b).store;
+  const create = () => three.clock.complete(operator.createDatabase({ name: "m", shards: 1 }));
+  await expect(create()).rejects.toThrow(
+    "databases are changed from version 2 of a cluster on, and this one is at 1: say",
+  );
+  await raise(three);
+  expect(await create()).toMatchObject({ name: "m" });
+});
+
 test("a raise holds from one index on at all nodes, whenever the power goes", async () => {
   const outcomes = new Set<number>();
   for (const afterMs of [0, 4, 8, 16, 200]) {

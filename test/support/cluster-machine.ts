@@ -15,6 +15,7 @@ import {
   becomeMember,
   type ClusterNode,
   type Founding,
+  type KeepSettings,
   membersOf,
   type NodeKind,
   openClusterNode,
@@ -23,6 +24,7 @@ import {
 } from "../../src/cluster/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
+import type { DatabaseSpec } from "../../src/store/index.ts";
 import { quickRaft } from "./replica-machine.ts";
 
 const port = 7400;
@@ -32,6 +34,7 @@ export class ClusterWorld {
   readonly clock: SimClock;
   readonly network: SimNetwork;
   readonly founding: Founding;
+  keep: KeepSettings | undefined;
 
   constructor(seed: string, founders: readonly string[]) {
     this.random = new SeededRandom(seed);
@@ -57,6 +60,8 @@ export class ClusterMachine {
   founding: Founding | undefined;
   /** Of the release of its next start. */
   versions = releaseVersions;
+  /** Of its configuration. */
+  databases: readonly DatabaseSpec[] = [];
   readonly #world: ClusterWorld;
   #process: SimProcessClock | undefined;
   #lives = 0;
@@ -98,11 +103,12 @@ export class ClusterMachine {
         ...{ dir: "data", name: this.name, raft: quickRaft },
         founding: this.founding,
         versions: this.versions,
+        keep: this.#world.keep,
         ...(kind === undefined ? {} : { kind }),
         listen: { host: this.name, port },
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },
         store: {
-          ...{ shards: 2, stateShards: 1 },
+          ...{ shards: 2, stateShards: 1, databases: this.databases },
           checkpoint: { bytesMax: 16 * 1024, ageMsMax: 2_000 },
         },
       },

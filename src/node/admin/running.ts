@@ -43,7 +43,7 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     store,
     operator: store.operator,
     tap: broker.tap,
-    ...(member === undefined ? {} : clusterOf(member)),
+    ...(member === undefined ? {} : { cluster: member.port }),
     publish: (message) => broker.publish(ownMessage(message)),
   };
 }
@@ -52,10 +52,6 @@ type MemberOf = Pick<NodeParts, "store"> & {
   readonly member: StoreMember;
   readonly clock: Clock;
 };
-
-function clusterOf({ port }: StoreMember): Pick<RunningParts, "cluster" | "areDatabasesFixed"> {
-  return { cluster: port, areDatabasesFixed: true };
-}
 
 function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
   const unserved = (what: string): never => {
@@ -85,7 +81,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     },
     store,
     operator: store.operator,
-    ...clusterOf(member),
+    cluster: member.port,
     publish: async (message) => {
       if (message.retain) unserved("retained messages");
       const { topic, qos, frame, expiryOffset, messageExpiryS: expiryS } = ownMessage(message);

@@ -26,6 +26,7 @@ export class DiskQueue {
   readonly #epoch: number;
   #steps: Array<Append | Mark | Install> = [];
   #isInstalling = false;
+  #ended: Error | undefined;
   /** Records in the log that are not durable yet. */
   #underWay = 0;
   #rested: Array<() => void> = [];
@@ -75,6 +76,7 @@ export class DiskQueue {
   async #cutAfter({ index, term }: EntryPosition): Promise<void> {
     const place = { shard: this.#group, epoch: this.#epoch, index: index + 1 };
     for (;;) {
+      if (this.#ended !== undefined) throw this.#ended;
       try {
         await appendDurably(this.#log, { term, ...cut, ...place });
         return;
@@ -85,8 +87,15 @@ export class DiskQueue {
     }
   }
 
+  /** Nothing more gets into the log. */
+  end(reason: Error): void {
+    this.#ended = reason;
+    this.#steps = [];
+  }
+
   /** Begins what can be begun. Called again when the log may have room. */
   pump(): void {
+    if (this.#ended !== undefined) return;
     let taken = 0;
     for (const step of this.#steps) {
       if (this.#isInstalling) break;

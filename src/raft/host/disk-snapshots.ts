@@ -40,6 +40,9 @@ export function createDiskSnapshots(
     write: (head, pieces) =>
       writeOwn(disk, folderOf(head.group), head, cutChunks(pieces, settings.chunkBytes)),
     receive: (manifest) => FileReceiver.open(disk, folderOf(manifest.group), manifest),
+    remove: async (group) => {
+      if (await disk.exists(folderOf(group))) await disk.removeDir(folderOf(group));
+    },
   };
 }
 

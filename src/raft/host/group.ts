@@ -353,6 +353,12 @@ export class Group {
     await this.#snapshots.rested();
   }
 
+  /** The same for ever: the log may forget it. */
+  drop(error: Error): Promise<void> {
+    this.#disk.end(error);
+    return this.close(error);
+  }
+
   #noteRole(): void {
     const term = this.#raft.role === "leader" && !this.#isRemoved ? this.#raft.term : undefined;
     if (term !== this.#ledTerm) this.machine.led?.(term);

@@ -77,6 +77,7 @@ export async function openRaftHost(
   if (mendedSlots > 0) components.logger.warn("raft.slots_mended", { slots: mendedSlots });
   const host = new RaftHost(settings, components, { dir: place.dir, identity, members, metas });
   try {
+    await host.clearDropped();
     await transport.start(host.transportEvents);
   } catch (error) {
     await metas.close();
@@ -195,12 +196,14 @@ export class RaftHost {
    * @throws as `createGroup`.
    */
   async ensureGroup(given: NewGroup): Promise<Group> {
+    this.#checkKept(given.group);
     const isNew = !this.#metas.get(given.group) || (await this.#isUnfinished(given.group));
     return isNew ? this.createGroup(given) : this.openGroup(given.group);
   }
 
   /** @throws RAFT_GROUP_EXISTS, RAFT_META_LOST, RAFT_LIMIT_REACHED, and as `openGroup`. */
   async createGroup({ group, node, configuration, epoch = 1 }: NewGroup): Promise<Group> {
+    this.#checkKept(group);
     if (this.#metas.get(group) !== undefined) {
       if (!(await this.#isUnfinished(group))) throw raftErrors.groupExists({ group });
     } else if ((await this.#hasSnapshot(group)) || this.#components.log.range(group)) {
@@ -219,6 +222,7 @@ export class RaftHost {
   /** @throws RAFT_GROUP_UNKNOWN, RAFT_META_LOST, RAFT_LIMIT_REACHED, RAFT_HOST_CLOSED. */
   async openGroup(group: number): Promise<Group> {
     this.#checkOpen();
+    this.#checkKept(group);
     const open = this.#groups.get(group);
     if (open !== undefined) return open;
     const limit = this.#settings.groupsMax;
@@ -235,6 +239,33 @@ export class RaftHost {
       return opened;
     } finally {
       this.#opening.delete(group);
+    }
+  }
+
+  /**
+   * Ends the replica here for ever, open or not; durable when this resolves. Its snapshot goes at the
+   * next start, when no transfer can be writing to it. REQUIRES: the group is not being opened.
+   */
+  async dropGroup(group: number): Promise<void> {
+    this.#checkOpen();
+    const open = this.#groups.get(group);
+    this.#groups.delete(group);
+    await open?.drop(raftErrors.groupDropped({ group }));
+    const meta = this.#metas.get(group);
+    if (meta === undefined) return;
+    await this.#metas.saved({ ...meta, dropped: true });
+    this.#components.log.forget(group);
+  }
+
+  isDropped(group: number): boolean {
+    return this.#metas.get(group)?.dropped === true;
+  }
+
+  /** Before the start: lets go of what dropped groups have left. */
+  async clearDropped(): Promise<void> {
+    for (const group of this.#metas.droppedGroups()) {
+      this.#components.log.forget(group);
+      await this.#snapshots.remove?.(group);
     }
   }
 
@@ -341,6 +372,10 @@ export class RaftHost {
       pace: (settle) => this.#pace(settle),
       failHost: (error) => this.fail(error),
     };
+  }
+
+  #checkKept(group: number): void {
+    if (this.isDropped(group)) throw raftErrors.groupDropped({ group });
   }
 
   #checkOpen(): void {

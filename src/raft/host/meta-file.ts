@@ -32,6 +32,8 @@ export type GroupMeta = {
   readonly repairing: boolean;
   /** The group went on without this replica, which was told so. */
   readonly removed: boolean;
+  /** The group has ended everywhere; its number is never used here again. */
+  readonly dropped?: true;
 };
 
 export type SaveDone = (error: Error | undefined) => void;
@@ -45,12 +47,15 @@ const crcAt = slotBytes - 4;
 const placesMax = 65_536;
 const repairingFlag = 1;
 const removedFlag = 2;
+const droppedFlag = 4;
 
 export class MetaFile {
   readonly #file: DiskFile;
   readonly #metas = new Map<number, GroupMeta>();
   readonly #places = new Map<number, number>();
   readonly #sequences = new Map<number, number>();
+  /** A late save of theirs does not bring them back. */
+  readonly #dropping = new Set<number>();
   #placeCount = 0;
   /** Places of which no slot can be read: somebody's term and vote are lost. */
   damagedPlaces = 0;
@@ -91,16 +96,23 @@ export class MetaFile {
     return this.#metas.get(group);
   }
 
+  /** Those that are not dropped. */
   groups(): number[] {
-    return [...this.#metas.keys()];
+    return [...this.#metas.values()].flatMap(({ group, dropped }) => (dropped ? [] : [group]));
+  }
+
+  droppedGroups(): number[] {
+    return [...this.#metas.values()].flatMap(({ group, dropped }) => (dropped ? [group] : []));
   }
 
   /** `done` runs once, after both slots are durable or with the error that ended the file. */
-  save(meta: GroupMeta, done: SaveDone): void {
+  save(given: GroupMeta, done: SaveDone): void {
     if (this.#failure !== undefined) {
       done(this.#failure);
       return;
     }
+    if (given.dropped) this.#dropping.add(given.group);
+    const meta: GroupMeta = this.#dropping.has(given.group) ? { ...given, dropped: true } : given;
     const waiting = this.#pending.get(meta.group);
     if (waiting === undefined) this.#pending.set(meta.group, { meta, dones: [done] });
     else {
@@ -237,7 +249,10 @@ export function encodeSlot(meta: GroupMeta, sequence: number, offset: number): B
   const bytes = Buffer.alloc(slotBytes);
   bytes.writeUInt32BE(magic, 0);
   bytes.writeUInt16BE(version, 4);
-  bytes[6] = (meta.repairing ? repairingFlag : 0) | (meta.removed ? removedFlag : 0);
+  bytes[6] =
+    (meta.repairing ? repairingFlag : 0) |
+    (meta.removed ? removedFlag : 0) |
+    (meta.dropped ? droppedFlag : 0);
   bytes.writeUInt32BE(meta.group, 8);
   bytes.writeUInt32BE(meta.epoch, 12);
   bytes.writeUInt32BE(meta.incarnation, 16);
@@ -268,6 +283,7 @@ function decodeSlot(bytes: Buffer | undefined, offset: number): FoundSlot | unde
     configurationIndex: number(5),
     repairing: (flags & repairingFlag) !== 0,
     removed: (flags & removedFlag) !== 0,
+    ...((flags & droppedFlag) !== 0 && { dropped: true }),
   };
   return { isBlank: false, version: found, slot: { meta, sequence: number(0) } };
 }

@@ -102,6 +102,8 @@ export interface SnapshotStore {
   ): Promise<SnapshotManifest>;
   /** Begins, or goes on with what was received of the same snapshot. */
   receive(manifest: SnapshotManifest): Promise<SnapshotReceiver>;
+  /** Of a group that was dropped, for stores that outlive the process. */
+  remove?(group: number): Promise<void>;
 }
 
 export type HostSettings = {

@@ -96,6 +96,7 @@ export async function readStart(
 }
 
 async function reachLogs(store: Store): Promise<void> {
+  await store.catalogueBarrier?.();
   await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
 }
 

@@ -1,0 +1,146 @@
+// Clients of a simulated cluster whose databases come and go, also at a node that is late to know it
+// (docs/decisions/098-databases-on-a-cluster.md).
+
+import { afterEach, expect, test, vi } from "vitest";
+import type { PublisherClaim } from "../../src/store/index.ts";
+import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+import { appendRequest } from "../support/store-calls.ts";
+
+const metrics = { name: "metrics", shards: 2, topics: ["m/#"] };
+const pubrel = { type: "pubrel", packetId: 1, reasonCode: 0, properties: {} } as const;
+const at = (machine: MqttMachine) => machine.parts!.store.operator;
+
+let cluster: MqttCluster | undefined;
+afterEach(() => cluster?.end());
+
+async function start(seed: string) {
+  cluster = new MqttCluster(seed);
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(8_000);
+  const leads = (each: MqttMachine) => Number(each.parts!.member!.host.group(1)?.role === "leader");
+  const [a, b, c] = machines.toSorted((one, other) => leads(other) - leads(one));
+  return { clock, a: a!, b: b!, c: c! };
+}
+
+/** `c` hears nothing of `meta` until a moment after `soon` is called; meanwhile the database is made. */
+async function startLate(seed: string) {
+  const started = await start(seed);
+  const { clock, a, c } = started;
+  const deaf = vi.spyOn(c.parts!.member!.host.group(1)!, "receive").mockReturnValue();
+  // Its readiness is not to hide what is looked for: it goes on knowing a leader.
+  const still = vi.spyOn(c.parts!.member!.host.group(1)!, "tick").mockReturnValue();
+  await clock.complete(at(a).createDatabase(metrics));
+  await clock.advance(5_000);
+  const soon = (): void => {
+    expect(at(c).databases()).toHaveLength(3);
+    for (const spy of [deaf, still]) clock.schedule(500, () => spy.mockRestore());
+  };
+  return { ...started, soon };
+}
+
+async function sendOnce(writer: SimClient, text: string): Promise<void> {
+  expect(await writer.ask(publishPacket("m/1", text, 2), "pubrec")).toMatchObject({
+    reasonCode: 0,
+  });
+  await writer.ask(pubrel, "pubcomp");
+}
+
+test("connected clients lose and double nothing while a database is made, and go on after its drop", async () => {
+  const { clock, a, b, c } = await start("connected");
+  const reader = await SimClient.connect(b, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const writer = await SimClient.connect(c, "writer");
+  const sent: string[] = [];
+  const send = (): Promise<void> => {
+    sent.push(`number ${sent.length}`);
+    return sendOnce(writer, sent.at(-1)!);
+  };
+  await send();
+  const [made, begunMs] = [at(a).createDatabase(metrics), clock.elapsedMs()];
+  const shard = () => c.parts!.store.shardOf("m/1", "writer");
+  while (!at(c).databases()[3]?.shards.includes(shard()) && sent.length < 500) await send();
+  for (let left = 3; left > 0; left--) await send();
+  // No election timeout is waited for.
+  expect(clock.elapsedMs() - begunMs).toBeLessThan(1_500);
+  await clock.complete(made);
+  await clock.advance(500);
+  await clock.complete(at(b).dropDatabase("metrics"));
+  await clock.advance(500);
+  await send();
+  await clock.advance(1_000);
+  expect(reader.payloads("m/1").sort()).toEqual(sent.toSorted());
+  const again = await SimClient.connect(a, "reader");
+  await send();
+  await clock.advance(1_000);
+  expect(again.payloads("m/1")).toEqual(sent.slice(-1));
+});
+
+test("a session goes on where it was at a node that does not know the database yet", async () => {
+  const { clock, a, c, soon } = await startLate("resume");
+  const reader = await SimClient.connect(a, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const writer = await SimClient.connect(a, "writer");
+  await sendOnce(writer, "acked");
+  await clock.advance(500);
+  reader.isMute = true;
+  await sendOnce(writer, "in flight");
+  await clock.advance(500);
+  soon();
+  const again = await SimClient.connect(c, "reader");
+  await clock.advance(3_000);
+  expect(again.payloads("m/1")).toEqual(["in flight"]);
+});
+
+test.each(["m/#", "$share/g/m/#"])(
+  "%s gets nothing of before its SUBSCRIBE at such a node",
+  async (filter) => {
+    const { clock, a, c, soon } = await startLate("subscribe");
+    const other = await SimClient.connect(a, "other");
+    await other.ask(subscribePacket("m/+", 1), "suback");
+    await sendOnce(other, "before");
+    const reader = await SimClient.connect(c, "reader");
+    soon();
+    await reader.ask(subscribePacket(filter, 1), "suback");
+    await sendOnce(other, "after");
+    await clock.advance(4_000);
+    expect(reader.payloads("m/1")).toEqual(["after"]);
+  },
+);
+
+test("a packet id that is released at such a node is free in the database too", async () => {
+  const { clock, a, c, soon } = await startLate("release");
+  const [first, second] = [a.parts!.store, c.parts!.store];
+  const [former, next] = [1, 2].map((ownerEpoch) => ({ incarnation: 1, ownerEpoch }));
+  const append = (store: typeof first, claim: PublisherClaim) => {
+    const request = appendRequest("m/1", "x", {
+      publisher: "p",
+      evidence: { ...claim, packetId: 1 },
+    });
+    return clock.complete(
+      new Promise((resolve) =>
+        store.append(request, (error, outcome) => resolve(error ?? outcome?.kind)),
+      ),
+    );
+  };
+  await clock.complete(first.evidence.open("p", former!));
+  expect(await append(first, former!)).toBe("stored");
+  soon();
+  await clock.complete(second.evidence.open("p", next!));
+  await clock.complete(new Promise((resolve) => second.evidence.release("p", next!, 1, resolve)));
+  await clock.advance(3_000);
+  expect(await append(second, next!)).toBe("stored");
+});
+
+test("a client connects at a node that does not know of a drop yet", async () => {
+  const { clock, a, c } = await start("late drop");
+  await clock.complete(at(c).createDatabase(metrics));
+  const deaf = vi.spyOn(c.parts!.member!.host.group(1)!, "receive").mockReturnValue();
+  await clock.complete(at(a).dropDatabase("metrics"));
+  await clock.advance(300);
+  clock.schedule(500, () => deaf.mockRestore());
+  const client = await SimClient.connect(c, "client");
+  expect(await client.ask(subscribePacket("m/#", 1), "suback")).toMatchObject({ reasonCodes: [1] });
+  await sendOnce(client, "one");
+});
