@@ -269,7 +269,7 @@ export class Operator implements StoreOperator {
 }
 
 function describeDatabase({ record, group, logs, shards }: OpenDatabase): DatabaseInfo {
-  const { isDropped: _, ...facts } = record;
+  const { isDropped: _, voters: _voters, ...facts } = record;
   const { ttvs, sizeBytes } = amountOf(logs);
   let physicalBytes = 0;
   for (const shard of shards) physicalBytes += shard.sizeBytes();

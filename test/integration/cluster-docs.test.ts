@@ -56,11 +56,11 @@ test("the operator's page on clusters is true, command by command", () =>
       withinMs: 180_000,
       replace: (line) =>
         portOf(line).replaceAll(
-          /(^|[ (])flagstone (?=cluster|start|context|history|status)/g,
+          /(^|[ (])flagstone (?=cluster|start|context|history|status|databases)/g,
           `$1${process.execPath} ${launcherPath()} `,
         ),
     });
-    expect(ran).toBe(31);
+    expect(ran).toBe(34);
   }));
 
 test("two members form a cluster over TLS, and what one is told the other has", () =>
@@ -91,9 +91,10 @@ test("two members form a cluster over TLS, and what one is told the other has", 
       const { sites } = await first.call("GET", "/cluster");
       expect(sites.map(({ answers }: { answers: boolean }) => answers)).toEqual([true, true]);
       await expect(first.call("GET", "/clients")).rejects.toThrow("501");
-      await expect(first.call("POST", "/databases", { name: "more" })).rejects.toThrow(
-        "databases are made at the first start on a cluster",
-      );
+      await first.call("POST", "/databases", { name: "more", shards: 1 });
+      const altered = await second.call("PATCH", "/databases/more", { topics: ["m/#"] });
+      expect(altered).toMatchObject({ name: "more", topics: ["m/#"] });
+      expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 2 });
     } finally {
       for (const node of nodes) await node.kill();
     }

@@ -202,6 +202,7 @@ describe("the bytes of the roster", () => {
       ...{ node: 4, state: "evacuating", addressNumber: 5 },
     };
     const roster: Roster = {
+      version: 1,
       ...{ cluster: "c", replicas: 1, placements: new Map([[7, [4]]]) },
       sites: new Map([[4, going]]),
     };
