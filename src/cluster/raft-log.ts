@@ -208,6 +208,8 @@ export class RaftLog implements ShardLog, StateMachine {
   led(term: number | undefined): void {
     // Whoever leads again has been deposed in between, seen or not.
     this.#depose();
+    // A replica that joins learns its epoch after it was opened.
+    if (this.#group !== undefined) this.#claimant = new Claimant(this.#group.epoch);
     if (term !== undefined) this.#claim(term);
   }
 

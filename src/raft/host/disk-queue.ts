@@ -23,7 +23,8 @@ type Install = { readonly run: () => Promise<void>; readonly done: StepDone };
 export class DiskQueue {
   readonly #log: WriteAheadLog;
   readonly #group: number;
-  readonly #epoch: number;
+  /** Changes only before the first record. */
+  epoch: number;
   #steps: Array<Append | Mark | Install> = [];
   #isInstalling = false;
   #ended: Error | undefined;
@@ -35,7 +36,7 @@ export class DiskQueue {
   constructor(log: WriteAheadLog, group: number, epoch: number, lastIndex: number) {
     this.#log = log;
     this.#group = group;
-    this.#epoch = epoch;
+    this.epoch = epoch;
     this.#lastIndex = lastIndex;
   }
 
@@ -74,7 +75,7 @@ export class DiskQueue {
   }
 
   async #cutAfter({ index, term }: EntryPosition): Promise<void> {
-    const place = { shard: this.#group, epoch: this.#epoch, index: index + 1 };
+    const place = { shard: this.#group, epoch: this.epoch, index: index + 1 };
     for (;;) {
       if (this.#ended !== undefined) throw this.#ended;
       try {
@@ -132,7 +133,7 @@ export class DiskQueue {
   /** False when the log has no room now. */
   #give(record: Omit<LogRecord, "shard" | "epoch">, done: StepDone | undefined): boolean {
     try {
-      this.#log.append({ shard: this.#group, epoch: this.#epoch, ...record }, (error) => {
+      this.#log.append({ shard: this.#group, epoch: this.epoch, ...record }, (error) => {
         this.#underWay--;
         done?.(error);
         if (this.#underWay === 0) for (const resolve of this.#rested.splice(0)) resolve();

@@ -76,6 +76,7 @@ export class Group {
   #ledTerm: number | undefined;
   #failure: Error | undefined;
   #isRemoved = false;
+  #isEpochUnsaved = false;
 
   constructor(boot: GroupBoot, machine: StateMachine, host: GroupHost) {
     this.id = boot.meta.group;
@@ -318,6 +319,22 @@ export class Group {
     return true;
   }
 
+  /**
+   * A member speaks in a later epoch. A replica that joins, and has been told nothing yet, takes
+   * it for its own: it has promised nothing in any other. It listens again when that is durable.
+   */
+  noteLaterEpoch(epoch: number): void {
+    const { term, lastIndex, configuration } = this.#raft;
+    const isBlank = term === 0 && lastIndex === 0 && configuration.voters.length === 0;
+    if (!isBlank || this.#failure !== undefined || this.#isEpochUnsaved) return;
+    this.#isEpochUnsaved = true;
+    this.#disk.epoch = epoch;
+    this.#record.save({ epoch }, (error) => {
+      if (error === undefined) this.#isEpochUnsaved = false;
+      else this.#host.failHost(error);
+    });
+  }
+
   /** Does what the core has to do. Called once a turn. */
   turn(): void {
     if (!this.isUp) return;
@@ -366,7 +383,7 @@ export class Group {
   }
 
   #step(message: Message): void {
-    if (!this.isUp) return;
+    if (!this.isUp || this.#isEpochUnsaved) return;
     try {
       this.#raft.step(message);
     } catch (error) {

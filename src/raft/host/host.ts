@@ -54,7 +54,7 @@ export type NewGroup = {
   readonly node: NodeId;
   /** The same at all first members. A node that joins leaves it out, and is told. */
   readonly configuration?: Configuration;
-  /** As the status of the group at its leader says; default 1: never recovered by force. */
+  /** As the status of the group at its leader says; default 1, and who joins learns a later one. */
   readonly epoch?: number;
 };
 

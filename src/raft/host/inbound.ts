@@ -160,6 +160,7 @@ export class Inbound {
     if (part.epoch !== group.epoch) {
       this.#counters.lettersWrongEpoch++;
       if (part.epoch < group.epoch) this.#tellEpoch(frame, group);
+      else group.noteLaterEpoch(part.epoch);
       return;
     }
     handle(group, part);
