@@ -43,12 +43,18 @@ function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
   return Math.min(wantedBytes, Math.max(segmentBytesMin, share));
 }
 
+/** What the log has to fit into: it counts against quotas too. */
+export function roomBytesOf(groups: Settings["groups"], { totalBytes }: DiskSpace): number {
+  return Math.min(
+    totalBytes,
+    ...Object.values(groups).map(({ quotaBytes }) => quotaBytes || totalBytes),
+  );
+}
+
 export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): LogSettings {
-  // The log counts against quotas too.
-  const quotas = Object.values(groups).map(({ quotaBytes }) => quotaBytes || space.totalBytes);
   return {
     ...defaultLogSettings,
-    segmentBytes: segmentBytesOf(log.segmentBytes, Math.min(space.totalBytes, ...quotas)),
+    segmentBytes: segmentBytesOf(log.segmentBytes, roomBytesOf(groups, space)),
     flushBytesMax: log.flushBytesMax,
     flushRecordsMax: log.maxItems,
     flushIntervalMs: log.flushIntervalMs,
@@ -78,10 +84,11 @@ export function storeSettings(settings: Settings, paths: DataPaths): StoreSettin
     checkpoint: { bytesMax: store.checkpointBytes, ageMsMax: store.checkpointAgeMs },
     groups: Object.entries(groups).map(([name, group]): GroupSettings => {
       const { databases: members, quotaBytes, onFull, fsync, workSlots } = group;
+      const joined = Object.keys(databases).filter((each) => databases[each]?.group === name);
       const writeBufferBytesMax = group.writeBufferBytes;
       return {
         name,
-        databases: members,
+        databases: [...new Set([...members, ...joined])],
         quotaBytes,
         onFull,
         fsync,

@@ -41,7 +41,30 @@ test("readers of a backlog take turns: none gets more than 1,024 TTVs in one", a
   }
 });
 
-test("a reader that fell behind uses each free slot, and changes pools only when nothing waits", async () => {
+test("the catch-up pool is fair: readers that begin together stay together, beside one without room", async () => {
+  const m = new StoreMachine({ seed: 6, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const count = 5_120;
+  const all = Array.from({ length: count }, () => append(store, appendRequest("a", "x")));
+  await m.clock.complete(Promise.all(all));
+  for (const cache of ["cold", "warm"]) {
+    const stuck = new Reader(store, ["a"], new Map(), { room: 1 });
+    const readers = Array.from({ length: 4 }, () => new Reader(store, ["a"], new Map()));
+    let lead = 0;
+    // With each TTV: between two turns of the clock all may have had everything, one after the other.
+    for (const { received } of readers) {
+      received.push = (...ttvs) => {
+        for (const other of readers) lead = Math.max(lead, received.length - other.received.length);
+        return Array.prototype.push.apply(received, ttvs);
+      };
+    }
+    await m.clock.runUntil(() => readers.every(({ received }) => received.length === count));
+    expect(lead, cache).toBeLessThanOrEqual(1_024);
+    expect(stuck.received).toHaveLength(1);
+  }
+});
+
+test("hysteresis: a reader that fell behind uses each free slot, and changes pools only when nothing waits", async () => {
   const m = new StoreMachine({ seed: 7, store: { shards: 1 } });
   const { store } = await m.boot();
   const reader = new Reader(store, ["a"], new Map(), { room: 0 });
