@@ -164,6 +164,8 @@ export class RunReader {
   ): KnownTopic | undefined {
     if (offset + 5 > bytes.length) return undefined;
     const bodyStart = offset + ((bytes[offset + 1] as number) < 0x80 ? 2 : 3);
+    // A longer length: no run takes that frame, and its topic does not begin here.
+    if ((bytes[bodyStart - 1] as number) >= 0x80) return undefined;
     const length = ((bytes[bodyStart] as number) << 8) | (bytes[bodyStart + 1] as number);
     const start = bodyStart + 2;
     const end = start + length;

@@ -86,3 +86,17 @@ test("what was in flight of several streams is found again for the next connecti
   await world.advance(200);
   expect(topicsOf(again)).toEqual(topics);
 });
+
+test("the payload of a large frame behind a run is not taken for a topic", async () => {
+  const world = await BrokerWorld.start({ access, isWhole: true });
+  const publisher = await world.connect("publisher", { level: 4 });
+  using asking = vi.spyOn(access, "authorize");
+  // Read a byte too early, its length is a letter.
+  const topic = "t".repeat(65);
+  publisher.say(
+    publishing("t/1", "x", { qos: 0 }),
+    publishing(topic, "x".repeat(17_000), { qos: 0 }),
+  );
+  await world.advance();
+  expect(new Set(asking.mock.calls.map((call) => call[2]))).toEqual(new Set(["t/1", topic]));
+});
