@@ -131,6 +131,7 @@ export class PublishPath implements WillPublisher {
   /** Why the store would not take this now. What only deletes passes a quota: it makes room. */
   refusalOf(topic: string, plan: PublishPlan | undefined): CodedError | undefined {
     const refusal = this.#parts.store.refusalOf(topic);
+    if (plan?.retained === "put") return refusal ?? this.#parts.store.growthRefusal;
     if (plan?.retained !== "clear" || plan.append?.keep === true) return refusal;
     const passes = refusal?.code === "STORE_QUOTA_EXCEEDED" || refusal?.code === "STORE_VOLUME_LOW";
     return passes ? undefined : refusal;

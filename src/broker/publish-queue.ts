@@ -466,7 +466,10 @@ export class PublishQueue implements StoreWaitOwner {
     this.#wait.end();
     this.#isResuming = true;
     for (const step of this.#steps.publishesIn("held")) {
-      if (this.#parts.path.store.refusalOf(step.message.topic) !== undefined) {
+      // A retained put whose time is over fails by itself: those behind it may need no row.
+      const mayWait = step.plan?.retained === "put" && this.#wait.restMs > 0;
+      const plan = mayWait ? step.plan : undefined;
+      if (this.#parts.path.refusalOf(step.message.topic, plan) !== undefined) {
         this.#wait.refused();
         this.#awaitStore();
       }

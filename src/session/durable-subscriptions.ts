@@ -216,8 +216,14 @@ export class DurableSubscriptions {
     jobs: readonly MapWrite[],
     then: (error: CodedError | undefined) => void,
   ): void {
+    const built = this.#build(changes, jobs);
+    const grows = changes.some(({ before }) => before === undefined);
+    const endWait = grows ? this.#options.store.expectGrowth?.(built.writes) : undefined;
     this.#options.writer.submit({
-      build: () => this.#build(changes, jobs),
+      build: () => {
+        endWait?.();
+        return built;
+      },
       done: (error) => {
         const { interest, isStopped } = this.#options;
         if (isCodedError(error, "STORE_FATE_UNKNOWN") && !isStopped()) {

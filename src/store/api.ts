@@ -393,6 +393,8 @@ export interface Store {
   readonly refusal: CodedError | undefined;
   /** Why nothing that lasts is to be added to the state. Who writes as `admitted` asks here. */
   readonly growthRefusal?: CodedError | undefined;
+  /** Counts admitted rows of the state that wait for their turn, until that is cancelled, once. */
+  expectGrowth?(writes: readonly MapWrite[]): Cancel;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */
   refusalOf(topic: string): CodedError | undefined;
   /**

@@ -201,7 +201,7 @@ export class GroupKeeper {
 
   async #free(group: Group): Promise<void> {
     const shards = this.#parts.shardsOf(group);
-    await this.#shortenLog(group, shards);
+    await this.#shortenLog(group);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return;
     const logs = shards.flatMap(({ log }) =>
@@ -216,9 +216,19 @@ export class GroupKeeper {
       await this.#endConsumed(logs, isConsumed);
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
+    if (!group.isSurelyFull) return this.#copyRows(group, shards);
     const freed = await this.#drop(group, logs, 1, () => true, "sacrificed");
     if (freed === 0) await this.#endConsumed(logs, () => true);
     this.#measureSoon(group);
+  }
+
+  /** Nothing acked goes for a guess: rows are written, to be measured. */
+  async #copyRows(group: Group, shards: readonly GroupShard[]): Promise<void> {
+    const due = shards.filter(
+      ({ map, shard }) => map?.room.isExpecting === true && shard.refusal === undefined,
+    );
+    for (const { shard } of due) await shard.checkpoint();
+    if (due.length > 0 || group.rowsBytes > 0) this.#measureSoon(group);
   }
 
   /** Beside the looks: it takes as long as the maps are large. */
@@ -239,10 +249,12 @@ export class GroupKeeper {
     this.kick();
   }
 
-  async #shortenLog(group: Group, shards: readonly GroupShard[]): Promise<void> {
-    const { log } = this.#parts;
+  /** All groups share the log: a quiet shard of another may keep all that this one has written. */
+  async #shortenLog(group: Group): Promise<void> {
+    const { log, groups, shardsOf } = this.#parts;
     if (group.logBytes <= group.quotaBytes * logQuotaShare) return;
     const pin = log.pinnedBy();
+    const shards = groups.flatMap((each) => shardsOf(each));
     const pinning = shards.find(({ shard }) => shard.number === pin?.shard)?.shard;
     if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;
     await pinning.checkpoint();

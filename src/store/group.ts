@@ -193,6 +193,12 @@ export class Group {
     return this.physicalBytes + this.gate.memoryBytes + this.#rowsBytes + this.#expectedBytes;
   }
 
+  /** Without the rows that are expected or not measured, which may only replace others. */
+  get isSurelyFull(): boolean {
+    const usedBytes = this.physicalBytes + this.gate.memoryBytes;
+    return nextQuotaState(this.#state, usedBytes, this.quotaBytes) === "full";
+  }
+
   update(): void {
     this.#unjudgedBytes = 0;
     const state = nextQuotaState(this.#state, this.#usedBytes, this.quotaBytes);

@@ -23,6 +23,7 @@ import type {
   AppendRunDone,
   InterestFace,
   MapShard as MapShardFace,
+  MapWrite,
   ShardNumber,
   Store,
   Subscriber,
@@ -42,6 +43,7 @@ import { groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-keeper.ts";
 import { Groups } from "./groups.ts";
 import type { LogShard } from "./log-shard.ts";
+import { expectRows } from "./map/map-room.ts";
 import { Operator } from "./operator.ts";
 import type { DatabaseSpec } from "./operator-api.ts";
 import { BlockCache } from "./pools/block-cache.ts";
@@ -278,6 +280,10 @@ export class LocalStore implements Store {
 
   get growthRefusal(): CodedError | undefined {
     return this.#groups.of("state").growthRefusal;
+  }
+
+  expectGrowth(writes: readonly MapWrite[]): Cancel {
+    return expectRows(this.#groups.of("state"), writes);
   }
 
   refusalOf(topic: string): CodedError | undefined {

@@ -32,6 +32,7 @@ import {
   type SessionSettings,
   sessionSettingsDefault,
 } from "../../src/session/index.ts";
+import { groupSettingsDefault } from "../../src/store/index.ts";
 import { ControlledStore } from "./controlled-store.ts";
 import type { FakeOptions } from "./fake-store.ts";
 import { type ConnectFields, RawMqtt } from "./raw-mqtt.ts";
@@ -45,6 +46,8 @@ export type BrokerWorldOptions = {
   readonly store?: FakeOptions;
   /** Of messages, in the real store. Default 2. */
   readonly shards?: number;
+  /** Of the real store. */
+  readonly quotaBytes?: number;
   readonly access?: AccessPort;
   /** Default: everybody may enter. */
   readonly auth?: AuthPort;
@@ -73,9 +76,12 @@ export class BrokerWorld {
 
   private constructor(options: BrokerWorldOptions) {
     this.#options = options;
-    const { seed = 1, store, shards = 2, isWhole = false } = options;
+    const { seed = 1, store, shards = 2, isWhole = false, quotaBytes = 0 } = options;
+    const limited = quotaBytes > 0 && { groups: [{ ...groupSettingsDefault, quotaBytes }] };
     this.lives =
-      store === undefined ? new MachineLives({ seed, store: { shards } }) : new FakeLives(store);
+      store === undefined
+        ? new MachineLives({ seed, store: { shards, ...limited } })
+        : new FakeLives(store);
     const random = new SeededRandom(seed);
     const cuts = isWhole ? { cutEvery: hardlyEver } : {};
     this.network = new SimNetwork({ clock: this.clock, random, delayMs: [0.01, 0.2], ...cuts });

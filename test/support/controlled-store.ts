@@ -11,6 +11,7 @@ import type {
   EvidenceFace,
   InterestFace,
   MapShard,
+  MapWrite,
   ShardNumber,
   Store,
   Subscriber,
@@ -64,6 +65,10 @@ export class ControlledStore implements Store {
 
   get growthRefusal(): CodedError | undefined {
     return this.inner.growthRefusal;
+  }
+
+  expectGrowth(writes: readonly MapWrite[]): () => void {
+    return this.inner.expectGrowth?.(writes) ?? (() => undefined);
   }
 
   refusalOf(): CodedError | undefined {

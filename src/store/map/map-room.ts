@@ -4,7 +4,7 @@
 // them from the moment it is proposed: a flood is stopped by what it will take, not by what it took.
 // A row that replaces another counts like a new one, until it is measured.
 
-import type { CodedError } from "../../base/index.ts";
+import type { Cancel, CodedError } from "../../base/index.ts";
 import type { MapWrite } from "../api.ts";
 import type { Group } from "../group.ts";
 
@@ -31,6 +31,11 @@ export class MapRoom {
 
   get uncopiedBytes(): number {
     return this.#uncopiedBytes;
+  }
+
+  /** Some rows are not in all of their places yet. */
+  get isExpecting(): boolean {
+    return this.#proposedBytes + this.#uncopiedBytes > 0;
   }
 
   /** Deletes pass, and `meta` does: who alters or drops a database to make room writes there. */
@@ -74,6 +79,14 @@ export class MapRoom {
     this.depose();
     this.copied(this.#uncopiedBytes);
   }
+}
+
+/** Counts rows that are not proposed yet. */
+export function expectRows(group: Group, writes: readonly MapWrite[]): Cancel {
+  let sizeBytes = 0;
+  for (const { key, value } of writes) sizeBytes += placesOfRow * bytesOf(key, value);
+  group.expect(sizeBytes);
+  return () => group.expect(-sizeBytes);
 }
 
 function bytesOf(key: string, value: Uint8Array | undefined): number {

@@ -153,6 +153,31 @@ describe("rows of maps", () => {
     }
   });
 
+  test("are not held up by a quiet shard of another group that keeps the log", async () => {
+    const m = machine({ name: "rows", databases: ["state"], quotaBytes: smallBytes });
+    const { store } = await m.boot();
+    await m.clock.complete(write(store.meta, "quiet", Buffer.from("x")));
+    for (let n = 0; n < 300; n++) {
+      const written = write(store.state("owner"), "row", Buffer.alloc(8_000));
+      expect(await m.clock.complete(written)).toBeUndefined();
+      await m.clock.advance(100);
+    }
+  });
+
+  test("that are only expected cost no generation under drop_oldest", async () => {
+    const m = machine({ quotaBytes: 4 * smallBytes, onFull: "drop_oldest" });
+    const { store } = await m.boot();
+    while (usedOf(store) < 2.6 * smallBytes) {
+      await fill(m, store, 32);
+      await m.clock.advance(3_000);
+    }
+    for (let n = 0; n < 120; n++) void write(store.state("owner"), "row", Buffer.alloc(8_000));
+    expect(store.refusal?.code).toBe("STORE_QUOTA_EXCEEDED");
+    await m.clock.advance(3_000);
+    expect(store.refusal).toBeUndefined();
+    expect(store.counters.generationsSacrificed).toBe(0);
+  });
+
   test("that fill a group are compacted once, and again when one is deleted", async () => {
     const m = machine({ quotaBytes: smallBytes });
     const { store } = await m.boot();

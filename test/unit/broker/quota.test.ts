@@ -34,7 +34,9 @@ test("beyond the reserve no session, filter or retained message is added; those 
   const old = await world.connect("old", durable);
   old.say(subscribing(["a", "b"]));
   const passing = await world.connect("passing");
-  passing.publish("r", "x", { retain: true }).subscribe("b");
+  passing.publish("r", "x", { retain: true });
+  await world.advance(15_100);
+  passing.subscribe("b");
   await world.advance();
   expect(old.take()).toEqual(["connack 0x00 present", "suback #1 0x01 0x97"]);
   expect(passing.take()).toEqual(["puback #1 0x97", "suback #1 0x01"]);
@@ -54,4 +56,45 @@ test("where maps refuse puts a session is resumed, and what it acks stays acked"
   await world.advance();
   await world.crash();
   expect((await world.connect("s", durable)).take()).toEqual(["connack 0x00 present"]);
+});
+
+test("a retained message waits for room in the state; when its time is over, only it is refused", async () => {
+  const world = await BrokerWorld.start();
+  (await world.connect("s", durable)).subscribe("t");
+  const p = await world.connect("p");
+  const refusal = vi.spyOn(world.store, "growthRefusal", "get").mockReturnValue(usedUp);
+  p.publish("t", "x", { retain: true });
+  await world.advance(1_000);
+  refusal.mockReturnValue(undefined);
+  await world.advance(200);
+  expect(p.take()).toEqual(["puback #1"]);
+  refusal.mockReturnValue(usedUp);
+  p.publish("t", "y", { retain: true, id: 2 }).publish("t", "z", { id: 3 });
+  await world.advance(15_100);
+  expect(p.take()).toEqual(["puback #2 0x97", "puback #3"]);
+});
+
+test("a retained message at QoS 0 that the state has no room for reaches who is connected", async () => {
+  const world = await BrokerWorld.start();
+  const s = (await world.connect("s")).subscribe("t");
+  const p = await world.connect("p");
+  vi.spyOn(world.store, "growthRefusal", "get").mockReturnValue(usedUp);
+  p.publish("t", "x", { retain: true, qos: 0 });
+  await world.advance();
+  expect(s.take()).toEqual(["suback #1 0x01", "publish t x q0"]);
+});
+
+test("filters that come all at once count against the quota while they wait to be written", async () => {
+  const quotaBytes = 2 * 2 ** 20;
+  const world = await BrokerWorld.start({ quotaBytes, isWhole: true });
+  const clients = [];
+  for (let n = 0; n < 30; n++) clients.push(await world.connect(`c${n}`, durable));
+  const filters = Array.from({ length: 10 }, (_, n) => `${n}`.repeat(4_000));
+  for (const client of clients) client.say(subscribing(filters));
+  await world.advance(500);
+  const granted = clients.filter((client) => client.take()[0]?.endsWith("0x01"));
+  expect(granted.length).toBeGreaterThan(0);
+  expect(granted.length * 40_000).toBeLessThan(quotaBytes / 3);
+  await world.advance(10_000);
+  expect(world.store.growthRefusal).toBeUndefined();
 });
