@@ -319,7 +319,7 @@ export class ClientConnection
     await path.idleOf(clientId);
     if (claim === undefined) return { session, sessionPresent, inbox: createMemoryInbox() };
     try {
-      const inbox = await openDurableInbox(path.store, clientId, claim);
+      const inbox = await openDurableInbox(path.store, session, claim);
       return { session, sessionPresent, inbox };
     } catch (error) {
       await session.detach({ kind: "disconnect", expiryS: undefined });

@@ -7,6 +7,7 @@
 
 import type { CodedError } from "../base/index.ts";
 import { InboundQos2, type ReasonCode, reason } from "../mqtt/index.ts";
+import type { Session } from "../session/index.ts";
 import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
 
 export interface Qos2Inbox {
@@ -35,15 +36,23 @@ export function createMemoryInbox(): Qos2Inbox {
   };
 }
 
-/** @throws STORE_OWNER_FENCED when the session has a newer owner. */
+/** @throws STORE_OWNER_FENCED when the session has a newer owner, and what `confirm` throws. */
 export async function openDurableInbox(
   store: Pick<Store, "evidence">,
-  publisher: string,
+  session: Pick<Session, "clientId" | "confirm">,
   claim: PublisherClaim,
 ): Promise<Qos2Inbox> {
   const { evidence } = store;
+  const publisher = session.clientId;
   await evidence.open(publisher, claim);
-  const taken = new Set(evidence.list(publisher, claim));
+  let taken: Set<number>;
+  try {
+    taken = new Set(evidence.list(publisher, claim));
+    await session.confirm?.();
+  } catch (error) {
+    evidence.close(publisher, claim);
+    throw error;
+  }
   return {
     take: (packetId) => {
       if (taken.has(packetId)) return "repeat";

@@ -204,6 +204,11 @@ export interface Session {
   readonly durable: boolean;
   /** For evidence of QoS 2 publishes; undefined for in-memory sessions. */
   readonly claim: PublisherClaim | undefined;
+  /**
+   * Call when its evidence is open. Rejects with SESSION_OVERTAKEN where another node has removed the
+   * session meanwhile; the evidence is gone then.
+   */
+  confirm?(): Promise<void>;
   /** The CONNACK is out: resends and deliveries may begin. */
   open(): void;
   /**

@@ -100,7 +100,9 @@ export class DurableSubscriptions {
     return this.#inTurn(async () => {
       await reachLogs(this.#barrierParts);
       this.#throwIfStopped();
-      return this.#subscribe(subscriptions);
+      const before = subscriptions.map(({ filter }) => this.#wanted.get(filter));
+      const results = await this.#subscribe(subscriptions);
+      return Promise.all(results.map((result, at) => this.#withGroup(result, before[at])));
     });
   }
 
@@ -237,21 +239,38 @@ export class DurableSubscriptions {
   }
 
   /**
-   * What makes a shared group durable is durable before the subscription that needs it is told, and
-   * what retained messages are compared with is known.
+   * On a cluster: when what retained messages are compared with is known. At a node by itself: when
+   * the shared groups that the subscriptions need are durable.
    */
   #whenCounted(changes: readonly Change[], then: (error: CodedError | undefined) => void): void {
     const { interest, store } = this.#options;
     const done = (): void => then(undefined);
     if (store.isShared) {
-      const jobs = Promise.allSettled([this.#startJobs(changes)]);
-      const lasting = changes.filter(({ after }) => isLasting(after));
-      Promise.all([jobs, ...lasting.map(({ filter }) => this.#groupMade(filter))]).then(done, then);
+      this.#startJobs(changes).then(done, done);
       return;
     }
     const waits = changes.flatMap(({ filter }) => interest.settled(filter) ?? []);
     if (waits.length === 0) done();
     else Promise.all(waits).then(done, done);
+  }
+
+  /** One whose group cannot be made is refused, and its row is as `before` again. */
+  async #withGroup(
+    result: SubscribeResult,
+    before: SubscriptionRecord | undefined,
+  ): Promise<SubscribeResult> {
+    const { filter, qos } = result.subscription;
+    if (qos === 0 || result.reasonCode >= 0x80) return result;
+    try {
+      await this.#groupMade(filter);
+      return result;
+    } catch (error) {
+      // Without a SUBACK it may stand: whoever leads makes its group.
+      this.#throwIfStopped();
+      await new Promise((resolve) => this.#submit([this.#want(filter, before)], [], resolve));
+      if (!isCodedError(error)) throw error;
+      return refused(result, error);
+    }
   }
 
   /** Nothing is kept for a group of a cluster before that: waited for while the client is here. */

@@ -26,6 +26,7 @@ import { type CollectedChanges, entryOf } from "./core/in-flight.ts";
 import type { Outbound } from "./core/outbound.ts";
 import {
   type ClaimRecord,
+  decodeClaim,
   encodeCursor,
   encodeJob,
   type IdsRecord,
@@ -203,6 +204,23 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   arrivedUs = 0;
 
   // -------------------------------------------------------------- the connection's calls
+
+  /** A removal is marked before it ends the evidence: whoever opened that later finds the mark. */
+  async confirm(): Promise<void> {
+    const { store } = this.#context;
+    if (!store.isShared) return;
+    const shard = store.state(this.clientId);
+    await shard.barrier();
+    const row = await shard.get(this.keys.claim);
+    if (row?.timeUs === this.epoch) return;
+    const { incarnation } = this.claim;
+    const later = row && decodeClaim(row.value);
+    // It lives on, and the evidence goes with its end.
+    if (later?.incarnation === incarnation && !later.removing) return;
+    this.isFenced = true;
+    await store.evidence.end(this.clientId, incarnation);
+    throw sessionErrors.overtaken({ clientId: JSON.stringify(this.clientId) });
+  }
 
   open(): void {
     if (this.#opened || this.#stopped) return;

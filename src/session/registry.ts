@@ -453,6 +453,7 @@ export class SessionRegistry implements Sessions {
         // Its records say "connected": the next start takes it for an end without notice.
         this.#table.closed(session.clientId, undefined);
         this.#context.logger.error("session.close_failed", { clientId: session.clientId, error });
+        this.#across?.closeLater(session, cause);
       } finally {
         this.#active.delete(session.clientId);
       }

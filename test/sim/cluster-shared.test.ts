@@ -4,7 +4,8 @@ import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
 import type { SessionRegistry } from "../../src/session/index.ts";
-import { groupKeys } from "../../src/session/keys.ts";
+import { groupKeys, sessionKeys } from "../../src/session/keys.ts";
+import { storeError } from "../support/fake-store.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -274,4 +275,88 @@ test("a group that is ending does not end under a new member", async () => {
   await publish(2, 1);
   goOn?.();
   await expectEachOnce(two);
+});
+
+test.each([[["cursor"]], [["ids"]], [["cursor", "start"]]] as const)(
+  "damaged rows do not stop a group, and its backlog comes: %j",
+  async (rows) => {
+    await (await SimClient.connect(near, "reader")).ask(subscribePacket("t", 1), "suback");
+    await publish(1, 1);
+    // Nothing else says that this one was there before the group.
+    if (rows.length === 1) published = [];
+    (await join(far, "one", 1)).drop();
+    await cluster.clock.advance(100);
+    await publish(2, 1);
+    await cluster.clock.advance(100);
+    const keys = groupKeys(group);
+    const shard = near.parts!.store.state(group);
+    const damaged = shard.transact(async (all) => {
+      for (const key of [keys.out(99), ...rows.map((row) => keys[row])]) all.put(key, Buffer.of(1));
+    });
+    await cluster.clock.complete(damaged);
+    dealer.die("kill");
+    await until(() => cluster.leaderOf(group) !== undefined);
+    await publish(1, 1);
+    const one = await SimClient.connect(far, "one");
+    await until(() => got(one).length > 0);
+    expect(one.received[1]).toMatchObject({ dup: true });
+    await publish(1, 1);
+    // What is not stored does not wait behind that either.
+    writer.say(nextPublish(0));
+    await expectEachOnce(one);
+    expect(sessionsAt(cluster.leaderOf(group)!).counters.recordsCorrupt).toBe(rows.length + 1);
+    expect(await cluster.clock.complete(shard.get(keys.out(99)))).toBeUndefined();
+  },
+);
+
+test("a subscription whose group cannot be made is refused and gone, and its neighbour stands", async () => {
+  const shard = far.parts!.store.state(group);
+  const write = shard.write.bind(shard);
+  vi.spyOn(shard, "write").mockImplementation((writes, guards, done) => {
+    if (!writes[0]!.key.startsWith("group/")) return write(writes, guards, done);
+    done(storeError("STORE_QUOTA_EXCEEDED", "limit"), 0);
+  });
+  const one = await SimClient.connect(far, "one");
+  const filters = [group, "u"].flatMap((filter) => subscribePacket(filter, 1).filters);
+  const suback = await one.ask({ ...subscribePacket("", 1), filters }, "suback");
+  const keys = sessionKeys("one");
+  const rows = far.parts!.store.state("one").list(keys.subPrefix, { countMax: 9 });
+  expect(await cluster.clock.complete(rows)).toMatchObject([{ key: keys.sub("u") }]);
+  expect(suback).toMatchObject({ reasonCodes: [0x97, 1] });
+  await until(() => cluster.machines.every((machine) => groupsAt(machine).length === 0));
+});
+
+test.each(["comes back", "stays away"])(
+  "what only a member at a lost node can take waits for a while: it %s",
+  async (how) => {
+    const properties = { sessionExpiryS: 60, maximumPacketSize: 100 };
+    const small = await join(near, "small", 1, { properties });
+    const large = await join(far, "large", 1);
+    const rounds = spoilRounds("round");
+    const text = "x".repeat(200);
+    await writer.ask(publishPacket("t", text, 1), "puback");
+    await cluster.clock.advance(1_000);
+    await publish(1, 1);
+    if (how === "comes back") {
+      published.push(text);
+      rounds.mockRestore();
+    }
+    await expectEachOnce(small, large);
+    expect(sessionsAt(dealer).counters.tooLargeDropped).toBe(how === "comes back" ? 0 : 1);
+  },
+);
+
+test("QoS 2 does not wait for ever for a member whose end its living node could not write", async () => {
+  const one = await join(far, "one", 2);
+  const other = await join(near, "other", 2);
+  const writes = vi.spyOn(far.parts!.store.state("one"), "write");
+  writes.mockImplementation((_writes, _guards, done) => {
+    cluster.clock.schedule(1, () => done(storeError("STORE_FATE_UNKNOWN", "retry"), 0));
+  });
+  await publish(1);
+  await cluster.clock.advance(50);
+  one.drop();
+  await until(() => sessionsAt(far).counts().connected === 0);
+  writes.mockRestore();
+  await expectEachOnce(other);
 });

@@ -4,13 +4,15 @@
 // Checked: what was acked reaches a member of each group; at QoS 2 it reaches one member, once; a
 // member that gets it again sees DUP; in the end the groups hold nothing.
 
+import { vi } from "vitest";
 import type { SeededRandom } from "../../src/base/index.ts";
 import type { ConnectPacket, Packet } from "../../src/mqtt/index.ts";
+import { storeError } from "./fake-store.ts";
 import { MqttCluster, type MqttMachine } from "./mqtt-cluster.ts";
 import { type SimClient, subscribePacket } from "./sim-client.ts";
 import { createTakeoverCoverage, type Notes, Wanderer, Writer } from "./takeover-run.ts";
 
-const strikes = ["kill", "power", "stop", "cut", "half cut", "reset", "move"] as const;
+const strikes = ["kill", "power", "stop", "cut", "half cut", "reset", "move", "doubt"] as const;
 const strategies = ["round_robin", "least_inflight", "sticky", "hash_client", "hash_topic"];
 const settleMs = 120_000;
 
@@ -160,6 +162,12 @@ export class DealingRun implements Notes {
     const { machines, network } = cluster;
     const machine = this.#anyMachine();
     const other = (than: MqttMachine) => this.#random.pick(machines.filter((one) => one !== than));
+    if (kind === "doubt") {
+      const spies = machines.flatMap((each) => this.#sowDoubt(each));
+      return () => {
+        for (const spy of spies) spy.mockRestore();
+      };
+    }
     if (kind === "cut") return cluster.cut(machine);
     if (kind === "half cut") return cluster.cut(machine, [other(machine)]);
     if (kind === "move") for (const { name } of this.#groups) cluster.moveLeader(name, machine);
@@ -171,6 +179,28 @@ export class DealingRun implements Notes {
       return () => victim.begin();
     }
     return () => undefined;
+  }
+
+  /** Now and then a round or a write of state fails, before or after it has had its effect. */
+  #sowDoubt({ parts }: MqttMachine) {
+    const random = this.#random;
+    const { channel } = parts!.member!;
+    const ask = channel.ask.bind(channel);
+    const rounds = vi.spyOn(channel, "ask").mockImplementation(async (node, kind, ...rest) => {
+      if (kind !== "group.round" || !random.chance(0.1)) return ask(node, kind, ...rest);
+      if (random.chance(0.5)) await ask(node, kind, ...rest);
+      throw new Error("lost");
+    });
+    const writes = parts!.store.stateShards.map((shard) => {
+      const write = shard.write.bind(shard);
+      return vi.spyOn(shard, "write").mockImplementation((rows, guards, done) => {
+        const doubt = (): void => done(storeError("STORE_FATE_UNKNOWN", "retry"), 0);
+        if (!random.chance(0.15)) write(rows, guards, done);
+        else if (random.chance(0.5)) write(rows, guards, doubt);
+        else this.#cluster.clock.soon(doubt);
+      });
+    });
+    return [rounds, ...writes];
   }
 
   async #step(ms: number, all: Wanderer[] = [...this.#members, ...this.#writers]): Promise<void> {

@@ -7,13 +7,13 @@
 // - A session that has left its connection for another node is closed, as a lost one, unless somebody
 //   claims it in a while: no session waits for its end for ever.
 // - A session here that another node has claimed ends its connection with 0x8E: at its next write,
-//   which is refused, or when the row of the other claim is applied here.
+//   which is refused, or when its row under `live/` is rewritten or deleted here.
 //
 // A node by itself has none of this.
 
 import { isCodedError } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
-import type { ConnectOutcome, ConnectRequest } from "../api.ts";
+import type { ConnectOutcome, ConnectRequest, DetachCause } from "../api.ts";
 import type { Claiming } from "../claiming.ts";
 import type { Closing } from "../closing.ts";
 import type { SessionContext } from "../context.ts";
@@ -81,6 +81,8 @@ export class Across {
   readonly #presence: Presence;
   readonly #sweeps: Sweeps;
   readonly #known: KnownSessions;
+  /** Clients whose CONNECT has failed, until their rows have been looked at. */
+  readonly #failed = new Set<string>();
   #isStopped = false;
 
   constructor(parts: AcrossParts) {
@@ -100,6 +102,7 @@ export class Across {
       context: parts.context,
       isOwn: (owner) => this.#isOwn(owner),
       owned: (shard, record) => this.#owned(shard, record),
+      disowned: (clientId) => this.#disowned(clientId),
     });
     nodes.handle(releaseKind, (from, bytes) => this.#onRelease(from, bytes));
     nodes.handle(operateKind, (_, bytes) => this.#onOperate(bytes));
@@ -144,6 +147,9 @@ export class Across {
           await this.#leave(session);
         } catch (error) {
           const isLost = isCodedError(error, "STORE_GUARD_FAILED");
+          // What is refused for its user or a limit has written nothing.
+          const isRefused = isCodedError(error) && ["invalid", "limit"].includes(error.kind);
+          if (!isLost && !isRefused) this.#closeIfLeft(clientId);
           if (!isLost || attempt === attemptsMax) throw error;
           context.counters.claimsLost++;
           continue;
@@ -333,23 +339,61 @@ export class Across {
     });
   }
 
+  /** Its end could not be written, and no leader looks after the sessions of a node that lives. */
+  closeLater(session: DurableSession, cause: DetachCause): void {
+    const { clientId, epoch } = session;
+    if (cause.kind !== "disconnect") return this.#closeUnlessClaimed(clientId, epoch);
+    this.#lookLater(clientId, async (stored) => {
+      if (stored?.epoch !== epoch || stored.closed !== undefined) return;
+      await this.#parts.closing.close(session, cause);
+    });
+  }
+
   /** `epoch`: of the claim whose connection is gone. */
   #closeUnlessClaimed(clientId: string, epoch: number): void {
-    const { context, turnstile, closing, attached } = this.#parts;
+    const { closing } = this.#parts;
     const lostUs = closing.nowUs();
-    context.clock.schedule(unclaimedMsMax, () => {
-      const closed = turnstile.run(clientId, async () => {
-        if (this.#isStopped || attached.has(clientId)) return;
-        const stored = await readStoredSession(context.store.state(clientId), clientId);
-        // Closed for now has nothing that is due.
-        if (stored?.epoch !== epoch || (stored.closed?.dueUs ?? 0) > 0) return;
-        await closing.settle(stored, lostUs);
+    this.#lookLater(clientId, async (stored) => {
+      // Closed for now has nothing that is due.
+      if (stored?.epoch !== epoch || (stored.closed?.dueUs ?? 0) > 0) return;
+      await closing.settle(stored, lostUs);
+    });
+  }
+
+  /** A CONNECT that failed may have ended the connection before it, or claimed without knowing. */
+  #closeIfLeft(clientId: string): void {
+    if (this.#failed.has(clientId)) return;
+    this.#failed.add(clientId);
+    this.#lookLater(clientId, async (stored) => {
+      this.#failed.delete(clientId);
+      if (stored === undefined || stored.closed !== undefined) return;
+      // Not at once: it may be a later connection's, which has just left for another node.
+      if (this.#isOwn(stored.claim.owner)) this.#closeUnlessClaimed(clientId, stored.epoch);
+    });
+  }
+
+  /** In the client's turn, until it has worked. Undefined: it is gone, damaged, or served here. */
+  #lookLater(clientId: string, look: (stored: StoredSession | undefined) => Promise<void>): void {
+    const { context, turnstile, attached } = this.#parts;
+    const shard = context.store.state(clientId);
+    const read = (): Promise<StoredSession | undefined> =>
+      readStoredSession(shard, clientId).catch((error: unknown) => {
+        // Damage is told when the client comes.
+        if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+        return undefined;
       });
-      closed.catch((error: unknown) => {
+    const attempt = async (): Promise<void> => {
+      await shard.barrier();
+      await turnstile.run(clientId, async () => {
+        if (!this.#isStopped) await look(attached.has(clientId) ? undefined : await read());
+      });
+    };
+    if (this.#isStopped) return;
+    context.clock.schedule(unclaimedMsMax, () => {
+      if (this.#isStopped) return;
+      attempt().catch((error: unknown) => {
         context.logger.warn("session.close_failed", { clientId, error });
-        if (!isCodedError(error, "STORE_GUARD_FAILED") && !this.#isStopped) {
-          this.#closeUnlessClaimed(clientId, epoch);
-        }
+        if (!isCodedError(error, "STORE_GUARD_FAILED")) this.#lookLater(clientId, look);
       });
     });
   }
@@ -364,6 +408,23 @@ export class Across {
     // Not within the apply.
     context.clock.soon(() => {
       if (attached.get(clientId) === session) this.#fence(session);
+    });
+  }
+
+  /** A leader may have taken this node for dead. An idle session would not hear of it by a write. */
+  #disowned(clientId: string): void {
+    const { attached, context, turnstile } = this.#parts;
+    const session = attached.get(clientId);
+    if (session === undefined || !session.durable) return;
+    // Not within the apply, and behind its own close, if that is what it was.
+    context.clock.soon(() => {
+      const checked = turnstile.run(clientId, async () => {
+        if (attached.get(clientId) === session && !session.isFenced)
+          await this.#checkClaim(session);
+      });
+      checked.catch((error: unknown) => {
+        context.logger.warn("session.close_failed", { clientId, error });
+      });
     });
   }
 

@@ -15,6 +15,8 @@ export type KnownSessionsParts = {
   readonly isOwn: (owner: Owner | undefined) => boolean;
   /** A row says whose connection a client has. Called within the apply. */
   readonly owned: (shard: MapShard, record: LiveRecord) => void;
+  /** That row has gone. Likewise. */
+  readonly disowned: (clientId: string) => void;
 };
 
 export class KnownSessions {
@@ -69,6 +71,8 @@ export class KnownSessions {
   /** One row goes as the other comes: what is left is looked at when the entry has been applied. */
   #gone(level: string, row: { readonly live?: true; readonly dueUs?: number }): void {
     const { table, clock } = this.#parts.context;
+    const clientId = row.live && table.clientAt(level);
+    if (clientId !== undefined) this.#parts.disowned(clientId);
     if (table.lostRow(level, row)) clock.soon(() => table.dropWithoutRows(level));
   }
 

@@ -87,6 +87,8 @@ export class Dealer implements GroupHost {
   readonly #inDoubt = new WeakSet<Assignment>();
   /** Clients whose sessions are being read. */
   readonly #reading = new Set<string>();
+  /** Nodes whose members are not known: until when what nobody else can take waits for them. */
+  readonly #awaitedUntilMs = new Map<number, number>();
   #seats: Seat[] = [];
   #dealCount = 0;
   #isPumpPlanned = false;
@@ -114,6 +116,7 @@ export class Dealer implements GroupHost {
       const open = this.#hold({ assignment, clientId, holder, qos, sizeBytes: 0, seat: undefined });
       this.#orphan(open);
     }
+    for (const { node } of parts.present()) this.#await(node);
     this.#store.begin();
     this.look();
   }
@@ -136,6 +139,11 @@ export class Dealer implements GroupHost {
     if (this.isClosed) return;
     for (const owner of this.#parts.present()) {
       (this.#places.get(owner.node) ?? this.#addPlace(owner)).line.look();
+    }
+    for (const [node, untilMs] of this.#awaitedUntilMs) {
+      if (untilMs > this.#nowMs) continue;
+      this.#awaitedUntilMs.delete(node);
+      this.ready();
     }
     this.#lookIntoDue();
   }
@@ -192,6 +200,7 @@ export class Dealer implements GroupHost {
       return "taken";
     }
     if (mayBeTaken || [...this.#places.values()].some(({ line }) => !line.isOpen)) return "wait";
+    if (message.qos > 0 && this.#awaitedUntilMs.size > 0) return "wait";
     if (refusers === undefined) counters.groupMessagesDropped++;
     else counters.tooLargeDropped++;
     assignment.done();
@@ -299,6 +308,7 @@ export class Dealer implements GroupHost {
     if (place === undefined || this.isClosed) return;
     this.#places.delete(node);
     place.line.close();
+    if (this.#seats.some((seat) => seat.place === place)) this.#await(node);
     this.#setSeats(place, []);
     for (const open of this.#open.values()) {
       if (open.holder.node !== node || open.stage !== "out") continue;
@@ -306,6 +316,10 @@ export class Dealer implements GroupHost {
       if (open.qos === 2) this.#orphan(open);
       else this.#decide(open, "sent");
     }
+  }
+
+  #await(node: number): void {
+    this.#awaitedUntilMs.set(node, this.#nowMs + this.#parts.context.settings.restartGraceMs);
   }
 
   #nextRound({ queue, line, forgotten }: Place, isFirst: boolean): Round {
@@ -328,6 +342,7 @@ export class Dealer implements GroupHost {
   }
 
   #heard(place: Place, { seats, fates }: Report, isFirst: boolean): void {
+    this.#awaitedUntilMs.delete(place.node);
     for (const [ticket, fate] of fates) {
       const open = this.#open.get(ticket);
       if (open === undefined) this.#forget(place.node, ticket);

@@ -9,10 +9,11 @@
 //   and the end is guarded by `start` as it was before the members were counted.
 
 import type { MapGuard, MapShard, MapWrite, Positions, Store } from "../../store/index.ts";
-import { decodeCursor, encodeCursor, encodeGroup } from "../core/records.ts";
+import { encodeCursor, encodeGroup } from "../core/records.ts";
 import { readStoredGroup, type StoredGroup } from "../groups/stored-group.ts";
 import { groupKeys } from "../keys.ts";
 import { deleteKey } from "../stored-session.ts";
+import { decodeStart, readRepairs } from "./damage.ts";
 
 /** Deletes of one write. */
 const removedMax = 900;
@@ -51,9 +52,13 @@ export async function claimGroup(
   const key = groupKeys(name).claim;
   const timeUs = await keepGroup(store, name);
   const epoch = await write(shard, [{ key, value: encodeGroup(name) }], [{ key, timeUs }]);
-  const stored = await readStoredGroup(shard, name, onCorrupt);
   // What was dealt elsewhere would count as gone where it is not applied yet.
   await reachLogs(store);
+  const repairs = await readRepairs(store, name, onCorrupt);
+  while (repairs.length > 0) {
+    await write(shard, repairs.splice(0, removedMax), [{ key, timeUs: epoch }]);
+  }
+  const stored = await readStoredGroup(shard, name, onCorrupt);
   if (stored === undefined || (await shard.get(key))?.timeUs !== epoch) return undefined;
   // A write that was cut in parts has its records in the order of dealing, and the cursor behind them.
   const cursor = new Map(stored.cursor);
@@ -92,7 +97,7 @@ export async function readStart(
   await shard.barrier();
   if ((await shard.get(keys.claim)) === undefined) return "none";
   const start = await shard.get(keys.start);
-  return start === undefined ? "beginning" : decodeCursor(start.value).positions;
+  return start === undefined ? "beginning" : decodeStart(start.value);
 }
 
 async function reachLogs(store: Store): Promise<void> {

@@ -3,9 +3,10 @@
 
 import { isCodedError } from "../../base/index.ts";
 import { followRows, type MapShard, type Positions } from "../../store/index.ts";
-import { decodeCursor, decodeGroup, decodeSubscription } from "../core/records.ts";
+import { decodeGroup, decodeSubscription } from "../core/records.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { groupClaimSuffix, groupPrefix, groupStartSuffix, subscriptionPrefix } from "../keys.ts";
+import { decodeStart } from "./damage.ts";
 
 export class GroupRows {
   readonly #claimed = new Set<string>();
@@ -41,7 +42,7 @@ export class GroupRows {
     });
     await follow(shard, groupPrefix, (key, value) => {
       if (key.endsWith(groupStartSuffix)) {
-        this.#starts.set(key, decodeCursor(value).positions);
+        this.#starts.set(key, decodeStart(value));
         return () => this.#starts.delete(key);
       }
       if (!key.endsWith(groupClaimSuffix)) return undefined;

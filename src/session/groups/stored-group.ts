@@ -55,11 +55,7 @@ export async function readStoredGroup(
   const cursorEntry = await shard.get(keys.cursor);
   const idsEntry = await shard.get(keys.ids);
   const cursor = cursorEntry === undefined ? undefined : decodeCursor(cursorEntry.value);
-  const assigned: Array<{ number: number; record: AssignedRecord }> = [];
-  await eachEntry(shard, keys.outPrefix, ({ key, value }) => {
-    const record = readable(() => decodeAssigned(value), key, onCorrupt);
-    if (record !== undefined) assigned.push({ number: sendNumberOfKey(key), record });
-  });
+  const assigned = await readAssigned(shard, name, onCorrupt);
   return {
     name,
     epoch: claim.timeUs,
@@ -68,6 +64,20 @@ export async function readStoredGroup(
     ids: idsEntry === undefined ? undefined : decodeIds(idsEntry.value),
     assigned,
   };
+}
+
+/** The records of messages that were dealt and are not done. A damaged one is passed over. */
+export async function readAssigned(
+  shard: MapShard,
+  name: string,
+  onCorrupt: (key: string, error: unknown) => void,
+): Promise<StoredGroup["assigned"]> {
+  const assigned: Array<{ number: number; record: AssignedRecord }> = [];
+  await eachEntry(shard, groupKeys(name).outPrefix, ({ key, value }) => {
+    const record = readable(() => decodeAssigned(value), key, onCorrupt);
+    if (record !== undefined) assigned.push({ number: sendNumberOfKey(key), record });
+  });
+  return assigned;
 }
 
 /** What shared groups have dealt to a client and its session has bound, as `boundName` names it. */

@@ -72,6 +72,11 @@ export class SessionTable {
     return this.#entries.get(keyLevel(clientId));
   }
 
+  /** The client of a level in keys. */
+  clientAt(level: string): string | undefined {
+    return this.#entries.get(level)?.clientId;
+  }
+
   /** Where to look for what a query asks for, in order of client ids. */
   among({ clientId, clientIdPrefix = "" }: SessionQuery): Iterable<TableEntry> {
     if (clientId === undefined) return this.behind(clientIdPrefix, "");

@@ -117,7 +117,7 @@ describe("a node that is gone", () => {
     expect(world.wills).toEqual(["s w bye"]);
     world.node(2).heal();
     const late = one.subscribeLater("late");
-    await clock.complete(late);
+    await expect(clock.complete(late)).rejects.toMatchObject({ code: "SESSION_STOPPED" });
     await clock.advance(1_000);
     expect(one.take()).toContain("end 0x8e");
     await clock.advance(3 * graceMs);
@@ -282,3 +282,19 @@ describe("wills half published", () => {
     }
   });
 });
+
+test.each([
+  ["lost", ["s w bye"]],
+  ["disconnect", []],
+] as const)(
+  "an end that a living node could not write for minutes is written then: %s",
+  async (kind, wills) => {
+    const { session } = await world.node(2).client("s").connect({ will: bye, expiryS: 5 });
+    world.node(2).fates = Array.from({ length: 9 }, () => "lost");
+    const detached = session!.detach({ kind, expiryS: undefined });
+    await clock.advance(240_000);
+    await detached;
+    expect(world.keys()).toEqual([]);
+    expect(world.wills).toEqual(wills);
+  },
+);
