@@ -1,10 +1,11 @@
 // The replicated store on one machine: acked appends a second and their waits at 1, 3 and 5 nodes beside
 // the plain log, then a node that was away for 20 s while the others went on: how quickly it caught up, and
 // what was copied for it. All processes and their disks share this machine, so each message is written and
-// synced once a node on it.
+// synced once a node on it. Then MQTT at three nodes (support/cluster-scenarios.mjs).
 //
 //   npm run bench -- cluster [--dir bench-cluster-data] [--seconds 3] [--away 20] [--nodes 1,3,5]
-//                            [--window 256] [--save NAME]
+//                            [--window 256] [--save NAME] [--parts store,mqtt]
+//                            [--subscribers 1,10,100,1000] [--messages 1000] [--backlog 50000]
 //
 // One JSON line a scenario. A lost or doubled message ends it with an error.
 
@@ -13,6 +14,7 @@ import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { nodeDisk } from "../dist/base/index.js";
+import { runMqttScenarios } from "./support/cluster-scenarios.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
 const { values } = parseArgs({
@@ -22,6 +24,10 @@ const { values } = parseArgs({
     away: { type: "string", default: "20" },
     nodes: { type: "string", default: "1,3,5" },
     window: { type: "string", default: "256" },
+    parts: { type: "string", default: "store,mqtt" },
+    subscribers: { type: "string", default: "1,10,100,1000" },
+    messages: { type: "string", default: "1000" },
+    backlog: { type: "string", default: "50000" },
     save: { type: "string" },
   },
 });
@@ -154,14 +160,31 @@ if ((await nodeDisk.space(dir)).type === "tmpfs") {
   process.exit(2);
 }
 const machine = await conditions(dir);
-const logBench = fileURLToPath(new URL("log.js", import.meta.url));
-const logArguments = [logBench, "--dir", `${dir}/plain`, "--seconds", String(seconds)];
-print(JSON.parse(spawnSync(process.execPath, logArguments, { encoding: "utf8" }).stdout));
-for (const count of values.nodes.split(",").map(Number)) {
-  const children = await form(count);
-  print({ scenario: "appends", nodes: count, payloadBytes, window, ...(await measure(children)) });
-  if (count === 3) await comeBack(children);
-  await Promise.all(children.map((child) => child.kill()));
+const parts = values.parts.split(",");
+if (parts.includes("store")) {
+  const logBench = fileURLToPath(new URL("log.js", import.meta.url));
+  const logArguments = [logBench, "--dir", `${dir}/plain`, "--seconds", String(seconds)];
+  print(JSON.parse(spawnSync(process.execPath, logArguments, { encoding: "utf8" }).stdout));
+  for (const count of values.nodes.split(",").map(Number)) {
+    const children = await form(count);
+    print({
+      scenario: "appends",
+      nodes: count,
+      payloadBytes,
+      window,
+      ...(await measure(children)),
+    });
+    if (count === 3) await comeBack(children);
+    await Promise.all(children.map((child) => child.kill()));
+  }
+}
+if (parts.includes("mqtt")) {
+  await runMqttScenarios({
+    ...{ dir, seconds, window, payloadBytes, print },
+    subscribers: values.subscribers.split(",").map(Number),
+    messages: Number(values.messages),
+    backlog: Number(values.backlog),
+  });
 }
 rmSync(dir, { recursive: true, force: true });
 if (values.save !== undefined) {

@@ -134,7 +134,7 @@ function mosquittoCommand(data, port) {
   return [programs.mosquitto, "-c", config];
 }
 
-function freePort() {
+export function freePort() {
   return new Promise((resolve) => {
     const server = createServer().listen(0, "127.0.0.1", () => {
       const { port } = server.address();
