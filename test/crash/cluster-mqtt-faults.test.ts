@@ -1,7 +1,7 @@
 // MQTT at three real processes of a cluster under kill -9, SIGSTOP, cuts and held links, a full disk and
 // restarts: durable publishers and readers wander between the nodes, one subscribes and unsubscribes all
-// the time, retained topics are written from everywhere, and clients die with wills. The closing lines
-// say what ran.
+// the time, retained topics are written from everywhere, shared groups lose members, and clients die
+// with wills. The closing lines say what ran.
 
 import { spawnSync } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync, writeSync } from "node:fs";
@@ -17,6 +17,7 @@ import {
   topicsOf,
   Writer,
 } from "../support/cluster-clients.ts";
+import { Share } from "../support/cluster-sharers.ts";
 import { MqttProcesses, type ServingProcess } from "../support/mqtt-processes.ts";
 import { DeliveryOracle, formatPayload, formatReport, parsePayload } from "../support/oracle.ts";
 import { sleep, slowdownNow } from "../support/raft-processes.ts";
@@ -135,6 +136,7 @@ class Siege {
   readonly life: Life;
   readonly writers: Writer[];
   readonly readers: Reader[];
+  readonly shares: Share[];
   readonly churners: Churner[];
   readonly mortals: Mortal[];
   readonly prober: Writer;
@@ -170,6 +172,11 @@ class Siege {
       const wants = (topic: string) => topic.startsWith("f/") && (isAll || topic.includes("/r/"));
       life.oracle.addSession(clientId, qos, wants);
     }
+    // What a member in memory holds at QoS 2 would end with it.
+    this.shares = [
+      new Share(this.writers[0]!, own("share 1"), ["faithful", "in memory"]),
+      new Share(this.writers[1]!, own("share 2"), ["faithful", "fickle", "fickle"]),
+    ];
     const { prober } = this;
     this.churners = ["c1", "c2"].map((name) => new Churner(life, name, own(name), prober));
     const isSeen = (text: string) => this.readers.every(({ seen }) => seen.has(text));
@@ -177,9 +184,10 @@ class Siege {
   }
 
   async run(): Promise<void> {
-    const { cluster, life, readers, writers, prober, churners, mortals } = this;
-    const lives: Promise<void>[] = readers.map((reader) => reader.live());
-    await cluster.until("subscribed", () => readers.every(({ isSubscribed }) => isSubscribed));
+    const { cluster, life, readers, writers, prober, churners, mortals, shares } = this;
+    const subscribers = [...readers, ...shares.flatMap(({ members }) => members)];
+    const lives: Promise<void>[] = subscribers.map((each) => each.live());
+    await cluster.until("subscribed", () => subscribers.every(({ isSubscribed }) => isSubscribed));
     lives.push(...[...writers, prober, ...churners, ...mortals].map((each) => each.live()));
     await cluster.until("acked", () => writers.every(({ acked }) => acked > 5));
     const endMs = performance.now() + strikeMsMax;
@@ -191,7 +199,8 @@ class Siege {
     const isBusy = () =>
       [...writers, prober, ...churners, ...mortals].some((each) => each.isBusy());
     const isAllThere = () =>
-      readers.every(({ clientId }) => life.oracle.missing(clientId).length === 0);
+      readers.every(({ clientId }) => life.oracle.missing(clientId).length === 0) &&
+      shares.every((share) => share.missing().length === 0);
     await cluster.until(
       "settled",
       () => !isBusy() && isAllThere(),
@@ -217,6 +226,7 @@ class Siege {
           .map((each) => formatPayload(each));
         return `${clientId} at node ${at?.node} lacks ${missing.join()}`;
       }),
+      ...this.shares.map((share) => `${share.filter} lacks ${share.missing().slice(0, 5).join()}`),
       ...life.faults,
       ...this.#told,
     ].join("\n");
@@ -356,13 +366,19 @@ class Siege {
       `${sum(writers.map(({ acked }) => acked))} acked, ${sum(writers.map((w) => w.refused))} refused`,
       `${sum(readers.map(({ received }) => received))} received`,
       `${sum(readers.map((r) => r.takeovers + r.connection))} connections and takeovers of readers`,
+      ...this.shares.map(({ writer, members, leavings }) => {
+        const parts = members.map(({ received }) => received).join(" + ");
+        return `${parts} shared at QoS ${writer.qos}, members left ${leavings} times`;
+      }),
       `${sum(churners.map(({ cycles }) => cycles))} times (un)subscribed`,
       `${sum(mortals.map(({ deaths }) => deaths.length))} wills`,
       [...this.counts].map(([name, times]) => `${times} ${name}`).join(", "),
       `fail-over of a client ${seconds(of(0.5))} s, p99 ${seconds(of(0.99))}, longest ${seconds(of(1))}`,
       `${slowdown.toFixed(1)} times slowed down`,
     ];
-    expect(of(0.99)).toBeLessThan(failoverMsMax * Math.max(1, slowdown / slowdownMax));
+    expect(of(0.99), told.join("; ")).toBeLessThan(
+      failoverMsMax * Math.max(1, slowdown / slowdownMax),
+    );
     return told.join("; ");
   }
 }

@@ -39,6 +39,7 @@ export class Writer extends WanderingClient {
   readonly isIdle: boolean;
   acked = 0;
   refused = 0;
+  readonly ackedMessages: MessageName[] = [];
   /** By topic: the highest number. */
   readonly lastAcked = new Map<string, number>();
   readonly #underWay: UnderWay[] = [];
@@ -96,6 +97,7 @@ export class Writer extends WanderingClient {
       }
       const { message } = found;
       this.acked++;
+      this.ackedMessages.push(message);
       const last = this.lastAcked.get(message.topic) ?? 0;
       this.lastAcked.set(message.topic, Math.max(last, message.sequence));
       this.life.oracle.acked(message);
@@ -206,7 +208,7 @@ export class Reader extends WanderingClient {
   }
 
   #take(packet: IPublishPacket): void {
-    const { topic, qos, dup } = packet;
+    const { qos } = packet;
     const packetId = packet.messageId as number;
     const text = packet.payload.toString();
     const where = `${this.clientId} at node ${this.at?.node}: ${text} under ${packetId}`;
@@ -223,6 +225,13 @@ export class Reader extends WanderingClient {
       }
     } else if (qos === 1) this.say({ cmd: "puback", messageId: packetId });
     this.received++;
+    this.took(packet, text);
+  }
+
+  /** Not what is sent again within an exchange at QoS 2. */
+  protected took(packet: IPublishPacket, text: string): void {
+    const { topic, qos, dup } = packet;
+    const packetId = packet.messageId as number;
     const message = parsePayload(text);
     if (message === undefined || !topic.startsWith("f/")) {
       const times = this.seen.get(text) ?? 0;

@@ -63,7 +63,13 @@ export class LaunchedBroker {
     const broker = new LaunchedBroker(dataDir, args, env, peers);
     // None of them is ready before all are there.
     await Promise.all([broker.start(), peers?.start(readyWithinMs)]);
-    if (peers !== undefined) await broker.#atRest();
+    // Its port takes no plain CONNECT then.
+    const isWebSocket = args.some((arg) => /^listeners\..+=wss?$/.test(arg));
+    if (peers === undefined || isWebSocket) return broker;
+    await broker.#atRest().catch(async (error: unknown) => {
+      await broker[Symbol.asyncDispose]();
+      throw error;
+    });
     return broker;
   }
 
