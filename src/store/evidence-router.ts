@@ -4,7 +4,8 @@
 // in the publisher's shard of `messages` first, marked as routed, then message and evidence in the
 // other database. A repeat redoes the second one, whose own evidence knows whether it is there. A
 // release goes the other way round: `messages` is the last to forget. What was stored before its
-// topic was routed elsewhere is not routed, and a repeat of it stores nothing.
+// topic was routed elsewhere is not routed, and a repeat of it stores nothing. A repeat of what was
+// routed goes to the database that has it, wherever its topic leads by then.
 
 import { isCodedError } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
@@ -151,6 +152,19 @@ export class EvidenceRouter implements EvidenceFace {
     }
   }
 
+  /**
+   * To `messages`. That cannot tell whether a routed message has got its second entry, so a repeat of
+   * one goes to another database still.
+   */
+  appendHome(request: AppendRequest, done: AppendDone): void {
+    const { publisher, evidence, keep } = request;
+    const home = this.#parts.home(publisher);
+    const away = keep && evidence !== undefined ? this.#parts.others(publisher)[0] : undefined;
+    if (away && evidence && home.isRouted({ publisher, ...evidence }))
+      this.appendAway(request, away, done);
+    else home.append(request, done);
+  }
+
   /** To a shard that is not in `messages`; in the order of the calls for each publisher. */
   appendAway(request: AppendRequest, target: LogFront, done: AppendDone): void {
     const { publisher, evidence } = request;
@@ -159,10 +173,16 @@ export class EvidenceRouter implements EvidenceFace {
       target.append(request, done);
       return;
     }
-    const step: Step = { isReady: evidence === undefined, run: () => target.append(request, done) };
+    const run = (): void => (this.#holderOf(request) ?? target).append(request, done);
+    const step: Step = { isReady: evidence === undefined, run };
     this.#queues.set(publisher, queue ?? []);
     this.#queues.get(publisher)?.push(step);
     if (evidence !== undefined) this.#claimAtHome(request, evidence, step, done);
+  }
+
+  #holderOf({ publisher, evidence }: AppendRequest): LogFront | undefined {
+    if (evidence === undefined) return undefined;
+    return this.#parts.others(publisher).find((log) => log.isTaken({ publisher, ...evidence }));
   }
 
   #claimAtHome(

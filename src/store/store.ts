@@ -338,7 +338,7 @@ export class LocalStore implements Store {
     }
     const { publisher, keep, writer } = request;
     if (record.name === defaultDatabase || (!keep && writer === undefined)) {
-      this.#databases.home(publisher).append(request, done);
+      this.evidence.appendHome(request, done);
       return;
     }
     this.evidence.appendAway(request, shardOf(logFronts, publisher), done);

@@ -59,8 +59,9 @@ test(`R95: at 20 messages a second neither memory nor disk climbs in ${minutes} 
       RawMqtt.open(network.host(clientId), brokerPort, brokerHost),
     );
     client.autoAck = true;
-    client.onPacket = ({ type }) => {
-      if (type === "publish") received++;
+    client.onPacket = (packet) => {
+      // What meets the visitor in the door comes again at its next visit.
+      if (packet.type === "publish" && !(packet.dup && clientId === "visitor")) received++;
       client.lines.length = 0;
       client.packets.length = 0;
     };

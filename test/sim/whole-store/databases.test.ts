@@ -274,6 +274,30 @@ describe("QoS 2 over databases", () => {
     expect(reader.values).toEqual(["once"]);
   });
 
+  test.each([[["metrics/#"]], [["unrelated"]]])(
+    "a repeat is stored once when its route has gone to %j",
+    async (topics) => {
+      for (let round = 0; round < 12; round++) {
+        const m = machine();
+        const { store } = await m.boot();
+        await m.clock.complete(store.operator.createDatabase({ name: "other", shards: 1 }));
+        await m.clock.complete(store.operator.createDatabase({ ...metrics, shards: 1 }));
+        await m.clock.complete(store.evidence.open("p", claim));
+        publish(store, "metrics/1", 1, "once").catch(() => undefined);
+        await m.clock.advance(round / 3);
+        m.crash();
+        const next = (await m.boot()).store;
+        await m.clock.complete(next.operator.alterDatabase("metrics", { topics: [] }));
+        await m.clock.complete(next.operator.alterDatabase("other", { topics }));
+        await m.clock.complete(next.evidence.open("p", claim));
+        await m.clock.complete(publish(next, "metrics/1", 1, "once"));
+        const reader = new Reader(next, ["metrics/#"], new Map());
+        await m.clock.advance(100);
+        expect(reader.values, `round ${round}`).toEqual(["once"]);
+      }
+    },
+  );
+
   test("what a publisher sends next to the same database does not overtake it", async () => {
     const m = machine();
     const { store } = await m.boot();
