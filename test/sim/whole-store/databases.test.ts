@@ -284,7 +284,7 @@ describe("QoS 2 over databases", () => {
         await m.clock.complete(store.operator.createDatabase({ ...metrics, shards: 1 }));
         await m.clock.complete(store.evidence.open("p", claim));
         publish(store, "metrics/1", 1, "once").catch(() => undefined);
-        await m.clock.advance(round / 3);
+        await m.clock.advance(round / 12);
         m.crash();
         const next = (await m.boot()).store;
         await m.clock.complete(next.operator.alterDatabase("metrics", { topics: [] }));
