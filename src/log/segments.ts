@@ -91,6 +91,8 @@ const starterBytes = 4 * 1024 * 1024;
 
 /** The first segment of full size is filled so much later: each sync of a start would wait for it. */
 const firstFillDelayMs = 1000;
+/** Sooner behind more bytes than a start writes: a full volume must show while the log has room. */
+const firstFillBytes = 16 * 1024;
 
 const probeDelayMsMin = 250;
 const probeDelayMsMax = 10_000;
@@ -122,6 +124,7 @@ export class SegmentPool {
   #full = false;
   #probeDelayMs = probeDelayMsMin;
   #cancelTimer: Cancel | undefined;
+  #isFillPutOff = false;
   #stopped = false;
   #fileBytes = 0;
   /** What the flush that waits for a segment needs. */
@@ -175,6 +178,7 @@ export class SegmentPool {
 
   /** Makes the next segment ready in the background, unless it is. */
   prepare(): void {
+    this.#isFillPutOff = false;
     if (this.#stopped || this.#ready !== undefined || this.#preparing !== undefined) return;
     this.#cancelTimer?.();
     this.#preparing = this.#makeReady().then(
@@ -212,6 +216,11 @@ export class SegmentPool {
       if (isSpaceError(error)) await this.#putBack(spare);
       throw error;
     }
+  }
+
+  /** The current segment is written up to here. */
+  noteWritten(endOffset: number): void {
+    if (this.#isFillPutOff && endOffset > firstFillBytes) this.prepare();
   }
 
   /** Gives a segment back that nobody needs. Call oldest first. */
@@ -260,6 +269,7 @@ export class SegmentPool {
 
   #prepareLater(): void {
     if (this.#stopped) return;
+    this.#isFillPutOff = true;
     this.#cancelTimer = this.#components.clock.schedule(firstFillDelayMs, () => this.prepare());
   }
 
