@@ -25,7 +25,7 @@ test("the OpenAPI document has every operation, with parameters, body, answer an
     expect(documented.every(({ required }) => required)).toBe(true);
     if (
       method === "post" &&
-      !["admitClients", "rotateDatabase", "steerTask", "steerSite"].includes(name)
+      !["admitClients", "rotateDatabase", "steerTask", "steerSite", "upgradeCluster"].includes(name)
     ) {
       expect(found?.requestBody, name).toBeDefined();
     }

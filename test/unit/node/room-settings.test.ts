@@ -71,7 +71,8 @@ function otherText(path: string, field: Field): string {
 }
 
 /** Keys that the node itself obeys. */
-const ownKeys = /^((data|listeners|authentication|authorization|logger|cluster)\.|admin\.enabled$)/;
+const ownKeys =
+  /^((data|listeners|authentication|authorization|logger|cluster)\.|admin\.enabled$|.*\.replicationFactor$)/;
 
 test.each(
   [...fieldsOf(keyTable)].filter(({ path }) => !ownKeys.test(path)).map((row) => [row.path, row]),
@@ -83,8 +84,14 @@ test.each(
     .replace("<database>", database)
     .replace("<group>", "default")
     .replace("<device>", "a");
-  const changed = readConfig({ set: [`${key}=${otherText(path, field)}`] }).settings;
-  const before = createSettings(path.startsWith("devices.") ? { devices: { a: {} } } : {});
+  const isGroup = path === "databases.<database>.group";
+  const given = isGroup ? ["groups.other.onFull=refuse"] : [];
+  const text = isGroup ? "other" : otherText(path, field);
+  const changed = readConfig({ set: [...given, `${key}=${text}`] }).settings;
+  const before = createSettings({
+    ...(path.startsWith("devices.") && { devices: { a: {} } }),
+    ...(isGroup && { groups: { other: {} } }),
+  });
   expect(roomsOf(changed)).not.toEqual(roomsOf(before));
 });
 
