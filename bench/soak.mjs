@@ -77,6 +77,31 @@ function held(pid) {
   };
 }
 
+/** Since the start: what tells a broker that has more to do from a machine that holds it up. */
+function spent(pid) {
+  const msPerTick = 10;
+  const own = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1].split(" ").map(Number);
+  const machine = readFileSync("/proc/stat", "utf8").split(/\s+/, 9).map(Number);
+  return {
+    cpuMs: (own[11] + own[12]) * msPerTick,
+    collectingMs: Math.round(collectingMs),
+    majorFaults: own[9],
+    stolenMs: machine[8] * msPerTick,
+  };
+}
+
+let collectingMs = 0;
+
+/** Of lines that V8 prints with `--trace-gc`. */
+function addCollections(text) {
+  for (const [, ms] of text.matchAll(/ MB, (?:pooled: \d+ MB, )?([\d.]+) \//g)) {
+    collectingMs += Number(ms);
+  }
+}
+
+const since = (before, now) =>
+  Object.fromEntries(Object.entries(now).map(([key, value]) => [key, value - before[key]]));
+
 /** Sorts what it is given. */
 function quantiles(latencies) {
   const sorted = latencies.sort((a, b) => a - b);
@@ -96,7 +121,8 @@ const dir = mkdtempSync(join(tmpdir(), "flagstone-soak-"));
 say({ bench: "soak", ...(await conditions(dir)) });
 // What the hostile do is worth a line each, which nobody reads here.
 const quiet = { dir, core: undefined, extra: ["logger.level=error"] };
-const broker = await startBroker(brokerOf("flagstone"), quiet);
+const traced = { nodeArgs: ["--trace-gc"], onOutput: addCollections };
+const broker = await startBroker(brokerOf("flagstone"), { ...quiet, ...traced });
 let isWorking = false;
 let hostile;
 try {
@@ -115,11 +141,13 @@ try {
   const p99s = [];
   let stretch = [];
   for (let line = 1; line <= lineCount; line++) {
+    const before = spent(broker.pid);
     await pause(lineMs);
     const latencies = all.flatMap((pair) => pair.latencies.splice(0));
     stretch.push(...latencies);
     const counts = { messages: latencies.length, acts, load: loadNow() };
-    say({ bench: "soak", line, ...counts, ...quantiles(latencies), ...held(broker.pid) });
+    const used = { ...held(broker.pid), ...since(before, spent(broker.pid)) };
+    say({ bench: "soak", line, ...counts, ...quantiles(latencies), ...used });
     if (line % stretchLines !== 0) continue;
     p99s.push(quantiles(stretch).p99Ms);
     stretch = [];

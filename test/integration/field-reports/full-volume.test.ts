@@ -83,7 +83,8 @@ test.each(volumes)(
     // Others fill it.
     await setFree(mib / 2);
     expect(await untilRefused(publisher)).toBe(0x97);
-    expect(broker.process.output()).toContain(event);
+    // The volume is asked once a second: a segment that is being filled may find it full before.
+    await expect.poll(() => broker.process.output(), { timeout: 10_000 }).toContain(event);
     const other = await connect("other");
     const heard: string[] = [];
     other.on("message", (topic, payload) => heard.push(`${topic} ${payload}`));
