@@ -4,11 +4,19 @@
 import { isAbsolute } from "node:path";
 import { build } from "rolldown";
 
+/** What nearly every command needs, with all that it imports: a file costs more than its bytes. */
+const shell = /cli[\\/](?:program\.js|admin[\\/])/;
+
 await build({
   input: "./dist/cli/entry.js",
   platform: "node",
   external: (name) => !name.startsWith(".") && !isAbsolute(name),
   checks: { pluginTimings: false },
-  // As deep as dist/node: src/node/version.ts finds package.json from there.
-  output: { dir: "dist/command", cleanDir: true, comments: false },
+  output: {
+    // As deep as dist/node: src/node/version.ts finds package.json from there.
+    dir: "dist/command",
+    cleanDir: true,
+    comments: false,
+    codeSplitting: { groups: [{ name: "shell", test: shell }] },
+  },
 });

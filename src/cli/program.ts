@@ -2,12 +2,18 @@
 // parses its flags, runs it and turns errors into one sentence and an exit code.
 // The one home of commander. `-h` is a host in Mosquitto's flags, so help is `--help` everywhere.
 
-import { Command as Commander, CommanderError, Option } from "commander";
+import { createRequire } from "node:module";
+import type { Command as Commander, Option } from "commander";
 import { type Command, type CommandFamily, type Io, type OptionSpec, Options } from "./command.ts";
 import { commandRows } from "./commands/rows.ts";
 import { cliErrors } from "./errors.ts";
 import { exitCodes } from "./exit-codes.ts";
 import { complain, reportError } from "./report.ts";
+
+// To import CommonJS, Node would first load a scanner for its names.
+const require = createRequire(import.meta.url);
+const { createCommand, createOption, CommanderError } =
+  require("commander") as typeof import("commander");
 
 /** Runs one command line and returns its exit code. Never throws. */
 export function runCli(argv: readonly string[], io: Io): Promise<number> {
@@ -49,15 +55,13 @@ async function parseAndRun(given: readonly string[], io: Io): Promise<number> {
     exitCode = code;
   };
   const [first, second] = argv;
-  for (const row of commandRows) {
-    if (row.name === first) {
-      const spec = await row.load();
-      checkFamily(spec, second);
-      program.addCommand(commandOf(spec, io, finish));
-    } else {
-      // Only its line of the overview is needed.
-      program.addCommand(bare(row.name, row.summary, io));
-    }
+  const spec = await commandRows.find(({ name }) => name === first)?.load();
+  if (spec === undefined) {
+    // Only their lines of the overview are needed.
+    for (const { name, summary } of commandRows) program.addCommand(bare(name, summary, io));
+  } else {
+    checkFamily(spec, second);
+    program.addCommand(commandOf(spec, io, finish));
   }
   program.addHelpText("after", `\n${overviewExamples(io)}`);
   if (first === undefined) {
@@ -87,7 +91,7 @@ function overviewExamples(io: Io): string {
 }
 
 function bare(name: string, summary: string, io: Io): Commander {
-  const commander = new Commander(name).description(summary);
+  const commander = createCommand(name).description(summary);
   commander.helpOption("--help", "show this help").helpCommand(false).exitOverride();
   commander.configureOutput({
     writeOut: (text) => io.out(text),
@@ -127,7 +131,7 @@ function addExamples(commander: Commander, specs: readonly Command[], io: Io): v
 }
 
 function optionOf(spec: OptionSpec): Option {
-  const option = new Option(spec.flags, spec.doc);
+  const option = createOption(spec.flags, spec.doc);
   if (spec.fallback !== undefined) option.default(spec.fallback);
   if (spec.choices !== undefined) option.choices(spec.choices);
   if (spec.repeats) {

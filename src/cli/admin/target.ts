@@ -2,7 +2,6 @@
 // then this machine. Contexts are a file of the user, mode 0600, since it holds keys; they are never
 // printed, and a saved key goes to the address that it was saved for and to no other.
 
-import { chmodSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import {
@@ -13,6 +12,10 @@ import {
 import { toError } from "../../base/errors.ts";
 import type { CommandInput, Io, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
+
+// An import would load all that the module has getters for: its streams and promises.
+const { chmodSync, mkdirSync, readFileSync, renameSync, writeFileSync } =
+  process.getBuiltinModule("node:fs");
 
 const urlOption: OptionSpec = {
   flags: "--url <url>",

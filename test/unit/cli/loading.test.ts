@@ -17,7 +17,7 @@ function loadedBy(entries: readonly string[]): Loaded {
     modules.add(path);
     const text = readFileSync(new URL(path, root), "utf8");
     for (const [, specifier = ""] of text.matchAll(
-      /^(?:import|export) (?!type )(?:[^;"]*? from )?"([^"]+)";/gm,
+      /^(?:(?:import|export) (?!type )(?:[^;"]*? from )?|const [^=]*=\s*require\()"([^"]+)"/gm,
     )) {
       if (specifier.startsWith(".")) {
         visit(new URL(specifier, new URL(path, "file:///")).pathname.slice(1));
