@@ -9,6 +9,7 @@ import type { InFlightRecord } from "../core/records.ts";
 import { checkedCount } from "../inspect/page.ts";
 import { keyLevel } from "../keys.ts";
 import type { Assignment } from "./assignments.ts";
+import { readRepairsAtStart } from "./damage.ts";
 import { SharedGroup } from "./group.ts";
 import { type GroupHost, GroupStore } from "./group-store.ts";
 import { type Groups, sharedTopicFilter } from "./member.ts";
@@ -68,12 +69,16 @@ export class SharedGroups implements NodeGroups {
   /** A stored subscription; `member` is its client's level in keys. */
   loadInterest(member: string, filter: string, start: Positions): void {
     this.group(filter).durableLoaded(member);
-    if (!this.#loading.has(filter)) this.#loading.set(filter, start);
+    const earliest = new Map(this.#loading.get(filter) ?? start);
+    for (const [shard, timeUs] of earliest)
+      earliest.set(shard, Math.min(timeUs, start.get(shard) ?? 0));
+    this.#loading.set(filter, earliest);
   }
 
   /** Behind all subscriptions, before the store serves and anybody connects. */
   async load(): Promise<void> {
     const { stateShards } = this.#context.store;
+    for (const name of this.#loading.keys()) await this.#repair(name);
     for (const shard of stateShards) {
       for (const name of await listGroups(shard, this.#onCorrupt)) await this.#loadStored(name);
     }
@@ -107,6 +112,19 @@ export class SharedGroups implements NodeGroups {
         }),
       ),
     );
+  }
+
+  async #repair(name: string): Promise<void> {
+    const { store, clock, logger } = this.#context;
+    try {
+      const writes = await readRepairsAtStart(store, name, clock.wallUs(), this.#onCorrupt);
+      if (writes.length === 0) return;
+      const { writer } = this.#context.checkpointer(store.state(name));
+      await writer.write(() => ({ writes, guards: [] }));
+    } catch (error) {
+      // It is loaded as far as it can be read.
+      logger.warn("session.group_not_repaired", { group: name, reason: toError(error).message });
+    }
   }
 
   async #loadStored(name: string): Promise<void> {

@@ -2,6 +2,7 @@
 
 import { describe, expect, test } from "vitest";
 import type { GroupQuery, PageRequest, Subscription } from "../../../src/session/index.ts";
+import { groupKeys } from "../../../src/session/keys.ts";
 import { type ConnectOptions, type TestClient, World } from "../../support/session-world.ts";
 
 const shared = "$share/g/t/#";
@@ -462,5 +463,51 @@ describe("the operator's view", () => {
     await c.drop();
     expect(list(world).total).toBe(0);
     expect(() => list(world, {}, { countMax: 0 })).toThrow("countMax");
+  });
+});
+
+describe("damaged rows of a group", () => {
+  const keys = groupKeys(shared);
+
+  /** One message is done and two wait; `a` has joined behind them. */
+  async function startWith(key: string, value: Buffer) {
+    const world = await World.start();
+    const founder = await member(world, "founder");
+    await world.publish("p", "t/x", "done");
+    await world.advance(3_000);
+    await founder.disconnect();
+    await publish(world, 2);
+    const a = await world.client("a").connect();
+    await a.subscribe(shared, { qos: 1 });
+    await a.drop();
+    await world.advance(3_000);
+    await world.clock.complete(
+      new Promise((done) => world.store.state(shared).write([{ key, value }], [], done)),
+    );
+    await world.crash();
+    founder.take();
+    await founder.connect();
+    await world.advance(500);
+    return { world, founder };
+  }
+
+  test.each([
+    ["cursor", keys.cursor, ["done", "m1", "m2"]],
+    ["times", keys.ids, ["m1", "m2"]],
+    ["claim", keys.claim, ["m1", "m2"]],
+    ["deal", keys.out(99), ["m1", "m2"]],
+  ])("%s: what waits still comes, and the row is mended once", async (_, key, expected) => {
+    const { world, founder } = await startWith(key, Buffer.from([1]));
+    const lines = founder.take().filter((line) => line.startsWith("publish"));
+    expect(lines.map((line) => line.split(" ").at(-1)).sort()).toEqual(expected);
+    for (const line of lines) expect(line).toContain("dup");
+    expect(world.sessions.counters.recordsCorrupt).toBe(1);
+    await world.restart();
+    expect(world.sessions.counters.recordsCorrupt).toBe(0);
+  });
+
+  test("a group that cannot be read begins anew with its earliest member", async () => {
+    const { founder } = await startWith(keys.cursor, Buffer.from([99]));
+    expect(payloads(founder)).toEqual(["done", "m1", "m2"]);
   });
 });
