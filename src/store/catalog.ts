@@ -29,7 +29,11 @@ export type DatabaseRecord = {
   readonly isDropped: boolean;
   /** On a cluster: the nodes that its shards begin with, if not the first members. */
   readonly voters?: readonly number[];
+  /** Of one that was altered at a node by itself: what it would have without that. */
+  readonly unaltered?: Alterable;
 };
+
+type Alterable = Pick<DatabaseRecord, "retention" | "layoutOptions" | "topics">;
 
 export const databasesMax = 256;
 const shardsMax = 256;
@@ -78,10 +82,37 @@ export async function readCatalogue(meta: MapShard): Promise<DatabaseRecord[]> {
 export async function ensureDatabase(meta: MapShard, spec: DatabaseSpec): Promise<DatabaseRecord> {
   const existing = (await readCatalogue(meta)).find((each) => each.name === spec.name);
   if (existing === undefined || existing.isDropped) return createDatabase(meta, spec);
-  const changed = fitDatabase(existing, spec);
+  const changed = keepAltered(existing, fitDatabase({ ...existing, ...existing.unaltered }, spec));
   if (JSON.stringify(changed) === JSON.stringify(existing)) return existing;
   await putDatabase(meta, changed);
   return changed;
+}
+
+/** A value that was altered stays until the settings change that value (decision 026). */
+function keepAltered(existing: DatabaseRecord, wanted: DatabaseRecord): DatabaseRecord {
+  const { unaltered } = existing;
+  if (unaltered === undefined) return wanted;
+  const later = <T>(of: (values: Alterable) => T): T =>
+    of(JSON.stringify(of(wanted)) === JSON.stringify(of(unaltered)) ? existing : wanted);
+  return {
+    ...wanted,
+    retention: {
+      ageMs: later(({ retention }) => retention.ageMs),
+      bytes: later(({ retention }) => retention.bytes),
+    },
+    layoutOptions: later(({ layoutOptions }) => layoutOptions),
+    topics: later(({ topics }) => topics),
+    unaltered: alterableOf(wanted),
+  };
+}
+
+/** A change that the next start does not take back. @throws STORE_DATABASE_INVALID. */
+export function alterRecord(record: DatabaseRecord, change: DatabaseChange): DatabaseRecord {
+  return { ...applyChange(record, change), unaltered: record.unaltered ?? alterableOf(record) };
+}
+
+function alterableOf({ retention, layoutOptions, topics }: Alterable): Alterable {
+  return { retention, layoutOptions, topics };
 }
 
 /** As `spec` wants it. @throws STORE_DATABASE_INVALID, STORE_SHARDS_FIXED, STORE_LAYOUT_FIXED. */
@@ -274,7 +305,7 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
   if (record.version > formatVersion) {
     throw storeErrors.formatNewer({ what: `database ${name}`, version: record.version });
   }
-  const { layout, shards, voters } = record;
+  const { layout, shards, voters, unaltered } = record;
   if (layout === undefined || shards === undefined) {
     throw storeErrors.rowCorrupt({ row: "database", reason: `${name} is not whole` });
   }
@@ -286,5 +317,12 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
     ...record,
   };
   const rest = { replicationFactor, retention, layoutOptions, topics, isDropped };
-  return { name, layout, shards, ...rest, ...(voters && { voters }) };
+  return {
+    name,
+    layout,
+    shards,
+    ...rest,
+    ...(voters && { voters }),
+    ...(unaltered && { unaltered }),
+  };
 }

@@ -17,7 +17,7 @@ import {
 import type { WriteAheadLog } from "../log/index.ts";
 import type { MapShard as MapShardFace, ShardNumber } from "./api.ts";
 import {
-  applyChange,
+  alterRecord,
   builtInDatabases,
   createDatabase,
   type DatabaseRecord,
@@ -76,7 +76,7 @@ export class Databases {
   readonly #open = new Map<string, OpenDatabase>();
   /** Ordinals of log shards, given before filters are counted. */
   readonly #ordinals = new Map<ShardNumber, number>();
-  readonly #removals = new Set<Promise<void>>();
+  readonly #removals = new Map<string, Promise<void>>();
   /** Changes of the catalogue, one at a time. */
   #changing: Promise<unknown> = Promise.resolve();
 
@@ -205,7 +205,7 @@ export class Databases {
 
   /** Topics go there from now on. */
   activate({ record }: OpenDatabase): void {
-    this.routes.set(record.name, record.topics);
+    this.routes.set(record.name, record.topics, record.shards[0]);
   }
 
   /** Goes on removing what a process before this one has not finished. */
@@ -215,14 +215,25 @@ export class Databases {
     }
   }
 
+  /** A dropped database holds its name until its folders are gone. */
+  removalOf(name: string): Promise<void> | undefined {
+    return this.#removals.get(name);
+  }
+
   // -------------------------------------------------------------- changes
 
   create(spec: DatabaseSpec): Promise<OpenDatabase> {
+    // Not among the changes: a removal waits for a work slot, and they would wait with it.
+    const removal = this.removalOf(spec.name);
+    if (removal !== undefined) return removal.then(() => this.create(spec));
     return this.#change(async () => {
       const record = await createDatabase(this.#meta, spec);
       if (record.layout === "log") this.announce(record);
-      const database = await this.open(record);
-      await this.#parts.onOpened(database);
+      let covered: Promise<void> | undefined;
+      const database = await this.open(record, (entered) => {
+        covered = this.#parts.onOpened(entered);
+      });
+      await covered;
       this.activate(database);
       this.#parts.logger.info("store.database_created", { database: record.name });
       return database;
@@ -233,7 +244,7 @@ export class Databases {
   alter(name: string, change: DatabaseChange): Promise<OpenDatabase> {
     return this.#change(async () => {
       const database = this.get(name);
-      const record = applyChange(database.record, change);
+      const record = alterRecord(database.record, change);
       await putDatabase(this.#meta, record);
       const isLaidOutAnew =
         JSON.stringify(record.layoutOptions) !== JSON.stringify(database.record.layoutOptions);
@@ -294,7 +305,7 @@ export class Databases {
   }
 
   async close(): Promise<void> {
-    await Promise.allSettled([this.#changing, ...this.#removals]);
+    await Promise.allSettled([this.#changing, ...this.#removals.values()]);
     for (const { closer } of [...this.#open.values()].reverse()) await closer.close();
   }
 
@@ -315,8 +326,8 @@ export class Databases {
         const fields = { database: record.name, reason: toError(error).message };
         this.#parts.logger.warn("store.database_removal_failed", fields);
       })
-      .finally(() => this.#removals.delete(removal));
-    this.#removals.add(removal);
+      .finally(() => this.#removals.delete(record.name));
+    this.#removals.set(record.name, removal);
   }
 
   #remove(record: DatabaseRecord): Promise<void> {

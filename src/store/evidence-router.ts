@@ -90,25 +90,11 @@ export class EvidenceRouter implements EvidenceFace {
     next();
   };
 
-  /** A database was made: whoever is open is open in it too. */
-  async cover(logOf: (publisher: string) => LogFront): Promise<void> {
-    for (const [publisher, claims] of [...this.#claims]) {
-      for (const { claim, opens } of claims.values()) {
-        for (let left = opens; left > 0; left--) {
-          await logOf(publisher).openEvidence(publisher, claim);
-        }
-      }
-    }
-  }
-
   /**
-   * The same where an opening is an entry at some leader, and publishers come and go meanwhile.
+   * A database was made: whoever is open is open in it too. Publishers come and go meanwhile.
    * REQUIRES: called in the turn from which on `others` has the database.
    */
-  async coverShared(
-    logOf: (publisher: string) => LogFront,
-    pause: () => Promise<void>,
-  ): Promise<void> {
+  async cover(logOf: (publisher: string) => LogFront, pause: () => Promise<void>): Promise<void> {
     const openings: Array<() => Promise<void>> = [];
     for (const [publisher, claims] of this.#claims) {
       for (const claimed of claims.values()) {

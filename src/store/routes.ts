@@ -26,9 +26,8 @@ export class Routes {
     return this.#known.size;
   }
 
-  /** The filters of a database, in place of those it had. REQUIRES: they parse. */
-  set(database: string, filters: readonly string[]): void {
-    const age = this.#routes.get(database)?.[0]?.age ?? this.#ages++;
+  /** In place of the filters that it had; a lower `age` is older. REQUIRES: they parse. */
+  set(database: string, filters: readonly string[], age = this.#ages++): void {
     this.remove(database);
     const routes = filters.map((text): Route => {
       return { filter: parseTopicFilter(text), database, age };

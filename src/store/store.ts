@@ -33,7 +33,13 @@ import type {
   TtvRef,
   WriterStamp,
 } from "./api.ts";
-import { type DatabaseRecord, ensureDatabase, metaDatabase, readCatalogue } from "./catalog.ts";
+import {
+  type DatabaseRecord,
+  ensureDatabase,
+  fitDatabase,
+  metaDatabase,
+  readCatalogue,
+} from "./catalog.ts";
 import { Checkpointer } from "./checkpointer.ts";
 import { requestOf } from "./cooked-run.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
@@ -216,7 +222,7 @@ export class LocalStore implements Store {
       clock,
       logger,
       databases: this.#databases,
-      onOpened: (database) => this.#followed(database),
+      onOpened: (database) => this.#opened(database),
       onFailure: (error) => this.#fail(error),
     });
   }
@@ -229,7 +235,10 @@ export class LocalStore implements Store {
     await this.#ensure(catalogue, { name: "state", layout: "map", shards: stateShards });
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;
     await this.#ensure(catalogue, messages);
-    for (const spec of databases) await this.#ensure(catalogue, spec);
+    for (const spec of databases) {
+      await this.#databases.removalOf(spec.name);
+      await this.#ensure(catalogue, spec);
+    }
     for (const record of await (this.#shared?.read() ?? readCatalogue(catalogue))) {
       if (record.isDropped) continue;
       if (record.layout === "log") {
@@ -243,7 +252,10 @@ export class LocalStore implements Store {
   async #ensure(catalogue: MapShardFace, spec: DatabaseSpec): Promise<void> {
     for (;;) {
       try {
-        await (this.#shared?.ensure(spec) ?? ensureDatabase(catalogue, spec));
+        if (this.#shared !== undefined) return await this.#shared.ensure(spec);
+        const record = await ensureDatabase(catalogue, spec);
+        if (JSON.stringify(fitDatabase(record, spec)) === JSON.stringify(record)) return;
+        this.#components.logger.warn("store.database_unlike_configured", { database: spec.name });
         return;
       } catch (error) {
         if (this.#components.shardLogs === undefined || this.#failure !== undefined) throw error;
@@ -508,20 +520,14 @@ export class LocalStore implements Store {
     this.#groups.grown(database.group);
   }
 
-  async #opened({ logs, logFronts }: OpenDatabase): Promise<void> {
-    if (logs.length === 0) return;
-    await this.evidence.cover((publisher) => shardOf(logFronts, publisher));
-    this.#addSources(logs);
-  }
-
   /** Other nodes may write to it already: readers do not wait until this one can. */
-  async #followed({ logs, logFronts }: OpenDatabase): Promise<void> {
+  async #opened({ logs, logFronts }: OpenDatabase): Promise<void> {
     if (logs.length === 0) return;
     // Filters that came while it was opened know nothing of what was applied by then.
     for (const { ordinal, appliedUs } of logs) this.#interest.mayHaveMatched(ordinal, appliedUs);
     this.#addSources(logs);
     const pause = () => sleep(this.#components.clock, leaderWaitMs);
-    await this.evidence.coverShared((publisher) => shardOf(logFronts, publisher), pause);
+    await this.evidence.cover((publisher) => shardOf(logFronts, publisher), pause);
   }
 
   #addSources(logs: readonly LogShard[]): void {

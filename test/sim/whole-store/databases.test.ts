@@ -222,6 +222,60 @@ describe("what cannot be is refused with a code", () => {
   });
 });
 
+describe("changes at run time and the next start", () => {
+  test("what was altered stays until the settings of that value change", async () => {
+    const m = machine({ retention: { ageMs: 7e6, bytes: 0 } });
+    const first = await m.boot();
+    const change = { retention: { ageMs: 30e6 }, topics: ["a"] };
+    await m.clock.complete(first.store.operator.alterDatabase("messages", change));
+    for (const [ageMs, bytes, keptMs] of [
+      [7e6, 0, 30e6],
+      [7e6, 1e9, 30e6],
+      [8e6, 1e9, 8e6],
+      [7e6, 0, 7e6],
+    ] as const) {
+      m.crash();
+      const { store } = await m.clock.complete(m.open({ retention: { ageMs, bytes } }));
+      await m.clock.complete(store.start());
+      const found = store.operator.databases().find(({ name }) => name === "messages");
+      expect(found).toMatchObject({ retention: { ageMs: keptMs, bytes }, topics: ["a"] });
+    }
+  });
+
+  test("a database of the settings is made anew after kill -9 within its drop", async () => {
+    const m = machine({ databases: [metrics] });
+    const first = await m.boot();
+    await put(m, first.store, "metrics/1");
+    first.store.operator.dropDatabase("metrics").catch(() => undefined);
+    while (names(first.store).includes("metrics")) await m.clock.advance(0.05);
+    m.crash();
+    const { store } = await m.boot();
+    expect(await ttvs(m, store, "metrics")).toBe(0);
+  });
+
+  test("a name is free as soon as its drop is answered", async () => {
+    const m = machine({ databases: [metrics] });
+    const { store } = await m.boot();
+    const { operator } = store;
+    await m.clock.complete(
+      operator.dropDatabase("metrics").then(() => operator.createDatabase(metrics)),
+    );
+    await put(m, store, "metrics/1");
+    expect(await ttvs(m, store, "metrics")).toBe(1);
+  });
+
+  test("of two equal filters the same one wins before and after it", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.complete(store.operator.createDatabase({ name: "older", shards: 1 }));
+    await m.clock.complete(store.operator.createDatabase(metrics));
+    await m.clock.complete(store.operator.alterDatabase("older", { topics: ["metrics/#"] }));
+    const shard = store.shardOf("metrics/1", "p");
+    m.crash();
+    expect((await m.boot()).store.shardOf("metrics/1", "p")).toBe(shard);
+  });
+});
+
 describe("QoS 2 over databases", () => {
   const claim = { incarnation: 7, ownerEpoch: 9 };
   const publish = (store: LocalStore, topic: string, packetId: number, value: string) =>
@@ -297,6 +351,23 @@ describe("QoS 2 over databases", () => {
       }
     },
   );
+
+  test("a database is made though a publisher begins a new session meanwhile", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const crowd = [...Array.from({ length: 50 }, (_, n) => `c${n}`), "p"];
+    const former = { incarnation: 1, ownerEpoch: 1 };
+    await m.clock.complete(Promise.all(crowd.map((id) => store.evidence.open(id, former))));
+    const reader = new Reader(store, ["#"], new Map());
+    const made = store.operator.createDatabase(metrics);
+    while (!names(store).includes("metrics")) await m.clock.advance(0.05);
+    const late = new Reader(store, ["#"], new Map());
+    await m.clock.complete(Promise.all([made, store.evidence.open("p", claim)]));
+    store.evidence.close("p", former);
+    await m.clock.complete(publish(store, "metrics/1", 1, "once"));
+    expect(await ttvs(m, store, "metrics")).toBe(1);
+    expect([reader.values, late.values]).toEqual([["once"], ["once"]]);
+  });
 
   test("what a publisher sends next to the same database does not overtake it", async () => {
     const m = machine();

@@ -79,7 +79,7 @@ const retention = group("How long messages stay, whoever has read them.", {
 
 export const databases = named(
   {
-    doc: "What is stored, by kind. Databases named here are made at start and brought in line with it; `messages` and `state` are always there.",
+    doc: "What is stored, by kind. Databases named here are made at start and brought in line with it, but a value set by `databases alter` stays until it is changed here; `messages` and `state` are always there.",
     label: "database",
     builtIn: { messages: {}, state: { layout: "map" } },
     builtInWhenNamed: "kept",
