@@ -9,6 +9,7 @@
 
 import { isCodedError } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
+import type { EvidenceItem } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
 
 export type EvidenceRouterParts = {
@@ -21,7 +22,7 @@ export type EvidenceRouterParts = {
 };
 
 /** An append that waits for those before it, or for its evidence. */
-type Step = { isReady: boolean; run: () => void };
+type Step = { isReady: boolean; run: () => void; done: AppendDone };
 
 /** One opening in a shard that came later, for all `opens` that there were by then. */
 type Cover = { opens: number; isOpen: boolean };
@@ -159,8 +160,8 @@ export class EvidenceRouter implements EvidenceFace {
       target.append(request, done);
       return;
     }
-    const run = (): void => (this.#holderOf(request) ?? target).append(request, done);
-    const step: Step = { isReady: evidence === undefined, run };
+    const run = (): void => (this.#holderOf(request) ?? target).append(request, step.done);
+    const step: Step = { isReady: evidence === undefined, run, done };
     this.#queues.set(publisher, queue ?? []);
     this.#queues.get(publisher)?.push(step);
     if (evidence !== undefined) this.#claimAtHome(request, evidence, step, done);
@@ -184,9 +185,22 @@ export class EvidenceRouter implements EvidenceFace {
     const claim = { ...request, keep: false, evidence: { ...evidence, routed: !isStoredHere } };
     home.append(claim, (error, outcome) => {
       if (error !== undefined || isStoredHere) step.run = () => done(error, outcome);
+      else if (outcome?.kind === "stored") step.done = this.#releasingIfDropped(item, done);
       step.isReady = true;
       this.#drain(publisher);
     });
+  }
+
+  /**
+   * Of a new message whose database goes between its two entries: nobody has seen it, so its next try
+   * is no repeat. Where other nodes read too, one of them may have.
+   */
+  #releasingIfDropped(item: EvidenceItem, done: AppendDone): AppendDone {
+    if (this.#parts.barrier !== undefined) return done;
+    return (error, outcome) => {
+      if (error?.code !== "STORE_DATABASE_DROPPED") return done(error, outcome);
+      this.#parts.home(item.publisher).release(item, () => done(error, outcome));
+    };
   }
 
   #drain(publisher: string): void {
@@ -220,7 +234,7 @@ async function openCover(
       if (cover.opens === 0) log.closeEvidence(publisher, claim);
     } catch (error) {
       if (!isCodedError(error)) throw error;
-      // The session is another node's by now, or this node stops.
+      // The session has another owner by now, or this node stops.
       if (error.code === "STORE_OWNER_FENCED" || error.kind === "closed") return;
       if (error.kind !== "retry" && error.kind !== "limit") throw error;
       await pause();
