@@ -433,7 +433,7 @@ export class ClientConnection
       return;
     }
     this.#accepted?.queue.flush();
-    this.answers.denied(token, topic);
+    if (!this.#accepted?.queue.ackRepeat(publish, token)) this.answers.denied(token, topic);
   }
 
   takesRuns(qos: 0 | 1): boolean {

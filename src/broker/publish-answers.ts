@@ -89,6 +89,12 @@ export class PublishAnswers implements PublishOwner {
     else this.#notTaken(token, topic, publishReason(error));
   }
 
+  repeatFailed(topic: string, error: CodedError): void {
+    // Without a token nothing is answered: the client says it again when it is back.
+    this.refuse(0, topic, error);
+    this.#parts.core.disconnect(publishReason(error));
+  }
+
   releaseFailed(error: CodedError): void {
     this.#parts.log.warn("broker.release_failed", { ...this.#names(), error });
     this.#parts.core.disconnect(endReason(error));

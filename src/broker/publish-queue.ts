@@ -96,6 +96,16 @@ export class PublishQueue implements StoreWaitOwner {
     });
   }
 
+  /**
+   * Of a publish without the right: true when it repeats what was taken, and is acked as that. Refused,
+   * its id would be free for the client, and the next message under it taken for a repeat.
+   */
+  ackRepeat(publish: Pick<InboundPublish, "qos" | "packetId">, token: AckToken): boolean {
+    if (publish.qos !== 2 || !this.#parts.inbox.isKept(publish.packetId)) return false;
+    this.#effects.repeated(token);
+    return true;
+  }
+
   /** Nobody wants to be told of each message, and nothing waits for the store. */
   get takesRuns(): boolean {
     if (this.#parts.published !== undefined) return false;

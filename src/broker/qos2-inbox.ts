@@ -12,6 +12,8 @@ import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
 
 export interface Qos2Inbox {
   take(packetId: number): "new" | "repeat";
+  /** Whether the id is taken beyond this connection. */
+  isKept(packetId: number): boolean;
   evidenceOf(packetId: number): AppendRequest["evidence"];
   /** The message was refused: its id is free. */
   forget(packetId: number): void;
@@ -27,6 +29,7 @@ export function createMemoryInbox(): Qos2Inbox {
   const ids = new InboundQos2();
   return {
     take: (packetId) => (ids.receive(packetId) === "repeat" ? "repeat" : "new"),
+    isKept: () => false,
     evidenceOf: () => undefined,
     forget: (packetId) => {
       ids.release(packetId);
@@ -59,6 +62,7 @@ export async function openDurableInbox(
       taken.add(packetId);
       return "new";
     },
+    isKept: (packetId) => taken.has(packetId),
     evidenceOf: (packetId) => ({ packetId, ...claim }),
     forget: (packetId) => {
       taken.delete(packetId);

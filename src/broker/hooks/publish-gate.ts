@@ -22,7 +22,7 @@ import type { HookClient, HookPublish } from "./types.ts";
 export type PublishGateParts = {
   readonly hooks: HookRunner;
   readonly client: HookClient;
-  readonly queue: Pick<PublishQueue, "publish" | "end">;
+  readonly queue: Pick<PublishQueue, "publish" | "end" | "ackRepeat">;
   readonly bytesMax: number;
   /** A topic that a hook chose is one of the broker's own. */
   readonly isClosed: (topic: string) => boolean;
@@ -143,13 +143,13 @@ export class PublishGate {
     this.#bytes -= waiting.frame.bytes.length;
     const { publish, frame, packetId, token } = waiting;
     if (!this.#isEnded || publish.qos === 0) {
-      if ("refusal" in decided && decided.refusal === "failed") {
-        this.#parts.undecided(token, publish.topic);
-      } else if ("refusal" in decided || this.#parts.isClosed(decided.value.topic)) {
-        this.#parts.refuse(token, publish.topic);
-      } else {
+      if (!("refusal" in decided || this.#parts.isClosed(decided.value.topic))) {
         const changed = decided.value === publish ? frame : createFrame(decided.value);
         this.#parts.queue.publish(reopened(changed, packetId), token);
+      } else if (!this.#parts.queue.ackRepeat({ qos: publish.qos, packetId }, token)) {
+        const hasFailed = "refusal" in decided && decided.refusal === "failed";
+        if (hasFailed) this.#parts.undecided(token, publish.topic);
+        else this.#parts.refuse(token, publish.topic);
       }
     }
     if (wasBlocked) this.#parts.blockedChanged();

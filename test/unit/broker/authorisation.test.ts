@@ -53,6 +53,23 @@ describe("rights are asked for on every way", () => {
     expect(late.take()).toEqual(["suback #1 0x01"]);
   });
 
+  test("a repeat at QoS 2 of what was taken is acked after the right has gone", async () => {
+    const { world, change } = await ruled(everything);
+    const s = (await world.connect("s")).subscribe("#");
+    const first = (await world.connect("p", durable)).publish("shut", "one", { qos: 2, id: 1 });
+    await world.advance(200);
+    first.drop();
+    change("everyone\ntopic read #\ntopic write open\n");
+    const p = await world.connect("p", durable);
+    p.publish("shut", "other", { qos: 2, id: 1 });
+    await world.advance(200);
+    // Refused, the id would be free for the client and still taken here.
+    expect(p.take()).toEqual(["connack 0x00 present", "pubrec #1"]);
+    p.ack("pubrel", 1).publish("open", "two", { qos: 2, id: 1 });
+    await world.advance(200);
+    expect(s.take().slice(1)).toEqual(["publish shut one q1 #1", "publish open two q1 #2"]);
+  });
+
   test("R120: a will, when it is given and when it is published", async () => {
     const { world, change } = await ruled(
       "everyone\ntopic read #\ntopic write will/%u\n" + "pattern write will/%c\n",

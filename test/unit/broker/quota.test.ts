@@ -98,3 +98,25 @@ test("filters that come all at once count against the quota while they wait to b
   await world.advance(10_000);
   expect(world.store.growthRefusal).toBeUndefined();
 });
+
+test("a repeat at QoS 2 is not refused: the next message under its id would be lost", async () => {
+  const world = await BrokerWorld.start();
+  const s = (await world.connect("s")).subscribe("t");
+  const send = async (payload: string) => {
+    const p = await world.connect("p", durable);
+    p.take();
+    p.publish("t", payload, { qos: 2, id: 1 });
+    await world.advance(15_100);
+    return p;
+  };
+  (await send("one")).drop();
+  world.store.refusal = usedUp;
+  expect((await send("one")).take()).toEqual(["disconnect 0x97"]);
+  world.store.refusal = undefined;
+  const p = await send("one");
+  p.ack("pubrel", 1);
+  await world.advance();
+  expect(p.take()).toEqual(["pubrec #1", "pubcomp #1"]);
+  await send("two");
+  expect(s.take().slice(1)).toEqual(["publish t one q1 #1", "publish t two q1 #2"]);
+});
