@@ -15,6 +15,7 @@ export * from "./network.ts";
 export * from "./node-disk.ts";
 export * from "./node-network.ts";
 export * from "./proxy-header.ts";
+export { Queue } from "./queue.ts";
 export * from "./random.ts";
 export * from "./sim-calls.ts";
 export * from "./sim-clock.ts";

@@ -4,6 +4,7 @@
 // ends with 0x97: a message must not vanish without a word, and a session that ends with its
 // connection can say so only that way. QoS 0 never waits and never ends a connection.
 
+import { Queue } from "../base/index.ts";
 import type { Ttv } from "../store/index.ts";
 import type {
   DetachCause,
@@ -59,7 +60,7 @@ export class MemorySession implements Session, LiveTarget {
   readonly #shared: SharedMember;
   readonly #pumps: Pump;
   readonly #subscriptions = new Map<string, Subscription>();
-  #waiting: Waiting[] = [];
+  #waiting = new Queue<Waiting>();
   #waitingBytes = 0;
   #turn: "live" | "retained" = "live";
   #stopped = false;
@@ -90,7 +91,7 @@ export class MemorySession implements Session, LiveTarget {
       link,
       outbound: this.#outbound,
       sessionEpoch: 0,
-      mayTake: () => !this.#stopped && this.#waiting.length === 0,
+      mayTake: () => !this.#stopped && this.#waiting.size === 0,
       took: () => undefined,
       pump: () => this.#pump(),
     });
@@ -201,7 +202,7 @@ export class MemorySession implements Session, LiveTarget {
     if (this.#stopped) return;
     this.#stopped = true;
     this.#jobs.stop();
-    this.#waiting = [];
+    this.#waiting = new Queue();
     this.#context.live.removeAll(this);
     this.#shared.stop();
   }
@@ -220,7 +221,7 @@ export class MemorySession implements Session, LiveTarget {
       return;
     }
     this.#jobs.noteLive(message);
-    const mayGo = this.#waiting.length === 0 && !(this.#turn === "retained" && this.#jobs.ready);
+    const mayGo = this.#waiting.size === 0 && !(this.#turn === "retained" && this.#jobs.ready);
     if (mayGo && this.#send(message, choice) === "taken") {
       if (this.#jobs.ready) this.#turn = "retained";
       return;
@@ -234,7 +235,7 @@ export class MemorySession implements Session, LiveTarget {
     if (choice === undefined) return run.count;
     if (choice.qos !== run.qos || choice.identifiers.length > 0) return 0;
     // QoS 0 overtakes what waits, also when it comes one by one.
-    if (run.qos > 0 && (this.#waiting.length > 0 || this.#jobs.ready)) return 0;
+    if (run.qos > 0 && (this.#waiting.size > 0 || this.#jobs.ready)) return 0;
     return this.#outbound.dispatchRun(run);
   }
 
@@ -242,13 +243,13 @@ export class MemorySession implements Session, LiveTarget {
     const { settings, counters, logger } = this.#context;
     const bytes = this.#waitingBytes + message.frame.length;
     const isFull =
-      this.#waiting.length >= settings.memoryQueueMax ||
-      (this.#waiting.length > 0 && bytes > settings.memoryQueueBytesMax);
+      this.#waiting.size >= settings.memoryQueueMax ||
+      (this.#waiting.size > 0 && bytes > settings.memoryQueueBytesMax);
     if (isFull) {
       counters.memoryQueueFull++;
       logger.warn("session.memory_queue_full", {
         clientId: this.clientId,
-        messages: this.#waiting.length,
+        messages: this.#waiting.size,
         bytes: this.#waitingBytes,
       });
       this.stop();
@@ -287,22 +288,20 @@ export class MemorySession implements Session, LiveTarget {
 
   /** Waiting messages and retained ones in turn, while there are slots. */
   #sendByTurns(): void {
-    let sent = 0;
     for (;;) {
       const retainedNext =
-        this.#jobs.ready && (this.#turn === "retained" || sent === this.#waiting.length);
+        this.#jobs.ready && (this.#turn === "retained" || this.#waiting.size === 0);
       if (retainedNext) {
         if (!this.#jobs.sendOne()) break;
         this.#turn = "live";
         continue;
       }
-      const next = this.#waiting[sent];
+      const next = this.#waiting.first;
       if (next === undefined) break;
       if (!this.#sendWaiting(next)) break;
-      sent++;
+      this.#waiting.shift();
       if (this.#jobs.ready) this.#turn = "retained";
     }
-    if (sent > 0) this.#waiting.splice(0, sent);
   }
 
   #sendWaiting({ message, choice }: Waiting): boolean {

@@ -7,7 +7,7 @@
 // a write is split in order: its writes must be safe to be cut off after any of them.
 
 import type { Clock, CodedError } from "../base/index.ts";
-import { isCodedError } from "../base/index.ts";
+import { isCodedError, Queue } from "../base/index.ts";
 import type { MapGuard, MapShard, MapWrite } from "../store/index.ts";
 import type { SessionCounters } from "./settings.ts";
 
@@ -32,7 +32,7 @@ export class StateWriter {
   readonly #shard: MapShard;
   readonly #clock: Clock;
   readonly #counters: SessionCounters;
-  #queue: StateOperation[] = [];
+  readonly #queue = new Queue<StateOperation>();
   #scheduled = false;
   #writing = false;
   #idleWaiters: Array<() => void> = [];
@@ -75,7 +75,7 @@ export class StateWriter {
 
   /** Resolves when nothing is queued or under way. */
   idle(): Promise<void> {
-    if (!this.#writing && this.#queue.length === 0) return Promise.resolve();
+    if (!this.#writing && this.#queue.size === 0) return Promise.resolve();
     return new Promise((resolve) => {
       this.#idleWaiters.push(resolve);
     });
@@ -106,8 +106,8 @@ export class StateWriter {
     const batch: Built[] = [];
     let operations = 0;
     let bytes = 0;
-    while (this.#queue.length > 0) {
-      const operation = this.#queue[0] as StateOperation;
+    while (this.#queue.size > 0) {
+      const operation = this.#queue.first as StateOperation;
       // Built only when it is sure to be written now: building settles what it holds.
       if (operations >= writeOperationsMax || bytes >= writeBytesMax) break;
       this.#queue.shift();

@@ -46,7 +46,7 @@ export type Outgoing = {
   /** It may have been sent before under another id. */
   readonly dup: boolean;
   /** The shared group that deals it, at QoS 1 and 2. */
-  readonly dealt?: Dealt;
+  readonly dealt?: Dealt | undefined;
 };
 
 type QueuedQos0 = { readonly kind: "qos0"; readonly message: Ttv; readonly delivery: Delivery };

@@ -265,18 +265,24 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   ): DealOutcome | "acked" {
     const members = this.#connected;
     if (members.length === 0) return "wait";
-    const { dealt: _dealt, ...unacked } = outgoing;
-    const first = this.#choice.first(members, outgoing.message);
+    const { message, source, dup, dealt } = outgoing;
+    const first = this.#choice.first(members, message);
     let refused = 0;
     for (let step = 0; step < members.length; step++) {
       const at = (first + step) % members.length;
       const { member, subscriptions } = members[at] as Connected;
-      const choice = chooseDelivery(outgoing.message, subscriptions, "") as Choice;
+      const choice = chooseDelivery(message, subscriptions, "") as Choice;
       const decided = before(member, choice);
       if (decided === "taken") return "taken";
       if (decided === "skip") continue;
       const isAcked = choice.qos > 0;
-      const outcome = member.deal({ ...(isAcked ? outgoing : unacked), choice });
+      const outcome = member.deal({
+        message,
+        choice,
+        source,
+        dup,
+        dealt: isAcked ? dealt : undefined,
+      });
       if (outcome === "too_large") refused++;
       if (outcome !== "taken") continue;
       this.#choice.took(members, at);

@@ -4,6 +4,7 @@
 // What is stored waits in the order in which it was first dealt, and as long as it has to. What is
 // not stored waits in memory, bounded: at the brim the oldest is dropped and counted.
 
+import { Queue } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import type { Assignment } from "./assignments.ts";
@@ -17,16 +18,17 @@ export type NextReturned = {
   readonly sent: boolean;
 };
 
-type Live = { readonly message: Ttv; readonly sent: boolean };
-
 export class Returned {
   readonly #context: SessionContext;
   readonly #group: string;
   readonly #ready: () => void;
-  /** In order of their numbers. */
-  #stored: Assignment[] = [];
+  readonly #stored = new Set<Assignment>();
+  /** The same, the next one last. Sorted when it is needed: a member gives back a window at once. */
+  #sorted: Assignment[] | undefined;
   readonly #bodies = new Map<Assignment, Ttv>();
-  #live: Live[] = [];
+  /** Those that came back are older than those that wait for room. */
+  #liveSent = new Queue<Ttv>();
+  #liveUnsent = new Queue<Ttv>();
   #liveBytes = 0;
   #reading = false;
 
@@ -38,54 +40,52 @@ export class Returned {
   }
 
   get size(): number {
-    return this.#stored.length + this.#live.length;
+    return this.#stored.size + this.#liveCount;
   }
 
   get hasLive(): boolean {
-    return this.#live.length > 0;
+    return this.#liveCount > 0;
+  }
+
+  get #liveCount(): number {
+    return this.#liveSent.size + this.#liveUnsent.size;
   }
 
   add(assignment: Assignment): void {
-    const at = this.#stored.findLastIndex((other) => other.number < assignment.number);
-    this.#stored.splice(at + 1, 0, assignment);
+    this.#stored.add(assignment);
+    this.#sorted = undefined;
   }
 
   addLive(message: Ttv, sent: boolean): void {
     const { settings, counters } = this.#context;
-    // One that came back is older than those that wait for room.
-    const at = sent ? this.#live.findIndex((other) => !other.sent) : -1;
-    this.#live.splice(at < 0 ? this.#live.length : at, 0, { message, sent });
+    this.#liveOf(sent).push(message);
     this.#liveBytes += message.frame.length;
     const isOver = (): boolean =>
-      this.#live.length > settings.memoryQueueMax ||
-      (this.#live.length > 1 && this.#liveBytes > settings.memoryQueueBytesMax);
+      this.#liveCount > settings.memoryQueueMax ||
+      (this.#liveCount > 1 && this.#liveBytes > settings.memoryQueueBytesMax);
     while (isOver()) {
-      this.#liveBytes -= this.#live.shift()?.message.frame.length ?? 0;
+      this.#takeLive();
       counters.groupMessagesDropped++;
     }
   }
 
   remove(assignment: Assignment): void {
-    const at = this.#stored.indexOf(assignment);
-    if (at >= 0) this.#stored.splice(at, 1);
+    if (this.#stored.delete(assignment)) this.#sorted = undefined;
     this.#bodies.delete(assignment);
   }
 
   /** Takes the next to be dealt; undefined while its body is being read, and when there is none. */
   take(): NextReturned | undefined {
-    const assignment = this.#stored[0];
-    if (assignment === undefined) {
-      const live = this.#live.shift();
-      if (live === undefined) return undefined;
-      this.#liveBytes -= live.message.frame.length;
-      return { ...live, assignment: undefined };
-    }
+    this.#sorted ??= [...this.#stored].sort((one, other) => other.number - one.number);
+    const assignment = this.#sorted.at(-1);
+    if (assignment === undefined) return this.#takeLive();
     const message = this.#bodies.get(assignment);
     if (message === undefined) {
-      this.#read();
+      this.#read(this.#sorted.slice(-bodiesMax).reverse());
       return undefined;
     }
-    this.#stored.shift();
+    this.#sorted.pop();
+    this.#stored.delete(assignment);
     this.#bodies.delete(assignment);
     return { message, assignment, sent: assignment.sent };
   }
@@ -93,32 +93,47 @@ export class Returned {
   /** Nobody had room for what `take` gave. */
   putBack({ message, assignment, sent }: NextReturned): void {
     if (assignment === undefined) {
-      this.#live.unshift({ message, sent });
+      this.#liveOf(sent).unshift(message);
       this.#liveBytes += message.frame.length;
       return;
     }
-    this.#stored.unshift(assignment);
+    this.#stored.add(assignment);
+    this.#sorted?.push(assignment);
     this.#bodies.set(assignment, message);
   }
 
   /** Nobody is connected any more: what is not stored goes with the last who might have taken it. */
   dropLive(): void {
-    this.#context.counters.groupMessagesDropped += this.#live.length;
-    this.#live = [];
+    this.#context.counters.groupMessagesDropped += this.#liveCount;
+    this.#liveSent = new Queue();
+    this.#liveUnsent = new Queue();
     this.#liveBytes = 0;
   }
 
   /** Drops everything; how many there were. */
   clear(): number {
-    const count = this.#stored.length;
-    this.#stored = [];
+    const count = this.#stored.size;
+    this.#stored.clear();
+    this.#sorted = undefined;
     this.#bodies.clear();
     return count;
   }
 
-  #read(): void {
+  #liveOf(sent: boolean): Queue<Ttv> {
+    return sent ? this.#liveSent : this.#liveUnsent;
+  }
+
+  #takeLive(): NextReturned | undefined {
+    const sent = this.#liveSent.size > 0;
+    const message = this.#liveOf(sent).shift();
+    if (message === undefined) return undefined;
+    this.#liveBytes -= message.frame.length;
+    return { message, assignment: undefined, sent };
+  }
+
+  #read(next: readonly Assignment[]): void {
     if (this.#reading) return;
-    const wanted = this.#stored.slice(0, bodiesMax).filter((one) => !this.#bodies.has(one));
+    const wanted = next.filter((one) => !this.#bodies.has(one));
     this.#reading = true;
     const { store, clock, logger, settings, counters } = this.#context;
     store.fetch(wanted.map(({ ref }) => ref)).then(
@@ -126,7 +141,7 @@ export class Returned {
         this.#reading = false;
         wanted.forEach((assignment, index) => {
           const body = bodies[index];
-          if (!this.#stored.includes(assignment)) return;
+          if (!this.#stored.has(assignment)) return;
           if (body !== undefined) {
             this.#bodies.set(assignment, body);
             return;

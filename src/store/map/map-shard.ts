@@ -14,6 +14,7 @@ import {
   type Counters,
   createCounters,
   isCodedError,
+  Queue,
   toError,
 } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
@@ -90,7 +91,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   readonly #stamping = new Stamping(mapItemKind.stamped);
   #recent = new RecentWrites(0);
   readonly #proposed = new Map<string, Version>();
-  readonly #queue: Decision[] = [];
+  readonly #queue = new Queue<Decision>();
   readonly #transactions = new TransactionRunner({
     get: (key) => this.get(key),
     list: (prefix, options) => this.list(prefix, options),
@@ -99,7 +100,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     readUs: () => this.appliedUs,
   });
   /** Those who wait for what was proposed when they came, in order. */
-  readonly #onApplied: Array<{ readonly untilUs: number; readonly resolve: () => void }> = [];
+  readonly #onApplied = new Queue<{ readonly untilUs: number; readonly resolve: () => void }>();
   readonly #watches = new MapWatches(
     (call) => this.shard.callSafely(call),
     (error) => this.shard.fail(storeErrors.failed({ reason: toError(error).message }, error)),
@@ -330,7 +331,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
    * retained put must be in the log before the message that its caller appends next.
    */
   #waitsForNobody({ needs, writes, asked }: Decision): boolean {
-    if (this.#queue.length === 0) return true;
+    if (this.#queue.size === 0) return true;
     // Those of another node are decided in its order.
     if (needs.length > 0 || asked !== undefined) return false;
     const keys = new Set(writes.map(({ key }) => key));
@@ -354,7 +355,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   async #pump(): Promise<void> {
     this.#pumping = true;
-    for (let next = this.#queue[0]; next !== undefined; next = this.#queue[0]) {
+    for (let next = this.#queue.first; next !== undefined; next = this.#queue.first) {
       const decision = next;
       // Nothing is decided before this one, so what is loaded now stays the newest.
       const loaded = new Map<string, Version>();
@@ -503,7 +504,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   dispatch(timeUs: number): void {
-    for (let first = this.#onApplied[0]; first !== undefined; first = this.#onApplied[0]) {
+    for (let first = this.#onApplied.first; first !== undefined; first = this.#onApplied.first) {
       if (first.untilUs > timeUs) return;
       this.#onApplied.shift();
       first.resolve();

@@ -101,6 +101,22 @@ for (const expiryS of [0, 3600]) {
       expect(payloads(b)).toEqual(["m1", "m3"]);
     });
 
+    test("what a member gives back comes before what waits for room", async () => {
+      const world = await World.start();
+      const a = await member(world, "a", { expiryS, receiveMaximum: 2 });
+      const b = await member(world, "b", { expiryS, receiveMaximum: 1 });
+      a.autoAck = false;
+      b.autoAck = false;
+      await publish(world, 5);
+      expect(payloads(b)).toEqual(["m2"]);
+      await a.drop(0);
+      await world.advance(100);
+      b.autoAck = true;
+      b.puback(1);
+      await world.advance(100);
+      expect(payloads(b)).toEqual(["m1", "m3", "m4", "m5"]);
+    });
+
     test("what was acked, or refused by an ack, goes to nobody else", async () => {
       const world = await World.start();
       const a = await member(world, "a", { expiryS });
