@@ -211,7 +211,7 @@ async function openInto(
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
   const forwarder = createForwarder({ node, start, logs }, components);
-  replicas = new ShardGroups({ host, logs, roster, forwarder });
+  replicas = new ShardGroups({ host, logs, roster, forwarder, clock });
   const store = closer.own(
     await openStore(
       {

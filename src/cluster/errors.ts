@@ -78,6 +78,12 @@ export const clusterErrors = defineErrors({
       "{what} from version {needed} of a cluster on, and this one is at {version}: say `flagstone cluster upgrade` first",
     help: "All nodes must run a release that speaks that version.",
   },
+  voterLeaving: {
+    code: "CLUSTER_VOTER_LEAVING",
+    kind: "retry",
+    message: "no database is made while node {node}, which is being evacuated, still votes",
+    help: "Start the nodes that stay, so that it can leave, or say `flagstone cluster stay`.",
+  },
   dirInUse: {
     code: "CLUSTER_DIR_IN_USE",
     kind: "invalid",

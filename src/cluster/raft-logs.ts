@@ -3,7 +3,7 @@
 import type { Clock, Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { Group, RaftHost, StateMachine } from "../raft/index.ts";
-import type { ShardLog, ShardLogs } from "../store/index.ts";
+import type { Origin, ShardLog, ShardLogs } from "../store/index.ts";
 import { Copies } from "./copies.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
 import { type ClusterCounters, createClusterCounters } from "./counters.ts";
@@ -27,6 +27,8 @@ export type RaftLogsParts = {
   readonly log: WriteAheadLog;
 };
 
+export const metaGroup = 1;
+
 /** The other nodes have made a new group by then; else it has its election as any other. */
 const firstCampaignMs = [100, 400, 1_000];
 
@@ -36,8 +38,7 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly #clock: Clock;
   readonly #log: WriteAheadLog;
   readonly #logs = new Map<number, RaftLog>();
-  /** Of groups that do not begin with those of the settings. */
-  readonly #voters = new Map<number, readonly number[]>();
+  readonly #origins = new Map<number, Origin>();
   readonly #copies: Copies;
   #host: RaftHost | undefined;
   /** Takes what other members say about a shard. */
@@ -85,15 +86,15 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     return log;
   }
 
-  /** Whom the group of the shard begins with: the same at all nodes. */
-  expect(shard: number, voters: readonly number[]): void {
-    this.#voters.set(shard, voters);
+  /** What the group of the shard begins with: the same at all nodes. */
+  expect(shard: number, origin: Origin): void {
+    this.#origins.set(shard, origin);
   }
 
   /** The shard is dropped. */
   forget(shard: number): void {
     this.#logs.delete(shard);
-    this.#voters.delete(shard);
+    this.#origins.delete(shard);
   }
 
   get node(): number {
@@ -113,10 +114,13 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     if (host === undefined) throw new Error("a shard was opened before its host");
     const { node } = this.#settings;
     const { shard: group } = log;
-    const expected = this.#voters.get(group);
-    const voters = expected ?? this.#settings.voters;
-    if (!voters.includes(node)) return host.ensureGroup({ group, node });
-    const opened = await host.ensureGroup({ group, node, configuration: { voters, learners: [] } });
+    const { voters: expected, epoch: madeIn = 1 } = this.#origins.get(group) ?? {};
+    const first = expected ?? this.#settings.voters;
+    if (!first.includes(node)) return host.ensureGroup({ group, node });
+    const epoch = host.group(metaGroup)?.epoch ?? madeIn;
+    // Of the voters of an earlier epoch only the one that was recovered from is in this one.
+    const configuration = { voters: epoch > madeIn ? [node] : first, learners: [] };
+    const opened = await host.ensureGroup({ group, node, configuration, epoch });
     if (expected?.[group % expected.length] === node) this.#standSoon(opened);
     return opened;
   }

@@ -1,13 +1,13 @@
 // The Raft groups of shards that come and go with their databases
 // (docs/decisions/098-databases-on-a-cluster.md).
 
-import type { CodedError } from "../base/index.ts";
+import { assertPresent, type Clock, type CodedError, sleep } from "../base/index.ts";
 import type { RaftHost } from "../raft/index.ts";
-import type { CatalogueReplicas } from "../store/index.ts";
+import type { CatalogueReplicas, Origin } from "../store/index.ts";
 import { versionOf } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import type { Forwarder } from "./forwarder.ts";
-import type { RaftLogs } from "./raft-logs.ts";
+import { metaGroup, type RaftLogs } from "./raft-logs.ts";
 import type { RosterClient } from "./roster-client.ts";
 import { rosterGroup } from "./roster-machine.ts";
 
@@ -16,9 +16,12 @@ export type ShardGroupsParts = {
   readonly logs: RaftLogs;
   readonly roster: RosterClient;
   readonly forwarder: Forwarder;
+  readonly clock: Clock;
 };
 
-const metaGroup = 1;
+/** Longer than an election and a change of members. */
+const leavingMsMax = 15_000;
+const leavingLookMs = 50;
 
 export class ShardGroups implements CatalogueReplicas {
   readonly #parts: ShardGroupsParts;
@@ -42,16 +45,29 @@ export class ShardGroups implements CatalogueReplicas {
     return version < needed ? clusterErrors.versionLow({ what, needed, version }) : undefined;
   }
 
-  /** Those of `meta`: a majority of them is there, or the database is not made. */
-  voters(): readonly number[] {
-    const { host, roster } = this.#parts;
-    const voters = host.group(metaGroup)?.status().configuration.voters ?? [];
-    const present = voters.filter((node) => roster.roster.sites.get(node)?.state !== "left");
-    return present.length > 0 ? present : [roster.group.node];
+  /**
+   * The voters of `meta`: a majority of them is there, or the database is not made. One that is on
+   * its way out is waited for: it may never hear of the database.
+   * @throws CLUSTER_VOTER_LEAVING, CLUSTER_ROSTER_UNREACHED.
+   */
+  async origin(): Promise<Origin> {
+    const { host, roster, clock } = this.#parts;
+    await roster.catchUp();
+    const stateOf = (node: number) => roster.roster.sites.get(node)?.state;
+    const endMs = clock.elapsedMs() + leavingMsMax;
+    for (;;) {
+      const { configuration, epoch } = assertPresent(host.group(metaGroup), "it is open").status();
+      const present = configuration.voters.filter((node) => stateOf(node) !== "left");
+      const voters = present.length > 0 ? present : [roster.group.node];
+      const node = voters.find((each) => stateOf(each) === "evacuating");
+      if (node === undefined) return epoch === 1 ? { voters } : { voters, epoch };
+      if (clock.elapsedMs() >= endMs) throw clusterErrors.voterLeaving({ node });
+      await sleep(clock, leavingLookMs);
+    }
   }
 
-  expect(shards: readonly number[], voters: readonly number[]): void {
-    for (const shard of shards) this.#parts.logs.expect(shard, voters);
+  expect(shards: readonly number[], origin: Origin): void {
+    for (const shard of shards) this.#parts.logs.expect(shard, origin);
   }
 
   isDropped(shard: number): boolean {

@@ -29,7 +29,12 @@ export type DatabaseRecord = {
   readonly isDropped: boolean;
   /** On a cluster: the nodes that its shards begin with, if not the first members. */
   readonly voters?: readonly number[];
+  /** On a cluster that was recovered by force: the epoch that its shards begin in. */
+  readonly epoch?: number;
 };
+
+/** What the replicas of a database begin with, alike at all nodes. */
+export type Origin = Pick<DatabaseRecord, "voters" | "epoch">;
 
 export const databasesMax = 256;
 const shardsMax = 256;
@@ -100,7 +105,7 @@ export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): Datab
 export async function createDatabase(
   meta: MapShard,
   spec: DatabaseSpec,
-  voters?: readonly number[],
+  origin?: Origin,
 ): Promise<DatabaseRecord> {
   const wanted = parseSpec(spec);
   const key = cataloguePrefix + spec.name;
@@ -111,9 +116,9 @@ export async function createDatabase(
   try {
     const { value } = await meta.transact(async (tx) => {
       const first = await readNextShard(tx);
-      if (voters !== undefined) checkRoom(await readCatalogue(meta), first, wanted.shardCount);
+      if (origin !== undefined) checkRoom(await readCatalogue(meta), first, wanted.shardCount);
       const shards = Array.from({ length: wanted.shardCount }, (_, at) => first + at);
-      const record: DatabaseRecord = { ...wanted.record, shards, ...(voters && { voters }) };
+      const record: DatabaseRecord = { ...wanted.record, shards, ...origin };
       tx.assertAbsent(key);
       tx.put(key, formatRecord(record));
       tx.put(nextNumberKey, Buffer.from(String(first + shards.length)));
@@ -274,7 +279,7 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
   if (record.version > formatVersion) {
     throw storeErrors.formatNewer({ what: `database ${name}`, version: record.version });
   }
-  const { layout, shards, voters } = record;
+  const { layout, shards, voters, epoch } = record;
   if (layout === undefined || shards === undefined) {
     throw storeErrors.rowCorrupt({ row: "database", reason: `${name} is not whole` });
   }
@@ -286,5 +291,5 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
     ...record,
   };
   const rest = { replicationFactor, retention, layoutOptions, topics, isDropped };
-  return { name, layout, shards, ...rest, ...(voters && { voters }) };
+  return { name, layout, shards, ...rest, ...(voters && { voters }), ...(epoch && { epoch }) };
 }

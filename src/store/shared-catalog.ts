@@ -24,6 +24,7 @@ import {
   createDatabase,
   type DatabaseRecord,
   fitDatabase,
+  type Origin,
   readCatalogue,
   readNextShard,
   replaceDatabase,
@@ -36,10 +37,10 @@ import type { DatabaseChange, DatabaseSpec } from "./operator-api.ts";
 export interface CatalogueReplicas {
   /** Why databases cannot be changed: not all nodes would follow. */
   refusal(): Promise<CodedError | undefined>;
-  /** The first members of shards that are made now. */
-  voters(): readonly number[];
+  /** Of shards that are made now. @throws what may be tried again. */
+  origin(): Promise<Origin>;
   /** Before these shards are opened. */
-  expect(shards: readonly ShardNumber[], voters: readonly number[]): void;
+  expect(shards: readonly ShardNumber[], origin: Origin): void;
   /** Its replica here has ended for ever. */
   isDropped(shard: ShardNumber): boolean;
   /** Ends the replicas of all shards that are gone, durably. */
@@ -118,7 +119,7 @@ export class SharedCatalogue {
   async create(spec: DatabaseSpec): Promise<OpenDatabase> {
     const { databases, replicas } = this.#parts;
     await this.#beforeChange();
-    await createDatabase(this.#meta, spec, replicas.voters());
+    await createDatabase(this.#meta, spec, await replicas.origin());
     await this.#settled();
     return databases.get(spec.name);
   }
@@ -177,9 +178,9 @@ export class SharedCatalogue {
   async #make(spec: DatabaseSpec): Promise<void> {
     const { replicas } = this.#parts;
     // Nodes that do not follow begin every shard with the first members of the cluster.
-    const voters = (await replicas.refusal()) === undefined ? replicas.voters() : undefined;
+    const origin = (await replicas.refusal()) === undefined ? await replicas.origin() : undefined;
     try {
-      await createDatabase(this.#meta, spec, voters);
+      await createDatabase(this.#meta, spec, origin);
     } catch (error) {
       if (!isCodedError(error, "STORE_DATABASE_EXISTS")) throw error;
       await this.ensure(spec); // another node was sooner
@@ -270,8 +271,7 @@ export class SharedCatalogue {
     const kept = records.filter(
       ({ isDropped, shards }) => !isDropped && !shards.some((shard) => replicas.isDropped(shard)),
     );
-    for (const { shards, voters } of kept)
-      if (voters !== undefined) replicas.expect(shards, voters);
+    for (const record of kept) replicas.expect(record.shards, record);
     return kept;
   }
 

@@ -2,7 +2,7 @@
 // (docs/decisions/098-databases-on-a-cluster.md).
 
 import { expect, test, vi } from "vitest";
-import { isCodedError } from "../../src/base/index.ts";
+import { isCodedError, sleep } from "../../src/base/index.ts";
 import { MapFront } from "../../src/cluster/map-front.ts";
 import { storeErrors } from "../../src/store/index.ts";
 import { isLong } from "../support/amount.ts";
@@ -139,6 +139,27 @@ test("sites that join get all databases, and make new ones when most first membe
   await clock.complete(at(d).createDatabase(audit));
   await three.append(d, "a/1", "late");
   expect(await alike(three)).toMatchObject({ metrics: { ttvs: 1 }, audit: { ttvs: 1 } });
+});
+
+test("a database does not begin with a voter that leaves before it hears of it", async () => {
+  const three = await started("leaving voter");
+  const { a, clock } = three;
+  const { roster, store, host } = nodeOf(a);
+  const hasLeft = (node: number) => () => roster.roster.sites.get(node)?.state === "left";
+  await clock.complete(roster.change({ kind: "replicas", count: 1 }));
+  await clock.complete(roster.change({ kind: "evacuate", node: 3 }));
+  three.machines = [a];
+  await three.until(hasLeft(3));
+  await clock.complete(roster.change({ kind: "evacuate", node: 2 }));
+  const transact = store.meta.transact.bind(store.meta);
+  vi.spyOn(store.meta, "transact").mockImplementationOnce(async (...given) => {
+    while (host.group(1)?.status().configuration.voters.includes(2)) await sleep(clock, 1);
+    return transact(...given);
+  });
+  await clock.complete(at(a).createDatabase(audit));
+  await three.append(a, "a/1", "led");
+  await three.until(hasLeft(2));
+  expect((await alike(three)).audit).toMatchObject({ ttvs: 1 });
 });
 
 test("a configuration makes what is missing, and undoes no change", async () => {

@@ -1,10 +1,12 @@
 // A simulated cluster that lost its majority for good grows again (docs/operating/cluster.md).
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
+
+const made = { name: "m", shards: 1, topics: ["m"] };
 
 async function recoverFirst(three: ClusterThree): Promise<void> {
   const { a, clock, world } = three;
@@ -25,8 +27,7 @@ test("a site that joins after a forced recovery gets every shard in its epoch, a
   await three.append(a, "t", "1 of three");
   await recoverFirst(three);
   const { roster, store } = nodeOf(a);
-  // Its group is of epoch 1, beside those of epoch 2.
-  await clock.complete(store.operator.createDatabase({ name: "m", shards: 1, topics: ["m"] }));
+  await clock.complete(store.operator.createDatabase(made));
   await three.append(a, "m", "2 alone");
   await clock.complete(roster.change({ kind: "replicas", count: 1 }));
   for (const node of [2, 3]) await clock.complete(roster.change({ kind: "forget", node }));
@@ -43,4 +44,50 @@ test("a site that joins after a forced recovery gets every shard in its epoch, a
   d.end("power");
   await three.start();
   expect(await three.values(d)).toEqual(["1 of three", "2 alone", "3 of the heir"]);
+});
+
+test("a database of which the survivor has only the record goes on with it alone", async () => {
+  const three = new ClusterThree("only the record");
+  const { a, b, clock } = three;
+  await three.start();
+  vi.spyOn(nodeOf(a).host, "ensureGroup").mockReturnValue(new Promise(() => undefined));
+  await clock.complete(nodeOf(b).store.operator.createDatabase(made));
+  await three.append(b, "m", "lost with the majority");
+  await recoverFirst(three);
+  await three.append(a, "m", "alone");
+  await clock.complete(nodeOf(a).store.checkpoint());
+  expect(nodeOf(a).store.operator.databases().at(-1)).toMatchObject({ name: "m", ttvs: 1 });
+  expect(await three.values(a)).toEqual(["alone"]);
+});
+
+test("nodes that were taken for lost do not lead a later shard that has the number of one of theirs", async () => {
+  const three = new ClusterThree("same number");
+  const { a, b, c, clock } = three;
+  await three.start();
+  a.end("kill");
+  await clock.advance(3_000);
+  await clock.complete(nodeOf(b).store.operator.createDatabase(made));
+  for (const n of [1, 2, 3, 4]) await three.append(b, "m", `theirs ${n}`);
+  await recoverFirst(three);
+  await clock.complete(nodeOf(a).store.operator.createDatabase(made));
+  await three.append(a, "m", "ours 1");
+  a.end("kill");
+  three.machines = [b, c];
+  await three.start();
+  three.machines = [a];
+  await three.start();
+  await clock.advance(5_000);
+  expect(await three.values(a)).toEqual(["ours 1"]);
+  await three.append(a, "m", "ours 2");
+  expect(await three.values(a)).toEqual(["ours 1", "ours 2"]);
+});
+
+test("at version 1 a database of the configuration does not wait for first members that are lost", async () => {
+  const three = new ClusterThree("first members");
+  three.c.versions = { min: 1, max: 1 };
+  await three.start();
+  three.a.databases = [made];
+  await recoverFirst(three);
+  await three.append(three.a, "m", "alone");
+  expect(await three.values(three.a)).toEqual(["alone"]);
 });
