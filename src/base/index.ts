@@ -16,6 +16,7 @@ export * from "./node-disk.ts";
 export * from "./node-network.ts";
 export * from "./proxy-header.ts";
 export * from "./random.ts";
+export * from "./resolver.ts";
 export * from "./sim-calls.ts";
 export * from "./sim-clock.ts";
 export { SimDisk, type SimDiskOptions } from "./sim-disk.ts";

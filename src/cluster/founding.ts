@@ -84,7 +84,10 @@ function namesOf({ cluster, members }: Founding): string[] {
   return members.map(({ name }) => name).sort();
 }
 
-function foundingFault(cluster: string, members: readonly FoundingMember[]): string | undefined {
+export function foundingFault(
+  cluster: string,
+  members: readonly FoundingMember[],
+): string | undefined {
   const names = members.map(({ name }) => name);
   const wrong = [cluster, ...names].find((name) => !isName(name));
   if (wrong !== undefined) return `${JSON.stringify(wrong)} is not 1 to 64 of a-z, 0-9, . and -`;

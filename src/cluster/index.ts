@@ -17,6 +17,7 @@ export * from "./core/roster.ts";
 export type { NodeKind } from "./core/roster-codec.ts";
 export { releaseVersions, type Versions, versionOf } from "./core/versions.ts";
 export { type ClusterCounters, clusterCounterHelp } from "./counters.ts";
+export { discoverFounding } from "./discovery.ts";
 export { clusterErrors } from "./errors.ts";
 export {
   becomeFirstReplica,

@@ -3,7 +3,16 @@
 // broker), opens the listeners when they are ready to serve, and owns all of it until `close`.
 
 import type { ClusterPort } from "../admin/index.ts";
-import type { Clock, CodedError, Disk, Histogram, Logger, Network, Random } from "../base/index.ts";
+import type {
+  Clock,
+  CodedError,
+  Disk,
+  Histogram,
+  Logger,
+  Network,
+  Random,
+  Resolver,
+} from "../base/index.ts";
 import type { Broker, ExchangeMethod, Hooks } from "../broker/index.ts";
 import type { ClusterNode, NodeChannel } from "../cluster/index.ts";
 import type { KvDriver } from "../kv/index.ts";
@@ -23,6 +32,8 @@ export type Components = {
   readonly kv: KvDriver;
   readonly network: Network;
   readonly logger: Logger;
+  /** Of seeds in SRV records. Default: the DNS servers of this machine. */
+  readonly resolver?: Resolver;
   /** Told the name of each phase that a room reaches: tests end the process there. */
   readonly phase?: (name: string) => void;
   /** Where there is one: what may be shown and changed of the configuration. */

@@ -44,6 +44,7 @@ const componentRules: Rules<Components> = {
   disk: record,
   kv: record,
   network: record,
+  resolver: record,
   logger,
   configuration: record,
   exchanges: list,

@@ -13,6 +13,7 @@ import {
   SimDisk,
   SimNetwork,
   type SimProcessClock,
+  SimResolver,
   toError,
 } from "../../src/base/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
@@ -64,6 +65,7 @@ export class MqttCluster {
   readonly random: SeededRandom;
   readonly clock: SimClock;
   readonly network: SimNetwork;
+  readonly resolver = new SimResolver();
   readonly machines: readonly MqttMachine[];
 
   constructor(seed: number | string, config: object = {}, names = ["a", "b", "c"]) {
@@ -154,6 +156,7 @@ export class MqttMachine {
   /** Why it did not start, or what ended it. */
   failure: Error | undefined;
   readonly #random: SeededRandom;
+  readonly #resolver: SimResolver;
   readonly #settings: Settings;
   #process: SimProcessClock | undefined;
   #boots = 0;
@@ -163,6 +166,7 @@ export class MqttMachine {
     this.host = name;
     this.clock = cluster.clock;
     this.network = cluster.network;
+    this.#resolver = cluster.resolver;
     this.#settings = settings;
     this.#random = cluster.random.split(`machine ${name}`);
     this.disk = new SimDisk({ clock: this.clock, random: this.#random });
@@ -201,6 +205,7 @@ export class MqttMachine {
         disk: this.disk.attach(),
         kv: this.kv.attach(),
         network: this.network.host(this.name),
+        resolver: this.#resolver,
         logger: this.#logger(isAlive),
       },
       async (context) => {

@@ -3,7 +3,7 @@
 import type { ListenAddress, Network } from "../../base/index.ts";
 import type { ClusterNodeSettings, Founding, NodeKind } from "../../cluster/index.ts";
 import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
-import { parseHostPort, parseSeed } from "../config/cluster-rules.ts";
+import { parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
 import { dataPaths, logSettings, roomBytesOf, storeSettings } from "../room-settings.ts";
@@ -41,9 +41,9 @@ export function kindOf({ cluster }: Settings): NodeKind {
   return cluster.storeOnly ? "store" : "mqtt";
 }
 
-/** Undefined where this node forms no cluster. */
+/** Undefined where this node forms no cluster, or has yet to look its first members up. */
 function foundingOf({ cluster }: Settings): Founding | undefined {
-  if (cluster.expect === 0) return undefined;
+  if (cluster.expect === 0 || parseService(cluster.seeds) !== undefined) return undefined;
   const seeds = cluster.seeds.map(parseSeed).filter((seed) => seed !== undefined);
   return { cluster: cluster.name, members: seeds };
 }

@@ -3,15 +3,18 @@
 //
 // The way down: leaderships are handed over, a last checkpoint, then all that was opened.
 
-import { Closer, type CodedError, createHistogram } from "../../base/index.ts";
+import { Closer, type CodedError, createHistogram, nodeResolver } from "../../base/index.ts";
 import {
   type ClusterNode,
   type ClusterNodeComponents,
+  type ClusterNodeSettings,
+  discoverFounding,
   openClusterNode,
 } from "../../cluster/index.ts";
 import type { AppendRequest } from "../../store/index.ts";
 import type { Assemble, AssembleContext, NodeParts, StoreMember } from "../assemble.ts";
 import { codedError, lastCheckpoint, syncBoundsMs } from "../assembly.ts";
+import { parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import { closeAfterFailure } from "../failed-start.ts";
 import type { ClientPlace } from "./client-places.ts";
@@ -49,12 +52,17 @@ export async function openMember(
   closer: Closer,
   { prepare = async () => undefined, clients }: Above = {},
 ): Promise<OpenMember> {
-  const { settings, dataDir, components } = context;
+  const { settings, components } = context;
   const { clock, random, logger, disk, kv } = components;
   const syncTimes = createHistogram(syncBoundsMs);
   let isFailed = false;
+  const stop = new AbortController().signal;
+  const onPhase = (phase: string): void => {
+    context.began(phase);
+    logger.info("cluster.starting", { phase });
+  };
   const member = closer.own(
-    await openClusterNode(memberSettings(settings, dataDir), {
+    await openClusterNode(await discoverSettings(context, { onPhase, stop }), {
       disk,
       kv,
       clock,
@@ -64,15 +72,12 @@ export async function openMember(
       network: await memberNetwork(settings, components.network),
       prepare,
       onFull: (full) => full && context.spendBallast(),
-      onPhase: (phase) => {
-        context.began(phase);
-        logger.info("cluster.starting", { phase });
-      },
+      onPhase,
       onFailure: (error) => {
         isFailed = true;
         context.fail(codedError(error));
       },
-      stop: new AbortController().signal,
+      stop,
     }),
   );
   const { store, log } = member;
@@ -80,6 +85,23 @@ export async function openMember(
   closer.defer(() => (isFailed || isAlone(member) ? undefined : member.controller.drain(drainMs)));
   const parts = { log, store, syncTimes, member: memberOf(member, settings, clients) };
   return { member, parts };
+}
+
+/** With the first members that SRV records name, where the seeds are such. */
+async function discoverSettings(
+  { settings, dataDir, components }: AssembleContext,
+  start: Pick<ClusterNodeComponents, "onPhase" | "stop">,
+): Promise<ClusterNodeSettings> {
+  const given = memberSettings(settings, dataDir);
+  const { name: cluster, node: name, seeds, expect } = settings.cluster;
+  const service = parseService(seeds);
+  if (service === undefined) return given;
+  const { disk, clock, logger, resolver = nodeResolver } = components;
+  const founding = await discoverFounding(
+    { dir: given.dir, cluster, name, service, expect },
+    { disk, clock, logger, resolver, ...start },
+  );
+  return { ...given, founding };
 }
 
 export function isAlone({ roster, node }: ClusterNode): boolean {

@@ -53,6 +53,16 @@ function isDefault({ field, value }: Effective): boolean {
 }
 
 function checkSeeds({ expect, seeds, node }: Settings["cluster"], report: Report): void {
+  if (seeds.some((text) => text.startsWith("srv:"))) {
+    if (parseService(seeds) === undefined) {
+      report("cluster.seeds", "SRV records are one name alone, as in [srv:_raft._tcp.example.org]");
+    } else if (expect === 0) {
+      report("cluster.seeds", "needs cluster.expect: how many first members the records name");
+    } else if (node.includes(".")) {
+      report("cluster.node", "is the first label of a host in the SRV records: it has no dot");
+    }
+    return;
+  }
   const found = seeds.map((text) => ({ text, seed: parseSeed(text) }));
   for (const { text, seed } of found) {
     if (seed !== undefined) continue;
@@ -81,6 +91,11 @@ function checkNetwork({ host, tls, trustNetwork }: Settings["cluster"], report: 
   if (given.length > 0 || trustNetwork || isLoopback(host)) return;
   const fault = `${host} can be reached by other machines, and members would speak in the clear`;
   report("cluster.host", `${fault}: set cluster.tls, or cluster.trustNetwork to true`);
+}
+
+/** `[srv:_raft._tcp.example.org]` */
+export function parseService(seeds: readonly string[]): string | undefined {
+  return seeds.length === 1 ? /^srv:([\w.-]{1,253})$/.exec(seeds[0] ?? "")?.[1] : undefined;
 }
 
 /** `n1=10.0.0.1:7400` */

@@ -63,7 +63,7 @@ export const cluster = group(
       zeroDoc: "this node forms none",
     }),
     seeds: list({
-      doc: "The first members, this one among them, alike at all of them; addresses may differ.",
+      doc: "The first members, this one among them, alike at all; or `[srv:NAME]`: those in SRV records.",
       reload: "restart",
       fallback: [],
       itemsMax: 7,
