@@ -1,7 +1,12 @@
 // The configuration of a member of a cluster as the settings of the cluster's room.
 
 import type { ListenAddress, Network } from "../../base/index.ts";
-import type { ClusterNodeSettings, Founding, NodeKind } from "../../cluster/index.ts";
+import {
+  type ClusterNodeSettings,
+  defaultKeepSettings,
+  type Founding,
+  type NodeKind,
+} from "../../cluster/index.ts";
 import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
 import { parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
@@ -20,16 +25,13 @@ export function memberSettings(
     ...store
   } = storeSettings(settings, dataPaths(path));
   // An eighth, as on a node by itself.
-  const logBytesMax = Math.min(
-    defaultHostSettings.logBytesMax,
-    roomBytesOf(settings.groups, space) / 8,
-  );
+  const logBytesMax = Math.min(settings.log.keepBytes, roomBytesOf(settings.groups, space) / 8);
   return {
     dir: path,
     name: node,
     founding: foundingOf(settings),
     listen: { host, port },
-
+    keep: { ...defaultKeepSettings, keepMs: settings.log.keepTimeMs },
     raft: { ...defaultHostSettings, logBytesMax },
     kind: kindOf(settings),
     log: logSettings(settings, space),

@@ -1,7 +1,7 @@
 // Keys: the write-ahead log. See `../keys.ts` for the rules.
 
 import { choice, count, duration, group, size } from "../schema.ts";
-import { gib, kib, mib, second } from "./units.ts";
+import { day, gib, kib, mib, second } from "./units.ts";
 
 export const log = group("The write-ahead log that makes acked messages durable.", {
   segmentBytes: size({
@@ -49,6 +49,20 @@ export const log = group("The write-ahead log that makes acked messages durable.
     fallback: "32MiB",
     min: mib,
     max: gib,
+  }),
+  keep: size({
+    doc: "On a cluster: log kept for members that are away; at most an eighth of volume or quota.",
+    reload: "restart",
+    fallback: "4GiB",
+    min: mib,
+    max: 64 * gib,
+  }),
+  keepTime: duration({
+    doc: "On a cluster: how long it is kept. Who is away for longer copies what it lacks.",
+    reload: "restart",
+    fallback: "10m",
+    min: second,
+    max: day,
   }),
   onDamage: choice(["quarantine", "refuse"], {
     doc: "Damaged synced bytes at start: set them aside, record the gap and go on, or end with 4.",

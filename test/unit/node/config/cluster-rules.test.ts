@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
 import { isCodedError } from "../../../../src/base/index.ts";
+import { memberSettings } from "../../../../src/node/cluster/settings.ts";
 import { parseHostPort, parseSeed } from "../../../../src/node/config/cluster-rules.ts";
 import { createSettings } from "../../../../src/node/config/config.ts";
 import { dataPaths, storeSettings } from "../../../../src/node/room-settings.ts";
@@ -88,4 +89,15 @@ test("a database names its group, which is there and is the only one that has it
   expect(faultOf({}, { databases })).toContain('there is no group "bulk"');
   const both = { ...groups, default: { databases: ["metrics"] } };
   expect(faultOf({}, { databases, groups: both })).toContain("belongs to group default already");
+});
+
+test.each([
+  [{}, 4096, 600_000],
+  [{ log: { keep: "16MiB", keepTime: "30s" } }, 16, 30_000],
+  [{ log: { keep: "8GiB" } }, 8192, 600_000],
+  [{ log: { keep: "8GiB" }, groups: { default: { quota: "1GiB" } } }, 128, 600_000],
+])("with %j a member keeps %i MiB of log for %i ms", (config, mib, keepMs) => {
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40 } };
+  const { raft, keep } = memberSettings(createSettings({ cluster: own, ...config }), dir);
+  expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
 });
