@@ -2,13 +2,15 @@
 // decided by others, and answered as by a store that stands alone.
 
 import { expect } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import { type BackendRig, backendContract } from "../../src/contracts/index.ts";
+import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 import { testContract } from "../support/contract-tests.ts";
 import { ReplicaThree } from "../support/replica-three.ts";
 
 const withinMs = 3_600_000;
-/** Other nodes open such a database at their next start (docs/decisions/092-roster.md, step 7). */
-const notYet = "a database made at run time takes its topics, and goes with what it has";
+/** It takes whole nodes, which follow the catalogue. */
+const ofDatabases = "a database made at run time takes its topics, and goes with what it has";
 
 /** Speaks to the node of three that leads nothing. */
 async function followerRig(): Promise<BackendRig> {
@@ -27,6 +29,35 @@ async function followerRig(): Promise<BackendRig> {
   };
 }
 
-const rules = backendContract(followerRig).filter(({ title }) => title !== notYet);
+/** All three lose their power at an end, and another one is spoken to after it. */
+async function clusterRig(): Promise<BackendRig> {
+  const { clock, machines } = new ClusterThree("contract");
+  let opens = 0;
+  const end = async (): Promise<void> => {
+    for (const each of machines) each.end("power");
+  };
+  return {
+    run: (promise) => clock.complete(promise, withinMs),
+    open: async (settings = {}) => {
+      for (const each of machines) {
+        each.store = settings;
+        each.start();
+      }
+      while (!machines.every(({ node, failure }) => node ?? failure)) await sleep(clock, 50);
+      const { store } = nodeOf(machines[opens++ % machines.length]!);
+      await store.catalogueBarrier();
+      for (const { number } of store.operator.shards()) await store.barrier(number);
+      return store;
+    },
+    end,
+    close: end,
+  };
+}
+
+const rules = backendContract(followerRig).filter(({ title }) => title !== ofDatabases);
 expect(rules.length).toBe(backendContract(followerRig).length - 1);
 testContract("backend at a node that leads nothing", rules);
+testContract(
+  "backend on three whole nodes",
+  backendContract(clusterRig).filter(({ title }) => title === ofDatabases),
+);

@@ -24,7 +24,7 @@ import {
 } from "../../src/cluster/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
-import type { DatabaseSpec } from "../../src/store/index.ts";
+import type { DatabaseSpec, StoreSettings } from "../../src/store/index.ts";
 import { quickRaft } from "./replica-machine.ts";
 
 const port = 7400;
@@ -62,6 +62,7 @@ export class ClusterMachine {
   versions = releaseVersions;
   /** Of its configuration. */
   databases: readonly DatabaseSpec[] = [];
+  store: Partial<StoreSettings> = {};
   readonly #world: ClusterWorld;
   #process: SimProcessClock | undefined;
   #lives = 0;
@@ -110,6 +111,7 @@ export class ClusterMachine {
         store: {
           ...{ shards: 2, stateShards: 1, databases: this.databases },
           checkpoint: { bytesMax: 16 * 1024, ageMsMax: 2_000 },
+          ...this.store,
         },
       },
       {
