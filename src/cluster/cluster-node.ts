@@ -54,6 +54,7 @@ import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts"
 import { checkEmpty, isMemberDir } from "./joining.ts";
 import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
+import { watchRoom } from "./room-watch.ts";
 import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
 import { ShardGroups } from "./shard-groups.ts";
@@ -234,6 +235,7 @@ async function openInto(
     ),
   );
   closer.defer(() => forwarder.close());
+  closer.defer(watchRoom({ node, host, machine, clock, room: store.room }));
   await components.prepare?.({ store, channel, host });
   await store.start();
   const close = (): Promise<void> => closer.close();

@@ -15,6 +15,7 @@ import {
   rosterVersion,
   versionOfRoster,
 } from "./core/roster-codec.ts";
+import { isShortageNote } from "./core/shortage-codec.ts";
 import { formatVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 
@@ -40,6 +41,7 @@ export class RosterMachine implements StateMachine {
   onTold: ((from: number, data: Uint8Array) => void) | undefined;
   /** Takes what else they say: every member is one of this group. */
   onChannel: ((from: number, data: Uint8Array) => void) | undefined;
+  onShortage: ((from: number, data: Uint8Array) => void) | undefined;
   readonly #parts: RosterMachineParts;
   #members: MemberPort | undefined;
 
@@ -86,6 +88,7 @@ export class RosterMachine implements StateMachine {
 
   told(from: number, data: Uint8Array): void {
     if (isChannelNote(data)) this.onChannel?.(from, data);
+    else if (isShortageNote(data)) this.onShortage?.(from, data);
     else this.onTold?.(from, data);
   }
 

@@ -5,15 +5,7 @@
 // drop has begun; shard numbers are never reused; what a dropped database leaves on disk is removed
 // by this process or by a later one.
 
-import {
-  assertPresent,
-  type Clock,
-  Closer,
-  type CodedError,
-  hash32,
-  type Logger,
-  toError,
-} from "../base/index.ts";
+import { assertPresent, type Clock, Closer, hash32, type Logger, toError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { MapShard as MapShardFace, ShardNumber } from "./api.ts";
 import {
@@ -166,8 +158,6 @@ export class Databases {
     const { fronts } = this.#parts;
     const logs = shards.flatMap(({ log }) => (log === undefined ? [] : [log]));
     const maps = shards.flatMap(({ map }) => (map === undefined ? [] : [map]));
-    const gate = (): CodedError | undefined =>
-      group.state === "full" ? group.gate.refusal : undefined;
     const database: OpenDatabase = {
       record,
       group,
@@ -175,7 +165,7 @@ export class Databases {
       closer,
       logs,
       maps,
-      logFronts: logs.map((log) => fronts?.log(new LedLog(log, gate)) ?? log),
+      logFronts: logs.map((log) => fronts?.log(new LedLog(log)) ?? log),
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
     this.#open.set(record.name, database);

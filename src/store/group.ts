@@ -8,6 +8,7 @@
 import type { Clock, CodedError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import { nextQuotaState } from "./core/quota.ts";
+import type { RoomRefusals } from "./core/shortage.ts";
 import { storeErrors } from "./errors.ts";
 import type { OnFull, QuotaState } from "./operator-api.ts";
 import { WorkSlots } from "./work-slots.ts";
@@ -86,6 +87,8 @@ export class Group {
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly writeBufferBytesMax: number;
   readonly fsync: Fsync;
+  /** On a cluster: what no majority has room for. */
+  ofMajority: RoomRefusals | undefined;
   readonly #parts: GroupParts;
   #state: QuotaState = "open";
   #measuredBytes = 0;
@@ -112,7 +115,8 @@ export class Group {
     );
     this.slots = new WorkSlots(settings.workSlots);
     const buffers = { writeBufferBytesMax: this.writeBufferBytesMax, pendingBytesMax };
-    const more = (): CodedError | undefined => parts.refusal() ?? this.quotaRefusal;
+    const more = (): CodedError | undefined =>
+      parts.refusal() ?? this.quotaRefusal ?? this.ofMajority?.appends;
     this.gate = new WriteGate({ settings: buffers, log, clock, relieve, more });
   }
 
@@ -209,15 +213,25 @@ export class Group {
     this.#changedAtMs = Math.round(this.#parts.clock.wallUs() / 1_000);
   }
 
+  /** The reserve of the quota is used up. */
+  get isOver(): boolean {
+    return this.#state === "full" && this.#usedBytes > this.quotaBytes;
+  }
+
+  /** Appends are refused whether their callers have asked the gate or not. */
+  get isRefusing(): boolean {
+    return this.#state === "full" || this.ofMajority?.appends !== undefined;
+  }
+
   /** The reserve of quota or volume is used up: nothing that lasts is to be added to maps. */
   get growthRefusal(): CodedError | undefined {
-    const isOver = this.#state === "full" && this.#usedBytes > this.quotaBytes;
-    return isOver ? this.quotaRefusal : this.#parts.lastRoomRefusal?.();
+    if (this.isOver) return this.quotaRefusal;
+    return this.#parts.lastRoomRefusal?.() ?? this.ofMajority?.growth;
   }
 
   /** Why maps take no puts but those of progress. */
   get putRefusal(): CodedError | undefined {
-    return this.quotaRefusal ?? this.#parts.lastRoomRefusal?.();
+    return this.quotaRefusal ?? this.#parts.lastRoomRefusal?.() ?? this.ofMajority?.puts;
   }
 
   get quotaRefusal(): CodedError | undefined {

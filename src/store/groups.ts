@@ -4,6 +4,7 @@ import type { Clock, Disk, Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { CheckpointPolicy } from "./checkpointer.ts";
 import { generationsPerRetention } from "./core/retention.ts";
+import { majorityRefusals, type Shortage, type Shortages } from "./core/shortage.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { Group, type groupCounterHelp, groupSettingsDefault } from "./group.ts";
 import { type ConsumedFloors, GroupKeeper, type GroupShard } from "./group-keeper.ts";
@@ -80,6 +81,20 @@ export class Groups {
 
   get keeper(): GroupKeeper | undefined {
     return this.#keeper;
+  }
+
+  /** Without groups that drop their oldest: a leader does so only once it is full itself. */
+  get shortage(): Shortage | undefined {
+    const { state: space = "roomy", freeBytes = 0 } = this.#keeper?.space ?? {};
+    const full = this.list
+      .filter(({ state, onFull }) => state === "full" && onFull === "refuse")
+      .map(({ name, quotaBytes, isOver }) => ({ name, quotaBytes, isOver }));
+    return space === "roomy" && full.length === 0 ? undefined : { space, freeBytes, full };
+  }
+
+  /** Until the next call, what no majority has room for is refused here. */
+  heed(shortages: Shortages): void {
+    for (const group of this.list) group.ofMajority = majorityRefusals(group.name, shortages);
   }
 
   of(database: string): Group {

@@ -4,6 +4,7 @@ export type { Origin } from "./catalog.ts";
 export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { CopyPage, CopySource, SlabStoreName } from "./copies/copy-source.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
+export type { Shortage } from "./core/shortage.ts";
 export { storeErrors } from "./errors.ts";
 export type { EvidenceItem } from "./evidence.ts";
 export type {

@@ -3,6 +3,7 @@
 //
 // Keeps: what a request does and that it was decided are one item; evidence counts only for owners that
 // claimed it in the log; what says nothing about the request is not decided.
+// Leaves quotas to the node that was asked (docs/decisions/101-room-of-a-majority.md).
 
 import type { ByteWriter, CodedError } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
@@ -24,14 +25,11 @@ const kinds: ReadonlySet<ShardRequest["kind"]> = new Set<ShardRequest["kind"]>([
 
 export class LedLog implements LogReplica {
   readonly #log: LogShard;
-  /** Why messages are not taken: the quota of the group, here. */
-  readonly #gate: () => CodedError | undefined;
   /** Owners of what is being taken that are former ones: they stay so, and are told. */
   readonly #fenced = new Set<string>();
 
-  constructor(log: LogShard, gate: () => CodedError | undefined) {
+  constructor(log: LogShard) {
     this.#log = log;
-    this.#gate = gate;
   }
 
   get number(): number {
@@ -160,9 +158,8 @@ export class LedLog implements LogReplica {
       const reason = "leaders changed while its evidence was looked up";
       return storeErrors.proposalRefused({ shard: this.number, reason });
     }
-    const isKept = request.kind === "append" && request.request.keep;
     const sizeBytes = sizeOf(request) + 2 * namesBytesMax(stamp.name);
-    return shard.refusal ?? (isKept ? this.#gate() : undefined) ?? shard.sizeError(sizeBytes);
+    return shard.refusal ?? shard.sizeError(sizeBytes);
   }
 
   /** Cooks an item, or says why not. What is on its way already, and told of before, is a repeat. */

@@ -314,6 +314,11 @@ export class LocalStore implements Store {
     return this.#groups.of("state").growthRefusal;
   }
 
+  /** For the nodes of a cluster to tell each other. */
+  get room(): Pick<Groups, "shortage" | "heed"> {
+    return this.#groups;
+  }
+
   expectGrowth(writes: readonly MapWrite[]): Cancel {
     return expectRows(this.#groups.of("state"), writes);
   }
@@ -329,7 +334,7 @@ export class LocalStore implements Store {
   append(request: AppendRequest, done: AppendDone): void {
     if (this.#failure !== undefined) return done(this.#failure, undefined);
     const { group, logFronts, record } = this.#databases.byTopic(request.topic);
-    if (request.keep && group.state === "full") {
+    if (request.keep && group.isRefusing) {
       const { refusal } = group.gate;
       if (refusal !== undefined) {
         this.counters.quotaRefusals++;
@@ -347,7 +352,7 @@ export class LocalStore implements Store {
   /** The same for many at once, and for much less. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const { group } = this.#databases.get(defaultDatabase);
-    const isPlain = this.#failure === undefined && group.state !== "full";
+    const isPlain = this.#failure === undefined && !group.isRefusing;
     const home = isPlain ? this.#databases.home(run.publisher) : undefined;
     if (home?.appendRun !== undefined && this.#databases.routes.keepsAll(run.topics)) {
       home.appendRun(run, done);

@@ -5,7 +5,7 @@
 // sequence until it is answered, so that it counts once whoever takes it; its owner hears one answer,
 // once the replica of this node shows what was decided.
 // A request older than the limit is told to be of unknown fate, and stays until the leader answers:
-// what a leader cannot take now (no quorum, quota, write buffer) is held back so long.
+// what a leader cannot take now (no quorum, no room in its log) is held back so long.
 // Sans-IO: calls and ticks in, messages out.
 
 import type { CodedError } from "../../base/index.ts";

@@ -233,12 +233,15 @@ function writeNumbers(writer: ByteWriter, numbers: readonly number[]): void {
 }
 
 /** A longer one reads as an empty list, and what follows as what it is not. */
-function readList<T>(reader: ByteReader, countMax: number, read: () => T): T[] {
+export function readList<T>(reader: ByteReader, countMax: number, read: () => T): T[] {
   const count = reader.varint();
   return count > countMax ? [] : Array.from({ length: count }, read);
 }
 
-function whole<T>(bytes: Uint8Array, read: (reader: ByteReader) => T | undefined): T | undefined {
+export function whole<T>(
+  bytes: Uint8Array,
+  read: (reader: ByteReader) => T | undefined,
+): T | undefined {
   try {
     const reader = new ByteReader(bytes);
     const value = read(reader);

@@ -1,0 +1,81 @@
+// Nodes of a simulated cluster run short of quota or volume (docs/decisions/101-room-of-a-majority.md).
+
+import { expect, test, vi } from "vitest";
+import { groupSettingsDefault } from "../../src/store/group.ts";
+import type { OnFull } from "../../src/store/operator-api.ts";
+import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
+
+/** With a quota that its log alone is over. */
+async function startFull(three: ClusterThree, machine: ClusterMachine, onFull: OnFull = "refuse") {
+  machine.end("kill");
+  machine.store = { groups: [{ ...groupSettingsDefault, quotaBytes: 1_000, onFull }] };
+  machine.start();
+  await three.until(() => machine.node?.store.refusal !== undefined);
+  if (onFull === "refuse") await three.clock.advance(2_000);
+}
+
+test("what no majority has room for is refused at a node that has, until there is room", async () => {
+  const three = new ClusterThree("majority");
+  const { a, b, c, clock } = three;
+  await three.start();
+  const { store } = nodeOf(a);
+  const map = store.state("owner");
+  const put = () => clock.complete(map.transact(async (tx) => tx.put("row", Buffer.of(1))));
+  await startFull(three, b);
+  await put();
+  await startFull(three, c);
+  const full = "group default at node 2 has used its quota of 1000 bytes";
+  await expect(three.append(a, "t", "refused")).rejects.toThrow(full);
+  await expect(put()).rejects.toThrow(full);
+  expect(store.growthRefusal?.message).toBe(full);
+  await clock.complete(map.transact(async (tx) => tx.delete("row")));
+
+  const writable = vi.fn();
+  store.onceWritable(writable);
+  c.end("kill");
+  c.store = {};
+  await three.start();
+  await clock.advance(3_000);
+  expect(writable).toHaveBeenCalledOnce();
+  await put();
+  expect(await three.values(a)).toEqual([]);
+
+  await startFull(three, c, "drop_oldest");
+  expect(nodeOf(c).store.room.shortage).toBeUndefined();
+});
+
+test("volumes that run low at a majority stop messages, and no puts", async () => {
+  const three = new ClusterThree("volumes");
+  const { a, b, c, clock } = three;
+  const critical = { usedShare: 1, freeBytes: 0 };
+  const watermarks = { low: { usedShare: 0, freeBytes: 2 ** 26 }, critical };
+  for (const each of three.machines) each.store = { watermarks };
+  await three.start();
+  for (const { disk } of [b, c]) disk.setCapacity(2 ** 26);
+  await clock.advance(2_000);
+  for (const each of [a, b]) {
+    await expect(three.append(each, "t", "no")).rejects.toMatchObject({ code: "STORE_VOLUME_LOW" });
+  }
+  await clock.complete(nodeOf(a).store.meta.transact(async (tx) => tx.put("row", Buffer.of(1))));
+  c.disk.setCapacity(2 ** 30);
+  await clock.advance(5_000);
+  await three.append(a, "t", "taken");
+  expect(await three.values(b)).toEqual(["taken"]);
+});
+
+test("a leader that alone is full holds back nothing that other nodes send it", async () => {
+  const three = new ClusterThree("full leader");
+  const { a, b, machines } = three;
+  await three.start();
+  await startFull(three, b);
+  const shard = nodeOf(a).store.shardOf("t", "taken");
+  for (const each of machines) nodeOf(each).controller.close();
+  await three.clock.advance(1_000);
+  const groups = machines.map((each) => nodeOf(each).host.group(shard));
+  groups.find((group) => group?.role === "leader" && group.node !== 2)?.transfer(2);
+  await three.until(() => groups.every((group) => group?.leader === 2));
+  await three.append(a, "t", "taken");
+  await expect(three.append(b, "t", "own")).rejects.toMatchObject({ code: "STORE_QUOTA_EXCEEDED" });
+  expect(await three.values(b)).toEqual(["taken"]);
+});
