@@ -97,7 +97,7 @@ test.each([
   [{ log: { keep: "8GiB" } }, 8192, 600_000],
   [{ log: { keep: "8GiB" }, groups: { default: { quota: "1GiB" } } }, 128, 600_000],
 ])("with %j a member keeps %i MiB of log for %i ms", (config, mib, keepMs) => {
-  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40 } };
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
   const { raft, keep } = memberSettings(createSettings({ cluster: own, ...config }), dir);
   expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
 });
