@@ -88,6 +88,8 @@ test("members at all nodes take turns, durable or in memory, and every node show
     await join(far, "three", 2, inMemory),
   ];
   await publish(6);
+  // QoS 0 does not wait for a member that is binding a message.
+  await until(() => got(...members).length === 6);
   for (let left = 3; left > 0; left--) writer.say(nextPublish(0));
   await expectEachOnce(...members);
   expect(members.map((member) => got(member).length)).toEqual([3, 3, 3]);
