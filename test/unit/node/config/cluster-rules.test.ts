@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
 import { isCodedError } from "../../../../src/base/index.ts";
+import { memberSettings } from "../../../../src/node/cluster/settings.ts";
 import { parseHostPort, parseSeed } from "../../../../src/node/config/cluster-rules.ts";
 import { createSettings } from "../../../../src/node/config/config.ts";
 import { dataPaths, storeSettings } from "../../../../src/node/room-settings.ts";
@@ -40,6 +41,10 @@ test.each([
   [{ ...own, expect: 1, seeds: ["n1"] }, '"n1" is not a name and an address such as'],
   [{ ...own, expect: 1, seeds: ["n1=h:0"] }, '"n1=h:0" is not a name and an address'],
   [{ ...own, expect: 2, seeds: ["n1=a:1", "n1=b:1"] }, '"n1" is named twice'],
+  [{ ...own, seeds: ["srv:a.b"] }, "needs cluster.expect"],
+  [{ ...own, expect: 2, seeds: ["srv:a.b", "n1=a:1"] }, "SRV records are one name alone"],
+  [{ ...own, expect: 1, seeds: ["srv:a.b:7400"] }, "SRV records are one name alone"],
+  [{ ...own, node: "n1.b", expect: 1, seeds: ["srv:a.b"] }, "it has no dot"],
   [{ ...own, address: "n1:99999" }, "cluster.address: "],
   [{ ...own, host: "0.0.0.0" }, "0.0.0.0 can be reached by other machines, and members would"],
   [{ ...own, tls: { cert: "c", key: "k" } }, "cluster.tls.ca: is missing"],
@@ -84,4 +89,15 @@ test("a database names its group, which is there and is the only one that has it
   expect(faultOf({}, { databases })).toContain('there is no group "bulk"');
   const both = { ...groups, default: { databases: ["metrics"] } };
   expect(faultOf({}, { databases, groups: both })).toContain("belongs to group default already");
+});
+
+test.each([
+  [{}, 4096, 600_000],
+  [{ log: { keep: "16MiB", keepTime: "30s" } }, 16, 30_000],
+  [{ log: { keep: "8GiB" } }, 8192, 600_000],
+  [{ log: { keep: "8GiB" }, groups: { default: { quota: "1GiB" } } }, 128, 600_000],
+])("with %j a member keeps %i MiB of log for %i ms", (config, mib, keepMs) => {
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
+  const { raft, keep } = memberSettings(createSettings({ cluster: own, ...config }), dir);
+  expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
 });
