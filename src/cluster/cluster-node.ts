@@ -94,7 +94,9 @@ export type ClusterNodeComponents = {
   /** The log has no room to go on, or has again. */
   readonly onFull?: (full: boolean) => void;
   /** With the map databases open, before the logs of messages are. */
-  readonly prepare?: (opened: Pick<ClusterNode, "store" | "channel" | "host">) => Promise<void>;
+  readonly prepare?: (
+    opened: Pick<ClusterNode, "store" | "channel" | "host" | "roster">,
+  ) => Promise<void>;
   /** How far the start is. */
   readonly onPhase?: (phase: string) => void;
   /** Told once: nothing is acknowledged any more. */
@@ -234,7 +236,7 @@ async function openInto(
     ),
   );
   closer.defer(() => forwarder.close());
-  await components.prepare?.({ store, channel, host });
+  await components.prepare?.({ store, channel, host, roster });
   await store.start();
   const close = (): Promise<void> => closer.close();
   return {

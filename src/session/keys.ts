@@ -8,6 +8,7 @@
 //   group/<shared filter>/claim|start|cursor|ids    durable shared groups, sharded by their names
 //   group/<shared filter>/out/<number>              messages that members hold
 //   fire/<client>/<epoch>                           wills that are being published
+//   will/<client>/<start>/<number>                  on a cluster: wills of sessions in memory
 //   fence/<client>                                  in each shard: against former owners
 //   retained/<topic>                                sharded by topic, the others by client id
 //
@@ -26,6 +27,7 @@ export const livePrefix = "live/";
 export const duePrefix = "due/";
 export const subscriptionPrefix = "sub/";
 export const firePrefix = "fire/";
+export const keptWillPrefix = "will/";
 export const fencePrefix = "fence/";
 export const groupPrefix = "group/";
 export const retainedPrefix = "retained/";
@@ -98,6 +100,11 @@ export function sessionKeys(clientId: string): SessionKeys {
 /** In the shard of whatever the client may have under way. */
 export function fenceKey(clientId: string): string {
   return fencePrefix + keyLevel(clientId);
+}
+
+/** The prefix of the wills that connections of this client have left. */
+export function keptWillsOf(clientId: string): string {
+  return `${keptWillPrefix}${keyLevel(clientId)}/`;
 }
 
 export type GroupKeys = {

@@ -25,6 +25,8 @@ export interface SessionNodes {
   ask(node: number, kind: string, bytes: Uint8Array, timeoutMs: number): Promise<Uint8Array>;
   /** One for each kind. */
   handle(kind: string, handler: NodeWordHandler): void;
+  /** Whether the version of the cluster has all nodes look after wills of sessions in memory. */
+  keepsWills(): boolean;
   /** Whether this node leads a state shard as far as it knows: guards decide, not this. */
   leads(shard: ShardNumber): boolean;
 }

@@ -4,7 +4,7 @@
 // Takeover: the old session stops, its state is committed under its epoch, the claim is made (a new
 // epoch), and only then is the old connection ended. A connection that is refused changes nothing.
 
-import { type Cancel, type Clock, isCodedError, type Logger } from "../base/index.ts";
+import { type Clock, isCodedError, type Logger } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";
 import type { Across, AcrossParts, Cleared } from "./across/across.ts";
 import type {
@@ -37,6 +37,7 @@ import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
 import { RetainedStore } from "./retained.ts";
 import { createSessionCounters, type SessionCounters, type SessionSettings } from "./settings.ts";
+import { settlesWithin } from "./settles-within.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
 import {
@@ -79,7 +80,7 @@ type Before = {
 };
 
 /** By itself a node has nobody to wait for. */
-const alone: Cleared = { isReleased: false };
+const alone: Cleared = { isReleased: false, hasQuorum: true };
 
 const sessionTakenOver = 0x8e;
 
@@ -306,6 +307,7 @@ export class SessionRegistry implements Sessions {
       // The old session has stopped already: its connection must not go on without one.
       if (this.#active.get(clientId) === active) this.#active.delete(clientId);
       active.endLink(sessionTakenOver);
+      if (!active.durable) await this.#across?.keptWills.end(active, "publish");
       throw error;
     }
   }
@@ -385,13 +387,13 @@ export class SessionRegistry implements Sessions {
         request.expiryS === 0
           ? new MemorySession(this.#context, request, link, this.#detachMemory)
           : await this.#create(request, link);
-      if (stored === undefined) marked = unstoredWill(active);
     }
     this.#active.set(request.clientId, session);
     if (session.durable) this.#table.connected(request.clientId, request.user, session);
     if (active !== undefined) this.#phase("takeover.claimed");
     active?.endLink(sessionTakenOver);
     if (marked !== undefined) await this.#wills.publish(marked);
+    if (isInMemoryWithWill(active)) await this.#publishWillOf(active);
     return { session, sessionPresent: present };
   }
 
@@ -474,8 +476,11 @@ export class SessionRegistry implements Sessions {
   async #dropped(session: Attached): Promise<void> {
     if (this.#active.get(session.clientId) === session) this.#active.delete(session.clientId);
     if (session.durable) this.#table.closed(session.clientId, undefined);
-    const marked = unstoredWill(session);
-    if (marked !== undefined) await this.#wills.publish(marked);
+    if (isInMemoryWithWill(session)) await this.#publishWillOf(session);
+  }
+
+  #publishWillOf(session: MemorySession): Promise<void> {
+    return this.#across?.keptWills.end(session, "publish") ?? this.#wills.publishUnstored(session);
   }
 
   readonly #detachMemory = (session: MemorySession, cause: DetachCause): Promise<void> => {
@@ -484,10 +489,14 @@ export class SessionRegistry implements Sessions {
       if (this.#active.get(session.clientId) !== session) return;
       await this.#finishPublishes(session.clientId, cause);
       if (this.#active.get(session.clientId) !== session) return;
-      this.#active.delete(session.clientId);
       const isLost = cause.kind === "lost" || cause.kind === "moved";
-      const marked = isLost ? unstoredWill(session) : undefined;
-      if (marked !== undefined) await this.#wills.publish(marked);
+      const kept = this.#across?.keptWills;
+      // Still attached: a node that its client comes to meanwhile asks for it, and so waits.
+      if (kept !== undefined) await kept.end(session, isLost ? "publish" : "cancel");
+      this.#active.delete(session.clientId);
+      if (kept === undefined && isLost && session.will !== undefined) {
+        await this.#wills.publishUnstored(session);
+      }
     });
   };
 
@@ -525,21 +534,6 @@ function continues(request: ConnectRequest, { active, stored }: Before): boolean
   return expiryS !== 0;
 }
 
-/** False: it did not settle in time, and goes on. Rejects as the work does. */
-async function settlesWithin(clock: Clock, waitMs: number, work: Promise<void>): Promise<boolean> {
-  let cancel: Cancel | undefined;
-  const late = new Promise<boolean>((resolve) => {
-    cancel = clock.schedule(waitMs, () => resolve(false));
-  });
-  try {
-    return await Promise.race([work.then(() => true), late]);
-  } finally {
-    cancel?.();
-  }
-}
-
-function unstoredWill(session: Attached | undefined): MarkedWill | undefined {
-  if (session === undefined || session.durable || session.will === undefined) return undefined;
-  const { clientId, user, will } = session;
-  return { key: undefined, record: { clientId, user, will, writerEpoch: 0 }, attempts: 0 };
+function isInMemoryWithWill(session: Attached | undefined): session is MemorySession {
+  return session !== undefined && !session.durable && session.will !== undefined;
 }

@@ -12,7 +12,7 @@
 
 import { isCodedError } from "../base/index.ts";
 import type { MapEntry, MapWrite, WriterStamp } from "../store/index.ts";
-import type { Will } from "./api.ts";
+import type { ConnectRequest, Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
@@ -20,7 +20,7 @@ import type { StateWriter } from "./state-writer.ts";
 import { deleteKey, eachEntry } from "./stored-session.ts";
 import type { Turnstile } from "./turnstile.ts";
 
-/** A will of an expiry-0 session lives in memory only: it is not kept for ever. */
+/** A will that lives in memory only is not kept for ever. */
 const memoryAttemptsMax = 10;
 /** Marks of a client looked for at a CONNECT; more wait for the next one. */
 const marksMax = 16;
@@ -129,6 +129,17 @@ export class WillFirer {
       logger.warn("session.will_dropped", { clientId, error });
     }
     await this.#unmark(marked);
+  }
+
+  /** Of a session in memory that has no row. REQUIRES: the client's turn. Never rejects. */
+  publishUnstored({
+    clientId,
+    user,
+    will,
+  }: Pick<ConnectRequest, "clientId" | "user" | "will">): Promise<void> {
+    if (will === undefined) return Promise.resolve();
+    const record = { clientId, user, will, writerEpoch: 0 };
+    return this.publish({ key: undefined, record, attempts: 0 });
   }
 
   stop(): void {

@@ -44,6 +44,8 @@ export class SessionNodesWorld {
   /** What was published as wills, by whichever node. */
   readonly wills: string[] = [];
   leader = 1;
+  /** What the version of the cluster says. */
+  keepsWills = true;
   /** Appends of wills under these stamps have happened. */
   readonly stamped = new Set<string>();
 
@@ -226,6 +228,10 @@ export class SessionNode implements SessionNodes {
     this.#handlers.set(kind, handler);
   }
 
+  keepsWills(): boolean {
+    return this.world.keepsWills;
+  }
+
   leads(): boolean {
     return this.world.leader === this.node && !this.isCut;
   }
@@ -240,6 +246,7 @@ export class SessionNode implements SessionNodes {
       onPeersChanged: (listener) => this.onPeersChanged(listener),
       ask: (other, kind, bytes, timeoutMs) => this.ask(other, kind, bytes, timeoutMs),
       handle: (kind, handler) => this.handle(kind, handler),
+      keepsWills: () => this.keepsWills(),
       leads: () => this.leads(),
     };
   }

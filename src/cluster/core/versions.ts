@@ -9,9 +9,11 @@ export const versionOf = {
   first: 1,
   /** Databases are made, altered and dropped while the cluster runs. */
   changingDatabases: 2,
+  /** Wills of sessions in memory are stored, and outlive their node. */
+  keptWills: 3,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.changingDatabases };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.keptWills };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

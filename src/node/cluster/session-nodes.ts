@@ -1,12 +1,13 @@
 // The other nodes of a cluster as sessions see them.
 
-import type { ClusterNode } from "../../cluster/index.ts";
+import { type ClusterNode, versionOf } from "../../cluster/index.ts";
 import type { SessionNodes } from "../../session/index.ts";
 
 export function sessionNodes({
   channel,
   host,
-}: Pick<ClusterNode, "channel" | "host">): SessionNodes {
+  roster,
+}: Pick<ClusterNode, "channel" | "host" | "roster">): SessionNodes {
   return {
     node: channel.node,
     start: channel.start,
@@ -15,6 +16,7 @@ export function sessionNodes({
     onPeersChanged: (listener) => channel.onPeersChanged(listener),
     ask: (node, kind, bytes, timeoutMs) => channel.ask(node, kind, bytes, timeoutMs),
     handle: (kind, handler) => channel.handle(kind, handler),
+    keepsWills: () => roster.roster.version >= versionOf.keptWills,
     leads: (shard) => host.group(shard)?.leader === channel.node,
   };
 }

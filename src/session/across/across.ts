@@ -38,6 +38,7 @@ import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { Turnstile } from "../turnstile.ts";
 import type { WillFirer } from "../wills.ts";
+import { KeptWills } from "./kept-wills.ts";
 import { KnownSessions } from "./known-sessions.ts";
 import { type Coming, Presence } from "./presence.ts";
 import { Sweeps } from "./sweeps.ts";
@@ -74,9 +75,12 @@ const unclaimedMsMax = 20_000;
 export type Cleared = {
   /** Its owner has stopped, and all of its state is written. */
   readonly isReleased: boolean;
+  /** Without one only a session in memory is let in. */
+  readonly hasQuorum: boolean;
 };
 
 export class Across {
+  readonly keptWills: KeptWills;
   readonly #parts: AcrossParts;
   readonly #presence: Presence;
   readonly #sweeps: Sweeps;
@@ -97,7 +101,14 @@ export class Across {
       },
       displaced: (clientId) => this.#displace(clientId),
     });
-    this.#sweeps = new Sweeps(parts);
+    this.keptWills = new KeptWills({
+      ...parts,
+      owned: (shard, owner) => this.#sweeps.owned(shard, owner),
+      taken: (session) => {
+        if (attached.get(session.clientId) === session) this.#displace(session.clientId);
+      },
+    });
+    this.#sweeps = new Sweeps({ ...parts, keptWills: this.keptWills });
     this.#known = new KnownSessions({
       context: parts.context,
       isOwn: (owner) => this.#isOwn(owner),
@@ -114,6 +125,7 @@ export class Across {
   /** Before the store serves: resolves when the sessions of the shard are known. */
   async follow(shard: MapShard): Promise<void> {
     await this.#known.follow(shard);
+    await this.keptWills.follow(shard);
   }
 
   start(): void {
@@ -123,6 +135,7 @@ export class Across {
   stop(): void {
     this.#isStopped = true;
     this.#sweeps.stop();
+    this.keptWills.stop();
   }
 
   /** Runs `connect` as often as another node is faster with its claim. REQUIRES: the client's turn. */
@@ -136,6 +149,7 @@ export class Across {
     try {
       for (let attempt = 1; ; attempt++) {
         const cleared = await this.#clear(coming, request);
+        if (cleared.hasQuorum) await this.keptWills.markLeft(clientId);
         try {
           const outcome = await connect(cleared);
           const session = attached.get(clientId);
@@ -143,6 +157,7 @@ export class Across {
           if (session === undefined) return taken;
           session.arrivedUs = coming.arrivedUs;
           if (session.durable) await this.#checkClaim(session);
+          else await this.keptWills.keep(session, cleared);
           if (!coming.isOvertaken) return taken;
           await this.#leave(session);
         } catch (error) {
@@ -261,7 +276,7 @@ export class Across {
     if (coming.isOvertaken) throw this.#overtaken(clientId);
     // Without a quorum a session in memory is let in where nothing is known of another one.
     if (failure !== undefined && !(await this.#isInMemory(request))) throw failure;
-    return { isReleased };
+    return { isReleased, hasQuorum: failure === undefined };
   }
 
   async #isInMemory({ clientId, expiryS }: ConnectRequest): Promise<boolean> {

@@ -10,12 +10,13 @@ import { type Cancel, toError } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import { Absence } from "../core/absence.ts";
-import type { LiveRecord, Owner } from "../core/records.ts";
+import type { Owner } from "../core/records.ts";
 import { dueOfKey, duePrefix, fencePrefix, firePrefix } from "../keys.ts";
 import type { SessionNodes } from "../nodes.ts";
 import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { WillFirer } from "../wills.ts";
+import type { KeptWills } from "./kept-wills.ts";
 
 export type SweepParts = {
   readonly context: SessionContext;
@@ -23,6 +24,7 @@ export type SweepParts = {
   readonly timeline: Timeline;
   readonly timers: SessionTimers;
   readonly wills: WillFirer;
+  readonly keptWills: KeptWills;
 };
 
 type Led = { duesMs: number[]; isBusy: boolean };
@@ -57,7 +59,7 @@ export class Sweeps {
     this.#cancel?.();
   }
 
-  /** A row of `live/` names this owner. */
+  /** A row of `live/` or `will/` names this owner. */
   owned(shard: MapShard, owner: Owner | undefined): void {
     // Of somebody who is not seen from here: nothing else would bring it to mind.
     const led = this.#led.get(shard);
@@ -118,8 +120,7 @@ export class Sweeps {
       if (first !== undefined && dueOfKey(first.key) <= timeline.nowUs()) timers.sweep(shard);
       await this.#adoptWills(shard);
       await this.#forgetFences(shard);
-      if (isDue && !this.#isStopped)
-        await timers.settleLost(shard, (record) => this.#lostUs(record));
+      if (isDue && !this.#isStopped) await this.#settleLost(shard);
     } catch (error) {
       if (!this.#isStopped) {
         context.logger.warn("session.timers_failed", { error: toError(error).message });
@@ -127,6 +128,15 @@ export class Sweeps {
       led.duesMs.push(nowMs + context.settings.retryDelayMsMax);
     } finally {
       led.isBusy = false;
+    }
+  }
+
+  async #settleLost(shard: MapShard): Promise<void> {
+    const { timers, keptWills } = this.#parts;
+    try {
+      await timers.settleLost(shard, ({ owner }) => this.#lostUs(owner));
+    } finally {
+      await keptWills.sweep(shard, (owner) => this.#lostUs(owner) !== undefined);
     }
   }
 
@@ -148,7 +158,7 @@ export class Sweeps {
     }
   }
 
-  #lostUs({ owner }: LiveRecord): number | undefined {
+  #lostUs(owner: Owner | undefined): number | undefined {
     const sinceMs = this.#absence.sinceMs(owner);
     if (sinceMs === undefined) return undefined;
     const goneMs = this.#nowMs - sinceMs;

@@ -129,6 +129,8 @@ export type DueRecord = {
   readonly inFlight: number;
   readonly dropped: number;
 };
+/** Of a session in memory at a node of a cluster. */
+export type KeptWill = Omit<FireRecord, "writerEpoch"> & { readonly owner: Owner };
 export type FireRecord = {
   readonly clientId: string;
   readonly user: string | undefined;
@@ -479,6 +481,21 @@ export function decodeFire(bytes: Uint8Array): FireRecord {
     const writerEpoch = input.varint();
     return { clientId, user, will: readWill(input), writerEpoch };
   });
+}
+
+export function encodeKeptWill({ clientId, user, owner, will }: KeptWill): Buffer {
+  const out = writeOwner(writeUser(begin().string(clientId), user), owner);
+  writeWill(out, will);
+  return out.finish();
+}
+
+export function decodeKeptWill(bytes: Uint8Array): KeptWill {
+  return decode("kept will", bytes, (input) => ({
+    clientId: input.string(),
+    user: readUser(input, versionWithUser),
+    owner: readOwner(input),
+    will: readWill(input),
+  }));
 }
 
 function writeWill(out: ByteWriter, will: Will): void {

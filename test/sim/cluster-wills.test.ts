@@ -1,0 +1,105 @@
+// Wills of sessions in memory on a simulated cluster (docs/decisions/103-wills-that-outlive-a-node.md).
+
+import { afterEach, expect, test } from "vitest";
+import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+
+const graceMs = 4_000;
+/** Silence is noticed, a leader is elected, and the grace passes. */
+const deadMs = graceMs + 5_000;
+const clean = { cleanStart: true, properties: {} } as const;
+
+let cluster: MqttCluster;
+afterEach(() => cluster.end());
+
+/** `home` leads the shard of the client `one`: its rows are looked after by a new leader. */
+async function start(seed: string) {
+  cluster = new MqttCluster(seed, { mqtt: { restartGrace: `${graceMs}ms` } });
+  await cluster.start();
+  await cluster.clock.runUntil(() => cluster.leaderOf("one") !== undefined);
+  const home = cluster.leaderOf("one")!;
+  const [other, third] = cluster.machines.filter((each) => each !== home);
+  const watcher = await SimClient.connect(third!, "watcher", clean);
+  await watcher.ask(subscribePacket("state/#", 1), "suback");
+  const seen = (clientId = "one") => watcher.payloads(`state/${clientId}`);
+  return { home, other: other!, seen, clock: cluster.clock };
+}
+
+function mortal(machine: MqttMachine, clientId = "one", text = "gone"): Promise<SimClient> {
+  const content = { topic: `state/${clientId}`, payload: Buffer.from(text), properties: {} };
+  const will = { ...content, qos: 1, retain: true } as const;
+  return SimClient.connect(machine, clientId, { ...clean, will });
+}
+
+async function rows({ parts, clock }: MqttMachine): Promise<string[]> {
+  const lists = parts!.store.stateShards.flatMap((shard) =>
+    ["will/", "fire/"].map((prefix) => shard.list(prefix, { countMax: 10 })),
+  );
+  return (await clock.complete(Promise.all(lists))).flat().map(({ key }) => key);
+}
+
+test.each(["stays away", "starts again"])(
+  "a node dies and %s: one will for each death, none for who said goodbye",
+  async (then) => {
+    const { home, other, seen, clock } = await start(then);
+    (await mortal(home, "polite")).say({ type: "disconnect", reasonCode: 0, properties: {} });
+    (await mortal(home, "early")).drop();
+    await mortal(other, "elsewhere");
+    await clock.advance(200);
+    expect(seen("early")).toEqual(["gone"]);
+    await mortal(home);
+    home.die("power");
+    if (then === "starts again") home.begin();
+    await clock.advance(deadMs);
+    const all = ["one", "early", "polite", "elsewhere"].map((clientId) => seen(clientId));
+    expect(all).toEqual([["gone"], ["gone"], [], []]);
+    expect(await rows(other)).toEqual([expect.stringContaining("will/elsewhere/")]);
+  },
+);
+
+test("the will of a client that comes to another node at once goes out before what it says there", async () => {
+  const { home, other, seen, clock } = await start("comes back");
+  await mortal(home);
+  home.die("power");
+  const again = await mortal(other, "one", "gone again");
+  await again.ask(publishPacket("state/one", "here", 1, { retain: true }), "puback");
+  await clock.advance(deadMs);
+  expect(seen()).toEqual(["gone", "here"]);
+});
+
+test("a client that hurries from node to node has a will for each connection without goodbye, in order", async () => {
+  const { seen, clock } = await start("hurries");
+  const expected: string[] = [];
+  for (let turn = 0; turn < 12; turn++) {
+    const client = await mortal(cluster.machines[(turn >> 1) % 3]!, "one", `gone ${turn}`);
+    await client.ask(publishPacket("state/one", `here ${turn}`, 1), "puback");
+    expected.push(`here ${turn}`);
+    if (turn % 3 === 1) client.drop();
+    if (turn % 3 === 2) client.say({ type: "disconnect", reasonCode: 0, properties: {} });
+    else expected.push(`gone ${turn}`);
+    await clock.advance(1);
+  }
+  await clock.advance(200);
+  expect(seen()).toEqual(expected);
+});
+
+test("a node that was taken for dead ends the connections whose wills are out, and repeats none", async () => {
+  const { home, other, seen, clock } = await start("cut off");
+  const [stays, goes] = [await mortal(home), await mortal(home, "two")];
+  const heal = cluster.cut(home);
+  goes.drop();
+  await clock.advance(deadMs);
+  expect([seen(), seen("two")]).toEqual([["gone"], ["gone"]]);
+  heal();
+  await clock.advance(deadMs);
+  expect(stays.received.at(-1)).toMatchObject({ type: "disconnect", reasonCode: 0x8e });
+  expect([seen(), seen("two"), await rows(other)]).toEqual([["gone"], ["gone"], []]);
+});
+
+test("a node that is stopped leaves no will behind", async () => {
+  const { home, other, seen, clock } = await start("stops");
+  await mortal(home);
+  await home.stop();
+  await clock.advance(200);
+  expect([seen(), await rows(other)]).toEqual([[], []]);
+});
