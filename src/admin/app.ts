@@ -164,7 +164,7 @@ class Api {
       ...storageHandlers(running),
       ...userHandlers(running),
       ...clusterHandlers(running),
-      ...accessHandlers({ keys, audit, tasks, traces, running }),
+      ...accessHandlers({ host, keys, audit, tasks, traces, running }),
     };
   }
 

@@ -10,6 +10,7 @@ import {
   clientId,
   filter,
   flagText,
+  listByNodeOf,
   listOf,
   name,
   pageBody,
@@ -122,7 +123,7 @@ const databaseChange = {
 export const contract = {
   getStatus: { answer: answers.status },
   getHealth: { answer: answers.health },
-  listAlarms: { answer: listOf(answers.alarm) },
+  listAlarms: { answer: listByNodeOf(answers.alarm) },
   runDoctor: { answer: answers.doctor },
   listClients: {
     query: v.strictObject({ clientIdPrefix: sessionQuery.clientIdPrefix, ...pageQuery }),
@@ -285,7 +286,7 @@ export const contract = {
     query: v.strictObject({ database: v.optional(name) }),
     answer: answers.done,
   },
-  listTasks: { answer: listOf(answers.task) },
+  listTasks: { answer: listByNodeOf(answers.task) },
   getTask: { params: v.strictObject({ task: taskId }), answer: answers.task },
   startTask: { body: taskBody, answer: answers.task },
   removeTask: { params: v.strictObject({ task: taskId }), answer: answers.done },

@@ -1,4 +1,5 @@
 // The face of the admin room.
+export { offerLists } from "./all-nodes.ts";
 export { type AdminApp, type AppParts, createAdminApp } from "./app.ts";
 export { type AdminClient, type AdminClientOptions, createAdminClient } from "./client.ts";
 export * from "./contract.ts";

@@ -89,8 +89,23 @@ export type ClusterView = AnswerOf<"getCluster">;
 export type JoinedCluster = AnswerOf<"joinCluster">;
 export type JoiningSite = InputOf<"joinCluster">["body"];
 
+type NamedNode = { readonly node: number; readonly nodeName: string };
+
+/** What another node has said, unchecked, or why it has said nothing. */
+export type NodeReport = NamedNode & { readonly report?: unknown; readonly reason?: string };
+
+/** What the nodes of a cluster tell each other of themselves, as JSON. */
+export interface ReportsPort {
+  readonly own: NamedNode;
+  offer(kind: string, make: () => unknown): void;
+  /** One for each other node, in bounded time. Never rejects. */
+  gather(kind: string): Promise<readonly NodeReport[]>;
+}
+
 /** Sites of the cluster. Changes are committed when they resolve. @throws CLUSTER_*. */
 export interface ClusterPort {
+  /** Undefined at a store node. */
+  readonly reports?: ReportsPort | undefined;
   look(): Promise<ClusterView>;
   join(site: JoiningSite): Promise<JoinedCluster>;
   steer(verb: "evacuate" | "stay" | "forget", node: number): Promise<void>;

@@ -39,7 +39,7 @@ import { Moves, type References } from "./moves.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { PublishPath } from "./publish-path.ts";
 import type { BrokerSettings } from "./settings.ts";
-import { SysTopics } from "./sys-topics.ts";
+import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
 import type { SysFacts } from "./sys-values.ts";
 import { Tap } from "./tap.ts";
 import { WriteTurn } from "./write-path.ts";
@@ -65,6 +65,8 @@ export type BrokerComponents = {
   readonly peers?: (parts: LivePeersParts) => LivePeers;
   /** Of a member of a cluster: where clients of a listener find another node. */
   readonly references?: References;
+  /** Of a member of a cluster: `$SYS` of all nodes. */
+  readonly sysOfNodes?: SysOfNodes | undefined;
   /** Nothing is written, and nobody knows for how long: a member of a cluster without a majority. */
   readonly isStuck?: () => boolean;
   /** Memory that the process uses, for `overload`; default: not known. */
@@ -170,6 +172,7 @@ export class Broker implements ConnectionOwner {
       clock,
       intervalMs: settings.sysIntervalMs,
       facts: () => this.#sysFacts(),
+      ofNodes: components.sysOfNodes,
       sent: () => {
         counters.sysPublishes++;
       },

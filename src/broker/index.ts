@@ -48,6 +48,7 @@ export {
 export type { References } from "./moves.ts";
 export { type BrokerSettings, brokerSettingsDefault } from "./settings.ts";
 export type { Slices } from "./slices.ts";
+export type { SysOfNodes, SysValue } from "./sys-topics.ts";
 export {
   connectionChannelName,
   messageChannelName,

@@ -12,11 +12,19 @@ import { LoadAverages } from "./load-averages.ts";
 import type { SysFacts } from "./sys-values.ts";
 import { loadTopics, sysValues } from "./sys-values.ts";
 
+export type SysValue = readonly [topic: string, value: string];
+
+/** Given the values of this node, makes the look at those of all nodes, which never rejects. */
+export type SysOfNodes = (
+  own: () => Iterable<SysValue>,
+) => (isWanted: (topic: string) => boolean) => Promise<readonly SysValue[]>;
+
 export type SysParts = {
   readonly live: LiveTrie;
   readonly clock: Clock;
   readonly intervalMs: number;
   readonly facts: () => SysFacts;
+  readonly ofNodes?: SysOfNodes | undefined;
   /** Counts each message that is sent. */
   readonly sent: () => void;
 };
@@ -26,10 +34,12 @@ const minuteMs = 60_000;
 export class SysTopics {
   readonly #parts: SysParts;
   readonly #loads = new LoadAverages();
+  readonly #lookAtNodes: ReturnType<SysOfNodes> | undefined;
   #cancel: Cancel | undefined;
 
   constructor(parts: SysParts) {
     this.#parts = parts;
+    this.#lookAtNodes = parts.ofNodes?.(() => this.#values());
   }
 
   start(): void {
@@ -52,7 +62,11 @@ export class SysTopics {
       results.filter(wantsValues).map(({ subscription }) => subscription.filter),
     );
     if (filters.size === 0) return;
-    for (const [topic, value] of this.#values()) {
+    this.#withValues((values) => this.#greetWith(values, clientId, filters));
+  }
+
+  #greetWith(values: Iterable<SysValue>, clientId: string, filters: ReadonlySet<string>): void {
+    for (const [topic, value] of values) {
       for (const { target, subscriptions } of this.#parts.live.match(topic)) {
         if (target.clientId !== clientId) continue;
         const fresh = subscriptions
@@ -64,17 +78,27 @@ export class SysTopics {
   }
 
   #publish(): void {
-    const { facts, intervalMs, live } = this.#parts;
+    const { facts, intervalMs } = this.#parts;
     this.#loads.note(loadTopics(facts()), intervalMs / minuteMs);
-    for (const [topic, value] of this.#values()) {
-      const matches = live.match(topic);
+    this.#withValues((values) => this.#tellAll(values));
+  }
+
+  /** Those of this node at once; on a cluster those of all nodes follow. */
+  #withValues(use: (values: Iterable<SysValue>) => void): void {
+    use(this.#values());
+    void this.#lookAtNodes?.((topic) => this.#parts.live.match(topic).length > 0).then(use);
+  }
+
+  #tellAll(values: Iterable<SysValue>): void {
+    for (const [topic, value] of values) {
+      const matches = this.#parts.live.match(topic);
       if (matches.length === 0) continue;
       const message = messageOf(topic, value, false);
       for (const { target, subscriptions } of matches) this.#send(target, message, subscriptions);
     }
   }
 
-  *#values(): Iterable<readonly [topic: string, value: string]> {
+  *#values(): Iterable<SysValue> {
     yield* sysValues(this.#parts.facts());
     yield* this.#loads.values();
   }

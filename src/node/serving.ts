@@ -28,6 +28,7 @@ export type Place = {
   /** Of a member of a cluster: words to the other nodes. */
   readonly channel?: NodeChannel;
   readonly peers?: BrokerComponents["peers"];
+  readonly sysOfNodes?: BrokerComponents["sysOfNodes"];
   readonly isStuck?: () => boolean;
   readonly references?: References;
   /** The same as sessions speak them. */
@@ -47,7 +48,7 @@ export type Serving = {
 export async function prepareServing(
   context: AssembleContext,
   closer: Closer,
-  { store, peers, isStuck, references, nodes, createAcross, createGroups }: Place,
+  { store, peers, isStuck, references, sysOfNodes, nodes, createAcross, createGroups }: Place,
 ): Promise<Serving> {
   const { settings, components } = context;
   const { clock, random, logger, network, phase } = components;
@@ -75,6 +76,7 @@ export async function prepareServing(
     access: security.access,
     hooks: components.hooks ?? [],
     reservedUser: insideUser,
+    sysOfNodes,
     ...(peers === undefined ? {} : { peers }),
     ...(isStuck === undefined ? {} : { isStuck }),
     ...(references === undefined ? {} : { references }),

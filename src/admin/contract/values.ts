@@ -102,3 +102,10 @@ export function pageOf<T extends v.GenericSchema>(item: T) {
 export function listOf<T extends v.GenericSchema>(item: T) {
   return v.object({ items: v.array(item), total: whole });
 }
+
+/** On a cluster each row names its node, and `unanswered` those whose rows are missing. */
+export function listByNodeOf<T extends v.ObjectEntries>({ entries }: { readonly entries: T }) {
+  const item = v.object({ ...entries, node: v.optional(whole), nodeName: v.optional(v.string()) });
+  const silent = v.object({ node: whole, nodeName: v.string(), reason: v.string() });
+  return v.object({ ...listOf(item).entries, unanswered: v.optional(v.array(silent)) });
+}

@@ -1,7 +1,9 @@
 // API keys, the audit log, tasks, traces.
 
 import { parseTopicFilter } from "../../topic/index.ts";
+import { listOfNodes } from "../all-nodes.ts";
 import { type AuditLog, type AuditPosition, auditTrails } from "../audit.ts";
+import * as answers from "../contract/answers.ts";
 import { limitDefault } from "../contract/values.ts";
 import { checkRole } from "../guard.ts";
 import {
@@ -14,6 +16,7 @@ import {
   type Running,
 } from "../handler-types.ts";
 import type { ApiKeys } from "../keys.ts";
+import type { AdminHost } from "../ports.ts";
 import type { Tasks } from "../tasks.ts";
 import type { Traces } from "../traces.ts";
 
@@ -34,6 +37,7 @@ export type AccessHandlers = Handlers<
 >;
 
 export type AccessParts = {
+  readonly host: AdminHost;
   readonly keys: ApiKeys;
   readonly audit: AuditLog;
   readonly tasks: Tasks;
@@ -42,7 +46,7 @@ export type AccessParts = {
 };
 
 export function accessHandlers(parts: AccessParts): AccessHandlers {
-  const { keys, audit, tasks, traces, running } = parts;
+  const { host, keys, audit, tasks, traces, running } = parts;
   return {
     listKeys: () => listOf(keys.list()),
     createKey: ({ body: { name, role } }) => keys.create(name, role),
@@ -55,7 +59,7 @@ export function accessHandlers(parts: AccessParts): AccessHandlers {
       const { entries, next, total } = await audit.list(after, query.limit ?? limitDefault);
       return given({ items: [...entries], next: next && encodeCursor(next), total });
     },
-    listTasks: () => listOf(tasks.list()),
+    listTasks: () => listOfNodes(host, "tasks", answers.task, tasks.list()),
     getTask: ({ params: { task } }) => tasks.get(task),
     startTask: ({ body: { kind, ...options } }, caller) => {
       running();

@@ -1,6 +1,8 @@
 // What a node is and how it does: status, health, alarms, doctor, configuration.
 
 import type { Clock } from "../../base/index.ts";
+import { listOfNodes } from "../all-nodes.ts";
+import * as answers from "../contract/answers.ts";
 import type { Status } from "../contract.ts";
 import { adminErrors } from "../errors.ts";
 import { type Handlers, listOf } from "../handler-types.ts";
@@ -16,7 +18,7 @@ export function nodeHandlers(host: AdminHost, tasks: Tasks, clock: Clock): NodeH
   return {
     getStatus: () => statusOf(host, tasks, clock, rates),
     getHealth: async () => ({ state: host.state(), checks: [...(await host.checks())] }),
-    listAlarms: () => listOf(host.alarms()),
+    listAlarms: () => listOfNodes(host, "alarms", answers.alarm, host.alarms()),
     runDoctor: () => host.doctor(),
     getConfig: () => listOf(host.configuration()),
     reloadConfig: async ({ body: { dryRun } }) => {

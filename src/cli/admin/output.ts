@@ -46,6 +46,25 @@ export function tableOf<T>(rows: readonly T[], columns: readonly Column<T>[]): s
   return `${[line(columns.map(({ head }) => head)), ...cells.map(line)].join("\n")}\n`;
 }
 
+type OfNodes<T> = {
+  readonly items: readonly T[];
+  readonly unanswered?: ReadonlyArray<{ nodeName: string; reason: string }> | undefined;
+};
+
+/** On a cluster with the node of each row, and a line for each node whose rows are missing. */
+export function tableOfNodes<T extends { nodeName?: string | undefined }>(
+  what: string,
+  { items, unanswered }: OfNodes<T>,
+  columns: readonly Column<NoInfer<T>>[],
+): string {
+  const node: Column<T> = { head: "NODE", cell: (row) => row.nodeName };
+  const missing = (unanswered ?? [])
+    .map(({ nodeName, reason }) => `${what} of ${safe(nodeName)} are not known: ${safe(reason)}\n`)
+    .join("");
+  if (items.length > 0) return tableOf(items, unanswered ? [node, ...columns] : columns) + missing;
+  return missing === "" ? `no ${what}\n` : `no ${what} at the nodes that answer\n${missing}`;
+}
+
 /** Facts of one thing, a line each; what is not there is left out. */
 export function factsOf(
   facts: ReadonlyArray<readonly [name: string, value: string | number | boolean | undefined]>,

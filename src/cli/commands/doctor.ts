@@ -64,8 +64,14 @@ async function details(admin: AdminClient): Promise<Record<string, unknown>> {
     configuration: configuration.items
       .filter(({ path }) => !isTelling.test(path))
       .map(({ path, value, reload }) => ({ path, value, reload })),
-    alarms: alarms.items.map(({ name, severity, sinceMs }) => ({ name, severity, sinceMs })),
-    tasks: tasks.items.map(({ kind, state, startedMs, endedMs }) => ({
+    alarms: alarms.items.map(({ node, name, severity, sinceMs }) => ({
+      node,
+      name,
+      severity,
+      sinceMs,
+    })),
+    tasks: tasks.items.map(({ node, kind, state, startedMs, endedMs }) => ({
+      node,
       kind,
       state,
       startedMs,

@@ -2,7 +2,7 @@
 
 import type { AnswerOf, Status } from "../../admin/client.ts";
 import { askCommand } from "../admin/ask.ts";
-import { bytes, factsOf, grouped, span, tableOf } from "../admin/output.ts";
+import { bytes, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
 import type { Command } from "../command.ts";
 
 export const status: Command = askCommand({
@@ -48,16 +48,14 @@ export const alarms: Command = askCommand({
   show: async ({ admin }) => {
     const value = await admin.listAlarms();
     const table = (): string =>
-      value.items.length === 0
-        ? "no alarms\n"
-        : tableOf(value.items, [
-            { head: "ALARM", cell: (row) => row.name },
-            { head: "ABOUT", cell: (row) => row.subject },
-            { head: "SEVERITY", cell: (row) => row.severity },
-            { head: "SINCE", cell: (row) => new Date(row.sinceMs).toISOString() },
-            { head: "WHAT", cell: (row) => row.message },
-            { head: "DO", cell: (row) => row.help },
-          ]);
+      tableOfNodes("alarms", value, [
+        { head: "ALARM", cell: (row) => row.name },
+        { head: "ABOUT", cell: (row) => row.subject },
+        { head: "SEVERITY", cell: (row) => row.severity },
+        { head: "SINCE", cell: (row) => new Date(row.sinceMs).toISOString() },
+        { head: "WHAT", cell: (row) => row.message },
+        { head: "DO", cell: (row) => row.help },
+      ]);
     return { value, table };
   },
 });

@@ -4,7 +4,7 @@
 import type { AdminClient, Task } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
-import { type Column, factsOf, grouped, span, tableOf } from "../admin/output.ts";
+import { type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
 import type { Command, CommandFamily, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 
@@ -34,7 +34,7 @@ const list = askCommand({
     const value = await admin.listTasks();
     return {
       value,
-      table: () => (value.items.length === 0 ? "no tasks\n" : tableOf(value.items, columns)),
+      table: () => tableOfNodes("tasks", value, columns),
     };
   },
 });

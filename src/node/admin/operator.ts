@@ -1,7 +1,7 @@
 // The HTTP interface of a node through its life: it opens before the rooms do, is told when they are
 // ready, when they failed and when they drain, and closes after them.
 
-import { type AdminServer, openAdmin } from "../../admin/index.ts";
+import { type AdminServer, offerLists, openAdmin } from "../../admin/index.ts";
 import { type Closer, toError } from "../../base/index.ts";
 import type { Components } from "../assemble.ts";
 import { address } from "../banner.ts";
@@ -60,6 +60,7 @@ export async function openOperator(
       view.becameReady(ready);
       const running = view.running();
       if (running === undefined) return;
+      offerLists(view, tasks);
       tasks.begin({
         operator: running.operator,
         messages: running.store,

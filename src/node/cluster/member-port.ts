@@ -15,6 +15,7 @@ import {
 import { parseHostPort } from "../config/cluster-rules.ts";
 import { nodeErrors } from "../errors.ts";
 import type { ClientPlace } from "./client-places.ts";
+import { NodeReports } from "./node-reports.ts";
 
 type Shown = {
   readonly kind: NodeKind;
@@ -27,6 +28,8 @@ const unsaid = { min: versionOf.first, max: versionOf.first };
 export function clusterPort(member: ClusterNode, { kind, clients }: Shown): ClusterPort {
   const { roster, node } = member;
   return {
+    // The channel of a node without clients does not begin.
+    reports: clients && new NodeReports(member),
     look: async () => {
       const [view, places] = await Promise.all([look(member), clients?.()]);
       return { ...view, sites: view.sites.map((site) => ({ ...site, ...shown(places, site) })) };

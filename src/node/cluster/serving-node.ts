@@ -14,8 +14,10 @@ import { closeAfterFailure } from "../failed-start.ts";
 import { prepareServing, type Serving } from "../serving.ts";
 import { type ClientPlace, ClientPlaces } from "./client-places.ts";
 import { Leaving } from "./leaving.ts";
+import { NodeReports } from "./node-reports.ts";
 import { sessionNodes } from "./session-nodes.ts";
 import { openMember } from "./store-node.ts";
+import { sysOfNodes } from "./sys-of-nodes.ts";
 
 type Opened = Parameters<NonNullable<ClusterNodeComponents["prepare"]>>[0];
 
@@ -45,6 +47,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       ...opened,
       peers,
       references,
+      sysOfNodes: sysOfNodes(new NodeReports(opened)),
       nodes: sessionNodes(opened),
       createAcross: (of) => new Across(of),
       createGroups: (of, nodes) => new ClusterGroups(of, nodes),

@@ -217,6 +217,14 @@ test("R62: the first SUBSCRIBE of a client nobody has seen gets what was retaine
   expect(receiver.arrivals).toMatchObject([{ text: "kept", retain: true }]);
 });
 
+test("alarms and tasks are those of all nodes, whichever is asked", async () => {
+  const { id } = await n1.admin.startTask({ body: { kind: "verify", database: "messages" } });
+  const soon = { timeout: waitMs };
+  const items = [{ id, nodeName: "n1" }];
+  await expect.poll(() => n2.admin.listTasks(), soon).toMatchObject({ items, unanswered: [] });
+  await expect.poll(() => n3.admin.listAlarms(), soon).toMatchObject({ unanswered: [] });
+});
+
 test("R144: what an operator clears at one node is gone at all, and subscribers elsewhere hear of it", async () => {
   await publishOne(n1, "r144/kept", "kept", true);
   await subscribed(n1, "r144 old", "r144/other", 1);
