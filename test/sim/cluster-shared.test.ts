@@ -1,6 +1,7 @@
 // Shared groups with durable members at several nodes, on simulated machines (docs/decisions/096).
 
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
 import type { SessionRegistry } from "../../src/session/index.ts";
@@ -359,4 +360,61 @@ test("QoS 2 does not wait for ever for a member whose end its living node could 
   await until(() => sessionsAt(far).counts().connected === 0);
   writes.mockRestore();
   await expectEachOnce(other);
+});
+
+test("a member that lost its node gets what was on its way to it before anything later", async () => {
+  await join(far, "one", 2);
+  spoilRounds("round");
+  await publish(2);
+  await cluster.clock.advance(100);
+  far.die("kill");
+  await cluster.clock.advance(2_500);
+  await publish(2);
+  const back = await SimClient.connect(near, "one");
+  await expectEachOnce(back);
+  expect(got(back)).toEqual(published);
+});
+
+/** Its only durable member discards its session. */
+async function leaveForGood(): Promise<void> {
+  await SimClient.connect(near, "one", inMemory);
+}
+
+test("a member in memory that joins while the end of its group is held up misses nothing", async () => {
+  await join(near, "one", 1);
+  const { store } = dealer.parts!;
+  const other = store.stateShards.find((shard) => shard !== store.state(group))!;
+  await leaveForGood();
+  const slow = vi.spyOn(other, "barrier").mockImplementationOnce(() => sleep(cluster.clock, 3_000));
+  await until(() => slow.mock.calls.length > 0);
+  const late = await join(far, "late", 1, inMemory);
+  await publish(2, 1);
+  await expectEachOnce(late);
+});
+
+test("a member in memory of which the dealer hears too late misses nothing behind its SUBACK", async () => {
+  await join(near, "one", 1);
+  const { channel } = dealer.parts!.member!;
+  const ask = channel.ask.bind(channel);
+  vi.spyOn(channel, "ask").mockImplementation(async (node, kind, bytes, timeoutMs) => {
+    const answer = await ask(node, kind, bytes, timeoutMs);
+    if (Buffer.from(answer).includes("late")) await sleep(cluster.clock, 1_000);
+    return answer;
+  });
+  const late = await join(far, "late", 1, inMemory);
+  await leaveForGood();
+  await publish(2, 1);
+  await expectEachOnce(late);
+});
+
+test("a group does not end while its last member is at a node that is cut off for a moment", async () => {
+  await join(near, "one", 1);
+  const last = await join(far, "last", 1, inMemory);
+  await leaveForGood();
+  const heal = cluster.cut(far);
+  await publish(2, 1);
+  await cluster.clock.advance(4_000);
+  heal();
+  await until(() => new Set(got(last)).size === 2);
+  expect([...new Set(got(last))]).toEqual(published);
 });

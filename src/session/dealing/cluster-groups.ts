@@ -36,7 +36,7 @@ const lookMs = 250;
 const roundMs = 5_000;
 /** For a quorum and a dealer: longer than a fail-over. */
 const storeWaitMs = 15_000;
-/** For a round that nothing depends on but who gets the next messages. */
+/** For a round that only a fault holds up: a node that is cut off must go on without it. */
 const roundWaitMs = 2_000;
 /** Groups that are being claimed or ended at a time; the others wait. */
 const changesMax = 64;
@@ -97,8 +97,8 @@ export class ClusterGroups implements NodeGroups {
   }
 
   async seated(name: string): Promise<void> {
-    const isSeated = () => !this.#rows.isClaimed(name) || this.#desks.get(name)?.isSeated !== false;
-    await this.#until(isSeated, roundWaitMs);
+    const isHeard = this.#desks.get(name)?.seating() ?? (() => true);
+    await this.#until(() => !this.#rows.isClaimed(name) || isHeard(), roundWaitMs);
   }
 
   async resolve(
@@ -191,15 +191,19 @@ export class ClusterGroups implements NodeGroups {
 
   #lookAtDealer(name: string, dealer: Dealer): void {
     const { store, counters } = this.#context;
-    const isWanted = (): boolean => this.#rows.memberCount(name) > 0;
+    const isWanted = (): boolean => this.#rows.memberCount(name) > 0 || !dealer.isDeserted;
     dealer.look();
     if (dealer.isClosed) this.#dealers.delete(name);
     else if (!this.#leads(name)) this.#change(name, () => dealer.handOver());
-    else if (!isWanted() && dealer.isDeserted) {
+    else if (!isWanted()) {
       this.#change(name, async () => {
         const { returned } = dealer.figures;
-        dealer.close();
-        await endGroup(store, name, isWanted);
+        // It deals until the end is decided: a member may come while a barrier is waited for.
+        await endGroup(store, name, () => {
+          if (isWanted()) return true;
+          dealer.close();
+          return false;
+        });
         if (!this.#rows.isClaimed(name)) counters.groupMessagesDropped += returned;
       });
     }

@@ -7,6 +7,7 @@
 //   session say that it is not bound and cannot be any more.
 // - Any other deal goes back when its line ends.
 // - A member gets deals in the order of dealing; what came back is dealt before anything new.
+// - A member that is back gets nothing until what was on its way to it at QoS 2 is decided.
 
 import { assertPresent } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
@@ -46,6 +47,8 @@ type Seat = Omit<SeatWord, "dealsMax"> & {
   dealsMax: number;
   inFlightCount: number;
   inFlightBytes: number;
+  /** Deals at QoS 2 to former connections of its client: they may come back, and are older. */
+  readonly former: Set<Open>;
 };
 
 /** A deal that is not decided, or whose record is on its way out. */
@@ -121,9 +124,10 @@ export class Dealer implements GroupHost {
     this.look();
   }
 
-  /** Every node that is reached has said that it has no member. */
+  /** Every node that is reached has said that it has no member, and no other is waited for. */
   get isDeserted(): boolean {
     const isHeard = ({ node }: Owner): boolean => this.#places.get(node)?.line.isOpen === true;
+    if (this.isClosed || this.#awaitedUntilMs.size > 0) return false;
     return this.#seats.length === 0 && this.#parts.present().every(isHeard);
   }
 
@@ -193,7 +197,7 @@ export class Dealer implements GroupHost {
       const qos = Math.min(seat.qos, message.qos) as Qos;
       if (refusers?.has(seat) || (qos === 0 && this.#inDoubt.has(assignment))) continue;
       mayBeTaken = true;
-      if (seat.inFlightCount >= seat.dealsMax) continue;
+      if (seat.inFlightCount >= seat.dealsMax || isInDoubt(seat)) continue;
       if (seat.inFlightBytes >= settings.inflightBytesMax) continue;
       this.#choice.took(seats, at);
       this.#give(seat, assignment, keepMessage(message), qos);
@@ -354,7 +358,10 @@ export class Dealer implements GroupHost {
       if (start === place.start) this.#decide(open, "unsent");
       else open.dueMs = 0;
     }
-    if (seats !== undefined) this.#setSeats(place, seats);
+    if (seats === undefined) return;
+    this.#setSeats(place, seats);
+    // The next round tells the desk that its members are known here.
+    if (seats.length > 0) place.line.want();
   }
 
   #setSeats(place: Place, words: readonly SeatWord[]): void {
@@ -364,15 +371,28 @@ export class Dealer implements GroupHost {
       seat.dealsMax = fresh.get(seat.seat)?.dealsMax ?? 0;
       return fresh.delete(seat.seat);
     });
-    for (const word of fresh.values()) {
-      this.#seats.push({ place, inFlightCount: 0, inFlightBytes: 0, ...word });
-    }
+    if (fresh.size > 0) this.#addSeats(place, fresh.values());
     for (const open of place.queue.keys()) {
       if (open.seat?.dealsMax !== 0) continue;
       place.queue.delete(open);
       this.#decide(open, "unsent");
     }
     this.ready();
+  }
+
+  #addSeats(place: Place, words: Iterable<SeatWord>): void {
+    const byClient = new Map<string, Seat>();
+    for (const word of words) {
+      const seat: Seat = { place, inFlightCount: 0, inFlightBytes: 0, former: new Set(), ...word };
+      this.#seats.push(seat);
+      byClient.set(seat.clientId, seat);
+    }
+    for (const open of this.#open.values()) {
+      const seat = open.qos === 2 && binds(open) ? byClient.get(open.clientId) : undefined;
+      if (seat === undefined || open.holder.sessionEpoch >= seat.sessionEpoch) continue;
+      seat.former.add(open);
+      open.dueMs = 0;
+    }
   }
 
   #forget(node: number, ticket: string): void {
@@ -457,6 +477,14 @@ export class Dealer implements GroupHost {
       else if (open.holder.sessionEpoch !== openEpoch) this.#decide(open, "unsent");
     }
   }
+}
+
+function isInDoubt({ former }: Seat): boolean {
+  for (const open of former) {
+    if (open.stage !== "ending") return true;
+    former.delete(open);
+  }
+  return false;
 }
 
 /** Its member has a stored session. */

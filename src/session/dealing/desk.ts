@@ -55,6 +55,9 @@ export class Desk implements MemberGroup {
   #fates = new Map<string, Fate>();
   #seatsChanged = false;
   #lastSeat = 0;
+  /** The last seat when the last report was made, and when one was that a dealer has heard. */
+  #toldSeat = 0;
+  #heardSeat = 0;
   #isPlanned = false;
   #hasKnocked = false;
 
@@ -72,9 +75,10 @@ export class Desk implements MemberGroup {
     return this.#seats.size === 0 && this.#dealer === undefined;
   }
 
-  /** A dealer has been told of all members. */
-  get isSeated(): boolean {
-    return !this.#seatsChanged;
+  /** Makes the test of whether a dealer has heard of all who are members now. */
+  seating(): () => boolean {
+    const last = this.#lastSeat;
+    return () => this.#heardSeat >= last || this.#seats.size === 0;
   }
 
   get hasNews(): boolean {
@@ -139,6 +143,8 @@ export class Desk implements MemberGroup {
     this.#dealer = { node, epoch };
     this.figures = figures;
     if (isFirst) this.#beginAnew();
+    else this.#heardSeat = this.#toldSeat;
+    this.#toldSeat = this.#lastSeat;
     for (const ticket of forgotten) this.#forget(ticket);
     for (const deal of deals) {
       const seat = this.#seats.get(deal.seat);
