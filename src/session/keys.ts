@@ -11,7 +11,6 @@
 //   will/<client>/<start>/<number>                  on a cluster: wills of sessions in memory
 //   fence/<client>                                  in each shard: against former owners
 //   retained/<topic>                                sharded by topic, the others by client id
-//
 // A long client id or filter is replaced by its SHA-256, and the record holds the text.
 
 import { createHash } from "node:crypto";

@@ -1,6 +1,6 @@
 // Wills of sessions in memory on a simulated cluster (docs/decisions/103-wills-that-outlive-a-node.md).
 
-import { afterEach, expect, test } from "vitest";
+import { afterEach, expect, test, vi } from "vitest";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -65,6 +65,23 @@ test("the will of a client that comes to another node at once goes out before wh
   await again.ask(publishPacket("state/one", "here", 1, { retain: true }), "puback");
   await clock.advance(deadMs);
   expect(seen()).toEqual(["gone", "here"]);
+});
+
+test("clients that come back just while the leader publishes their wills have the last word", async () => {
+  const { home, other, seen, clock } = await start("race");
+  const ids = Array.from({ length: 12 }, (_, at) => `c${at}`);
+  for (const id of ids) await mortal(home, id);
+  home.die("power");
+  const watcher = { applied: vi.fn(), replaced: () => undefined };
+  for (const shard of other.parts!.store.stateShards) shard.watch("fire/", watcher);
+  await clock.runUntil(() => watcher.applied.mock.calls.length > 0);
+  const alive = cluster.machines.filter(({ isAlive }) => isAlive);
+  for (const [at, id] of ids.entries()) {
+    const client = await SimClient.begin(alive[at % 2]!, id, clean);
+    client.say(publishPacket(`state/${id}`, "here", 1, { retain: true }));
+  }
+  await clock.advance(1_500);
+  expect(ids.map((id) => seen(id))).toEqual(ids.map(() => ["gone", "here"]));
 });
 
 test("a client that hurries from node to node has a will for each connection without goodbye, in order", async () => {

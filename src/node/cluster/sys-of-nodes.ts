@@ -1,4 +1,4 @@
-// `$SYS/nodes/<name>/...`: what each node of a cluster has under `$SYS/broker/`, and whether it answers.
+// `$SYS/nodes/<name>/...`: what each node has under `$SYS/broker/`, and whether it answers.
 // Other nodes are asked only while somebody here is subscribed to one of their topics.
 
 import type { SysOfNodes, SysValue } from "../../broker/index.ts";

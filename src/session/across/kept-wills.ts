@@ -14,7 +14,7 @@ import { followRows, type MapEntry, type MapShard } from "../../store/index.ts";
 import type { Will } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { decodeKeptWill, encodeKeptWill, type KeptWill, type Owner } from "../core/records.ts";
-import { keptWillPrefix, keptWillsOf, keyLevel } from "../keys.ts";
+import { keptWillPrefix, keptWillsOf, keyLevel, sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
 import type { MemorySession } from "../memory.ts";
 import type { SessionNodes } from "../nodes.ts";
@@ -51,6 +51,8 @@ type Own = {
 const aliveKind = "session.alive";
 /** Rows of a client looked at by a CONNECT; it has one for each node that failed under it. */
 const rowsMax = 16;
+/** Between two looks at a mark that another node is busy with: about as long as its writes take. */
+const markLookMs = 20;
 
 export class KeptWills {
   readonly #parts: KeptWillsParts;
@@ -195,10 +197,24 @@ export class KeptWills {
   async markLeft(clientId: string): Promise<void> {
     const { context, nodes } = this.#parts;
     const shard = context.store.state(clientId);
+    let hasMarked = false;
     for (const entry of await shard.list(keptWillsOf(clientId), { countMax: rowsMax })) {
       const record = this.#read(entry);
       if (record === undefined || record.owner.start === nodes.start) continue;
-      if (!(await this.#answers(record.owner))) await this.#mark(entry, record);
+      if (await this.#answers(record.owner)) continue;
+      if (await this.#mark(entry, record)) hasMarked = true;
+    }
+    if (!hasMarked) await this.#othersPublished(shard, clientId);
+  }
+
+  /** A CONNECT that fought for a mark could lose, and go on while the will is still to come. */
+  async #othersPublished(shard: MapShard, clientId: string): Promise<void> {
+    const { clock, settings } = this.#parts.context;
+    const { firePrefix } = sessionKeys(clientId);
+    const endMs = clock.elapsedMs() + settings.takeoverWaitMs;
+    while ((await shard.list(firePrefix, { countMax: 1 })).length > 0) {
+      if (this.#isStopped || clock.elapsedMs() >= endMs) return;
+      await sleep(clock, markLookMs);
     }
   }
 
