@@ -69,7 +69,7 @@ test("the will of a client that comes to another node at once goes out before wh
 
 test("clients that come back just while the leader publishes their wills have the last word", async () => {
   const { home, other, seen, clock } = await start("race");
-  const ids = Array.from({ length: 12 }, (_, at) => `c${at}`);
+  const ids = Array.from({ length: 40 }, (_, at) => `c${at}`);
   for (const id of ids) await mortal(home, id);
   home.die("power");
   const watcher = { applied: vi.fn(), replaced: () => undefined };
