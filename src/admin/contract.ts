@@ -243,7 +243,11 @@ export const contract = {
     body: v.strictObject(databaseChange),
     answer: answers.database,
   },
-  dropDatabase: { params: databaseName, answer: answers.done },
+  dropDatabase: {
+    params: databaseName,
+    query: v.strictObject({ force: v.optional(flagText("also where holds or backlogs need it")) }),
+    answer: answers.done,
+  },
   rotateDatabase: { params: databaseName, answer: answers.done },
   dropGenerations: {
     params: databaseName,

@@ -3,7 +3,7 @@
 import type { Slices } from "../base/index.ts";
 import type { LivePage, TapListener } from "../broker/index.ts";
 import type { GroupInspector, Retained, SessionInspector } from "../session/index.ts";
-import type { Alarm, Store, StoreOperator, Ttv } from "../store/index.ts";
+import type { Alarm, OwedReaders, ShardNumber, Store, StoreOperator, Ttv } from "../store/index.ts";
 import type {
   AnswerOf,
   Check,
@@ -109,6 +109,8 @@ export type RunningParts = {
   readonly retained: Retained;
   readonly store: Pick<Store, "subscribe" | "tail" | "logShards">;
   readonly operator: StoreOperator;
+  /** Who has a backlog in these shards, at whichever node. Reads all stored sessions. */
+  readonly owedIn: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;
   readonly tap: TapPort;
   readonly access: AccessControl;
   /** Of a member of a cluster; what such a node does not serve throws ADMIN_NOT_SERVED. */

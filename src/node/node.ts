@@ -5,7 +5,7 @@
 // other way and gives the lock back last, also when the start fails half way.
 
 import { Closer, type CodedError, type Logger, toError } from "../base/index.ts";
-import type { Store } from "../store/index.ts";
+import type { DatabaseInfo, Store } from "../store/index.ts";
 import type { AdminAddress, Operated, OperatorPlace } from "./admin/operator.ts";
 import type {
   Assemble,
@@ -28,6 +28,8 @@ export type RunningNode = {
   readonly listeners: readonly BoundListener[];
   /** What the node stores, for those who embed it. It belongs to the node. */
   readonly store: Store;
+  /** As they are now, however they were made. */
+  databases(): readonly DatabaseInfo[];
   /** Users, keys and rules; `reload` reads their files again. */
   readonly security: SecurityFace;
   /** The HTTP interface, where there is one; `firstKey` when this start made the first API key. */
@@ -108,6 +110,7 @@ export async function composeNode(
       dataDir,
       readyMs,
       store: parts.store,
+      databases: () => parts.store.operator.databases(),
       admin: operated?.address,
       member: parts.member?.label,
       get inside() {

@@ -1,5 +1,6 @@
 // The consumed floor of each log shard: up to which commit time nobody is owed anything by the
 // stored sessions. Asked near a disk quota, to find what can go without being missed.
+// By the same rules: who is owed something in a database that is to be dropped.
 //
 // A durable shared group is owed like a session: what its members hold, and what lies above its cursor.
 // A session is owed what its in-flight records name, and what lies above its cursor, as far as one of
@@ -8,9 +9,10 @@
 // What cannot be read counts as owed everything.
 // Reads all stored sessions in pages: memory does not grow with them.
 
-import type { MapEntry, MapShard, ShardNumber, Store } from "../store/index.ts";
+import type { MapEntry, MapShard, OwedReaders, ShardNumber, Store } from "../store/index.ts";
 import {
   decodeAssigned,
+  decodeClaim,
   decodeCursor,
   decodeGroup,
   decodeInFlight,
@@ -21,7 +23,9 @@ import { groupPrefix, subscriptionPrefix } from "./keys.ts";
 
 const sessionPrefix = "session/";
 const pageMax = 1_000;
+const namesMax = 3;
 
+type ReaderKind = "sessions" | "groups";
 type Floors = Map<ShardNumber, number>;
 
 export async function consumedFloors(
@@ -35,6 +39,51 @@ export async function consumedFloors(
     await lowerByGroups(shard, store, floors);
   }
   return floors;
+}
+
+/** Sessions and groups that keep the floor of one of these shards below its tail. */
+export async function owedReaders(
+  store: Pick<Store, "stateShards" | "interest" | "tail">,
+  shards: readonly ShardNumber[],
+): Promise<OwedReaders> {
+  const { stateShards, interest } = store;
+  const tail = [...store.tail()].filter(([number]) => shards.includes(number));
+  const owed = { sessions: 0, groups: 0, names: [] as string[] };
+  const look = (
+    kind: ReaderKind,
+    rows: ClientEntries,
+    lowerAll: (floors: Floors) => void,
+  ): void => {
+    const floors: Floors = new Map(tail);
+    let name = rows.client;
+    try {
+      lowerAll(floors);
+      if (tail.every(([number, tailUs]) => floors.get(number) === tailUs)) return;
+      name = nameOf(kind, rows);
+    } catch {
+      // A damaged record: counted, under its level in keys.
+    }
+    owed[kind]++;
+    if (owed.names.length < namesMax) owed.names.push(name);
+  };
+  await Promise.all(stateShards.map((shard) => shard.barrier()));
+  for (const shard of stateShards) {
+    const subscriptions = new Clients(shard, subscriptionPrefix);
+    for await (const rows of new Clients(shard, sessionPrefix)) {
+      const filters = await subscriptions.of(rows.client);
+      look("sessions", rows, (floors) => lowerBySession(rows.entries, filters, interest, floors));
+    }
+    for await (const rows of new Clients(shard, groupPrefix)) {
+      look("groups", rows, (floors) => lowerByGroup(rows.entries, interest, floors));
+    }
+  }
+  return owed;
+}
+
+function nameOf(kind: ReaderKind, { client, entries }: ClientEntries): string {
+  const claim = entries.find(({ key }) => key.split("/")[2] === "claim");
+  if (claim === undefined) return client;
+  return kind === "groups" ? decodeGroup(claim.value) : decodeClaim(claim.value).clientId;
 }
 
 async function lowerByShard(

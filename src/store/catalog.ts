@@ -6,7 +6,7 @@
 // between goes on removing.
 
 import { isCodedError } from "../base/index.ts";
-import { parseTopicFilter } from "../topic/index.ts";
+import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
 import type { MapShard } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 import type {
@@ -269,6 +269,7 @@ function faultOf(record: Omit<DatabaseRecord, "shards">, shardCount: number): st
       return `${JSON.stringify(String(filter).slice(0, 80))}: ${(error as Error).message}`;
     }
   }
+  if (topics.some(isSharedFilter)) return "a route is a filter of topics, without $share";
   return layoutFault(layoutOptions);
 }
 

@@ -195,6 +195,18 @@ export const storeErrors = defineErrors({
     message: "database {database} belongs to the node and cannot be dropped",
     help: "Drop its generations, or end the sessions that fill it.",
   },
+  databaseNeeded: {
+    code: "STORE_DATABASE_NEEDED",
+    kind: "conflict",
+    message: "database {database} is needed by {by}",
+    help: "Release the holds and let the sessions read, or purge them; `--force` drops it all the same.",
+  },
+  layoutUnfit: {
+    code: "STORE_LAYOUT_UNFIT",
+    kind: "invalid",
+    message: "database {database} has layout map: it has no generations, retention or routes",
+    help: "Name a database of layout log.",
+  },
   databaseDropped: {
     code: "STORE_DATABASE_DROPPED",
     kind: "retry",

@@ -310,14 +310,32 @@ export type DropOptions = {
   readonly force?: boolean;
 };
 
+/** Durable readers for which something may wait in some shards. */
+export type OwedReaders = {
+  readonly sessions: number;
+  readonly groups: number;
+  /** Client ids or shared filters of a few of them. */
+  readonly names: readonly string[];
+};
+
+export type DatabaseDropOptions = {
+  /** Also where holds or readers need it; that is logged and counted. */
+  readonly force?: boolean;
+  /** The store knows no sessions: without this only holds are asked. */
+  readonly owedIn?: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;
+};
+
 export interface StoreOperator {
   databases(): DatabaseInfo[];
   /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID. */
   createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo>;
-  /** @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_INVALID. */
+  /** @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_INVALID, STORE_LAYOUT_UNFIT. */
   alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo>;
-  /** Its data go in the background. @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN. */
-  dropDatabase(name: string): Promise<void>;
+  /**
+   * Its data go in the background.
+   * @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED.
+   */
+  dropDatabase(name: string, options?: DatabaseDropOptions): Promise<void>;
   /** The shard of a map database made by `createDatabase`. */
   mapShard(database: string, ownerKey: string): MapShard;
 

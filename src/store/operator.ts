@@ -10,6 +10,7 @@ import { alarmsOf } from "./alarms.ts";
 import type { MapShard, ShardNumber } from "./api.ts";
 import { builtInDatabases } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
+import { type DropParts, dropDatabase } from "./database-drop.ts";
 import type { Databases, OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { explainFilter } from "./explain.ts";
@@ -22,6 +23,7 @@ import type {
   Alarm,
   CompactReport,
   DatabaseChange,
+  DatabaseDropOptions,
   DatabaseInfo,
   DatabaseSpec,
   DropOptions,
@@ -46,8 +48,7 @@ import { type OpenLogShard, type OpenMapShard, shardFolder } from "./shard-opene
 import { folderName } from "./slab/slab-name.ts";
 import { waitingStreams } from "./waiting.ts";
 
-export type OperatorParts = {
-  readonly databases: Databases;
+export type OperatorParts = DropParts & {
   readonly changes: Pick<Databases, "create" | "alter" | "drop">;
   readonly groups: Groups;
   readonly log: WriteAheadLog;
@@ -62,6 +63,7 @@ type HoldOptions = {
 export class Operator implements StoreOperator {
   readonly #databases: Databases;
   readonly #changes: OperatorParts["changes"];
+  readonly #dropParts: DropParts;
   readonly #groups: Groups;
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
@@ -69,6 +71,7 @@ export class Operator implements StoreOperator {
   constructor(parts: OperatorParts) {
     this.#databases = parts.databases;
     this.#changes = parts.changes;
+    this.#dropParts = parts;
     this.#groups = parts.groups;
     this.#log = parts.log;
     this.#clock = parts.clock;
@@ -85,11 +88,12 @@ export class Operator implements StoreOperator {
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {
+    this.#refuseMap(name);
     return describeDatabase(await this.#changes.alter(name, change));
   }
 
-  dropDatabase(name: string): Promise<void> {
-    return this.#changes.drop(name);
+  dropDatabase(name: string, options: DatabaseDropOptions = {}): Promise<void> {
+    return dropDatabase(this.#dropParts, name, options);
   }
 
   mapShard(database: string, ownerKey: string): MapShard {
@@ -135,10 +139,12 @@ export class Operator implements StoreOperator {
   }
 
   async rotate(database = defaultDatabase): Promise<void> {
+    this.#refuseMap(database);
     await Promise.all(this.#database(database).logFronts.map((log) => log.rotate()));
   }
 
   async dropUntil(untilUs: number, options: DropOptions = {}): Promise<number> {
+    this.#refuseMap(options.database);
     const { logFronts: logs } = this.#database(options.database ?? defaultDatabase);
     const dropped = await Promise.all(logs.map((log) => log.dropUntil(untilUs, options)));
     return dropped.reduce((sum, count) => sum + count, 0);
@@ -151,6 +157,7 @@ export class Operator implements StoreOperator {
   }
 
   async hold(name: string, options: HoldOptions = {}): Promise<HoldInfo> {
+    this.#refuseMap(options.database);
     const database = this.#database(options.database ?? defaultDatabase);
     for (const log of database.logs) log.holds.checkRoom(name);
     await Promise.all(
@@ -206,6 +213,11 @@ export class Operator implements StoreOperator {
     const found = holdsOf(database).find((hold) => hold.name === name);
     if (found !== undefined) return found;
     throw storeErrors.holdMissing({ hold: name, database: database.record.name });
+  }
+
+  #refuseMap(database = defaultDatabase): void {
+    const layout = this.#databases.find(database)?.record.layout;
+    if (layout === "map") throw storeErrors.layoutUnfit({ database });
   }
 
   #database(name: string): OpenDatabase {

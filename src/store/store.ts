@@ -42,6 +42,7 @@ import {
 } from "./catalog.ts";
 import { Checkpointer } from "./checkpointer.ts";
 import { requestOf } from "./cooked-run.ts";
+import { dropCounterHelp } from "./database-drop.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceRouter } from "./evidence-router.ts";
@@ -114,6 +115,7 @@ export class LocalStore implements Store {
     ...poolCounterHelp,
     ...retentionCounterHelp,
     ...groupCounterHelp,
+    ...dropCounterHelp,
   });
   readonly blockCache: BlockCache;
   readonly readAhead: ReadAhead;
@@ -212,7 +214,16 @@ export class LocalStore implements Store {
       barrier: shared && (() => shared.barrier()),
     });
     const [databases, groups] = [this.#databases, this.#groups];
-    this.operator = new Operator({ databases, changes: shared ?? databases, groups, log, clock });
+    this.operator = new Operator({
+      databases,
+      changes: shared ?? databases,
+      groups,
+      log,
+      clock,
+      logger: this.#components.logger,
+      counters: this.counters,
+      barrier: () => this.catalogueBarrier(),
+    });
   }
 
   #share(replicas: CatalogueReplicas): SharedCatalogue {

@@ -56,7 +56,7 @@ export function parseSubscriptionFilter(
   text: string,
   limits: TopicLimits = topicLimitsDefault,
 ): SubscriptionFilter {
-  if (!isShared(text)) return { group: undefined, filter: parseTopicFilter(text, limits) };
+  if (!isSharedFilter(text)) return { group: undefined, filter: parseTopicFilter(text, limits) };
   const fault = shareFault(text);
   if (fault !== undefined) throw filterInvalid(text, fault);
   const end = text.indexOf("/", sharePrefix.length);
@@ -71,7 +71,7 @@ export function subscriptionFilterFault(
   text: string,
   limits: TopicLimits = topicLimitsDefault,
 ): TopicFault | undefined {
-  if (!isShared(text)) return topicFilterFault(text, limits);
+  if (!isSharedFilter(text)) return topicFilterFault(text, limits);
   const fault = shareFault(text);
   if (fault !== undefined) return fault;
   const end = text.indexOf("/", sharePrefix.length);
@@ -108,7 +108,7 @@ export function matches(filter: TopicFilter, topicWords: readonly string[]): boo
  * parsed or allocated. REQUIRES: `text` is legal.
  */
 export function filterTextMatches(text: string, topicWords: readonly string[]): boolean {
-  let at = isShared(text) ? text.indexOf("/", sharePrefix.length) + 1 : 0;
+  let at = isSharedFilter(text) ? text.indexOf("/", sharePrefix.length) + 1 : 0;
   if (isWildcard(text[at]) && topicWords[0]?.startsWith("$")) return false;
   for (const word of topicWords) {
     if (at > text.length) return false;
@@ -161,7 +161,7 @@ function isWildcard(word: string | undefined): boolean {
   return word === "+" || word === "#";
 }
 
-function isShared(text: string): boolean {
+export function isSharedFilter(text: string): boolean {
   return text.startsWith(sharePrefix) || text === "$share";
 }
 

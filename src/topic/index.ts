@@ -7,6 +7,7 @@ export {
   filterTextMatches,
   formatSubscriptionFilter,
   intersects,
+  isSharedFilter,
   matches,
   parseSubscriptionFilter,
   parseTopicFilter,

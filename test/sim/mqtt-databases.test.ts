@@ -2,6 +2,7 @@
 // (docs/decisions/098-databases-on-a-cluster.md).
 
 import { afterEach, expect, test, vi } from "vitest";
+import { owedReaders } from "../../src/session/index.ts";
 import type { PublisherClaim } from "../../src/store/index.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -75,6 +76,30 @@ test("connected clients lose and double nothing while a database is made, and go
   await send();
   await clock.advance(1_000);
   expect(again.payloads("m/1")).toEqual(sent.slice(-1));
+});
+
+test("a node that is late refuses a drop for the hold and the backlogs at other nodes", async () => {
+  const { clock, a, b, c, soon } = await startLate("needed");
+  for (const [name, filter] of [
+    ["away", "m/#"],
+    ["member", "$share/g/m/#"],
+    ["other", "n/#"],
+  ]) {
+    const client = await SimClient.connect(b, name!);
+    await client.ask(subscribePacket(filter!, 1), "suback");
+    b.parts!.broker!.clients.kick(name!);
+  }
+  await clock.advance(500);
+  await sendOnce(await SimClient.connect(a, "writer"), "unread");
+  await clock.complete(at(a).hold("audit", { database: "metrics" }));
+  soon();
+  const { store } = c.parts!;
+  const owedIn = (shards: readonly number[]) => owedReaders(store, shards);
+  await expect(clock.complete(at(c).dropDatabase("metrics", { owedIn }))).rejects.toThrow(
+    "hold audit, 1 sessions and 1 shared groups",
+  );
+  await clock.complete(at(c).dropDatabase("metrics", { owedIn, force: true }));
+  expect(store.counters).toMatchObject({ databasesForced: 1, backlogsForced: 2 });
 });
 
 test("a session goes on where it was at a node that does not know the database yet", async () => {

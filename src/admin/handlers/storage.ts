@@ -37,8 +37,8 @@ export function storageHandlers(running: Running): StorageHandlers {
       const change = { ...given({ topics }), ...changeOf(body) };
       return databaseView(await operator().alterDatabase(database, change));
     },
-    dropDatabase: async ({ params: { database } }) => {
-      await operator().dropDatabase(database);
+    dropDatabase: async ({ params: { database }, query: { force = false } }) => {
+      await operator().dropDatabase(database, { force, owedIn: running().owedIn });
       return { done: true };
     },
     rotateDatabase: async ({ params: { database } }) => {

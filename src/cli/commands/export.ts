@@ -43,6 +43,8 @@ export const exportCommand: Command = askCommand({
     // Before the work is begun that would be in vain.
     if (existsSync(out))
       throw cliErrors.unwritableFile({ path: out, reason: "it is there already" });
+    closeSync(createFile(out));
+    unlinkSync(out);
     const begun =
       known === undefined
         ? await admin.startTask({ body: bodyOf(input) })
@@ -76,14 +78,18 @@ function bodyOf(input: AskInput) {
   };
 }
 
-/** Messages may be private: the file is its owner's alone. A part of an export is no export. */
-async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<number> {
-  let file: number;
+/** Messages may be private: the file is its owner's alone. */
+function createFile(path: string): number {
   try {
-    file = openSync(path, "wx", 0o600);
+    return openSync(path, "wx", 0o600);
   } catch (error) {
     throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
   }
+}
+
+/** A part of an export is no export. */
+async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<number> {
+  const file = createFile(path);
   let sizeBytes = 0;
   let isWhole = false;
   try {

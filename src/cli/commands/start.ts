@@ -74,6 +74,7 @@ async function runNode(
   if (typeof started === "string") return endStart(started, logger, io);
   const node = started;
   if (node.member === undefined) configuration.secureWith(() => node.security.reload());
+  configuration.fitTo(() => node.databases());
   watchTestSignals(io, node.store, logger);
   io.out(`${bannerLines(factsOf(node, io)).join("\n")}\n`);
   const failed = node.failed.catch((error: CodedError) => error);

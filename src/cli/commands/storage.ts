@@ -1,7 +1,7 @@
 // `flagstone databases`, `groups`, `slabs`, `streams` and `holds`: what is stored and how.
 
 import type { AnswerOf } from "../../admin/client.ts";
-import { argument, askCommand, timeUsOf } from "../admin/ask.ts";
+import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
 import { bytes, type Column, grouped, span, tableOf, time } from "../admin/output.ts";
 import type { Command, CommandFamily, CommandInput, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
@@ -94,11 +94,18 @@ const alterDatabase = askCommand({
   name: "alter",
   summary: "change what a database keeps and which topics go there",
   arguments: [{ name: "[name]", doc: "its name" }],
-  options: changeOptions,
+  options: [...changeOptions, { flags: "--clear-topics", doc: "route no topics here any more" }],
   examples: ["databases alter messages --keep 3d", "databases alter metrics --topics 'm/#'"],
   show: async (input) => {
     const database = argument(input, 0, "the name");
-    const value = await input.admin.alterDatabase({ params: { database }, body: changeOf(input) });
+    const body = changeOf(input);
+    if (input.options.isOn("clearTopics")) {
+      if (body.topics !== undefined) {
+        throw cliErrors.usage({ reason: "give --topics or --clear-topics, not both" });
+      }
+      body.topics = [];
+    }
+    const value = await input.admin.alterDatabase({ params: { database }, body });
     return { value, table: () => tableOf([value], databaseColumns) };
   },
 });
@@ -107,14 +114,18 @@ const dropDatabase = askCommand({
   name: "drop",
   summary: "drop a database with all it holds",
   arguments: [{ name: "[name]", doc: "its name" }],
-  options: [{ flags: "--yes", doc: "needed: nothing of it comes back" }],
+  options: [
+    { flags: "--yes", doc: "needed: nothing of it comes back" },
+    { flags: "--force", doc: "also where holds, sessions or shared groups need it" },
+  ],
   examples: ["databases drop metrics --yes", "databases drop audit --yes -o json"],
   show: async (input) => {
     const database = argument(input, 0, "the name");
     if (!input.options.isOn("yes")) {
       throw cliErrors.usage({ reason: `dropping "${database}" cannot be undone; say --yes` });
     }
-    const value = await input.admin.dropDatabase({ params: { database } });
+    const query = input.options.isOn("force") ? { force: true } : {};
+    const value = await input.admin.dropDatabase({ params: { database }, query });
     return { value, table: () => `database ${database} was dropped\n` };
   },
 });
@@ -239,6 +250,7 @@ export const slabs: Command = askCommand({
   examples: ["slabs", "slabs --shard 6 -o json"],
   show: async (input) => {
     const one = input.options.whole("shard", "--shard", [0, 2 ** 32 - 1]);
+    await checkDatabase(input, one);
     const numbers = one === undefined ? await logShards(input) : [one];
     const items: ItemOf<"listGenerations">[] = [];
     for (const shard of numbers) {
@@ -247,6 +259,15 @@ export const slabs: Command = askCommand({
     return { value: { items }, table: () => tableOf(items, slabColumns) };
   },
 });
+
+/** The node refuses a name that it does not know. @throws CLI_USAGE for a shard of another. */
+async function checkDatabase({ admin, options }: AskInput, shard: number | undefined) {
+  const database = options.text("database");
+  if (database === undefined) return;
+  const { items } = await admin.listShards({ query: { database } });
+  if (shard === undefined || items.some(({ number }) => number === shard)) return;
+  throw cliErrors.usage({ reason: `database ${database} has no shard ${shard}` });
+}
 
 /** Shards that have generations: those of layout `log`. */
 async function logShards({

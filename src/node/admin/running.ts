@@ -19,6 +19,7 @@ import {
   parseRuleFile,
 } from "../../broker/index.ts";
 import { createFrame, type Properties } from "../../mqtt/index.ts";
+import { owedReaders } from "../../session/index.ts";
 import type { NodeParts, SecurityFace, StoreMember } from "../assemble.ts";
 
 type Secured = Pick<SecurityFace, "users" | "rules" | "replaceRules">;
@@ -42,6 +43,7 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     retained: broker.sessions.retained,
     store,
     operator: store.operator,
+    owedIn: (shards) => owedReaders(store, shards),
     tap: broker.tap,
     ...(member === undefined ? {} : { cluster: member.port }),
     publish: (message) => broker.publish(ownMessage(message)),
@@ -81,6 +83,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     },
     store,
     operator: store.operator,
+    owedIn: (shards) => owedReaders(store, shards),
     cluster: member.port,
     publish: async (message) => {
       if (message.retain) unserved("retained messages");

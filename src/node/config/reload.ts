@@ -4,6 +4,7 @@
 // was read last holds in the end.
 
 import { type Logger, toError } from "../../base/index.ts";
+import { type DatabaseInfo, storeErrors } from "../../store/index.ts";
 import { configErrors } from "../errors.ts";
 import { type ConfigChange, changesBetween, describeChange, withPaths } from "./changes.ts";
 import type { Config } from "./config.ts";
@@ -34,6 +35,7 @@ export class RunningConfiguration {
   readonly #reloading: Reloading;
   #running: Config;
   #security: () => Promise<void> = async () => undefined;
+  #databases: () => readonly DatabaseInfo[] = () => [];
   #last: Promise<unknown> = Promise.resolve();
   #refusal: ReloadRefusal | undefined;
 
@@ -60,9 +62,15 @@ export class RunningConfiguration {
     this.#security = reload;
   }
 
+  /** The databases that are there, however they were made: the file has to fit them. */
+  fitTo(databases: () => readonly DatabaseInfo[]): void {
+    this.#databases = databases;
+  }
+
   /**
    * A dry run reads and compares, and puts nothing into force.
-   * @throws as `read`, and what is wrong with users, keys or rules; nothing has changed then.
+   * @throws as `read`, `checkFixed`, and what is wrong with users, keys or rules;
+   * nothing has changed then.
    */
   reload(dryRun: boolean): Promise<ConfigChange[]> {
     const done = this.#last.then(() => this.#reload(dryRun));
@@ -84,6 +92,7 @@ export class RunningConfiguration {
     const { read, apply, logger } = this.#reloading;
     const next = read();
     checkWritten(this.#running, next);
+    checkFixed(this.#databases(), next.settings);
     const changes = changesBetween(this.#running, next);
     if (dryRun) return changes;
     await this.#security();
@@ -101,6 +110,21 @@ export class RunningConfiguration {
   /** At SIGHUP, where nobody waits for an answer: a fault is in the log, as of every reload. */
   async onSignal(): Promise<void> {
     await this.reload(false).catch(() => undefined);
+  }
+}
+
+/** What the next start would refuse. @throws STORE_LAYOUT_FIXED, STORE_SHARDS_FIXED. */
+function checkFixed(existing: readonly DatabaseInfo[], { databases }: Settings): void {
+  for (const [database, wanted] of Object.entries(databases)) {
+    const found = existing.find(({ name }) => name === database);
+    if (found === undefined) continue;
+    const { layout, shards } = found;
+    if (wanted.layout !== layout) {
+      throw storeErrors.layoutFixed({ database, layout, wanted: wanted.layout });
+    }
+    if (wanted.shards !== shards.length) {
+      throw storeErrors.shardsFixed({ database, shards: shards.length, wanted: wanted.shards });
+    }
   }
 }
 

@@ -1,7 +1,7 @@
 // Rules between keys, checked on the merged settings. Each broken rule is one fault, shown at the
 // value that somebody wrote last.
 
-import { topicFilterFault } from "../../topic/index.ts";
+import { isSharedFilter, topicFilterFault } from "../../topic/index.ts";
 import { checkCluster } from "./cluster-rules.ts";
 import type { Fault } from "./fault.ts";
 import { quote } from "./fault.ts";
@@ -30,6 +30,9 @@ function checkPatterns(settings: Settings, report: Report): void {
     const path = `databases.${name}`;
     checkFilters(layoutOptions.patterns, `${path}.layoutOptions.patterns`, report);
     checkFilters(topics, `${path}.topics`, report);
+    if (topics.some(isSharedFilter)) {
+      report(`${path}.topics`, "a route is a filter of topics, without $share");
+    }
     for (const text of layoutOptions.rootThresholds) {
       if (parseRootThresholds(text) !== undefined) continue;
       const fault = `${quote(text)} is not a level and its thresholds, such as metrics=1000/10`;
