@@ -14,6 +14,7 @@ import {
   type CodedError,
   type Disk,
   type Logger,
+  sleep,
   toError,
 } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
@@ -57,6 +58,8 @@ export type GroupKeeperParts = {
 };
 
 const lookIntervalMs = 1_000;
+/** Nothing can be dropped: for a moment while a generation is sealed, for days under a hold. */
+const stuckPauseMs = 100;
 /** Measured at least this often, and when so much was written since. */
 const measureIntervalMs = 30_000;
 const measureShare = 1 / 64;
@@ -218,7 +221,8 @@ export class GroupKeeper {
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
     const freed = await this.#drop(group, logs, 1, () => true, "sacrificed");
-    if (freed === 0) await this.#endConsumed(logs, () => true);
+    const isStuck = freed === 0 && (await this.#endConsumed(logs, () => true)) === 0;
+    if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
     this.#measureSoon(group);
   }
 
@@ -284,15 +288,17 @@ export class GroupKeeper {
     return freed;
   }
 
+  /** Resolves with how many it has ended. */
   async #endConsumed(
     logs: readonly LogShard[],
     mayGo: (log: LogShard, untilUs: number) => boolean,
-  ): Promise<void> {
+  ): Promise<number> {
     const idle = logs.filter((log) => {
       const { firstUs } = log.generations.currentRow;
       return firstUs > 0 && log.generations.oldest.state === "current" && mayGo(log, log.appliedUs);
     });
     for (const log of idle) await log.rotate();
+    return idle.length;
   }
 
   async #lookUpFloors(): Promise<ConsumedFloors | undefined> {

@@ -178,6 +178,17 @@ describe("rows of maps", () => {
     expect(store.counters.generationsSacrificed).toBe(0);
   });
 
+  test("that keep a group with drop_oldest full do not have it measured without pause", async () => {
+    const m = machine({ quotaBytes: smallBytes, onFull: "drop_oldest" });
+    const { store } = await m.boot();
+    await m.clock.complete(write(store.state("owner"), "large", Buffer.alloc(smallBytes)));
+    await m.clock.advance(2_000);
+    const looks = vi.spyOn(m.disk, "freeBytes", "get");
+    await m.clock.advance(1_000);
+    expect(store.refusal?.code).toBe("STORE_QUOTA_EXCEEDED");
+    expect(looks.mock.calls.length).toBeLessThan(15);
+  });
+
   test("that fill a group are compacted once, and again when one is deleted", async () => {
     const m = machine({ quotaBytes: smallBytes });
     const { store } = await m.boot();
