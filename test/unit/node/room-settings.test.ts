@@ -70,9 +70,9 @@ function otherText(path: string, field: Field): string {
   return other as string;
 }
 
-/** Keys that the node itself obeys. */
+/** Keys that the node itself obeys, and those of members (config/cluster-rules.test.ts). */
 const ownKeys =
-  /^((data|listeners|authentication|authorization|logger|cluster)\.|admin\.enabled$|.*\.replicationFactor$)/;
+  /^((data|listeners|authentication|authorization|logger|cluster)\.|admin\.enabled$|log\.keep|.*\.replicationFactor$)/;
 
 test.each(
   [...fieldsOf(keyTable)].filter(({ path }) => !ownKeys.test(path)).map((row) => [row.path, row]),
