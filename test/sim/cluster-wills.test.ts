@@ -80,7 +80,8 @@ test("clients that come back just while the leader publishes their wills have th
     const client = await SimClient.begin(alive[at % 2]!, id, clean);
     client.say(publishPacket(`state/${id}`, "here", 1, { retain: true }));
   }
-  await clock.advance(1_500);
+  // Shards of messages may be without a leader for longer than a CONNECT waits for another node.
+  await clock.advance(deadMs);
   expect(ids.map((id) => seen(id))).toEqual(ids.map(() => ["gone", "here"]));
 });
 

@@ -204,18 +204,22 @@ export class KeptWills {
       if (await this.#answers(record.owner)) continue;
       if (await this.#mark(entry, record)) hasMarked = true;
     }
-    if (!hasMarked) await this.#othersPublished(shard, clientId);
+    if (hasMarked || (await this.#othersPublished(shard, clientId))) return;
+    // Its node has died too, or waits for an election: then this attempt waits with it, and may lose.
+    await this.#parts.wills.finishPending(clientId);
+    await this.#othersPublished(shard, clientId);
   }
 
   /** A CONNECT that fought for a mark could lose, and go on while the will is still to come. */
-  async #othersPublished(shard: MapShard, clientId: string): Promise<void> {
+  async #othersPublished(shard: MapShard, clientId: string): Promise<boolean> {
     const { clock, settings } = this.#parts.context;
     const { firePrefix } = sessionKeys(clientId);
     const endMs = clock.elapsedMs() + settings.takeoverWaitMs;
     while ((await shard.list(firePrefix, { countMax: 1 })).length > 0) {
-      if (this.#isStopped || clock.elapsedMs() >= endMs) return;
+      if (this.#isStopped || clock.elapsedMs() >= endMs) return false;
       await sleep(clock, markLookMs);
     }
+    return true;
   }
 
   async #answers({ node, start }: Owner): Promise<boolean> {
