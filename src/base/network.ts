@@ -167,6 +167,9 @@ export interface Listener {
   close(): Promise<void>;
 }
 
+/** Left to itself Linux tries for two minutes, with pauses of up to one between its attempts. */
+export const connectTimeoutMs = 10_000;
+
 export interface Network {
   /**
    * A socket file that nobody listens on any more (its process was killed) is replaced.
@@ -179,7 +182,7 @@ export interface Network {
     accept: (connection: ByteConnection) => ConnectionHandlers,
     options?: ListenOptions,
   ): Promise<Listener>;
-  /** @throws NETWORK_REFUSED, NETWORK_ACCESS_DENIED, NETWORK_FAILED. */
+  /** @throws NETWORK_REFUSED, NETWORK_ACCESS_DENIED, NETWORK_FAILED (also after `connectTimeoutMs`). */
   connect(
     address: ListenAddress,
     open: (connection: ByteConnection) => ConnectionHandlers,

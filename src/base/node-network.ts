@@ -10,6 +10,7 @@ import net from "node:net";
 import { parentDir } from "./disk.ts";
 import {
   type ByteConnection,
+  connectTimeoutMs,
   formatAddress,
   type ListenAddress,
   type Listener,
@@ -225,8 +226,11 @@ function connect(address: ListenAddress, open: Accept): Promise<ByteConnection> 
     const socket = net.connect({ ...address, noDelay: true });
     const fail = (error: Error): void => reject(connectError(address, error));
     socket.once("error", fail);
+    socket.setTimeout(connectTimeoutMs, () => {
+      socket.destroy(Object.assign(new Error("connect timed out"), { code: "ETIMEDOUT" }));
+    });
     socket.once("connect", () => {
-      socket.off("error", fail);
+      socket.setTimeout(0).off("error", fail);
       resolve(attach(socket, open));
     });
   });

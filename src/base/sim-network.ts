@@ -10,6 +10,7 @@ import type { Cancel, Clock } from "./clock.ts";
 import {
   type ByteConnection,
   type ConnectionHandlers,
+  connectTimeoutMs,
   formatAddress,
   type ListenAddress,
   type Listener,
@@ -44,8 +45,6 @@ type Pair = {
 const loopback = new Set(["127.0.0.1", "::1", "localhost"]);
 const anyAddress = new Set(["0.0.0.0", "::"]);
 const firstFreePort = 49_152;
-/** As Linux gives up on a peer that does not answer. */
-const connectTimeoutMs = 127_000;
 const defaultWindowBytes = 64 * 1024;
 
 export class SimNetwork {

@@ -56,6 +56,12 @@ export type LandingPlace = {
 /** Whom a message is for: the node that leads, 0 when none is known. */
 export type SendForward = (to: number, message: ForwardMessage) => void;
 
+/**
+ * A new leader is known before its claim is applied, and decides nothing until then: a batch goes to it
+ * again after this share of `answerMs`, and after twice as long each further time.
+ */
+const firstPatienceShare = 1 / 8;
+
 export class ForwardQueue {
   readonly #shard: number;
   readonly #name: string;
@@ -72,6 +78,8 @@ export class ForwardQueue {
   /** Requests under way; 0: none. */
   #sent = 0;
   #sentMs = 0;
+  /** The share of `answerMs` for which the batch under way is waited for. */
+  #patienceShare = 1;
   #token = 0;
   #isOpening = false;
   #leader = 0;
@@ -111,6 +119,7 @@ export class ForwardQueue {
   setLeader(node: number, nowMs: number): void {
     if (node === this.#leader) return;
     this.#leader = node;
+    this.#patienceShare = firstPatienceShare;
     this.#again(nowMs);
   }
 
@@ -121,7 +130,11 @@ export class ForwardQueue {
       this.#lose(waiting);
     }
     const isUnderWay = this.#isOpening || this.#sent > 0;
-    if (isUnderWay && nowMs - this.#sentMs >= answerMs) this.#again(nowMs);
+    // An opening that is asked for again makes the one before void.
+    const patienceMs = this.#isOpening ? answerMs : answerMs * this.#patienceShare;
+    if (!isUnderWay || nowMs - this.#sentMs < patienceMs) return;
+    this.#patienceShare = Math.min(1, 2 * this.#patienceShare);
+    this.#again(nowMs);
   }
 
   /** An answer, whenever it was sent. */
@@ -165,6 +178,7 @@ export class ForwardQueue {
       const waiting = this.#waiting.shift() as Waiting;
       this.#first++;
       this.#sent--;
+      this.#patienceShare = 1;
       this.#bytes -= waiting.bytes;
       this.#landing.push({ waiting, verdict });
     }

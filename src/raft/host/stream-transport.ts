@@ -5,8 +5,8 @@
 // Keeps: nothing is taken from a stranger but one small frame; a site is let in by the allow-list,
 // and under mTLS only with a certificate that names it; every frame of a connection is of the disk
 // that said hello; a member's disk speaks on one connection, its newest, and copies of it on none; a
-// queue is bounded, and what does not move for long, or goes to an earlier start of a peer than the one
-// that speaks, is cut off and dialled anew.
+// queue is bounded, and what does not move or is not answered for long, or goes to an earlier start of
+// a peer than the one that speaks, is cut off and dialled anew.
 
 import {
   type ByteConnection,
@@ -40,7 +40,7 @@ export type StreamSettings = {
   readonly connectionsMax: number;
   /** From the connection to the end of the hello. */
   readonly helloMs: number;
-  /** A queue that has not moved for so long is given up with its connection. */
+  /** A connection is given up when its queue has not moved, or its peer not answered, for so long. */
   readonly stuckMs: number;
   /** Waits between two attempts to dial, doubled from the first up to the second. */
   readonly redialMs: readonly [first: number, last: number];
@@ -52,7 +52,8 @@ export const defaultStreamSettings: Omit<StreamSettings, "listen"> = {
   connectionsMax: 256,
   helloMs: 5_000,
   stuckMs: 10_000,
-  redialMs: [100, 3_000],
+  // Well below an election: a peer that is back should not cost another one.
+  redialMs: [100, 500],
 };
 
 export type StreamComponents = {
@@ -75,7 +76,7 @@ export const streamCounterHelp = {
   malformed: "Connections cut off over a frame that cannot be",
   crowded: "Connections closed at the limit",
   queuesFull: "Frames not taken for a full queue",
-  stuck: "Connections given up since nothing moved",
+  stuck: "Connections given up since nothing moved, or nothing was answered",
 } as const;
 
 type Dial = {
@@ -86,6 +87,8 @@ type Dial = {
   isUp: boolean;
   waitMs: number;
   stuckSinceMs: number | undefined;
+  /** From when to when the peer has been spoken to, without a pause and without a word from it. */
+  unanswered: { readonly fromMs: number; toMs: number } | undefined;
   cancel: Cancel | undefined;
   isClosed: boolean;
   /** Told once a state lasts, not at each attempt. */
@@ -135,7 +138,7 @@ export class StreamTransport implements Transport {
     for (const [siteId, peer] of wanted) {
       if (this.#dials.has(siteId) || this.#isClosed) continue;
       const none = { connection: undefined, life: undefined };
-      const rest = { ...none, stuckSinceMs: undefined, cancel: undefined };
+      const rest = { ...none, stuckSinceMs: undefined, unanswered: undefined, cancel: undefined };
       const [waitMs] = this.#settings.redialMs;
       const dial = { ...rest, peer, isUp: false, waitMs, isClosed: false, lastReason: "" };
       this.#dials.set(siteId, dial);
@@ -164,13 +167,22 @@ export class StreamTransport implements Transport {
     await this.#listener?.close();
   }
 
+  // Heartbeats never fill the kernel's buffer, and TCP waits twice as long behind each try: left to it,
+  // a network that was silent for a minute would be used again up to a minute after it is mended.
   #checkStuck(dial: Dial, connection: ByteConnection): void {
     const nowMs = this.#components.clock.elapsedMs();
+    const { stuckMs } = this.#settings;
     if (connection.unsentBytes === 0) dial.stuckSinceMs = undefined;
     else dial.stuckSinceMs ??= nowMs;
-    if (nowMs - (dial.stuckSinceMs ?? nowMs) <= this.#settings.stuckMs) return;
+    // What was followed by a pause needed no answer.
+    if (dial.unanswered === undefined || nowMs - dial.unanswered.toMs > stuckMs / 2) {
+      dial.unanswered = { fromMs: nowMs, toMs: nowMs };
+    }
+    dial.unanswered.toMs = nowMs;
+    if (nowMs - Math.min(dial.stuckSinceMs ?? nowMs, dial.unanswered.fromMs) <= stuckMs) return;
     this.counters.stuck++;
     dial.stuckSinceMs = undefined;
+    dial.unanswered = undefined;
     connection.destroy();
   }
 
@@ -248,6 +260,7 @@ export class StreamTransport implements Transport {
 
   #reached(dial: Dial): void {
     dial.isUp = true;
+    dial.unanswered = undefined;
     dial.lastReason = "";
     [dial.waitMs] = this.#settings.redialMs;
     this.#components.logger.info("raft.peer_reached", { peer: dial.peer.name });
@@ -284,15 +297,19 @@ export class StreamTransport implements Transport {
     const cancel = clock.schedule(helloMs, () => connection.destroy());
     const cutter = new FrameCutter(helloBytesMax);
     let sender: Buffer | undefined;
+    let siteId = "";
     const onFrame = (frame: Buffer): boolean => {
       if (sender === undefined) {
         if (!this.#welcome(connection, frame)) return false;
         cancel();
         cutter.frameBytesMax = frameBytesMax;
         sender = Buffer.from(senderOf(frame));
+        siteId = sender.toString("hex", 0, 16);
         return true;
       }
       if (!senderOf(frame).equals(sender)) return false;
+      const dial = this.#dials.get(siteId);
+      if (dial !== undefined) dial.unanswered = undefined;
       this.#events?.onFrame(frame);
       return true;
     };

@@ -104,6 +104,30 @@ describe("writes on their way to a leader", () => {
     ]);
   });
 
+  test("go again soon to a new leader, which may not have claimed yet, and then more seldom", () => {
+    const { queue, append, values, stored, opened } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    opened(1, 70);
+    queue.setLeader(3, 0);
+    values();
+    const resentAtMs = (fromMs: number, toMs: number): number[] => {
+      const moments: number[] = [];
+      for (let nowMs = fromMs; nowMs <= toMs; nowMs += 25) {
+        queue.tick(nowMs);
+        if (values().length > 0) moments.push(nowMs);
+      }
+      return moments;
+    };
+    expect(resentAtMs(0, 3_000)).toEqual([125, 375, 875, 1_875, 2_875]);
+    // A leader that has decided something is given its time.
+    queue.setLeader(2, 3_000);
+    stored(70, 1, 500);
+    append("b", 3_000);
+    values();
+    expect(resentAtMs(3_000, 4_000)).toEqual([4_000]);
+  });
+
   test("an opening that is not answered is asked for again, and the older one does not count", () => {
     const { queue, append, values, opened } = queueOf();
     queue.setLeader(2, 0);

@@ -122,6 +122,50 @@ test("a peer that falls silent is given up and dialled anew, and the queue stays
   await streams.clock.runUntil(() => two.frames.includes("after"));
 });
 
+/** Two sites that have reached each other. */
+async function twoReached(): Promise<{ streams: Streams; one: Site; two: Site }> {
+  const streams = new Streams();
+  const [one, two] = [await streams.site(1), await streams.site(2)];
+  one.transport.setPeers([two.member]);
+  two.transport.setPeers([one.member]);
+  await streams.clock.advance(1_000);
+  return { streams, one, two };
+}
+
+test("a peer is reached within a second of its return, however long it was away", async () => {
+  for (const awayMs of [3_200, 6_200, 60_000]) {
+    const { streams, one, two } = await twoReached();
+    await streams.clock.complete(two.transport.close());
+    await streams.clock.advance(awayMs);
+    (await streams.site(2)).transport.setPeers([one.member]);
+    await streams.clock.advance(1_000);
+    expect(send(one, two, "back"), `after ${awayMs} ms`).toBe(true);
+  }
+});
+
+test("a peer that does not answer is dialled anew, though the network takes all that is said", async () => {
+  const { streams, one, two } = await twoReached();
+  streams.network.silence("node1", "node2");
+  for (let second = 0; second < 12; second++) {
+    send(one, two, "beat");
+    await streams.clock.advance(1_000);
+  }
+  expect(one.downs).toEqual([two.member.siteId]);
+});
+
+test("a connection stays while its peer answers, and behind a last word that needs no answer", async () => {
+  const { streams, one, two } = await twoReached();
+  for (let second = 0; second < 30; second++) {
+    send(one, two, "beat");
+    if (second % 8 === 0) send(two, one, "heard");
+    await streams.clock.advance(1_000);
+  }
+  await streams.clock.advance(60_000);
+  send(one, two, "a vote, please");
+  await streams.clock.runUntil(() => two.frames.includes("a vote, please"));
+  expect(one.downs).toEqual([]);
+});
+
 test("a site that is no member, another cluster or another site at the address is refused by name", async () => {
   const streams = new Streams();
   const one = await streams.site(1);
