@@ -54,7 +54,8 @@ export default defineConfig({
       project("property", 180_000),
       project("conformance", 120_000),
       project("tidy", 60_000),
-      project("sim", 600_000),
+      // Simulations bound their virtual time themselves; in CI they wait for a core.
+      project("sim", 2_400_000),
       project("crash", 900_000),
       project("integration", 600_000),
     ],

@@ -1,9 +1,10 @@
 // Sums up a run of .ci/run: a table of steps with their time and counts, the names of what failed,
 // and last, alone on its line, "N passed, N failed".
 //
-// Usage: ci-summary.mjs FOLDER, which holds steps.tsv (name, seconds, exit code) and, for each suite
-// of tests, NAME.json as vitest's JSON reporter wrote it. Exit code 0 only if nothing failed and
-// nothing was skipped. A step that failed without a failing test counts as one failure: a suite that
+// Usage: ci-summary.mjs FOLDER SECONDS. The folder holds steps.tsv (name, seconds, exit code) and, for
+// each suite of tests, NAME.json as vitest's JSON reporter wrote it; the seconds are those of the whole
+// run, in which steps overlap. Exit code 0 only if nothing failed and nothing was
+// skipped. A step that failed without a failing test counts as one failure: a suite that
 // could not start must not look like a suite without faults.
 
 import { existsSync, readFileSync } from "node:fs";
@@ -69,11 +70,11 @@ export function summarize(steps, reports) {
   return { rows, passed: sum("passed"), failed: sum("failed") + sum("skipped") };
 }
 
-export function formatSummary({ rows, passed, failed }) {
+export function formatSummary({ rows, passed, failed }, totalSeconds) {
   const cells = [
     ["step", "seconds", "passed", "failed", "skipped"],
     ...rows.map((row) => [row.name, row.seconds, row.passed, row.failed, row.skipped].map(String)),
-    ["total", String(rows.reduce((total, row) => total + row.seconds, 0)), "", "", ""],
+    ["total", String(totalSeconds), "", "", ""],
   ];
   const widths = cells[0].map((_, column) => Math.max(...cells.map((row) => row[column].length)));
   const table = cells.map((row) =>
@@ -86,7 +87,7 @@ export function formatSummary({ rows, passed, failed }) {
   return ["", ...table, "", ...problems, `${passed} passed, ${failed} failed`].join("\n");
 }
 
-function main(folder) {
+function main(folder, totalSeconds) {
   const steps = parseSteps(readFileSync(join(folder, "steps.tsv"), "utf8"));
   const reports = new Map();
   for (const { name } of steps) {
@@ -94,10 +95,10 @@ function main(folder) {
     if (existsSync(path)) reports.set(name, JSON.parse(readFileSync(path, "utf8")));
   }
   const summary = summarize(steps, reports);
-  console.log(formatSummary(summary));
+  console.log(formatSummary(summary, totalSeconds));
   return summary.failed === 0 && summary.passed > 0 ? 0 : 1;
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) {
-  process.exitCode = main(process.argv[2]);
+  process.exitCode = main(process.argv[2], Number(process.argv[3]));
 }

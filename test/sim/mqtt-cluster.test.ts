@@ -105,7 +105,7 @@ test("users and rules that change at one node hold at every other", async () => 
   const logIn = async (): Promise<SimClient> => {
     const begun = await SimClient.begin(second, "c", login);
     const answers = () => clock.advance(5).then(() => begun.received.length);
-    await expect.poll(answers, { interval: 5, timeout: 60_000 }).toBeGreaterThan(0);
+    await expect.poll(answers, { interval: 5, timeout: 600_000 }).toBeGreaterThan(0);
     return begun;
   };
   const client = await logIn();

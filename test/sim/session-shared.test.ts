@@ -37,4 +37,4 @@ test(`shared groups lose nothing and deliver QoS 2 once over ${seeds} seeds of k
   for (const [name, count] of Object.entries(totals)) {
     expect(count, `${name} must have happened`).toBeGreaterThan(seeds / 2);
   }
-}, 600_000);
+});

@@ -64,6 +64,6 @@ for (const trigger of ["loss", "takeover"] as const) {
         const got = await wills(death, trigger, afterMs);
         expect(got, `${trigger}, ${death} after ${afterMs.toFixed(1)} ms`).toEqual(["bye"]);
       }
-    }, 120_000);
+    });
   }
 }

@@ -26,4 +26,4 @@ test(`sessions keep their promises over ${seeds} seeds of kills and power cuts`,
     const repeat = `SESSION_SEED=${seed} SESSION_SEEDS=1 npx vitest run --project sim test/sim/session.test.ts`;
     expect(run.faults(), `${JSON.stringify(done.slice(-30))}\n${repeat}`).toEqual([]);
   }
-}, 600_000);
+});

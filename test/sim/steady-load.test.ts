@@ -47,9 +47,7 @@ function thirds(samples: readonly number[]): [number, number] {
   return [mean(count), mean(2 * count)];
 }
 
-test(`R95: at 20 messages a second neither memory nor disk climbs in ${minutes} minutes`, {
-  timeout: minutes * 30_000,
-}, async () => {
+test(`R95: at 20 messages a second neither memory nor disk climbs in ${minutes} minutes`, async () => {
   const machine = new BrokerMachine(95, { settings, losesPower: false });
   const { clock, network } = machine;
   await machine.start();

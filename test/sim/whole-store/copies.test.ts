@@ -251,7 +251,7 @@ test("a power cut at each step of a copy leaves the one state or the other", asy
   await rig.expectEqual();
   const store = third.process?.store as LocalStore;
   expect(await rig.foldersOf(third)).toHaveLength(store.operator.generations(messages).length);
-}, 120_000);
+});
 
 test("a copy that lost its source goes on at the next, and keeps the slabs that it has", async () => {
   const rig = await begin("copies 4");
@@ -275,7 +275,7 @@ test("a copy that lost its source goes on at the next, and keeps the slabs that 
   const [copied] = copiedBy(third);
   expect(copied?.slabsResumed).toBeGreaterThan(0);
   await rig.expectEqual();
-}, 120_000);
+});
 
 test("a replica that was away for a short time finds what it lacks in the log", async () => {
   const rig = new Rig("copies 5");

@@ -8,7 +8,7 @@ const report = (...assertionResults: object[]) => ({
 });
 const step = (name: string, code = 0) => ({ name, seconds: 3, code });
 const lastLine = (steps: object[], reports: Record<string, object>): string =>
-  formatSummary(summarize(steps, new Map(Object.entries(reports))))
+  formatSummary(summarize(steps, new Map(Object.entries(reports))), 3)
     .split("\n")
     .at(-1);
 
@@ -54,9 +54,9 @@ describe("the last line", () => {
 test("the table has a row a step, and names what failed", () => {
   const reports = new Map([["test", report(one("failed", "store > a rule holds"))]]);
   const steps = parseSteps("install\t12\t0\ntest\t40\t1\n");
-  const text = formatSummary(summarize(steps, reports)) as string;
+  const text = formatSummary(summarize(steps, reports), 45) as string;
   expect(text).toMatch(/^install +12 +0 +0 +0$/m);
   expect(text).toMatch(/^test +40 +0 +1 +0$/m);
-  expect(text).toMatch(/^total +52$/m);
+  expect(text).toMatch(/^total +45$/m);
   expect(text).toContain("failed: store > a rule holds");
 });
