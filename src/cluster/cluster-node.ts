@@ -54,6 +54,7 @@ import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts"
 import { checkEmpty, isMemberDir } from "./joining.ts";
 import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
+import type { CopySettings } from "./remote-copy.ts";
 import { watchRoom } from "./room-watch.ts";
 import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
@@ -78,6 +79,8 @@ export type ClusterNodeSettings = {
   readonly raft: HostSettings;
   /** Log that is kept for members that are away. */
   readonly keep?: KeepSettings | undefined;
+  /** How this node copies what the log no longer has. */
+  readonly copies?: CopySettings | undefined;
   readonly log: LogSettings;
   readonly store: Partial<Omit<StoreSettings, "dir" | "quarantineDir">>;
 };
@@ -177,7 +180,8 @@ async function openInto(
       joinPath(dir, "log"),
     ),
   );
-  const logs = new RaftLogs({ node, voters, keep: settings.keep }, { clock, log, logger });
+  const { keep, copies } = settings;
+  const logs = new RaftLogs({ node, voters, keep, copies }, { clock, log, logger });
   const machine = new RosterMachine({ versions, logger, onOutdated: fail });
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);

@@ -18,7 +18,7 @@ export type RaftLogsSettings = {
   readonly voters: readonly number[];
   /** Log that is kept for members that are away. */
   readonly keep?: KeepSettings | undefined;
-  readonly copies?: CopySettings;
+  readonly copies?: CopySettings | undefined;
 };
 
 export type RaftLogsParts = {

@@ -3,13 +3,13 @@
 // Keeps: a question is asked again, under its number, until its answer came or the other is silent for
 // too long; an answer to anything else is dropped; no more bytes a second than the limit.
 
-import type { Cancel, Clock } from "../base/index.ts";
+import { type Cancel, type Clock, sleep } from "../base/index.ts";
 import type { CopyPage, CopySource, SlabStoreName } from "../store/index.ts";
 import { storeErrors } from "../store/index.ts";
 import type { CopyAnswer, CopyQuestion, CopyRow } from "./core/copy-codec.ts";
 
 export type CopySettings = {
-  /** A question without an answer is asked again. */
+  /** A question without an answer is asked again; later, where the one before took long. */
   readonly answerMs: number;
   /** Without any answer the other is given up. */
   readonly patienceMs: number;
@@ -45,6 +45,8 @@ export class RemoteCopy implements CopySource {
   #isClosed = false;
   /** No question before: what was taken is paid for. */
   #notBeforeMs = 0;
+  /** What the last answer took. Each repeat brings a page more: too early, they clog a slow link. */
+  #tookMs = 0;
 
   constructor(parts: RemoteCopyParts) {
     this.#parts = parts;
@@ -104,18 +106,24 @@ export class RemoteCopy implements CopySource {
   async #ask(question: CopyQuestion): Promise<CopyAnswer> {
     const { clock, settings, nextId } = this.#parts;
     const restMs = this.#notBeforeMs - clock.elapsedMs();
-    if (restMs >= 1) await new Promise<void>((resolve) => clock.schedule(restMs, resolve));
-    const untilMs = (): number => clock.elapsedMs() + settings.patienceMs;
-    for (let silentMs = untilMs(); ; ) {
-      const answer = await this.#askOnce(nextId(), question);
-      if (answer === undefined) {
-        if (clock.elapsedMs() < silentMs) continue;
-        throw storeErrors.copyGone({ what: `an answer (node ${this.#parts.node})` });
-      }
+    if (restMs >= 1) await sleep(clock, restMs);
+    for (;;) {
+      const answer = await this.#askUntilAnswered(nextId(), question);
       if (answer.kind !== "busy") return answer;
-      silentMs = untilMs();
-      await new Promise<void>((resolve) => clock.schedule(settings.answerMs, resolve));
+      await sleep(clock, settings.answerMs);
     }
+  }
+
+  async #askUntilAnswered(id: number, question: CopyQuestion): Promise<CopyAnswer> {
+    const { clock, settings, node } = this.#parts;
+    const beganMs = clock.elapsedMs();
+    do {
+      const answer = await this.#askOnce(id, question);
+      if (answer === undefined) continue;
+      this.#tookMs = clock.elapsedMs() - beganMs;
+      return answer;
+    } while (clock.elapsedMs() - beganMs < settings.patienceMs);
+    throw storeErrors.copyGone({ what: `an answer (node ${node})` });
   }
 
   #askOnce(id: number, question: CopyQuestion): Promise<CopyAnswer | undefined> {
@@ -128,7 +136,8 @@ export class RemoteCopy implements CopySource {
         this.#open = undefined;
         resolve(answer);
       };
-      cancel = clock.schedule(settings.answerMs, () => end(undefined));
+      const waitMs = Math.min(Math.max(settings.answerMs, 2 * this.#tookMs), settings.patienceMs);
+      cancel = clock.schedule(waitMs, () => end(undefined));
       this.#open = { id, resolve: end };
       send(id, question);
     });

@@ -3,6 +3,7 @@
 import type { ListenAddress, Network } from "../../base/index.ts";
 import {
   type ClusterNodeSettings,
+  defaultCopySettings,
   defaultKeepSettings,
   type Founding,
   type NodeKind,
@@ -32,6 +33,7 @@ export function memberSettings(
     founding: foundingOf(settings),
     listen: { host, port },
     keep: { ...defaultKeepSettings, keepMs: settings.log.keepTimeMs },
+    copies: { ...defaultCopySettings, bytesPerSecondMax: settings.cluster.copyRateBytes },
     raft: { ...defaultHostSettings, logBytesMax },
     kind: kindOf(settings),
     log: logSettings(settings, space),

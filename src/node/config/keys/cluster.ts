@@ -1,7 +1,7 @@
 // Keys: a node as a member of a cluster. See `../keys.ts` for the rules.
 
-import { count, duration, flag, group, list, port, text } from "../schema.ts";
-import { day } from "./units.ts";
+import { count, duration, flag, group, list, port, size, text } from "../schema.ts";
+import { day, gib, kib } from "./units.ts";
 
 const anyPath = /^[^\0]{0,4096}$/;
 const name = /^([a-z0-9][a-z0-9.-]{0,63})?$/;
@@ -90,6 +90,13 @@ export const cluster = group(
       fallback: "",
       pattern: /^[^\0]{0,64}$/,
       expected: "a text of at most 64 characters",
+    }),
+    copyRate: size({
+      doc: "Bytes a second and shard that this node copies from others, when it is new or was away for long.",
+      reload: "restart",
+      fallback: "64MiB",
+      min: 64 * kib,
+      max: 64 * gib,
     }),
     moveRate: count({
       doc: "Clients sent to other nodes in a second, when this node stops or is evacuated.",

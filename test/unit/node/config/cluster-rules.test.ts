@@ -101,3 +101,9 @@ test.each([
   const { raft, keep } = memberSettings(createSettings({ cluster: own, ...config }), dir);
   expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
 });
+
+test("a member copies as fast as it is told", () => {
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
+  const { copies } = memberSettings(createSettings({ cluster: { ...own, copyRate: "1MiB" } }), dir);
+  expect(copies?.bytesPerSecondMax).toBe(2 ** 20);
+});

@@ -1,0 +1,51 @@
+// Pages of another replica over a link that is slow, loses questions, or is faster than allowed.
+
+import { expect, test } from "vitest";
+import { SimClock } from "../../../src/base/index.ts";
+import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-copy.ts";
+
+const mib = 2 ** 20;
+const row = [Buffer.alloc(0), Buffer.alloc(mib / 4)] as const;
+
+/** Answers leave one after the other, each taking `pageMs`. */
+function linkOf(pageMs: number, isLost: (question: number) => boolean, settings = {}) {
+  const clock = new SimClock();
+  let [lastId, questions, freeMs] = [0, 0, 0];
+  const source: RemoteCopy = new RemoteCopy({
+    clock,
+    settings: { ...defaultCopySettings, ...settings },
+    node: 2,
+    nextId: () => ++lastId,
+    send: (id) => {
+      if (isLost(++questions)) return;
+      freeMs = Math.max(freeMs, clock.elapsedMs()) + pageMs;
+      const answer = { kind: "rows", rows: [row], isEnd: false } as const;
+      clock.schedule(freeMs - clock.elapsedMs(), () => source.receive(id, answer));
+    },
+  });
+  const copy = async (pages: number) => {
+    for (let page = 0; page < pages; page++) await clock.complete(source.map(undefined));
+    return { questions, tookMs: clock.elapsedMs() };
+  };
+  return copy;
+}
+
+test("a copy gets on where a page takes longer than an answer should, and few come twice", async () => {
+  const { questions } = await linkOf(2_500, () => false)(100);
+  expect(questions).toBeLessThan(105);
+});
+
+test("a question that is lost is asked again", async () => {
+  const { questions, tookMs } = await linkOf(1, (question) => question === 5)(10);
+  expect(questions).toBe(11);
+  expect(tookMs).toBeLessThan(1_100);
+});
+
+test("a replica that stays silent is given up", async () => {
+  await expect(linkOf(1, () => true)(1)).rejects.toMatchObject({ code: "STORE_COPY_GONE" });
+});
+
+test("no more is copied in a second than is allowed", async () => {
+  const { tookMs } = await linkOf(1, () => false, { bytesPerSecondMax: mib })(41);
+  expect(tookMs).toBeGreaterThanOrEqual(10_000);
+});
