@@ -57,10 +57,11 @@ export type LandingPlace = {
 export type SendForward = (to: number, message: ForwardMessage) => void;
 
 /**
- * A new leader is known before its claim is applied, and decides nothing until then: a batch goes to it
- * again after this share of `answerMs`, and after twice as long each further time.
+ * How long an answer is waited for, in multiples of `answerMs`; doubled each time that none comes. A new
+ * leader is known before its claim is applied, and decides nothing until then: a batch is soon repeated.
+ * A repeated opening makes the one before void: a slow leader must get the time to answer one.
  */
-const firstPatienceShare = 1 / 8;
+const patience = { forNewLeader: 1 / 8, usual: 1, forOpeningMax: 4 };
 
 export class ForwardQueue {
   readonly #shard: number;
@@ -78,8 +79,7 @@ export class ForwardQueue {
   /** Requests under way; 0: none. */
   #sent = 0;
   #sentMs = 0;
-  /** The share of `answerMs` for which the batch under way is waited for. */
-  #patienceShare = 1;
+  #patience = patience.usual;
   #token = 0;
   #isOpening = false;
   #leader = 0;
@@ -119,7 +119,7 @@ export class ForwardQueue {
   setLeader(node: number, nowMs: number): void {
     if (node === this.#leader) return;
     this.#leader = node;
-    this.#patienceShare = firstPatienceShare;
+    this.#patience = this.#epoch === undefined ? patience.usual : patience.forNewLeader;
     this.#again(nowMs);
   }
 
@@ -130,10 +130,9 @@ export class ForwardQueue {
       this.#lose(waiting);
     }
     const isUnderWay = this.#isOpening || this.#sent > 0;
-    // An opening that is asked for again makes the one before void.
-    const patienceMs = this.#isOpening ? answerMs : answerMs * this.#patienceShare;
-    if (!isUnderWay || nowMs - this.#sentMs < patienceMs) return;
-    this.#patienceShare = Math.min(1, 2 * this.#patienceShare);
+    if (!isUnderWay || nowMs - this.#sentMs < answerMs * this.#patience) return;
+    const most = this.#isOpening ? patience.forOpeningMax : patience.usual;
+    this.#patience = Math.min(2 * this.#patience, most);
     this.#again(nowMs);
   }
 
@@ -165,6 +164,7 @@ export class ForwardQueue {
     if (!this.#isOpening || token !== this.#token) return;
     this.#isOpening = false;
     this.#epoch = epoch;
+    this.#patience = patience.usual;
     this.#first = 1;
     this.#pump(nowMs);
   }
@@ -178,7 +178,7 @@ export class ForwardQueue {
       const waiting = this.#waiting.shift() as Waiting;
       this.#first++;
       this.#sent--;
-      this.#patienceShare = 1;
+      this.#patience = patience.usual;
       this.#bytes -= waiting.bytes;
       this.#landing.push({ waiting, verdict });
     }
@@ -198,6 +198,7 @@ export class ForwardQueue {
     }
     this.#sent = 0;
     this.#epoch = undefined;
+    this.#patience = patience.usual;
   }
 
   #again(nowMs: number): void {

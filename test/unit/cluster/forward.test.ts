@@ -140,6 +140,17 @@ describe("writes on their way to a leader", () => {
     expect(values()).toEqual(["1: a to 2"]);
   });
 
+  test("a leader that needs three seconds for an opening gets them", () => {
+    const { queue, append, values, opened } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    for (let nowMs = 0; nowMs <= 6_000; nowMs += 50) queue.tick(nowMs);
+    // At 0, 1 and 3 s.
+    expect(values()).toEqual(["open to 2", "open to 2", "open to 2"]);
+    opened(3, 70);
+    expect(values()).toEqual(["1: a to 2"]);
+  });
+
   test("a writer that is not known any more leaves unknown what was under way, and that alone", () => {
     const { queue, answers, append, values, opened, stored } = queueOf();
     queue.setLeader(2, 0);
