@@ -80,9 +80,9 @@ export function captureLog(
       addEvidence(batch);
       addWriters(batch);
       addHolds(batch);
-      addMatches(batch);
       slabs.addRows(batch);
     },
+    addMatches,
     finish: (committed) => {
       evidence.finish(committed);
       writers.finish(committed);

@@ -5,10 +5,10 @@
 // All calls are synchronous unless they return a promise, and come in commit order.
 
 import type { ByteReader, ByteSource, ByteWriter, CodedError } from "../base/index.ts";
-import type { KvBatch, KvEntry } from "../kv/index.ts";
+import type { KvEntry } from "../kv/index.ts";
 import type { CopySource } from "./copies/copy-source.ts";
 import type { StagedState } from "./copies/staged.ts";
-import type { ShardStore } from "./shard-store.ts";
+import type { CheckpointRows, ShardStore } from "./shard-store.ts";
 
 /** What is cooked into the open entry, and who is told of it. */
 export interface Item {
@@ -60,10 +60,9 @@ export interface ShardMachine {
   stage?(source: CopySource, facts: readonly KvEntry[]): Promise<StagedState>;
 }
 
-export interface CheckpointImage {
+export interface CheckpointImage extends CheckpointRows {
   /** Makes the slabs hold, synced, everything applied before the capture. */
   prepare(): Promise<void>;
-  addRows(batch: KvBatch): void;
   /** The checkpoint stands (true) or did not come about (false: its rows are dirty again). */
   finish(committed: boolean): void;
 }

@@ -7,6 +7,7 @@
 // replayed, and nothing is made up.
 
 import { ByteReader, joinPath, toError } from "../base/index.ts";
+import type { KvBatch } from "../kv/index.ts";
 import { isDamage } from "./damage-codes.ts";
 import type { DurableKv } from "./durable-kv.ts";
 import { decodeMapValue } from "./map/value.ts";
@@ -50,9 +51,10 @@ export async function rebuildLogStore(parts: RebuildParts): Promise<void> {
   const epoch = firstCheckpoint.epoch + 1;
   // Folders that the table does not name are set aside, not removed.
   store.markMended();
-  await store.commit({ index, timeUs: untilUs, epoch, recoveries }, (batch) => {
+  const addRows = (batch: KvBatch): void => {
     for (const [key, value] of rows) batch.put(key, value);
-  });
+  };
+  await store.commit({ index, timeUs: untilUs, epoch, recoveries }, { addRows });
   logger.error("store.shard_store_rebuilt", {
     shard: store.shard,
     path: parts.dir,
@@ -77,7 +79,7 @@ export async function rebuildMapStore(parts: RebuildParts, map: DurableKv): Prom
   const index = first === undefined ? 1 : first.index - 1;
   const timeUs = first === undefined ? rowUs : Math.min(rowUs, first.firstUs - 1);
   store.markMended();
-  await store.commit({ ...firstCheckpoint, index, timeUs }, () => undefined);
+  await store.commit({ ...firstCheckpoint, index, timeUs }, { addRows: () => undefined });
   const fields = { shard: store.shard, path: parts.dir, checkpoint: index };
   logger.error("store.shard_store_rebuilt", fields);
 }

@@ -11,7 +11,7 @@
 import { ByteReader, ByteWriter, crc32, isCodedError } from "../base/index.ts";
 import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
-import type { DurableKv } from "./durable-kv.ts";
+import type { DurableKv, FillInSteps } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { WatchedBatch, writeFacts } from "./shard-facts.ts";
 
@@ -22,6 +22,13 @@ export type CheckpointRecord = {
   readonly epoch: number;
   /** Where commit times are missing, ascending. */
   readonly recoveries: readonly RecoveryPoint[];
+};
+
+/** What has changed since the checkpoint before. */
+export type CheckpointRows = {
+  addRows(batch: KvBatch): void;
+  /** Last matches of filters: there may be millions, and none is copied. */
+  readonly addMatches?: FillInSteps;
 };
 
 /** Commit times that are missing: the log was damaged. */
@@ -146,15 +153,16 @@ export class ShardStore {
   }
 
   /** Commits a checkpoint with the rows that changed since the last one; waits out failures. */
-  async commit(checkpoint: CheckpointRecord, addRows: (batch: KvBatch) => void): Promise<void> {
+  async commit(checkpoint: CheckpointRecord, rows: CheckpointRows): Promise<void> {
     let changes: Array<readonly [key: string, value: Buffer | undefined]> = [];
-    const fill = (batch: KvBatch): void => {
+    const fill: FillInSteps = (batch) => {
       changes = [];
       const watched = new WatchedBatch(batch, (key, value) => changes.push([key, value]));
-      addRows(watched);
+      rows.addRows(watched);
       watched.put(checkpointKey, encodeCheckpoint(checkpoint));
+      return rows.addMatches?.(batch) ?? [];
     };
-    await this.#kv.write(fill, { sync: true });
+    await this.#kv.writeInSteps(fill, { sync: true });
     this.#checkpoint = checkpoint;
     this.#isCopied = this.#copy === undefined;
     for (const [key, value] of changes) {

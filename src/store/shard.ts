@@ -411,7 +411,7 @@ export class Shard {
     try {
       await image.prepare();
       phase("checkpoint.prepared");
-      await store.commit(record, (batch) => image.addRows(batch));
+      await store.commit(record, image);
     } catch (error) {
       image.finish(false);
       this.#checkpointFailed(toError(error));

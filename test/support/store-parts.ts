@@ -36,7 +36,7 @@ export class KvBench {
   /** What a checkpoint does with a table of rows. */
   async save(store: ShardStore, table: Capturing, index = 1): Promise<void> {
     const addRows = table.capture();
-    await this.run(store.commit({ ...firstCheckpoint, index, timeUs: index }, addRows));
+    await this.run(store.commit({ ...firstCheckpoint, index, timeUs: index }, { addRows }));
     table.finish(true);
   }
 

@@ -10,11 +10,11 @@
 // never got a row leaves nothing behind that would wait for one.
 
 import { assert } from "../../base/index.ts";
-import type { KvBatch } from "../../kv/index.ts";
 import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
 import type { Structure } from "../core/structure.ts";
+import type { FillInSteps } from "../durable-kv.ts";
 import { rowPrefix, type ShardStore } from "../shard-store.ts";
 import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
 
@@ -24,6 +24,8 @@ const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 /** Topics whose matches are remembered; all are forgotten when one more comes. */
 const knownTopicsMax = 10_000;
 const none: readonly never[] = [];
+/** Rows of a checkpoint that are made in one turn, some 300 us of work: messages go on meanwhile. */
+export const rowsPerStepMax = 100;
 
 export type FilterEntry<Use> = {
   readonly filter: TopicFilter;
@@ -33,6 +35,11 @@ export type FilterEntry<Use> = {
   refs: number;
   /** Subscribers that read with it now; most filters are of clients that are away. */
   uses: Set<Use> | undefined;
+};
+
+type Flushed<Use> = {
+  readonly entries: ReadonlyArray<FilterEntry<Use>>;
+  readonly gone: readonly string[];
 };
 
 /** What interest needs to know of a TTV; `expiryUs` 0: it never expires. */
@@ -60,7 +67,7 @@ export class InterestTable<Use> implements InterestFace {
   readonly #rows: Array<FilterEntry<Use> | undefined> = [];
   readonly #freeRows: number[] = [];
   /** By shard ordinal: filters whose rows a checkpoint is writing or deleting. */
-  readonly #flushing: Array<readonly string[] | undefined> = [];
+  readonly #flushing: Array<Flushed<Use> | undefined> = [];
   /** By shard ordinal, for one call of `anyWaits`, which asks for millions of filters. */
   readonly #readTo: number[] = [];
   readonly #appliedUs: (ordinal: number) => number;
@@ -258,32 +265,36 @@ export class InterestTable<Use> implements InterestFace {
     }
   }
 
-  capture(ordinal: number): (batch: KvBatch) => void {
-    const rows: Array<[string, Buffer | undefined]> = [];
-    for (const row of this.#times.takeDirty(ordinal)) {
+  /** Only numbers are copied now: rows are made of them step by step, as they are put. */
+  capture(ordinal: number): FillInSteps {
+    const rows = this.#times.takeDirty(ordinal);
+    const timesAt = this.#times.copy(ordinal, rows);
+    const entries = rows.map((row) => {
       const entry = this.#rows[row];
-      assert(entry !== undefined, `row ${row} of no filter waits for a checkpoint`);
-      rows.push([entry.filter.text, encodeRow(this.#times.get(ordinal, row))]);
-    }
-    const gone = this.#gone[ordinal];
-    for (const text of gone ?? none) rows.push([text, undefined]);
-    gone?.clear();
-    this.#flushing[ordinal] = rows.map(([text]) => text);
-    return (batch) => {
-      for (const [text, value] of rows) {
-        const key = Buffer.concat([Buffer.from([rowPrefix.lastMatch]), Buffer.from(text)]);
-        if (value === undefined) batch.delete(key);
-        else batch.put(key, value);
+      assert(entry !== undefined, "a row of no filter waits for a checkpoint");
+      return entry;
+    });
+    const gone = [...(this.#gone[ordinal] ?? none)];
+    this.#gone[ordinal]?.clear();
+    this.#flushing[ordinal] = { entries, gone };
+    return function* (batch) {
+      for (const [at, { filter }] of entries.entries()) {
+        batch.put(keyOf(filter.text), encodeRow(timesAt(at)));
+        if ((at + 1) % rowsPerStepMax === 0) yield;
+      }
+      for (const [at, text] of gone.entries()) {
+        batch.delete(keyOf(text));
+        if ((at + 1) % rowsPerStepMax === 0) yield;
       }
     };
   }
 
   finish(ordinal: number, committed: boolean): void {
-    const texts = this.#flushing[ordinal];
+    const flushed = this.#flushing[ordinal];
     this.#flushing[ordinal] = undefined;
-    if (committed || texts === undefined) return;
+    if (committed || flushed === undefined) return;
     // Part of them may have been written.
-    for (const text of texts) {
+    for (const text of [...flushed.entries.map(({ filter }) => filter.text), ...flushed.gone]) {
       const entry = this.#entries.get(text);
       const isCounted = entry !== undefined && entry.refs > 0;
       if (isCounted) this.#times.mark(ordinal, entry.row, rowState.stale);
@@ -328,8 +339,12 @@ function matchedAt(timeUs: number): RowTimes {
   return { lastMatchUs: timeUs, lastLastingUs: timeUs, expiredUs: 0 };
 }
 
+function keyOf(text: string): Buffer {
+  return Buffer.from(String.fromCharCode(rowPrefix.lastMatch) + text);
+}
+
 function encodeRow({ lastMatchUs, lastLastingUs, expiredUs }: RowTimes): Buffer {
-  const bytes = Buffer.alloc(24);
+  const bytes = Buffer.allocUnsafe(24);
   bytes.writeBigUInt64BE(BigInt(lastMatchUs), 0);
   bytes.writeBigUInt64BE(BigInt(lastLastingUs), 8);
   bytes.writeBigUInt64BE(BigInt(expiredUs), 16);

@@ -62,12 +62,7 @@ export class MatchTimesTable {
 
   get(ordinal: number, row: number): RowTimes {
     const { times } = this.#blocks[row >>> blockBits] as Block;
-    const at = this.#at(ordinal, row) * columns;
-    return {
-      lastMatchUs: times[at] as number,
-      lastLastingUs: times[at + 1] as number,
-      expiredUs: times[at + 2] as number,
-    };
+    return timesAt(times, this.#at(ordinal, row) * columns);
   }
 
   set(ordinal: number, row: number, { lastMatchUs, lastLastingUs, expiredUs }: RowTimes): void {
@@ -144,9 +139,29 @@ export class MatchTimesTable {
     return rows;
   }
 
+  /** The times of these rows as they are now, by their place in the list. */
+  copy(ordinal: number, rows: readonly number[]): (place: number) => RowTimes {
+    const copied = new Float64Array(rows.length * columns);
+    let to = 0;
+    for (const row of rows) {
+      const { times } = this.#blocks[row >>> blockBits] as Block;
+      const at = this.#at(ordinal, row) * columns;
+      for (let column = 0; column < columns; column++) copied[to++] = times[at + column] as number;
+    }
+    return (place) => timesAt(copied, place * columns);
+  }
+
   #at(ordinal: number, row: number): number {
     return (row & (blockRows - 1)) * this.#room + ordinal;
   }
+}
+
+function timesAt(times: Float64Array, at: number): RowTimes {
+  return {
+    lastMatchUs: times[at] as number,
+    lastLastingUs: times[at + 1] as number,
+    expiredUs: times[at + 2] as number,
+  };
 }
 
 function waits(times: Float64Array, at: number, afterUs: number, nowUs: number): boolean {

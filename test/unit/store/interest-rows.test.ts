@@ -36,7 +36,7 @@ class Rows {
 
   /** A checkpoint that comes about. */
   takeFrom(table: InterestTable<object>): void {
-    table.capture(0)(this.batch);
+    Array.from(table.capture(0)(this.batch));
     table.finish(0, true);
   }
 }
@@ -97,6 +97,25 @@ test("a row of an earlier start goes with its filter, though that was counted be
   expect([...rows.rows.keys()]).toEqual(["kept"]);
 });
 
+test("rows that are made step by step say what was so at the capture, whatever happens between", async () => {
+  const table = createTable();
+  const rows = new Rows();
+  for (let n = 0; n < 250; n++) table.add(`a/${n}`, nowhere);
+  table.match(0, lasting("a/249"), 10);
+  for (const _ of table.capture(0)(rows.batch)) {
+    table.match(0, lasting("a/249"), 20);
+    // Its place in the table goes to another.
+    table.remove(`a/${240 + rows.rows.size / 100}`);
+    table.add(`b/${rows.rows.size}`, nowhere);
+  }
+  table.finish(0, true);
+  expect([rows.rows.size, rows.rows.get("a/249")?.readBigUInt64BE()]).toEqual([250, 10n]);
+  rows.takeFrom(table);
+  expect(rows.rows.get("a/249")?.readBigUInt64BE()).toBe(20n);
+  const has = ["a/241", "a/242", "b/100", "b/200"].map((filter) => rows.rows.has(filter));
+  expect(has).toEqual([false, false, true, true]);
+});
+
 describe("after any history, a checkpoint leaves exactly the rows of the filters that are counted", () => {
   test.each([1, 2, 3, 4, 5, 6, 7, 8])("seed %i", async (seed) => {
     const random = new SeededRandom(seed);
@@ -104,7 +123,7 @@ describe("after any history, a checkpoint leaves exactly the rows of the filters
     const filters = ["a", "b", "c", "+", "#"];
     let table = createTable();
     let refs = new Map<string, number>();
-    let write: ((batch: KvBatch) => void) | undefined;
+    let write: ((batch: KvBatch) => Iterable<unknown>) | undefined;
     const step: Record<string, () => Promise<void> | void> = {
       add: () => {
         const filter = random.pick(filters);
@@ -126,7 +145,7 @@ describe("after any history, a checkpoint leaves exactly the rows of the filters
         if (write === undefined) return;
         const committed = random.chance(0.5);
         // One that is told to have failed may have been written all the same.
-        if (committed || random.chance(0.5)) write(rows.batch);
+        if (committed || random.chance(0.5)) Array.from(write(rows.batch));
         write = undefined;
         table.finish(0, committed);
       },

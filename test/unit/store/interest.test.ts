@@ -1,4 +1,5 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import type { KvBatch } from "../../../src/kv/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -133,4 +134,29 @@ test("many filters of one reader are judged as each is on each shard, expired on
   expect(store.interest.anyWaits([undefined], new Map(), 0)).toBe(true);
   expect(store.interest.anyWaits([], new Map(), 0)).toBe(false);
   expect(store.interest.rowOf("d")).toBeUndefined();
+});
+
+test("the first checkpoint of very many filters makes their rows in many turns, and has them all", async () => {
+  const m = new StoreMachine({ seed: 9, store: { shards: 1 } });
+  const filters = Array.from({ length: 2_000 }, (_, n) => `f/${n}`);
+  let store = await boot(m, filters);
+  const timeUs = await put(m, store, "f/1999");
+  const other = await m.clock.complete(m.kv.open("other"));
+  const batches = Object.getPrototypeOf(other.batch()) as KvBatch;
+  const { put: putRow } = batches;
+  let rows = 0;
+  let rowsMax = 0;
+  const counted = vi.spyOn(batches, "put").mockImplementation(function (this: KvBatch, key, value) {
+    if (rows++ === 0) m.clock.soon(() => (rows = 0));
+    rowsMax = Math.max(rowsMax, rows);
+    return putRow.call(this, key, value);
+  });
+  await m.clock.complete(store.checkpoint());
+  counted.mockRestore();
+  expect(rowsMax).toBeGreaterThan(0);
+  expect(rowsMax).toBeLessThan(250);
+  m.crash();
+  store = await boot(m, filters);
+  expect(filters.filter((filter) => lastMatch(store, filter) > 0)).toEqual(["f/1999"]);
+  expect(lastMatch(store, "f/1999")).toBe(timeUs);
 });
