@@ -22,6 +22,7 @@ const levelBytesMax = 1024;
 /** Longest topic of a retained message: with its prefix it is still a key. */
 export const retainedTopicBytesMax = 65_000;
 
+export const sessionPrefix = "session/";
 export const livePrefix = "live/";
 export const duePrefix = "due/";
 export const subscriptionPrefix = "sub/";
@@ -72,15 +73,15 @@ export type SessionKeys = {
 
 export function sessionKeys(clientId: string): SessionKeys {
   const client = keyLevel(clientId);
-  const prefix = `session/${client}/`;
-  const outPrefix = `${prefix}out/`;
+  const prefix = `${sessionPrefix}${client}/`;
+  const { cursor, outPrefix } = stateKeys(prefix);
   const jobPrefix = `${prefix}job/`;
   const subPrefix = `${subscriptionPrefix}${client}/`;
   return {
     prefix,
     claim: `${prefix}claim`,
     closed: `${prefix}closed`,
-    cursor: `${prefix}cursor`,
+    cursor,
     ids: `${prefix}ids`,
     will: `${prefix}will`,
     outPrefix,
@@ -94,6 +95,16 @@ export function sessionKeys(clientId: string): SessionKeys {
     firePrefix: `${firePrefix}${client}/`,
     fire: (epoch) => `${firePrefix}${client}/${numberLevel(epoch)}`,
   };
+}
+
+/** The `prefix` of a session's keys alone, for who looks at very many. */
+export function prefixOf(clientId: string): string {
+  return `${sessionPrefix}${keyLevel(clientId)}/`;
+}
+
+/** Those that say how far the session with this prefix has come. */
+export function stateKeys(prefix: string): Pick<SessionKeys, "cursor" | "outPrefix"> {
+  return { cursor: `${prefix}cursor`, outPrefix: `${prefix}out/` };
 }
 
 /** In the shard of whatever the client may have under way. */

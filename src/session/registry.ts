@@ -31,6 +31,7 @@ import { type NodeGroups, SharedGroups } from "./groups/groups.ts";
 import { interestOf } from "./groups/interest.ts";
 import type { Groups } from "./groups/member.ts";
 import { Inspector } from "./inspect/inspector.ts";
+import { readLeftStates } from "./inspect/left-states.ts";
 import { SessionTable } from "./inspect/table.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
 import { MemorySession } from "./memory.ts";
@@ -220,6 +221,9 @@ export class SessionRegistry implements Sessions {
   async load(): Promise<void> {
     await this.#rows.load();
     await Promise.all(this.#context.store.stateShards.map((shard) => this.#loadShard(shard)));
+    // Now, and not when an operator asks for the few of them that are in trouble.
+    if (this.#across === undefined)
+      await readLeftStates(this.#context.store, this.#table.unknown());
     await this.#groups.load();
     await this.#wills.load();
   }

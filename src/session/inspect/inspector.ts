@@ -41,6 +41,7 @@ import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
 import { deleteKey, guarded, readStoredSession, type StoredSession } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
+import { readLeftStates } from "./left-states.ts";
 import { checkedCount, pageCountMax } from "./page.ts";
 import { peekBacklog } from "./peek.ts";
 import {
@@ -49,6 +50,7 @@ import {
   hasBacklog,
   isConnectedSomewhere,
   isMatch,
+  isUnknown,
   type SessionTable,
   stateOf,
   type TableEntry,
@@ -82,6 +84,7 @@ export class Inspector implements SessionInspector {
 
   async list(query: SessionQuery, page: PageRequest): Promise<SessionPage> {
     const { found, next, total } = await this.#find(query, page);
+    if (!asksState(query)) await this.#learn(found);
     const sessions: SessionSummary[] = [];
     for (const entry of found) {
       const summary = await this.#summaryOf(entry);
@@ -229,9 +232,7 @@ export class Inspector implements SessionInspector {
   async #find(query: SessionQuery, page: PageRequest) {
     const { table, context } = this.#parts;
     const countMax = checkedCount(page);
-    if (query.backlog !== undefined || query.dropped !== undefined) {
-      await this.#learn(table.unknown());
-    }
+    if (asksState(query)) await this.#learn(table.unknown());
     const found: TableEntry[] = [];
     let total = 0;
     let next: string | undefined;
@@ -258,17 +259,15 @@ export class Inspector implements SessionInspector {
     return new Slices(rowsPerTurnMax, () => new Promise((resolve) => clock.soon(resolve)));
   }
 
-  /** Reads what an end without notice has left unknown: once for each such session. */
+  /** Reads what only the store knows: of a session at another node each time, else once. */
   async #learn(entries: readonly TableEntry[]): Promise<void> {
     const lanes = new Lanes(lanesMax);
-    for (const entry of entries) {
-      const isKnown = entry.closed !== undefined && entry.elsewhere === undefined;
-      if (entry.connected !== undefined || isKnown) continue;
+    const unknown = entries.filter(isUnknown);
+    if (unknown.length === 0) return;
+    for (const entry of await readLeftStates(this.#parts.context.store, unknown)) {
       await lanes.run(async () => {
         const stored = await this.#read(entry.clientId).catch(() => undefined);
-        if (stored !== undefined && entry.connected === undefined) {
-          entry.closed = closedStateOf(stored);
-        }
+        if (stored !== undefined && isUnknown(entry)) entry.closed = closedStateOf(stored);
       });
     }
     await lanes.idle();
@@ -434,6 +433,10 @@ export class Inspector implements SessionInspector {
     const { context } = this.#parts;
     return context.checkpointer(context.store.state(clientId)).writer.write(build);
   }
+}
+
+function asksState({ backlog, dropped }: SessionQuery): boolean {
+  return backlog !== undefined || dropped !== undefined;
 }
 
 /** Its filters that keep messages: above QoS 0 and not shared. */

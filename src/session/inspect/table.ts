@@ -97,11 +97,7 @@ export class SessionTable {
 
   /** Those of which a query needs what only the store knows. */
   unknown(): TableEntry[] {
-    for (const entry of this.#unknown) {
-      // What another node does with it shows in its records alone.
-      const isKnown = entry.closed !== undefined && entry.elsewhere === undefined;
-      if (entry.connected !== undefined || isKnown) this.#unknown.delete(entry);
-    }
+    for (const entry of this.#unknown) if (!isUnknown(entry)) this.#unknown.delete(entry);
     return [...this.#unknown];
   }
 
@@ -317,6 +313,11 @@ class SessionsByUser {
     known.count--;
     if (known.count === 0) this.#counts.delete(user);
   }
+}
+
+/** Only the store knows how it stands. What another node does with it shows in its records alone. */
+export function isUnknown({ connected, closed, elsewhere }: TableEntry): boolean {
+  return connected === undefined && (closed === undefined || elsewhere !== undefined);
 }
 
 /** Undefined where an end without notice has left it unknown. */

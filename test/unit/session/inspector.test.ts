@@ -23,6 +23,26 @@ async function list(world: World, query: SessionQuery = {}, countMax = 100, afte
 const names = (page: { sessions: readonly { clientId: string }[] }): string[] =>
   page.sessions.map(({ clientId }) => clientId);
 
+/** Of the state, from now on: calls, and the keys that they ask for or bring. */
+function countReads(world: World) {
+  const reads = { calls: 0, keys: 0 };
+  for (const shard of world.store.stateShards) {
+    const { get, list: listKeys } = shard;
+    shard.get = (key) => {
+      reads.calls++;
+      reads.keys++;
+      return get.call(shard, key);
+    };
+    shard.list = async (prefix, options) => {
+      reads.calls++;
+      const entries = await listKeys.call(shard, prefix, options);
+      reads.keys += entries.length;
+      return entries;
+    };
+  }
+  return reads;
+}
+
 const everything = { countMax: 100, dryRun: false } as const;
 
 async function payloads(client: TestClient): Promise<string[]> {
@@ -39,24 +59,64 @@ describe("finding sessions", () => {
     for (const n of ["0007", "0070", "0499"]) await world.publish("p", `t/c${n}`, "m");
     for (const restarted of [false, true]) {
       if (restarted) await world.restart();
-      let reads = 0;
-      for (const shard of world.store.stateShards) {
-        const { get, list: listKeys } = shard;
-        shard.get = (key) => {
-          reads++;
-          return get.call(shard, key);
-        };
-        shard.list = (prefix, options) => {
-          reads++;
-          return listKeys.call(shard, prefix, options);
-        };
-      }
+      const reads = countReads(world);
       const page = await list(world, { backlog: true });
       expect(names(page)).toEqual(["c0007", "c0070", "c0499"]);
       expect([page.total, page.next]).toEqual([3, undefined]);
-      expect(reads).toBeLessThan(20);
+      expect(reads.calls).toBeLessThan(20);
+      expect(reads.keys).toBeLessThan(20);
     }
     expect((await list(world, { backlog: false })).total).toBe(many - 3);
+  });
+
+  for (const how of ["restart", "crash"] as const) {
+    test(`of many that were connected at a ${how} those in trouble are found, reading only theirs`, async () => {
+      const world = await World.start();
+      for (let n = 0; n < 200; n++) {
+        const client = await world.client(`c${n}`).connect();
+        client.autoAck = n !== 7 && n !== 70;
+        await client.subscribe(`t/c${n}`);
+      }
+      for (const n of [1, 7]) await world.publish("p", `t/c${n}`, "m");
+      // More records than a page of the start has.
+      for (let n = 0; n < 150; n++) await world.publish("p", "t/c70", "m");
+      await world.advance(2000);
+      await world[how]();
+      await world.publish("p", "t/c199", "m");
+      const reads = countReads(world);
+      const { sessions } = await list(world, { backlog: true });
+      const found = sessions.map(({ clientId, inFlight }) => `${clientId} ${inFlight}`);
+      expect(found).toEqual(["c199 0", "c7 1", "c70 150"]);
+      expect(reads.calls).toBeLessThan(20);
+    });
+  }
+
+  test("behind a crash each has its own state, whatever its name is and wherever a page ends", async () => {
+    const world = await World.start({ machineSeed: 1 });
+    const odd = ["a", "a/out", "a!", "a%2f", "\uffff", "\u{1f600}", "x".repeat(2000)];
+    const ids = [...odd, ...Array.from({ length: 33 }, (_, n) => `c${n}`)];
+    const expected = new Map<string, number>();
+    for (const [n, clientId] of ids.entries()) {
+      await (await world.client(clientId).connect()).subscribe(`t/${n}`);
+      const count = (n * 7) % 30;
+      const sent = Array.from({ length: count }, () => world.publishLater("p", `t/${n}`, "m"));
+      await world.clock.complete(Promise.all(sent));
+      expected.set(clientId, count);
+    }
+    await world.advance(2000);
+    await world.crash();
+    const { sessions } = await list(world);
+    expect(new Map(sessions.map((each) => [each.clientId, each.inFlight]))).toEqual(expected);
+  });
+
+  test("a list without a filter tells the backlog of one that was connected at a crash", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t");
+    for (let n = 0; n < 150; n++) await world.publish("p", "t", "m");
+    await world.advance(2000);
+    await world.crash();
+    expect((await list(world)).sessions).toMatchObject([{ backlog: true, inFlight: 150 }]);
   });
 
   test("very many sessions are looked at in slices, between which others get their turn", async () => {
@@ -183,7 +243,7 @@ describe("finding sessions", () => {
     });
   });
 
-  test("after a crash sessions that were connected are read once to know", async () => {
+  test("after a crash a session that was connected has a backlog once something comes for it", async () => {
     const world = await World.start();
     const s = await world.client("s").connect();
     await s.subscribe("t");

@@ -1,0 +1,92 @@
+// How sessions without a deadline stand: their connection ended without notice or with a stop, or is
+// another node's. There may be as many as there were clients, so their records are read in pages that
+// go over many sessions, and not one session after the other.
+//
+// Only what a page holds whole is taken. A session with more records, or with damaged ones, stays
+// unknown: whoever needs it reads it by itself.
+
+import { isCodedError } from "../../base/index.ts";
+import type { MapEntry, MapShard, Store } from "../../store/index.ts";
+import { decodeCursor } from "../core/records.ts";
+import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
+import { type ClosedState, isUnknown, type TableEntry } from "./table.ts";
+
+/** Some thirty sessions at rest; little beside the cost of a call where only one is wanted. */
+const pageKeysMax = 128;
+
+/** Gives entries without a connection here their `closed`; resolves with those that still lack it. */
+export async function readLeftStates(
+  store: Store,
+  entries: readonly TableEntry[],
+): Promise<TableEntry[]> {
+  const byShard = new Map<MapShard, TableEntry[]>();
+  for (const entry of entries) {
+    const shard = store.state(entry.clientId);
+    const known = byShard.get(shard);
+    if (known === undefined) byShard.set(shard, [entry]);
+    else known.push(entry);
+  }
+  const left = await Promise.all([...byShard].map(([shard, some]) => readShard(shard, some)));
+  return left.flat();
+}
+
+async function readShard(shard: MapShard, entries: TableEntry[]): Promise<TableEntry[]> {
+  // Nearly the order of their keys; where it is not, a page more is read.
+  entries.sort((a, b) => (a.clientId < b.clientId ? -1 : 1));
+  const wanted = new Map(entries.map((entry) => [prefixOf(entry.clientId), entry]));
+  const left: TableEntry[] = [];
+  for (const [prefix, entry] of wanted) {
+    for (const [found, state] of await readPage(shard, prefix, wanted)) {
+      const owner = wanted.get(found) as TableEntry;
+      wanted.delete(found);
+      if (isUnknown(owner)) owner.closed = state;
+    }
+    if (wanted.delete(prefix)) left.push(entry);
+  }
+  return left;
+}
+
+/** Of the wanted sessions from that with `prefix` on, by the prefixes of their keys. */
+async function readPage(
+  shard: MapShard,
+  prefix: string,
+  wanted: ReadonlyMap<string, unknown>,
+): Promise<Map<string, ClosedState>> {
+  const states = new Map<string, ClosedState>();
+  try {
+    const page = await shard.list(sessionPrefix, { afterKey: prefix, countMax: pageKeysMax });
+    for (const [found, records] of bySession(page)) {
+      const state = wanted.has(found) ? stateIn(found, records) : undefined;
+      if (state !== undefined) states.set(found, state);
+    }
+  } catch (error) {
+    // Damage is told by whoever needs the record.
+    if (!isCodedError(error)) throw error;
+  }
+  return states;
+}
+
+/** Without the last one of a full page, which may go on in the next. */
+function* bySession(page: readonly MapEntry[]): Iterable<[prefix: string, records: MapEntry[]]> {
+  let prefix = "";
+  let records: MapEntry[] = [];
+  for (const record of page) {
+    const own = record.key.slice(0, record.key.indexOf("/", sessionPrefix.length) + 1);
+    if (own !== prefix) {
+      yield [prefix, records];
+      prefix = own;
+      records = [];
+    }
+    records.push(record);
+  }
+  if (page.length < pageKeysMax) yield [prefix, records];
+}
+
+function stateIn(prefix: string, records: readonly MapEntry[]): ClosedState | undefined {
+  const keys = stateKeys(prefix);
+  const cursor = records.find(({ key }) => key === keys.cursor);
+  if (cursor === undefined) return undefined;
+  const { positions, dropped } = decodeCursor(cursor.value);
+  const inFlight = records.filter(({ key }) => key.startsWith(keys.outPrefix)).length;
+  return { cursor: positions, inFlight, dropped };
+}
