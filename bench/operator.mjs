@@ -8,9 +8,10 @@
 //   --save NAME         keeps the lines under this name in bench/results
 //
 // Measured over HTTP: finding the sessions in trouble; walking all subscriptions page by page with a
-// filter, with the time a publisher waits for its PUBACK meanwhile beside that without the walk, in the
-// same run. How long a command of the shell takes to its first output, beside an empty program of Node;
-// and a node on an empty folder from its call to its `ready` line. One JSON line each. A list that is not complete is an error.
+// filter, with the time a publisher waits for its PUBACK during a page beside that during a rest of the
+// same length behind it: what else the node does meanwhile hits both alike. How long a command of the
+// shell takes to its first output, beside an empty program of Node; and a node on an empty folder from
+// its call to its `ready` line. One JSON line each. A list that is not complete is an error.
 
 import { spawn } from "node:child_process";
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -18,6 +19,7 @@ import net from "node:net";
 import { availableParallelism } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
+import { setTimeout as rest } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 
@@ -161,15 +163,40 @@ async function get({ url, key }, path) {
 const quantile = (sorted, share) => sorted[Math.floor((sorted.length - 1) * share)];
 const rounded = (value) => Math.round(value * 100) / 100;
 
-async function ackTimes(client, whileTrue) {
-  const times = [];
-  for (let id = 1; whileTrue(times.length); id = (id % 60_000) + 1) {
+/** One publish after the other; each time goes to the list that `listNow` gives, until it gives none. */
+async function timeAcks(client, listNow) {
+  for (let id = 1, times = listNow(); times !== undefined; id = (id % 60_000) + 1) {
     const startMs = performance.now();
     await client.ask(publishPacket("beat/1", id));
     times.push(performance.now() - startMs);
+    times = listNow();
   }
+}
+
+function summed(times) {
   times.sort((a, b) => a - b);
-  return { count: times.length, p50: quantile(times, 0.5), p99: quantile(times, 0.99) };
+  const [p50, p99, max] = [0.5, 0.99, 1].map((share) => quantile(times, share));
+  return { count: times.length, p50, p99, max };
+}
+
+/** Page and rest in turn; `acks.now` is the list for the acks of the moment. */
+async function walkWithRests(acks) {
+  const walked = { seen: 0, pages: 0, seconds: 0 };
+  let after = "";
+  do {
+    acks.now = acks.walk;
+    const startMs = performance.now();
+    const page = await get(node, `/subscriptions?topic=f%2F1%2F1%2Fx&limit=1000${after}`);
+    const tookMs = performance.now() - startMs;
+    acks.now = acks.plain;
+    await rest(tookMs);
+    walked.seen += page.items.length;
+    walked.pages++;
+    walked.seconds += tookMs / 1000;
+    after = page.next === undefined ? "" : `&after=${encodeURIComponent(page.next)}`;
+  } while (after !== "");
+  acks.now = undefined;
+  return walked;
 }
 
 /** Milliseconds from the call of a program to its first byte. */
@@ -249,9 +276,11 @@ async function measure() {
     finds.push(performance.now() - startMs);
     if (found.items.length !== troubled.length) throw new Error(`found ${found.items.length}`);
   }
+  const [firstMs] = finds;
   finds.sort((a, b) => a - b);
   emit({
     scenario: "find the 3 in trouble",
+    ms_first: rounded(firstMs),
     ms_p50: rounded(quantile(finds, 0.5)),
     ms_max: rounded(finds.at(-1)),
   });
@@ -260,28 +289,15 @@ async function measure() {
   await reader.ask(connectPacket("beats", false));
   await reader.ask(subscribePacket(["beat/#"]));
   reader.end();
-  await ackTimes(publisher, (count) => count < 1000);
-  const before = await ackTimes(publisher, (count) => count < 2000);
-  let isWalking = true;
-  const walk = (async () => {
-    const startMs = performance.now();
-    let seen = 0;
-    let pages = 0;
-    let after = "";
-    do {
-      const page = await get(node, `/subscriptions?topic=f%2F1%2F1%2Fx&limit=1000${after}`);
-      seen += page.items.length;
-      pages++;
-      after = page.next === undefined ? "" : `&after=${encodeURIComponent(page.next)}`;
-    } while (after !== "");
-    isWalking = false;
-    return { seen, pages, seconds: (performance.now() - startMs) / 1000 };
-  })();
-  const during = await ackTimes(publisher, () => isWalking);
-  const { seen, pages, seconds } = await walk;
+  const warmUp = [];
+  await timeAcks(publisher, () => (warmUp.length < 3000 ? warmUp : undefined));
+  const acks = { walk: [], plain: [], now: undefined };
+  const [{ seen, pages, seconds }] = await Promise.all([
+    walkWithRests(acks),
+    timeAcks(publisher, () => acks.now),
+  ]);
   if (seen !== 1) throw new Error(`the walk found ${seen} subscriptions, not 1`);
-  const after = await ackTimes(publisher, (count) => count < 2000);
-  const plain = { p50: (before.p50 + after.p50) / 2, p99: (before.p99 + after.p99) / 2 };
+  const [during, plain] = [summed(acks.walk), summed(acks.plain)];
   const { total } = await get(node, "/subscriptions?limit=1");
   emit({
     scenario: "walk all subscriptions with a filter",
@@ -289,11 +305,14 @@ async function measure() {
     pages,
     seconds: rounded(seconds),
     acksMeanwhile: during.count,
+    acksAtRest: plain.count,
     ackMs: {
       plainP50: rounded(plain.p50),
       walkP50: rounded(during.p50),
       plainP99: rounded(plain.p99),
       walkP99: rounded(during.p99),
+      plainMax: rounded(plain.max),
+      walkMax: rounded(during.max),
     },
     ratioP50: rounded(during.p50 / plain.p50),
     ratioP99: rounded(during.p99 / plain.p99),
