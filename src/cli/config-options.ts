@@ -2,7 +2,7 @@
 // win over `--set`.
 
 import { type Config, readConfig } from "../node/config/config.ts";
-import { openConfigFile, readSecretFile } from "../node/config/files.ts";
+import { type ConfigFiles, readAgain, readAtStart } from "../node/config/files.ts";
 import type { Assignment } from "../node/config/raw.ts";
 import type { CommandInput } from "./command.ts";
 
@@ -13,16 +13,29 @@ const shorthands = [
 ] as const;
 
 /** @throws CLI_USAGE, CONFIG_INVALID, CONFIG_FILE_UNREADABLE. */
-export function configOf({ options, io }: CommandInput, file = options.text("config")): Config {
+export function configOf(input: CommandInput, file = input.options.text("config")): Config {
+  return configBy(readAtStart, input, file);
+}
+
+/** For a reload. @throws the same. */
+export function configAgain(input: CommandInput): Config {
+  return configBy(readAgain, input, input.options.text("config"));
+}
+
+function configBy(
+  files: ConfigFiles,
+  { options, io }: CommandInput,
+  file: string | undefined,
+): Config {
   const flags: Assignment[] = adminFlags(options.text("adminPort"));
   for (const [name, label, path] of shorthands) {
     const text = options.text(name);
     if (text !== undefined) flags.push({ path, text, place: { kind: "flag", label } });
   }
   return readConfig({
-    ...(file === undefined ? {} : { file: openConfigFile(file) }),
+    ...(file === undefined ? {} : { file: files.config(file) }),
     environment: io.environment,
-    readSecret: readSecretFile,
+    readSecret: files.secret,
     set: options.texts("set"),
     flags,
   });

@@ -22,7 +22,7 @@ import {
 } from "../../node/index.ts";
 import type { Command, CommandInput, Io } from "../command.ts";
 import { configOptions } from "../config-flags.ts";
-import { configOf } from "../config-options.ts";
+import { configAgain, configOf } from "../config-options.ts";
 import { exitCodes } from "../exit-codes.ts";
 import { reportError } from "../report.ts";
 import { killPhase, type Phase, watchTestSignals } from "../test-hooks.ts";
@@ -39,7 +39,7 @@ export const start: Command = {
     const config = configOf(input);
     const phase = killPhase(input.io);
     const logger = loggerFor(config.settings, input.io);
-    const read = (): Config => configOf(input);
+    const read = (): Config => configAgain(input);
     const apply = ({ logger: { level } }: Settings): void => logger.setLevel(level);
     const nowMs = (): number => Math.floor(input.io.clock.wallUs() / 1000);
     const configuration = new RunningConfiguration(config, { read, apply, logger, nowMs });

@@ -1,28 +1,53 @@
 // The two kinds of file that the configuration reads: the file of `--config` and those that hold a
-// secret. Synchronous: nothing else happens yet, and a fault ends the start.
+// secret. Synchronous: they are small. A start takes a pipe as well; a node that serves would wait for
+// its writer with all clients, or find it drained.
 
-import { readFileSync } from "node:fs";
+import { readFileSync, type Stats, statSync } from "node:fs";
+import { devNull } from "node:os";
 import { toError } from "../../base/index.ts";
 import { configErrors } from "../errors.ts";
 import type { ConfigSources } from "./config.ts";
 import type { ReadSecret } from "./environment.ts";
 
-/** @throws CONFIG_FILE_UNREADABLE. */
-export function openConfigFile(path: string): NonNullable<ConfigSources["file"]> {
-  try {
-    return { name: path, bytes: readFileSync(path) };
-  } catch (error) {
-    throw configErrors.unreadable({ path, reason: plainReason(error) }, error);
-  }
+export type ConfigFiles = {
+  /** @throws CONFIG_FILE_UNREADABLE. */
+  readonly config: (path: string) => NonNullable<ConfigSources["file"]>;
+  readonly secret: ReadSecret;
+};
+
+export const readAtStart = filesBy((path) => readFileSync(path));
+
+export const readAgain = filesBy((path) => {
+  checkRereadable(path, statSync(path));
+  return readFileSync(path);
+});
+
+export const { config: openConfigFile, secret: readSecretFile } = readAtStart;
+
+/** @throws an Error that says why not. */
+export function checkRereadable(path: string, stats: Stats): void {
+  if (stats.isFile() || stats.isDirectory() || path === devNull) return;
+  throw new Error("it is a pipe or a device, which cannot be read again");
 }
 
-export const readSecretFile: ReadSecret = (path) => {
-  try {
-    return { text: readFileSync(path, "utf8") };
-  } catch (error) {
-    return { reason: plainReason(error) };
-  }
-};
+function filesBy(read: (path: string) => Buffer): ConfigFiles {
+  return {
+    config: (path) => {
+      try {
+        return { name: path, bytes: read(path) };
+      } catch (error) {
+        throw configErrors.unreadable({ path, reason: plainReason(error) }, error);
+      }
+    },
+    secret: (path) => {
+      try {
+        return { text: read(path).toString("utf8") };
+      } catch (error) {
+        return { reason: plainReason(error) };
+      }
+    },
+  };
+}
 
 const reasons: Readonly<Record<string, string>> = {
   ENOENT: "no such file",

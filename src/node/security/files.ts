@@ -5,6 +5,7 @@ import { promises as fs } from "node:fs";
 import { setImmediate } from "node:timers/promises";
 import { type Logger, toError } from "../../base/index.ts";
 import type { Slices } from "../../broker/index.ts";
+import { checkRereadable } from "../config/files.ts";
 import { nodeErrors } from "../errors.ts";
 
 const mebibyte = 1024 * 1024;
@@ -21,8 +22,10 @@ export function readSecurityFile(path: string): Promise<string> {
 
 async function readWhole(path: string, mebibytesMax: number): Promise<string> {
   try {
-    const { size } = await fs.stat(path);
-    if (size > mebibytesMax * mebibyte) throw new Error(`it is larger than ${mebibytesMax} MiB`);
+    const stats = await fs.stat(path);
+    checkRereadable(path, stats);
+    if (stats.size > mebibytesMax * mebibyte)
+      throw new Error(`it is larger than ${mebibytesMax} MiB`);
     return await fs.readFile(path, "utf8");
   } catch (error) {
     throw nodeErrors.securityFileUnreadable({ path, reason: toError(error).message }, error);

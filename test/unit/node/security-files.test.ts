@@ -1,6 +1,7 @@
 // What is said of the files that security is made of: who else can read or change them, and when a
 // certificate ends.
 
+import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import { chmod, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -9,9 +10,10 @@ import { type LogFields, type Logger, SimClock } from "../../../src/base/index.t
 import { holdsSecretKeys } from "../../../src/broker/index.ts";
 import { certificateAlarms, certificateCheck } from "../../../src/node/admin/certificates.ts";
 import { readConfig, secretFilesOf } from "../../../src/node/config/config.ts";
+import { readAgain } from "../../../src/node/config/files.ts";
 import { createSettings } from "../../../src/node/index.ts";
 import { CertificateWatch } from "../../../src/node/security/certificates.ts";
-import { warnWhenOpen } from "../../../src/node/security/files.ts";
+import { readLines, warnWhenOpen } from "../../../src/node/security/files.ts";
 import { authority, renewed, server } from "../../support/certificates.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
@@ -198,3 +200,13 @@ test("a reload demands that what lies there is what is used, however often it wa
     watch.close();
   });
 });
+
+test("a pipe where a file is read again is refused, and not waited for", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "pipe");
+    execFileSync("mkfifo", [path]);
+    await expect(readLines(path)).rejects.toThrow("it is a pipe or a device");
+    expect(() => readAgain.config(path)).toThrow("it is a pipe or a device");
+    expect(readAgain.secret(path)).toEqual({ reason: expect.stringContaining("it is a pipe") });
+    expect(readAgain.config("/dev/null").bytes).toHaveLength(0);
+  }));
