@@ -334,6 +334,7 @@ type Audited = {
 
 /** Names in a body that say what a change is about; never what it carries. */
 const telling = ["clientId", "clientIdPrefix", "topic", "filter", "name", "kind", "state"] as const;
+const tellingSwitches = ["backlog", "dropped", "all"] as const;
 const targetLengthMax = 200;
 
 function targetOf(params: Readonly<Record<string, string>>, body: unknown): string {
@@ -342,7 +343,13 @@ function targetOf(params: Readonly<Record<string, string>>, body: unknown): stri
     const value = said[key];
     return typeof value === "string" ? [`${key}=${value}`] : [];
   });
-  return withoutKeys([...Object.values(params), ...names].join(" ")).slice(0, targetLengthMax);
+  const switches = tellingSwitches.flatMap((key) =>
+    typeof said[key] === "boolean" ? [`${key}=${said[key]}`] : [],
+  );
+  // First: no long name pushes it out.
+  const dry = said.dryRun === true ? ["(dry run)"] : [];
+  const parts = [...dry, ...Object.values(params), ...names, ...switches];
+  return withoutKeys(parts.join(" ")).slice(0, targetLengthMax);
 }
 
 /** Undefined without a body. @throws ADMIN_BODY_TOO_LARGE, ADMIN_BODY_UNREADABLE. */

@@ -67,6 +67,8 @@ function faultOf(issue: v.BaseIssue<unknown>, place: string): string {
   const at = path === "" ? "" : `${clip(path)}: `;
   if (issue.expected === "never") return `${at}is not known here`;
   if (issue.received === "undefined") return `${at}is missing`;
+  // Our own words, without any of the caller's.
+  if (issue.type === "check") return `${at}${issue.message}`;
   // A pattern tells people nothing; its message does.
   if (issue.expected === null || issue.type === "regex") return `${at}${clip(issue.message)}`;
   return `${at}expected ${issue.expected}, got ${clip(issue.received)}`;

@@ -54,13 +54,13 @@ async function parseAndRun(given: readonly string[], io: Io): Promise<number> {
   const finish = (code: number): void => {
     exitCode = code;
   };
-  const [first, second] = argv;
+  const [first, ...rest] = argv;
   const spec = await commandRows.find(({ name }) => name === first)?.load();
   if (spec === undefined) {
     // Only their lines of the overview are needed.
     for (const { name, summary } of commandRows) program.addCommand(bare(name, summary, io));
   } else {
-    checkFamily(spec, second);
+    checkFamily(spec, rest);
     program.addCommand(commandOf(spec, io, finish));
   }
   program.addHelpText("after", `\n${overviewExamples(io)}`);
@@ -73,13 +73,25 @@ async function parseAndRun(given: readonly string[], io: Io): Promise<number> {
 }
 
 /** Looked for in a family where it stands by itself: `config reload`. @throws CLI_USAGE. */
-function checkFamily(spec: Command | CommandFamily, inner: string | undefined): void {
-  // Of one with a default, the next word may be an argument.
-  if (!("commands" in spec) || spec.hasDefault === true) return;
-  if (spec.commands.some(({ name }) => name === inner)) return;
+function checkFamily(spec: Command | CommandFamily, words: readonly string[]): void {
+  const [inner] = words;
+  if (!("commands" in spec) || spec.commands.some(({ name }) => name === inner)) return;
+  if (spec.hasDefault === true) {
+    checkDefault(spec, words);
+    return;
+  }
   if (!commandRows.some(({ name }) => name === inner)) return;
   const reason = `there is no \`${spec.name} ${inner}\`: did you mean \`flagstone ${inner}\`?`;
   throw cliErrors.usage({ reason });
+}
+
+/** More words than its default takes as arguments: the first was meant as a command. */
+function checkDefault({ name, commands }: CommandFamily, words: readonly string[]): void {
+  const flagAt = words.findIndex((word) => word.startsWith("-"));
+  const count = flagAt === -1 ? words.length : flagAt;
+  if (count <= (commands[0].arguments?.length ?? 0)) return;
+  const known = commands.map((each) => each.name).join(", ");
+  throw cliErrors.usage({ reason: `there is no \`${name} ${words[0]}\`, but: ${known}` });
 }
 
 function overviewExamples(io: Io): string {

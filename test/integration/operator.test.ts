@@ -1,6 +1,6 @@
 // The operator's surface on the launched broker: HTTP interface and the commands over it.
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { chmod, mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import net from "node:net";
 import { join } from "node:path";
@@ -201,6 +201,8 @@ describe("an operator", () => {
               () => writeFile(file, "logger: {level: debug}\nmqtt: {inflightM"),
               () => writeFile(file, Buffer.from([0xff, 0xfe, 0x00])),
               () => writeFile(file, "[".repeat(100_000)),
+              // Who opens it waits for a writer that never comes.
+              () => rm(file).then(() => void execFileSync("mkfifo", [file])),
               // Nobody can read these two, whoever the test runs as.
               () => rm(file).then(() => mkdir(file)),
               () => rm(file, { recursive: true }),
@@ -275,7 +277,8 @@ describe("an operator", () => {
       const line = ["doctor", "--data", folder, "--config", config];
       const { code, stdout } = await runFlagstone(line);
       expect(code).toBe(0);
-      for (const check of ["descriptors", "ports: all are free", "certificates: no listener"]) {
+      const checks = ["descriptors", "ports: all are free", "certificates: no listener"];
+      for (const check of [...checks, "disk: ", "clock: "]) {
         expect(stdout).toContain(check);
       }
     }));

@@ -2,7 +2,7 @@
 // no new clients; `warning` that somebody should look.
 
 import type { Check } from "../../admin/index.ts";
-import { describeSize } from "../../base/index.ts";
+import { type Clock, type Disk, describeSize } from "../../base/index.ts";
 import type { Viewed } from "./view.ts";
 
 const mib = 2 ** 20;
@@ -20,10 +20,10 @@ export async function nodeChecks(view: Viewed): Promise<Check[]> {
   return [
     ...(member === undefined ? [] : [clusterCheck(member)]),
     ...(member !== undefined && broker === undefined ? [] : [listenerCheck(listeners, broker)]),
-    await diskCheck(view),
+    await diskCheck(view.disk, view.dataDir.path),
     logCheck(log),
     storeCheck(store.refusal),
-    clockCheck(view),
+    clockCheck(view.clock),
     alarmCheck(view),
   ];
 }
@@ -54,8 +54,8 @@ function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]
   return { name: "cluster", state: "warning", message };
 }
 
-async function diskCheck(view: Viewed): Promise<Check> {
-  const { freeBytes, totalBytes, type } = await view.disk.space(view.dataDir.path);
+export async function diskCheck(disk: Disk, dir: string): Promise<Check> {
+  const { freeBytes, totalBytes, type } = await disk.space(dir);
   const isLow = freeBytes < freeBytesLow && freeBytes < totalBytes * freeShareLow;
   const free = `${describeSize(freeBytes)} free of ${describeSize(totalBytes)}`;
   if (type === "tmpfs" || type === "ramfs") {
@@ -88,7 +88,7 @@ function storeCheck(refusal: Error | undefined): Check {
 /** 2024: a clock before it was never set. */
 const wallUsMin = 1_704_067_200_000_000;
 
-function clockCheck({ clock }: Viewed): Check {
+export function clockCheck(clock: Clock): Check {
   const wallUs = clock.wallUs();
   return wallUs < wallUsMin
     ? { name: "clock", state: "warning", message: "the wall clock is years behind: set it (NTP)" }

@@ -22,6 +22,7 @@ import { isLoopback } from "../config/security-rules.ts";
 import { dataFormat } from "../data-dir.ts";
 import { version } from "../version.ts";
 import { certificateCheck } from "./certificates.ts";
+import { clockCheck, diskCheck } from "./checks.ts";
 import { portCheck } from "./doctor-ports.ts";
 
 export type Patient = {
@@ -29,7 +30,7 @@ export type Patient = {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly settings: Settings;
-  /** Checks of the running node; none of one that is not. */
+  /** Checks of the running node; of one that is not, those of its machine. */
   readonly checks: () => Promise<readonly Check[]>;
   /** Where the running node listens; undefined of one that is not: then the ports have to be free. */
   readonly listeners: readonly BoundListener[] | undefined;
@@ -39,8 +40,8 @@ type Advice = Doctor["checks"][number];
 
 /** Of a directory that this process has not opened. */
 export function examineDirectory(settings: Settings, clock: Clock): Promise<Doctor> {
-  const checks = async (): Promise<readonly Check[]> => [];
   const dir = settings.data.dir;
+  const checks = async (): Promise<Check[]> => [await diskCheck(nodeDisk, dir), clockCheck(clock)];
   return examine({ dir, disk: nodeDisk, clock, settings, checks, listeners: undefined });
 }
 

@@ -222,6 +222,12 @@ describe("requests", () => {
     ]);
   });
 
+  test("are told all of a long explanation", async () => {
+    const { ask } = await adminWorld();
+    const { json } = await ask(api("/tasks"), { method: "POST", body: { kind: "drop" } });
+    expect(json.detail).toMatch(/drop untilUs \(needed\).*forGood$/);
+  });
+
   test("that name a key twice are refused", async () => {
     const { ask } = await adminWorld();
     const { json } = await ask(api("/clients?limit=1&limit=2"));
@@ -474,6 +480,18 @@ test("the audit log says what a change was about, and not what it carried", asyn
     "topic=a/b",
   ]);
   expect(JSON.stringify(entries)).not.toContain("secret");
+});
+
+test("the audit log tells a dry run from the deed, and one session from all", async () => {
+  const { ask, audit, clock } = await adminWorld();
+  for (const body of [
+    { backlog: true, dryRun: true },
+    { all: true, dryRun: false },
+  ]) {
+    await ask(api("/sessions/purge"), { method: "POST", body });
+  }
+  const { entries } = await clock.complete(audit.list(undefined, 10));
+  expect(entries.map(({ target }) => target)).toEqual(["all=true", "(dry run) backlog=true"]);
 });
 
 test("a message is published with all it carries", async () => {

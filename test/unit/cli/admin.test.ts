@@ -196,6 +196,13 @@ describe("sessions", () => {
   });
 });
 
+test("a word that a family of commands does not have is told with those that it has", async () => {
+  const { code, error } = await run(["retained", "rm", "a/#"]);
+  expect([code, error]).toEqual([2, "there is no `retained rm`, but: list, get, delete\n"]);
+  expect((await run(["sessions", "rm"])).error).toContain("purge, end");
+  expect((await run(["retained", "rm", "--limit", "1"])).code).toBe(0);
+});
+
 describe("contexts", () => {
   test("hold address and key, are the user's alone, and never show the key", async () => {
     const added = await run(["context", "add", "here", "--url", "http://127.0.0.1:18083"]);
