@@ -484,12 +484,9 @@ test("the audit log says what a change was about, and not what it carried", asyn
 
 test("the audit log tells a dry run from the deed, and one session from all", async () => {
   const { ask, audit, clock } = await adminWorld();
-  for (const body of [
-    { backlog: true, dryRun: true },
-    { all: true, dryRun: false },
-  ]) {
-    await ask(api("/sessions/purge"), { method: "POST", body });
-  }
+  const purge = (body: object) => ask(api("/sessions/purge"), { method: "POST", body });
+  await purge({ backlog: true, dryRun: true });
+  await purge({ all: true, dryRun: false });
   const { entries } = await clock.complete(audit.list(undefined, 10));
   expect(entries.map(({ target }) => target)).toEqual(["all=true", "(dry run) backlog=true"]);
 });

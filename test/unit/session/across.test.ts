@@ -265,6 +265,21 @@ describe("what each node knows of the sessions of all", () => {
     expect(world.nodes.map(({ sessions }) => sessions.counts().durable)).toEqual([2, 2, 2]);
   });
 
+  test("what is in flight at another node is told, with a filter and without, as it changes", async () => {
+    const one = await world.node(1).client("a").connect();
+    await one.subscribe("t");
+    const { inspector } = world.node(2).sessions;
+    const inFlight = async (query = {}) => {
+      await clock.advance(2_000);
+      const page = await clock.complete(inspector.list(query, { countMax: 10 }));
+      return page.sessions.map((each) => each.inFlight);
+    };
+    await world.node(1).publish("t", "m");
+    expect(await inFlight()).toEqual([1]);
+    await world.node(1).publish("t", "m");
+    expect(await inFlight({ backlog: true })).toEqual([2]);
+  });
+
   test("one that has ended is listed nowhere", async () => {
     const one = await world.node(1).client("a").connect();
     await one.subscribe("t");
