@@ -221,9 +221,6 @@ export class SessionRegistry implements Sessions {
   async load(): Promise<void> {
     await this.#rows.load();
     await Promise.all(this.#context.store.stateShards.map((shard) => this.#loadShard(shard)));
-    // Now, and not when an operator asks for the few of them that are in trouble.
-    if (this.#across === undefined)
-      await readLeftStates(this.#context.store, this.#table.unknown());
     await this.#groups.load();
     await this.#wills.load();
   }
@@ -256,7 +253,11 @@ export class SessionRegistry implements Sessions {
   start(): void {
     this.#groups.start();
     this.#timers.start();
-    this.#across?.start();
+    if (this.#across !== undefined) return this.#across.start();
+    // Before an operator asks for the few of them that are in trouble; no client waits for it.
+    readLeftStates(this.#context.store, this.#table.unknown()).catch((error: unknown) => {
+      this.#context.logger.error("session.states_unread", { error });
+    });
   }
 
   connect(request: ConnectRequest, link: SessionLink): Promise<ConnectOutcome> {

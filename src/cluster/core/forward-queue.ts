@@ -57,9 +57,9 @@ export type LandingPlace = {
 export type SendForward = (to: number, message: ForwardMessage) => void;
 
 /**
- * How long an answer is waited for, in multiples of `answerMs`; doubled each time that none comes. A new
- * leader is known before its claim is applied, and decides nothing until then: a batch is soon repeated.
- * A repeated opening makes the one before void: a slow leader must get the time to answer one.
+ * How long an answer is waited for, in multiples of `answerMs`; doubled each time that none comes.
+ * A new leader is known before its claim is applied, and decides nothing until then: a batch is soon
+ * repeated. A repeated opening makes the one before void: a slow leader must get the time for one.
  */
 const patience = { forNewLeader: 1 / 8, usual: 1, forOpeningMax: 4 };
 

@@ -83,6 +83,7 @@ describe("finding sessions", () => {
       await world.advance(2000);
       await world[how]();
       await world.publish("p", "t/c199", "m");
+      await world.advance(1000);
       const reads = countReads(world);
       const { sessions } = await list(world, { backlog: true });
       const found = sessions.map(({ clientId, inFlight }) => `${clientId} ${inFlight}`);
