@@ -56,6 +56,27 @@ export function globalsRule(tree: FileTree): Fault[] {
   return faults;
 }
 
+const logLevels = new Set(["debug", "info", "warn", "error"]);
+/** Their names end in a word out of a closed list. */
+const composesEvents = new Set(["src/admin/traces.ts", "src/store/group-keeper.ts"]);
+
+/** What is logged is named `room.what_happened`, for operators to search by; facts go into fields. */
+export function eventsRule(tree: FileTree): Fault[] {
+  return codeIn(tree, "src").flatMap((path) => {
+    const { tokens } = scanOf(tree, path);
+    return tokens.flatMap(({ text, line }, index) => {
+      const [level, name] = [tokens[index + 2], tokens[index + 4]];
+      const isLogged = /^#?logger$/.test(text) && logLevels.has(level?.text ?? "");
+      if (!isLogged || name === undefined || name.kind === "name") return [];
+      const isFixed =
+        name.kind === "template"
+          ? composesEvents.has(path)
+          : /^[a-z]+\.[a-z_]+$/.test(name.text) && !isMark(tokens[index + 5], "+");
+      return isFixed ? [] : [{ rule: "events", path, line, message: "no fixed name of an event" }];
+    });
+  });
+}
+
 /** The name of the global that is used at this token, if any. */
 export function processUseAt(tokens: readonly Token[], index: number): string | undefined {
   const token = tokens[index] as Token;

@@ -160,6 +160,11 @@ const planted: Record<RuleName, Record<string, Record<string, string | null>>> =
     "a constant enum": { "src/kv/kv.ts": `${head}const enum Color { Red }\n` },
     "a namespace": { "src/kv/kv.ts": `${head}export namespace N { }\n` },
   },
+  events: {
+    "a sentence": { "src/kv/kv.ts": `${head}logger.warn("the disk is full");\n` },
+    "a fact in the name": { "src/kv/kv.ts": `${head}this.#logger.info("kv.opened" + path);\n` },
+    "a template": { "src/kv/kv.ts": `${head}logger.info(\`kv.\${path}\`);\n` },
+  },
   skipped: {
     "test.skip": { "test/unit/a.test.ts": 'test.skip("a", () => {});\n' },
     "describe.only": { "test/unit/a.test.ts": 'describe.only("a", () => {});\n' },

@@ -21,6 +21,7 @@ export const rules = {
   sizes: code.sizesRule,
   headers: code.headersRule,
   declarations: code.declarationsRule,
+  events: code.eventsRule,
   spreads: code.spreadsRule,
   skipped: code.skippedRule,
   markers: code.markersRule,

@@ -448,6 +448,12 @@ test("a bundle that cannot be written is told as that", async () => {
   expect(error).toContain("cannot write");
 });
 
+test("the filter of a shared group is explained as what the group reads", async () => {
+  const plain = await run(["explain", "a/#", "-o", "json"]);
+  expect(plain.code).toBe(0);
+  expect(await run(["explain", "$share/g/a/#", "-o", "json"])).toEqual(plain);
+});
+
 test("in a terminal an error names its code, in a command that explains it", async () => {
   const paper = createFakeIo({
     environment: { FLAGSTONE_KEY: world.adminKey, XDG_CONFIG_HOME: folder },
