@@ -126,6 +126,8 @@ export type RunningParts = {
   readonly operator: StoreOperator;
   /** Who has a backlog in these shards, at whichever node. Reads all stored sessions. */
   readonly owedIn: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;
+  /** Sessions count their backlog in these shards as lost. */
+  readonly giveUp: (shards: readonly ShardNumber[]) => Promise<void>;
   readonly tap: TapPort;
   readonly access: AccessControl;
   /** Of a member of a cluster; what such a node does not serve throws ADMIN_NOT_SERVED. */

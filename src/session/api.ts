@@ -388,6 +388,11 @@ export interface SessionInspector {
    * so does an exchange at QoS 2 that has begun.
    */
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged>;
+  /**
+   * What waits in these shards is passed over, and counted as lost to each session. But for those that
+   * another node serves. @throws the first failure, when all others are done.
+   */
+  giveUp(shards: readonly number[]): Promise<void>;
   /** Ends every session that matches: 0x98 to who is connected, its will is published. */
   end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged>;
   /**

@@ -145,6 +145,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.pump();
   }
 
+  /** What was not sent yet of these shards is lost to it. */
+  giveUp(shards: readonly number[]): void {
+    if (this.#state === "stopped") return;
+    const subscriber = this.#subscriber ?? this.#startLive();
+    subscriber.giveUp(shards);
+    if (subscriber !== this.#subscriber) subscriber.close();
+  }
+
   // -------------------------------------------------------------- messages come in
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {

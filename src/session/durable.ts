@@ -184,6 +184,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     });
   }
 
+  giveUp(shards: readonly number[]): void {
+    this.#dispatch.giveUp(shards);
+  }
+
   /** What is refused for a newer claim ends the connection. */
   #submit({ build, done }: StateOperation): void {
     this.#checkpointer.writer.submit({

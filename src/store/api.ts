@@ -317,6 +317,8 @@ export interface Subscriber<T = unknown> {
   /** Adds a filter or replaces the one with the same text (its start is kept by the caller). */
   setFilter(filter: SubscriberFilter<T>): void;
   removeFilter(filter: string): void;
+  /** Goes to the tail of these shards unread. Within the call its port hears `moved` and `missed`. */
+  giveUp(shards: readonly ShardNumber[]): void;
   close(): void;
 }
 

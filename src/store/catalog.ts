@@ -203,6 +203,13 @@ export async function replaceDatabase(
   return value;
 }
 
+/** @throws STORE_DATABASE_NOT_FOUND where the one with this shard has made way for another. */
+export function checkMeant({ name, shards }: DatabaseRecord, shard: number | undefined): void {
+  if (shard !== undefined && !shards.includes(shard)) {
+    throw storeErrors.databaseMissing({ database: name });
+  }
+}
+
 export async function putDatabase(meta: MapShard, record: DatabaseRecord): Promise<void> {
   await meta.transact(async (tx) => {
     tx.put(cataloguePrefix + record.name, formatRecord(record));

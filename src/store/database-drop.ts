@@ -1,14 +1,19 @@
-// Who is asked before a database is dropped: its holds, and readers that the caller knows of
-// (docs/decisions/028-dropping-a-database.md).
+// Who is asked, and who is told, before a database is dropped: its holds, its publishers at QoS 2, and
+// readers that the caller knows of (docs/decisions/028-dropping-a-database.md).
 //
-// Keeps: what somebody needed when the drop was asked for goes only by force, and is then logged and
-// counted. The look and the drop are two steps: what comes between them is not seen.
+// Keeps: what somebody needs goes only by force, and is then logged, counted and told to its readers.
+// The last look is taken when this node sends nothing there any more, and what it had sent is applied.
+// Other nodes write on until they hear of the drop.
 
 import { type Logger, toError } from "../base/index.ts";
 import { builtInDatabases } from "./catalog.ts";
-import type { Databases } from "./databases.ts";
+import { type Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
+import type { TakenId } from "./evidence.ts";
+import type { EvidenceRouter } from "./evidence-router.ts";
+import type { LogShard } from "./log-shard.ts";
 import type { DatabaseDropOptions, OwedReaders } from "./operator-api.ts";
+import { defaultDatabase } from "./routes.ts";
 
 export const dropCounterHelp = {
   databasesForced: "databases dropped by force while a hold or a backlog needed them",
@@ -18,52 +23,164 @@ export const dropCounterHelp = {
 export type DropParts = {
   readonly databases: Databases;
   readonly changes: Pick<Databases, "drop">;
-  /** Of the catalogue, where other nodes change it too. */
-  readonly barrier: () => Promise<void> | undefined;
+  readonly evidence: Pick<EvidenceRouter, "handedOn">;
+  /** Of the catalogue; only where other nodes change it too. */
+  readonly barrier: (() => Promise<void>) | undefined;
   readonly counters: Record<keyof typeof dropCounterHelp, number>;
   readonly logger: Logger;
 };
 
+type Needs = OwedReaders & {
+  readonly holds: readonly string[];
+  /** Publishes at QoS 2 that would be stored again if they were repeated. */
+  readonly unreleased: number;
+};
+
 const nobody: OwedReaders = { sessions: 0, groups: 0, names: [] };
+/** Packet ids whose evidence is moved at a time. */
+const movesMax = 512;
 
 /** @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED. */
 export async function dropDatabase(
   parts: DropParts,
   database: string,
-  { force = false, owedIn }: DatabaseDropOptions,
+  options: DatabaseDropOptions,
 ): Promise<void> {
-  const { databases, changes, counters, logger } = parts;
   if (builtInDatabases.includes(database)) throw storeErrors.databaseBuiltIn({ database });
-  await catchUp(parts, database).catch((error: unknown) => {
-    if (!force) throw error;
-    // One whose shards have no leader must have a way out.
-    logger.warn("store.database_drop_unsure", { database, reason: toError(error).message });
-  });
-  const logs = databases.find(database)?.logs ?? [];
-  const shards = logs.map(({ number }) => number);
-  const owed = owedIn === undefined || shards.length === 0 ? nobody : await owedIn(shards);
-  const holds = [...new Set(logs.flatMap((log) => log.holds.list.map(({ name }) => name)))];
-  const by = describeNeeds(holds, owed);
-  if (by !== "" && !force) throw storeErrors.databaseNeeded({ database, by });
-  await changes.drop(database);
-  if (by === "") return;
-  counters.databasesForced++;
-  counters.backlogsForced += owed.sessions + owed.groups;
-  logger.warn("store.database_drop_forced", { database, holds, ...owed });
+  await (options.force === true ? dropByForce : dropUnneeded)(parts, database, options);
 }
 
-/** Holds and messages that another node has acked are known behind it. */
-async function catchUp({ databases, barrier }: DropParts, database: string): Promise<void> {
-  await barrier();
-  await Promise.all((databases.find(database)?.logs ?? []).map(({ shard }) => shard.barrier()));
+async function dropUnneeded(parts: DropParts, name: string, { owedIn }: DatabaseDropOptions) {
+  const refuse = (by: string): void => {
+    if (by !== "") throw storeErrors.databaseNeeded({ database: name, by });
+  };
+  await parts.barrier?.();
+  const database = parts.databases.get(name);
+  await catchUp(parts, database);
+  const storedBefore = storedIn(database);
+  refuse(describeNeeds(await needsOf(parts, database, await owedBy(database, owedIn))));
+  await parts.databases.barred(database, async () => {
+    await catchUp(parts, database);
+    refuse(describeNeeds(await needsOf(parts, database, nobody)));
+    const isWritten = owedIn !== undefined && storedIn(database) > storedBefore;
+    if (isWritten) refuse("those for whom messages are still being stored in it");
+    await keepEvidence(parts, database);
+    await parts.changes.drop(name, database.record.shards[0]);
+  });
 }
+
+/** One whose shards have no leader, or cannot be read, must have a way out. */
+async function dropByForce(parts: DropParts, name: string, options: DatabaseDropOptions) {
+  const { databases, changes, counters, logger } = parts;
+  const unsure = (error: unknown): undefined => {
+    logger.warn("store.database_drop_unsure", { database: name, reason: toError(error).message });
+  };
+  const isCurrent = await parts.barrier?.().then(() => true, unsure);
+  if (parts.barrier && !isCurrent && !databases.find(name)) return changes.drop(name);
+  const database = databases.get(name);
+  await databases.barred(database, async () => {
+    await catchUp(parts, database).catch(unsure);
+    const owed = (await owedBy(database, options.owedIn).catch(unsure)) ?? nobody;
+    const needs = await needsOf(parts, database, owed).catch(unsure);
+    await keepEvidence(parts, database).catch(unsure);
+    if (database.logs.length > 0) await options.giveUp?.(database.record.shards).catch(unsure);
+    await changes.drop(name, database.record.shards[0]);
+    if (needs === undefined || describeNeeds(needs) === "") return;
+    counters.databasesForced++;
+    counters.backlogsForced += owed.sessions + owed.groups;
+    logger.warn("store.database_drop_forced", { database: name, ...needs });
+  });
+}
+
+/** What was asked of it at this node, or acked by another, is applied here behind it. */
+async function catchUp({ evidence }: DropParts, { logs }: OpenDatabase): Promise<void> {
+  await evidence.handedOn();
+  const applied = ({ shard }: LogShard) =>
+    shard.barrier() ?? new Promise<void>((done) => shard.whenApplied(shard.cookedUs, done));
+  await Promise.all(logs.map(applied));
+}
+
+function storedIn({ logs }: OpenDatabase): number {
+  return logs.reduce((sum, { counters }) => sum + counters.ttvsAppended, 0);
+}
+
+async function owedBy({ logs, record }: OpenDatabase, owedIn: DatabaseDropOptions["owedIn"]) {
+  return owedIn === undefined || logs.length === 0 ? nobody : owedIn(record.shards);
+}
+
+async function needsOf(
+  parts: DropParts,
+  { logs }: OpenDatabase,
+  owed: OwedReaders,
+): Promise<Needs> {
+  const holds = [...new Set(logs.flatMap((log) => log.holds.list.map(({ name }) => name)))];
+  let unreleased = 0;
+  // There only the node that serves a publisher may change its evidence: it cannot be kept.
+  if (parts.barrier !== undefined) {
+    for (const { evidence } of logs) unreleased += (await evidence.unreleased()).length;
+  }
+  return { holds, unreleased, ...owed };
+}
+
+/** At a node by itself: `messages` knows from now on that these have been stored. */
+async function keepEvidence({ barrier, databases }: DropParts, { logs }: OpenDatabase) {
+  if (barrier !== undefined) return;
+  const homes = databases.get(defaultDatabase).logs;
+  for (const away of logs) {
+    const ids = await away.evidence.unreleased();
+    const move = (id: TakenId) => moveEvidence(id, away, shardOf(homes, id.publisher));
+    while (ids.length > 0) await Promise.all(ids.splice(-movesMax).map(move));
+  }
+}
+
+/** Its publisher may release the id meanwhile, and use it again. */
+async function moveEvidence(id: TakenId, away: LogShard, home: LogShard): Promise<void> {
+  const visited: LogShard[] = [];
+  try {
+    for (const log of [away, home]) {
+      if (!(await log.evidence.visit(id))) return;
+      visited.push(log);
+    }
+    if (!away.evidence.isTaken(id) || !home.evidence.isTaken(id)) return;
+    if (home.evidence.isRouted(id)) await takeUnrouted(id, home);
+  } finally {
+    for (const { evidence } of visited) evidence.close(id.publisher, id);
+  }
+}
+
+function takeUnrouted(
+  { publisher, incarnation, packetId }: TakenId,
+  home: LogShard,
+): Promise<void> {
+  const evidence = { incarnation, ownerEpoch: home.evidence.ownerEpochOf(publisher), packetId };
+  return new Promise((resolve, reject) => {
+    // Both in one entry, which an empty one has room for: no crash leaves the id free.
+    home.shard.flush();
+    home.release({ publisher, ...evidence }, () => undefined);
+    home.append({ ...noMessage, publisher, evidence }, (error) =>
+      error === undefined ? resolve() : reject(error),
+    );
+  });
+}
+
+const noMessage = {
+  topic: "",
+  form: "raw",
+  qos: 2,
+  retain: false,
+  expiryUs: 0,
+  expiryOffset: 0,
+  frame: Buffer.alloc(0),
+  keep: false,
+} as const;
 
 /** Empty where nobody needs it. */
-function describeNeeds(holds: readonly string[], { sessions, groups, names }: OwedReaders): string {
+function describeNeeds({ holds, unreleased, sessions, groups, names }: Needs): string {
   const needs = holds.map((name) => `hold ${name}`);
   if (sessions + groups > 0) {
     const among = `${names.join(", ")}${sessions + groups > names.length ? " and others" : ""}`;
     needs.push(`${sessions} sessions and ${groups} shared groups with a backlog (${among})`);
   }
+  if (unreleased > 0) needs.push(`${unreleased} publishes at QoS 2 that may be repeated`);
   return needs.join(", ");
 }

@@ -11,6 +11,7 @@ import type { MapShard as MapShardFace, ShardNumber } from "./api.ts";
 import {
   alterRecord,
   builtInDatabases,
+  checkMeant,
   createDatabase,
   type DatabaseRecord,
   forgetDatabase,
@@ -69,6 +70,10 @@ export class Databases {
   /** Ordinals of log shards, given before filters are counted. */
   readonly #ordinals = new Map<ShardNumber, number>();
   readonly #removals = new Map<string, Promise<void>>();
+  /** Those that have been given their topics. */
+  readonly #active = new WeakSet<OpenDatabase>();
+  /** How many drops of it are under way. */
+  readonly #bars = new WeakMap<OpenDatabase, number>();
   /** Changes of the catalogue, one at a time. */
   #changing: Promise<unknown> = Promise.resolve();
 
@@ -194,8 +199,30 @@ export class Databases {
   }
 
   /** Topics go there from now on. */
-  activate({ record }: OpenDatabase): void {
-    this.routes.set(record.name, record.topics, record.shards[0]);
+  activate(database: OpenDatabase): void {
+    const { name, topics, shards } = database.record;
+    this.#active.add(database);
+    this.routes.set(name, this.isBarred(database) ? [] : topics, shards[0]);
+  }
+
+  /** Its topics go elsewhere while `work` runs. @throws STORE_DATABASE_NOT_FOUND. */
+  async barred(database: OpenDatabase, work: () => Promise<void>): Promise<void> {
+    checkMeant(this.get(database.record.name).record, database.record.shards[0]);
+    const count = (more: number): void => {
+      this.#bars.set(database, (this.#bars.get(database) ?? 0) + more);
+      const isThere = this.find(database.record.name) === database;
+      if (isThere && this.#active.has(database)) this.activate(database);
+    };
+    count(1);
+    try {
+      await work();
+    } finally {
+      count(-1);
+    }
+  }
+
+  isBarred(database: OpenDatabase): boolean {
+    return (this.#bars.get(database) ?? 0) > 0;
   }
 
   /** Goes on removing what a process before this one has not finished. */
@@ -222,6 +249,9 @@ export class Databases {
       let covered: Promise<void> | undefined;
       const database = await this.open(record, (entered) => {
         covered = this.#parts.onOpened(entered);
+      }).catch(async (error: unknown) => {
+        await this.#takeBack(record);
+        throw error;
       });
       await covered;
       this.activate(database);
@@ -245,10 +275,14 @@ export class Databases {
     });
   }
 
-  /** Resolves when the drop is durable; the folders go in the background. */
-  drop(name: string): Promise<void> {
+  /**
+   * Resolves when the drop is durable; the folders go in the background. `shard`: one of the database
+   * that is meant, and not of a later one of its name.
+   */
+  drop(name: string, shard?: ShardNumber): Promise<void> {
     return this.#change(async () => {
       const database = this.get(name);
+      checkMeant(database.record, shard);
       if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
       const record = { ...database.record, isDropped: true };
       await putDatabase(this.#meta, record);
@@ -307,6 +341,14 @@ export class Databases {
     const done = this.#changing.then(work, work);
     this.#changing = done.catch(() => undefined);
     return done;
+  }
+
+  /** Of one that did not open: it would hold its name, and the next start would fail at it too. */
+  async #takeBack(record: DatabaseRecord): Promise<void> {
+    for (const number of record.shards) this.#parts.interest.removeShard(number);
+    const dropped = { ...record, isDropped: true };
+    await putDatabase(this.#meta, dropped);
+    this.#removeSoon(dropped);
   }
 
   #removeSoon(record: DatabaseRecord): void {

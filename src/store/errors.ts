@@ -199,7 +199,7 @@ export const storeErrors = defineErrors({
     code: "STORE_DATABASE_NEEDED",
     kind: "conflict",
     message: "database {database} is needed by {by}",
-    help: "Release the holds and let the sessions read, or purge them; `--force` drops it all the same.",
+    help: "Release the holds and let the sessions read, or purge them; take its topics away if it is still written to. `--force` drops it all the same.",
   },
   layoutUnfit: {
     code: "STORE_LAYOUT_UNFIT",

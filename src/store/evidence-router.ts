@@ -5,9 +5,10 @@
 // other database. A repeat redoes the second one, whose own evidence knows whether it is there. A
 // release goes the other way round: `messages` is the last to forget. What was stored before its
 // topic was routed elsewhere is not routed, and a repeat of it stores nothing. A repeat of what was
-// routed goes to the database that has it, wherever its topic leads by then.
+// routed goes to the database that has it, wherever its topic leads by then; where none has it, it is
+// stored as a new one. So before a database goes, its evidence becomes that of `messages`.
 
-import { isCodedError } from "../base/index.ts";
+import { type CodedError, isCodedError } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
 import type { EvidenceItem } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
@@ -22,7 +23,9 @@ export type EvidenceRouterParts = {
 };
 
 /** An append that waits for those before it, or for its evidence. */
-type Step = { isReady: boolean; run: () => void; done: AppendDone };
+type Step = { isReady: boolean; run: () => void };
+
+type Target = Pick<LogFront, "append">;
 
 /** One opening in a shard that came later, for all `opens` that there were by then. */
 type Cover = { opens: number; isOpen: boolean };
@@ -140,28 +143,39 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   /**
-   * To `messages`. That cannot tell whether a routed message has got its second entry, so a repeat of
-   * one goes to another database still.
+   * To `messages`. That cannot tell whether a routed message has got its second entry: a repeat of one
+   * goes to the database that has it, and is new where none has.
    */
   appendHome(request: AppendRequest, done: AppendDone): void {
     const { publisher, evidence, keep } = request;
     const home = this.#parts.home(publisher);
-    const away = keep && evidence !== undefined ? this.#parts.others(publisher)[0] : undefined;
-    if (away && evidence && home.isRouted({ publisher, ...evidence }))
-      this.appendAway(request, away, done);
-    else home.append(request, done);
+    if (!keep || evidence === undefined || !home.isRouted({ publisher, ...evidence })) {
+      home.append(request, done);
+      return;
+    }
+    const item = { publisher, ...evidence };
+    const anew: Target = { append: (_, told) => appendAnew(home, { item, request }, told) };
+    const isOpenElsewhere = this.#queues.has(publisher) || this.#holderOf(request) !== undefined;
+    if (isOpenElsewhere) this.appendAway(request, anew, done);
+    else anew.append(request, done);
+  }
+
+  /** Resolves when all appends that were asked for by now have been handed to their shards. */
+  async handedOn(): Promise<void> {
+    const last = (queue: Step[]) => new Promise<void>((run) => queue.push({ isReady: true, run }));
+    await Promise.all([...this.#queues.values()].map(last));
   }
 
   /** To a shard that is not in `messages`; in the order of the calls for each publisher. */
-  appendAway(request: AppendRequest, target: LogFront, done: AppendDone): void {
+  appendAway(request: AppendRequest, target: Target, done: AppendDone): void {
     const { publisher, evidence } = request;
     const queue = this.#queues.get(publisher);
     if (evidence === undefined && queue === undefined) {
       target.append(request, done);
       return;
     }
-    const run = (): void => (this.#holderOf(request) ?? target).append(request, step.done);
-    const step: Step = { isReady: evidence === undefined, run, done };
+    const run = (): void => (this.#holderOf(request) ?? target).append(request, done);
+    const step: Step = { isReady: evidence === undefined, run };
     this.#queues.set(publisher, queue ?? []);
     this.#queues.get(publisher)?.push(step);
     if (evidence !== undefined) this.#claimAtHome(request, evidence, step, done);
@@ -185,22 +199,9 @@ export class EvidenceRouter implements EvidenceFace {
     const claim = { ...request, keep: false, evidence: { ...evidence, routed: !isStoredHere } };
     home.append(claim, (error, outcome) => {
       if (error !== undefined || isStoredHere) step.run = () => done(error, outcome);
-      else if (outcome?.kind === "stored") step.done = this.#releasingIfDropped(item, done);
       step.isReady = true;
       this.#drain(publisher);
     });
-  }
-
-  /**
-   * Of a new message whose database goes between its two entries: nobody has seen it, so its next try
-   * is no repeat. Where other nodes read too, one of them may have.
-   */
-  #releasingIfDropped(item: EvidenceItem, done: AppendDone): AppendDone {
-    if (this.#parts.barrier !== undefined) return done;
-    return (error, outcome) => {
-      if (error?.code !== "STORE_DATABASE_DROPPED") return done(error, outcome);
-      this.#parts.home(item.publisher).release(item, () => done(error, outcome));
-    };
   }
 
   #drain(publisher: string): void {
@@ -220,6 +221,24 @@ export class EvidenceRouter implements EvidenceFace {
     if (claimed === undefined) claims.set(claim.incarnation, { claim, opens: 1 });
     else Object.assign(claimed, { claim, opens: claimed.opens + 1 });
   }
+}
+
+/** Evidence without a message makes way for evidence with one. */
+function appendAnew(
+  home: LogFront,
+  { item, request }: { item: EvidenceItem; request: AppendRequest },
+  done: AppendDone,
+): void {
+  let failure: CodedError | undefined;
+  if (home.isRouted(item)) {
+    home.release(item, (error) => {
+      failure = error;
+    });
+  }
+  // What stayed would call it a repeat.
+  home.append(request, (error, outcome) =>
+    failure === undefined ? done(error, outcome) : done(failure, undefined),
+  );
 }
 
 async function openCover(

@@ -24,6 +24,8 @@ export type EvidenceItem = {
   readonly routed?: boolean;
 };
 
+export type TakenId = Pick<EvidenceItem, "publisher" | "incarnation" | "packetId">;
+
 /** Told when the taking or release of an id is durable, or why it never will be. */
 type Waiter = (error: CodedError | undefined) => void;
 
@@ -83,6 +85,10 @@ export class EvidenceTable {
     // Somebody else may have opened it meanwhile, and decided since.
     if (this.#reopen(publisher, claim)) return;
     if (claim.ownerEpoch < claimUs) throw storeErrors.ownerFenced({ publisher });
+    this.#enter(publisher, claim, ids, claimUs);
+  }
+
+  #enter(publisher: string, claim: PublisherClaim, ids: Map<number, boolean>, claimUs: number) {
     const claimed = claimUs > 0;
     const owner: Owner = { ids: new Map(), claimed, opens: 1, proposed: 0, ...claim };
     for (const [id, isRouted] of ids) {
@@ -91,7 +97,46 @@ export class EvidenceTable {
     this.#owners.set(publisher, owner);
   }
 
-  close(publisher: string, claim: PublisherClaim): void {
+  /**
+   * Opens it beside its owner, whoever that is or becomes: nobody is fenced. False where another
+   * incarnation is open; else to be closed.
+   */
+  async visit({ publisher, incarnation }: RowOwner): Promise<boolean> {
+    const { ids, claimUs } = await this.#load(publisher, incarnation);
+    const known = this.#owners.get(publisher);
+    if (known === undefined)
+      this.#enter(publisher, { incarnation, ownerEpoch: claimUs }, ids, claimUs);
+    else if (known.incarnation === incarnation) known.opens++;
+    else return false;
+    return true;
+  }
+
+  /** REQUIRES: the publisher is open. */
+  ownerEpochOf(publisher: string): number {
+    return assertPresent(this.#owners.get(publisher), "the publisher is open").ownerEpoch;
+  }
+
+  /** All ids that are taken and not released, as far as that is applied. */
+  async unreleased(): Promise<TakenId[]> {
+    const names = new Set<string>();
+    for (let count = -1; count !== this.#committedCount; ) {
+      count = this.#committedCount;
+      names.clear();
+      const prefix = Buffer.from([rowPrefix.evidence]);
+      await this.#store.scan(prefix, (key) => names.add(key.toString("latin1")));
+    }
+    for (const rows of [this.#flushing, this.#dirty]) {
+      for (const [owner, ids] of rows ?? []) {
+        for (const [packetId, mark] of ids) {
+          if (mark === "released") names.delete(rowName(owner, packetId));
+          else names.add(rowName(owner, packetId));
+        }
+      }
+    }
+    return [...names].map(parseRowName).filter(({ packetId }) => packetId !== claimId);
+  }
+
+  close(publisher: string, claim: Pick<PublisherClaim, "incarnation">): void {
     const owner = this.#owners.get(publisher);
     if (owner === undefined || owner.incarnation !== claim.incarnation) return;
     owner.opens--;
@@ -172,12 +217,12 @@ export class EvidenceTable {
   }
 
   /** Whether this id is taken, and its body belongs to another database. */
-  isRouted({ publisher, packetId }: EvidenceItem): boolean {
+  isRouted({ publisher, packetId }: TakenId): boolean {
     return this.#owners.get(publisher)?.ids.get(packetId)?.routed === true;
   }
 
   /** Whether this id is known to be taken. REQUIRES: the publisher is open. */
-  isTaken({ publisher, incarnation, packetId }: EvidenceItem): boolean {
+  isTaken({ publisher, incarnation, packetId }: TakenId): boolean {
     const owner = this.#owners.get(publisher);
     return owner?.incarnation === incarnation && owner.ids.has(packetId);
   }
@@ -401,4 +446,15 @@ function itemName(item: EvidenceItem): string {
 
 function rowName(owner: string, packetId: number): string {
   return owner + String.fromCharCode(packetId >>> 8, packetId & 0xff);
+}
+
+function parseRowName(name: string): TakenId {
+  const key = Buffer.from(name, "latin1");
+  const idAt = key.length - 2;
+  const incarnationAt = idAt - 8;
+  return {
+    publisher: key.toString("utf8", 1, incarnationAt - 1),
+    incarnation: Number(key.readBigUInt64BE(incarnationAt)),
+    packetId: key.readUInt16BE(idAt),
+  };
 }

@@ -41,7 +41,7 @@ import type { StagedState } from "./copies/staged.ts";
 import type { Lts } from "./core/lts.ts";
 import { writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
-import { countMissed, type MissingWant } from "./core/missing.ts";
+import { countMissed, type MissingStretch, type MissingWant } from "./core/missing.ts";
 import { toPublicTtv } from "./deliverable.ts";
 import { storeErrors } from "./errors.ts";
 import { asCodedError, type EvidenceItem, type EvidenceTable, writeEvidence } from "./evidence.ts";
@@ -57,7 +57,7 @@ import {
 } from "./log-items.ts";
 import { applyToState, captureLog, type LogState } from "./log-state.ts";
 import type { CheckpointImage, Item, ShardMachine } from "./machine.ts";
-import { MissedSpans } from "./missed-spans.ts";
+import { allAfter, MissedSpans } from "./missed-spans.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import type { ShardSource, SlabSource } from "./pools/source.ts";
 import type { Shard } from "./shard.ts";
@@ -552,9 +552,18 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   missedAfter(positionUs: number, wants: () => readonly MissingWant[]): MissedReport | undefined {
     const found = this.#missed.after(positionUs, this.generations.missing, this.shard.recoveries);
-    if (found === undefined) return undefined;
+    return found === undefined ? undefined : this.#report(found, wants());
+  }
+
+  missedToTail(positionUs: number, wants: readonly MissingWant[]): MissedReport {
+    // Streams count what is sealed.
+    this.generations.current.sealAll();
+    return this.#report(allAfter(positionUs, this.generations, this.shard), wants);
+  }
+
+  #report(found: MissingStretch, wants: readonly MissingWant[]): MissedReport {
     const span = { fromUs: found.afterUs, toUs: found.untilUs, reason: found.reason };
-    return { shard: this.number, ...span, ...countMissed(found, wants()) };
+    return { shard: this.number, ...span, ...countMissed(found, wants) };
   }
 
   async fetch(ref: TtvRef): Promise<PublicTtv | undefined> {

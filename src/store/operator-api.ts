@@ -323,6 +323,8 @@ export type DatabaseDropOptions = {
   readonly force?: boolean;
   /** The store knows no sessions: without this only holds are asked. */
   readonly owedIn?: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;
+  /** Before a forced drop: tells readers that have no subscriber now. Those that have one hear `missed`. */
+  readonly giveUp?: (shards: readonly ShardNumber[]) => Promise<void>;
 };
 
 export interface StoreOperator {

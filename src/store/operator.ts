@@ -159,6 +159,9 @@ export class Operator implements StoreOperator {
   async hold(name: string, options: HoldOptions = {}): Promise<HoldInfo> {
     this.#refuseMap(options.database);
     const database = this.#database(options.database ?? defaultDatabase);
+    if (this.#databases.isBarred(database)) {
+      throw storeErrors.databaseDropped({ database: database.record.name });
+    }
     for (const log of database.logs) log.holds.checkRoom(name);
     await Promise.all(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),

@@ -60,6 +60,8 @@ const writerBytesMin = 512;
 export class Shard {
   readonly number: number;
   readonly counters = shardCounters();
+  /** Commit time of the last item that this process has cooked. */
+  cookedUs = 0;
   readonly #parts: ShardParts;
   readonly #waiting: WaitingEntry[] = [];
   #open: OpenEntry | undefined;
@@ -218,6 +220,7 @@ export class Shard {
     const timeUs = items.length === 0 ? entry.lastUs : time.following();
     writer.u8(item.kind).varint(timeUs - entry.lastUs);
     entry.lastUs = timeUs + count - 1;
+    this.cookedUs = entry.lastUs;
     if (count > 1) time.through(entry.lastUs);
     item.encode(writer, timeUs);
     items.push(item);
@@ -445,12 +448,15 @@ export class Shard {
     try {
       this.#applyEntry(entry, waiting);
     } catch (error) {
-      const { message } = toError(error);
-      this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
-      this.fail(storeErrors.failed({ reason: message }, error));
-      return;
+      return this.#applyFailed(error);
     }
     if (waiting !== undefined && this.#waiting[0] === waiting) this.#waiting.shift();
+  }
+
+  #applyFailed(error: unknown): void {
+    const { message } = toError(error);
+    this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
+    this.fail(storeErrors.failed({ reason: message }, error));
   }
 
   #applyEntry({ index, payload }: ShardEntry, waiting: WaitingEntry | undefined): void {
@@ -500,11 +506,7 @@ export class Shard {
       return undefined;
     }
     const applying = this.#applyItems(entry)
-      .catch((error: unknown) => {
-        const { message } = toError(error);
-        this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
-        this.fail(storeErrors.failed({ reason: message }, error));
-      })
+      .catch((error: unknown) => this.#applyFailed(error))
       .finally(() => {
         this.#foreign = undefined;
       });

@@ -21,6 +21,7 @@ import {
   applyChange,
   builtInDatabases,
   cataloguePrefix,
+  checkMeant,
   createDatabase,
   type DatabaseRecord,
   fitDatabase,
@@ -136,10 +137,10 @@ export class SharedCatalogue {
     return database;
   }
 
-  async drop(name: string): Promise<void> {
+  async drop(name: string, shard?: ShardNumber): Promise<void> {
     if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
     await this.#beforeChange();
-    await replaceDatabase(this.#meta, name, () => undefined);
+    await replaceDatabase(this.#meta, name, (record) => void checkMeant(record, shard));
     await this.#following;
   }
 

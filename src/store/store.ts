@@ -222,7 +222,8 @@ export class LocalStore implements Store {
       clock,
       logger: this.#components.logger,
       counters: this.counters,
-      barrier: () => this.catalogueBarrier(),
+      evidence: this.evidence,
+      barrier: shared && (() => shared.barrier()),
     });
   }
 

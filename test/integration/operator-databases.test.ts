@@ -52,7 +52,7 @@ test("a hold stops a drop until it is released", async () => {
   await done("databases drop held --yes");
 });
 
-test("backlogs stop a drop; a forced one is logged and counted", async () => {
+test("backlogs stop a drop; a forced one is logged, counted, and told to sessions", async () => {
   const { broker, url } = at;
   await leaveSessions(broker.port, ["away/1"], ["owed/#"]);
   await create("owed");
@@ -70,6 +70,8 @@ test("backlogs stop a drop; a forced one is logged and counted", async () => {
   const metrics = await (await fetch(`${url}/metrics`)).text();
   expect(metrics).toContain("flagstone_store_databases_forced_total 1\n");
   expect(metrics).toContain("flagstone_store_backlogs_forced_total 2\n");
+  const { items } = await at.admin.listSessions({ query: { dropped: true } });
+  expect(items).toMatchObject([{ clientId: "away/1", dropped: 1 }]);
 });
 
 test("a backlog that was read stops no drop, while its client stays", async () => {

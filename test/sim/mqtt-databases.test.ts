@@ -102,6 +102,58 @@ test("a node that is late refuses a drop for the hold and the backlogs at other 
   expect(store.counters).toMatchObject({ databasesForced: 1, backlogsForced: 2 });
 });
 
+test("a forced drop is counted by all who had a backlog there, at whichever node", async () => {
+  const { clock, a, b, c } = await start("told");
+  await clock.complete(at(a).createDatabase(metrics));
+  const small = { properties: { sessionExpiryS: 3600, receiveMaximum: 1 } };
+  for (const [machine, name, filter] of [
+    [b, "away", "m/#"],
+    [b, "member", "$share/g/m/#"],
+    [b, "other", "n/#"],
+    [b, "slow", "m/#"],
+    [c, "slow here", "m/#"],
+  ] as const) {
+    const client = await SimClient.connect(machine, name, small);
+    await client.ask(subscribePacket(filter, 1), "suback");
+    if (name.startsWith("slow")) client.isMute = true;
+    else machine.parts!.broker!.clients.kick(name);
+  }
+  await clock.advance(500);
+  const writer = await SimClient.connect(a, "writer");
+  for (const text of ["1", "2", "3"]) await sendOnce(writer, text);
+  await writer.ask(publishPacket("n/1", "kept", 1), "puback");
+  const sessionsAt = (machine: MqttMachine) => machine.parts!.broker!.sessions;
+  const giveUp = (shards: readonly number[]) => sessionsAt(c).inspector.giveUp(shards);
+  await clock.complete(at(c).dropDatabase("metrics", { giveUp, force: true }));
+  await clock.advance(2_000);
+  await SimClient.connect(a, "away");
+  const other = await SimClient.connect(a, "other");
+  await clock.advance(2_000);
+  const lost = sessionsAt(a).inspector.list({ dropped: true }, { countMax: 9 });
+  const { sessions: told } = await clock.complete(lost);
+  expect(told.map(({ clientId, dropped }) => [clientId, dropped])).toEqual([
+    ["away", 3],
+    ["slow", 3],
+    ["slow here", 3],
+  ]);
+  const missed = [a, b, c].flatMap(({ events }) => events);
+  expect(missed.filter(({ event }) => event === "session.group_missed")).toHaveLength(1);
+  expect(other.payloads("n/1")).toEqual(["kept"]);
+});
+
+test("a publish at QoS 2 stops a drop until it is released", async () => {
+  const { clock, a, b, c } = await start("unreleased");
+  await clock.complete(at(a).createDatabase(metrics));
+  const reader = await SimClient.connect(b, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const writer = await SimClient.connect(a, "writer");
+  await writer.ask(publishPacket("m/1", "once", 2), "pubrec");
+  const drop = () => clock.complete(at(c).dropDatabase("metrics"));
+  await expect(drop()).rejects.toThrow("1 publishes at QoS 2");
+  await writer.ask(pubrel, "pubcomp");
+  await drop();
+});
+
 test("a session goes on where it was at a node that does not know the database yet", async () => {
   const { clock, a, c, soon } = await startLate("resume");
   const reader = await SimClient.connect(a, "reader");

@@ -322,6 +322,7 @@ export function paperNode() {
     },
     sessions,
     sharedGroups,
+    giveUp: async () => undefined,
     owedIn: async () => ({ sessions: 0, groups: 0, names: [] }),
     retained: {
       get: async (topic) => (topic === "x/1" ? paperTtv("x/1", "secret") : undefined),

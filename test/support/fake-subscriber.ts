@@ -65,6 +65,10 @@ export class FakeSubscriber<T> implements Subscriber<T> {
     this.#filters.delete(filter);
   }
 
+  giveUp(): void {
+    throw new Error("no database is dropped here");
+  }
+
   close(): void {
     this.#closed = true;
     this.#leave();

@@ -38,7 +38,8 @@ export function storageHandlers(running: Running): StorageHandlers {
       return databaseView(await operator().alterDatabase(database, change));
     },
     dropDatabase: async ({ params: { database }, query: { force = false } }) => {
-      await operator().dropDatabase(database, { force, owedIn: running().owedIn });
+      const { owedIn, giveUp } = running();
+      await operator().dropDatabase(database, { force, owedIn, giveUp });
       return { done: true };
     },
     rotateDatabase: async ({ params: { database } }) => {

@@ -44,6 +44,7 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     store,
     operator: store.operator,
     owedIn: (shards) => owedReaders(store, shards),
+    giveUp: (shards) => broker.sessions.inspector.giveUp(shards),
     tap: broker.tap,
     ...(member === undefined ? {} : { cluster: member.port }),
     publish: (message) => broker.publish(ownMessage(message)),
@@ -84,6 +85,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     store,
     operator: store.operator,
     owedIn: (shards) => owedReaders(store, shards),
+    giveUp: async () => undefined,
     cluster: member.port,
     publish: async (message) => {
       if (message.retain) unserved("retained messages");

@@ -5,7 +5,7 @@
 // call resolves.
 
 import { Slices } from "../../base/index.ts";
-import type { MapWrite, Positions } from "../../store/index.ts";
+import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
   BacklogMessage,
   BacklogPage,
@@ -39,11 +39,18 @@ import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
-import { deleteKey, guarded, readStoredSession, type StoredSession } from "../stored-session.ts";
+import {
+  deleteKey,
+  guarded,
+  guardsOf,
+  readStoredSession,
+  type StoredSession,
+} from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
 import { checkedCount, pageCountMax } from "./page.ts";
 import { peekBacklog } from "./peek.ts";
 import {
+  type ClosedState,
   countOf,
   filtersIn,
   hasBacklog,
@@ -188,6 +195,27 @@ export class Inspector implements SessionInspector {
 
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
     return this.#change(query, request, (clientId) => this.#purgeOne(clientId));
+  }
+
+  async giveUp(shards: readonly number[]): Promise<void> {
+    const { table, context } = this.#parts;
+    const slices = this.#slices();
+    const lanes = new Lanes(lanesMax);
+    let failure: unknown;
+    for (const entry of table.behind("", "")) {
+      const pause = slices.looked(1 + entry.filters.size);
+      if (pause !== undefined) await pause;
+      await this.#learn([entry]);
+      const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
+      if (!shards.some((shard) => waiting.has(shard))) continue;
+      await lanes.run(() =>
+        this.#giveUpOne(entry.clientId, shards).catch((error: unknown) => {
+          failure ??= error;
+        }),
+      );
+    }
+    await lanes.idle();
+    if (failure !== undefined) throw failure;
   }
 
   end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
@@ -371,7 +399,7 @@ export class Inspector implements SessionInspector {
     if ((await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined) return;
     const { context, table } = this.#parts;
     await this.#inTurn(clientId, async (stored) => {
-      const { keys, epoch, incarnation, dropped, closed, claim } = stored;
+      const { keys, epoch, dropped } = stored;
       if (context.store.isShared) await context.groups.release?.(clientId);
       const cursor = context.store.tail();
       // This replica may be behind what another node has dispatched.
@@ -386,17 +414,39 @@ export class Inspector implements SessionInspector {
       const gone = stored.inFlight.filter((one) => !kept.includes(one));
       const state = { cursor, inFlight: kept.length, dropped };
       const writes: MapWrite[] = [
-        { key: keys.cursor, value: encodeCursor({ positions: cursor, dropped }) },
+        ...stateWrites(stored, state),
         ...stored.jobs.map(({ filter }) => deleteKey(keys.job(filter))),
         ...gone.map(({ sendNumber }) => deleteKey(keys.out(sendNumber))),
       ];
-      if (closed !== undefined && closed.dueUs !== 0) {
-        const due = encodeDue({ clientId, user: claim.user, incarnation, ...state });
-        writes.push({ key: keys.due(closed.dueUs), value: due });
-      }
       await this.#write(clientId, () => guarded(keys, epoch, writes));
       table.closed(clientId, state);
     });
+  }
+
+  async #giveUpOne(clientId: string, shards: readonly number[]): Promise<void> {
+    const { context, table, attached } = this.#parts;
+    const { store, counters, logger } = context;
+    await this.#inTurn(clientId, async (stored) => {
+      if (store.isShared && stored.closed === undefined) return;
+      const state = { ...closedStateOf(stored), cursor: new Map(stored.cursor) };
+      const reports: MissedReport[] = [];
+      const port: SubscriberPort<Subscription> = {
+        offer: () => false,
+        moved: (shard, positionUs) => void state.cursor.set(shard, positionUs),
+        missed: (report) => void reports.push(report),
+      };
+      const reader = store.subscribe({ filters: readWith(stored), positions: stored.cursor, port });
+      reader.giveUp(shards);
+      reader.close();
+      if (reports.length === 0) return;
+      for (const { count } of reports) state.dropped += count;
+      const writes = stateWrites(stored, state);
+      await this.#write(clientId, () => ({ writes, guards: guardsOf(stored) }));
+      table.closed(clientId, state);
+      counters.missed += state.dropped - stored.dropped;
+      for (const report of reports) logger.warn("session.messages_missed", { clientId, ...report });
+    });
+    attached(clientId)?.giveUp(shards);
   }
 
   async #endOne(clientId: string): Promise<void> {
@@ -443,6 +493,18 @@ function readWith({ subscriptions }: StoredSession) {
     if (qos === 0 || sharedTopicFilter(filter) !== undefined) return [];
     return [{ filter, start, durable: true, context: subscription }];
   });
+}
+
+/** Of a session without a connection: its cursor, and what its timer knows of it. */
+function stateWrites(stored: StoredSession, state: ClosedState): MapWrite[] {
+  const { keys, claim, closed, incarnation } = stored;
+  const cursor = encodeCursor({ positions: state.cursor, dropped: state.dropped });
+  const writes: MapWrite[] = [{ key: keys.cursor, value: cursor }];
+  if (closed !== undefined && closed.dueUs !== 0) {
+    const due = encodeDue({ clientId: claim.clientId, user: claim.user, incarnation, ...state });
+    writes.push({ key: keys.due(closed.dueUs), value: due });
+  }
+  return writes;
 }
 
 /** As a session stands in the store. */

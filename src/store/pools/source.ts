@@ -55,4 +55,6 @@ export interface ShardSource {
    * count is about.
    */
   missedAfter(positionUs: number, wants: () => readonly MissingWant[]): MissedReport | undefined;
+  /** What is missed by who reads nothing from a position up to what is applied. */
+  missedToTail(positionUs: number, wants: readonly MissingWant[]): MissedReport;
 }

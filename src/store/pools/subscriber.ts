@@ -167,8 +167,25 @@ export class SubscriberState implements Subscriber, UseOwner {
     this.wake();
   }
 
+  giveUp(shards: readonly ShardNumber[]): void {
+    for (const reader of this.#readers) {
+      const { source } = reader;
+      if (this.#closed || !shards.includes(source.number) || this.#isAtTail(reader)) continue;
+      const missed = source.missedToTail(this.#wantedAfter(reader), this.#wants(reader));
+      letGo(reader);
+      reader.positionUs = Math.max(reader.positionUs, missed.toUs);
+      try {
+        this.#port.moved(source.number, reader.positionUs);
+        this.#tellMissed(missed);
+      } catch (error) {
+        this.#offerFailed(error);
+      }
+    }
+  }
+
   /** A shard that has gone, with its TTVs. */
   removeSource(source: ShardSource): void {
+    this.giveUp([source.number]);
     const at = this.#readers.findIndex((reader) => reader.source === source);
     if (at < 0) return;
     for (const reader of this.#readers.splice(at, 1)) letGo(reader);
@@ -444,14 +461,16 @@ export class SubscriberState implements Subscriber, UseOwner {
   }
 
   #missedBy(reader: Reader): MissedReport | undefined {
+    return reader.source.missedAfter(this.#wantedAfter(reader), () => this.#wants(reader));
+  }
+
+  #wants(reader: Reader): MissingWant[] {
     const { ordinal, number } = reader.source;
-    const wants = (): MissingWant[] =>
-      [...this.#uses.values()].map((use) => ({
-        words: use.entry.filter.words,
-        afterUs: Math.max(reader.positionUs, use.startUs(number)),
-        lastMatchUs: use.lastMatchUs(ordinal),
-      }));
-    return reader.source.missedAfter(this.#wantedAfter(reader), wants);
+    return [...this.#uses.values()].map((use) => ({
+      words: use.entry.filter.words,
+      afterUs: Math.max(reader.positionUs, use.startUs(number)),
+      lastMatchUs: use.lastMatchUs(ordinal),
+    }));
   }
 
   /** Nothing up to here is wanted any more; infinite where nothing is wanted at all. */

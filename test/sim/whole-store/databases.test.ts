@@ -352,8 +352,7 @@ describe("QoS 2 over databases", () => {
     },
   );
 
-  test("what a drop has refused leaves no evidence: tried again, it is stored", async () => {
-    let refusals = 0;
+  test("what is published during a drop is not refused, and is stored once", async () => {
     for (let round = 0; round < 6; round++) {
       const m = machine();
       const { store } = await m.boot();
@@ -363,15 +362,11 @@ describe("QoS 2 over databases", () => {
       await m.clock.advance(100);
       const dropped = store.operator.dropDatabase("metrics");
       await m.clock.advance(round / 6);
-      const published = publish(store, "metrics/1", 1, "once").catch(() => {
-        refusals++;
-        return publish(store, "metrics/1", 1, "once");
-      });
+      const published = publish(store, "metrics/1", 1, "once");
       await m.clock.complete(Promise.all([dropped, published]));
       await m.clock.advance(100);
       expect(reader.values, `round ${round}`).toEqual(["once"]);
     }
-    expect(refusals).toBeGreaterThan(0);
   });
 
   test("a database is made though a publisher begins a new session meanwhile", async () => {

@@ -1,0 +1,173 @@
+// What comes in the way of a drop of a database (docs/decisions/028-dropping-a-database.md).
+
+import { describe, expect, test } from "vitest";
+import type { DatabaseSpec, LocalStore, OwedReaders } from "../../../src/store/index.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+const metrics: DatabaseSpec = { name: "metrics", shards: 1, topics: ["metrics/#"] };
+const nobody: OwedReaders = { sessions: 0, groups: 0, names: [] };
+const claim = { incarnation: 7, ownerEpoch: 9 };
+
+async function start(...more: DatabaseSpec[]) {
+  const m = new StoreMachine({ seed: 5, store: { shards: 1 } });
+  const { store } = await m.boot();
+  for (const spec of [metrics, ...more])
+    await m.clock.complete(store.operator.createDatabase(spec));
+  await m.clock.complete(store.evidence.open("p", claim));
+  return { m, store, operator: store.operator };
+}
+
+const publish = (store: LocalStore, value: string, packetId = 1) =>
+  append(store, appendRequest("metrics/1", value, { qos: 2, evidence: { ...claim, packetId } }));
+const put = (store: LocalStore, topic: string) => append(store, appendRequest(topic, topic));
+const isThere = (store: LocalStore) => store.operator.databases().some((d) => d.name === "metrics");
+const codeOf = (work: Promise<unknown>) =>
+  work.then(
+    () => "done",
+    (error: { code: string }) => error.code,
+  );
+
+async function stored(m: StoreMachine, store: LocalStore): Promise<string[]> {
+  const reader = new Reader(store, ["#"], new Map());
+  await m.clock.advance(100);
+  return reader.values.sort();
+}
+
+describe("what comes between the look and the drop", () => {
+  const comers = {
+    "a message": (store: LocalStore) => put(store, "metrics/1"),
+    "a message at QoS 2": (store: LocalStore) => publish(store, "metrics/1"),
+  };
+
+  test.each(Object.entries(comers))("%s that is acked is kept", async (_, send) => {
+    const outcomes = new Set<string>();
+    for (let round = 0; round < 16; round++) {
+      const { m, store, operator } = await start();
+      const owedIn = () =>
+        new Promise<OwedReaders>((done) => m.clock.schedule(1, () => done(nobody)));
+      const dropped = codeOf(operator.dropDatabase("metrics", { owedIn }));
+      await m.clock.advance(round / 6);
+      await m.clock.complete(send(store));
+      outcomes.add(await m.clock.complete(dropped));
+      expect(await stored(m, store), `round ${round}`).toEqual(["metrics/1"]);
+      // One that stays has its topics again.
+      expect(store.shardOf("metrics/1", "p") !== store.shardOf("x", "p")).toBe(isThere(store));
+    }
+    expect([...outcomes].sort()).toEqual(["STORE_DATABASE_NEEDED", "done"]);
+  });
+
+  test("a hold is refused, or the drop is", async () => {
+    for (let round = 0; round < 12; round++) {
+      const { m, operator } = await start();
+      const owedIn = () =>
+        new Promise<OwedReaders>((done) => m.clock.schedule(1, () => done(nobody)));
+      const dropped = codeOf(operator.dropDatabase("metrics", { owedIn }));
+      await m.clock.advance(round / 6);
+      const held = codeOf(operator.hold("audit", { database: "metrics" }));
+      const both = await m.clock.complete(Promise.all([dropped, held]));
+      expect(both.filter((code) => code === "done")).toHaveLength(1);
+    }
+  });
+
+  test("a later database of that name is not dropped in its place", async () => {
+    const { m, store, operator } = await start();
+    const owedIn = async () => {
+      await operator.dropDatabase("metrics");
+      await operator.createDatabase(metrics);
+      await put(store, "metrics/1");
+      return nobody;
+    };
+    const dropped = codeOf(operator.dropDatabase("metrics", { owedIn }));
+    expect(await m.clock.complete(dropped)).toBe("STORE_DATABASE_NOT_FOUND");
+    expect(await stored(m, store)).toEqual(["metrics/1"]);
+  });
+});
+
+describe.each([[[]], [[{ name: "other", shards: 1 }]]])("QoS 2 beside %j", (others) => {
+  test.each(["connected", "away"])(
+    "a repeat behind a drop is not stored again, its publisher %s",
+    async (state) => {
+      const { m, store, operator } = await start(...others);
+      await m.clock.complete(publish(store, "in a checkpoint", 1));
+      await m.clock.complete(store.checkpoint());
+      await m.clock.complete(publish(store, "in the log", 2));
+      if (state === "away") store.evidence.close("p", claim);
+      await m.clock.complete(operator.dropDatabase("metrics"));
+      m.crash();
+      const next = (await m.boot()).store;
+      await m.clock.complete(next.evidence.open("p", claim));
+      for (const packetId of [1, 2]) {
+        expect(await m.clock.complete(publish(next, "again", packetId))).toEqual({
+          kind: "repeat",
+        });
+      }
+      expect(await stored(m, next)).toEqual([]);
+    },
+  );
+
+  test("what kill -9 has kept from the database is stored by its repeat behind a drop", async () => {
+    for (let round = 0; round < 12; round++) {
+      const { m, store } = await start(...others);
+      publish(store, "once").catch(() => undefined);
+      await m.clock.advance(round / 12);
+      m.crash();
+      const next = (await m.boot()).store;
+      const before = await stored(m, next);
+      await m.clock.complete(next.operator.dropDatabase("metrics"));
+      await m.clock.complete(next.evidence.open("p", claim));
+      await m.clock.complete(Promise.all([publish(next, "once"), publish(next, "once")]));
+      expect([...before, ...(await stored(m, next))], `round ${round}`).toEqual(["once"]);
+    }
+  });
+});
+
+test("an id that is released during a drop is free", async () => {
+  for (let round = 0; round < 12; round++) {
+    const { m, store, operator } = await start();
+    await m.clock.complete(publish(store, "first"));
+    const dropped = operator.dropDatabase("metrics");
+    await m.clock.advance(round / 8);
+    const release = () => new Promise((done) => store.evidence.release("p", claim, 1, done));
+    while ((await m.clock.complete(release())) !== undefined);
+    await m.clock.complete(dropped);
+    await m.clock.complete(publish(store, "second"));
+    expect(await stored(m, store), `round ${round}`).toEqual(["second"]);
+  }
+});
+
+test("readers are told what a drop took of their backlog, and only they", async () => {
+  const { m, store, operator } = await start();
+  const [behind, other] = ["metrics/#", "other"].map(
+    (filter) => new Reader(store, [filter], new Map(), { room: 0 }),
+  );
+  const current = new Reader(store, ["#"], new Map());
+  for (const topic of ["metrics/1", "metrics/2", "other"]) {
+    await m.clock.complete(put(store, topic));
+    await m.clock.complete(store.rotate("metrics"));
+  }
+  await m.clock.complete(put(store, "metrics/3"));
+  await m.clock.complete(operator.dropDatabase("metrics"));
+  expect(behind!.missedReports).toMatchObject([{ count: 3, estimated: false }]);
+  expect([...other!.missedReports, ...current.missedReports]).toEqual([]);
+});
+
+test("force drops a database whose readers cannot be asked", async () => {
+  const { m, store, operator } = await start();
+  const owedIn = () => Promise.reject(new Error("no leader"));
+  await m.clock.complete(operator.dropDatabase("metrics", { owedIn, force: true }));
+  expect(isThere(store)).toBe(false);
+});
+
+test("a database whose shards do not open is not made, and leaves its name free", async () => {
+  const m = new StoreMachine({ seed: 5, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const shards = store.logShards;
+  const heal = m.kv.inject({ on: "open", path: "/metrics/", fails: "ENOSPC", times: 1_000 });
+  await expect(m.clock.complete(store.operator.createDatabase(metrics))).rejects.toThrow();
+  expect(store.logShards).toEqual(shards);
+  heal();
+  await m.clock.complete(store.operator.createDatabase(metrics));
+  await m.clock.complete(put(store, "metrics/1"));
+  expect(await stored(m, store)).toEqual(["metrics/1"]);
+});
