@@ -21,6 +21,8 @@ const blockTtvs = 256;
 const mib = 1024 * 1024;
 /** Until what is measured is compiled. */
 const warmUpMs = 1_500;
+/** The same by count: the first thousand cost five times as much, and the log fills its first segment. */
+const warmUpTransactions = 10_000;
 
 const forMs = (runMs) => {
   const endMs = performance.now() + runMs;
@@ -194,9 +196,8 @@ async function scans({ dir, count }) {
 /** 64 at a time, over keys that seldom meet. */
 async function transactions({ dir, runMs }) {
   const { store, close } = await open(dir, { stateShards: 4 });
-  const goesOn = forMs(runMs);
   let [count, key] = [0, 1];
-  const worker = async () => {
+  const worker = async (goesOn) => {
     while (goesOn()) {
       key = (key * 48_271) % 2_147_483_647;
       const name = key % 100_000;
@@ -209,9 +210,12 @@ async function transactions({ dir, runMs }) {
       count++;
     }
   };
-  const spent = await measured(() => Promise.all(Array.from({ length: 64 }, worker)));
+  const run = (goesOn) => Promise.all(Array.from({ length: 64 }, () => worker(goesOn)));
+  const cold = await measured(() => run(() => count < warmUpTransactions));
+  const warm = count;
+  const spent = await measured(() => run(forMs(runMs)));
   await close();
-  return rateOf(count, spent);
+  return { ...rateOf(count - warm, spent), coldPerSecond: rateOf(warm, cold).perSecond };
 }
 
 /** Opens what is there, until it serves. */
