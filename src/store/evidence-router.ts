@@ -89,7 +89,11 @@ export class EvidenceRouter implements EvidenceFace {
         this.#parts.home(publisher).release(item, done);
         return;
       }
-      log.release(item, (error) => (error === undefined ? next() : done(error, false)));
+      log.release(item, (error) => {
+        // Evidence goes with its database.
+        if (error === undefined || error.code === "STORE_DATABASE_DROPPED") next();
+        else done(error, false);
+      });
     };
     next();
   };

@@ -37,6 +37,7 @@ export function testHistories(half: 0 | 1): void {
     const seedsWith = new Map<string, number>();
     for (const seed of seeds) {
       const { counts, features } = await runSeed(seed);
+      expect(counts.kills + counts.crashes, `crashes of seed ${seed}`).toBeGreaterThan(0);
       for (const [name, count] of Object.entries(counts)) {
         total.set(name, (total.get(name) ?? 0) + count);
       }
@@ -68,8 +69,18 @@ const mayBeNone = ["mapsGoneBack", "damageEvents", "lostAndToldLater"];
 const seedShareMin = 0.2;
 
 const faultClassNames = [
-  ...["bitFlips", "clock", "crash", "damage", "databases", "failedCalls", "fullVolume", "holds"],
+  ...[
+    "bitFlips",
+    "clockSteps",
+    "crash",
+    "damage",
+    "databases",
+    "failedCalls",
+    "fullVolume",
+    "holds",
+  ],
   ...["kill", "noSpace", "quota", "retention", "shortWrites", "slowCalls", "tornSectors"],
+  "boot1970",
 ];
 
 /** Classes of faults that a history really met. */
@@ -86,7 +97,8 @@ function faultClasses(counts: WorldCounts, features: Features): string[] {
     noSpace: counts.noSpace > 0,
     slowCalls: counts.slowCalls > 0,
     fullVolume: counts.fullTurns > 0,
-    clock: counts.clockSteps + counts.boots1970 > 0,
+    clockSteps: counts.clockSteps > 0,
+    boot1970: counts.boots1970 > 0,
     damage: damages > 0,
     bitFlips: counts.flippedBits + counts.rottenBlocks > 0,
     quota: features.quota !== "none",

@@ -58,7 +58,6 @@ export const worldCountsZero = {
   quotaFullTimes: 0,
   shortWrites: 0,
   tornSectors: 0,
-  databaseRefusals: 0,
   lostAndTold: 0,
   lostAndToldLater: 0,
   damageEvents: 0,
@@ -227,7 +226,9 @@ export class StoreWorld {
   }
 
   async #endProcess(isWriting: boolean): Promise<void> {
-    if (this.#random.chance(0.15) && !this.#hasFailed()) await this.#stop();
+    // Every history has a crash.
+    if (this.#counts.crashes === 0 && this.#counts.stops > 0) this.#cut(0);
+    else if (this.#random.chance(0.15) && !this.#hasFailed()) await this.#stop();
     else this.#cut(isWriting ? 0.1 : 0.35);
   }
 
@@ -243,7 +244,8 @@ export class StoreWorld {
     if (this.#isDead || this.store.refusal !== undefined) return false;
     for (const publisher of this.#publishers) publisher.append(this.store, "b", 3_000);
     // The write is done by then, its sync is not yet.
-    await clock.advance(this.#random.between(10, 25) / 100);
+    this.machine.disk.inject({ on: "fdatasync", path: "data/log", delayMs: 5 });
+    await clock.advance(this.#random.between(10, 100) / 100);
     return true;
   }
 
@@ -387,10 +389,6 @@ export class StoreWorld {
     if (code === "STORE_CLOSED" || code === "STORE_FAILED") return;
     // A writer sends again what its process had not heard of, without asking whether it may.
     if (code === "STORE_QUOTA_EXCEEDED" && this.features.quota !== "none") return;
-    if (code === "STORE_DATABASE_DROPPED" && this.features.databases) {
-      this.#counts.databaseRefusals++;
-      return;
-    }
     this.#faults.push(`an append was refused with ${code}`);
   }
 

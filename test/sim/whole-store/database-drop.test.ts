@@ -129,7 +129,7 @@ test("an id that is released during a drop is free", async () => {
     const dropped = operator.dropDatabase("metrics");
     await m.clock.advance(round / 8);
     const release = () => new Promise((done) => store.evidence.release("p", claim, 1, done));
-    while ((await m.clock.complete(release())) !== undefined);
+    expect(await m.clock.complete(release())).toBeUndefined();
     await m.clock.complete(dropped);
     await m.clock.complete(publish(store, "second"));
     expect(await stored(m, store), `round ${round}`).toEqual(["second"]);
