@@ -92,6 +92,9 @@ export function storeSettings(settings: Settings, paths: DataPaths): StoreSettin
         quotaBytes,
         onFull,
         fsync,
+        flushIntervalMs: group.flushIntervalMs,
+        idleFlushIntervalMs: group.idleFlushIntervalMs,
+        maxItems: group.maxItems,
         writeBufferBytesMax,
         workSlots,
       };

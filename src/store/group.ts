@@ -11,10 +11,11 @@ import { nextQuotaState } from "./core/quota.ts";
 import type { RoomRefusals } from "./core/shortage.ts";
 import { storeErrors } from "./errors.ts";
 import type { OnFull, QuotaState } from "./operator-api.ts";
+import type { FlushSettings } from "./pacing.ts";
 import { WorkSlots } from "./work-slots.ts";
 import { WriteGate } from "./write-gate.ts";
 
-export type GroupSettings = {
+export type GroupSettings = FlushSettings & {
   readonly name: string;
   /** Databases of this group; what no group names belongs to `default`. */
   readonly databases: readonly string[];
@@ -87,6 +88,7 @@ export class Group {
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly writeBufferBytesMax: number;
   readonly fsync: Fsync;
+  readonly flush: FlushSettings;
   /** On a cluster: what no majority has room for. */
   ofMajority: RoomRefusals | undefined;
   readonly #parts: GroupParts;
@@ -105,6 +107,7 @@ export class Group {
     this.name = settings.name;
     this.onFull = settings.onFull;
     this.fsync = settings.fsync ?? "always";
+    this.flush = settings;
     this.quotaBytes =
       settings.quotaBytes > 0
         ? settings.quotaBytes

@@ -28,7 +28,7 @@ import { HoldTable } from "./holds.ts";
 import { LogShard } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";
 import { visitLogged } from "./logged-ttvs.ts";
-import type { ShardMachine } from "./machine.ts";
+import { entryItemsMax, type ShardMachine } from "./machine.ts";
 import { MapCopier, type MapCopySizes } from "./map/map-copy.ts";
 import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
@@ -36,6 +36,7 @@ import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
 import type { MendParts } from "./mending.ts";
+import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
 import { Shard } from "./shard.ts";
@@ -233,7 +234,7 @@ export class ShardOpener {
       onMoved: (tailUs) => context.onMoved(log, tailUs),
     });
     closer.own(log);
-    const shard = this.#makeShard(dir, store, log, acksEarly);
+    const shard = this.#makeShard(dir, store, log, group);
     log.attach(shard);
     await shard.recover();
     await log.begin();
@@ -338,16 +339,20 @@ export class ShardOpener {
     return new LocalLog(number, { log, logger, backlogs, sender: this.#sender, epoch });
   }
 
-  #makeShard(dir: string, store: ShardStore, machine: ShardMachine, acksEarly = false): Shard {
-    const { logger, endTurn, phase, onFailure } = this.#parts;
+  /** `group`: of a log shard, whose appends go by its settings. */
+  #makeShard(dir: string, store: ShardStore, machine: ShardMachine, group?: Group): Shard {
+    const { clock, logger, endTurn, phase, onFailure } = this.#parts;
+    const flush = group?.flush ?? {};
     const number = store.shard;
     const shard: Shard = new Shard({
       log: this.#makeLog(dir, number, () => shard.epoch),
       store,
       machine,
-      acksEarly,
+      acksEarly: group?.fsync === "interval",
+      // Two at least: evidence is exchanged within one entry.
+      itemsMax: Math.max(2, Math.min(flush.maxItems ?? entryItemsMax, entryItemsMax)),
       logger,
-      endTurn,
+      endTurn: createPacer(flush, clock, endTurn),
       phase,
       onFailure,
       time: new CommitClock(this.#time),

@@ -42,9 +42,11 @@ export type ShardParts = {
   readonly time: CommitClock;
   readonly machine: ShardMachine;
   readonly logger: Logger;
-  /** Asks for a call of `flush` at the end of this turn. */
+  /** Asks for a call of `flush`: at the end of this turn, unless its group lets it wait. */
   readonly endTurn: (shard: Shard) => void;
   readonly phase: (name: string) => void;
+  /** An entry is proposed at so many items; `entryItemsMax` at most. */
+  readonly itemsMax?: number;
   /** There are items whose `done` does not wait for the sync. */
   readonly acksEarly?: boolean;
   /** The shard will never take an entry again. */
@@ -198,9 +200,8 @@ export class Shard {
   /** Why an item of this size can never be taken; undefined when it can. */
   sizeError(sizeBytes: number): CodedError | undefined {
     const limitBytes = this.#parts.log.payloadBytesMax - itemOverheadBytes;
-    return sizeBytes <= limitBytes
-      ? undefined
-      : storeErrors.entryTooLarge({ sizeBytes, limitBytes });
+    if (sizeBytes <= limitBytes) return undefined;
+    return storeErrors.entryTooLarge({ sizeBytes, limitBytes });
   }
 
   /**
@@ -216,7 +217,7 @@ export class Shard {
     if (isTooMany || openBytes + item.sizeBytes > entryBytesMax) this.flush();
     const entry = this.#open ?? this.#begin();
     const { writer, items } = entry;
-    const { time } = this.#parts;
+    const { time, itemsMax = entryItemsMax } = this.#parts;
     const timeUs = items.length === 0 ? entry.lastUs : time.following();
     writer.u8(item.kind).varint(timeUs - entry.lastUs);
     entry.lastUs = timeUs + count - 1;
@@ -227,17 +228,16 @@ export class Shard {
     entry.ends.push(writer.length);
     entry.count += count;
     this.counters.itemsCooked += count;
-    if (writer.length >= entryBytesMax || entry.count >= entryItemsMax) this.flush();
+    if (writer.length >= entryBytesMax || entry.count >= itemsMax) this.flush();
     return timeUs;
   }
 
   #begin(): OpenEntry {
     const timeUs = this.#parts.time.next();
     const writer = new ByteWriter(this.#writerBytes).u64(timeUs);
-    const entry = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
-    this.#open = entry;
+    this.#open = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
     this.#parts.endTurn(this);
-    return entry;
+    return this.#open;
   }
 
   /** Proposes the open entry. */

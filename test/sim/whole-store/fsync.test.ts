@@ -147,3 +147,47 @@ describe("fsync: interval", () => {
     ]);
   });
 });
+
+describe("flush knobs of a group", () => {
+  async function start(knobs: object) {
+    const slow = { ...groupSettingsDefault, name: "slow", databases: ["slow"], ...knobs };
+    const databases = [{ name: "slow", shards: 1, topics: ["slow"] }];
+    const m = new StoreMachine({ seed: 1, store: { shards: 1, databases, groups: [slow] } });
+    const { store, log } = await m.boot();
+    const ackMs = async (topic: string): Promise<number> => {
+      const fromMs = m.clock.elapsedMs();
+      await append(store, appendRequest(topic, "v"));
+      return Math.floor((m.clock.elapsedMs() - fromMs) / 10) * 10;
+    };
+    const acksMs = (...topics: string[]) => m.clock.complete(Promise.all(topics.map(ackMs)));
+    return { m, log, ackMs, acksMs };
+  }
+
+  test("an idle shard waits by the one, a busy one by the other, and other groups do not", async () => {
+    const { m, acksMs } = await start({ flushIntervalMs: 100, idleFlushIntervalMs: 20 });
+    expect(await acksMs("slow", "other")).toEqual([20, 0]);
+    expect(await acksMs("slow", "other")).toEqual([100, 0]);
+    await m.clock.advance(100);
+    expect(await acksMs("slow")).toEqual([20]);
+  });
+
+  test("maxItems go at once, and the next one has its whole time", async () => {
+    const { m, acksMs } = await start({
+      flushIntervalMs: 99,
+      idleFlushIntervalMs: 50,
+      maxItems: 2,
+    });
+    expect(await acksMs("slow", "slow")).toEqual([0, 0]);
+    await m.clock.advance(30);
+    expect((await acksMs("slow"))[0]).toBeGreaterThanOrEqual(90);
+  });
+
+  test("steady appends share a sync", async () => {
+    const { m, log, ackMs } = await start({ flushIntervalMs: 50 });
+    const before = log.counters.flushes;
+    const acks: Array<Promise<number>> = [];
+    for (; acks.length < 100; await m.clock.advance(5)) acks.push(ackMs("slow"));
+    await m.clock.complete(Promise.all(acks));
+    expect(log.counters.flushes - before).toBeLessThanOrEqual(12);
+  });
+});

@@ -59,6 +59,7 @@ test("no source at all gives the documented defaults", () => {
     default: {
       ...{ databases: [], quotaBytes: 0, onFull: "refuse", fsync: "always" },
       ...{ writeBufferBytes: 256 * 2 ** 20, workSlots: 2 },
+      ...{ flushIntervalMs: 0, idleFlushIntervalMs: 0, maxItems: 1000 },
     },
   });
   expect(settings.databases.messages).toMatchObject({

@@ -1,0 +1,36 @@
+// When the open entry of a log shard goes to the log, for a group that trades time for fewer syncs
+// (docs/decisions/026-one-place-a-setting.md).
+//
+// Nothing of an open entry is acked or seen by readers: waiting loses nothing. Map shards never wait,
+// so what an append relies on is in the log before it.
+
+import type { Cancel, Clock } from "../base/index.ts";
+import type { Shard } from "./shard.ts";
+
+export type FlushSettings = {
+  /** How long an entry stays open while the shard is busy. Default 0: to the end of the turn. */
+  readonly flushIntervalMs?: number;
+  /** The same when it has proposed nothing for `flushIntervalMs`. Default 0. */
+  readonly idleFlushIntervalMs?: number;
+  /** Appends at which it goes at once; a run is not cut. 2 to 1,000, the default. */
+  readonly maxItems?: number;
+};
+
+type OnOpened = (shard: Shard) => void;
+
+/** For one shard: what is called whenever it opens an entry. */
+export function createPacer(settings: FlushSettings, clock: Clock, endTurn: OnOpened): OnOpened {
+  const { flushIntervalMs = 0, idleFlushIntervalMs = 0 } = settings;
+  if (flushIntervalMs === 0 && idleFlushIntervalMs === 0) return endTurn;
+  let busyUntilMs = Number.NEGATIVE_INFINITY;
+  let cancel: Cancel | undefined;
+  return (shard) => {
+    // The entry before was full, and has gone before its time.
+    cancel?.();
+    const nowMs = clock.elapsedMs();
+    const delayMs = nowMs < busyUntilMs ? flushIntervalMs : idleFlushIntervalMs;
+    busyUntilMs = nowMs + delayMs + flushIntervalMs;
+    if (delayMs === 0) endTurn(shard);
+    else cancel = clock.schedule(delayMs, () => endTurn(shard));
+  };
+}
