@@ -256,13 +256,15 @@ function parseSpec(spec: DatabaseSpec): {
 function check(record: Omit<DatabaseRecord, "shards">, shardCount: number): void {
   const reason = faultOf(record, shardCount);
   if (reason !== undefined) {
-    throw storeErrors.databaseInvalid({ database: record.name.slice(0, 80), reason });
+    throw storeErrors.databaseInvalid({ database: String(record.name).slice(0, 80), reason });
   }
 }
 
 function faultOf(record: Omit<DatabaseRecord, "shards">, shardCount: number): string | undefined {
   const { name, layout, retention, topics, layoutOptions } = record;
-  if (!/^[a-z][a-z0-9_-]{0,63}$/.test(name)) return "its name is not 1 to 64 of a-z, 0-9, _ and -";
+  // Programs without types may give anything.
+  const isName = typeof name === "string" && /^[a-z][a-z0-9_-]{0,63}$/.test(name);
+  if (!isName) return "its name is not 1 to 64 of a-z, 0-9, _ and -";
   if (layout !== "log" && layout !== "map") return `there is no layout ${JSON.stringify(layout)}`;
   if (!isCount(shardCount, 1, shardsMax)) return `shards are 1 to ${shardsMax}`;
   if (record.replicationFactor !== 1) return "replicationFactor is 1 on a single node";
@@ -271,6 +273,7 @@ function faultOf(record: Omit<DatabaseRecord, "shards">, shardCount: number): st
   }
   if (layout === "map" && topics.length > 0) return "topics go to databases of layout log";
   const patterns = layoutOptions.patterns ?? [];
+  if (!Array.isArray(topics) || !Array.isArray(patterns)) return "topics and patterns are lists";
   if (topics.length > filtersMax || patterns.length > filtersMax) {
     return `it has more than ${filtersMax} filters`;
   }
@@ -289,7 +292,8 @@ function layoutFault(options: LayoutOptions): string | undefined {
   const lists = [options.thresholds, ...Object.values(options.rootThresholds ?? {})];
   for (const thresholds of lists) {
     if (thresholds === undefined) continue;
-    if (thresholds.length === 0 || !thresholds.every((each) => isCount(each, 1))) {
+    const isList = Array.isArray(thresholds) && thresholds.length > 0;
+    if (!isList || !thresholds.every((each) => isCount(each, 1))) {
       return "thresholds are whole numbers from 1 on";
     }
   }

@@ -51,19 +51,23 @@ export async function dropDatabase(
 }
 
 async function dropUnneeded(parts: DropParts, name: string, { owedIn }: DatabaseDropOptions) {
-  const refuse = (by: string): void => {
-    if (by !== "") throw storeErrors.databaseNeeded({ database: name, by });
-  };
   await parts.barrier?.();
   const database = parts.databases.get(name);
+  const refuseNeeded = async (owed: OwedReaders): Promise<void> => {
+    const unreleased = await unreleasedIn(parts, database);
+    const by = describeNeeds({ holds: holdsOf(database), unreleased, ...owed });
+    if (by !== "") throw storeErrors.databaseNeeded({ database: name, by });
+  };
   await catchUp(parts, database);
   const storedBefore = storedIn(database);
-  refuse(describeNeeds(await needsOf(parts, database, await owedBy(database, owedIn))));
+  await refuseNeeded(await owedBy(database, owedIn));
   await parts.databases.barred(database, async () => {
     await catchUp(parts, database);
-    refuse(describeNeeds(await needsOf(parts, database, nobody)));
-    const isWritten = owedIn !== undefined && storedIn(database) > storedBefore;
-    if (isWritten) refuse("those for whom messages are still being stored in it");
+    await refuseNeeded(nobody);
+    if (owedIn !== undefined && storedIn(database) > storedBefore) {
+      const by = "those for whom messages are still being stored in it";
+      throw storeErrors.databaseNeeded({ database: name, by });
+    }
     await keepEvidence(parts, database);
     await parts.changes.drop(name, database.record.shards[0]);
   });
@@ -81,11 +85,12 @@ async function dropByForce(parts: DropParts, name: string, options: DatabaseDrop
   await databases.barred(database, async () => {
     await catchUp(parts, database).catch(unsure);
     const owed = (await owedBy(database, options.owedIn).catch(unsure)) ?? nobody;
-    const needs = await needsOf(parts, database, owed).catch(unsure);
+    const unreleased = (await unreleasedIn(parts, database).catch(unsure)) ?? 0;
+    const needs = { holds: holdsOf(database), unreleased, ...owed };
     await keepEvidence(parts, database).catch(unsure);
     if (database.logs.length > 0) await options.giveUp?.(database.record.shards).catch(unsure);
     await changes.drop(name, database.record.shards[0]);
-    if (needs === undefined || describeNeeds(needs) === "") return;
+    if (describeNeeds(needs) === "") return;
     counters.databasesForced++;
     counters.backlogsForced += owed.sessions + owed.groups;
     logger.warn("store.database_drop_forced", { database: name, ...needs });
@@ -108,18 +113,16 @@ async function owedBy({ logs, record }: OpenDatabase, owedIn: DatabaseDropOption
   return owedIn === undefined || logs.length === 0 ? nobody : owedIn(record.shards);
 }
 
-async function needsOf(
-  parts: DropParts,
-  { logs }: OpenDatabase,
-  owed: OwedReaders,
-): Promise<Needs> {
-  const holds = [...new Set(logs.flatMap((log) => log.holds.list.map(({ name }) => name)))];
-  let unreleased = 0;
-  // There only the node that serves a publisher may change its evidence: it cannot be kept.
-  if (parts.barrier !== undefined) {
-    for (const { evidence } of logs) unreleased += (await evidence.unreleased()).length;
-  }
-  return { holds, unreleased, ...owed };
+function holdsOf({ logs }: OpenDatabase): string[] {
+  return [...new Set(logs.flatMap((log) => log.holds.list.map(({ name }) => name)))];
+}
+
+/** On a cluster only the node that serves a publisher may change its evidence: it cannot be kept. */
+async function unreleasedIn({ barrier }: DropParts, { logs }: OpenDatabase): Promise<number> {
+  if (barrier === undefined) return 0;
+  let count = 0;
+  for (const { evidence } of logs) count += (await evidence.unreleased()).length;
+  return count;
 }
 
 /** At a node by itself: `messages` knows from now on that these have been stored. */

@@ -136,7 +136,7 @@ export class EvidenceTable {
     return [...names].map(parseRowName).filter(({ packetId }) => packetId !== claimId);
   }
 
-  close(publisher: string, claim: Pick<PublisherClaim, "incarnation">): void {
+  close(publisher: string, claim: PublisherClaim | TakenId): void {
     const owner = this.#owners.get(publisher);
     if (owner === undefined || owner.incarnation !== claim.incarnation) return;
     owner.opens--;

@@ -37,9 +37,10 @@ export async function verifySlabs(
   const findings: VerifyFinding[] = [];
   let blocks = 0;
   let ttvs = 0;
-  await eachSlab("verify", places, options, async ({ log, generation }) => {
+  await eachSlab("verify", places, options, async ({ database, log, generation }) => {
     const shard = log.number;
     const find = (stream: number, reason: string): void => {
+      if (isDropped(database)) return;
       if (findings.length < findingsMax) findings.push({ shard, generation, stream, reason });
     };
     const slab = await log.generations.slabOf(generation);
@@ -129,7 +130,9 @@ export async function compactStores(
   );
   const measured = async (): Promise<number> => {
     let sizeBytes = 0;
-    for (const { measure } of shards) sizeBytes += await measure();
+    for (const { database, measure } of shards) {
+      sizeBytes += (await unlessDropped(database, measure)) ?? 0;
+    }
     return sizeBytes;
   };
   const steps = shards.flatMap((place): Step[] => [
@@ -214,9 +217,26 @@ async function eachStep(
   for (const [done, { database, what, run }] of steps.entries()) {
     if (isCancelled?.() === true) throw storeErrors.workCancelled({ work });
     onProgress?.({ done, total: steps.length, unit, what });
-    await database.group.slots.run(run);
+    await database.group.slots.run(() => unlessDropped(database, run));
   }
   onProgress?.({ done: steps.length, total: steps.length, unit, what: "done" });
+}
+
+function isDropped({ shards }: OpenDatabase): boolean {
+  return shards[0]?.shard.failure?.code === "STORE_DATABASE_DROPPED";
+}
+
+/** A database that goes meanwhile does not end the work on others. */
+async function unlessDropped<T>(
+  database: OpenDatabase,
+  work: () => Promise<T>,
+): Promise<T | undefined> {
+  try {
+    return isDropped(database) ? undefined : await work();
+  } catch (error) {
+    if (isDropped(database)) return undefined;
+    throw error;
+  }
 }
 
 function eachSlab(

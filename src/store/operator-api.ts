@@ -323,7 +323,7 @@ export type DatabaseDropOptions = {
   readonly force?: boolean;
   /** The store knows no sessions: without this only holds are asked. */
   readonly owedIn?: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;
-  /** Before a forced drop: tells readers that have no subscriber now. Those that have one hear `missed`. */
+  /** Before a forced drop: tells readers without a subscriber. The others hear `missed`. */
   readonly giveUp?: (shards: readonly ShardNumber[]) => Promise<void>;
 };
 

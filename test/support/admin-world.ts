@@ -186,6 +186,7 @@ export function paperNode() {
       },
     ),
     mayHave: () => true,
+    giveUp: async () => undefined,
     behind: note("sessions.behind", async () => ({ count: 0, clientIds: [] })),
     get: note("sessions.get", async (clientId: string) =>
       has(clientId) ? detail(clientId) : undefined,

@@ -171,3 +171,27 @@ test("a database whose shards do not open is not made, and leaves its name free"
   await m.clock.complete(put(store, "metrics/1"));
   expect(await stored(m, store)).toEqual(["metrics/1"]);
 });
+
+test.each(["verify", "repack", "compact"] as const)(
+  "%s of all databases goes on with the others when one is dropped",
+  async (work) => {
+    for (const stepsMs of [0, 0.2, 1]) {
+      const { m, store, operator } = await start({ name: "other", shards: 1, topics: ["o"] });
+      for (const database of ["metrics", "metrics", "other"]) {
+        await m.clock.complete(Promise.all(["metrics/1", "o"].map((topic) => put(store, topic))));
+        await m.clock.complete(store.rotate(database));
+      }
+      const seen: string[] = [];
+      const drop = () => m.clock.schedule(stepsMs, () => void operator.dropDatabase("metrics"));
+      const onProgress = ({ what }: { what: string }): void => {
+        if (what.startsWith("metrics") && !seen.some((each) => each.startsWith("metrics"))) drop();
+        seen.push(what);
+      };
+      const slow = m.kv.inject({ on: "open", path: "/metrics/", delayMs: 5, times: 99 });
+      const report = await m.clock.complete<object>(operator[work]({ all: true, onProgress }));
+      slow();
+      expect(report).not.toHaveProperty("findings.0");
+      expect(seen.at(-2)).toMatch(/^other/);
+    }
+  },
+);

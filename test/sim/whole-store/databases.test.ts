@@ -170,6 +170,10 @@ describe("a database made at run time", () => {
 describe("what cannot be is refused with a code", () => {
   test.each([
     [{ name: "" }, "STORE_DATABASE_INVALID"],
+    [{}, "STORE_DATABASE_INVALID"],
+    [{ name: "a", topics: "x/#" }, "STORE_DATABASE_INVALID"],
+    [{ name: "a", layoutOptions: { patterns: "x" } }, "STORE_DATABASE_INVALID"],
+    [{ name: "a", layoutOptions: { thresholds: 5 } }, "STORE_DATABASE_INVALID"],
     [{ name: "../x" }, "STORE_DATABASE_INVALID"],
     [{ name: "a".repeat(65) }, "STORE_DATABASE_INVALID"],
     [{ name: "messages" }, "STORE_DATABASE_EXISTS"],
