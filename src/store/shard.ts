@@ -42,9 +42,11 @@ export type ShardParts = {
   readonly time: CommitClock;
   readonly machine: ShardMachine;
   readonly logger: Logger;
-  /** Asks for a call of `flush` at the end of this turn. */
+  /** Asks for a call of `flush`: at the end of this turn, unless its group lets it wait. */
   readonly endTurn: (shard: Shard) => void;
   readonly phase: (name: string) => void;
+  /** An entry is proposed at so many items; `entryItemsMax` at most. */
+  readonly itemsMax?: number;
   /** There are items whose `done` does not wait for the sync. */
   readonly acksEarly?: boolean;
   /** The shard will never take an entry again. */
@@ -60,6 +62,8 @@ const writerBytesMin = 512;
 export class Shard {
   readonly number: number;
   readonly counters = shardCounters();
+  /** Commit time of the last item that this process has cooked. */
+  cookedUs = 0;
   readonly #parts: ShardParts;
   readonly #waiting: WaitingEntry[] = [];
   #open: OpenEntry | undefined;
@@ -196,9 +200,8 @@ export class Shard {
   /** Why an item of this size can never be taken; undefined when it can. */
   sizeError(sizeBytes: number): CodedError | undefined {
     const limitBytes = this.#parts.log.payloadBytesMax - itemOverheadBytes;
-    return sizeBytes <= limitBytes
-      ? undefined
-      : storeErrors.entryTooLarge({ sizeBytes, limitBytes });
+    if (sizeBytes <= limitBytes) return undefined;
+    return storeErrors.entryTooLarge({ sizeBytes, limitBytes });
   }
 
   /**
@@ -214,27 +217,27 @@ export class Shard {
     if (isTooMany || openBytes + item.sizeBytes > entryBytesMax) this.flush();
     const entry = this.#open ?? this.#begin();
     const { writer, items } = entry;
-    const { time } = this.#parts;
+    const { time, itemsMax = entryItemsMax } = this.#parts;
     const timeUs = items.length === 0 ? entry.lastUs : time.following();
     writer.u8(item.kind).varint(timeUs - entry.lastUs);
     entry.lastUs = timeUs + count - 1;
+    this.cookedUs = entry.lastUs;
     if (count > 1) time.through(entry.lastUs);
     item.encode(writer, timeUs);
     items.push(item);
     entry.ends.push(writer.length);
     entry.count += count;
     this.counters.itemsCooked += count;
-    if (writer.length >= entryBytesMax || entry.count >= entryItemsMax) this.flush();
+    if (writer.length >= entryBytesMax || entry.count >= itemsMax) this.flush();
     return timeUs;
   }
 
   #begin(): OpenEntry {
     const timeUs = this.#parts.time.next();
     const writer = new ByteWriter(this.#writerBytes).u64(timeUs);
-    const entry = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
-    this.#open = entry;
+    this.#open = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
     this.#parts.endTurn(this);
-    return entry;
+    return this.#open;
   }
 
   /** Proposes the open entry. */
@@ -445,12 +448,15 @@ export class Shard {
     try {
       this.#applyEntry(entry, waiting);
     } catch (error) {
-      const { message } = toError(error);
-      this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
-      this.fail(storeErrors.failed({ reason: message }, error));
-      return;
+      return this.#applyFailed(error);
     }
     if (waiting !== undefined && this.#waiting[0] === waiting) this.#waiting.shift();
+  }
+
+  #applyFailed(error: unknown): void {
+    const { message } = toError(error);
+    this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
+    this.fail(storeErrors.failed({ reason: message }, error));
   }
 
   #applyEntry({ index, payload }: ShardEntry, waiting: WaitingEntry | undefined): void {
@@ -500,11 +506,7 @@ export class Shard {
       return undefined;
     }
     const applying = this.#applyItems(entry)
-      .catch((error: unknown) => {
-        const { message } = toError(error);
-        this.#parts.logger.error("store.apply_failed", { shard: this.number, reason: message });
-        this.fail(storeErrors.failed({ reason: message }, error));
-      })
+      .catch((error: unknown) => this.#applyFailed(error))
       .finally(() => {
         this.#foreign = undefined;
       });

@@ -186,6 +186,7 @@ export function paperNode() {
       },
     ),
     mayHave: () => true,
+    giveUp: async () => undefined,
     behind: note("sessions.behind", async () => ({ count: 0, clientIds: [] })),
     get: note("sessions.get", async (clientId: string) =>
       has(clientId) ? detail(clientId) : undefined,
@@ -322,6 +323,7 @@ export function paperNode() {
     },
     sessions,
     sharedGroups,
+    giveUp: async () => undefined,
     owedIn: async () => ({ sessions: 0, groups: 0, names: [] }),
     retained: {
       get: async (topic) => (topic === "x/1" ? paperTtv("x/1", "secret") : undefined),
