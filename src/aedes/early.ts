@@ -1,11 +1,14 @@
 // Acknowledged means durable, under Aedes: version 1.2 answers a QoS 1 publish before it hands the
 // message to its persistence, and notes a QoS 2 publish before it queues it. This stores all that a
 // publish has to leave behind, in one entry, where Aedes asks whether the client may publish; the
-// calls that come later for the same message find it stored.
+// calls that come later for the same message find it stored. Wills go the same way, and so keep their
+// place among the publishes of their client.
 //
 // A message is known again by the memory of its payload, which Aedes hands on as it is. Without
 // rights nothing is stored. A message whose later calls never come is delivered from its queues.
 
+import { systemClock } from "../base/index.ts";
+import { aedesErrors } from "./errors.ts";
 import type { AedesBroker, AedesClient, AedesPacket, AuthorizePublish } from "./types.ts";
 
 /** What was stored of a message; each mark is taken once. */
@@ -49,6 +52,19 @@ export class EarlyStores {
     return payload instanceof Uint8Array ? this.#stored.get(payload) : undefined;
   }
 
+  /**
+   * For a packet that Aedes has counted before it was stored (a retained one at QoS 0, one of the
+   * program): it would drop it for each client that got a later one meanwhile. In a turn of its own,
+   * so that no other is between its count and its delivery. False: it is not this broker's.
+   */
+  async countAnew(packet: AedesPacket): Promise<boolean> {
+    const broker = this.#broker;
+    if (packet.brokerId !== broker.id || broker.counter === undefined) return false;
+    await new Promise<void>((resolve) => systemClock.soon(resolve));
+    packet.brokerCounter = ++broker.counter;
+    return true;
+  }
+
   /** Gives the broker its own function back. */
   release(): void {
     this.#outermost = undefined;
@@ -68,16 +84,36 @@ export class EarlyStores {
 
   readonly #authorizeAndStore: AuthorizePublish = (client, packet, done) => {
     this.#authorize.call(this.#broker, client, packet, (error) => {
-      if ((error !== undefined && error !== null) || client === null || !isAnswered(packet)) {
+      if ((error !== undefined && error !== null) || client === null || (packet.qos ?? 0) === 0) {
         done(error);
         return;
       }
+      if (!this.#takeSlot(client, packet)) {
+        done(aedesErrors.windowFull({ client: client.id, limit: this.#broker.maxInflightInbound }));
+        return;
+      }
       this.#storeEarly(client, packet).then(
-        () => done(null),
+        // In a turn of its own, which Aedes takes by itself for a PUBACK: of two that it counts in one
+        // turn the second may be delivered first, and the first then not at all.
+        () =>
+          packet.qos === 1 && isAnswered(packet) ? done(null) : systemClock.soon(() => done(null)),
         (failure: Error) => done(failure),
       );
     });
   };
+
+  /**
+   * Aedes bounds unreleased QoS 2 publishes only behind this store. One that it refused there would be
+   * a duplicate when it comes again, and never reach who is connected: the slot is taken here.
+   */
+  #takeSlot(client: AedesClient, { qos, messageId }: AedesPacket): boolean {
+    const { maxInflightInbound: limit = 0 } = this.#broker;
+    const slots = (client as { _inboundInflight?: unknown })._inboundInflight;
+    if (qos !== 2 || messageId === undefined || limit <= 0 || !(slots instanceof Set)) return true;
+    if (slots.size >= limit && !slots.has(messageId)) return false;
+    slots.add(messageId);
+    return true;
+  }
 
   async #storeEarly(client: AedesClient, packet: AedesPacket): Promise<void> {
     // Memory of its own: the parser may give the same empty payload to several packets.
@@ -89,6 +125,6 @@ export class EarlyStores {
 }
 
 /** A client's publish that is acknowledged; wills and the broker's own messages are not. */
-function isAnswered({ cmd, qos, messageId }: AedesPacket): boolean {
+export function isAnswered({ cmd, qos, messageId }: AedesPacket): boolean {
   return cmd === "publish" && qos !== undefined && qos > 0 && messageId !== undefined;
 }

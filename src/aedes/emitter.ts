@@ -3,13 +3,16 @@
 // brings along and that reconnects by itself.
 //
 // Order: messages of one emitter arrive everywhere in the order of `emit`, the emitter's own
-// listeners included: they hear a message when it has been to the broker and back. Back-pressure:
-// the next message is taken from the broker when the listeners of this one are done. `emit` calls
-// back when the broker has the message and the emitter's own listeners are done with it; a copy that
-// was lost on its way back, with the connection, is not waited for.
+// listeners included: they hear a message when it has been to the broker and back. `emit` calls back
+// when the broker has the message and the emitter's own listeners are done with it; a copy that was
+// lost on its way back, with the connection, is not waited for.
+//
+// Listeners work side by side, as with mqemitter: one may wait for the broker, whose answer comes
+// behind the next messages. Nothing is read while more than `pendingMax` messages are with listeners.
+// What the broker would end the connection for is refused here: the client would send it for ever.
 
-import { type Cancel, type Clock, systemClock } from "../base/index.ts";
-import { FilterTrie, parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import { type Cancel, type Clock, systemClock, toError } from "../base/index.ts";
+import { FilterTrie, parseTopicFilter, parseTopicName, type TopicFilter } from "../topic/index.ts";
 import { checkOptions, demand } from "./arguments.ts";
 import { aedesErrors } from "./errors.ts";
 import { decodePacket, encodePacket } from "./records.ts";
@@ -18,6 +21,8 @@ import type { AedesPacket } from "./types.ts";
 /** What is used of a client of MQTT.js, connected or about to be. */
 export interface MqttBusClient {
   readonly connected: boolean;
+  /** Of the last CONNACK. */
+  readonly serverProperties?: { readonly maximumPacketSize?: number } | undefined;
   publish(
     topic: string,
     payload: Buffer,
@@ -41,7 +46,10 @@ export type EmitterOptions = {
   readonly prefix?: string;
   /** Names this emitter; must differ from all others on the broker. */
   readonly id: string;
-  /** Messages emitted and not called back; more are refused with AEDES_EMITTER_FULL. Default 10,000. */
+  /**
+   * Messages emitted and not called back; more are refused with AEDES_EMITTER_FULL. Also those that
+   * listeners are busy with; more wait at the broker. Default 10,000.
+   */
   readonly pendingMax?: number;
 };
 
@@ -49,7 +57,13 @@ export type BusMessage = { topic: string; readonly [field: string]: unknown };
 export type BusListener = (message: BusMessage, done: () => void) => void;
 
 type Done = (error?: Error) => void;
-type Held = { readonly filter: TopicFilter; readonly listeners: Set<BusListener> };
+type Held = {
+  /** As it is subscribed at the broker. */
+  readonly filter: TopicFilter;
+  readonly listeners: Set<BusListener>;
+  /** Who waits for the broker's answer; undefined once it has come. */
+  waiting: Done[] | undefined;
+};
 
 /** An own message that the broker is to send back. */
 type Awaited = {
@@ -60,6 +74,12 @@ type Awaited = {
 
 /** How long the broker's answer to a publish and the message itself may be apart. */
 const ownWaitMs = 5000;
+
+/** Of a PUBLISH besides topic and payload: header, lengths, packet id, a topic alias. */
+const framingBytesMax = 16;
+
+/** What Flagstone takes unless it says otherwise. */
+const packetBytesMaxDefault = 8 * 1024 * 1024;
 
 /** What an envelope has besides the message. */
 type Envelope = AedesPacket & { origin: string; number: number; value?: unknown };
@@ -79,6 +99,10 @@ export class FlagstoneEmitter {
   /** Own messages that are awaited back, by number. */
   readonly #awaited = new Map<number, Awaited>();
   readonly #clock: Clock;
+  /** Lets the client read on. */
+  #resume: (() => void) | undefined;
+  /** As the broker said last: the client forgets it with its connection. */
+  #packetBytesMax = packetBytesMaxDefault;
   #pending = 0;
   #number = 0;
 
@@ -101,18 +125,30 @@ export class FlagstoneEmitter {
     return this.#pending;
   }
 
+  /** @throws never: TOPIC_FILTER_INVALID goes to `done`. */
   on(topic: string, listener: BusListener, done: Done = () => undefined): this {
     const known = this.#held.get(topic);
     if (known !== undefined) {
       known.listeners.add(listener);
-      this.#later(done);
+      if (known.waiting === undefined) this.#later(done);
+      else known.waiting.push(done);
       return this;
     }
-    const filter = parseTopicFilter(topic, anyFilter);
-    const held: Held = { filter, listeners: new Set([listener]) };
+    let filter: TopicFilter;
+    try {
+      filter = parseTopicFilter(this.#prefix + topic, anyFilter);
+    } catch (error) {
+      this.#later(() => done(toError(error)));
+      return this;
+    }
+    const held: Held = { filter, listeners: new Set([listener]), waiting: [done] };
     this.#held.set(topic, held);
-    this.#trie.add(prefixed(this.#prefix, topic), held);
-    this.#client.subscribe(this.#prefix + topic, { qos: 1 }, (error) => done(error ?? undefined));
+    this.#trie.add(filter, held);
+    this.#client.subscribe(filter.text, { qos: 1 }, (error) => {
+      const { waiting = [] } = held;
+      held.waiting = undefined;
+      for (const tell of waiting) tell(error ?? undefined);
+    });
     return this;
   }
 
@@ -131,24 +167,28 @@ export class FlagstoneEmitter {
       return this;
     }
     this.#held.delete(topic);
-    this.#trie.remove(prefixed(this.#prefix, topic), held);
-    this.#client.unsubscribe(this.#prefix + topic, (error) => done(error ?? undefined));
+    this.#trie.remove(held.filter, held);
+    // Not waited for: what still comes finds no listener, and a broker that is away holds up no close.
+    this.#client.unsubscribe(held.filter.text, () => undefined);
+    this.#later(done);
     return this;
   }
 
-  /** @throws never: AEDES_CLOSED and AEDES_EMITTER_FULL go to `done`. */
+  /**
+   * @throws never: AEDES_CLOSED, AEDES_EMITTER_FULL, AEDES_MESSAGE_TOO_LARGE and TOPIC_NAME_INVALID go
+   * to `done`.
+   */
   emit(message: BusMessage, done: Done = () => undefined): this {
-    if (this.closed) {
-      this.#later(() => done(aedesErrors.closed()));
-      return this;
-    }
-    if (this.#pending >= this.#pendingMax) {
-      this.#later(() => done(aedesErrors.emitterFull({ limit: this.#pendingMax })));
+    const number = ++this.#number;
+    const topic = this.#prefix + message.topic;
+    let payload: Buffer;
+    try {
+      payload = this.#admit(topic, message, number);
+    } catch (error) {
+      this.#later(() => done(toError(error)));
       return this;
     }
     this.#pending++;
-    const number = ++this.#number;
-    const topic = this.#prefix + message.topic;
     let isOver = false;
     const finish: Done = (error) => {
       if (isOver) return;
@@ -158,9 +198,7 @@ export class FlagstoneEmitter {
       done(error);
     };
     const taken = this.#trie.some(topic) ? this.#awaitOwn(number, finish) : finish;
-    this.#client.publish(topic, encode(message, this.#id, number), { qos: 1 }, (error) =>
-      error ? finish(error) : taken(),
-    );
+    this.#client.publish(topic, payload, { qos: 1 }, (error) => (error ? finish(error) : taken()));
     return this;
   }
 
@@ -168,9 +206,24 @@ export class FlagstoneEmitter {
   close(done: () => void = () => undefined): this {
     this.closed = true;
     for (const { finish } of [...this.#awaited.values()]) finish(aedesErrors.closed());
+    this.#readOn();
     // Without a connection there is nothing that a patient end could wait for.
     this.#client.end(!this.#client.connected, done);
     return this;
+  }
+
+  /** The bytes of a message that may go now. */
+  #admit(topic: string, message: BusMessage, number: number): Buffer {
+    if (this.closed) throw aedesErrors.closed();
+    if (this.#pending >= this.#pendingMax)
+      throw aedesErrors.emitterFull({ limit: this.#pendingMax });
+    parseTopicName(topic, anyFilter);
+    const payload = encode(message, this.#id, number);
+    const sizeBytes = framingBytesMax + Buffer.byteLength(topic) + payload.length;
+    const limit = this.#client.serverProperties?.maximumPacketSize ?? this.#packetBytesMax;
+    this.#packetBytesMax = limit;
+    if (sizeBytes > limit) throw aedesErrors.messageTooLarge({ sizeBytes, limit });
+    return payload;
   }
 
   /** The result is to be called when the broker has the message. */
@@ -218,31 +271,32 @@ export class FlagstoneEmitter {
     const own = origin === this.#id ? this.#awaited.get(number) : undefined;
     own?.arrive();
     this.current++;
-    let left = listeners.length;
+    // One more for this call, which may have no listener.
+    let left = listeners.length + 1;
     const finished = (): void => {
       left--;
-      if (left > 0) return;
+      if (left !== 0) return;
       this.current--;
-      done();
       own?.finish();
+      this.#readOn();
     };
-    if (left === 0) {
-      left = 1;
-      finished();
-      return;
-    }
     for (const listener of listeners) listener.call(this, message, finished);
+    this.#resume = done;
+    finished();
+    this.#readOn();
+  }
+
+  #readOn(): void {
+    if (this.current > this.#pendingMax && !this.closed) return;
+    const resume = this.#resume;
+    this.#resume = undefined;
+    resume?.();
   }
 
   /** Not within the caller's call. */
   #later(done: () => void): void {
     systemClock.soon(done);
   }
-}
-
-/** REQUIRES: the topic is a legal filter. */
-function prefixed(prefix: string, topic: string): TopicFilter {
-  return parseTopicFilter(prefix + topic, anyFilter);
 }
 
 function encode(message: BusMessage, origin: string, number: number): Buffer {

@@ -27,6 +27,18 @@ export const aedesErrors = defineErrors({
     message: "{limit} messages are on their way between the Aedes processes",
     help: "The broker or a listener is behind; emit less, or raise `pendingMax`.",
   },
+  messageTooLarge: {
+    code: "AEDES_MESSAGE_TOO_LARGE",
+    kind: "limit",
+    message: "a message of {sizeBytes} bytes is more than the {limit} that the broker takes",
+    help: "Send less, or raise `mqtt.maxPacketSize` of the Flagstone between the Aedes processes.",
+  },
+  windowFull: {
+    code: "AEDES_WINDOW_FULL",
+    kind: "limit",
+    message: 'client "{client}" has {limit} publishes at QoS 2 that are not released',
+    help: "Let the client have fewer on their way, or raise `maxInflightInbound` of Aedes.",
+  },
   migrationSource: {
     code: "AEDES_MIGRATION_SOURCE_INVALID",
     kind: "invalid",

@@ -6,12 +6,18 @@
 // has no session expiry; `cleanSubscriptions` and a clean connect end it.
 
 import { Readable } from "node:stream";
-import { isCodedError, type Logger, silentLogger } from "../base/index.ts";
+import { type Clock, isCodedError, type Logger, silentLogger, systemClock } from "../base/index.ts";
 import type { MapWrite, Store } from "../store/index.ts";
-import { matches, parseTopicFilter, splitTopic, type TopicFilter } from "../topic/index.ts";
+import {
+  matches,
+  parseTopicFilter,
+  splitTopic,
+  type TopicFilter,
+  topicFilterFault,
+} from "../topic/index.ts";
 import { demand } from "./arguments.ts";
 import { Bodies } from "./bodies.ts";
-import { EarlyStores, type Stored } from "./early.ts";
+import { EarlyStores, isAnswered, type Stored } from "./early.ts";
 import { aedesErrors } from "./errors.ts";
 import { Inbox } from "./inbox.ts";
 import { KeyedLock, Turns } from "./lock.ts";
@@ -42,6 +48,7 @@ export type PersistenceComponents = {
   readonly store: Pick<Store, "state">;
   /** Called at the end of `destroy`. */
   readonly close?: () => Promise<void>;
+  readonly clock?: Clock;
 };
 
 const namePattern = /^[A-Za-z0-9_-]{1,64}$/;
@@ -108,11 +115,18 @@ export class StorePersistence {
       return;
     }
     await this.#state.write([this.#retainedWrite(packet)]);
+    await this.#early?.countAnew(packet);
   }
 
-  /** All that match, each once even when several patterns do. */
+  /**
+   * All that match, each once even when several patterns do. Aedes lets patterns pass that are no
+   * filters, which match nothing, and does not listen for errors of this stream, which are logged.
+   */
   createRetainedStreamCombi(patterns: readonly string[]): Readable {
-    return Readable.from(this.#retained(patterns));
+    const filters = patterns.filter((each) => topicFilterFault(each, anyFilter) === undefined);
+    return Readable.from(this.#retained(filters)).on("error", (error) => {
+      this.#logger.warn("aedes.retained_unread", { error });
+    });
   }
 
   createRetainedStream(pattern: string): Readable {
@@ -154,11 +168,12 @@ export class StorePersistence {
 
   // -------------------------------------------------------------- subscriptions
 
-  /** @throws TOPIC_FILTER_INVALID; nothing is written then. */
+  /** @throws TOPIC_FILTER_INVALID, STORE_KEY_INVALID; nothing is written then. */
   async addSubscriptions(
     client: AedesClient,
     subscriptions: readonly AedesSubscription[],
   ): Promise<void> {
+    this.#queues.checkClient(client.id);
     await this.#subscriptions.add(client.id, subscriptions);
   }
 
@@ -191,7 +206,7 @@ export class StorePersistence {
   // -------------------------------------------------------------- queues
 
   async outgoingEnqueue(receiver: { clientId: string }, packet: AedesPacket): Promise<void> {
-    await this.#queues.enqueue([receiver.clientId], packet);
+    await this.#enqueueLate([receiver.clientId], packet);
   }
 
   /** A packet or a PUBREL as another persistence had queued it, with the id that it was sent under. */
@@ -210,10 +225,15 @@ export class StorePersistence {
       early.orders = undefined;
       return;
     }
-    await this.#queues.enqueue(
+    await this.#enqueueLate(
       receivers.map(({ clientId }) => clientId),
       packet,
     );
+  }
+
+  async #enqueueLate(clients: readonly string[], packet: AedesPacket): Promise<void> {
+    const orders = await this.#queues.enqueue(clients, packet);
+    if ((await this.#early?.countAnew(packet)) === true) this.#queues.rename(orders, packet);
   }
 
   /** @throws AEDES_PACKET_UNKNOWN. */
@@ -264,7 +284,7 @@ export class StorePersistence {
   /** All that a publish leaves behind, in one entry of the log. */
   async #storeEarly(client: AedesClient, packet: AedesPacket): Promise<Stored | undefined> {
     const isRetained = packet.retain === true;
-    const isInbound = packet.qos === 2;
+    const isInbound = packet.qos === 2 && isAnswered(packet);
     const store = async (writes: MapWrite[]): Promise<Stored> => {
       if (isRetained) writes.push(this.#retainedWrite(packet));
       const receivers = this.#subscriptions.matching(packet.topic ?? "");
@@ -301,17 +321,28 @@ export class StorePersistence {
     return found === undefined ? undefined : decodePacket(found.key, found.value);
   }
 
-  /** A will that another broker has put since then stays. */
+  /**
+   * A will that another broker has put since then stays. So does one that cannot be deleted now, which
+   * is logged: at a CONNECT Aedes would leave a rejection unhandled.
+   */
   async delWill(client: AedesClient): Promise<AedesPacket | undefined> {
-    return this.#willLock.run(client.id, () => this.#deleteWill(client));
+    try {
+      return await this.#willLock.run(client.id, () => this.#deleteWill(client));
+    } catch (error) {
+      if (!isCodedError(error)) throw error;
+      this.#logger.error("aedes.will_kept", { clientId: client.id, error });
+      return undefined;
+    }
   }
 
-  async #deleteWill(client: AedesClient): Promise<AedesPacket | undefined> {
-    const will = await this.getWill(client);
-    const { brokerId } = client;
-    if (will === undefined || (brokerId !== undefined && will.brokerId !== brokerId))
+  async #deleteWill({ id, brokerId }: AedesClient): Promise<AedesPacket | undefined> {
+    const key = this.#state.keys.will(id);
+    const found = await this.#state.get(key);
+    if (found === undefined) return undefined;
+    const will = this.#readable(key, found.value);
+    if (will !== undefined && brokerId !== undefined && will.brokerId !== brokerId)
       return undefined;
-    await this.#state.write([{ key: this.#state.keys.will(client.id), value: undefined }]);
+    await this.#state.write([{ key, value: undefined }]);
     return will;
   }
 
@@ -330,7 +361,7 @@ export class StorePersistence {
 
   // -------------------------------------------------------------- the end
 
-  /** Waits for what is being written, then gives the store back. Once; later calls wait with it. */
+  /** Waits up to 10 s for what is being written, then gives the store back. Once; later calls wait with it. */
   async destroy(): Promise<void> {
     this.#destroyed ??= this.#destroy();
     await this.#destroyed;
@@ -342,7 +373,7 @@ export class StorePersistence {
 
   async #destroy(): Promise<void> {
     this.#early?.release();
-    await this.#state.close();
+    await this.#state.close(this.#components.clock ?? systemClock);
     await this.#components.close?.();
   }
 }

@@ -6,7 +6,7 @@
 // however many of its subscriptions match.
 
 import { createLru, isCodedError, type Logger } from "../base/index.ts";
-import type { MapWrite } from "../store/index.ts";
+import { type MapWrite, mapKeyError } from "../store/index.ts";
 import type { Bodies } from "./bodies.ts";
 import { aedesErrors } from "./errors.ts";
 import { formatNumber } from "./keys.ts";
@@ -47,6 +47,12 @@ export class Queues {
     this.#state = state;
     this.#bodies = bodies;
     this.#logger = logger;
+  }
+
+  /** A client without room in a key would fail each publish that it is to get. @throws STORE_KEY_INVALID. */
+  checkClient(client: string): void {
+    const error = mapKeyError(this.#entryKey(client, 0));
+    if (error !== undefined) throw error;
   }
 
   /**
@@ -106,6 +112,7 @@ export class Queues {
   /**
    * Notes the id under which a packet is sent, or that its PUBREL takes its place. Changes of one
    * client are made in the order of the calls, since Aedes sends what it noted in that order.
+   * A message of another Aedes, or one stored just before its receiver subscribed, is queued now.
    */
   async update(client: string, packet: AedesPacket): Promise<void> {
     const turn = this.#turns.take(client);
@@ -116,7 +123,12 @@ export class Queues {
         (await this.#orderById(client, packet.messageId));
       // Before the lock: who holds a lock waits for no turn.
       await turn.before;
-      if (order === undefined) throw unknown(client, packet);
+      if (order === undefined) {
+        if (isRelease || packet.topic === undefined) throw unknown(client, packet);
+        const restored = this.restore(client, packet);
+        turn.begun();
+        return await restored;
+      }
       await this.#lock.run(`${client}/${order}`, async () => {
         const entry = await this.#entryAt(client, order);
         if (entry === undefined) throw unknown(client, packet);

@@ -4,6 +4,7 @@
 // Numbers grow and are never given twice, over restarts too: a bound above them is written before
 // they come near it, in the same entry as what they are used for.
 
+import type { Clock } from "../base/index.ts";
 import type { MapEntry, MapShard, MapWrite, Store } from "../store/index.ts";
 import { aedesErrors } from "./errors.ts";
 import { type AedesKeys, aedesKeys } from "./keys.ts";
@@ -14,6 +15,9 @@ const reservedAhead = 100_000;
 
 /** A page in memory may hold as many of the largest packets. */
 const pageMax = 16;
+
+/** On a full volume writes wait for room; closing the store ends that. */
+const closeWaitMsMax = 10_000;
 
 export class AedesState {
   readonly keys: AedesKeys;
@@ -40,10 +44,13 @@ export class AedesState {
     this.#nextNumber ??= this.#reserved + 1;
   }
 
-  /** Refuses what comes; resolves when what was taken has ended. */
-  async close(): Promise<void> {
+  /** Refuses what comes; resolves when what was taken has ended, or has had its time. */
+  async close(clock: Clock): Promise<void> {
     this.#isClosed = true;
-    await Promise.allSettled(this.#underWay);
+    await new Promise<void>((resolve) => {
+      const cancel = clock.schedule(closeWaitMsMax, resolve);
+      void Promise.allSettled(this.#underWay).then(cancel).then(resolve);
+    });
   }
 
   get(key: string): Promise<MapEntry | undefined> {

@@ -25,6 +25,8 @@ export class SubscriptionTable {
   readonly #state: AedesState;
   readonly #logger: Logger;
   readonly #byClient = new Map<string, Map<string, Held>>();
+  /** By client: filters of the calls of `add` that are under way. */
+  readonly #adding = new Map<string, Set<readonly string[]>>();
   readonly #trie = new FilterTrie<AedesMatch>();
 
   constructor(state: AedesState, logger: Logger) {
@@ -54,13 +56,21 @@ export class SubscriptionTable {
       key: this.#state.keys.subscription(clientId, filter),
       value: encodeValue({ clientId, ...record }),
     }));
-    await this.#write(writes);
+    const filters = [...wanted.keys()];
+    const adding = this.#adding.get(clientId) ?? new Set();
+    this.#adding.set(clientId, adding.add(filters));
+    try {
+      await this.#write(writes);
+    } finally {
+      adding.delete(filters);
+      if (adding.size === 0) this.#adding.delete(clientId);
+    }
     for (const record of wanted.values()) this.#set(clientId, record);
   }
 
   async remove(clientId: string, filters: readonly string[]): Promise<void> {
-    const known = this.#byClient.get(clientId);
-    const gone = [...new Set(filters)].filter((filter) => known?.has(filter) === true);
+    const known = this.#filtersOf(clientId);
+    const gone = [...new Set(filters)].filter((filter) => known.has(filter));
     await this.#write(
       gone.map((filter) => ({
         key: this.#state.keys.subscription(clientId, filter),
@@ -71,7 +81,13 @@ export class SubscriptionTable {
   }
 
   removeAll(clientId: string): Promise<void> {
-    return this.remove(clientId, [...(this.#byClient.get(clientId)?.keys() ?? [])]);
+    return this.remove(clientId, [...this.#filtersOf(clientId)]);
+  }
+
+  /** With those that are being written: Aedes handles the packets of a client side by side. */
+  #filtersOf(clientId: string): Set<string> {
+    const adding = [...(this.#adding.get(clientId) ?? [])].flat();
+    return new Set([...(this.#byClient.get(clientId)?.keys() ?? []), ...adding]);
   }
 
   ofClient(clientId: string): AedesSubscription[] {

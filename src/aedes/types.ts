@@ -51,5 +51,7 @@ export type AuthorizePublish = (
 export type AedesBroker = {
   id: string;
   counter?: number;
+  /** QoS 2 publishes of a client that are not released; 0: any number. */
+  maxInflightInbound?: number;
   authorizePublish?: AuthorizePublish;
 };

@@ -98,7 +98,7 @@ async function openInto(
   components: Components,
   onFailure: (error: Error) => void,
 ): Promise<LocalStore> {
-  const { disk, kv, logger } = components;
+  const { disk, kv } = components;
   await disk.makeDir(dir);
   closer.own(await takeLock(kv, dir));
   const raft = joinPath(dir, "raft");
@@ -121,13 +121,21 @@ async function openInto(
   );
   await options.prepare?.(store);
   await store.start();
-  // A checkpoint that fails costs nothing but replay at the next start.
-  closer.defer(() =>
-    store.checkpoint().catch((error: unknown) => {
-      logger.warn("store.last_checkpoint_failed", { error: toError(error) });
-    }),
-  );
+  closer.defer(() => lastCheckpoint(store, components));
   return store;
+}
+
+/** On a full volume it would wait for space; closing the store ends it. */
+const lastCheckpointMsMax = 10_000;
+
+/** One that fails or is left costs nothing but replay at the next start. */
+function lastCheckpoint(store: LocalStore, { clock, logger }: Components): Promise<void> {
+  return new Promise((resolve) => {
+    const cancel = clock.schedule(lastCheckpointMsMax, resolve);
+    const failed = (error: unknown): void =>
+      logger.warn("store.last_checkpoint_failed", { error: toError(error) });
+    void store.checkpoint().catch(failed).then(cancel).then(resolve);
+  });
 }
 
 const memoryLog = { segmentBytes: memorySegmentBytes, zeroFillBytes: 64 * 1024 };

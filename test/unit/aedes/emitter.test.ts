@@ -5,6 +5,7 @@ import { Aedes } from "aedes";
 import mqtt from "mqtt";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { FlagstoneEmitter, type MqttBusClient } from "../../../src/aedes/index.ts";
+import { encodePacket } from "../../../src/aedes/records.ts";
 import { SimClock } from "../../../src/base/index.ts";
 import { createBroker, type EmbeddedBroker } from "../../../src/node/index.ts";
 import { createNodeTest } from "../../support/node-test-shim.ts";
@@ -52,7 +53,6 @@ test("emitters of one prefix hear each other, in order; those of another do not"
       "a/#",
       (message, done) => {
         heard.push(message.number0);
-        // Slowly: the next one waits.
         setTimeout(done, heard.length % 2);
       },
       () => resolve(),
@@ -144,4 +144,71 @@ test("an emitter without an id or a client is refused", () => {
   const client = { publish: () => undefined };
   expect(() => new FlagstoneEmitter(client as never, {} as never)).toThrow('"id"');
   expect(() => new FlagstoneEmitter("mqtt://x" as never, { id: "one" })).toThrow("MQTT.js");
+});
+
+type Listen = Parameters<FlagstoneEmitter["on"]>;
+
+const listen = (emitter: FlagstoneEmitter, topic: string, listener: Listen[1]): Promise<unknown> =>
+  new Promise((resolve) => emitter.on(topic, listener, resolve));
+
+const emit = (emitter: FlagstoneEmitter, topic: string, payload = ""): Promise<unknown> =>
+  new Promise((resolve) => emitter.emit({ topic, payload }, resolve));
+
+// As Aedes does when a client comes back at another one: its listener waits for the old one's end.
+test("a listener may wait for its own emitter: to emit, to listen and to stop listening", async () => {
+  const emitter = build();
+  const other: Listen[1] = (_message, done) => done();
+  await listen(emitter, "in", async (_message, done) => {
+    await listen(emitter, "out", other);
+    await emit(emitter, "out");
+    emitter.removeListener("out", other, () => done());
+  });
+  expect(await emit(emitter, "in")).toBeUndefined();
+});
+
+test("a listener that is not done holds up nobody, until `pendingMax` messages are with listeners", () => {
+  const client = { publish: () => undefined, subscribe: () => undefined } as never as MqttBusClient;
+  const emitter = new FlagstoneEmitter(client, { id: "one", prefix: "p", pendingMax: 2 });
+  const busy: Array<() => void> = [];
+  emitter.on("a", (_message, done) => busy.push(done));
+  let taken = 0;
+  const packet = { topic: "p/a", payload: encodePacket({ topic: "a" }) };
+  for (let count = 0; count < 3; count++) client.handleMessage(packet, () => taken++);
+  expect([busy.length, taken]).toEqual([3, 2]);
+  busy[1]?.();
+  expect([emitter.current, taken]).toEqual([2, 3]);
+});
+
+test("a second listener is told that it listens when the broker has said so to the first", async () => {
+  let answer = (_error: Error | null): void => undefined;
+  const subscribe: MqttBusClient["subscribe"] = (_filter, _options, done) => {
+    answer = done;
+  };
+  const emitter = new FlagstoneEmitter({ publish: () => 0, subscribe } as never, { id: "one" });
+  let told = 0;
+  const tell = (): void => void told++;
+  for (const listener of [() => undefined, () => undefined]) emitter.on("a", listener, tell);
+  await new Promise(setImmediate);
+  expect(told).toBe(0);
+  answer(null);
+  expect(told).toBe(2);
+});
+
+// Aedes lets these pass. MQTT.js would send again for ever what ends its connection.
+test("what the broker would not take is refused with a code, and the next message goes", async () => {
+  const emitter = build();
+  await listen(emitter, "#", (_message, done) => done());
+  const codes = [
+    await emit(emitter, "a\0b"),
+    await emit(emitter, "a".repeat(65_535)),
+    await emit(emitter, "a", "x".repeat(8 * 2 ** 20)),
+    await listen(emitter, "a#", () => undefined),
+    await listen(emitter, "a".repeat(65_535), () => undefined),
+    await emit(emitter, "a"),
+  ].map((error) => (error as { code: string } | undefined)?.code);
+  expect(codes).toEqual([
+    ...["TOPIC_NAME_INVALID", "TOPIC_NAME_INVALID", "AEDES_MESSAGE_TOO_LARGE"],
+    ...["TOPIC_FILTER_INVALID", "TOPIC_FILTER_INVALID", undefined],
+  ]);
+  expect(emitter.length).toBe(0);
 });

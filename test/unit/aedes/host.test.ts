@@ -1,7 +1,12 @@
+import { once } from "node:events";
 import type { MqttClient } from "mqtt";
 import { afterEach, expect, test } from "vitest";
-import { SeededRandom } from "../../../src/base/index.ts";
+import { StorePersistence } from "../../../src/aedes/index.ts";
+import { SeededRandom, silentLogger } from "../../../src/base/index.ts";
+import { ManualClock } from "../../../src/node/embed/manual-clock.ts";
+import { MemoryMachine, openLocalStore } from "../../../src/store/index.ts";
 import { AedesMachine } from "../../support/aedes-host.ts";
+import { codeOf } from "../../support/embedded.ts";
 
 const machines: AedesMachine[] = [];
 
@@ -268,4 +273,138 @@ test("an ack takes its own message where an Aedes of one id has counted anew aft
     await persistence.outgoingClearMessageId(client, { messageId: 1 });
     expect(await persistence.outgoingStream(client).toArray()).toMatchObject(left);
   }
+});
+
+// Aedes pipes the stream and hears no error of it: one would end the process.
+test("a filter that Aedes lets pass and MQTT does not finds no retained message, and ends no process", async () => {
+  const machine = createMachine();
+  const { persistence } = await machine.start();
+  await persistence.storeRetained({ topic: "a", payload: Buffer.from("x") });
+  const found = await persistence.createRetainedStreamCombi(["a#", "a+", "a\0", "a"]).toArray();
+  expect(found).toMatchObject([{ topic: "a" }]);
+  await persistence.destroy();
+  const stream = persistence.createRetainedStream("a").resume();
+  await new Promise((resolve) => stream.once("close", resolve));
+});
+
+// At a CONNECT Aedes handles no rejection of it: one would end the process.
+test("deleting a will does not reject: a damaged one goes, and a failure is logged", async () => {
+  const events: string[] = [];
+  const logger = { ...silentLogger, error: (event: string) => void events.push(event) };
+  const { persistence, store } = await createMachine().start({ logger });
+  const damaged = { key: "aedes/default/will/c", value: Buffer.from([1]) };
+  await new Promise((resolve) => store.state("aedes/default").write([damaged], [], resolve));
+  expect(await persistence.delWill({ id: "c" })).toBeUndefined();
+  expect(await persistence.getWill({ id: "c" })).toBeUndefined();
+  await persistence.destroy();
+  expect(await persistence.delWill({ id: "c" })).toBeUndefined();
+  expect(events).toEqual(["aedes.record_skipped", "aedes.will_kept"]);
+});
+
+test("a client for whom nothing could be queued gets no subscription, and stops no publisher", async () => {
+  const { persistence } = await createMachine().start();
+  const added = persistence.addSubscriptions({ id: "/".repeat(21_921) }, [{ topic: "t", qos: 1 }]);
+  await expect(added).rejects.toMatchObject({ code: "STORE_KEY_INVALID" });
+  expect(await persistence.subscriptionsByTopic("t")).toEqual([]);
+});
+
+test("a subscription that is still being written is removed by the call behind it", async () => {
+  const { persistence } = await createMachine().start();
+  const wanted = [{ topic: "t", qos: 1 as const }];
+  await Promise.all([
+    persistence.addSubscriptions({ id: "one" }, wanted),
+    persistence.removeSubscriptions({ id: "one" }, ["t"]),
+    persistence.addSubscriptions({ id: "other" }, wanted),
+    persistence.cleanSubscriptions({ id: "other" }),
+  ]);
+  expect(await persistence.subscriptionsByTopic("t")).toEqual([]);
+});
+
+test("a durable client that subscribes while a publish is being stored keeps its connection", async () => {
+  const machine = createMachine();
+  const { aedes, persistence } = await machine.start();
+  const client = await machine.connect(away);
+  const outcome = Promise.race([collect(client, 1), once(aedes as never, "clientError")]);
+  const packet = { cmd: "publish", topic: "t", payload: Buffer.from("x"), qos: 1, messageId: 1 };
+  await new Promise((resolve) => {
+    aedes.authorizePublish({ id: "p" } as never, packet as never, resolve);
+  });
+  await client.subscribeAsync("t", { qos: 1 });
+  aedes.publish(packet as never, () => undefined);
+  expect(await outcome).toEqual(["x"]);
+  await expect.poll(() => persistence.outgoingStream({ id: "away" }).toArray()).toEqual([]);
+});
+
+// Stored, its repeat would be taken for a duplicate, and reach nobody who is connected.
+test("a QoS 2 publish beyond Aedes' window is not stored", async () => {
+  const machine = createMachine();
+  const { aedes, persistence } = await machine.start();
+  Object.assign(aedes, { maxInflightInbound: 2 });
+  await persistence.addSubscriptions({ id: "away" }, [{ topic: "t", qos: 2 }]);
+  const publisher = await machine.connect({ clientId: "p" });
+  const refused = once(aedes as never, "clientError");
+  const frameOf = (id: number) => Buffer.from([0x34, 6, 0, 1, 0x74, 0, id, 0x30 + id]);
+  publisher.stream.write(Buffer.concat([1, 2, 3].map(frameOf)));
+  await refused;
+  const queued = async () =>
+    (await persistence.outgoingStream({ id: "away" }).toArray()).map(({ payload }) => `${payload}`);
+  await expect.poll(queued).toEqual(["1", "2"]);
+});
+
+test("what another Aedes has taken is queued for a durable client when it is sent", async () => {
+  const { persistence } = await createMachine().start();
+  const client = { id: "away" };
+  const packet = { cmd: "publish", topic: "t", payload: "x", qos: 1 as const, messageId: 4 };
+  await persistence.outgoingUpdate(client, { ...packet, brokerId: "other", brokerCounter: 1 });
+  expect(await persistence.outgoingStream(client).toArray()).toMatchObject([packet]);
+  await persistence.outgoingClearMessageId(client, { messageId: 4 });
+  expect(await persistence.outgoingStream(client).toArray()).toEqual([]);
+});
+
+// Aedes gives a client nothing that it has counted before what the client got last.
+test("what had to wait for the disk still reaches who is connected, in its order", async () => {
+  const machine = createMachine();
+  const { aedes, persistence } = await machine.start();
+  await persistence.addSubscriptions({ id: "away" }, [{ topic: "#", qos: 1 }]);
+  const client = await machine.connect({ clientId: "clean" });
+  await client.subscribeAsync("#", { qos: 1 });
+  const received = collect(client, 5);
+  const publish = (payload: string, fields: object): void =>
+    aedes.publish({ topic: "t", payload, ...fields } as never, () => undefined);
+  for (const text of ["r1", "r2"]) publish(text, { retain: true });
+  for (const text of ["q1", "q2"]) publish(text, { qos: 1 });
+  publish("plain", {});
+  expect(await received).toEqual(["plain", "r1", "r2", "q1", "q2"]);
+});
+
+test("on a full volume destroy ends, and what could not be written is refused", async () => {
+  const clock = new ManualClock();
+  const memory = new MemoryMachine(clock);
+  const { store, close } = await openLocalStore({ memory, clock });
+  const persistence = new StorePersistence({ store, close, clock });
+  await persistence.setup({ id: "host" });
+  memory.disk.setCapacity(1);
+  const stored = codeOf(persistence.storeRetained({ topic: "t", payload: Buffer.alloc(200_000) }));
+  const destroyed = persistence.destroy();
+  await clock.advance(21_000);
+  await destroyed;
+  expect(await stored).toBe("STORE_CLOSED");
+});
+
+test("a will reaches who is connected before what its client publishes next", async () => {
+  const machine = createMachine();
+  const { aedes } = await machine.start();
+  const client = await machine.connect(away);
+  await client.subscribeAsync("#", { qos: 2 });
+  const received = collect(client, 3);
+  const publish = (payload: string, fields: object): void => {
+    const packet = { topic: "t", payload, qos: 2, ...fields } as never;
+    aedes.authorizePublish({ id: "device" } as never, packet, () => {
+      aedes.publish(packet, () => undefined);
+    });
+  };
+  publish("will", { retain: true });
+  publish("retained", { cmd: "publish", messageId: 1, retain: true });
+  publish("plain", { cmd: "publish", messageId: 2 });
+  expect(await received).toEqual(["will", "retained", "plain"]);
 });
