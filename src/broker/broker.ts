@@ -254,6 +254,11 @@ export class Broker implements ConnectionOwner {
     return { ...terms, auth: new ThrottledAuth(this.#throttle, auth) };
   }
 
+  /** Its machine in memory has died: the program's hooks hear no more of it. */
+  abandonHooks(): void {
+    this.#hooks?.abandon();
+  }
+
   /** A peer's TLS, WebSocket or PROXY header did not do. */
   handshakeRefused(remote: string, listener: string, why: string): void {
     this.counters.connectionsNoHandshake++;

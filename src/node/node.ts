@@ -121,6 +121,7 @@ export async function composeNode(
       },
       failed: failure.promise,
       abandon: async (error) => {
+        parts.broker?.abandonHooks();
         parts.inside?.abandon(error);
         await operated?.abandon();
       },

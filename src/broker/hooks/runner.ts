@@ -45,12 +45,18 @@ type Read<T> = (answer: unknown, value: T) => Decided<T> | "nonsense";
 export class HookRunner {
   readonly #sets: readonly Hooks[];
   readonly #parts: HookParts;
+  #isAbandoned = false;
 
   /** @throws BROKER_HOOKS_INVALID. */
   constructor(sets: readonly Hooks[], parts: HookParts) {
     checkHooks(sets);
     this.#sets = sets;
     this.#parts = parts;
+  }
+
+  /** The broker has died inside a living program: nothing is asked or told, and nothing passes. */
+  abandon(): void {
+    this.#isAbandoned = true;
   }
 
   has(name: HookName): boolean {
@@ -100,6 +106,7 @@ export class HookRunner {
     call: (hooks: Hooks) => unknown,
   ): Promise<void> {
     for (const hooks of this.#named(name)) {
+      if (this.#isAbandoned) return;
       try {
         await this.#inTime(name, call(hooks));
       } catch (error) {
@@ -121,6 +128,7 @@ export class HookRunner {
 
   #askFrom<T>(question: Question<T>, from: number, first: T): Decided<T> | Promise<Decided<T>> {
     const { name, ask, read, sets } = question;
+    if (this.#isAbandoned) return failed;
     let value = first;
     for (let at = from; at < sets.length; at++) {
       let decided: Decided<T>;

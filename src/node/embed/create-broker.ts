@@ -59,7 +59,7 @@ export type BrokerOptions = {
 /** As far as the broker itself fills in. */
 type GivenSettings = {
   readonly listeners?: Readonly<Record<string, unknown>>;
-  readonly data?: object;
+  readonly data?: { readonly dir?: unknown };
   readonly log?: object;
 };
 
@@ -142,9 +142,20 @@ export async function createBroker(options: BrokerOptions): Promise<EmbeddedBrok
     const reason = memory ? "`memory` and `dir` exclude each other" : "there is neither";
     throw nodeErrors.placeMissing({ reason });
   }
+  checkGivenSettings(options);
   const broker = new LocalBroker(options);
   await broker.start();
   return broker;
+}
+
+/** What the broker fills in would hide these faults from the reader of settings. */
+function checkGivenSettings({ dir, settings = {} }: BrokerOptions): void {
+  const { data = {}, log = {} } = settings as GivenSettings;
+  checkArgument("`settings.data` of createBroker", data, rules.record);
+  checkArgument("`settings.log` of createBroker", log, rules.record);
+  if (dir === undefined || (data.dir ?? dir) === dir) return;
+  const reason = "`settings.data.dir` names another folder than `dir`";
+  throw nodeErrors.argumentInvalid({ what: "createBroker", reason });
 }
 
 class LocalBroker implements EmbeddedBroker {

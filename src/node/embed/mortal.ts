@@ -103,7 +103,12 @@ export class MortalProcess {
     const said =
       (level: keyof Logger): Logger[keyof Logger] =>
       (event, fields) => {
-        if (!this.#isDead) logger[level](event, fields);
+        if (this.#isDead) return;
+        try {
+          logger[level](event, fields);
+        } catch {
+          // The program's logger: there is nobody else to tell, and the broker is in the midst of work.
+        }
       };
     return { debug: said("debug"), info: said("info"), warn: said("warn"), error: said("error") };
   }

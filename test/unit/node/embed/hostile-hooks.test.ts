@@ -192,3 +192,30 @@ test("an observer that hangs keeps no later one from hearing", async () => {
   const all = ["closed", "connected", "published"];
   await expect.poll(() => heard.toSorted(), { timeout: 20_000 }).toEqual(all);
 });
+
+test("a broker whose power was cut asks and tells no hook any more", async () => {
+  const heard: string[] = [];
+  const answers: Array<(answer: true) => void> = [];
+  const first: Hooks = { authorizePublish: () => new Promise((answer) => answers.push(answer)) };
+  const second: Hooks = {
+    authorizePublish: () => void heard.push("asked"),
+    published: () => heard.push("told"),
+  };
+  const broker = await openBroker({ hooks: [first, second] });
+  (await connectTo(broker)).publish("a", "x");
+  await expect.poll(() => answers).toHaveLength(1);
+  await broker.crash();
+  answers[0]?.(true);
+  await new Promise(setImmediate);
+  expect(heard).toEqual([]);
+});
+
+test("a logger that throws disturbs nobody", async () => {
+  const fail = (): never => {
+    throw new Error("no");
+  };
+  const logger = { debug: fail, info: fail, warn: fail, error: fail };
+  const broker = await openBroker({ logger, hooks: { authorizePublish: fail } });
+  const client = await connectTo(broker);
+  expect(await codeOf(client.publishAsync("a", "x", { qos: 1 }))).toBe(0x83);
+});

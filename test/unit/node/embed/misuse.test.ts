@@ -36,6 +36,8 @@ const wrongOptions: Array<[unknown, string]> = [
   [{ memory: true, logger: { info: () => 1 } }, "the functions debug, info, warn, error"],
   [{ memory: true, hooks: "all" }, 'got "all", expected a set of hooks or a list'],
   [{ memory: true, port: 1, settings: { listeners: {} } }, "`settings.listeners` names others"],
+  [{ dir: "a", settings: { data: { dir: "b" } } }, "`settings.data.dir` names another folder"],
+  [{ memory: true, settings: { data: 5 } }, "`settings.data` of createBroker: got 5"],
 ];
 
 test("an option that is wrong or does not exist is named", async () => {
