@@ -23,31 +23,33 @@ export function createLru<V extends object>(
     maxSize: Math.max(1, bytesMax),
     sizeCalculation: (value: V, key: string) => Math.max(1, sizeOf(value, key)),
   };
-  let cache = new LRUCache<string, V>(options);
+  // Made by the first entry: a start makes many caches, and most stay empty for long.
+  let cache: LRUCache<string, V> | undefined;
   let countHighest = 0;
   // The package keeps its tables as long as they ever were.
-  const shrink = (): void => {
-    const entries = cache.dump();
+  const shrink = (full: LRUCache<string, V>): void => {
     cache = new LRUCache<string, V>(options);
-    cache.load(entries);
+    cache.load(full.dump());
     countHighest = cache.size;
   };
   return {
-    get: (key) => cache.get(key),
+    get: (key) => cache?.get(key),
     set: (key, value) => {
+      cache ??= new LRUCache<string, V>(options);
       cache.set(key, value);
       countHighest = Math.max(countHighest, cache.size);
     },
     delete: (key) => {
+      if (cache === undefined) return;
       cache.delete(key);
-      if (countHighest >= shrinkCountMin && cache.size < countHighest / 8) shrink();
+      if (countHighest >= shrinkCountMin && cache.size < countHighest / 8) shrink(cache);
     },
-    clear: () => cache.clear(),
+    clear: () => cache?.clear(),
     get sizeBytes() {
-      return cache.calculatedSize;
+      return cache?.calculatedSize ?? 0;
     },
     get count() {
-      return cache.size;
+      return cache?.size ?? 0;
     },
   };
 }

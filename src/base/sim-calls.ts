@@ -25,11 +25,16 @@ export type SimCallsOptions<Operation extends string> = {
   readonly clock: Clock;
   /** Drawn per call; at 0 it completes in this turn of the event loop. */
   readonly delayMs: (operation: Operation) => number;
+  /** Calls that change nothing and need not wait for the end of the turn. */
+  readonly isAtOnce?: (operation: Operation) => boolean;
   /** The error an injected errno becomes. */
   readonly injected: (operation: Operation, path: string, errno: SimErrno) => Error;
 };
 
 type AnyCall<Operation extends string> = SimCall<Operation, unknown>;
+
+/** Cheaper than `queueMicrotask`, which makes an async resource for each task. */
+const settled = Promise.resolve();
 
 export class SimCalls<Operation extends string> {
   readonly #options: SimCallsOptions<Operation>;
@@ -104,7 +109,8 @@ export class SimCalls<Operation extends string> {
       return;
     }
     this.#pending.set(call, () => undefined);
-    this.#options.clock.soon(run);
+    if (this.#options.isAtOnce?.(call.operation) === true) void settled.then(run);
+    else this.#options.clock.soon(run);
   }
 
   #finish(call: AnyCall<Operation>, fails: SimErrno | undefined): void {

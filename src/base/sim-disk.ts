@@ -39,6 +39,8 @@ export type SimDiskOptions = {
   /** Bounds of the drawn delays; default 0.01-0.1 ms for a call, 0.1-2 ms for a sync. */
   readonly callMs?: readonly [low: number, high: number];
   readonly syncMs?: readonly [low: number, high: number];
+  /** No delays are drawn, and reads wait for no turn; what a power cut leaves is drawn as ever. */
+  readonly isInstant?: boolean;
   /** Chance that a sector which was not synced is torn by a power cut; default 1/16. */
   readonly tornChance?: number;
 };
@@ -61,6 +63,7 @@ export class SimDisk implements Disk {
     this.#calls = new SimCalls<SimDiskOperation>({
       clock: options.clock,
       delayMs: (operation) => this.#delayMs(operation),
+      isAtOnce: (operation) => options.isInstant === true && operation === "read",
       injected: injectedError,
     });
     this.#process = this.attach();
@@ -191,6 +194,7 @@ export class SimDisk implements Disk {
   }
 
   #delayMs(operation: SimDiskOperation): number {
+    if (this.#options.isInstant === true) return 0;
     const isSync = operation === "fdatasync" || operation === "syncDir";
     const [low, high] = isSync
       ? (this.#options.syncMs ?? [0.1, 2])

@@ -11,6 +11,9 @@ export const sectorBytes = 512;
 /** Unit in which space is taken from the volume; a hole takes none. */
 export const blockBytes = 4096;
 
+/** The old version of every sector behind the end of a file. Versions are never changed in place. */
+const zeroSector = Buffer.alloc(sectorBytes);
+
 /**
  * Older versions of the sectors written since one sync began, as they were before it; the lowest
  * layer holds what is surely on the medium. Sizes seen in the same time bound the size after a cut.
@@ -158,7 +161,10 @@ export class SimFile {
     this.#cache[offset] = change(this.#cache[offset] as number);
     for (const versions of [this.#lost, ...this.#layers.map((layer) => layer.before)]) {
       const version = versions.get(sector);
-      if (version !== undefined) version[inSector] = change(version[inSector] as number);
+      if (version === undefined) continue;
+      const rotten = Buffer.from(version);
+      rotten[inSector] = change(rotten[inSector] as number);
+      versions.set(sector, rotten);
     }
   }
 
@@ -182,7 +188,8 @@ export class SimFile {
     for (let sector = Math.floor(from / sectorBytes); sector <= last; sector++) {
       if (before.has(sector)) continue;
       const lost = this.#lost.get(sector);
-      before.set(sector, lost ?? this.#sector(sector));
+      const isBeyond = sector * sectorBytes >= this.#sizeBytes;
+      before.set(sector, lost ?? (isBeyond ? zeroSector : this.#sector(sector)));
       if (lost !== undefined) this.#lost.delete(sector);
     }
   }

@@ -9,7 +9,7 @@
 // Before LevelDB sees a folder, `level/` looks at it: LevelDB itself drops rotten ends without a word.
 // Checkpoints, and what becomes of a damaged store, are left to the owner.
 
-import { ClassicLevel, type Iterator as LevelIterator } from "classic-level";
+import type { ClassicLevel, Iterator as LevelIterator } from "classic-level";
 import {
   asBuffer,
   assert,
@@ -41,6 +41,14 @@ import { boundsOf, type KvBounds } from "./range.ts";
 import { WriteQueue } from "./writes.ts";
 
 type Level = ClassicLevel<Buffer, Buffer>;
+
+let loading: Promise<typeof ClassicLevel> | undefined;
+
+/** With the first store on a disk: a broker in memory has no use for the addon. */
+function loadLevel(): Promise<typeof ClassicLevel> {
+  loading ??= import("classic-level").then((loaded) => loaded.ClassicLevel);
+  return loading;
+}
 
 /** Two keep LevelDB busy while one is prepared; more only take threads from fdatasync. */
 const batchesOutstandingMax = 2;
@@ -97,7 +105,7 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
     throw levelError(path, error);
   }
   const writeBufferBytes = options.writeBufferBytes ?? defaultWriteBufferBytes;
-  const level: Level = new ClassicLevel<Buffer, Buffer>(path, {
+  const level: Level = new (await loadLevel())<Buffer, Buffer>(path, {
     keyEncoding: "buffer",
     valueEncoding: "buffer",
     writeBufferSize: writeBufferBytes,
@@ -227,7 +235,7 @@ async function destroyLevel(path: string, disk: Disk): Promise<void> {
   await disk.remove(path + condemnedSuffix);
   if (!(await disk.exists(path))) return;
   try {
-    await ClassicLevel.destroy(path);
+    await (await loadLevel()).destroy(path);
   } catch (error) {
     throw levelError(path, error);
   }

@@ -86,6 +86,8 @@ export interface KvCursor {
 
 export interface Kv {
   readonly path: string;
+  /** True only where it is known without a read that it is open and has no row: none need be made. */
+  readonly isEmpty?: boolean;
   get(key: Uint8Array): Promise<Buffer | undefined>;
   getMany(keys: readonly Uint8Array[]): Promise<Array<Buffer | undefined>>;
   batch(): KvBatch;

@@ -40,6 +40,7 @@ export type MemoryProcess = {
   readonly calls: SimCalls<MemoryOperation>;
   readonly generation: number;
   readonly switchBytes: () => number;
+  readonly isInstant: boolean;
 };
 
 export class MemoryKv implements Kv {
@@ -54,6 +55,13 @@ export class MemoryKv implements Kv {
     this.#store = store;
     this.#host = host;
     this.#writes = new WriteQueue(store.path);
+  }
+
+  /** Simulations are not told: their reads are to take time, and to fail. */
+  get isEmpty(): boolean {
+    const { isInstant, generation, calls } = this.#host;
+    const isOpen = generation === calls.generation && !this.#writes.isClosed;
+    return isInstant && isOpen && this.#store.visible.count === 0;
   }
 
   get(key: Uint8Array): Promise<Buffer | undefined> {

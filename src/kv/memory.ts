@@ -30,6 +30,8 @@ export type MemoryOptions = {
   readonly callMs?: readonly [low: number, high: number];
   readonly syncMs?: readonly [low: number, high: number];
   readonly flushMs?: readonly [low: number, high: number];
+  /** No delays are drawn, and an empty store says so; what a power cut leaves is drawn as ever. */
+  readonly isInstant?: boolean;
 };
 
 const defaultWriteBufferBytes = 4 * 1024 * 1024;
@@ -78,7 +80,8 @@ export class MemoryDriver implements KvDriver {
       const bufferBytes = options.writeBufferBytes ?? defaultWriteBufferBytes;
       const switchBytes = (): number => this.#logBytes(bufferBytes);
       store.logBytesMax = switchBytes();
-      return new MemoryKv(store, { calls: this.#calls, generation, switchBytes });
+      const { isInstant = false } = this.#options;
+      return new MemoryKv(store, { calls: this.#calls, generation, switchBytes, isInstant });
     };
     return this.#calls.promise(generation, { operation: "open", path, effect });
   }
@@ -282,7 +285,7 @@ export class MemoryDriver implements KvDriver {
   }
 
   #delayMs(operation: MemoryOperation): number {
-    if (this.#random === undefined) return 0;
+    if (this.#random === undefined || this.#options.isInstant === true) return 0;
     const { callMs, syncMs, flushMs } = this.#options;
     let [low, high] = callMs ?? [0.01, 0.1];
     if (operation === "sync") [low, high] = syncMs ?? [0.1, 2];

@@ -55,7 +55,13 @@ export class DurableKv {
     return this.#proof;
   }
 
+  /** Known to have no row; false says nothing. */
+  get isEmpty(): boolean {
+    return this.#kv.isEmpty === true && this.#reopening === undefined && this.#damage === undefined;
+  }
+
   get(key: Uint8Array): Promise<Buffer | undefined> {
+    if (this.isEmpty) return Promise.resolve(undefined);
     return this.steady(() => this.#kv.get(key));
   }
 
@@ -82,6 +88,7 @@ export class DurableKv {
 
   /** All rows of a range, in order, page by page. */
   async scan(range: KvRange, visit: (key: Buffer, value: Buffer) => void): Promise<void> {
+    if (this.isEmpty) return;
     let rest = range;
     await this.steady(async () => {
       const cursor = await this.cursor(rest);

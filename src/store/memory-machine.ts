@@ -8,8 +8,6 @@ import { MemoryDriver } from "../kv/index.ts";
 /** A log in memory starts fast with small segments; they grow in number as they must. */
 export const memorySegmentBytes = 64 * 1024;
 
-const noDelay = { callMs: [0, 0], syncMs: [0, 0], flushMs: [0, 0] } as const;
-
 export class MemoryMachine {
   readonly disk: SimDisk;
   readonly kv: MemoryDriver;
@@ -20,8 +18,8 @@ export class MemoryMachine {
   constructor(clock: Clock, seed: number | string = 1) {
     const random = new SeededRandom(seed);
     this.#random = random;
-    this.disk = new SimDisk({ clock, random, type: "memory", ...noDelay });
-    this.kv = new MemoryDriver({ clock, random, ...noDelay });
+    this.disk = new SimDisk({ clock, random, type: "memory", isInstant: true });
+    this.kv = new MemoryDriver({ clock, random, isInstant: true });
   }
 
   /** Randomness for the next process: no two boots of a machine draw the same. */

@@ -165,6 +165,7 @@ async function deleteRows(kv: DurableKv, keys: readonly Buffer[]): Promise<void>
 
 async function keysOf(kv: DurableKv, prefixes: readonly number[]): Promise<Buffer[]> {
   const keys: Buffer[] = [];
+  if (kv.isEmpty) return keys;
   for (const first of prefixes) {
     const prefix = Buffer.from([first]);
     await kv.scan({ gte: prefix, lt: prefixEnd(prefix) }, (key) => {

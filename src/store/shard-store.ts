@@ -249,6 +249,7 @@ function areEqual(a: ReadonlyMap<string, Buffer>, b: ReadonlyMap<string, Buffer>
 
 async function readFactRows(kv: DurableKv): Promise<Map<string, Buffer>> {
   const rows = new Map<string, Buffer>();
+  if (kv.isEmpty) return rows;
   for (const first of factPrefixes) {
     const prefix = Buffer.from([first]);
     await kv.scan({ gte: prefix, lt: prefixEnd(prefix) }, (key, value) => {

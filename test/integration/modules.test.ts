@@ -1,5 +1,5 @@
 // What a program waits for that imports `flagstone` and starts a broker: time differs from machine to
-// machine, the modules that are loaded do not.
+// machine, the modules that are loaded and the functions that are compiled do not.
 
 import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
@@ -7,17 +7,15 @@ import { promisify } from "node:util";
 import { expect, test } from "vitest";
 
 const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
+const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 461 and 2.35 million: a room or a package that a start does not need would show. */
+/** Now 451 and 2.14 million: a room or a package that a start does not need would show. */
 const modulesMax = 500;
-const bytesMax = 2_500_000;
+const bytesMax = 2_350_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
-const packages = [
-  ...["abstract-level", "classic-level", "level-supports", "level-transcoder"],
-  ...["lru-cache", "maybe-combine-errors", "module-error", "node-gyp-build", "valibot"],
-];
+const packages = ["lru-cache"];
 
 test("a broker in memory loads no room and no package that it does not need", async () => {
   const { stdout } = await execute(process.execPath, [program]);
@@ -32,4 +30,15 @@ test("a broker in memory loads no room and no package that it does not need", as
   console.log(`${lines.length} modules, ${sizeBytes} bytes`);
   expect(lines.length).toBeLessThan(modulesMax);
   expect(sizeBytes).toBeLessThan(bytesMax);
+});
+
+// Half of a first start is the compiler's: it takes each function when it is first called.
+test("the first start in memory runs a bounded number of functions and calls", async () => {
+  const { stdout } = await execute(process.execPath, [startWork]);
+  console.log(stdout);
+  const { functions, calls } = JSON.parse(stdout) as { functions: number; calls: number };
+  // Now 1,153 and 13,600.
+  expect(functions).toBeGreaterThan(500);
+  expect(functions).toBeLessThan(1300);
+  expect(calls).toBeLessThan(16_000);
 });

@@ -97,6 +97,7 @@ export class MapSlab {
     options: { afterKey?: string; countMax: number },
   ): Promise<MapEntry[]> {
     await this.#settled();
+    if (this.#kv.isEmpty) return [];
     return this.#kv.steady(() => this.#list(prefix, options));
   }
 

@@ -1,5 +1,7 @@
 import type mqtt from "mqtt";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import { SimCalls } from "../../../../src/base/index.ts";
+import { ManualClock } from "../../../../src/node/embed/manual-clock.ts";
 import { createBroker, type InsideMessage, nodeErrors } from "../../../../src/node/index.ts";
 import {
   beginConnect,
@@ -15,16 +17,20 @@ async function all(messages: AsyncIterable<InsideMessage>): Promise<InsideMessag
   return found;
 }
 
-test("a broker in memory is there within 50 ms, on a port of its own", async () => {
-  // Time of the processor: others may have the core. The first starts compile, on threads that count too.
-  const starts: number[] = [];
-  for (let count = 0; count < 30 && Math.min(...starts) >= 50; count++) {
-    const before = process.cpuUsage();
-    await open();
-    const { user, system } = process.cpuUsage(before);
-    starts.push((user + system) / 1000);
-  }
-  expect(Math.min(...starts)).toBeLessThan(50);
+// What the first start of a process compiles is counted in test/integration/modules.test.ts; the time
+// itself is a figure of `npm run bench -- embed`.
+test("a start in memory makes few calls of its machine, and waits for few turns and no timer", async () => {
+  const calls = vi.spyOn(SimCalls.prototype, "start");
+  const turns = vi.spyOn(ManualClock.prototype, "soon");
+  await open({ clock: "manual" });
+  const counts = { calls: calls.mock.calls.length, turns: turns.mock.calls.length };
+  vi.restoreAllMocks();
+  // Now 206 and 124.
+  expect(counts.calls).toBeLessThan(260);
+  expect(counts.turns).toBeLessThan(160);
+});
+
+test("brokers in memory have ports of their own", async () => {
   const [one, other] = [await open(), await open()];
   expect(one.port).toBeGreaterThan(0);
   expect(one.port).not.toBe(other.port);
