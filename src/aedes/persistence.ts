@@ -361,7 +361,7 @@ export class StorePersistence {
 
   // -------------------------------------------------------------- the end
 
-  /** Waits up to 10 s for what is being written, then gives the store back. Once; later calls wait with it. */
+  /** Gives writes under way 10 s, then the store back. Once; later calls wait with it. */
   async destroy(): Promise<void> {
     this.#destroyed ??= this.#destroy();
     await this.#destroyed;

@@ -49,7 +49,7 @@ export class Queues {
     this.#logger = logger;
   }
 
-  /** A client without room in a key would fail each publish that it is to get. @throws STORE_KEY_INVALID. */
+  /** An id too long for a key would fail every publish to it. @throws STORE_KEY_INVALID. */
   checkClient(client: string): void {
     const error = mapKeyError(this.#entryKey(client, 0));
     if (error !== undefined) throw error;
