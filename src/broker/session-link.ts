@@ -132,6 +132,7 @@ export class ClientLink implements SessionLink {
   fits(message: Ttv, delivery: Delivery): boolean {
     const { core, owner, rights } = this.#parts;
     if (!rights.may("receive", owner.client, message.topic)) return false;
+    if (this.#isTooLarge(message)) return false;
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS };

@@ -82,6 +82,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return this.#subscriber?.atTail === true;
   }
 
+  /** A stored or a retained message waits for its turn. */
+  get waits(): boolean {
+    return this.#liveWaits || this.#parts.jobs.ready;
+  }
+
   /** The cursor is to be written. */
   get hasChanges(): boolean {
     return this.#cursorChanged;

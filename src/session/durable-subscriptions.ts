@@ -303,7 +303,9 @@ export class DurableSubscriptions {
   #apply(changes: readonly Change[]): void {
     const { interest, store, added, removed } = this.#options;
     for (const { filter, before, after } of changes) {
-      if (isLasting(before) && !isLasting(after)) interest.leave(filter);
+      // Who has asked for it again meanwhile has joined anew, and stays.
+      const leaves = !isLasting(after) && !isLasting(this.#wanted.get(filter));
+      if (isLasting(before) && leaves) interest.leave(filter);
       if (after === undefined) {
         this.#current.delete(filter);
         // Asked for again meanwhile: it is the new one that is read with.

@@ -120,6 +120,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       outbound: this.#outbound,
       sessionEpoch: stored.epoch,
       mayTake: () => this.#opened && !this.#stopped,
+      ownWaits: () => this.#dispatch.waits,
       took: () => this.#dispatch.renewIfWanted(),
       pump: () => this.#dispatch.pump(),
     });

@@ -92,6 +92,7 @@ export class MemorySession implements Session, LiveTarget {
       outbound: this.#outbound,
       sessionEpoch: 0,
       mayTake: () => !this.#stopped && this.#waiting.size === 0,
+      ownWaits: () => this.#jobs.ready,
       took: () => undefined,
       pump: () => this.#pump(),
     });

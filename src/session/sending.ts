@@ -5,7 +5,8 @@ import type { Ttv } from "../store/index.ts";
 import type { SessionLink, Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import type { Choice } from "./core/choose.ts";
-import { type IdSource, Outbound } from "./core/outbound.ts";
+import { Outbound } from "./core/outbound.ts";
+import type { IdSource } from "./core/packet-ids.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
 
 /** The session, as its parts see it. */

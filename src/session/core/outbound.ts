@@ -17,17 +17,10 @@ import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { keepMessage } from "./kept-message.ts";
 import type { Outlet, SendResult } from "./outlet.ts";
+import type { IdSource } from "./packet-ids.ts";
 import { type Origin, PlainInFlight, sentEntry } from "./plain-in-flight.ts";
 import type { InFlightSource } from "./records.ts";
 import { Window } from "./window.ts";
-
-export type IdSource = {
-  take(inUse: (packetId: number) => boolean): number | undefined;
-  /** See `PacketIds.takeRow`. */
-  takeRow?(count: number, inUse: (packetId: number) => boolean): number | undefined;
-  readonly next: number;
-  rewind(position: number): void;
-};
 
 export type OutboundOptions = {
   readonly outlet: Outlet;
@@ -93,6 +86,12 @@ export class Outbound {
   /** Messages wait to be sent: nothing new may overtake them. */
   get blocked(): boolean {
     return this.#queue.length > 0;
+  }
+
+  /** What holds the others up is a flush, not the client. */
+  get awaitsBinding(): boolean {
+    const first = this.#queue[0];
+    return first !== undefined && !isQos0(first) && !this.#mayLeave(first);
   }
 
   /** Messages of an earlier connection are still to be sent. */

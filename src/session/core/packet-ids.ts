@@ -6,6 +6,14 @@
 
 const idCount = 65_535;
 
+export type IdSource = {
+  take(inUse: (packetId: number) => boolean): number | undefined;
+  /** See `PacketIds.takeRow`. */
+  takeRow?(count: number, inUse: (packetId: number) => boolean): number | undefined;
+  readonly next: number;
+  rewind(position: number): void;
+};
+
 export class PacketIds {
   #next: number;
   #end: number;

@@ -81,6 +81,8 @@ export class Assignment implements Dealt {
   }
 
   back(sent: boolean): void {
+    // A binding that was under way when its member left has made it that member's since.
+    if (this.#isOver) return;
     if (sent) this.sent = true;
     this.member = undefined;
     this.#host.returned(this);

@@ -239,6 +239,12 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#epoch = undefined;
   }
 
+  /** Members go on with what they took and no write has told of. REQUIRES: closed. */
+  release(): void {
+    for (const assignment of [...this.assignments.values()])
+      assignment.member?.assigned(assignment);
+  }
+
   /** The exact state at an orderly end. REQUIRES: closed, no member is connected. */
   async writeExact(): Promise<void> {
     const epoch = this.#epoch;

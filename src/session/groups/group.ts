@@ -198,7 +198,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   disconnect(member: Member): void {
     const count = this.#connected.length;
     this.#connected = this.#connected.filter((other) => other.member !== member);
-    if (this.#connected.length === count || this.#connected.length > 0) return;
+    if (this.#connected.length === count) return;
+    // What waited for this one is for the others now, or for nobody.
+    if (this.#connected.length > 0) return this.freed();
     this.#context.live.removeAll(this);
     this.#returned.dropLive();
     this.#endIfOver();
@@ -268,13 +270,17 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const { message, source, dup, dealt } = outgoing;
     const first = this.#choice.first(members, message);
     let refused = 0;
+    let skipped = 0;
     for (let step = 0; step < members.length; step++) {
       const at = (first + step) % members.length;
       const { member, subscriptions } = members[at] as Connected;
       const choice = chooseDelivery(message, subscriptions, "") as Choice;
       const decided = before(member, choice);
       if (decided === "taken") return "taken";
-      if (decided === "skip") continue;
+      if (decided === "skip") {
+        skipped++;
+        continue;
+      }
       const isAcked = choice.qos > 0;
       const outcome = member.deal({
         message,
@@ -289,7 +295,12 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       this.#context.counters.groupMessagesDealt++;
       return isAcked ? "acked" : "taken";
     }
-    if (refused < members.length) return "wait";
+    if (refused + skipped < members.length) return "wait";
+    if (skipped > 0) {
+      // To wait would be for ever, and hold up all behind it: they get it at QoS 1, as on a cluster.
+      const lowered = { ...keepMessage(message), qos: 1 } as const;
+      return this.#deal({ message: lowered, source, dup, dealt }, before);
+    }
     this.#context.counters.tooLargeDropped++;
     return "refused";
   }
@@ -405,7 +416,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       .catch((error: CodedError) => {
         // Found and removed by whoever makes the group again, or by the next start.
         logger.warn("session.group_not_removed", { group: this.clientId, error });
-      });
+      })
+      .then(() => store.release());
   }
 
   /** At the end of the broker. REQUIRES: no member is connected. */

@@ -1,5 +1,6 @@
 // What a session is to the shared groups that it belongs to: somebody who takes messages while it is
-// connected, has room and is not busy with what it is owed from before.
+// connected, has room and is not busy with what it is owed from before. QoS 2 that waits for its
+// flushes does not make it busy: the next messages share them.
 
 import type { Positions } from "../../store/index.ts";
 import type { SessionLink, Subscription } from "../api.ts";
@@ -71,6 +72,8 @@ export type MemberHost = {
   readonly outbound: Outbound;
   /** Nothing that the session owes by itself comes first. */
   mayTake(): boolean;
+  /** Messages of its own wait until nothing is queued: groups must let it come to that. */
+  ownWaits(): boolean;
   /** Something was sent or queued. */
   took(): void;
   pump(): void;
@@ -101,8 +104,13 @@ export class SharedMember implements Member {
   }
 
   get hasRoom(): boolean {
-    const { outbound } = this.#host;
-    return !outbound.blocked && outbound.admits(0) && this.#host.mayTake();
+    return !this.#isBusy && this.#host.outbound.admits(0);
+  }
+
+  get #isBusy(): boolean {
+    const host = this.#host;
+    if (!host.mayTake()) return true;
+    return host.outbound.blocked && (!host.outbound.awaitsBinding || host.ownWaits());
   }
 
   get inFlightCount(): number {
@@ -112,7 +120,7 @@ export class SharedMember implements Member {
   deal(outgoing: Outgoing): "taken" | "wait" | "too_large" {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
-    if (outbound.blocked || !this.#host.mayTake()) return "wait";
+    if (this.#isBusy) return "wait";
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
     if (!link.fits(message, delivery)) return "too_large";
@@ -140,8 +148,7 @@ export class SharedMember implements Member {
 
   /** There may be room. */
   freed(): void {
-    if (this.#groups.size === 0) return;
-    if (this.#host.outbound.blocked || !this.#host.mayTake()) return;
+    if (this.#groups.size === 0 || this.#isBusy) return;
     for (const group of this.#groups.values()) group.freed();
   }
 

@@ -213,6 +213,17 @@ describe("R132: small devices", () => {
     expect(world.broker.counters.deliveriesTooLargeForDevice).toBe(1);
   });
 
+  test("leave what is above their size to other members of a shared group", async () => {
+    const world = await BrokerWorld.start({ settings: { devices } });
+    const esp = await world.connect("esp-1", { level: 4, cleanStart: true });
+    const big = await world.connect("big", { level: 4, cleanStart: true });
+    for (const client of [esp, big]) client.subscribe("$share/g/t");
+    const p = await world.connect("p");
+    for (const id of [1, 2]) p.publish("t", "x".repeat(200), { id });
+    await world.advance(300);
+    expect(big.lines.filter((line) => line.startsWith("publish")).length).toBe(2);
+  });
+
   test("get QoS 1 messages at their pace, in order", async () => {
     const world = await BrokerWorld.start({ settings: { devices } });
     const esp = await world.connect("esp-1", durable);

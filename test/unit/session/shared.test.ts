@@ -394,6 +394,18 @@ describe("between live and durable", () => {
     expect(world.store.interest.counts.size).toBe(0);
   });
 
+  test("a member that sends UNSUBSCRIBE and SUBSCRIBE at once keeps it durable", async () => {
+    const world = await World.start();
+    const a = await member(world, "a");
+    const both = [a.session!.unsubscribe([shared]), a.subscribeLater(shared)];
+    await world.clock.complete(Promise.all(both));
+    await a.drop();
+    await publish(world, 3);
+    await a.connect();
+    await world.advance(100);
+    expect(payloads(a)).toEqual(names(3));
+  });
+
   test("a QoS 0 member does not make it durable", async () => {
     const world = await World.start();
     const a = await member(world, "a", { qos: 0 });
