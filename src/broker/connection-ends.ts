@@ -27,7 +27,9 @@ export function reportEnd(parts: EndParts, end: ConnectionEnd, ended: Ended): vo
   if (cause === "client_disconnect" || cause === "transport" || isTakenOver) {
     log.debug("broker.connection_ended", fields);
   } else if (!isStopping) {
-    const why = error === undefined ? fields : { ...fields, error: error.message };
+    const topic = error?.details.topic;
+    const about = typeof topic === "string" && { topic };
+    const why = error === undefined ? fields : { ...fields, error: error.message, ...about };
     log.warn(cause === "refused" ? "broker.connect_refused" : "broker.connection_ended", why);
   }
 }

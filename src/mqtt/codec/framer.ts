@@ -28,6 +28,9 @@ export interface FrameSink {
 const pendingBytesMin = 256;
 
 const headerIncomplete = -1;
+const publishType = 3;
+/** Enough to know a topic by; a log line stays a line. */
+const topicToldBytesMax = 200;
 
 export class PacketFramer {
   #sizeBytesMax: number;
@@ -163,7 +166,10 @@ export class PacketFramer {
       if (byte >= 0x80) continue;
       if (byte === 0 && index > 1) return malformed("remaining length is longer than needed");
       const sizeBytes = 1 + index + remaining;
-      if (sizeBytes > this.#sizeBytesMax) return tooLarge(sizeBytes, this.#sizeBytesMax);
+      if (sizeBytes > this.#sizeBytesMax) {
+        const topic = topicIn(bytes[start] as number, bytes.subarray(at + 1, limit));
+        return tooLarge(sizeBytes, this.#sizeBytesMax, topic);
+      }
       this.#bodyStart = at + 1;
       this.#end = start + sizeBytes;
       return undefined;
@@ -178,6 +184,14 @@ export class PacketFramer {
   }
 }
 
-function tooLarge(sizeBytes: number, sizeBytesMax: number): CodedError {
-  return mqttErrors.packetTooLarge({ reasonCode: reason.packetTooLarge, sizeBytes, sizeBytesMax });
+function tooLarge(sizeBytes: number, sizeBytesMax: number, topic: string | undefined): CodedError {
+  const reasonCode = reason.packetTooLarge;
+  return mqttErrors.packetTooLarge({ reasonCode, sizeBytes, sizeBytesMax, topic });
+}
+
+/** Of a PUBLISH, for the log, if it came with the header: nothing is waited for, or checked. */
+function topicIn(firstByte: number, body: Buffer): string | undefined {
+  if (firstByte >>> 4 !== publishType || body.length < 2) return undefined;
+  const end = 2 + Math.min(body.readUInt16BE(0), topicToldBytesMax);
+  return end <= body.length ? body.toString("utf8", 2, end) : undefined;
 }

@@ -140,6 +140,7 @@ describe("windows and sizes", () => {
       .find((each) => each.includes("r131 too large"));
     expect(line).toMatch(/packet_too_large/);
     expect(line).toMatch(/3145\d\d\d bytes/);
+    expect(line).toContain('"topic":"bridge/devices"');
   });
 
   test("R86: announced lengths before login cost no memory, and time is limited", async () => {

@@ -40,6 +40,18 @@ describe("framing", () => {
     }
   });
 
+  test.each([
+    ["30 7f 0003 612f62", "a/b"],
+    ["30 7f 0003 612f", undefined],
+    ["30 7f 00", undefined],
+    ["82 7f 0003 612f62", undefined],
+    [`30 ff7f 0100 ${"61".repeat(256)}`, "a".repeat(200)],
+  ])("R131: what is too large is told with its topic, if that has come: %#", (sent, topic) => {
+    const { framer, faults } = framerOf(100);
+    framer.push(hex(sent));
+    expect(faults.map(({ details }) => details.topic)).toEqual([topic]);
+  });
+
   test("the size limit counts the fixed header: limit-1, limit, limit+1", () => {
     for (const [remaining, refused] of [
       [97, false],
