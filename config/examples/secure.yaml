@@ -25,6 +25,9 @@ authorization:
   sources: [rule_file]
   ruleFile: rules.acl
 
+mqtt:
+  keepAliveMax: 30m             # told to MQTT 5 clients that ask for more, or for none
+
 protection:
   connectRatePerAddress: 20     # new connections of one address in a second
   connectionsPerAddress: 1000

@@ -25,7 +25,7 @@ import {
 import { Downloads } from "./download.ts";
 import { adminErrors } from "./errors.ts";
 import { EventStreams } from "./events.ts";
-import { type Caller, checkRole, checkSource, Gatekeeper } from "./guard.ts";
+import { type Caller, checkNoUser, checkRole, checkSource, Gatekeeper } from "./guard.ts";
 import type { Handlers } from "./handler-types.ts";
 import { accessHandlers } from "./handlers/access.ts";
 import { clusterHandlers } from "./handlers/cluster.ts";
@@ -188,6 +188,7 @@ class Api {
     let body: unknown;
     try {
       checkRole(caller, operation.role, name);
+      if (!("byRules" in operation)) checkNoUser(caller, name);
       if (!("always" in operation)) this.#needsReady();
       body = await readBody(context, this.#settings.bodyBytesMax);
       const raw = {
@@ -234,14 +235,13 @@ class Api {
   }
 
   async metrics(context: Ask): Promise<Response> {
-    if (!this.#settings.openMetrics) checkRole(this.#caller(context), "viewer", "/metrics");
+    if (!this.#settings.openMetrics) this.#callerOfAll(context, "viewer", "/metrics");
     const text = await metricsText(familiesOf(this.#parts.host.metrics()));
     return context.body(text, 200, { "content-type": metricsContentType });
   }
 
   events(context: Ask): Response {
-    const caller = this.#caller(context);
-    checkRole(caller, "viewer", "events");
+    const caller = this.#callerOfAll(context, "viewer", "events");
     const { keys } = this.#parts;
     const headers = { "content-type": "text/event-stream" };
     if (isHead(context)) return context.body(null, 200, headers);
@@ -254,8 +254,7 @@ class Api {
 
   /** The file of an export, as NDJSON. It has payloads. */
   async download(context: Ask): Promise<Response> {
-    const caller = this.#caller(context);
-    checkRole(caller, "operator", "to see payloads");
+    const caller = this.#callerOfAll(context, "operator", "to see payloads");
     const { path, bytes } = this.#parts.tasks.exported(context.req.param("task") ?? "");
     const headers = {
       "content-type": "application/x-ndjson",
@@ -292,6 +291,14 @@ class Api {
     return caller;
   }
 
+  /** Of what tells of all topics, beside the operations. */
+  #callerOfAll(context: Ask, needs: Role, what: string): Caller {
+    const caller = this.#caller(context);
+    checkRole(caller, needs, what);
+    checkNoUser(caller, context.req.routePath);
+    return caller;
+  }
+
   #needsReady(): void {
     const { host } = this.#parts;
     if (host.running() === undefined) throw adminErrors.starting({ state: host.state() });
@@ -316,9 +323,15 @@ class Api {
   }
 }
 
+const refusals = new Set<string | undefined>([
+  "ADMIN_FORBIDDEN",
+  "ADMIN_KEY_OF_USER",
+  "ADMIN_TOPIC_DENIED",
+]);
+
 function trailOf(role: Role, needs: Role, code: string | undefined): AuditTrail {
   // A handler may ask for more than its operation does: a drop as a task.
-  if (!isAllowed(role, needs) || code === "ADMIN_FORBIDDEN") return "refused";
+  if (!isAllowed(role, needs) || refusals.has(code)) return "refused";
   if (needs === "admin") return "admin";
   return role === "admin" ? "byAdmin" : "operator";
 }

@@ -326,7 +326,7 @@ export const contract = {
   reloadConfig: { body: v.strictObject({ dryRun }), answer: answers.reloaded },
   listKeys: { answer: listOf(answers.apiKey) },
   createKey: {
-    body: v.strictObject({ name, role: v.picklist(roles) }),
+    body: v.strictObject({ name, role: v.picklist(roles), user: v.optional(userName) }),
     answer: answers.newApiKey,
   },
   deleteKey: {

@@ -15,6 +15,18 @@ export const adminErrors = defineErrors({
     message: "{what} needs the role {needs}; this key has the role {has}",
     help: "Use a key of that role; `flagstone keys` lists them.",
   },
+  keyOfUser: {
+    code: "ADMIN_KEY_OF_USER",
+    kind: "invalid",
+    message: "{what} is not for the key of a user",
+    help: "Such a key reads history and retained messages, and publishes; use one without a user.",
+  },
+  topicDenied: {
+    code: "ADMIN_TOPIC_DENIED",
+    kind: "invalid",
+    message: "the rules do not let the user of this key {verb} {topic}",
+    help: "One rule must cover the whole filter; `flagstone acl check` asks a rule file.",
+  },
   originRefused: {
     code: "ADMIN_ORIGIN_REFUSED",
     kind: "invalid",
@@ -141,6 +153,8 @@ export const adminErrors = defineErrors({
 const byCode: Readonly<Record<string, number>> = {
   ADMIN_UNAUTHENTICATED: 401,
   ADMIN_FORBIDDEN: 403,
+  ADMIN_KEY_OF_USER: 403,
+  ADMIN_TOPIC_DENIED: 403,
   ADMIN_ORIGIN_REFUSED: 403,
   ADMIN_HOST_REFUSED: 403,
   ADMIN_NOT_FOUND: 404,

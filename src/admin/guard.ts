@@ -11,6 +11,8 @@ export type Caller = {
   readonly keyId: string;
   readonly keyName: string;
   readonly role: Role;
+  /** Whose rules of topics hold for this key. */
+  readonly user: string | undefined;
   readonly remote: string;
 };
 
@@ -67,7 +69,7 @@ export class Gatekeeper {
     // 256 random bits are not found by trying.
     const found = this.#keys.find(key);
     if (found !== undefined) {
-      return { keyId: found.id, keyName: found.name, role: found.role, remote };
+      return { keyId: found.id, keyName: found.name, role: found.role, user: found.user, remote };
     }
     if (this.#failuresOf(remote) >= failuresMax) throw adminErrors.tooManyFailures({});
     this.#fail(remote);
@@ -99,4 +101,9 @@ export class Gatekeeper {
 export function checkRole(caller: Caller, needs: Role, what: string): void {
   if (isAllowed(caller.role, needs)) return;
   throw adminErrors.forbidden({ what, needs, has: caller.role });
+}
+
+/** For all that does not ask the rules of topics. @throws ADMIN_KEY_OF_USER. */
+export function checkNoUser({ user }: Caller, what: string): void {
+  if (user !== undefined) throw adminErrors.keyOfUser({ what });
 }

@@ -22,6 +22,8 @@ export type HistoryQuery<T> = {
   readonly countMax: number;
   /** Of frames as they are stored. */
   readonly bytesMax: number;
+  /** What is not is passed over, and counts for nothing. Default: all is. */
+  readonly isShown?: (topic: string) => boolean;
   readonly show: (ttv: DeliverableTtv) => T;
 };
 
@@ -108,6 +110,7 @@ async function readShare<T>(
     if (ttv.timeUs > query.toUs) at.end = "passed";
     else if (found.length > query.countMax || shareBytes > shareBytesMax) at.end = "cut";
     if (at.end !== "open") return false;
+    if (query.isShown?.(ttv.topic) === false) return true;
     const sizeBytes = ttv.frame.length;
     found.push({ shard, timeUs: ttv.timeUs, sizeBytes, message: query.show(ttv) });
     shareBytes += sizeBytes;

@@ -53,7 +53,13 @@ export class ApiKeys {
   }
 
   list(): ApiKey[] {
-    return this.#keys.map(({ id, name, role, createdMs }) => ({ id, name, role, createdMs }));
+    return this.#keys.map(({ id, name, role, user, createdMs }) => ({
+      id,
+      name,
+      role,
+      ...(user !== undefined && { user }),
+      createdMs,
+    }));
   }
 
   /** The key of a text as it came with a request. */
@@ -75,14 +81,17 @@ export class ApiKeys {
     this.#revoked = revoked;
   }
 
-  /** Durable when it resolves. @throws ADMIN_KEY_EXISTS, ADMIN_BUSY. */
-  async create(name: string, role: Role): Promise<NewKey> {
+  /** Durable when it resolves. @throws ADMIN_KEY_EXISTS, ADMIN_BUSY, ADMIN_INPUT_INVALID. */
+  async create(name: string, role: Role, user?: string): Promise<NewKey> {
+    if (user !== undefined && role === "admin") {
+      throw adminErrors.inputInvalid({ reason: "user: the key of a user is no admin" });
+    }
     if (this.#keys.some((key) => key.name === name)) throw adminErrors.keyExists({ name });
     if (this.#keys.length >= keysMax) throw adminErrors.busy({ what: "API keys", max: keysMax });
     const { random, nowMs } = this.#components;
     const id = random.bytes(4).toString("hex");
     const secret = `fs_${id}_${random.bytes(32).toString("base64url")}`;
-    const key: ApiKey = { id, name, role, createdMs: nowMs() };
+    const key: ApiKey = { id, name, role, ...(user !== undefined && { user }), createdMs: nowMs() };
     await this.#save([...this.#keys, { ...key, hash: hashOf(secret) }]);
     return { ...key, secret };
   }
@@ -140,6 +149,7 @@ function isStoredKey(value: unknown): value is StoredKey {
     typeof key.name === "string" &&
     typeof key.createdMs === "number" &&
     roles.some((role) => role === key.role) &&
+    (key.user === undefined || typeof key.user === "string") &&
     typeof key.hash === "string" &&
     /^[0-9a-f]{64}$/.test(key.hash)
   );

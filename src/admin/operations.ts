@@ -22,6 +22,8 @@ export type OperationRow = {
   readonly change?: true;
   /** Works before the node is ready, and while it drains. */
   readonly always?: true;
+  /** Asks the rules of topics: nothing else is open to the key of a user. */
+  readonly byRules?: true;
 };
 
 export const apiPrefix = "/api/v1";
@@ -159,6 +161,7 @@ export const operations = {
     path: "/retained",
     role: "viewer",
     tag: "messages",
+    byRules: true,
     summary: "Retained messages whose topic matches a filter",
   },
   getRetained: {
@@ -166,6 +169,7 @@ export const operations = {
     path: "/retained/message",
     role: "viewer",
     tag: "messages",
+    byRules: true,
     summary: "The retained message of a topic",
   },
   deleteRetained: {
@@ -181,6 +185,7 @@ export const operations = {
     path: "/publish",
     role: "operator",
     tag: "messages",
+    byRules: true,
     summary: "Publish a message; answered when it is durable",
     change: true,
   },
@@ -189,6 +194,7 @@ export const operations = {
     path: "/history",
     role: "viewer",
     tag: "messages",
+    byRules: true,
     summary: "Stored messages by filter and time",
   },
   listDatabases: {

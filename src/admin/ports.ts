@@ -1,7 +1,7 @@
 // What the admin room needs of the node it shows. `node` implements it; tests have their own.
 
 import type { Slices } from "../base/index.ts";
-import type { LivePage, TapListener } from "../broker/index.ts";
+import type { AccessAction, LivePage, TapListener } from "../broker/index.ts";
 import type { GroupInspector, Retained, SessionInspector } from "../session/index.ts";
 import type { Alarm, OwedReaders, ShardNumber, Store, StoreOperator, Ttv } from "../store/index.ts";
 import type {
@@ -70,6 +70,9 @@ export interface TapPort {
 
 export type UserInfo = { readonly name: string; readonly form: string; readonly sinceUs: number };
 
+/** `topic` is a filter for `subscribe`. */
+export type TopicRights = (action: AccessAction, topic: string) => boolean;
+
 /** Users and rules in the node's store. Changes are durable when they resolve, and hold then. */
 export interface AccessControl {
   /** By name. */
@@ -83,6 +86,8 @@ export interface AccessControl {
   replaceRules(text: string): Promise<void>;
   /** @throws BROKER_RULES_INVALID with the line. */
   checkRules(text: string): void;
+  /** Of a user without a client id; each answer is that of the rules in force then. */
+  rightsOf(user: string): TopicRights;
 }
 
 export type ClusterView = AnswerOf<"getCluster">;

@@ -90,6 +90,7 @@ export class Broker implements ConnectionOwner {
   readonly sessions: Sessions;
   /** For who wants to watch. */
   readonly tap = new Tap();
+  readonly rights: Rights;
   readonly #moves: Moves;
   readonly #settings: BrokerSettings;
   readonly #components: BrokerComponents;
@@ -116,6 +117,7 @@ export class Broker implements ConnectionOwner {
     const counters = createBrokerCounters();
     this.counters = counters;
     const rights = new Rights(access, settings);
+    this.rights = rights;
     const log = new LimitedLog(logger, clock, settings.logLinesPerSMax);
     const live = new LiveTrie(settings.topicCacheMax);
     this.#live = live;

@@ -186,6 +186,20 @@ describe("MQTT.js", () => {
   });
 });
 
+test("the system probes silent peers, whatever keep alive they asked for", async () => {
+  const hexOf = (port = 0): string => port.toString(16).toUpperCase().padStart(4, "0");
+  for (const port of [broker.port, ports.tls, ports.ws]) {
+    const socket = connect(port, "127.0.0.1").on("error", () => undefined);
+    // The broker's end, established, with timer 02: that of keep alive.
+    const isProbed = async (): Promise<boolean> =>
+      new RegExp(`:${hexOf(port)} \\w+:${hexOf(socket.localPort)} 01 \\S+ 02:`).test(
+        await readFile("/proc/net/tcp", "utf8"),
+      );
+    await expect.poll(isProbed, { timeout: 5000 }).toBe(true);
+    socket.destroy();
+  }
+});
+
 test("R130: a certificate that changes on disk is used, a pair that does not fit is not", async () => {
   const serial = (): Promise<string> =>
     new Promise((resolve, reject) => {

@@ -296,6 +296,7 @@ export function paperNode() {
     rules: () => "allow all\n",
     replaceRules: note("access.replaceRules", async () => undefined),
     checkRules: note("access.checkRules", () => undefined),
+    rightsOf: () => () => true,
   };
   const sharedGroups: GroupInspector = {
     list: note("sharedGroups.list", () => {

@@ -367,6 +367,7 @@ export const apiKey = v.object({
   id: text,
   name: text,
   role: v.picklist(roles),
+  user: v.optional(v.pipe(text, v.description("whose rules of topics hold for it"))),
   createdMs: whole,
 });
 

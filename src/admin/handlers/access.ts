@@ -49,7 +49,7 @@ export function accessHandlers(parts: AccessParts): AccessHandlers {
   const { host, keys, audit, tasks, traces, running } = parts;
   return {
     listKeys: () => listOf(keys.list()),
-    createKey: ({ body: { name, role } }) => keys.create(name, role),
+    createKey: ({ body: { name, role, user } }) => keys.create(name, role, user),
     deleteKey: async ({ params: { key } }) => {
       await keys.delete(key);
       return { done: true };

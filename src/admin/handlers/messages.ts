@@ -1,4 +1,5 @@
-// Retained messages, publishing, history.
+// Retained messages, publishing, history. The key of a user gets what an MQTT client of that user
+// would: its filter must be covered, and each message is asked for when it is read.
 
 import { type Clock, type CodedError, isCodedError } from "../../base/index.ts";
 import type { Retained } from "../../session/index.ts";
@@ -6,6 +7,8 @@ import type { Ttv } from "../../store/index.ts";
 import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { limitDefault } from "../contract/values.ts";
 import type { AnswerOf, InputOf } from "../contract.ts";
+import { adminErrors } from "../errors.ts";
+import type { Caller } from "../guard.ts";
 import {
   decodeCursor,
   encodeCursor,
@@ -17,6 +20,7 @@ import {
   type Running,
 } from "../handler-types.ts";
 import { type HistoryPosition, readHistory } from "../history.ts";
+import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
 
 export type MessageHandlers = Handlers<
@@ -32,21 +36,28 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
       const { after, countMax } = pageRequest(query);
-      const page = await retainedPage(running().retained, text, after, countMax);
+      const isShown = readable(running, caller, text);
+      const page = await retainedPage(running().retained, text, after, countMax, isShown);
       const items = page.messages.map((message) => messageView(message, show));
       return given({ items, next: page.next });
     },
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
-      const message = await running().retained.get(parseTopicName(topic));
-      if (message === undefined) throw missing("retained message at", topic);
+      const name = parseTopicName(topic);
+      const isShown = readable(running, caller, name);
+      const message = await running().retained.get(name);
+      if (message === undefined || !isShown(name)) throw missing("retained message at", topic);
       return messageView(message, show);
     },
     deleteRetained: ({ body }) => deleteRetained(running(), body),
-    publish: async ({ body }) => {
+    publish: async ({ body }, { user }) => {
       const { payload = "", payloadBase64 } = body;
+      const topic = parseTopicName(body.topic);
+      if (user !== undefined && !running().access.rightsOf(user)("publish", topic)) {
+        throw denied("write", topic);
+      }
       await running().publish({
-        topic: parseTopicName(body.topic),
+        topic,
         payload:
           payloadBase64 === undefined ? Buffer.from(payload) : Buffer.from(payloadBase64, "base64"),
         qos: body.qos,
@@ -61,8 +72,10 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     },
     queryHistory: async ({ query }, caller) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
+      const filter = parseTopicFilter(query.filter).text;
       const page = await readHistory(running().store, clock, {
-        filter: parseTopicFilter(query.filter).text,
+        filter,
+        isShown: readable(running, caller, filter),
         fromUs: query.fromUs ?? 0,
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
         after: decodeCursor(query.after, isPosition),
@@ -76,6 +89,22 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
   };
 }
 
+type IsShown = (topic: string) => boolean;
+
+const all: IsShown = () => true;
+
+/** Which topics within `filter` are for the caller. @throws ADMIN_TOPIC_DENIED. */
+function readable(running: Running, { user }: Caller, filter: string): IsShown {
+  if (user === undefined) return all;
+  const may = running().access.rightsOf(user);
+  if (!may("subscribe", filter)) throw denied("read", filter);
+  return (topic) => may("receive", topic);
+}
+
+function denied(verb: "read" | "write", topic: string): CodedError {
+  return adminErrors.topicDenied({ verb, topic: withoutKeys(JSON.stringify(topic.slice(0, 200))) });
+}
+
 function isPosition(value: unknown): value is HistoryPosition {
   const { timeUs, shard } = (value ?? {}) as Partial<HistoryPosition>;
   return isPlace(timeUs) && isPlace(shard);
@@ -87,12 +116,13 @@ async function retainedPage(
   filter: string,
   after: string | undefined,
   countMax: number,
+  isShown = all,
 ): Promise<{ messages: Ttv[]; next: string | undefined }> {
   const messages: Ttv[] = [];
   let next = after;
   do {
     const page = await retained.page(filter, next, countMax - messages.length);
-    messages.push(...page.messages);
+    messages.push(...page.messages.filter(({ topic }) => isShown(topic)));
     next = page.next;
   } while (next !== undefined && messages.length < countMax);
   return { messages, next };

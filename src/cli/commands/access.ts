@@ -24,6 +24,7 @@ const listKeys = askCommand({
         { head: "ID", cell: (row) => row.id },
         { head: "NAME", cell: (row) => row.name },
         { head: "ROLE", cell: (row) => row.role },
+        { head: "USER", cell: (row) => row.user },
         { head: "MADE", cell: (row) => `${day(row.createdMs)}Z` },
       ]);
     return { value, table };
@@ -41,12 +42,18 @@ const createKey = askCommand({
       fallback: "viewer",
       choices: ["viewer", "operator", "admin"],
     },
+    {
+      flags: "--user <name>",
+      doc: "only history, retained messages and publishing, as the rules let this user",
+    },
   ],
   examples: ["keys create grafana", "keys create oncall --role operator"],
   show: async (input) => {
     const name = argument(input, 0, "the name");
     const role = (input.options.text("role") ?? "viewer") as "viewer";
-    const value = await input.admin.createKey({ body: { name, role } });
+    const user = input.options.text("user");
+    const body = { name, role, ...(user !== undefined && { user }) };
+    const value = await input.admin.createKey({ body });
     return { value, table: () => `${value.secret}\n` };
   },
 });

@@ -35,7 +35,7 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     return storeNodeOf({ store, member, clock });
   }
   return {
-    access: accessControl(security, clock),
+    access: accessControl(security, broker, clock),
     clients: clientsPort(broker),
     door: doorPort(broker),
     sessions: broker.sessions.inspector,
@@ -169,7 +169,7 @@ function ownMessage(message: OutgoingMessage): Parameters<Broker["publish"]>[0] 
   };
 }
 
-function accessControl(security: Secured, clock: Clock): AccessControl {
+function accessControl(security: Secured, { rights }: Broker, clock: Clock): AccessControl {
   const { users, rules } = security;
   return {
     users: () => users.list(),
@@ -185,6 +185,10 @@ function accessControl(security: Secured, clock: Clock): AccessControl {
     replaceRules: (text) => security.replaceRules(text),
     checkRules: (text) => {
       parseRuleFile(text);
+    },
+    rightsOf: (user) => {
+      const client = { clientId: "", user };
+      return (action, topic) => rights.may(action, client, topic);
     },
   };
 }
