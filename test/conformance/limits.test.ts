@@ -224,6 +224,15 @@ describe("sizes", () => {
     for (const frame of await client.expectClosed()) expect(frame.type).toBe(2);
   });
 
+  test("a will is bound by that size too, and is not published", async () => {
+    const watch = await subscriber("large/will");
+    const client = await broker().raw(5);
+    const rest = ["00", field("large/will"), field("x".repeat(65_535))];
+    client.send(connect({ flags: 0x06, rest }));
+    for (const { bytes: answer } of await client.expectClosed()) expect(answer[3]).toBe(0x95);
+    await watch.expectNothing();
+  });
+
   test("more user properties than allowed end the connection", async () => {
     const { client } = await broker().connect("many properties");
     const many = "26 0001 61 0001 62".repeat(65);

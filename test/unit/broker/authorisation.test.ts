@@ -138,20 +138,32 @@ describe("rights are asked for on every way", () => {
     expect(await codes("$share/a/#", 8)).toBe("0x87");
   });
 
-  test("what one may not read is denied message by message inside a filter that one may", async () => {
-    const { world } = await ruled(
-      "everyone\ntopic readwrite a/#\ntopic deny a/x\nuser root\ntopic #\n",
-    );
-    const c = await world.connect("c");
-    c.subscribe("a/#", { qos: 0 });
-    const p = await world.connect("p", { userName: "root" });
-    await world.advance();
-    p.publish("a/y", "1", { qos: 0 }).publish("a/z", "2", { qos: 0 });
-    await world.advance();
-    expect(c.take().slice(1)).toEqual(["publish a/y 1 q0", "publish a/z 2 q0"]);
-  });
+  test.each([{}, durable])(
+    "what one may not read is denied message by message inside a filter that one may, retained too: %j",
+    async (options) => {
+      const { world } = await ruled("everyone\ntopic readwrite a/#\nclient c\ntopic deny a/x\n");
+      const p = await world.connect("p");
+      p.publish("a/x", "kept", { id: 1, retain: true }).publish("a/y", "kept", {
+        id: 2,
+        retain: true,
+      });
+      await world.advance(200);
+      const c = await world.connect("c", options);
+      c.subscribe("a/#", { qos: 1 });
+      await world.advance(200);
+      p.publish("a/x", "0", { qos: 0 }).publish("a/y", "0", { qos: 0 });
+      p.publish("a/x", "1", { id: 3 }).publish("a/y", "1", { id: 4 });
+      await world.advance(200);
+      const got = c
+        .take()
+        .slice(1)
+        .map((line) => line.split(" ").slice(1, 3).join(" "));
+      expect(got).toEqual(["a/y kept", "a/y 0", "a/y 1"]);
+      expect(p.take().slice(-2)).toEqual(["puback #3", "puback #4"]);
+    },
+  );
 
-  test("what a shared member may not read goes to one who may, live and from the backlog", async () => {
+  test("what a shared member may not read goes to one who may and is connected, else to nobody", async () => {
     const may = "everyone\ntopic readwrite #\n";
     const { world, change } = await ruled(may);
     const members = [await world.connect("low", durable), await world.connect("high", durable)];
