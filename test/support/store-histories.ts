@@ -60,8 +60,8 @@ export function testHistories(half: 0 | 1): void {
 }
 
 /**
- * State has second copies and the log: what was damaged there came back each time. And few readers stop
- * within a gap.
+ * They count what the model tolerates, not what histories aim at: state that damage took from all its
+ * copies, which was told (a few times in 2,000 seeds), and a reader that stopped just within a gap.
  */
 const mayBeNone = ["mapsGoneBack", "damageEvents", "lostAndToldLater"];
 
