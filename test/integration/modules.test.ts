@@ -10,12 +10,12 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 451 and 2.14 million: a room or a package that a start does not need would show. */
+/** Now 453 and 2.38 million: a room or a package that a start does not need would show. */
 const modulesMax = 500;
-const bytesMax = 2_350_000;
+const bytesMax = 2_500_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
-const packages = ["lru-cache"];
+const packages = ["lru-cache", "valibot"];
 
 test("a broker in memory loads no room and no package that it does not need", async () => {
   const { stdout } = await execute(process.execPath, [program]);

@@ -65,7 +65,8 @@ export const packageHomes: Readonly<Record<string, string | readonly string[]>> 
   "@valibot/to-json-schema": "src/admin/",
   hono: "src/admin/",
   preact: "src/ui/",
-  valibot: "src/admin/",
+  // Two contracts are written in it: keys of the configuration, bodies of the HTTP API.
+  valibot: ["src/node/config/", "src/admin/"],
   yaml: "src/node/config/",
 };
 

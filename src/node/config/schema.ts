@@ -1,12 +1,13 @@
 // What a configuration key can be. The key table (`keys.ts`) is written with these constructors;
 // parsing, defaults, the reference page, the JSON Schema and the hot/restart marks all come from
-// the same rows. Each field carries the function that turns the text of a scalar (or the texts of a
-// list) into the typed value, or into an issue (decision 081).
+// the same rows. The one home of valibot: each field carries a valibot schema that turns the text
+// of a scalar (or the texts of a list) into the typed value, or into an issue.
 //
 // Names in code end in their unit although keys need not: `publishWait: 15s` in a file is
 // `publishWaitMs: 15000` in the settings. A limit that is lifted by 0 is Infinity in the settings,
 // so that comparisons need no special case.
 
+import * as v from "valibot";
 import { formatDuration, formatSize, parseCount, parseDuration, parseSize } from "./units.ts";
 
 /** Whether a new value takes hold in a running node or needs a restart. */
@@ -33,7 +34,7 @@ export type Field<T = unknown, Unit extends string = string> = {
   readonly node: "field";
   readonly kind: FieldKind;
   readonly unit: Unit;
-  readonly parse: (raw: RawValue) => Parsed<T>;
+  readonly schema: v.GenericSchema<unknown, T>;
   readonly doc: string;
   readonly reload: Reload;
   /** Text of the default, as a file would hold it; undefined when the key must be given. */
@@ -100,13 +101,15 @@ export function settingName(key: string, field: Entry): string {
   return key.endsWith("Max") ? `${key.slice(0, -3)}${field.unit}Max` : `${key}${field.unit}`;
 }
 
-export type Parsed<T = unknown> =
-  | { readonly value: T; readonly issue?: undefined }
+export type Parsed =
+  | { readonly value: unknown; readonly issue?: undefined }
   | { readonly issue: "form" | "range" };
 
 /** The typed value, or whether its form or its range is wrong. */
 export function parseValue(field: Field, raw: RawValue): Parsed {
-  return field.parse(raw);
+  const result = v.safeParse(field.schema, raw, { abortPipeEarly: true });
+  if (result.success) return { value: result.output };
+  return { issue: result.issues[0]?.message === outOfRange ? "range" : "form" };
 }
 
 /** `1KiB to 1GiB, 0: no limit`. */
@@ -128,8 +131,7 @@ type NumberOptions = Doc & {
   readonly zeroDoc?: string;
 };
 
-const wrongForm = { issue: "form" } as const;
-const outOfRange = { issue: "range" } as const;
+const outOfRange = "out of range";
 
 export function group<const E extends Entries>(doc: string, entries: E): Group<E> {
   return { node: "group", doc, entries };
@@ -185,7 +187,7 @@ export function flag(options: Doc & { fallback: "true" | "false" }): Field<boole
   return field<boolean, "">(options, {
     kind: "flag",
     unit: "",
-    parse: scalar((text) => (text === "true" ? true : text === "false" ? false : undefined)),
+    schema: scalar((text) => (text === "true" ? true : text === "false" ? false : undefined)),
     expected: "true or false",
     format: String,
   });
@@ -198,7 +200,7 @@ export function choice<const C extends string>(
   return field<C, "">(options, {
     kind: "choice",
     unit: "",
-    parse: scalar((text) => choices.find((each) => each === text)),
+    schema: v.picklist(choices),
     expected: `one of ${choices.join(", ")}`,
     choices,
     format: String,
@@ -215,7 +217,7 @@ export function text(options: TextOptions): Field<string, ""> {
   return field<string, "">(options, {
     kind: "text",
     unit: "",
-    parse: textParser(options.pattern),
+    schema: textSchema(options.pattern),
     expected: options.expected ?? "a text",
     format: String,
   });
@@ -226,7 +228,7 @@ export function secret(options: TextOptions): Field<string, ""> {
   return field<string, "">(options, {
     kind: "secret",
     unit: "",
-    parse: textParser(options.pattern),
+    schema: textSchema(options.pattern),
     expected: options.expected ?? "a secret text",
     format: (value) => (value === "" ? "" : "********"),
   });
@@ -238,10 +240,10 @@ export function list(
   return field<readonly string[], "">(options, {
     kind: "list",
     unit: "",
-    parse: (raw) => {
-      if (typeof raw === "string" || raw.includes("")) return wrongForm;
-      return raw.length > options.itemsMax ? outOfRange : { value: [...raw] };
-    },
+    schema: v.pipe(
+      v.array(v.pipe(v.string(), v.minLength(1))),
+      v.maxLength(options.itemsMax, outOfRange),
+    ),
     expected: options.expected,
     range: `at most ${options.itemsMax} items`,
     format: (value) => `[${(value as readonly string[]).map(quoteItem).join(", ")}]`,
@@ -256,7 +258,7 @@ export const noLimit = Number.POSITIVE_INFINITY;
 type FieldFacts<T, U extends string> = {
   kind: FieldKind;
   unit: U;
-  parse: (raw: RawValue) => Parsed<T>;
+  schema: v.GenericSchema<unknown, T>;
   expected: string;
   range?: string;
   zero?: string;
@@ -290,16 +292,19 @@ type NumberForm<U extends string> = {
 
 function numeric<U extends string>(options: NumberOptions, form: NumberForm<U>): Field<number, U> {
   const zero = options.zero ?? "refused";
+  const allowed = (value: number) =>
+    value === noLimit || (value === 0 && zero === "as_is") || inRange(value, options);
   const zeroDoc = zero === "no_limit" ? "no limit" : options.zeroDoc;
   return field<number, U>(options, {
     kind: form.kind,
     unit: form.unit,
-    parse: (raw) => {
-      const value = typeof raw === "string" ? form.parse(raw) : undefined;
-      if (value === undefined) return wrongForm;
-      if (value === 0 && zero === "no_limit") return { value: noLimit };
-      return (value === 0 && zero === "as_is") || inRange(value, options) ? { value } : outOfRange;
-    },
+    schema: v.pipe(
+      scalar((text) => {
+        const value = form.parse(text);
+        return value === 0 && zero === "no_limit" ? noLimit : value;
+      }),
+      v.check(allowed, outOfRange),
+    ),
     expected: form.expected,
     range: `${form.format(options.min)} to ${form.format(options.max)}`,
     ...(zero === "refused" || zeroDoc === undefined ? {} : { zero: zeroDoc }),
@@ -312,16 +317,22 @@ function inRange(value: number, { min, max }: { min: number; max: number }): boo
 }
 
 /** A scalar's text turned into a value by `parse`; undefined means another form was expected. */
-function scalar<T>(parse: (text: string) => T | undefined): (raw: RawValue) => Parsed<T> {
-  return (raw) => {
-    const value = typeof raw === "string" ? parse(raw) : undefined;
-    return value === undefined ? wrongForm : { value };
-  };
+function scalar<T>(parse: (text: string) => T | undefined): v.GenericSchema<unknown, T> {
+  return v.pipe(
+    v.string(),
+    v.rawTransform(({ dataset, addIssue, NEVER }) => {
+      const value = parse(dataset.value);
+      if (value !== undefined) return value;
+      addIssue({ message: "form" });
+      return NEVER;
+    }),
+  );
 }
 
-function textParser(pattern: RegExp | undefined): (raw: RawValue) => Parsed<string> {
+function textSchema(pattern: RegExp | undefined): v.GenericSchema<unknown, string> {
   // A pattern says by itself whether nothing is a text.
-  return scalar((text) => ((pattern?.test(text) ?? text !== "") ? text : undefined));
+  if (pattern === undefined) return v.pipe(v.string(), v.minLength(1));
+  return v.pipe(v.string(), v.regex(pattern));
 }
 
 function quoteItem(item: string): string {

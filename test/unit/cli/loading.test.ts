@@ -57,7 +57,7 @@ test.each(files.filter(([name]) => name !== "start"))(
     const { modules, packages } = loadedBy(["src/cli/entry.ts", file]);
     const more = heavier[name];
     const known = ["commander", ...(more === undefined ? [] : basePackages)];
-    if (name === "config") known.push("yaml");
+    if (name === "config") known.push("valibot", "yaml");
     expect([...packages].filter((each) => !known.includes(each))).toEqual([]);
     expect(modules.size).toBeLessThan(more === undefined ? 25 : base + more);
   },
