@@ -318,16 +318,11 @@ async function openRosterGroup(
   node: number,
   voters: readonly number[],
 ): Promise<Group> {
-  const group = rosterGroup;
-  if (host.storedGroups().includes(group)) {
-    const opened = await host.openGroup(group);
-    const { configuration } = opened.status();
-    // Nobody else stands, and nobody's vote is waited for.
-    if (configuration.voters.join() === String(node)) opened.campaign();
-    return opened;
-  }
-  if (voters.length === 0) return host.createGroup({ group, node });
-  return host.createGroup({ group, node, configuration: { voters, learners: [] } });
+  const first = voters.length === 0 ? {} : { configuration: { voters, learners: [] } };
+  const group = await host.ensureGroup({ group: rosterGroup, node, ...first });
+  // Nobody else stands, and nobody's vote is waited for.
+  if (group.status().configuration.voters.join() === String(node)) group.campaign();
+  return group;
 }
 
 function foundCommand(

@@ -9,6 +9,7 @@ import { createHash } from "node:crypto";
 import { type Disk, joinPath, type ListenAddress, type Random } from "../base/index.ts";
 import {
   type Expected,
+  findRaftData,
   formatRaftDir,
   type Identity,
   readIdentity,
@@ -69,7 +70,7 @@ export async function identityOf(
     throw clusterErrors.foundingInvalid({ cluster: founding.cluster, reason });
   }
   const clusterId = clusterIdOf(founding);
-  const isNew = !(await disk.exists(dir)) || (await disk.list(dir)).length === 0;
+  const isNew = (await findRaftData(disk, dir)) === undefined;
   if (!isNew) return readIdentity(disk, dir, { clusterId, siteId: own.siteId });
   return formatRaftDir(disk, dir, { clusterId, siteId: own.siteId, random: place.random });
 }

@@ -4,6 +4,7 @@
 import { type Disk, joinPath, type Random } from "../base/index.ts";
 import {
   drawUuid,
+  findRaftData,
   formatRaftDir,
   type Identity,
   type Member,
@@ -25,7 +26,7 @@ export async function prepareSite(
 ): Promise<Identity> {
   const { dir, clusterId, random } = place;
   const raftDir = raftDirOf(dir);
-  const isPrepared = (await disk.exists(raftDir)) && (await disk.list(raftDir)).length > 0;
+  const isPrepared = (await findRaftData(disk, raftDir)) !== undefined;
   if (isPrepared) return readIdentity(disk, raftDir, { clusterId });
   await checkEmpty(disk, dir);
   return formatRaftDir(disk, raftDir, { clusterId, siteId: drawUuid(random), random });

@@ -15,6 +15,7 @@ export type { Group, GroupStatus } from "./host/group.ts";
 export { type HostComponents, type NewGroup, openRaftHost, type RaftHost } from "./host/host.ts";
 export {
   drawUuid,
+  findRaftData,
   formatRaftDir,
   type Identity,
   parseUuid,

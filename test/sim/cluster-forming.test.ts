@@ -71,3 +71,26 @@ test("a list of first members that differs at one of them forms nothing anywhere
   expect(machines.map(({ node }) => node)).toEqual([undefined, undefined, undefined]);
   expect(refusals(machines)).toEqual([undefined, undefined, undefined]);
 });
+
+for (const who of ["a first member", "a site that joins"] as const) {
+  test(`${who} starts, at whichever moment its first start was cut off`, async () => {
+    for (let [round, isOpen] = [0, false]; !isOpen; round++) {
+      const world = new ClusterWorld(`cut off ${round}`, ["a"]);
+      const { clock } = world;
+      const first = new ClusterMachine("a", world);
+      const victim = who === "a first member" ? first : new ClusterMachine("b", world);
+      if (victim !== first) {
+        first.start();
+        await clock.complete(victim.join(() => first.node));
+      }
+      victim.start();
+      // Its disk is busy in the first milliseconds; later it waits for the others.
+      await clock.advance(round < 60 ? round / 2 : 30 * 1.3 ** (round - 60));
+      isOpen = victim.node !== undefined;
+      victim.end(round % 2 === 0 ? "kill" : "power");
+      victim.start();
+      await clock.runUntil(() => (victim.node ?? victim.failure) !== undefined, limitMs);
+      expect(victim.failure, `round ${round}`).toBeUndefined();
+    }
+  });
+}
