@@ -10,6 +10,7 @@ import type { WriteAheadLog } from "../log/index.ts";
 import { nextQuotaState } from "./core/quota.ts";
 import type { RoomRefusals } from "./core/shortage.ts";
 import { storeErrors } from "./errors.ts";
+import { entryItemsMax } from "./machine.ts";
 import type { OnFull, QuotaState } from "./operator-api.ts";
 import type { FlushSettings } from "./pacing.ts";
 import { WorkSlots } from "./work-slots.ts";
@@ -43,6 +44,9 @@ export const groupSettingsDefault: GroupSettings = {
   writeBufferBytesMax: 256 * 1024 * 1024,
   workSlots: 2,
   fsync: "always",
+  flushIntervalMs: 0,
+  idleFlushIntervalMs: 0,
+  maxItems: entryItemsMax,
 };
 
 export const groupCounterHelp = {

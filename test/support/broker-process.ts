@@ -7,6 +7,7 @@
 // ends is killed with it. Everything the broker prints is kept and shown when something fails.
 
 import { type ChildProcess, spawn } from "node:child_process";
+import { readdirSync, statSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 
 export type Exit = { readonly code: number | null; readonly signal: NodeJS.Signals | null };
@@ -206,4 +207,12 @@ function within<T>(ms: number, outcome: Promise<T>, late: () => string): Promise
 
 export function formatExit(exit: Exit): string {
   return exit.signal === null ? `exit code ${exit.code}` : exit.signal;
+}
+
+/** How many sockets a process has open. Linux only. */
+export function socketsOf(pid: number): number {
+  const folder = `/proc/${pid}/fd`;
+  const isSocket = (name: string) =>
+    statSync(`${folder}/${name}`, { throwIfNoEntry: false })?.isSocket() === true;
+  return readdirSync(folder).filter(isSocket).length;
 }

@@ -35,8 +35,8 @@ export class Receiver {
   /** Takes everything that comes on this connection from now on. */
   attach(client: RawClient): void {
     this.#client = client;
-    this.connection++;
-    client.handle((frame) => this.#take(client, frame));
+    const connection = ++this.connection;
+    client.handle((frame) => this.#take(client, frame, connection));
   }
 
   get client(): RawClient {
@@ -70,7 +70,7 @@ export class Receiver {
     );
   }
 
-  #take(client: RawClient, frame: Frame): void {
+  #take(client: RawClient, frame: Frame, connection: number): void {
     const { type, bytes: data } = frame;
     if (type === typeOf.pubrel) {
       const id = data.readUInt16BE(2);
@@ -79,7 +79,7 @@ export class Receiver {
       return;
     }
     if (type !== typeOf.publish) return;
-    const arrival = this.#arrivalOf(frame, client.level === 5);
+    const arrival = this.#arrivalOf(frame, client.level === 5, connection);
     this.arrivals.push(arrival);
     const key = `${arrival.topic} ${arrival.text}`;
     if (!arrival.isRepeat && !this.#seen.has(key)) {
@@ -93,7 +93,7 @@ export class Receiver {
     client.send(answer(arrival.packetId as number));
   }
 
-  #arrivalOf(frame: Frame, hasProperties: boolean): Arrival {
+  #arrivalOf(frame: Frame, hasProperties: boolean, connection: number): Arrival {
     const { bytes: data, flags } = frame;
     const qos = (flags >> 1) & 3;
     let at = 1;
@@ -113,7 +113,7 @@ export class Receiver {
       dup: (flags & 8) !== 0,
       retain: (flags & 1) !== 0,
       packetId,
-      connection: this.connection,
+      connection,
       isRepeat: qos === 2 && this.#open.has(packetId as number),
     };
   }

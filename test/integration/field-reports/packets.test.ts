@@ -1,10 +1,10 @@
 // Faults that users of MQTT brokers have met, against the launched broker (docs/reported-faults.md):
 // illegal packets, aliases, overlapping filters, order of acks.
 
-import { readdirSync } from "node:fs";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { isLong } from "../../support/amount.ts";
 import { badConnects, badPackets, frame } from "../../support/bad-packets.ts";
+import { socketsOf } from "../../support/broker-process.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import {
   bytes,
@@ -140,7 +140,8 @@ test.each(["21 0001", "11 00000001", "0b 01", "12 0001 61", "7f 00"])(
 
 test("R114: 3.1.1 with an empty id and clean session 0: 0x02, then the end, and no descriptor stays", async () => {
   const sent = connect({ level: 4, clientId: "", clean: false });
-  const descriptors = (): number => readdirSync(`/proc/${broker.process.pid}/fd`).length;
+  // Not its files: the store opens and closes those by itself meanwhile.
+  const descriptors = (): number => socketsOf(broker.process.pid);
   const before = descriptors();
   for (let n = 0; n < (isLong ? 10_000 : 300); n++) {
     const client = await broker.raw(4);

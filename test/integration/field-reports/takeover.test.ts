@@ -113,8 +113,10 @@ describe.each(levels)("MQTT level %i", (level) => {
     await receiver.until(sent);
     expect(sent).toBeGreaterThan(takeovers);
     expect(receiver.texts()).toEqual(numbers(1, sent));
-    const again = receiver.arrivals.filter((arrival, at) => {
-      const before = receiver.arrivals.findIndex(({ text }) => text === arrival.text);
+    // As they were sent: the last bytes of a connection may be read behind the first of the next.
+    const arrivals = receiver.arrivals.toSorted((one, other) => one.connection - other.connection);
+    const again = arrivals.filter((arrival, at) => {
+      const before = arrivals.findIndex(({ text }) => text === arrival.text);
       return before < at && !arrival.dup;
     });
     expect(again).toEqual([]);
