@@ -5,6 +5,7 @@
 
 export { CodedError, type ErrorKind, isCodedError, type Logger } from "../base/index.ts";
 export type {
+  ForwardChange,
   HookClient,
   HookLogin,
   HookPublish,

@@ -1,17 +1,18 @@
 // Between a session and its connection, where hooks decide what may be delivered: in the order of the
 // session, which counts a message as sent from here on. One that a hook refuses is acknowledged in
-// the client's place. Where a hook fails, what a durable session is owed stays in flight and the
-// connection ends: the next one asks again.
+// the client's place; one that it changes is changed for this delivery only. Where a hook fails, what a
+// durable session is owed stays in flight and the connection ends: the next one asks again.
 //
 // Bounded: with more than `bytesMax` waiting for hooks the session is told "full", and that there is
 // room again once half of it has gone.
 
 import { toError } from "../../base/index.ts";
+import { createFrame } from "../../mqtt/index.ts";
 import type { Delivery, SessionLink } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import { hookPublishOf } from "./content.ts";
-import type { Decided, HookRunner } from "./runner.ts";
-import type { HookClient } from "./types.ts";
+import type { Decided, Forwarded, HookRunner } from "./runner.ts";
+import type { HookClient, HookPublish } from "./types.ts";
 
 export type ForwardGateParts = {
   readonly hooks: HookRunner;
@@ -27,6 +28,9 @@ export type ForwardGateParts = {
 
 type Waiting = { readonly message: Ttv; readonly delivery: Delivery };
 
+/** What hooks have made of a message that may go; undefined: nothing else. */
+type Verdict = Decided<HookPublish | undefined>;
+
 export class ForwardGate implements SessionLink {
   readonly version: 4 | 5;
   readonly receiveMaximum: number;
@@ -36,8 +40,8 @@ export class ForwardGate implements SessionLink {
   #isAsking = false;
   #isFull = false;
   #hasFailed = false;
-  /** The first one may go, and the connection has no room for it. */
-  #isStuck = false;
+  /** The first one as it may go, while the connection has no room for it. */
+  #stuck: Ttv | undefined;
 
   constructor(parts: ForwardGateParts) {
     this.#parts = parts;
@@ -50,7 +54,8 @@ export class ForwardGate implements SessionLink {
       const decided = this.#ask(message);
       if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {
         // Refused: to the session it is as good as done.
-        return "refusal" in decided ? "too_large" : this.#parts.link.publish(message, delivery);
+        if ("refusal" in decided) return "too_large";
+        return this.#parts.link.publish(changed(message, decided.value), delivery);
       }
       this.#wait(message, delivery);
       // Also a failure: no connection ends within a call of its session.
@@ -80,15 +85,19 @@ export class ForwardGate implements SessionLink {
 
   /** The connection has room again. */
   drained(): void {
-    if (!this.#isStuck) return;
-    this.#send();
+    if (this.#stuck === undefined) return;
+    this.#send(this.#stuck);
     this.#next();
   }
 
-  #ask(message: Ttv): Decided<undefined> | Promise<Decided<undefined>> {
+  #ask(message: Ttv): Verdict | Promise<Verdict> {
     const { hooks, client } = this.#parts;
     const { publisher } = message;
-    return hooks.authorizeForward(client, Object.freeze({ publisher, ...hookPublishOf(message) }));
+    const shown = Object.freeze({ publisher, ...hookPublishOf(message) });
+    const verdictOf = (decided: Decided<Forwarded>): Verdict =>
+      "value" in decided && decided.value === shown ? { value: undefined } : decided;
+    const decided = hooks.authorizeForward(client, shown);
+    return decided instanceof Promise ? decided.then(verdictOf) : verdictOf(decided);
   }
 
   #wait(message: Ttv, delivery: Delivery): void {
@@ -96,7 +105,7 @@ export class ForwardGate implements SessionLink {
     this.#bytes += message.frame.length;
   }
 
-  #await(decided: Promise<Decided<undefined>>): void {
+  #await(decided: Promise<Verdict>): void {
     this.#isAsking = true;
     decided
       .then((later) => {
@@ -108,7 +117,7 @@ export class ForwardGate implements SessionLink {
   }
 
   #next(): void {
-    while (!this.#isAsking && !this.#isStuck && !this.#hasFailed) {
+    while (!this.#isAsking && this.#stuck === undefined && !this.#hasFailed) {
       const first = this.#waiting[0];
       if (first === undefined) break;
       const decided = this.#ask(first.message);
@@ -123,25 +132,26 @@ export class ForwardGate implements SessionLink {
     this.#parts.room();
   }
 
-  #decided(decided: Decided<undefined>): void {
-    if (this.#staysOwed(decided, (this.#waiting[0] as Waiting).delivery)) {
+  #decided(decided: Verdict): void {
+    const { message, delivery } = this.#waiting[0] as Waiting;
+    if (this.#staysOwed(decided, delivery)) {
       this.#hasFailed = true;
       this.#parts.failed(new Error("authorizeForward gave no answer for a message that is owed"));
     } else if ("refusal" in decided) this.#leave("refused");
-    else this.#send();
+    else this.#send(changed(message, decided.value));
   }
 
-  #staysOwed(decided: Decided<undefined>, { qos }: Delivery): boolean {
+  #staysOwed(decided: Verdict, { qos }: Delivery): boolean {
     const isFailure = "refusal" in decided && decided.refusal === "failed";
     return isFailure && qos > 0 && this.#parts.isDurable();
   }
 
   /** The first one, which may go. */
-  #send(): void {
-    const { message, delivery } = this.#waiting[0] as Waiting;
+  #send(message: Ttv): void {
+    const { delivery } = this.#waiting[0] as Waiting;
     const result = this.#parts.link.publish(message, delivery);
-    this.#isStuck = result === "full" && delivery.qos > 0;
-    if (!this.#isStuck) this.#leave(result === "sent" ? "sent" : "refused");
+    this.#stuck = result === "full" && delivery.qos > 0 ? message : undefined;
+    if (this.#stuck === undefined) this.#leave(result === "sent" ? "sent" : "refused");
   }
 
   #leave(how: "sent" | "refused"): void {
@@ -149,6 +159,13 @@ export class ForwardGate implements SessionLink {
     this.#bytes -= message.frame.length;
     if (how === "refused" && delivery.qos > 0) this.#parts.complete(delivery);
   }
+}
+
+function changed(message: Ttv, content: HookPublish | undefined): Ttv {
+  if (content === undefined) return message;
+  const { topic, timeUs, publisher, qos, retain, expiryUs } = message;
+  const { bytes: frame, expiryOffset } = createFrame(content);
+  return { topic, timeUs, publisher, form: "v5", qos, retain, expiryUs, expiryOffset, frame };
 }
 
 /** A message is only lent, and may look its fields up when it is asked for them. */

@@ -36,6 +36,8 @@ export type UserDecision =
   | { readonly kind: "in"; readonly user: string | undefined }
   | { readonly kind: "next" };
 
+export type Forwarded = HookPublish & HookOrigin;
+
 const refused = { refusal: "refused" } as const;
 const failed = { refusal: "failed" } as const;
 
@@ -94,10 +96,10 @@ export class HookRunner {
 
   authorizeForward(
     client: HookClient,
-    message: HookPublish & HookOrigin,
-  ): Decided<undefined> | Promise<Decided<undefined>> {
-    const ask = (hooks: Hooks) => hooks.authorizeForward?.(client, message);
-    return this.#ask("authorizeForward", ask, undefined, readPass);
+    message: Forwarded,
+  ): Decided<Forwarded> | Promise<Decided<Forwarded>> {
+    const ask = (hooks: Hooks, value: Forwarded) => hooks.authorizeForward?.(client, value);
+    return this.#ask("authorizeForward", ask, message, readForward);
   }
 
   /** Tells the observers, one after the other. What they answer, and their errors, decide nothing. */
@@ -270,6 +272,21 @@ function readPublish(answer: unknown, value: HookPublish): Decided<HookPublish> 
   const read = { topic, payload: bytes, qos: value.qos, retain };
   const publish = { ...read, properties: (properties ?? {}) as Properties };
   return isPublish(publish) ? { value: frozen(publish) } : "nonsense";
+}
+
+function readForward(answer: unknown, value: Forwarded): Decided<Forwarded> | "nonsense" {
+  const decided = readPublish(answer, value);
+  if (decided === "nonsense" || "refusal" in decided) return decided;
+  if (decided.value === value) return { value };
+  const { publisher = value.publisher } = answer as Partial<HookOrigin>;
+  const { topic, retain } = decided.value;
+  if (publisher !== value.publisher || topic !== value.topic || retain !== value.retain) {
+    return "nonsense";
+  }
+  const { messageExpiryS: _given, ...others } = decided.value.properties;
+  const { messageExpiryS } = value.properties;
+  const properties = messageExpiryS === undefined ? others : { ...others, messageExpiryS };
+  return { value: frozen({ ...decided.value, properties, publisher }) };
 }
 
 /** A frame can be made of it. */

@@ -40,6 +40,9 @@ export type HookSubscription = { readonly filter: string; readonly qos: Qos };
 /** All but the QoS, which the client must be able to finish. */
 export type PublishChange = Partial<Omit<HookPublish, "qos">>;
 
+/** Filters and rules of access have judged the topic; a message expires when it would have. */
+export type ForwardChange = Pick<PublishChange, "payload" | "properties">;
+
 type Answer<T> = T | Promise<T>;
 
 // biome-ignore lint/suspicious/noConfusingVoidType: a hook without a `return` lets pass.
@@ -59,8 +62,11 @@ export type Hooks = {
     client: HookClient,
     subscription: HookSubscription,
   ): Answer<Pass | false | { readonly qos: Qos }>;
-  /** Before a delivery: false leaves this message out for this client. */
-  authorizeForward?(client: HookClient, message: HookPublish & HookOrigin): Answer<Pass | false>;
+  /** Before a delivery: false leaves this message out for this client; an object changes its copy. */
+  authorizeForward?(
+    client: HookClient,
+    message: HookPublish & HookOrigin,
+  ): Answer<Pass | false | ForwardChange>;
   /** A PUBLISH of a client was taken: it is durable, as far as anybody durable wants it. */
   published?(client: HookClient, publish: HookPublish): Answer<unknown>;
   /** Filters are subscribed. */

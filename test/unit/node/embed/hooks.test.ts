@@ -281,6 +281,62 @@ for (const [how, answer] of [
   });
 }
 
+test.each([
+  ["at once", <T>(value: T) => value],
+  ["later", later],
+])("authorizeForward, deciding %s, changes a message for one client only", async (_how, answer) => {
+  const broker = await openBroker({
+    hooks: [
+      {
+        authorizeForward: ({ clientId }) => answer(clientId === "owner" || { properties: {} }),
+      },
+      {
+        authorizeForward: (_client, { properties, payload }) =>
+          answer("contentType" in properties || { payload: payload.fill("x", 4) }),
+      },
+    ],
+  });
+  const lasting = { clean: false, properties: { sessionExpiryInterval: 600 } };
+  const arrived: Record<string, unknown[]> = {};
+  for (const options of [
+    { clientId: "guest", ...lasting },
+    { clientId: "old", protocolVersion: 4 as const },
+    { clientId: "owner", ...lasting },
+  ]) {
+    const client = await connectTo(broker, options);
+    const own: unknown[] = [];
+    arrived[options.clientId] = own;
+    client.on("message", (topic, payload, { qos, properties }) => {
+      const expires = (properties?.messageExpiryInterval ?? 0) > 500;
+      own.push([topic, `${payload}`, qos, properties?.contentType, expires]);
+    });
+    await client.subscribeAsync("a", { qos: 2 });
+  }
+  const properties = { contentType: "text/plain", messageExpiryS: 600 };
+  for (const qos of [1, 2] as const) await broker.publish("a", "pin 42", { qos, properties });
+  await expect
+    .poll(() => arrived, { timeout: 20_000 })
+    .toEqual({
+      guest: [1, 2].map((qos) => ["a", "pin xx", qos, undefined, true]),
+      old: [1, 2].map((qos) => ["a", "pin xx", qos, undefined, false]),
+      owner: [1, 2].map((qos) => ["a", "pin 42", qos, "text/plain", true]),
+    });
+});
+
+test.each([{ qos: 0 }, { retain: true }, { publisher: "other" }, { topic: "c" }])(
+  "an authorizeForward that answers %o has failed, and nothing is delivered",
+  async (change) => {
+    const broker = await openBroker({
+      hooks: { authorizeForward: (_client, { topic }) => topic === "b" || (change as object) },
+    });
+    const client = await connectTo(broker, { clientId: "reader" });
+    await client.subscribeAsync("#", { qos: 1 });
+    const first = new Promise((resolve) => client.once("message", resolve));
+    for (const topic of ["a", "b"]) await broker.publish(topic, "x", { qos: 1 });
+    expect(await first).toBe("b");
+  },
+);
+
 test("what a durable client may not have is done with: it does not come again", async () => {
   const broker = await openBroker({
     hooks: { authorizeForward: (_client, { topic }) => later((topic !== "secret") as true) },
