@@ -197,8 +197,8 @@ class Api {
         body,
       };
       const input = checkInput(name, raw);
-      const handler = this.#handlers[name] as (input: unknown, caller: Caller) => unknown;
-      const answer = await handler(input, caller);
+      const handler = this.#handlers[name] as (...call: [unknown, Caller, AbortSignal]) => unknown;
+      const answer = await handler(input, caller, context.req.raw.signal);
       if (isChange) await this.#audit({ name, context, caller, body, error: undefined });
       return context.json(answer as object);
     } catch (error) {

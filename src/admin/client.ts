@@ -36,7 +36,7 @@ export type AdminClientOptions = {
   /** `http://127.0.0.1:18083`. */
   readonly url: string;
   readonly key?: string;
-  /** Default 30 s. */
+  /** Default 30 s, and no limit for a call with `count: "exact"`. */
   readonly timeoutMs?: number;
   /** Default: the global one. */
   readonly fetch?: AdminFetch;
@@ -94,6 +94,8 @@ async function request(
   const headers: Record<string, string> = { accept: "application/json" };
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
   if (call.body !== undefined) headers["content-type"] = "application/json";
+  const isLong = call.query?.count === "exact";
+  const timeoutMs = options.timeoutMs ?? (isLong ? undefined : timeoutMsDefault);
   let response: FetchResponse;
   let text: string;
   try {
@@ -101,7 +103,7 @@ async function request(
       method: method.toUpperCase(),
       headers,
       redirect: "error",
-      signal: AbortSignal.timeout(options.timeoutMs ?? timeoutMsDefault),
+      ...(timeoutMs === undefined ? {} : { signal: AbortSignal.timeout(timeoutMs) }),
       ...(call.body === undefined ? {} : { body: JSON.stringify(call.body) }),
     });
     text = await response.text();

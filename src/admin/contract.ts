@@ -8,6 +8,8 @@ import * as v from "valibot";
 import * as answers from "./contract/answers.ts";
 import {
   clientId,
+  countedPageOf,
+  countedPageQuery,
   filter,
   flagText,
   listByNodeOf,
@@ -24,6 +26,7 @@ import {
 } from "./contract/values.ts";
 import { type OperationName, roles } from "./operations.ts";
 
+export type { CountWish, TotalIs } from "./contract/values.ts";
 export * from "./operations.ts";
 
 type Shape = {
@@ -145,8 +148,8 @@ export const contract = {
   listWaitingStreams: { params: oneClient, answer: answers.waitingStreams },
   peekBacklog: {
     params: oneClient,
-    query: v.strictObject({ payload: v.optional(withPayload), ...pageQuery }),
-    answer: pageOf(answers.backlogMessage),
+    query: v.strictObject({ payload: v.optional(withPayload), ...countedPageQuery }),
+    answer: countedPageOf(answers.backlogMessage),
   },
   purgeSessions: { body: sessionsBody, answer: answers.sessionsChanged },
   endSessions: { body: sessionsBody, answer: answers.sessionsChanged },
@@ -160,9 +163,9 @@ export const contract = {
       clientIdPrefix: sessionQuery.clientIdPrefix,
       filter: v.optional(filter),
       topic: v.optional(topic),
-      ...pageQuery,
+      ...countedPageQuery,
     }),
-    answer: pageOf(answers.clientSubscription),
+    answer: countedPageOf(answers.clientSubscription),
   },
   listSharedGroups: {
     query: v.strictObject({
@@ -176,9 +179,9 @@ export const contract = {
     query: v.strictObject({
       filter: v.optional(filter),
       payload: v.optional(withPayload),
-      ...pageQuery,
+      ...countedPageQuery,
     }),
-    answer: pageOf(answers.message),
+    answer: countedPageOf(answers.message),
   },
   getRetained: {
     query: v.strictObject({ topic, payload: v.optional(withPayload) }),
@@ -225,9 +228,9 @@ export const contract = {
       toUs: v.optional(wholeText(0, Number.MAX_SAFE_INTEGER, "last time, inclusive")),
       payload: v.optional(withPayload),
       whole: v.optional(flagText("with payload: all of each; pages may be shorter")),
-      ...pageQuery,
+      ...countedPageQuery,
     }),
-    answer: pageOf(answers.message),
+    answer: countedPageOf(answers.message),
   },
   listDatabases: { answer: listOf(answers.database) },
   createDatabase: {

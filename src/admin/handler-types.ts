@@ -11,6 +11,8 @@ import type { RunningParts } from "./ports.ts";
 export type Handler<K extends OperationName> = (
   input: InputOf<K>,
   caller: Caller,
+  /** Aborted when the caller has gone. */
+  signal: AbortSignal,
 ) => AnswerOf<K> | Promise<AnswerOf<K>>;
 
 export type Handlers<K extends OperationName = OperationName> = { readonly [N in K]: Handler<N> };

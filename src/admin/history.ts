@@ -6,7 +6,7 @@
 // always taken, whatever its size. A reader that is slow ends the query with what is certain so far.
 
 import { type Clock, sleep } from "../base/index.ts";
-import type { DeliverableTtv, ShardNumber, Store } from "../store/index.ts";
+import { countTtvs, type DeliverableTtv, type ShardNumber, type Store } from "../store/index.ts";
 
 export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards">;
 
@@ -65,6 +65,18 @@ export async function readHistory<T>(
       ? { timeUs: throughUs, shard: Number.MAX_SAFE_INTEGER }
       : { timeUs: last.timeUs, shard: last.shard };
   return { messages, next };
+}
+
+/** All pages of a query together, as the steps of `countTtvs`. */
+export function countHistory(
+  store: HistoryStore,
+  query: Pick<HistoryQuery<unknown>, "filter" | "fromUs" | "toUs" | "isShown">,
+): Iterable<number> {
+  const { filter, fromUs, toUs, isShown } = query;
+  const start = new Map(store.logShards.map((shard) => [shard, Math.max(0, fromUs - 1)]));
+  const filters = [{ filter, start, durable: false, context: undefined }];
+  const isCounted = (ttv: DeliverableTtv): boolean => isShown?.(ttv.topic) !== false;
+  return countTtvs(store, { filters, positions: start, toUs, isCounted });
 }
 
 /** How many of what was found are a page: one at least. */

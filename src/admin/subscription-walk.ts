@@ -14,9 +14,11 @@ import { limitDefault } from "./contract/values.ts";
 import type { AnswerOf, InputOf } from "./contract.ts";
 import { decodeCursor, encodeCursor, given } from "./handler-types.ts";
 import type { RunningParts } from "./ports.ts";
+import { pauseMs } from "./totals.ts";
 
 type Query = InputOf<"listSubscriptions">["query"];
 type Page = AnswerOf<"listSubscriptions">;
+type Walked = Pick<RunningParts, "sessions" | "clients">;
 
 /**
  * Client to begin behind; inside of a client, `shortOf` it and of its last filter that was answered.
@@ -37,39 +39,25 @@ const clientsPerPageMax = 2000;
 
 /** A client is a row, and so is each of its filters: tens of microseconds, a small part of a sync. */
 export const rowsPerTurnMax = 100;
-const pauseMs = 1;
 
 export function walkSlices(clock: Clock): Slices {
   return new Slices(rowsPerTurnMax, () => sleep(clock, pauseMs));
 }
 
-export async function subscriptionPage(
-  { sessions, clients }: Pick<RunningParts, "sessions" | "clients">,
-  clock: Clock,
-  query: Query,
-): Promise<Page> {
+export async function subscriptionPage(parts: Walked, clock: Clock, query: Query): Promise<Page> {
+  const { sessions } = parts;
   const slices = walkSlices(clock);
   const prefix = query.clientIdPrefix ?? "";
   const countMax = query.limit ?? limitDefault;
   const position = decodeCursor(query.after, isPosition);
   const [, clientBegun, filterBefore = ""] = position ?? [];
   let after = position?.[0] ?? "";
-  const look = { prefix, after, countMax: clientsPerPageMax };
-  const live = await clients.live(look, slices);
-  const durable = sessions.clientIds(look);
-  // Of those in sight of both lists; behind the end of one the other knows more than is here.
-  const ends = [
-    live.hasMore ? live.clients.at(-1)?.clientId : undefined,
-    durable.hasMore ? durable.clientIds.at(-1) : undefined,
-  ].filter((end) => end !== undefined);
-  const known = new Map(live.clients.map((each) => [each.clientId, each]));
-  const ids = [...new Set([...known.keys(), ...durable.clientIds])]
-    .filter((clientId) => ends.every((end) => clientId <= end))
-    .sort((a, b) => (a < b ? -1 : 1));
+  const { ids, known, hasMore, liveCount } = await clientsBehind(parts, { prefix, after }, slices);
   const isAll = query.filter === undefined && query.topic === undefined;
-  const total = isAll
-    ? { total: live.subscriptionCount + (await sessions.subscriptionCount(prefix)) }
-    : {};
+  const total =
+    isAll && position === undefined
+      ? { total: liveCount + (await sessions.subscriptionCount(prefix)) }
+      : {};
   const wanted = new Wanted(query);
   const items: Page["items"] = [];
   for (const clientId of ids) {
@@ -92,7 +80,62 @@ export async function subscriptionPage(
     after = clientId;
     await slices.looked(1 + wanted.looked - lookedBefore);
   }
-  return given({ items, next: ends.length > 0 ? encodeCursor([after]) : undefined, ...total });
+  return given({ items, next: hasMore ? encodeCursor([after]) : undefined, ...total });
+}
+
+/** Of all pages together, from memory: how many each slice has met. */
+export async function* countSubscriptions(parts: Walked, clock: Clock, query: Query) {
+  const prefix = query.clientIdPrefix ?? "";
+  const wanted = new Wanted(query);
+  let [rows, found] = [0, 0];
+  for (let after = ""; ; ) {
+    const { ids, known, hasMore } = await clientsBehind(
+      parts,
+      { prefix, after },
+      walkSlices(clock),
+    );
+    // To put them in order was a step's work.
+    yield 0;
+    for (const clientId of ids) {
+      const held = known.get(clientId)?.subscriptions();
+      const filters =
+        held === undefined
+          ? parts.sessions.filtersOf(clientId)
+          : Array.from(held, ({ filter }) => filter);
+      for (const filter of filters) {
+        rows++;
+        if (wanted.has(filter)) found++;
+      }
+      after = clientId;
+      if (++rows < rowsPerTurnMax) continue;
+      yield found;
+      [rows, found] = [0, 0];
+    }
+    yield found;
+    [rows, found] = [0, 0];
+    if (!hasMore) return;
+  }
+}
+
+/** The next clients of both kinds in order; `known`: those without a durable session. */
+async function clientsBehind(
+  { sessions, clients }: Walked,
+  from: { readonly prefix: string; readonly after: string },
+  slices: Slices,
+) {
+  const look = { ...from, countMax: clientsPerPageMax };
+  const live = await clients.live(look, slices);
+  const durable = sessions.clientIds(look);
+  // Of those in sight of both lists; behind the end of one the other knows more than is here.
+  const ends = [
+    live.hasMore ? live.clients.at(-1)?.clientId : undefined,
+    durable.hasMore ? durable.clientIds.at(-1) : undefined,
+  ].filter((end) => end !== undefined);
+  const known = new Map(live.clients.map((each) => [each.clientId, each]));
+  const ids = [...new Set([...known.keys(), ...durable.clientIds])]
+    .filter((clientId) => ends.every((end) => clientId <= end))
+    .sort((a, b) => (a < b ? -1 : 1));
+  return { ids, known, hasMore: ends.length > 0, liveCount: live.subscriptionCount };
 }
 
 export function subscriptionView(subscription: Subscription) {

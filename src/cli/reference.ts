@@ -73,7 +73,9 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
 - **Roles**: a *viewer* looks and sees no payloads, an *operator* sees them, ends and purges, an *admin*
   does everything. \`flagstone keys\` makes and revokes keys. Every change is in the audit log.
 - **Lists** take \`limit\` (at most 1,000, default 100) and \`after\`, the \`next\` of the page before; \`total\` counts
-  all pages where that can be known without reading them.
+  all pages. History, a backlog, retained messages and subscriptions by filter or topic have to be walked for it: the first
+  page counts up to 10,000 items and for 2 s, \`totalIs\` says \`exact\`, \`moreThan\` or \`atLeast\`, and later pages repeat both.
+  \`count=exact\` counts however long it takes, until the caller hangs up; \`count=none\` counts nothing.
 - **Names** in a path are percent-encoded; \`.\` and \`..\` are written \`%00.\` and \`%00..\`.
 - **Failures** are \`application/problem+json\` with \`code\`, \`kind\`, \`detail\` and \`help\`
   ([errors](errors.md)): 400 what was asked is wrong, 401 and 403 the key, 404 there is no such thing, 409

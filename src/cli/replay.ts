@@ -48,7 +48,8 @@ export class Replay {
   async run(admin: AdminClient, { filter, fromUs }: Past): Promise<void> {
     let after: string | undefined;
     do {
-      const query = { filter, fromUs, payload: true, whole: true, limit: pageMax };
+      const whole = { payload: true, whole: true, count: "none" } as const;
+      const query = { filter, fromUs, ...whole, limit: pageMax };
       const page = await admin.queryHistory({
         query: after === undefined ? query : { ...query, after },
       });

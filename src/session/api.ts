@@ -375,6 +375,8 @@ export interface SessionInspector {
   subscriptionsOf(clientId: string): Promise<readonly Subscription[]>;
   /** Whether a durable session may have a filter that is wanted: false is certain. From memory. */
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean;
+  /** The filters of a durable session, of all kinds; none without one. From memory. */
+  filtersOf(clientId: string): Iterable<string>;
   /** Subscriptions of all durable sessions whose client ids begin so. From memory. */
   subscriptionCount(prefix: string): Promise<number>;
   /** Sessions that have not read some shard up to the time given for it. From memory. */
@@ -383,6 +385,8 @@ export interface SessionInspector {
   readingOf(clientId: string): Promise<SessionReading | undefined>;
   /** The first messages that wait, in the order of delivery; consumes and changes nothing. */
   peek(clientId: string, page: PageRequest): Promise<BacklogPage | undefined>;
+  /** All pages of `peek` together: how many each step has met. REQUIRES: a pause between two. */
+  countBacklog(clientId: string): AsyncIterable<number>;
   /**
    * Drops the backlog of every session that matches. What is in flight to a connected client stays, and
    * so does an exchange at QoS 2 that has begun.

@@ -5,6 +5,7 @@ export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { CopyPage, CopySource, SlabStoreName } from "./copies/copy-source.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
 export type { Shortage } from "./core/shortage.ts";
+export { countTtvs } from "./count.ts";
 export { storeErrors } from "./errors.ts";
 export type { EvidenceItem } from "./evidence.ts";
 export type {

@@ -186,6 +186,10 @@ export function paperNode() {
       },
     ),
     mayHave: () => true,
+    filtersOf: (clientId) => detail(clientId).filters.map(({ filter }) => filter),
+    countBacklog: async function* () {
+      yield 1;
+    },
     giveUp: async () => undefined,
     behind: note("sessions.behind", async () => ({ count: 0, clientIds: [] })),
     get: note("sessions.get", async (clientId: string) =>

@@ -90,13 +90,38 @@ export const pageBody = {
 
 export const limitDefault = 100;
 
-/** A page: `next` is absent at the end, `total` where it cannot be known without reading all. */
+/** Up to here a list that has to be walked is counted without being asked to. */
+export const totalMax = 10_000;
+
+const countWish = v.pipe(
+  v.picklist(["bounded", "exact", "none"]),
+  v.description(
+    "how the first page counts: bounded (the default) up to 10,000 items and for 2 s; exact however long it takes",
+  ),
+);
+export type CountWish = v.InferOutput<typeof countWish>;
+
+const totalIs = v.pipe(
+  v.picklist(["exact", "moreThan", "atLeast"]),
+  v.description("moreThan: the count came to its bound of items; atLeast: to that of time"),
+);
+export type TotalIs = v.InferOutput<typeof totalIs>;
+
+/** Of a list that has to be walked to be counted. */
+export const countedPageQuery = { ...pageQuery, count: v.optional(countWish) };
+
+/** A page: `next` is absent at the end, `total` where nothing was counted. */
 export function pageOf<T extends v.GenericSchema>(item: T) {
   return v.object({
     items: v.array(item),
     next: v.optional(v.string()),
     total: v.optional(v.pipe(whole, v.description("items of all pages together"))),
   });
+}
+
+/** The total is that of the first page, and `totalIs` comes with it. */
+export function countedPageOf<T extends v.GenericSchema>(item: T) {
+  return v.object({ ...pageOf(item).entries, totalIs: v.optional(totalIs) });
 }
 
 export function listOf<T extends v.GenericSchema>(item: T) {

@@ -16,12 +16,12 @@ import {
   type Handlers,
   isPlace,
   missing,
-  pageRequest,
   type Running,
 } from "../handler-types.ts";
-import { type HistoryPosition, readHistory } from "../history.ts";
+import { countHistory, type HistoryPosition, readHistory } from "../history.ts";
 import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
+import { countedPage } from "../totals.ts";
 
 export type MessageHandlers = Handlers<
   "listRetained" | "getRetained" | "deleteRetained" | "publish" | "queryHistory"
@@ -29,17 +29,23 @@ export type MessageHandlers = Handlers<
 
 /** Of messages as they are stored; an answer may be six times as long. */
 const pageBytesMax = 8 * 1024 * 1024;
+/** Each is read and decoded to be counted. */
+const retainedPerStepMax = 100;
 
 export function messageHandlers(running: Running, clock: Clock): MessageHandlers {
   return {
-    listRetained: async ({ query }, caller) => {
+    listRetained: ({ query }, caller, signal) => {
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
-      const { after, countMax } = pageRequest(query);
+      const countMax = query.limit ?? limitDefault;
       const isShown = readable(running, caller, text);
-      const page = await retainedPage(running().retained, text, after, countMax, isShown);
-      const items = page.messages.map((message) => messageView(message, show));
-      return given({ items, next: page.next });
+      const { retained } = running();
+      const page = async (after: string | undefined) => {
+        const { messages, next } = await retainedPage(retained, text, after, countMax, isShown);
+        return { items: messages.map((message) => messageView(message, show)), next };
+      };
+      const count = () => countRetained(retained, text, isShown);
+      return countedPage({ page, count }, { query, clock, signal });
     },
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
@@ -70,21 +76,28 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       });
       return { done: true };
     },
-    queryHistory: async ({ query }, caller) => {
+    queryHistory: ({ query }, caller, signal) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
       const filter = parseTopicFilter(query.filter).text;
-      const page = await readHistory(running().store, clock, {
+      const { store } = running();
+      const wanted = {
         filter,
         isShown: readable(running, caller, filter),
         fromUs: query.fromUs ?? 0,
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
-        after: decodeCursor(query.after, isPosition),
-        countMax: query.limit ?? limitDefault,
-        bytesMax: pageBytesMax,
-        show: (ttv) => messageView(ttv, show),
-      });
-      const next = page.next === undefined ? undefined : encodeCursor(page.next);
-      return given({ items: [...page.messages], next });
+      };
+      const page = async (after: string | undefined) => {
+        const { messages, next } = await readHistory(store, clock, {
+          ...wanted,
+          after: decodeCursor(after, isPosition),
+          countMax: query.limit ?? limitDefault,
+          bytesMax: pageBytesMax,
+          show: (ttv) => messageView(ttv, show),
+        });
+        return { items: [...messages], next: next === undefined ? undefined : encodeCursor(next) };
+      };
+      const count = () => countHistory(store, wanted);
+      return countedPage({ page, count }, { query, clock, signal });
     },
   };
 }
@@ -126,6 +139,15 @@ async function retainedPage(
     next = page.next;
   } while (next !== undefined && messages.length < countMax);
   return { messages, next };
+}
+
+async function* countRetained(retained: Retained, filter: string, isShown: IsShown) {
+  let after: string | undefined;
+  do {
+    const { messages, next } = await retained.page(filter, after, retainedPerStepMax);
+    yield messages.filter(({ topic }) => isShown(topic)).length;
+    after = next;
+  } while (after !== undefined);
 }
 
 type Clearing = Pick<ReturnType<Running>, "retained" | "publish">;

@@ -6,8 +6,14 @@ import { limitDefault } from "../contract/values.ts";
 import type { AnswerOf, InputOf } from "../contract.ts";
 import { given, type Handlers, missing, pageRequest, type Running } from "../handler-types.ts";
 import { messageView, payloadShown } from "../message-view.ts";
-import { subscriptionPage, subscriptionView, walkSlices } from "../subscription-walk.ts";
+import {
+  countSubscriptions,
+  subscriptionPage,
+  subscriptionView,
+  walkSlices,
+} from "../subscription-walk.ts";
 import type { Tasks } from "../tasks.ts";
+import { countedPage } from "../totals.ts";
 
 export type SessionHandlers = Handlers<
   | "listClients"
@@ -76,16 +82,21 @@ export function sessionHandlers(
       }));
       return { items, isComplete };
     },
-    peekBacklog: async ({ params: { clientId }, query }, caller) => {
+    peekBacklog: ({ params: { clientId }, query }, caller, signal) => {
       const show = payloadShown(query.payload, caller);
-      const page = await running().sessions.peek(clientId, pageRequest(query));
-      if (page === undefined) throw missing("durable session of client", clientId);
-      const items = page.messages.map(({ message, qos, inFlight }) => ({
-        ...messageView(message, show),
-        qos,
-        inFlight,
-      }));
-      return given({ items, next: page.next });
+      const { sessions } = running();
+      const page = async (after: string | undefined) => {
+        const found = await sessions.peek(clientId, pageRequest({ after, limit: query.limit }));
+        if (found === undefined) throw missing("durable session of client", clientId);
+        const items = found.messages.map(({ message, qos, inFlight }) => ({
+          ...messageView(message, show),
+          qos,
+          inFlight,
+        }));
+        return { items, next: found.next };
+      };
+      const count = () => sessions.countBacklog(clientId);
+      return countedPage({ page, count }, { query, clock, signal });
     },
     purgeSessions: ({ body }) => changeSessions(running, "purge", body),
     endSessions: ({ body }) => changeSessions(running, "end", body),
@@ -95,7 +106,13 @@ export function sessionHandlers(
       if (!isRemoved) throw missing("subscription to", filter);
       return { done: true };
     },
-    listSubscriptions: ({ query }) => subscriptionPage(running(), clock, query),
+    listSubscriptions: ({ query }, _caller, signal) => {
+      const parts = running();
+      const page = (after: string | undefined) =>
+        subscriptionPage(parts, clock, { ...query, after });
+      const count = () => countSubscriptions(parts, clock, query);
+      return countedPage({ page, count }, { query, clock, signal });
+    },
     listSharedGroups: ({ query: { prefix, backlog, ...page } }) => {
       const asked = given({ prefix, backlog });
       const { groups, next, total } = running().sharedGroups.list(asked, pageRequest(page));

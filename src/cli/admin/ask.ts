@@ -1,7 +1,7 @@
 // What commands that ask a node have in common: where it is, how the answer is printed, how often it is
 // asked again, and how a list is paged.
 
-import type { AdminClient } from "../../admin/client.ts";
+import type { AdminClient, CountWish, TotalIs } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import type { Command, CommandInput, Io, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
@@ -62,7 +62,9 @@ async function watch(once: () => Promise<string>, everyMs: number, io: Io): Prom
     }
   });
   while (!isStopped) {
-    const text = await once();
+    // An exact count may take long.
+    const text = await Promise.race([once(), stopped]);
+    if (text === undefined) return;
     io.out(io.isScreen ? `${clearScreen}${text}` : text);
     await Promise.race([sleep(io.clock, everyMs), stopped]);
   }
@@ -70,10 +72,18 @@ async function watch(once: () => Promise<string>, everyMs: number, io: Io): Prom
 
 // ---------------------------------------------------------------- lists
 
+export const allOption: OptionSpec = { flags: "--all", doc: "all of them, page by page" };
+
 export const pageOptions: readonly OptionSpec[] = [
   { flags: "--limit <number>", doc: "so many at most", fallback: "100" },
-  { flags: "--all", doc: "all of them, page by page" },
+  allOption,
 ];
+
+/** Of lists that have to be walked to be counted. */
+export const countOption: OptionSpec = {
+  flags: "--count",
+  doc: "the exact total, however long it takes; without it up to 10,000 are counted, for 2 s",
+};
 
 /** Of lists of messages. */
 export const payloadOption: OptionSpec = {
@@ -85,6 +95,7 @@ type Page<T> = {
   readonly items: readonly T[];
   readonly next?: string | undefined;
   readonly total?: number | undefined;
+  readonly totalIs?: TotalIs | undefined;
 };
 type PageQuery = { readonly limit: number; readonly after?: string };
 
@@ -102,28 +113,46 @@ export async function pages<T>(
   const items: T[] = [];
   let next: string | undefined;
   let total: number | undefined;
+  let totalIs: TotalIs | undefined;
   do {
     const limit = Math.min(pageItemsMax, wanted - items.length);
     const page = await read(next === undefined ? { limit } : { limit, after: next });
     items.push(...page.items);
     next = page.next;
     total = page.total ?? total;
+    totalIs = page.totalIs;
   } while (next !== undefined && items.length < wanted);
   return {
     items,
     ...(next === undefined ? {} : { next }),
     ...(total === undefined ? {} : { total }),
+    ...(totalIs === undefined ? {} : { totalIs }),
   };
 }
 
+/** `pages` of a list with `countOption`. What was read tells more than a count that stopped before. */
+export async function countedPages<T>(
+  input: Pick<CommandInput, "options">,
+  read: (query: PageQuery & { readonly count: CountWish }) => Promise<Page<T>>,
+): Promise<Page<T>> {
+  const { options } = input;
+  const count = options.isOn("all") ? "none" : options.isOn("count") ? "exact" : "bounded";
+  const page = await pages(input, (query) => read({ ...query, count }));
+  const { items, next, total = 0 } = page;
+  if (next === undefined) return { items, total: items.length, totalIs: "exact" };
+  return items.length > total ? { items, next, total: items.length, totalIs: "atLeast" } : page;
+}
+
+const totalWords = { exact: "", moreThan: "more than ", atLeast: "at least " } as const;
+
 /** A table with what it leaves out below. */
 export function pageTable<T>(page: Page<T>, columns: readonly Column<T>[], what: string): string {
-  const { items, next, total } = page;
+  const { items, next, total, totalIs = "exact" } = page;
   if (items.length === 0)
     return next === undefined ? `no ${what}\n` : `none so far; more with --all\n`;
   const table = tableOf(items, columns);
   if (next === undefined) return table;
-  const of = total === undefined ? "more" : grouped(total);
+  const of = total === undefined ? "more" : `${totalWords[totalIs]}${grouped(total)}`;
   return `${table}${grouped(items.length)} of ${of} ${what}; the rest with --all\n`;
 }
 

@@ -4,6 +4,8 @@ import type { AnswerOf, Message } from "../../admin/client.ts";
 import {
   argument,
   askCommand,
+  countedPages,
+  countOption,
   pageOptions,
   pages,
   pageTable,
@@ -21,6 +23,7 @@ export const subscriptions: Command = askCommand({
     { flags: "--topic <topic>", doc: "those that match this topic" },
     { flags: "--prefix <text>", doc: "client ids that begin so" },
     ...pageOptions,
+    countOption,
   ],
   examples: ["subscriptions --topic orders/7", "subscriptions --filter 'orders/#' --all -o json"],
   show: async (input) => {
@@ -31,7 +34,7 @@ export const subscriptions: Command = askCommand({
       ...(topic === undefined ? {} : { topic }),
       ...(prefix === undefined ? {} : { clientIdPrefix: prefix }),
     };
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.listSubscriptions({ query: { ...filters, ...query } }),
     );
     const columns: readonly Column<AnswerOf<"listSubscriptions">["items"][number]>[] = [
@@ -93,12 +96,12 @@ const listRetained = askCommand({
   name: "list",
   summary: "retained messages by topic filter",
   arguments: [{ name: "[filter]", doc: "topic filter; # for all" }],
-  options: [payloadOption, ...pageOptions],
+  options: [payloadOption, ...pageOptions, countOption],
   examples: ["retained list 'sensors/+/state'", "retained --all -o json"],
   show: async (input) => {
     const filter = input.arguments[0] ?? "#";
     const payload = input.options.isOn("payload");
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.listRetained({ query: { filter, ...(payload ? { payload } : {}), ...query } }),
     );
     return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };
@@ -162,6 +165,7 @@ export const history: Command = askCommand({
     { flags: "--to <time>", doc: "the same" },
     payloadOption,
     ...pageOptions,
+    countOption,
   ],
   examples: [
     "history 'orders/#' --from 1h",
@@ -181,7 +185,7 @@ export const history: Command = askCommand({
       ...(to === undefined ? {} : { toUs: to }),
       ...(payload ? { payload } : {}),
     };
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.queryHistory({ query: { filter, ...range, ...query } }),
     );
     return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };

@@ -4,8 +4,11 @@
 import type { AnswerOf, CallOf } from "../../admin/client.ts";
 import {
   type AskInput,
+  allOption,
   argument,
   askCommand,
+  countedPages,
+  countOption,
   pageOptions,
   pages,
   pageTable,
@@ -118,12 +121,17 @@ const peek = askCommand({
   name: "peek",
   summary: "messages that wait for a session, consuming none",
   arguments: [{ name: "[client]", doc: "its client id" }],
-  options: [payloadOption, { flags: "--limit <number>", doc: "so many at most", fallback: "20" }],
+  options: [
+    payloadOption,
+    { flags: "--limit <number>", doc: "so many at most", fallback: "20" },
+    allOption,
+    countOption,
+  ],
   examples: ["sessions peek billing", "sessions peek billing --payload --limit 5 -o json"],
   show: async (input) => {
     const clientId = argument(input, 0, "the client id");
     const payload = input.options.isOn("payload");
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.peekBacklog({
         params: { clientId },
         query: { ...query, ...(payload ? { payload } : {}) },

@@ -7,7 +7,6 @@
 import { Slices } from "../../base/index.ts";
 import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
-  BacklogMessage,
   BacklogPage,
   ChangeRequest,
   PageRequest,
@@ -23,7 +22,6 @@ import type {
 } from "../api.ts";
 import type { Closing } from "../closing.ts";
 import type { SessionContext } from "../context.ts";
-import { isExpired } from "../core/choose.ts";
 import type { Operation } from "../core/node-words.ts";
 import {
   decodeClaim,
@@ -34,7 +32,6 @@ import {
   type Owner,
 } from "../core/records.ts";
 import type { DurableSession } from "../durable.ts";
-import { sessionErrors } from "../errors.ts";
 import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
@@ -47,9 +44,9 @@ import {
   type StoredSession,
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
+import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
 import { readLeftStates } from "./left-states.ts";
-import { checkedCount, pageCountMax } from "./page.ts";
-import { peekBacklog } from "./peek.ts";
+import { checkedCount } from "./page.ts";
 import {
   type ClosedState,
   countOf,
@@ -137,10 +134,13 @@ export class Inspector implements SessionInspector {
   }
 
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean {
-    const entry = this.#parts.table.get(clientId);
-    if (entry === undefined) return false;
-    for (const filter of filtersIn(entry)) if (isWanted(filter)) return true;
+    for (const filter of this.filtersOf(clientId)) if (isWanted(filter)) return true;
     return false;
+  }
+
+  filtersOf(clientId: string): Iterable<string> {
+    const entry = this.#parts.table.get(clientId);
+    return entry === undefined ? [] : filtersIn(entry);
   }
 
   async subscriptionCount(prefix: string): Promise<number> {
@@ -175,25 +175,25 @@ export class Inspector implements SessionInspector {
   async readingOf(clientId: string): Promise<SessionReading | undefined> {
     const stored = await this.#read(clientId);
     if (stored === undefined) return undefined;
-    const positions = this.#parts.attached(clientId)?.closedState.cursor ?? stored.cursor;
-    return { positions, filters: readWith(stored) };
+    const { positions, filters } = this.#backlogOf(stored);
+    return { positions, filters };
   }
 
   async peek(clientId: string, page: PageRequest): Promise<BacklogPage | undefined> {
     const stored = await this.#read(clientId);
     if (stored === undefined) return undefined;
-    const { context, attached } = this.#parts;
-    const countMax = checkedCount(page);
-    const at = page.after === undefined ? undefined : parsePosition(page.after);
-    const inFlight = at === undefined ? await this.#inFlightOf(stored, countMax) : [];
-    const restMax = countMax - inFlight.length;
-    const positions = at ?? attached(clientId)?.closedState.cursor ?? stored.cursor;
-    if (restMax <= 0) return { messages: inFlight, next: formatPosition(positions) };
-    const { store, clock } = context;
-    const options = { clientId, filters: readWith(stored), positions, countMax: restMax };
-    const found = await peekBacklog(store, clock, options);
-    const next = found.next === undefined ? undefined : formatPosition(found.next);
-    return { messages: [...inFlight, ...found.messages], next };
+    return backlogPage(this.#parts.context, this.#backlogOf(stored), page);
+  }
+
+  async *countBacklog(clientId: string): AsyncIterable<number> {
+    const stored = await this.#read(clientId);
+    if (stored !== undefined) yield* countBacklog(this.#parts.context, this.#backlogOf(stored));
+  }
+
+  #backlogOf(stored: StoredSession): Backlog {
+    const { clientId } = stored.claim;
+    const positions = this.#parts.attached(clientId)?.closedState.cursor ?? stored.cursor;
+    return { clientId, inFlight: stored.inFlight, filters: readWith(stored), positions };
   }
 
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
@@ -334,24 +334,6 @@ export class Inspector implements SessionInspector {
       lagMs: waiting.length === 0 ? undefined : Math.max(0, Math.round((nowUs - fromUs) / 1000)),
       dropped: state?.dropped ?? 0,
     };
-  }
-
-  async #inFlightOf(stored: StoredSession, countMax: number): Promise<BacklogMessage[]> {
-    const { store, clock } = this.#parts.context;
-    const records = stored.inFlight.slice(0, countMax).filter(({ record }) => !record.released);
-    const refs = records.flatMap(({ record: { source } }) =>
-      source.kind === "log" ? [source.ref] : [],
-    );
-    const bodies = await store.fetch(refs);
-    const messages: BacklogMessage[] = [];
-    let at = 0;
-    for (const { record } of records) {
-      const { source, qos } = record;
-      const message = source.kind === "log" ? bodies[at++] : source.message;
-      if (message === undefined || isExpired(message, clock.wallUs())) continue;
-      messages.push({ message, qos, inFlight: true });
-    }
-    return messages;
   }
 
   // -------------------------------------------------------------- changing
@@ -513,21 +495,4 @@ function stateWrites(stored: StoredSession, state: ClosedState): MapWrite[] {
 /** As a session stands in the store. */
 export function closedStateOf({ cursor, inFlight, dropped }: StoredSession) {
   return { cursor, inFlight: inFlight.length, dropped };
-}
-
-/** `shard:time` pairs. */
-function formatPosition(positions: Positions): string {
-  return [...positions].map(([shard, timeUs]) => `${shard}:${timeUs}`).join(",");
-}
-
-function parsePosition(text: string): Positions {
-  const positions = new Map<number, number>();
-  for (const pair of text === "" ? [] : text.split(",")) {
-    const [shard, timeUs] = pair.split(":").map(Number);
-    if (!Number.isSafeInteger(shard) || !Number.isSafeInteger(timeUs)) {
-      throw sessionErrors.pageInvalid({ what: "after", max: pageCountMax });
-    }
-    positions.set(shard as number, timeUs as number);
-  }
-  return positions;
 }

@@ -453,8 +453,8 @@ describe("sessions", () => {
       { clientId: "b", isDurable: true },
       { clientId: "c", isDurable: true },
     ]);
-    // How many match is known only when all have been looked at.
-    expect(byFilter.json.total).toBeUndefined();
+    const first = await ask(api("/subscriptions?filter=x%2F%2B&limit=1"));
+    expect(first.json).toMatchObject({ items: [{ clientId: "a" }], total: 4, totalIs: "exact" });
   });
 
   test("client ids with slashes and spaces are found", async () => {

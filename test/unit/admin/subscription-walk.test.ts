@@ -41,6 +41,10 @@ async function crowd() {
       look(at < 0 ? filters.length : at + 1);
       return at >= 0;
     },
+    filtersOf: (clientId: string) => {
+      look(20);
+      return filtersOf(clientId);
+    },
     subscriptionsOf: async (clientId: string) => {
       reads++;
       return filtersOf(clientId).map(subscription);
@@ -84,6 +88,17 @@ test("a walk with a filter looks at a bounded number of rows in a turn, and read
   // The client that ends a slice may have 20 rows behind its end.
   expect(Math.max(...turns)).toBeLessThanOrEqual(rowsPerTurnMax + 20);
   expect(turns.length).toBeGreaterThan((2 * 20 * names.length) / rowsPerTurnMax);
+});
+
+test("those of a filter are counted from memory, in slices as well, durable or not", async () => {
+  const { ask, turns, reads } = await crowd();
+  // Both lie behind the first page.
+  const live = await ask("&filter=f%2Fs02345-live%2F7");
+  expect(live).toMatchObject({ items: [], total: 1, totalIs: "exact" });
+  const durable = await ask("&filter=f%2Fs02999%2F7&count=exact");
+  expect(durable).toMatchObject({ items: [], total: 1, totalIs: "exact" });
+  expect(reads()).toBe(0);
+  expect(Math.max(...turns)).toBeLessThanOrEqual(rowsPerTurnMax + 20);
 });
 
 test("a walk of all of them meets each once, in slices as well", async () => {

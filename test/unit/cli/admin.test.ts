@@ -9,7 +9,7 @@ import { sleep, systemClock } from "../../../src/base/index.ts";
 import type { Command, CommandFamily } from "../../../src/cli/command.ts";
 import { commandRows } from "../../../src/cli/commands/rows.ts";
 import { runCli } from "../../../src/cli/program.ts";
-import { type AdminWorld, adminWorld } from "../../support/admin-world.ts";
+import { type AdminWorld, adminWorld, paperTtv } from "../../support/admin-world.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
 
 let world: AdminWorld;
@@ -324,6 +324,18 @@ test("--watch asks again until it is stopped", async () => {
   const io = { ...paper, out, clock: systemClock };
   expect(await runCli(["alarms", "--watch", "1"], io)).toBe(0);
   expect(paper.stdout()).toBe("no alarms\n".repeat(3));
+});
+
+test("a list says of how many it is, or of more than how many; --count asks for all of them", async () => {
+  const messages = Array.from({ length: 100 }, (_, n) => paperTtv(`x/${n}`, "m"));
+  world.node.parts.retained.page = async (_filter, after = "0") => {
+    const next = Number(after) + messages.length;
+    return { messages, next: next < 10_500 ? `${next}` : undefined };
+  };
+  expect((await run(["retained"])).out).toContain("\n100 of more than 10,000 messages;");
+  expect((await run(["retained", "--count"])).out).toContain("\n100 of 10,500 messages;");
+  const far = await run(["retained", "--limit", "10100"]);
+  expect(far.out.slice(-99)).toContain("\n10,100 of at least 10,100 messages;");
 });
 
 test("times are given as ago or in full", async () => {

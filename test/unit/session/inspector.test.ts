@@ -2,6 +2,7 @@
 // is stuck.
 
 import { describe, expect, test } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
 import type { SessionQuery } from "../../../src/session/index.ts";
 import { amount } from "../../support/amount.ts";
 import { type TestClient, World, will } from "../../support/session-world.ts";
@@ -295,6 +296,37 @@ describe("looking into a backlog", () => {
     s.autoAck = true;
     const got = (await payloads(s)).filter((payload) => payload.startsWith("m"));
     expect(got).toEqual(["m0", "m1", "m2", "m3", "m4", "m5"]);
+  });
+
+  test("pages have all that is in flight, however much, and the count is that of all pages", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t/#", { noLocal: true });
+    for (let n = 0; n < 5; n++) await world.publish("p", "t/x", `m${n}`);
+    await s.drop();
+    for (let n = 5; n < 8; n++) await world.publish(`p${n}`, "t/x", `m${n}`);
+    await world.publish("s", "t/own", "own");
+    await world.publish("p", "t/brief", "brief", { expiryS: 1 });
+    await world.advance(2000);
+    const { inspector } = world.sessions;
+    const seen: string[] = [];
+    let after: string | undefined;
+    do {
+      const request = { countMax: 2, ...(after !== undefined && { after }) };
+      const page = await world.clock.complete(inspector.peek("s", request));
+      seen.push(...page!.messages.map(({ message }) => `${message.frame}`));
+      after = page!.next;
+    } while (after !== undefined);
+    expect(seen.toSorted()).toEqual(Array.from({ length: 8 }, (_, n) => `m${n}`));
+    const count = async (): Promise<number> => {
+      let sum = 0;
+      for await (const found of inspector.countBacklog("s")) {
+        sum += found;
+        await sleep(world.clock, 1);
+      }
+      return sum;
+    };
+    expect(await world.clock.complete(count())).toBe(8);
   });
 
   test("a client that is not known has none", async () => {
