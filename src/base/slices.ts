@@ -2,7 +2,7 @@
 // what others wait for goes on between two slices.
 
 export class Slices {
-  readonly #rowsMax: number;
+  #rowsMax: number;
   readonly #pause: () => Promise<void>;
   #rows = 0;
 
@@ -10,6 +10,11 @@ export class Slices {
   constructor(rowsMax: number, pause: () => Promise<void>) {
     this.#rowsMax = rowsMax;
     this.#pause = pause;
+  }
+
+  /** From the next slice on. */
+  resize(rowsMax: number): void {
+    this.#rowsMax = rowsMax;
   }
 
   /** Rows that were looked at; a pause to wait for when the slice is over, nothing before. */

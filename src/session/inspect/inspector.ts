@@ -4,7 +4,6 @@
 // Every change is made in the turn of its client, guarded by the session's claim, and durable when the
 // call resolves.
 
-import { Slices } from "../../base/index.ts";
 import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
   BacklogPage,
@@ -60,6 +59,7 @@ import {
   type TableEntry,
   waitingBehind,
 } from "./table.ts";
+import { gentleSlices, searchSlices } from "./turns.ts";
 
 export type InspectorParts = {
   readonly context: SessionContext;
@@ -75,8 +75,6 @@ export type InspectorParts = {
 const administrativeAction = 0x98;
 /** Sessions read or changed at the same time. */
 const lanesMax = 16;
-/** Sessions and filters looked at in one turn, some 300 us of work: messages go on meanwhile. */
-const rowsPerTurnMax = 1000;
 const behindShownMax = 3;
 
 export class Inspector implements SessionInspector {
@@ -90,10 +88,11 @@ export class Inspector implements SessionInspector {
     const { found, next, total } = await this.#find(query, page);
     if (!asksState(query)) await this.#learn(found);
     const sessions: SessionSummary[] = [];
-    for (const entry of found) {
-      const summary = await this.#summaryOf(entry);
-      // Ended since it was found.
-      if (summary !== undefined) sessions.push(summary);
+    // Together: each read waits for turns of the loop, which others may make long.
+    for (let at = 0; at < found.length; at += lanesMax) {
+      const some = found.slice(at, at + lanesMax).map((entry) => this.#summaryOf(entry));
+      // Without those that have ended since they were found.
+      sessions.push(...(await Promise.all(some)).filter((summary) => summary !== undefined));
     }
     return { sessions, next, total };
   }
@@ -144,7 +143,7 @@ export class Inspector implements SessionInspector {
   }
 
   async subscriptionCount(prefix: string): Promise<number> {
-    const slices = this.#slices();
+    const slices = gentleSlices(this.#parts.context.clock);
     let count = 0;
     for (const entry of this.#parts.table.behind(prefix, "")) {
       count += countOf(entry);
@@ -159,7 +158,7 @@ export class Inspector implements SessionInspector {
     const { store, clock } = context;
     const clientIds: string[] = [];
     let count = 0;
-    const slices = this.#slices();
+    const slices = gentleSlices(clock);
     for (const entry of table.behind("", "")) {
       const pause = slices.looked(1 + entry.filters.size);
       if (pause !== undefined) await pause;
@@ -202,7 +201,7 @@ export class Inspector implements SessionInspector {
 
   async giveUp(shards: readonly number[]): Promise<void> {
     const { table, context } = this.#parts;
-    const slices = this.#slices();
+    const slices = gentleSlices(context.clock);
     const lanes = new Lanes(lanesMax);
     let failure: unknown;
     for (const entry of table.behind("", "")) {
@@ -264,8 +263,8 @@ export class Inspector implements SessionInspector {
     const found: TableEntry[] = [];
     let total = 0;
     let next: string | undefined;
-    const slices = this.#slices();
     const { store, clock } = context;
+    const slices = searchSlices(clock);
     const at = { store, nowUs: clock.wallUs() };
     for (const entry of table.among(query)) {
       const pause = slices.looked(1 + entry.filters.size);
@@ -280,11 +279,6 @@ export class Inspector implements SessionInspector {
       else next ??= found.at(-1)?.clientId;
     }
     return { found, next, total };
-  }
-
-  #slices(): Slices {
-    const { clock } = this.#parts.context;
-    return new Slices(rowsPerTurnMax, () => new Promise((resolve) => clock.soon(resolve)));
   }
 
   /** Reads what only the store knows: of a session at another node each time, else once. */

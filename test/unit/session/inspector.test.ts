@@ -137,6 +137,31 @@ describe("finding sessions", () => {
     expect(turns).toBe(6);
   }, 60_000);
 
+  test("a search takes as long turns as others do, and reads what it found together", async () => {
+    const world = await World.start();
+    for (let n = 0; n < 50; n++) {
+      const client = await world.client(`c${n}`).connect();
+      const filters = Array.from({ length: 99 }, (_, at) => `t/${n}/${at}`);
+      await world.clock.complete(Promise.all(filters.map((each) => client.subscribeLater(each))));
+    }
+    // Whatever waits for a turn waits for 4 ms of a checkpoint.
+    const { clock } = world;
+    clock.soon = (task) => void clock.schedule(4, task);
+    for (const shard of world.store.stateShards) {
+      const { get } = shard;
+      shard.get = (key) => sleep(clock, 4).then(() => get.call(shard, key));
+    }
+    const turnsOf = async (query: SessionQuery): Promise<number> => {
+      const beforeMs = clock.elapsedMs();
+      await list(world, query);
+      return (clock.elapsedMs() - beforeMs) / 4;
+    };
+    // 1,000 of the 5,000 rows, then all others.
+    expect(await turnsOf({ dropped: true })).toBe(1);
+    // One after the other the 50 would take 250.
+    expect(await turnsOf({})).toBeLessThan(25);
+  });
+
   test("a session tells how old the position is that it has to read on from, and who is behind", async () => {
     const world = await World.start();
     for (const clientId of ["a", "b", "c"]) await offline(world, clientId);
