@@ -217,7 +217,8 @@ type StampFile = Stamp | "missing" | "damaged";
 
 type StampFiles = readonly [main: StampFile, copy: StampFile];
 
-async function readStamps(path: string, disk: Disk): Promise<StampFiles> {
+/** Changes nothing. */
+export async function readStamps(path: string, disk: Disk): Promise<StampFiles> {
   const main = await readStamp(disk, joinPath(path, stampName));
   return [main, await readStamp(disk, joinPath(path, copyName))];
 }

@@ -83,12 +83,17 @@ export async function readCopy<T>(
   return "damaged";
 }
 
+/** By its checksum. */
+export function isWholeCopy(bytes: Buffer): boolean {
+  const bodyBytes = bytes.length - crcBytes;
+  return bodyBytes > 0 && crc32(bytes.subarray(0, bodyBytes)) === bytes.readUInt32BE(bodyBytes);
+}
+
 /** Undefined for anything but a whole copy of this version. */
 function decodeCopy<T>(bytes: Buffer, read: (reader: ByteReader) => T): T | undefined {
-  const body = bytes.subarray(0, Math.max(0, bytes.length - crcBytes));
-  if (bytes.length <= crcBytes || crc32(body) !== bytes.readUInt32BE(body.length)) return undefined;
+  if (!isWholeCopy(bytes)) return undefined;
   try {
-    const reader = new ByteReader(body);
+    const reader = new ByteReader(bytes.subarray(0, -crcBytes));
     return reader.u8() === version ? read(reader) : undefined;
   } catch (error) {
     if (isCodedError(error) && error.code.startsWith("BYTES_")) return undefined;

@@ -26,6 +26,7 @@ export * from "./operator-api.ts";
 export { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-log.ts";
 export type { CatalogueReplicas } from "./shared-catalog.ts";
+export { checkCopies } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,

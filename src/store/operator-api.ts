@@ -270,6 +270,12 @@ export type VerifyReport = {
   readonly findings: readonly VerifyFinding[];
 };
 
+export type SpotCheck = {
+  /** Blocks or files whose checksums were looked at. */
+  readonly read: number;
+  readonly damaged: readonly ShardNumber[];
+};
+
 export type CompactReport = {
   /** Sealed ones. */
   readonly slabs: number;
@@ -370,6 +376,8 @@ export interface StoreOperator {
 
   alarms(): Alarm[];
 
+  /** Reads the newest block that each log shard has on disk. */
+  spotCheck(): Promise<SpotCheck>;
   /** Reads every block of the sealed slabs and what the current ones hold on disk. */
   verify(options?: WorkOptions): Promise<VerifyReport>;
   /**

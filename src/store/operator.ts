@@ -35,6 +35,7 @@ import type {
   RepackOptions,
   RepackReport,
   ShardInfo,
+  SpotCheck,
   StoreOperator,
   StreamInfo,
   VerifyReport,
@@ -46,6 +47,7 @@ import type {
 import { defaultDatabase } from "./routes.ts";
 import { type OpenLogShard, type OpenMapShard, shardFolder } from "./shard-opener.ts";
 import { folderName } from "./slab/slab-name.ts";
+import { checkNewestBlocks } from "./spot-check.ts";
 import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
@@ -183,6 +185,10 @@ export class Operator implements StoreOperator {
 
   waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
     return waitingStreams(this.#chosen(undefined), wishes, options);
+  }
+
+  async spotCheck(): Promise<SpotCheck> {
+    return checkNewestBlocks(this.#chosen(undefined));
   }
 
   async verify(options: WorkOptions = {}): Promise<VerifyReport> {

@@ -18,17 +18,20 @@ export type ShardFacts = {
 /** "damaged" has been set aside already. */
 export type FoundFacts = ShardFacts | "missing" | "damaged";
 
-const fileName = "store.copy";
+export const factsName = "store.copy";
 
 export function readFacts(place: CopyPlace): Promise<FoundFacts> {
-  return readCopy(place, fileName, (reader) => ({ proof: reader.bytes(), rows: readRows(reader) }));
+  return readCopy(place, factsName, (reader) => ({
+    proof: reader.bytes(),
+    rows: readRows(reader),
+  }));
 }
 
 /** False when it could not be written, which is logged: the older copy stands. */
 export function writeFacts(place: CopyPlace, { proof, rows }: ShardFacts): Promise<boolean> {
   const body = beginCopy().bytes(proof).varint(rows.size);
   for (const [key, value] of rows) body.bytes(Buffer.from(key, "latin1")).bytes(value);
-  return writeCopy(place, fileName, body);
+  return writeCopy(place, factsName, body);
 }
 
 /** A batch that also tells what it changes. */

@@ -234,6 +234,7 @@ describe("an operator", () => {
       const bundle = join(folder, "report.json");
       const { code, stdout } = await run(["doctor", "--bundle", bundle]);
       expect([code, stdout]).toEqual([0, expect.stringContaining("fdatasync takes")]);
+      expect(stdout).toMatch(/stored: .* and the newest blocks of/);
       const report = await readFile(bundle, "utf8");
       expect(JSON.parse(report)).toMatchObject({ status: { clients: 1 } });
       for (const telling of ["secret-client-name", folder, key, "127.0.0.1"]) {
@@ -278,7 +279,7 @@ describe("an operator", () => {
       const { code, stdout } = await runFlagstone(line);
       expect(code).toBe(0);
       const checks = ["descriptors", "ports: all are free", "certificates: no listener"];
-      for (const check of [...checks, "disk: ", "clock: "]) {
+      for (const check of [...checks, "disk: ", "clock: ", "stored: nothing yet"]) {
         expect(stdout).toContain(check);
       }
     }));

@@ -280,6 +280,7 @@ export function paperNode() {
     holds: () => [hold("audit")],
     hold: note("store.hold", async (name: string) => hold(name)),
     releaseHold: note("store.releaseHold", async () => undefined),
+    spotCheck: async () => ({ read: 3, damaged: [] }),
     verify: async () => ({ slabs: 1, blocks: 2, ttvs: 3, findings: [] }),
     repack: async () => ({
       ...{ slabs: 1, packed: 1, withoutRoom: 0, blocksBefore: 9, blocksAfter: 2 },

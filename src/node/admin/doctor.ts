@@ -6,7 +6,6 @@ import { arch, availableParallelism, freemem, platform, release, totalmem } from
 import type { Check, Doctor } from "../../admin/index.ts";
 import {
   type Clock,
-  type Disk,
   type DiskFile,
   describeSize,
   isCodedError,
@@ -24,10 +23,9 @@ import { version } from "../version.ts";
 import { certificateCheck } from "./certificates.ts";
 import { clockCheck, diskCheck } from "./checks.ts";
 import { portCheck } from "./doctor-ports.ts";
+import { type Stored, storedCheck } from "./doctor-stored.ts";
 
-export type Patient = {
-  readonly dir: string;
-  readonly disk: Disk;
+export type Patient = Stored & {
   readonly clock: Clock;
   readonly settings: Settings;
   /** Checks of the running node; of one that is not, those of its machine. */
@@ -50,6 +48,7 @@ export async function examine(patient: Patient): Promise<Doctor> {
   const times = "fault" in sync ? undefined : sync;
   const checks: Advice[] = [
     ...(await patient.checks()),
+    await storedCheck(patient),
     descriptorCheck(patient.settings),
     syncCheck(sync),
     listenerCheck(patient.settings),

@@ -167,6 +167,7 @@ export class NodeView implements AdminHost, Viewed {
       settings: this.settings,
       checks: () => this.checks(),
       listeners: this.#ready?.listeners,
+      operator: this.#ready?.store.operator,
     }).finally(() => {
       this.#examining = undefined;
     });

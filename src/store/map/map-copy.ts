@@ -49,11 +49,11 @@ export type MapCopy = MapCopyPoint & { readonly rows: MapCopyRows };
 type Head = MapCopyPoint &
   ({ readonly rows: MapCopyRows } | { readonly group: number; readonly parts: number });
 
-const headName = "map.copy";
+export const mapCopyName = "map.copy";
 /** Rows of one batch. */
 const batchRowsMax = 1_000;
 const partPattern = /^map\.copy-(\d+)-(\d+)$/;
-const partName = (group: number, part: number): string => `${headName}-${group}-${part}`;
+const partName = (group: number, part: number): string => `${mapCopyName}-${group}-${part}`;
 
 type Row = readonly [key: Buffer, value: Buffer];
 
@@ -179,12 +179,12 @@ export class MapCopier {
       body.varint(rows.length);
       for (const [key, value] of rows) body.bytes(key).bytes(value);
     }
-    return writeCopy(this.#place, headName, body);
+    return writeCopy(this.#place, mapCopyName, body);
   }
 
   async #giveUp(): Promise<void> {
     this.#parts = 0;
-    await removeCopy(this.#place, headName);
+    await removeCopy(this.#place, mapCopyName);
     await this.#removeOthers();
     const fields = { path: this.#place.dir, limitBytes: this.#sizes.bytesMax };
     this.#place.logger.warn("store.map_too_large_to_copy", fields);
@@ -234,7 +234,7 @@ export async function readMapCopy(place: CopyPlace): Promise<MapCopy | "missing"
 
 /** Only whether there is one, and how far it goes: parts are read when they are needed. */
 export function readMapCopyHead(place: CopyPlace): Promise<Head | "missing" | "damaged"> {
-  return readCopy(place, headName, readHead);
+  return readCopy(place, mapCopyName, readHead);
 }
 
 function readHead(reader: ByteReader): Head {

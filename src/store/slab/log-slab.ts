@@ -423,6 +423,13 @@ export class LogSlab implements SlabSource {
     return this.#parts.reader.readUncached(this.#parts.stores, this.structureOf(stream), row);
   }
 
+  /** The newest block on disk, past the cache; undefined where there is none. */
+  async readNewest(): Promise<TtvBatch | undefined> {
+    this.#parts.onUsed();
+    const row = await this.#parts.stores.newestRow(batchBlocksMax + 1);
+    return row === undefined ? undefined : this.readUncached(row.stream, row);
+  }
+
   /** Index rows of a stream, as far as blocks are on disk. */
   rows(stream: number, afterUs: number, countMax: number): Promise<BlockRow[]> {
     this.#parts.onUsed();

@@ -10,6 +10,7 @@ import type { DurableKv } from "../durable-kv.ts";
 import {
   type BlockRow,
   type BlockWrite,
+  decodeBlockKey,
   encodeBlockKey,
   encodeBlockRow,
 } from "../layout/index-row.ts";
@@ -135,6 +136,19 @@ export class SlabStores {
       this.counters.rowSeeks++;
       const entries = await firstRows(index, blockRowRange(stream, afterUs), countMax);
       return entries.map(([key, value]) => parseBlockRow(key, value));
+    });
+  }
+
+  /** The row of the newest block that has one, of the last `blocksMax`: rows are written later. */
+  newestRow(blocksMax: number): Promise<BlockRow | undefined> {
+    return this.#read(async ({ blocks, index }) => {
+      for (const [blockKey] of await firstRows(blocks, { reverse: true }, blocksMax)) {
+        const { stream, lastTimeUs } = decodeBlockKey(blockKey);
+        const key = blockRowKey(stream, lastTimeUs);
+        const value = await index.get(key);
+        if (value !== undefined) return parseBlockRow(key, value);
+      }
+      return undefined;
     });
   }
 

@@ -1,0 +1,73 @@
+// Looks at a little of everything that is stored, for `doctor`: enough to know that each shard can be
+// read and that what it wrote last is whole. `verify` reads all blocks.
+
+import { type Disk, joinPath, readFile } from "../base/index.ts";
+import { isWholeCopy } from "./copy-file.ts";
+import type { OpenDatabase } from "./databases.ts";
+import { LostBatch } from "./layout/lost-batch.ts";
+import type { LogShard } from "./log-shard.ts";
+import { mapCopyName } from "./map/map-copy.ts";
+import type { SpotCheck } from "./operator-api.ts";
+import { factsName } from "./shard-facts.ts";
+
+/** One block for each log shard, past the cache. @throws codes of a volume that does not answer. */
+export async function checkNewestBlocks(databases: readonly OpenDatabase[]): Promise<SpotCheck> {
+  let read = 0;
+  const damaged: number[] = [];
+  for (const log of databases.flatMap(({ logs }) => logs)) {
+    const found = await newestBlockOf(log);
+    if (found !== "none") read++;
+    if (found === "damaged") damaged.push(log.number);
+  }
+  return { read, damaged };
+}
+
+/** Of the newest slab that has one on disk, of the last two: no old slab is opened for it. */
+async function newestBlockOf({ generations }: LogShard): Promise<"whole" | "damaged" | "none"> {
+  for (const { number } of generations.readable.slice(-2).reverse()) {
+    const slab = await generations.slabOf(number);
+    if (slab === undefined) continue;
+    const endWalk = slab.beginWalk();
+    try {
+      const batch = await slab.readNewest();
+      if (batch !== undefined) return batch instanceof LostBatch ? "damaged" : "whole";
+    } finally {
+      endWalk();
+    }
+  }
+  return "none";
+}
+
+/** Of all files together; one has 16 MiB at most. */
+const copiesBytesMax = 256 * 1024 * 1024;
+
+/**
+ * The checksums of the copies that checkpoints leave beside each shard's stores, which cannot be opened
+ * without being changed. Changes nothing. `dir`: of all databases. @throws DISK_*.
+ */
+export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
+  let [read, sizeBytes] = [0, 0];
+  const damaged = new Set<number>();
+  for await (const { shard, path } of copiesIn(disk, dir)) {
+    if (sizeBytes >= copiesBytesMax) break;
+    const bytes = await readFile(disk, path);
+    read++;
+    sizeBytes += bytes.length;
+    if (!isWholeCopy(bytes)) damaged.add(shard);
+  }
+  return { read, damaged: [...damaged] };
+}
+
+async function* copiesIn(disk: Disk, dir: string) {
+  if (!(await disk.exists(dir))) return;
+  for (const database of await disk.list(dir)) {
+    if (!database.isDirectory) continue;
+    for (const { name } of await disk.list(joinPath(dir, database.name))) {
+      if (!/^s\d+$/.test(name)) continue;
+      for (const file of [factsName, mapCopyName]) {
+        const path = joinPath(dir, database.name, name, file);
+        if (await disk.exists(path)) yield { shard: Number(name.slice(1)), path };
+      }
+    }
+  }
+}
