@@ -9,7 +9,7 @@ import { exitCodes } from "../exit-codes.ts";
 import { type Column, formatOf, grouped, outputOption, printed, tableOf } from "./output.ts";
 import { clientOf, targetOptions } from "./target.ts";
 
-const watchOption: OptionSpec = {
+export const watchOption: OptionSpec = {
   flags: "--watch [seconds]",
   doc: "ask again every so often (default 2), until stopped",
 };
@@ -35,12 +35,18 @@ export function askCommand({ show, watches, options = [], ...spec }: Spec): Comm
         const { value, table } = await show(ask);
         return printed(formatOf(input), value, table);
       };
-      const everyMs = watches ? watchMsOf(input) : undefined;
-      if (everyMs === undefined) input.io.out(await once());
-      else await watch(once, everyMs, input.io);
+      if (watches) await printWatched(input, once);
+      else input.io.out(await once());
       return exitCodes.ok;
     },
   };
+}
+
+/** Once, or with `watchOption` again and again. */
+export async function printWatched(input: CommandInput, once: () => Promise<string>) {
+  const everyMs = watchMsOf(input);
+  if (everyMs === undefined) input.io.out(await once());
+  else await watch(once, everyMs, input.io);
 }
 
 function watchMsOf({ options }: CommandInput): number | undefined {
@@ -151,7 +157,8 @@ export function pageTable<T>(page: Page<T>, columns: readonly Column<T>[], what:
   if (items.length === 0)
     return next === undefined ? `no ${what}\n` : `none so far; more with --all\n`;
   const table = tableOf(items, columns);
-  if (next === undefined) return table;
+  // A walk may have met the last one before its end.
+  if (next === undefined || (totalIs === "exact" && items.length === total)) return table;
   const of = total === undefined ? "more" : `${totalWords[totalIs]}${grouped(total)}`;
   return `${table}${grouped(items.length)} of ${of} ${what}; the rest with --all\n`;
 }

@@ -16,6 +16,7 @@ const day = (ms: number): string => new Date(ms).toISOString().slice(0, 19).repl
 const listKeys = askCommand({
   name: "list",
   summary: "API keys, without their secrets",
+  watches: true,
   examples: ["keys", "keys -o json"],
   show: async ({ admin }) => {
     const value = await admin.listKeys();
@@ -82,6 +83,7 @@ export const keys: CommandFamily = {
 export const audit: Command = askCommand({
   name: "audit",
   summary: "who changed what, newest first",
+  watches: true,
   options: pageOptions,
   examples: ["audit", "audit --limit 1000 -o json"],
   show: async (input) => {

@@ -18,6 +18,7 @@ import type { Command, CommandFamily } from "../command.ts";
 export const subscriptions: Command = askCommand({
   name: "subscriptions",
   summary: "subscriptions of durable sessions and connected clients",
+  watches: true,
   options: [
     { flags: "--filter <filter>", doc: "exactly this filter" },
     { flags: "--topic <topic>", doc: "those that match this topic" },
@@ -52,6 +53,7 @@ export const subscriptions: Command = askCommand({
 export const shared: Command = askCommand({
   name: "shared",
   summary: "groups of shared subscriptions",
+  watches: true,
   options: [
     { flags: "--prefix <text>", doc: "shared filters that begin so" },
     { flags: "--backlog", doc: "only those with waiting messages" },
@@ -95,6 +97,7 @@ const messageColumns = (withPayload: boolean): readonly Column<Message>[] => [
 const listRetained = askCommand({
   name: "list",
   summary: "retained messages by topic filter",
+  watches: true,
   arguments: [{ name: "[filter]", doc: "topic filter; # for all" }],
   options: [payloadOption, ...pageOptions, countOption],
   examples: ["retained list 'sensors/+/state'", "retained --all -o json"],
@@ -159,6 +162,7 @@ export const retained: CommandFamily = {
 export const history: Command = askCommand({
   name: "history",
   summary: "stored messages by topic filter and time",
+  watches: true,
   arguments: [{ name: "[filter]", doc: "topic filter" }],
   options: [
     { flags: "--from <time>", doc: "1h, 7d or 2026-01-31T12:00:00Z" },

@@ -120,6 +120,7 @@ function detailText(session: AnswerOf<"getSession">): string {
 const peek = askCommand({
   name: "peek",
   summary: "messages that wait for a session, consuming none",
+  watches: true,
   arguments: [{ name: "[client]", doc: "its client id" }],
   options: [
     payloadOption,

@@ -246,6 +246,7 @@ const slabColumns: readonly Column<ItemOf<"listGenerations">>[] = [
 export const slabs: Command = askCommand({
   name: "slabs",
   summary: "slabs: each generation of each shard",
+  watches: true,
   options: [{ flags: "--shard <number>", doc: "only this shard" }, databaseOption],
   examples: ["slabs", "slabs --shard 6 -o json"],
   show: async (input) => {
@@ -283,6 +284,7 @@ async function logShards({
 export const streams: Command = askCommand({
   name: "streams",
   summary: "streams of a slab with their learned structure",
+  watches: true,
   arguments: [
     { name: "[shard]", doc: "number of the shard" },
     { name: "[generation]", doc: "number of the generation" },
@@ -326,6 +328,7 @@ const holdColumns: readonly Column<ItemOf<"listHolds">>[] = [
 const listHolds = askCommand({
   name: "list",
   summary: "holds that keep generations",
+  watches: true,
   examples: ["holds", "holds -o json"],
   show: async ({ admin }) => {
     const value = await admin.listHolds();

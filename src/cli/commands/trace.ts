@@ -96,6 +96,7 @@ function lineText(line: TraceLine, format: string): string {
 const list = askCommand({
   name: "list",
   summary: "traces that run or ended lately",
+  watches: true,
   examples: ["trace list", "trace list -o json"],
   show: async ({ admin }) => {
     const value = await admin.listTraces();
@@ -119,6 +120,7 @@ const list = askCommand({
 const show = askCommand({
   name: "show",
   summary: "the last lines of a trace",
+  watches: true,
   arguments: [{ name: "[trace]", doc: "its id" }],
   options: pageOptions,
   examples: ["trace show 1a2b3c4d --all", "trace show 1a2b3c4d -o json"],

@@ -24,10 +24,10 @@ export async function removeUser(input: CommandInput, user: string): Promise<num
   return exitCodes.ok;
 }
 
-export async function listUsers(input: CommandInput): Promise<number> {
+export async function usersTable(input: CommandInput): Promise<string> {
   const admin = clientOf(input);
   const page = await pages(input, (query) => admin.listUsers({ query }));
-  const table = pageTable(
+  return pageTable(
     page,
     [
       { head: "USER", cell: (row) => row.name },
@@ -36,6 +36,4 @@ export async function listUsers(input: CommandInput): Promise<number> {
     ],
     "users",
   );
-  input.io.out(table);
-  return exitCodes.ok;
 }

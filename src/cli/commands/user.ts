@@ -25,12 +25,12 @@ import {
   userNameFault,
 } from "../../broker/auth/password-file.ts";
 import { hashForScram, hashPassword } from "../../broker/auth/password-hash.ts";
-import { pageOptions } from "../admin/ask.ts";
+import { pageOptions, printWatched, watchOption } from "../admin/ask.ts";
 import { targetOptions } from "../admin/target.ts";
 import type { Command, CommandFamily, CommandInput, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
-import { listUsers, putUser, removeUser } from "./user-node.ts";
+import { putUser, removeUser, usersTable } from "./user-node.ts";
 
 const file: OptionSpec = {
   flags: "--file <path>",
@@ -86,14 +86,15 @@ const rm: Command = {
 const list: Command = {
   name: "list",
   summary: "list users and how their passwords are hashed",
-  options: [file, ...pageOptions, ...targetOptions],
+  options: [file, ...pageOptions, watchOption, ...targetOptions],
   examples: ["user list --file users.txt", "user list --all"],
   run: async (input) => {
-    if (!input.options.has("file")) return listUsers(input);
-    const { users } = open(input);
-    for (const [user, hash] of [...users].sort()) {
-      input.io.out(`${user}\t${formNames[hash.split("$")[1] ?? ""] ?? "unknown"}\n`);
-    }
+    const ofFile = async (): Promise<string> =>
+      [...open(input).users]
+        .sort()
+        .map(([user, hash]) => `${user}\t${formNames[hash.split("$")[1] ?? ""] ?? "unknown"}\n`)
+        .join("");
+    await printWatched(input, input.options.has("file") ? ofFile : () => usersTable(input));
     return exitCodes.ok;
   },
 };

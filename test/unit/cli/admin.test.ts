@@ -326,6 +326,27 @@ test("--watch asks again until it is stopped", async () => {
   expect(paper.stdout()).toBe("no alarms\n".repeat(3));
 });
 
+test("every command that lists what a node has can be watched", async () => {
+  const isList = /( list| peek|streams|^[a-z]+s|^history|^audit|^shared)$/;
+  const lists = leaves.map(({ name }) => name).filter((name) => isList.test(name));
+  // Contexts are the caller's own.
+  const names = [...lists.filter((name) => name !== "context list"), "user list"];
+  expect(names.length).toBeGreaterThan(18);
+  for (const name of names) {
+    expect((await run([...name.split(" "), "--help"])).out, name).toContain("--watch [seconds]");
+  }
+});
+
+test("a watch that is stopped does not wait for the answer under way", async () => {
+  const paper = createFakeIo({
+    environment: { FLAGSTONE_KEY: world.adminKey, XDG_CONFIG_HOME: folder },
+  });
+  vi.stubGlobal("fetch", () => new Promise(() => paper.signals.emit("SIGINT")));
+  expect(await runCli(["retained", "--count", "--watch"], { ...paper, clock: systemClock })).toBe(
+    0,
+  );
+});
+
 test("a list says of how many it is, or of more than how many; --count asks for all of them", async () => {
   const messages = Array.from({ length: 100 }, (_, n) => paperTtv(`x/${n}`, "m"));
   world.node.parts.retained.page = async (_filter, after = "0") => {
@@ -336,6 +357,9 @@ test("a list says of how many it is, or of more than how many; --count asks for 
   expect((await run(["retained", "--count"])).out).toContain("\n100 of 10,500 messages;");
   const far = await run(["retained", "--limit", "10100"]);
   expect(far.out.slice(-99)).toContain("\n10,100 of at least 10,100 messages;");
+  world.node.parts.retained.page = async (_filter, after) =>
+    after === undefined ? { messages, next: "1" } : { messages: [], next: undefined };
+  expect((await run(["retained"])).out).not.toContain("the rest");
 });
 
 test("times are given as ago or in full", async () => {
