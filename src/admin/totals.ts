@@ -1,9 +1,10 @@
 // The total of a list that has to be walked to be counted: history, a backlog, retained messages,
 // subscriptions (docs/decisions/044-lists-of-messages.md).
 //
-// The first page counts, step by step with a pause behind each, so that nobody's ack waits for more than
-// a step. It stops at a bound of items or of time and says so, unless the exact count was asked for, and
-// always when the caller has gone. The cursor carries the total: later pages count nothing.
+// The first page counts, step by step with a pause behind each, so that nobody's ack waits for more
+// than a step. It stops at a bound of items or of time and says so, unless the exact count was
+// asked for, and always when the caller has gone. The cursor carries the total: later pages count
+// nothing.
 
 import { type Clock, sleep } from "../base/index.ts";
 import { type CountWish, type TotalIs, totalMax } from "./contract/values.ts";

@@ -1,6 +1,6 @@
-// Counts stored TTVs by filters: a reader that keeps nothing, shard after shard. It reads a step's worth
-// each time it is asked and stands still between, so whoever asks sets the pace. What is committed after
-// the count began is not of it: it ends however fast others publish.
+// Counts stored TTVs by filters: a reader that keeps nothing, shard after shard. It reads a step's
+// worth each time it is asked and stands still between, so whoever asks sets the pace. What is
+// committed after the count began is not of it: it ends however fast others publish.
 
 import type { DeliverableTtv, Positions, ShardNumber, Store, SubscriberFilter } from "./api.ts";
 

@@ -17,7 +17,7 @@ type Reading = Pick<SessionContext, "store" | "clock">;
 /** Their bodies are fetched to be counted: one may be gone, or have expired. */
 const inFlightPerStepMax = 100;
 
-/** Begins the position of a page that ends among those in flight; the send number of the next follows. */
+/** With a send number behind it: where a page goes on among those in flight. */
 const inFlightMark = "sent-";
 
 /** @throws SESSION_PAGE_INVALID. */

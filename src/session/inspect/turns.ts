@@ -1,9 +1,9 @@
 // How a look at all sessions shares the event loop with everything else.
 //
-// A million filters are a thousand small slices, and each waits for what others do in a turn: behind a
-// checkpoint that copies all rows of the state, some milliseconds a turn, they took seconds. So a search,
-// for which somebody waits, takes as long a turn as the others have just had. Its waits then add up to
-// about its own work, and others keep half of the loop.
+// A million filters are a thousand small slices, and each waits for what others do in a turn:
+// behind a checkpoint that copies all rows of the state, some milliseconds a turn, they took
+// seconds. So a search, for which somebody waits, takes as long a turn as the others have just had.
+// Its waits then add up to about its own work, and others keep half of the loop.
 
 import { type Clock, Slices } from "../../base/index.ts";
 
