@@ -243,6 +243,18 @@ export const storeErrors = defineErrors({
     message: "{work} was cancelled",
     help: "Start it again; what was done by then stands.",
   },
+  subscriptionInvalid: {
+    code: "STORE_SUBSCRIPTION_INVALID",
+    kind: "invalid",
+    message: "the {what} of a subscription cannot be {value}",
+    help: "Give a whole number from 0 on.",
+  },
+  batchMalformed: {
+    code: "STORE_BATCH_MALFORMED",
+    kind: "corrupt",
+    message: "these bytes are no sparse batch: {reason}",
+    help: "End the connection, and subscribe again from the positions of the batches before.",
+  },
   blockCorrupt: {
     code: "STORE_BLOCK_CORRUPT",
     kind: "corrupt",

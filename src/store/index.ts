@@ -26,6 +26,18 @@ export { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-log.ts";
 export type { CatalogueReplicas } from "./shared-catalog.ts";
 export {
+  decodeSparseBatch,
+  encodeSparseBatch,
+  type SparseBatch,
+  type SparseShare,
+} from "./sparse/batch.ts";
+export {
+  SparseDispatch,
+  type SparseFilter,
+  type SparseOptions,
+  type SparseSubscription,
+} from "./sparse/dispatch.ts";
+export {
   type LocalStore,
   openStore,
   type StoreComponents,
