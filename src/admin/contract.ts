@@ -118,6 +118,7 @@ const databaseChange = {
   retention: v.optional(retentionChange),
   layoutOptions: v.optional(v.strictObject(answers.layoutOptions.entries)),
   topics: v.optional(v.pipe(v.array(filter), v.maxLength(1000))),
+  group: v.optional(name),
 };
 
 export const contract = {

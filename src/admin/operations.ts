@@ -217,7 +217,8 @@ export const operations = {
     path: "/databases/{database}",
     role: "admin",
     tag: "storage",
-    summary: "Change retention, routing or learning of a database",
+    summary:
+      "Change retention, routing or learning of a database, or its group from the next start",
     change: true,
   },
   dropDatabase: {

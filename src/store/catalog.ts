@@ -27,6 +27,8 @@ export type DatabaseRecord = {
   readonly layoutOptions: LayoutOptions;
   readonly topics: readonly string[];
   readonly isDropped: boolean;
+  /** The group that was asked for; the settings of a node go before it. */
+  readonly group?: string;
   /** On a cluster: the nodes that its shards begin with, if not the first members. */
   readonly voters?: readonly number[];
   /** On a cluster that was recovered by force: the epoch that its shards begin in. */
@@ -230,6 +232,7 @@ export function applyChange(record: DatabaseRecord, change: DatabaseChange): Dat
     retention: { ...record.retention, ...change.retention },
     layoutOptions: change.layoutOptions ?? record.layoutOptions,
     topics: change.topics ?? record.topics,
+    ...(change.group !== undefined && { group: change.group }),
   };
   check(changed, changed.shards.length);
   return changed;
@@ -248,6 +251,7 @@ function parseSpec(spec: DatabaseSpec): {
     retention: { ...retentionDefault, ...spec.retention },
     layoutOptions: spec.layoutOptions ?? {},
     topics: spec.topics ?? [],
+    ...(spec.group !== undefined && { group: spec.group }),
   };
   check(record, shardCount);
   return { record, shardCount };
@@ -322,7 +326,7 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
   if (record.version > formatVersion) {
     throw storeErrors.formatNewer({ what: `database ${name}`, version: record.version });
   }
-  const { layout, shards, voters, epoch, unaltered } = record;
+  const { layout, shards, voters, epoch, unaltered, group } = record;
   if (layout === undefined || shards === undefined) {
     throw storeErrors.rowCorrupt({ row: "database", reason: `${name} is not whole` });
   }
@@ -339,6 +343,7 @@ function parseRecord(name: string, bytes: Buffer): DatabaseRecord {
     layout,
     shards,
     ...rest,
+    ...(group && { group }),
     ...(voters && { voters }),
     ...(epoch && { epoch }),
     ...(unaltered && { unaltered }),

@@ -23,6 +23,7 @@ import type { LtsSettings } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
 import type { LogFront, ShardFronts } from "./fronts.ts";
 import type { Group } from "./group.ts";
+import type { Groups } from "./groups.ts";
 import { ltsSettingsOf } from "./layout-options.ts";
 import { LedLog } from "./log-replica.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -46,7 +47,7 @@ export type OpenDatabase = {
 
 export type DatabasesParts = {
   readonly opener: ShardOpener;
-  readonly groupOf: (database: string) => Group;
+  readonly groups: Pick<Groups, "of" | "join">;
   readonly interest: UseTable;
   readonly checkpointer: Checkpointer;
   readonly log: WriteAheadLog;
@@ -144,7 +145,7 @@ export class Databases {
     record: DatabaseRecord,
     entered?: (database: OpenDatabase) => void,
   ): Promise<OpenDatabase> {
-    const group = this.#parts.groupOf(record.name);
+    const group = this.#parts.groups.join(record);
     const closer = new Closer();
     const opened = await Promise.allSettled(
       record.shards.map((number) =>
@@ -316,11 +317,11 @@ export class Databases {
 
   /** Removes the folders of shards that are gone, in the background. REQUIRES: they are closed. */
   sweep(isGone: (shard: ShardNumber) => boolean): void {
-    const { opener, groupOf, logger } = this.#parts;
+    const { opener, groups, logger } = this.#parts;
     this.#change(async () => {
       for (const { database, number } of await opener.listFolders()) {
         if (isGone(number))
-          await groupOf(database).slots.run(() => opener.remove(database, number));
+          await groups.of(database).slots.run(() => opener.remove(database, number));
       }
     }).catch((error: unknown) => {
       // The next change of the catalogue, or the next start, goes on.
@@ -363,8 +364,8 @@ export class Databases {
   }
 
   #remove(record: DatabaseRecord): Promise<void> {
-    const { opener, groupOf } = this.#parts;
-    return groupOf(record.name).slots.run(async () => {
+    const { opener, groups } = this.#parts;
+    return groups.of(record.name, record.group).slots.run(async () => {
       for (const number of record.shards) {
         this.#parts.log.forget(number);
         await opener.remove(record.name, number);

@@ -2,10 +2,12 @@
 
 import type { Clock, Disk, Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
+import type { DatabaseRecord } from "./catalog.ts";
 import type { CheckpointPolicy } from "./checkpointer.ts";
 import { generationsPerRetention } from "./core/retention.ts";
 import { majorityRefusals, type Shortage, type Shortages } from "./core/shortage.ts";
 import type { OpenDatabase } from "./databases.ts";
+import { storeErrors } from "./errors.ts";
 import { Group, type groupCounterHelp, groupSettingsDefault } from "./group.ts";
 import { type ConsumedFloors, GroupKeeper, type GroupShard } from "./group-keeper.ts";
 import type { Retention } from "./operator-api.ts";
@@ -61,6 +63,10 @@ export class Groups {
       this.#groups.set(each.name, group);
       for (const database of each.databases) this.#groupOf.set(database, group);
     }
+    for (const { name, group } of settings.databases) {
+      this.check(name, group);
+      if (group !== undefined) this.#groupOf.set(name, this.#groups.get(group) as Group);
+    }
     this.#default = this.#groups.get(groupSettingsDefault.name) as Group;
     this.#keeperParts = {
       clock: parts.clock,
@@ -97,8 +103,29 @@ export class Groups {
     for (const group of this.list) group.ofMajority = majorityRefusals(group.name, shortages);
   }
 
-  of(database: string): Group {
-    return this.#groupOf.get(database) ?? this.#default;
+  /** By the settings of this node; else the one that was `asked` for, if this node has it. */
+  of(database: string, asked = groupSettingsDefault.name): Group {
+    return this.#groupOf.get(database) ?? this.#groups.get(asked) ?? this.#default;
+  }
+
+  /** The same for one that is opened, and says so where that is not what was asked for. */
+  join({ name, group: asked }: DatabaseRecord): Group {
+    const group = this.of(name, asked);
+    if (asked === undefined || asked === group.name) return group;
+    const fields = { database: name, asked, group: group.name };
+    this.#parts.logger.warn("store.database_in_other_group", fields);
+    return group;
+  }
+
+  /** @throws STORE_DATABASE_INVALID where this node would not put it there. */
+  check(name: string, asked: string | undefined): void {
+    if (asked === undefined) return;
+    const listed = this.#groupOf.get(name)?.name ?? asked;
+    if (this.#groups.has(asked) && listed === asked) return;
+    const reason = this.#groups.has(asked)
+      ? `the configuration puts it in group ${listed}`
+      : `there is no group ${JSON.stringify(String(asked).slice(0, 80))}`;
+    throw storeErrors.databaseInvalid({ database: String(name).slice(0, 80), reason });
   }
 
   databasesOf(group: Group): readonly OpenDatabase[] {

@@ -1,6 +1,6 @@
 // Work of an operator that looks at whole slabs and stores, one at a time within the work slots of
-// its group: verifying, compacting, packing anew. It reports after each and can be cancelled between
-// two.
+// its group: measuring, verifying, compacting, packing anew. It reports after each and can be
+// cancelled between two.
 
 import type { Clock } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
@@ -27,6 +27,23 @@ type Place = {
   readonly log: LogShard;
   readonly generation: number;
 };
+
+type ShardPlace = (OpenLogShard | OpenMapShard) & { readonly database: OpenDatabase };
+
+/** Asks the volume what each slab takes, and each shard, which remembers it. */
+export function measureStores(
+  databases: readonly OpenDatabase[],
+  options: WorkOptions,
+  onSlab: (place: Place, sizeBytes: number) => void,
+): Promise<void> {
+  const measureSlab = async (place: Place): Promise<void> =>
+    onSlab(place, await place.log.generations.sizeOf(place.generation));
+  const steps = [
+    ...placesOf(databases, options, () => true).map((slab) => slabStep(slab, measureSlab)),
+    ...shardsOf(databases, options).map((shard) => shardStep(shard, ({ measure }) => measure())),
+  ];
+  return eachStep("stats", "stores", steps, options);
+}
 
 /** Checksums of all blocks, and that rows, blocks and counts agree. */
 export async function verifySlabs(
@@ -123,11 +140,7 @@ export async function compactStores(
 ): Promise<CompactReport> {
   const logBytes = log.sizeBytes;
   const slabs = placesOf(databases, options, (state) => state === "sealed");
-  const shards = databases.flatMap((database) =>
-    database.shards
-      .filter(({ shard }) => options.shard === undefined || shard.number === options.shard)
-      .map((shard) => ({ ...shard, database })),
-  );
+  const shards = shardsOf(databases, options);
   const measured = async (): Promise<number> => {
     let sizeBytes = 0;
     for (const { database, measure } of shards) {
@@ -136,11 +149,7 @@ export async function compactStores(
     return sizeBytes;
   };
   const steps = shards.flatMap((place): Step[] => [
-    {
-      database: place.database,
-      what: `${place.database.record.name} shard ${place.shard.number}`,
-      run: () => compactShard(place),
-    },
+    shardStep(place, compactShard),
     ...slabs.filter((slab) => slab.log === place.log).map((slab) => slabStep(slab, compactSlab)),
   ]);
   const bytesBefore = await measured();
@@ -173,6 +182,14 @@ async function compactSlab({ log, generation }: Place): Promise<void> {
   log.generations.rewritten(generation);
 }
 
+function shardsOf(databases: readonly OpenDatabase[], options: WorkOptions): ShardPlace[] {
+  return databases.flatMap((database) =>
+    database.shards
+      .filter(({ shard }) => options.shard === undefined || shard.number === options.shard)
+      .map((shard) => ({ ...shard, database })),
+  );
+}
+
 function placesOf(
   databases: readonly OpenDatabase[],
   { shard }: WorkOptions,
@@ -192,8 +209,17 @@ function placesOf(
 type Step = {
   readonly database: OpenDatabase;
   readonly what: string;
-  readonly run: () => Promise<void>;
+  readonly run: () => Promise<unknown>;
 };
+
+function shardStep(place: ShardPlace, visit: (place: ShardPlace) => Promise<unknown>): Step {
+  const { database, shard } = place;
+  return {
+    database,
+    what: `${database.record.name} shard ${shard.number}`,
+    run: () => visit(place),
+  };
+}
 
 function slabStep(place: Place, visit: (place: Place) => Promise<void>): Step {
   const { database, log, generation } = place;

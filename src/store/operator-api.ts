@@ -44,10 +44,12 @@ export type DatabaseSpec = {
   readonly layoutOptions?: LayoutOptions;
   /** Topic filters routed here; the most specific one of all databases wins. Log layout only. */
   readonly topics?: readonly string[];
+  /** One of this node's groups. Default: the one whose settings list it, else `default`. */
+  readonly group?: string;
 };
 
-/** What may be changed later; shards and layout may not. */
-export type DatabaseChange = Pick<DatabaseSpec, "retention" | "layoutOptions" | "topics">;
+/** What may be changed later; shards and layout may not. Another group holds from the next start. */
+export type DatabaseChange = Pick<DatabaseSpec, "retention" | "layoutOptions" | "topics" | "group">;
 
 export type DatabaseInfo = {
   readonly name: string;
@@ -58,6 +60,8 @@ export type DatabaseInfo = {
   readonly layoutOptions: LayoutOptions;
   readonly topics: readonly string[];
   readonly group: string;
+  /** Where it was altered: the group that it has from the next start of this node on. */
+  readonly groupNext?: string;
   /** Made by the node itself; cannot be dropped. */
   readonly isBuiltIn: boolean;
   readonly ttvs: number;
@@ -270,6 +274,16 @@ export type VerifyReport = {
   readonly findings: readonly VerifyFinding[];
 };
 
+/** All levels at once. Streams, and the TTVs of all levels, count what is in sealed blocks. */
+export type StatsReport = {
+  /** As their quotas see them. */
+  readonly groups: readonly GroupInfo[];
+  readonly databases: readonly DatabaseInfo[];
+  readonly shards: readonly ShardInfo[];
+  readonly generations: readonly GenerationInfo[];
+  readonly streams: readonly StreamInfo[];
+};
+
 export type CompactReport = {
   /** Sealed ones. */
   readonly slabs: number;
@@ -370,6 +384,11 @@ export interface StoreOperator {
 
   alarms(): Alarm[];
 
+  /**
+   * What the lists above say, but with the size of each slab and shard asked of the volume now, where
+   * they show the last measurement.
+   */
+  stats(options?: WorkOptions): Promise<StatsReport>;
   /** Reads every block of the sealed slabs and what the current ones hold on disk. */
   verify(options?: WorkOptions): Promise<VerifyReport>;
   /**

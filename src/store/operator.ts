@@ -18,7 +18,7 @@ import type { Group } from "./group.ts";
 import type { Groups } from "./groups.ts";
 import type { LogShard } from "./log-shard.ts";
 import { hashLogShard, hashMapShard } from "./logical-hash.ts";
-import { compactStores, repackSlabs, verifySlabs } from "./long-work.ts";
+import { compactStores, measureStores, repackSlabs, verifySlabs } from "./long-work.ts";
 import type {
   Alarm,
   CompactReport,
@@ -35,6 +35,7 @@ import type {
   RepackOptions,
   RepackReport,
   ShardInfo,
+  StatsReport,
   StoreOperator,
   StreamInfo,
   VerifyReport,
@@ -80,16 +81,20 @@ export class Operator implements StoreOperator {
   // -------------------------------------------------------------- databases and groups
 
   databases(): DatabaseInfo[] {
-    return this.#databases.list.map(describeDatabase);
+    return this.#databases.list.map((each) => this.#describeDatabase(each));
   }
 
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
-    return describeDatabase(await this.#changes.create(spec));
+    this.#groups.check(spec.name, spec.group);
+    return this.#describeDatabase(await this.#changes.create(spec));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {
-    this.#refuseMap(name);
-    return describeDatabase(await this.#changes.alter(name, change));
+    const { group, ...rest } = change;
+    const isGroupAlone = group !== undefined && Object.keys(rest).length === 0;
+    if (!isGroupAlone || builtInDatabases.includes(name)) this.#refuseMap(name);
+    this.#groups.check(name, group);
+    return this.#describeDatabase(await this.#changes.alter(name, change));
   }
 
   dropDatabase(name: string, options: DatabaseDropOptions = {}): Promise<void> {
@@ -126,16 +131,7 @@ export class Operator implements StoreOperator {
     const { log } = this.#shard(shard);
     const found = log.generations.list.find(({ number }) => number === generation);
     if (found === undefined) throw storeErrors.generationUnknown({ generation });
-    return [...found.streams].map(([stream, { structure, ttvs, sizeBytes }]) => {
-      return {
-        shard,
-        generation,
-        stream,
-        structure: structure.join("/"),
-        ttvs,
-        logicalBytes: sizeBytes,
-      };
-    });
+    return describeStreams(found, shard);
   }
 
   async rotate(database = defaultDatabase): Promise<void> {
@@ -183,6 +179,31 @@ export class Operator implements StoreOperator {
 
   waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
     return waitingStreams(this.#chosen(undefined), wishes, options);
+  }
+
+  async stats(options: WorkOptions = {}): Promise<StatsReport> {
+    const chosen = this.#chosen(options.database);
+    const generations: GenerationInfo[] = [];
+    const streams: StreamInfo[][] = [];
+    await measureStores(chosen, options, ({ database, log, generation }, physicalBytes) => {
+      const found = log.generations.readable.find(({ number }) => number === generation);
+      if (found === undefined) return;
+      generations.push({ ...describeGeneration(found, database, log), physicalBytes });
+      streams.push(describeStreams(found, log.number));
+    });
+    const isChosen = (number: ShardNumber): boolean => (options.shard ?? number) === number;
+    const open = chosen.filter(
+      (each) =>
+        this.#databases.find(each.record.name) === each && each.record.shards.some(isChosen),
+    );
+    const shards = open.flatMap(({ record }) => this.shards(record.name));
+    return {
+      groups: [...new Set(open.map(({ group }) => group))].map((each) => this.#describeGroup(each)),
+      databases: open.map((each) => this.#describeDatabase(each)),
+      shards: shards.filter(({ number }) => isChosen(number)),
+      generations,
+      streams: streams.flat(),
+    };
   }
 
   async verify(options: WorkOptions = {}): Promise<VerifyReport> {
@@ -235,6 +256,18 @@ export class Operator implements StoreOperator {
     throw storeErrors.shardMissing({ shard: number });
   }
 
+  #describeDatabase({ record, group, logs, shards }: OpenDatabase): DatabaseInfo {
+    const { isDropped: _, voters: _voters, ...facts } = record;
+    const { ttvs, sizeBytes } = amountOf(logs);
+    let physicalBytes = 0;
+    for (const shard of shards) physicalBytes += shard.sizeBytes();
+    const isBuiltIn = builtInDatabases.includes(record.name);
+    const amount = { ttvs, logicalBytes: sizeBytes, physicalBytes };
+    const next = this.#groups.of(record.name, record.group);
+    const groups = { group: group.name, ...(next !== group && { groupNext: next.name }) };
+    return { ...facts, ...groups, isBuiltIn, ...amount };
+  }
+
   #describeGroup(group: Group): GroupInfo {
     const databases = this.#groups.databasesOf(group);
     let logicalBytes = 0;
@@ -283,16 +316,6 @@ export class Operator implements StoreOperator {
   }
 }
 
-function describeDatabase({ record, group, logs, shards }: OpenDatabase): DatabaseInfo {
-  const { isDropped: _, voters: _voters, ...facts } = record;
-  const { ttvs, sizeBytes } = amountOf(logs);
-  let physicalBytes = 0;
-  for (const shard of shards) physicalBytes += shard.sizeBytes();
-  const isBuiltIn = builtInDatabases.includes(record.name);
-  const amount = { ttvs, logicalBytes: sizeBytes, physicalBytes };
-  return { ...facts, group: group.name, isBuiltIn, ...amount };
-}
-
 function describeGeneration(
   generation: Generation,
   { record }: OpenDatabase,
@@ -315,6 +338,13 @@ function describeGeneration(
     isOpen: log.generations.isOpen(number),
     heldBy: log.holds.keeping((toUs ?? Number.MAX_SAFE_INTEGER) - 1),
   };
+}
+
+function describeStreams({ number, streams }: Generation, shard: ShardNumber): StreamInfo[] {
+  return [...streams].map(([stream, { structure, ttvs, sizeBytes }]) => {
+    const place = { shard, generation: number, stream };
+    return { ...place, structure: structure.join("/"), ttvs, logicalBytes: sizeBytes };
+  });
 }
 
 /** What readers may read, as far as blocks are sealed. */

@@ -47,7 +47,7 @@ import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceRouter } from "./evidence-router.ts";
 import type { LogFront, ShardFronts } from "./fronts.ts";
-import { groupCounterHelp } from "./group.ts";
+import { type Group, groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-keeper.ts";
 import { Groups } from "./groups.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -196,7 +196,7 @@ export class LocalStore implements Store {
       interest: this.#interest,
       fronts: components.fronts,
       checkpointer: this.#checkpointer,
-      groupOf: (name) => this.#groups.of(name),
+      groups: this.#groups,
       onSealed: (database, shard) => this.#grown(database, shard),
       onOpened: (database) => this.#opened(database),
       onClosing: (database) => this.#closing(database),
@@ -331,7 +331,7 @@ export class LocalStore implements Store {
   }
 
   get refusal(): CodedError | undefined {
-    return this.#failure ?? this.#groups.of(defaultDatabase).gate.refusal;
+    return this.#failure ?? this.#homeGroup.gate.refusal;
   }
 
   get growthRefusal(): CodedError | undefined {
@@ -437,8 +437,7 @@ export class LocalStore implements Store {
   }
 
   onceWritable(listener: () => void, topic?: string): Cancel {
-    const group =
-      topic === undefined ? this.#groups.of(defaultDatabase) : this.#databases.byTopic(topic).group;
+    const group = topic === undefined ? this.#homeGroup : this.#databases.byTopic(topic).group;
     return group.gate.onceWritable(listener);
   }
 
@@ -518,6 +517,10 @@ export class LocalStore implements Store {
   }
 
   // -------------------------------------------------------------- inside
+
+  get #homeGroup(): Group {
+    return this.#databases.find(defaultDatabase)?.group ?? this.#groups.of(defaultDatabase);
+  }
 
   /** A writer's results are where its topics go. */
   #writerShard(publisher: string, topic: string | undefined): LogFront {

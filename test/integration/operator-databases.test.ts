@@ -113,6 +113,8 @@ test.each([
   ["databases create shared --topics $share/g/a", "without $share"],
   ["databases alter messages --topics $share/g/a", "without $share"],
   ["databases alter messages --topics a --clear-topics", "not both"],
+  ["databases create placed --group nope", "there is no group"],
+  ["databases alter messages --group nope", "there is no group"],
 ])("`%s` is refused", async (line, reason) => {
   expect(await refusal(line)).toContain(reason);
 });

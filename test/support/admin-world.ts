@@ -239,6 +239,7 @@ export function paperNode() {
     alterDatabase: note("store.alterDatabase", async (name: string) => database(name)),
     dropDatabase: note("store.dropDatabase", async () => undefined),
     mapShard: () => ({}) as never,
+    stats: async () => ({}) as never,
     groups: () => [
       {
         fsync: "always",

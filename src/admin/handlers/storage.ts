@@ -33,8 +33,8 @@ export function storageHandlers(running: Running): StorageHandlers {
       return databaseView(await operator().createDatabase(spec));
     },
     alterDatabase: async ({ params: { database }, body }) => {
-      const { topics } = body;
-      const change = { ...given({ topics }), ...changeOf(body) };
+      const { topics, group } = body;
+      const change = { ...given({ topics, group }), ...changeOf(body) };
       return databaseView(await operator().alterDatabase(database, change));
     },
     dropDatabase: async ({ params: { database }, query: { force = false } }) => {

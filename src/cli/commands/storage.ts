@@ -25,7 +25,10 @@ const databaseColumns: readonly Column<ItemOf<"listDatabases">>[] = [
   { head: "DATABASE", cell: (row) => row.name },
   { head: "LAYOUT", cell: (row) => row.layout },
   { head: "SHARDS", cell: (row) => row.shards.length, isRight: true },
-  { head: "GROUP", cell: (row) => row.group },
+  {
+    head: "GROUP",
+    cell: ({ group, groupNext }) => (groupNext ? `${group} (next start: ${groupNext})` : group),
+  },
   {
     head: "KEEPS",
     cell: (row) => (row.retention.ageMs === 0 ? "for ever" : span(row.retention.ageMs)),
@@ -54,12 +57,15 @@ const changeOptions: readonly OptionSpec[] = [
     doc: "topic filter routed here; may be given again",
     repeats: true,
   },
+  { flags: "--group <name>", doc: "its group; where that is altered, from the next start on" },
 ];
 
 function changeOf(input: CommandInput) {
   const keep = input.options.text("keep");
   const topics = input.options.texts("topics");
+  const group = input.options.text("group");
   return {
+    ...(group === undefined ? {} : { group }),
     ...(keep === undefined ? {} : { retention: { ageMs: keepMsOf(keep) } }),
     ...(topics.length === 0 ? {} : { topics: [...topics] }),
   };

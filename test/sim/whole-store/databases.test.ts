@@ -429,3 +429,58 @@ test("a database in a group of its own is refused by its own quota, others go on
     ["small", "full", ["metrics"]],
   ]);
 });
+
+describe("the group of a database", () => {
+  const small = { ...groupSettingsDefault, name: "small", quotaBytes: 1, databases: ["listed"] };
+  const infoOf = (store: LocalStore, database: string) =>
+    store.operator.databases().find(({ name }) => name === database)!;
+
+  test("is given when it is made, and kept; a node that lacks it says so and takes the default", async () => {
+    const m = machine({ groups: [small] });
+    const { store } = await m.boot();
+    await m.clock.complete(store.operator.createDatabase({ ...metrics, group: "small" }));
+    await put(m, store, "metrics/1");
+    await m.clock.advance(10_000);
+    expect([store.refusalOf("metrics/1")?.code, store.refusal]).toEqual([
+      "STORE_QUOTA_EXCEEDED",
+      undefined,
+    ]);
+    m.crash();
+    expect(infoOf((await m.boot()).store, "metrics").group).toBe("small");
+    m.crash();
+    const without = await m.clock.complete(m.open({ groups: [] }));
+    await m.clock.complete(without.store.start());
+    expect(infoOf(without.store, "metrics").group).toBe("default");
+    expect(m.events.map(({ event }) => event)).toContain("store.database_in_other_group");
+  });
+
+  test.each(["messages", "keys"])("of %s is altered from the next start on", async (name) => {
+    const m = machine({ groups: [small], databases: [{ name: "keys", layout: "map" }] });
+    const { store: first } = await m.boot();
+    const altered = await m.clock.complete(first.operator.alterDatabase(name, { group: "small" }));
+    await put(m, first, "a");
+    expect(altered).toMatchObject({ group: "default", groupNext: "small" });
+    m.crash();
+    const { store } = await m.boot();
+    await m.clock.advance(10_000);
+    expect([infoOf(store, name).group, infoOf(store, name).groupNext]).toEqual([
+      "small",
+      undefined,
+    ]);
+    expect(store.refusal?.code).toBe(name === "messages" ? "STORE_QUOTA_EXCEEDED" : undefined);
+  });
+
+  test("is one that the node has, and not against its settings", async () => {
+    const m = machine({ groups: [small], databases: [{ name: "own", group: "small" }] });
+    const { operator } = (await m.boot()).store;
+    const calls = {
+      'no group "none"': () => operator.createDatabase({ name: "a", group: "none" }),
+      "listed cannot": () => operator.createDatabase({ name: "listed", group: "default" }),
+      "in group small": () => operator.alterDatabase("own", { group: "default" }),
+      "layout map": () => operator.alterDatabase("state", { group: "small" }),
+    };
+    for (const [said, call] of Object.entries(calls)) {
+      await expect(m.clock.complete(call())).rejects.toThrow(said);
+    }
+  });
+});

@@ -234,6 +234,34 @@ test("a compaction goes through every shard and sealed slab, and ends between tw
   expect(steps).toHaveLength(1);
 });
 
+test("stats measure every slab and shard now, tell how far they are, and end when cancelled", async () => {
+  const m = machine();
+  const { store } = await m.boot();
+  const { operator, logShards } = store;
+  await burst(m, store, ["a", "b"]);
+  await m.clock.complete(store.rotate());
+  await burst(m, store, Array(500).fill("c"));
+  await m.clock.complete(store.checkpoint());
+  const before = operator.shards("messages")[0]!.physicalBytes;
+  const steps: WorkProgress[] = [];
+  const onProgress = (step: WorkProgress): void => void steps.push(step);
+  const stats = await m.clock.complete(operator.stats({ shard: logShards[0]!, onProgress }));
+  expect(steps.map(({ done, total }) => `${done}/${total}`)).toEqual(["0/3", "1/3", "2/3", "3/3"]);
+  expect(stats).toMatchObject({
+    groups: [{ name: "default" }],
+    databases: [{ name: "messages", ttvs: 502 }],
+    shards: operator.shards("messages"),
+    generations: operator.generations(logShards[0]!),
+  });
+  expect(stats.shards[0]!.physicalBytes).toBeGreaterThan(before);
+  const streams = stats.streams.map(({ structure, ttvs }) => `${structure} ${ttvs}`);
+  expect(streams).toEqual(["a 1", "b 1", "c 500"]);
+  const isCancelled = (): boolean => steps.length > 4;
+  const cancelled = m.clock.complete(operator.stats({ onProgress, isCancelled }));
+  await expect(cancelled).rejects.toMatchObject({ code: "STORE_WORK_CANCELLED" });
+  expect(steps).toHaveLength(5);
+});
+
 test("shards, generations, streams and groups are shown with what they hold", async () => {
   const m = machine();
   const { store } = await m.boot();
