@@ -74,7 +74,8 @@ test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} M
   let highest = 0;
   for (let sent = 0; sent < total; ) {
     const batch = Array.from({ length: 32 }, (_, n) => {
-      const payload = Buffer.alloc(passage.payloadBytes, `${sent + n} ${Math.random()} `);
+      // Quotas count physical bytes: what LevelDB can compress would pass as a twentieth.
+      const payload = randomBytes(passage.payloadBytes);
       return publisher.publishAsync(`bulk/${(sent + n) % 16}`, payload, { qos: 1 });
     });
     // A refusal (0x97) rejects.
