@@ -20,6 +20,8 @@ export const faultCountsZero = {
   rottenStores: 0,
   lostFiles: 0,
   rottenBlocks: 0,
+  rottenSlabs: 0,
+  rottenMaps: 0,
 };
 export type FaultCounts = typeof faultCountsZero;
 
@@ -33,6 +35,7 @@ export type RottenBlock = {
 };
 
 const endedBlocks = /^data\/db\/messages\/s\d+\/g\d+[^/]*\/blocks$/;
+const stateMap = /^data\/db\/state\/s\d+\/map$/;
 
 function shardOf(path: string): number {
   return Number(/\/s(\d+)\//.exec(path)?.[1] ?? -1);
@@ -94,9 +97,11 @@ export class Faults {
     kv.heal();
   }
 
-  /** Rot in one place of a machine that is off, but not below `soundDir`. Says where. */
+  /** Rot in one place or two of a machine that is off, but not below `soundDir`. Says where. */
   async rot(soundDir?: string): Promise<string> {
     const { disk, kv } = this.#machine;
+    const twice = this.#random.chance(0.25) ? await this.#rotTwice() : undefined;
+    if (twice !== undefined) return twice;
     if (this.#random.chance(0.4)) {
       const stores = kv.paths.filter((path) => !spared.test(path));
       if (stores.length > 0) return this.#rotStore(this.#random.pick(stores));
@@ -178,6 +183,23 @@ export class Faults {
       if (bytes[offset] !== 0) break;
     }
     return offset;
+  }
+
+  /** Both places that could mend each other: the stores of a slab, or a map and its copy. */
+  async #rotTwice(): Promise<string | undefined> {
+    const { disk, kv, clock } = this.#machine;
+    const isMap = this.#random.chance(0.5);
+    const pattern = isMap ? stateMap : endedBlocks;
+    const paths = kv.paths.filter((path) => pattern.test(path) && kv.peek(path).length > 0);
+    if (paths.length === 0) return undefined;
+    const path = this.#random.pick(paths);
+    const keeps = (): boolean => this.#random.chance(0.3);
+    kv.hollow(path, keeps);
+    this.counts[isMap ? "rottenMaps" : "rottenSlabs"]++;
+    const other = isMap ? `${path}.copy` : path.replace(/blocks$/, "index");
+    if (kv.paths.includes(other)) kv.hollow(other, keeps);
+    else if (await clock.complete(disk.exists(other))) await clock.complete(disk.remove(other));
+    return `${path} and ${other} have lost entries`;
   }
 
   /** A store that does not open, or that opens and lacks some of what was synced. */

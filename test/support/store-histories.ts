@@ -48,9 +48,7 @@ export function testHistories(half: 0 | 1): void {
     const said = { total: Object.fromEntries(total), seedsWith: Object.fromEntries(seedsWith) };
     console.log(JSON.stringify(said));
     if (seeds.length < coverageSeedsMin) return;
-    for (const [name, count] of total) {
-      if (!mayBeNone.includes(name)) expect(count, `coverage of ${name}`).toBeGreaterThan(0);
-    }
+    for (const [name, count] of total) expect(count, `coverage of ${name}`).toBeGreaterThan(0);
     expect([...seedsWith.keys()].sort()).toEqual([...faultClassNames].sort());
     for (const [name, count] of seedsWith) {
       const share = count / seeds.length;
@@ -58,12 +56,6 @@ export function testHistories(half: 0 | 1): void {
     }
   });
 }
-
-/**
- * They count what the model tolerates, not what histories aim at: state that damage took from all its
- * copies, which was told (a few times in 2,000 seeds), and a reader that stopped just within a gap.
- */
-const mayBeNone = ["mapsGoneBack", "damageEvents", "lostAndToldLater"];
 
 /** Every class of faults is met by so many of the histories, not only allowed in them. */
 const seedShareMin = 0.2;

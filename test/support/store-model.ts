@@ -4,7 +4,6 @@
 // that a full read showed. A TTV that was once there stays there until a drop that was asked for
 // reaches its time. Readers are judged against it: see `ReaderModel`.
 
-import type { SimClock } from "../../src/base/index.ts";
 import type { MissedReport, Positions, Store } from "../../src/store/index.ts";
 import { matches, parseTopicFilter, splitTopic } from "../../src/topic/index.ts";
 import { Reader, type Received } from "./store-calls.ts";
@@ -94,36 +93,21 @@ export type Debt = {
   readonly name: string;
 };
 
+/** The same where the report of another stream spans their times: only counts can tell. */
+export type Shortfall = {
+  readonly shard: number;
+  readonly count: number;
+  /** They are among these. */
+  readonly timesUs: readonly number[];
+};
+
+type Owed = { readonly debts: Debt[]; readonly shortfalls: Shortfall[] };
+
 /** A reader that ended, or stands, on its way through a gap. */
-export type Debtor = {
-  readonly debts: readonly Debt[];
+export type Debtor = Owed & {
   readonly positions: Positions;
   readonly starts: ReadonlyMap<string, Positions>;
 };
-
-/**
- * Lets it go on; resolves with how many of its losses it was told of, which is all of them.
- */
-export async function settleDebts(
-  { debts, positions, starts }: Debtor,
-  store: Store,
-  clock: SimClock,
-  model: TtvModel,
-): Promise<number> {
-  const reader = new Reader(store, [...starts.keys()], positions, { starts });
-  await clock.runUntil(() => reader.subscriber.atTail, 60_000);
-  reader.subscriber.close();
-  let told = 0;
-  for (const { shard, timeUs, name } of debts) {
-    if (timeUs <= model.droppedUntil(shard)) continue;
-    const isTold = reader.missedReports.some(
-      (report) => report.shard === shard && report.fromUs < timeUs && timeUs <= report.toUs,
-    );
-    if (!isTold) throw new Error(`reader: nobody tells it that ${name} of ${shard} is lost`);
-    told++;
-  }
-  return told;
-}
 
 /** A reader with a window, and what it must have received. */
 export class ReaderModel {
@@ -177,7 +161,7 @@ export class ReaderModel {
 
   /** What it is owed yet. */
   check(model: TtvModel): Debtor {
-    const debts: Debt[] = [];
+    const owed: Owed = { debts: [], shortfalls: [] };
     const positions = this.#ended ?? this.reader.subscriber.positions();
     const received = new Map<number, Received[]>();
     for (const each of this.reader.received) {
@@ -189,15 +173,20 @@ export class ReaderModel {
       list.push(each);
     }
     for (const [shard, positionUs] of positions) {
-      debts.push(...this.#checkShard(model, shard, positionUs, received.get(shard) ?? []));
+      this.#checkShard(model, shard, positionUs, received.get(shard) ?? [], owed);
     }
     const living = this.#uses.filter(({ until }) => until === undefined);
     const starts = new Map(living.map(({ filter, start }) => [filter, start]));
-    return { debts, positions, starts };
+    return { ...owed, positions, starts };
   }
 
-  #checkShard(model: TtvModel, shard: number, positionUs: number, got: Received[]): Debt[] {
-    const debts: Debt[] = [];
+  #checkShard(
+    model: TtvModel,
+    shard: number,
+    positionUs: number,
+    got: Received[],
+    owed: Owed,
+  ): void {
     const truths = model.of(shard);
     const byTime = new Map(got.map((each) => [each.timeUs, each]));
     for (const { timeUs, value } of got) {
@@ -211,6 +200,7 @@ export class ReaderModel {
     const missing = new Map<MissedReport, number>();
     // Reports of damage overlap, one for each stream: only their sum says something.
     let lostCount = 0;
+    const spanned: number[] = [];
     for (const [timeUs, truth] of truths) {
       if (timeUs <= (this.#begin.get(shard) ?? 0) || timeUs > positionUs) continue;
       const wanted = this.#contextsFor(shard, timeUs, truth.topic);
@@ -223,7 +213,7 @@ export class ReaderModel {
       const report = mayMiss ? this.reportFor(shard, timeUs) : undefined;
       if (each === undefined && report === undefined && truth.isLost === true) {
         if (this.#isWantedNow(shard, timeUs, truth.topic)) {
-          debts.push({ shard, timeUs, name: truth.name });
+          owed.debts.push({ shard, timeUs, name: truth.name });
         }
         continue;
       }
@@ -233,17 +223,19 @@ export class ReaderModel {
           `reader: ${truth.name} at ${timeUs} of shard ${shard}: ${story}; ${this.#describe(shard)}`,
         );
       }
-      if (isDamaged) lostCount += isDropped ? 0 : 1;
-      else missing.set(report, (missing.get(report) ?? 0) + 1);
+      if (!isDamaged) missing.set(report, (missing.get(report) ?? 0) + 1);
+      else if (isDropped) continue;
+      else if (truth.isLost !== true) lostCount++;
+      else if (this.#isWantedNow(shard, timeUs, truth.topic)) spanned.push(timeUs);
     }
-    if (lostCount > this.#toldOfDamage(shard)) {
-      throw new Error(`reader: ${lostCount} lost, told of ${this.#toldOfDamage(shard)}`);
-    }
+    const told = toldOfDamage(this.reader, shard);
+    if (lostCount > told) throw new Error(`reader: ${lostCount} lost, told of ${told}`);
+    const untold = lostCount + spanned.length - told;
+    if (untold > 0) owed.shortfalls.push({ shard, count: untold, timesUs: spanned });
     for (const [report, count] of missing) {
       if (count > report.count)
         throw new Error(`reader: ${count} missing, told of ${report.count}`);
     }
-    return debts;
   }
 
   /** By a filter that it still has. */
@@ -252,14 +244,6 @@ export class ReaderModel {
     return this.#uses.some(({ parsed, start, until }) => {
       return until === undefined && timeUs > (start.get(shard) ?? 0) && matches(parsed, words);
     });
-  }
-
-  #toldOfDamage(shard: number): number {
-    let count = 0;
-    for (const report of this.reader.missedReports) {
-      if (report.shard === shard && report.reason !== "expired") count += report.count;
-    }
-    return count;
   }
 
   /** What is known of a reader that got something wrong. */
@@ -302,4 +286,12 @@ export class ReaderModel {
   #endUse(filter: string, at: Positions): void {
     for (const use of this.#uses) if (use.filter === filter) use.until ??= at;
   }
+}
+
+export function toldOfDamage({ missedReports }: Reader, shard: number): number {
+  let count = 0;
+  for (const report of missedReports) {
+    if (report.shard === shard && report.reason !== "expired") count += report.count;
+  }
+  return count;
 }

@@ -13,11 +13,12 @@
 
 import { hash32, SeededRandom } from "../../src/base/index.ts";
 import type { LocalStore, MapShard } from "../../src/store/index.ts";
+import { settleDebts, stopBehindLosses } from "./store-debts.ts";
 import { Faults, type faultCountsZero } from "./store-faults.ts";
 import { drawFeatures, type Features, settingsOf } from "./store-features.ts";
 import { type Process, StoreMachine } from "./store-machine.ts";
 import { MapWork, type mapCountsZero } from "./store-map-work.ts";
-import { type Debtor, nameOf, ReaderModel, settleDebts, TtvModel } from "./store-model.ts";
+import { type Debtor, nameOf, ReaderModel, TtvModel } from "./store-model.ts";
 import { Publisher, type Sent } from "./store-publisher.ts";
 import { Upkeep, type upkeepCountsZero } from "./store-upkeep.ts";
 
@@ -492,9 +493,10 @@ export class StoreWorld {
     if (this.#hasFailed()) throw new Error("the store failed during a check");
     this.#upkeep.learn(this.store);
     this.#learn(full);
-    full.check(this.#model);
+    if (full.check(this.#model).shortfalls.length > 0) throw new Error("told of too few losses");
     full.close();
     for (const reader of this.#readers) this.#checkReader(reader);
+    this.#debtors.push(...(await stopBehindLosses(this.store, clock, this.#model)));
     for (const debtor of this.#debtors.splice(0)) {
       this.#counts.lostAndToldLater += await settleDebts(debtor, this.store, clock, this.#model);
     }
@@ -505,8 +507,7 @@ export class StoreWorld {
 
   #checkReader(reader: ReaderModel): void {
     if (!this.#isDead) this.#upkeep.learn(this.store);
-    const debtor = reader.check(this.#model);
-    if (debtor.debts.length > 0) this.#debtors.push(debtor);
+    this.#debtors.push(reader.check(this.#model));
     for (const { value, timeUs } of reader.reader.received)
       this.#fold(`${nameOf(value)} ${timeUs}`);
   }
