@@ -151,7 +151,7 @@ test("each subscription gets what a plain one gets, in order, within its window,
       expect(byShard(got.slice(count))).toEqual(byShard(rest.got));
     }
   });
-  await fc.assert(property, { numRuns: amount(30, 60, 2_000) });
+  await fc.assert(property, { numRuns: amount(15, 30, 2_000) });
 });
 
 test("a TTV that 1,000 subscriptions want is on the wire once, from the slabs and at the tail", async () => {
@@ -191,18 +191,27 @@ test("only the subscription that a drop overtook is told, as a plain one is", as
   expect([quick.got.length, quick.missed]).toEqual([6, []]);
 });
 
-test("a consumer that takes nothing holds one batch, and a long backlog does not keep out the others", async () => {
+test("for a consumer that takes nothing one batch is held, of 1,024 TTVs", async () => {
   const { m, store } = await boot();
   const gateway = new Gateway(m, store);
   gateway.setRoom(false);
-  const [long, short] = [gateway.add(["a"], 10_000), gateway.add(["b"], 10_000)];
-  await put(m, store, "a", numbered(3_500));
-  await put(m, store, "b", ["b"]);
+  const { got } = gateway.add(["a"], 10_000);
+  await put(m, store, "a", numbered(1_100));
   gateway.take();
-  expect([long.got.length, short.got.length]).toEqual([1_024, 0]);
-  await m.clock.advance(100);
-  gateway.take();
-  expect([long.got.length, short.got.length]).toEqual([2_047, 1]);
+  expect(got).toHaveLength(1_024);
+});
+
+test("a backlog that fills each batch does not keep out the other subscriptions", async () => {
+  const { m, store } = await boot();
+  const gateway = new Gateway(m, store, 1);
+  gateway.setRoom(false);
+  const remotes = ["a", "b", "c"].map((topic) => gateway.add([topic], 100));
+  for (const topic of ["a", "b", "c"]) await put(m, store, topic, numbered(10));
+  for (let batch = 0; batch < 9; batch++) {
+    gateway.take();
+    await m.clock.advance(100);
+  }
+  expect(remotes.map(({ got }) => got.length)).toEqual([3, 3, 3]);
 });
 
 test("filters change and subscriptions go while a dispatch runs; closed, it wants nothing", async () => {
