@@ -23,7 +23,6 @@ import type { LtsSettings } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
 import type { LogFront, ShardFronts } from "./fronts.ts";
 import type { Group } from "./group.ts";
-import type { Groups } from "./groups.ts";
 import { ltsSettingsOf } from "./layout-options.ts";
 import { LedLog } from "./log-replica.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -47,7 +46,10 @@ export type OpenDatabase = {
 
 export type DatabasesParts = {
   readonly opener: ShardOpener;
-  readonly groups: Pick<Groups, "of" | "join">;
+  readonly groups: {
+    of(database: string, asked?: string): Group;
+    join(record: DatabaseRecord): Group;
+  };
   readonly interest: UseTable;
   readonly checkpointer: Checkpointer;
   readonly log: WriteAheadLog;
