@@ -46,7 +46,10 @@ export type OpenDatabase = {
 
 export type DatabasesParts = {
   readonly opener: ShardOpener;
-  readonly groupOf: (database: string) => Group;
+  readonly groups: {
+    of(database: string, asked?: string): Group;
+    join(record: DatabaseRecord): Group;
+  };
   readonly interest: UseTable;
   readonly checkpointer: Checkpointer;
   readonly log: WriteAheadLog;
@@ -144,7 +147,7 @@ export class Databases {
     record: DatabaseRecord,
     entered?: (database: OpenDatabase) => void,
   ): Promise<OpenDatabase> {
-    const group = this.#parts.groupOf(record.name);
+    const group = this.#parts.groups.join(record);
     const closer = new Closer();
     const opened = await Promise.allSettled(
       record.shards.map((number) =>
@@ -316,11 +319,11 @@ export class Databases {
 
   /** Removes the folders of shards that are gone, in the background. REQUIRES: they are closed. */
   sweep(isGone: (shard: ShardNumber) => boolean): void {
-    const { opener, groupOf, logger } = this.#parts;
+    const { opener, groups, logger } = this.#parts;
     this.#change(async () => {
       for (const { database, number } of await opener.listFolders()) {
         if (isGone(number))
-          await groupOf(database).slots.run(() => opener.remove(database, number));
+          await groups.of(database).slots.run(() => opener.remove(database, number));
       }
     }).catch((error: unknown) => {
       // The next change of the catalogue, or the next start, goes on.
@@ -363,8 +366,8 @@ export class Databases {
   }
 
   #remove(record: DatabaseRecord): Promise<void> {
-    const { opener, groupOf } = this.#parts;
-    return groupOf(record.name).slots.run(async () => {
+    const { opener, groups } = this.#parts;
+    return groups.of(record.name, record.group).slots.run(async () => {
       for (const number of record.shards) {
         this.#parts.log.forget(number);
         await opener.remove(record.name, number);

@@ -28,6 +28,18 @@ export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-
 export type { CatalogueReplicas } from "./shared-catalog.ts";
 export { checkCopies } from "./spot-check.ts";
 export {
+  decodeSparseBatch,
+  encodeSparseBatch,
+  type SparseBatch,
+  type SparseShare,
+} from "./sparse/batch.ts";
+export {
+  SparseDispatch,
+  type SparseFilter,
+  type SparseOptions,
+  type SparseSubscription,
+} from "./sparse/dispatch.ts";
+export {
   type LocalStore,
   openStore,
   type StoreComponents,
