@@ -86,8 +86,8 @@ export interface AccessControl {
   replaceRules(text: string): Promise<void>;
   /** @throws BROKER_RULES_INVALID with the line. */
   checkRules(text: string): void;
-  /** Of a user without a client id; each answer is that of the rules in force then. */
-  rightsOf(user: string): TopicRights;
+  /** Of a user without a client id, for one request. @throws BROKER_RIGHTS_UNAVAILABLE. */
+  rightsOf(user: string): Promise<TopicRights>;
 }
 
 export type ClusterView = AnswerOf<"getCluster">;

@@ -2,7 +2,8 @@
 // one. Rights are asked for at publish, for wills when they are given and when they are published,
 // at subscribe, and again for each delivery, so that a right that was taken away ends at once.
 
-import type { AccessAction, Grant } from "./acl/rules.ts";
+import type { RightsService } from "./acl/rights-service.ts";
+import type { AccessAction, Grant, Names } from "./acl/rules.ts";
 
 export type { AccessAction };
 
@@ -11,7 +12,9 @@ export type Client = {
   /** Authenticated user; undefined for anonymous. */
   readonly user: string | undefined;
   /** Rights that came with its login. */
-  readonly grants?: readonly Grant[];
+  readonly grants?: readonly Grant[] | undefined;
+  /** Rights that the http source has told last. */
+  readonly served?: readonly Grant[] | undefined;
 };
 
 export interface AccessPort {
@@ -43,12 +46,19 @@ export type Prefixes = {
 };
 
 export class Rights {
+  /** Where `http` is a source of rules. */
+  readonly service: RightsService | undefined;
   readonly #access: AccessPort;
   readonly #closed: ReadonlySet<string>;
   readonly #readable: ReadonlySet<string>;
 
   /** What is closed is closed whatever the rules say. */
-  constructor(access: AccessPort, { closedPrefixes, readablePrefixes }: Prefixes) {
+  constructor(
+    access: AccessPort,
+    { closedPrefixes, readablePrefixes }: Prefixes,
+    service?: RightsService,
+  ) {
+    this.service = service;
     this.#access = access;
     this.#closed = new Set(closedPrefixes);
     this.#readable = new Set(readablePrefixes);
@@ -62,6 +72,16 @@ export class Rights {
 
   may(action: AccessAction, client: Client, topic: string): boolean {
     return !this.#isClosed(action, topic) && this.#access.authorize(action, client, topic);
+  }
+
+  /**
+   * Somebody without a connection, as `may` and `mayWill` want it; undefined: it may do nothing.
+   * @throws BROKER_RIGHTS_UNAVAILABLE.
+   */
+  async clientOf(names: Names): Promise<Client | undefined> {
+    if (this.service === undefined) return names;
+    const { kind, grants } = await this.service.answerFor(names);
+    return kind === "allow" ? { ...names, served: grants } : undefined;
   }
 
   mayWill(client: Client, topic: string): boolean {

@@ -21,6 +21,7 @@ import { ChunkPool, RunReader } from "../mqtt/index.ts";
 import type { LiveSubscriptions, Sessions, Will, WillPublisher } from "../session/index.ts";
 import type { Store } from "../store/index.ts";
 import { type AccessPort, allowAll, Rights } from "./access.ts";
+import { RightsService, type RightsSource } from "./acl/rights-service.ts";
 import { LoginThrottle, ThrottledAuth } from "./auth/throttle.ts";
 import { ClientDirectory } from "./clients.ts";
 import { ClientConnection, type ConnectionOwner } from "./connection.ts";
@@ -55,6 +56,8 @@ export type BrokerComponents = {
   readonly store: Store;
   /** Default: everybody may do everything outside the closed prefixes. */
   readonly access?: AccessPort;
+  /** A service that tells rules of each client, which `access` then finds with the client. */
+  readonly rightsSource?: RightsSource | undefined;
   /** Of the program around, asked in this order. */
   readonly hooks?: readonly Hooks[];
   /** A user that nobody may log in as: the program's own. */
@@ -111,14 +114,15 @@ export class Broker implements ConnectionOwner {
   #whenEmpty: (() => void) | undefined;
 
   constructor(settings: BrokerSettings, components: BrokerComponents) {
-    const { clock, random, logger, store, access = allowAll } = components;
+    const { clock, random, logger, store, access = allowAll, rightsSource } = components;
     this.#settings = settings;
     this.#components = components;
     const counters = createBrokerCounters();
     this.counters = counters;
-    const rights = new Rights(access, settings);
-    this.rights = rights;
     const log = new LimitedLog(logger, clock, settings.logLinesPerSMax);
+    const service = rightsSource && new RightsService(rightsSource, { clock, counters, log });
+    const rights = new Rights(access, settings, service);
+    this.rights = rights;
     const live = new LiveTrie(settings.topicCacheMax);
     this.#live = live;
     const { storeQos0, serverReference } = settings;

@@ -185,8 +185,8 @@ export class ClientConnection
     const accepted = this.#accepted;
     if (accepted === undefined || this.hasEnded()) return undefined;
     return {
-      ...this.client,
-      remote: this.remote,
+      ...this.#names(),
+      user: this.client.user,
       protocol: accepted.protocol,
       connectedMs: Math.round(this.#nowMs() - accepted.connectedAtMs),
       keepAliveS: this.#core.keepAliveS,
@@ -230,7 +230,7 @@ export class ClientConnection
   // -------------------------------------------------------------- CONNECT
 
   onConnect(packet: ConnectPacket): void {
-    const { settings, random, clock, flapping, reservedUser } = this.#parts;
+    const { settings, random, clock, flapping, reservedUser, rights } = this.#parts;
     const clientId = clientIdOf(packet, random);
     this.client = { clientId, user: undefined };
     this.#tap.connect(packet, this.#terms.name);
@@ -243,17 +243,17 @@ export class ClientConnection
     const { userName, password } = packet;
     const { certificate } = this.#transport;
     const { auth, name: listener } = this.#terms;
+    const [timers, waitMs] = [this.#timers, settings.connectWaitMs];
     const login = new Login(
-      { auth, clock, timers: this.#timers, waitMs: settings.connectWaitMs, reservedUser },
+      { auth, service: rights.service, clock, timers, waitMs, reservedUser },
       { clientId, userName, password, certificate, remote: this.remote, listener },
       {
         answer: (reasonCode, data) => this.#core.sendAuth(reasonCode, authData(data)),
         decided: (outcome) => this.#loggedIn(packet, outcome),
-        renewed: ({ grants }) => {
-          const { clientId, user } = this.client;
-          this.client = { clientId, user, ...(grants !== undefined && { grants }) };
+        known: (client) => {
+          this.client = client;
         },
-        ended: (why) => this.#loginEnded(why),
+        ended: (why, reasonCode) => this.#loginEnded(why, reasonCode),
       },
     );
     this.#login = login;
@@ -274,9 +274,6 @@ export class ClientConnection
       this.#core.refuseConnect(reasonCode);
       return;
     }
-    const { user, grants } = outcome.identity;
-    const { clientId } = this.client;
-    this.client = { clientId, user, ...(grants !== undefined && { grants }) };
     const fault = willFault(packet, this.client, rights);
     if (fault !== undefined) {
       this.#core.refuseConnect(fault);
@@ -518,11 +515,11 @@ export class ClientConnection
     return this.#login?.recheck() ?? false;
   }
 
-  #loginEnded(why: string): void {
+  #loginEnded(why: string, reasonCode: ReasonCode): void {
     const { counters, log } = this.#parts;
     counters.clientsLoginEnded++;
     log.warn("broker.login_ended", { ...this.#names(), why });
-    this.#core.disconnect(reason.notAuthorized);
+    this.#core.disconnect(reasonCode);
   }
 
   hooksFailed(error: Error): void {
@@ -545,6 +542,7 @@ export class ClientConnection
       this.#transport.destroy();
     });
     this.#timers.stop();
+    this.#login?.close();
     this.#tap.ended(end);
     const { isAccepted } = this;
     const isStopping = this.#leaves !== undefined;

@@ -36,8 +36,14 @@ export const brokerErrors = defineErrors({
   hookUnreadable: {
     code: "BROKER_HOOK_UNREADABLE",
     kind: "invalid",
-    message: "the http method's answer has another form",
-    help: 'It is JSON with "result": allow, deny or ignore; docs/operating/security.md has the rest.',
+    message: "the answer of the http method or source has another form",
+    help: 'It is JSON with "result": allow, deny or, of the method, ignore; docs/operating/security.md has the rest.',
+  },
+  rightsUnavailable: {
+    code: "BROKER_RIGHTS_UNAVAILABLE",
+    kind: "retry",
+    message: "rights are not known now: {reason}",
+    help: "Try again when the service of authorization.http.url answers.",
   },
   rulesInvalid: {
     code: "BROKER_RULES_INVALID",

@@ -1,6 +1,7 @@
 // The face of the broker room.
 
 export { type AccessAction, type AccessPort, allowAll, type Client } from "./access.ts";
+export type { RightsSource } from "./acl/rights-service.ts";
 export { RuleAccess } from "./acl/rule-access.ts";
 export { parseRuleFile, type RuleSet, ruleFileSlices } from "./acl/rule-file.ts";
 export { type Grant, parseGrants } from "./acl/rules.ts";
@@ -39,6 +40,7 @@ export type { ClientDirectory, ClientPage, ClientView, LivePage } from "./client
 export { type BrokerCounters, createBrokerCounters } from "./counters.ts";
 export { brokerErrors } from "./errors.ts";
 export type * from "./hooks/types.ts";
+export type { HttpAsk } from "./http-service.ts";
 export type { DeviceProfile } from "./limits/devices.ts";
 export {
   type ListenerLimits,

@@ -1,12 +1,17 @@
 // A login from CONNECT to its verdict: one question to the listener's chain, or an exchange of AUTH
 // packets; later, re-authentication of a client that is in.
 //
+// Where a service tells rules it has the last word on who gets in, and is asked while the login lasts.
+//
 // It lasts until its identity is no longer good or expires. One step of an exchange is under way at a
 // time. Whatever throws refuses: a broken method lets nobody in. What is logged names reasons, never
 // credentials.
 
-import type { Clock } from "../base/index.ts";
+import type { Cancel, Clock } from "../base/index.ts";
 import { type AuthPacket, type ConnectPacket, type ReasonCode, reason } from "../mqtt/index.ts";
+import type { Client } from "./access.ts";
+import type { RightsAnswer, RightsService } from "./acl/rights-service.ts";
+import type { Grant } from "./acl/rules.ts";
 import type {
   AuthPort,
   Exchange,
@@ -28,8 +33,11 @@ export type LoginOutcome =
     }
   | { readonly kind: "refused"; readonly reasonCode: ReasonCode; readonly why: string };
 
+type LetIn = Extract<LoginOutcome, { kind: "in" }>;
+
 export type LoginParts = {
   readonly auth: AuthPort;
+  readonly service: RightsService | undefined;
   readonly clock: Clock;
   /** Of the connection: an expiry ends with it. */
   readonly timers: ConnectionTimers;
@@ -44,15 +52,16 @@ export interface LoginOwner {
   answer(reasonCode: ReasonCode, data: Buffer | undefined): void;
   /** Of CONNECT, once. */
   decided(outcome: LoginOutcome): void;
-  /** A client that is in has shown again who it is; its rights may be others now. */
-  renewed(identity: Identity): void;
+  /** Who it is, with its rights: before it is let in, and whenever they may be others. */
+  known(client: Client): void;
   /** A client that was let in is to go. */
-  ended(why: string): void;
+  ended(why: string, reasonCode: ReasonCode): void;
 }
 
 /** What timers can wait at once. */
 const timerMsMax = 2 ** 31 - 1;
 const usPerMs = 1000;
+const deniedByService = "the http source denied";
 
 export class Login {
   readonly #parts: LoginParts;
@@ -61,6 +70,9 @@ export class Login {
   #exchange: Exchange | undefined;
   /** Of a client that is in. */
   #identity: Identity | undefined;
+  #served: readonly Grant[] | undefined;
+  #endLease: Cancel | undefined;
+  #isClosed = false;
 
   constructor(parts: LoginParts, request: LoginRequest, owner: LoginOwner) {
     this.#parts = parts;
@@ -73,6 +85,12 @@ export class Login {
     if (this.#identity === undefined || this.#parts.auth.isCurrent(this.#identity)) return false;
     this.#leave("its user or key has changed");
     return true;
+  }
+
+  /** Its connection has ended. */
+  close(): void {
+    this.#isClosed = true;
+    this.#endLease?.();
   }
 
   /** May decide at once. */
@@ -180,24 +198,70 @@ export class Login {
     const outcome = decided.kind === "in" ? this.#checked(decided) : decided;
     const before = this.#identity;
     if (before === undefined) {
-      if (outcome.kind === "in") this.#keep(outcome.identity);
-      this.#owner.decided(outcome);
+      const { service } = this.#parts;
+      if (outcome.kind === "in" && service !== undefined) this.#askService(service, outcome);
+      else this.#decide(outcome);
     } else if (outcome.kind === "refused") {
       this.#leave(outcome.why);
     } else if (outcome.identity.user !== before.user) {
       this.#leave("re-authentication as another user");
     } else {
       this.#keep(outcome.identity);
-      this.#owner.renewed(outcome.identity);
+      this.#tell();
       this.#owner.answer(reason.success, outcome.data);
     }
+  }
+
+  #askService(service: RightsService, outcome: LetIn): void {
+    if (this.#isClosed) return;
+    const names = { clientId: this.#request.clientId, user: outcome.identity.user };
+    this.#ask(
+      () => service.ask(names),
+      (answer) => {
+        if (this.#isClosed) return;
+        if (answer.kind === "unavailable") this.#refuse(reason.serverUnavailable, answer.why);
+        else if (answer.kind === "deny") this.#refuse(reason.notAuthorized, deniedByService);
+        else this.#decide(this.#leased(service, outcome, answer));
+      },
+    );
+  }
+
+  #leased(service: RightsService, outcome: LetIn, answer: RightsAnswer): LoginOutcome {
+    const checked = this.#checked(outcome);
+    if (checked.kind === "refused") return checked;
+    const names = { clientId: this.#request.clientId, user: outcome.identity.user };
+    this.#served = answer.grants;
+    this.#endLease = service.lease(names, answer, {
+      renewed: (grants) => {
+        this.#served = grants;
+        this.#tell();
+      },
+      denied: () => this.#leave(deniedByService),
+      // Not 0x87, at which clients give up.
+      lapsed: () => this.#leave("the http source has not renewed its rules", reason.serverBusy),
+    });
+    return checked;
+  }
+
+  #decide(outcome: LoginOutcome): void {
+    if (outcome.kind === "in") {
+      this.#keep(outcome.identity);
+      this.#tell();
+    }
+    this.#owner.decided(outcome);
+  }
+
+  #tell(): void {
+    if (this.#identity === undefined || this.#isClosed) return;
+    const { user, grants } = this.#identity;
+    this.#owner.known({ clientId: this.#request.clientId, user, grants, served: this.#served });
   }
 
   /**
    * A table may have changed while the password was hashed, and whoever is not in yet was passed over
    * then. Tokens, certificates and services tell names that no file or store would take.
    */
-  #checked(outcome: Extract<LoginOutcome, { kind: "in" }>): LoginOutcome {
+  #checked(outcome: LetIn): LoginOutcome {
     if (!this.#parts.auth.isCurrent(outcome.identity)) {
       return {
         kind: "refused",
@@ -227,8 +291,8 @@ export class Login {
     });
   }
 
-  #leave(why: string): void {
+  #leave(why: string, reasonCode: ReasonCode = reason.notAuthorized): void {
     this.#identity = undefined;
-    this.#owner.ended(why);
+    this.#owner.ended(why, reasonCode);
   }
 }

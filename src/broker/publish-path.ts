@@ -329,13 +329,14 @@ export class PublishPath implements WillPublisher {
     user: string | undefined,
     stamp: WriterStamp | undefined,
   ): Promise<void> {
-    const { counters, log, store } = this.#parts;
+    const { counters, log, store, rights } = this.#parts;
     await this.idleOf(clientId);
     // By a process that ended before it could note that. The log has the retained write before it.
     if (stamp !== undefined && store.writerResult(stamp, clientId, will.topic) !== undefined)
       return;
     const { topic } = will;
-    if (!this.#parts.rights.mayWill({ clientId, user }, topic)) {
+    const client = await rights.clientOf({ clientId, user });
+    if (client === undefined || !rights.mayWill(client, topic)) {
       counters.willsDenied++;
       log.warn("broker.will_denied", { clientId, topic });
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });

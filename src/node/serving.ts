@@ -74,6 +74,7 @@ export async function prepareServing(
     memoryBytes,
     version,
     access: security.access,
+    rightsSource: security.rightsSource,
     hooks: components.hooks ?? [],
     reservedUser: insideUser,
     sysOfNodes,
@@ -109,6 +110,7 @@ export async function prepareServing(
         }),
       );
       security.onChange(() => broker.recheck());
+      security.onReload(() => broker.rights.service?.refreshAll());
       return { listeners: listeners.bound, security, parts: { broker, inside } };
     },
   };

@@ -297,7 +297,7 @@ export function paperNode() {
     rules: () => "allow all\n",
     replaceRules: note("access.replaceRules", async () => undefined),
     checkRules: note("access.checkRules", () => undefined),
-    rightsOf: () => () => true,
+    rightsOf: async () => () => true,
   };
   const sharedGroups: GroupInspector = {
     list: note("sharedGroups.list", () => {

@@ -25,6 +25,7 @@ import {
   everybody,
   type ListenerLimits,
   listenerLimitsDefault,
+  type RightsSource,
 } from "../../src/broker/index.ts";
 import type { ServerConnectionSettings } from "../../src/mqtt/index.ts";
 import {
@@ -49,6 +50,7 @@ export type BrokerWorldOptions = {
   /** Of the real store. */
   readonly quotaBytes?: number;
   readonly access?: AccessPort;
+  readonly rightsSource?: RightsSource;
   /** Default: everybody may enter. */
   readonly auth?: AuthPort;
   readonly limits?: Partial<ListenerLimits>;
@@ -177,6 +179,7 @@ export class BrokerWorld {
         store,
         network: this.network.host("broker"),
         random: new SeededRandom(7),
+        rightsSource: this.#options.rightsSource,
         ...(access !== undefined && { access }),
         ...(memoryBytes !== undefined && { memoryBytes }),
         createSessions: (ports) =>

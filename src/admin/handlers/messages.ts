@@ -36,7 +36,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
       const { after, countMax } = pageRequest(query);
-      const isShown = readable(running, caller, text);
+      const isShown = await readable(running, caller, text);
       const page = await retainedPage(running().retained, text, after, countMax, isShown);
       const items = page.messages.map((message) => messageView(message, show));
       return given({ items, next: page.next });
@@ -44,7 +44,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
       const name = parseTopicName(topic);
-      const isShown = readable(running, caller, name);
+      const isShown = await readable(running, caller, name);
       const message = await running().retained.get(name);
       if (message === undefined || !isShown(name)) throw missing("retained message at", topic);
       return messageView(message, show);
@@ -53,7 +53,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     publish: async ({ body }, { user }) => {
       const { payload = "", payloadBase64 } = body;
       const topic = parseTopicName(body.topic);
-      if (user !== undefined && !running().access.rightsOf(user)("publish", topic)) {
+      if (user !== undefined && !(await running().access.rightsOf(user))("publish", topic)) {
         throw denied("write", topic);
       }
       await running().publish({
@@ -75,7 +75,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       const filter = parseTopicFilter(query.filter).text;
       const page = await readHistory(running().store, clock, {
         filter,
-        isShown: readable(running, caller, filter),
+        isShown: await readable(running, caller, filter),
         fromUs: query.fromUs ?? 0,
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
         after: decodeCursor(query.after, isPosition),
@@ -94,9 +94,9 @@ type IsShown = (topic: string) => boolean;
 const all: IsShown = () => true;
 
 /** Which topics within `filter` are for the caller. @throws ADMIN_TOPIC_DENIED. */
-function readable(running: Running, { user }: Caller, filter: string): IsShown {
+async function readable(running: Running, { user }: Caller, filter: string): Promise<IsShown> {
   if (user === undefined) return all;
-  const may = running().access.rightsOf(user);
+  const may = await running().access.rightsOf(user);
   if (!may("subscribe", filter)) throw denied("read", filter);
   return (topic) => may("receive", topic);
 }

@@ -1,4 +1,5 @@
-// Rules as the broker asks them: the sets in force (a file, the store) and what came with a login.
+// Rules as the broker asks them: the sets in force (a file, the store), what came with a login and
+// what a service has told.
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
@@ -7,7 +8,7 @@ import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
 
 export type RuleAccessSettings = {
   /**
-   * Rights may come with a login. Those of a client that is gone are not known when its will is
+   * Rights that come with a login count. Those of a client that is gone are not known when its will is
    * published: it was checked when it was given, and only a rule that denies it stops it then.
    */
   readonly hasLoginRights: boolean;
@@ -41,14 +42,15 @@ export class RuleAccess implements AccessPort {
   #rulesOf(client: Client): ClientRules {
     const known = this.#clients.get(client);
     if (known !== undefined) return known;
-    const { clientId, user, grants = [] } = client;
+    const { clientId, user, grants = [], served = [] } = client;
     const lists: Array<readonly Rule[]> = [];
     const own: Rule[] = [];
     const resolve = (grant: Parameters<typeof resolveGrant>[0]): void => {
       const rule = resolveGrant(grant, client);
       if (rule !== undefined) own.push(rule);
     };
-    grants.forEach(resolve);
+    if (this.#settings.hasLoginRights) grants.forEach(resolve);
+    served.forEach(resolve);
     for (const set of this.#sets.values()) {
       lists.push(set.everyone);
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);

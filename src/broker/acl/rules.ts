@@ -76,7 +76,7 @@ function invalidRights(reason: string): Error {
   return brokerErrors.rulesInvalid({ what: "rights", line: 0, reason });
 }
 
-type Names = { readonly clientId: string; readonly user: string | undefined };
+export type Names = { readonly clientId: string; readonly user: string | undefined };
 
 /** The rule as it holds for a client; undefined: it does not concern this one. */
 export function resolveGrant(grant: Grant, names: Names): Rule | undefined {

@@ -5,61 +5,39 @@
 // Anything else, an answer too late or too long, a status other than 200: the login is refused for
 // now. Nothing of the answer but its verdict is logged.
 
-import { parseJson } from "../../base/index.ts";
 import { parseGrants } from "../acl/rules.ts";
 import { brokerErrors } from "../errors.ts";
+import { type HttpAsk, HttpService } from "../http-service.ts";
 import type { AuthMethod, LoginRequest, Verdict } from "./types.ts";
-
-export type HttpAnswer = { readonly status: number; readonly text: string };
-
-/** Rejects when there is no whole answer in time. */
-export type HttpAsk = (body: string) => Promise<HttpAnswer>;
 
 const usPerS = 1_000_000;
 
 export class HttpMethod implements AuthMethod {
   readonly name = "http";
-  readonly #ask: HttpAsk;
-  readonly #requestsMax: number;
-  #requests = 0;
+  readonly #service: HttpService;
 
   constructor(ask: HttpAsk, requestsMax: number) {
-    this.#ask = ask;
-    this.#requestsMax = requestsMax;
+    this.#service = new HttpService("the http method", ask, requestsMax);
   }
 
-  async authenticate(request: LoginRequest): Promise<Verdict> {
-    if (this.#requests >= this.#requestsMax) {
-      return { kind: "unavailable", why: "too many questions to the http method are under way" };
-    }
-    this.#requests++;
-    try {
-      const { status, text } = await this.#ask(bodyOf(request));
-      if (status !== 200) return { kind: "unavailable", why: `the http method said ${status}` };
-      return verdictOf(request, parseJson(text));
-    } catch {
-      // No answer, or none that can be read; what it holds may be secret.
-      return { kind: "unavailable", why: "the http method gave no answer" };
-    } finally {
-      this.#requests--;
-    }
+  authenticate(request: LoginRequest): Promise<Verdict> {
+    return this.#service.ask(questionOf(request), (answer) => verdictOf(request, answer));
   }
 }
 
-function bodyOf({ clientId, userName, password, certificate, remote, listener }: LoginRequest) {
-  return JSON.stringify({
+function questionOf({ clientId, userName, password, certificate, remote, listener }: LoginRequest) {
+  return {
     clientId,
     userName,
     remote,
     listener,
     password: password?.toString("utf8"),
     certificate: certificate && { commonName: certificate.commonName },
-  });
+  };
 }
 
-function verdictOf(request: LoginRequest, answer: unknown): Verdict {
-  if (typeof answer !== "object" || answer === null) throw unreadable();
-  const { result, user, rights, expires } = answer as Record<string, unknown>;
+function verdictOf(request: LoginRequest, answer: Readonly<Record<string, unknown>>): Verdict {
+  const { result, user, rights, expires } = answer;
   if (result === "ignore") return { kind: "ignore" };
   if (result === "deny") return { kind: "deny", why: "the http method denied" };
   if (result !== "allow") throw unreadable();

@@ -73,7 +73,8 @@ async function runNode(
   const started = await Promise.race([startNode(settings, components), stopAsked]);
   if (typeof started === "string") return endStart(started, logger, io);
   const node = started;
-  if (node.member === undefined) configuration.secureWith(() => node.security.reload());
+  const isStoreNode = node.member !== undefined && settings.cluster.storeOnly;
+  if (!isStoreNode) configuration.secureWith(() => node.security.reload());
   configuration.fitTo(() => node.databases());
   watchTestSignals(io, node.store, logger);
   io.out(`${bannerLines(factsOf(node, io)).join("\n")}\n`);

@@ -188,9 +188,9 @@ function accessControl(security: Secured, { rights }: Broker, clock: Clock): Acc
     checkRules: (text) => {
       parseRuleFile(text);
     },
-    rightsOf: (user) => {
-      const client = { clientId: "", user };
-      return (action, topic) => rights.may(action, client, topic);
+    rightsOf: async (user) => {
+      const client = await rights.clientOf({ clientId: "", user });
+      return (action, topic) => client !== undefined && rights.may(action, client, topic);
     },
   };
 }

@@ -11,7 +11,7 @@ export type Report = (path: string, message: string) => void;
 type ListenerSettings = Settings["listeners"][string];
 
 const methods = ["certificate", "jwt", "password_file", "users", "http", "anonymous"];
-const sources = ["rule_file", "rules", "login"];
+const sources = ["rule_file", "rules", "login", "http"];
 
 export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || (host.startsWith("127.") && isIpv4(host));
@@ -123,6 +123,9 @@ function checkAuthorization({ authorization }: Settings, report: Report): void {
   }
   if (authorization.sources.includes("rule_file") && authorization.ruleFile === "") {
     report("authorization.ruleFile", "is missing: authorization.sources names rule_file");
+  }
+  if (authorization.sources.includes("http") && authorization.http.url === "") {
+    report("authorization.http.url", "is missing: authorization.sources names http");
   }
 }
 

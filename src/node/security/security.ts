@@ -11,6 +11,7 @@ import {
   certificateMethod,
   type ExchangeMethod,
   everybody,
+  type HttpAsk,
   HttpMethod,
   holdsSecretKeys,
   JwtMethod,
@@ -18,6 +19,7 @@ import {
   PasswordVerifier,
   passwordFileSlices,
   passwordMethod,
+  type RightsSource,
   RuleAccess,
   ruleFileSlices,
   StoredRules,
@@ -63,6 +65,7 @@ export class Security {
   readonly rules: StoredRules;
   readonly certificates: CertificateWatch;
   readonly access: AccessPort;
+  readonly rightsSource: RightsSource | undefined;
   readonly #settings: Settings;
   readonly #components: SecurityComponents;
   readonly #verifier: PasswordVerifier;
@@ -70,13 +73,14 @@ export class Security {
   readonly #ruleAccess: RuleAccess | undefined;
   #tokenKeys: TokenKeys | undefined;
   #recheck: () => void = () => undefined;
+  #refresh: () => void = () => undefined;
   #isRecheckPlanned = false;
   /** The reload before: an older reading must not replace a newer one. It never rejects. */
   #lastReload: Promise<void> = Promise.resolve();
 
   constructor(settings: Settings, components: SecurityComponents) {
     const { clock, random, logger, meta } = components;
-    const { sources } = settings.authorization;
+    const { sources, http } = settings.authorization;
     this.#settings = settings;
     this.#components = components;
     const { hashingMax } = settings.authentication;
@@ -91,6 +95,10 @@ export class Security {
     const hasLoginRights = sources.includes("login");
     this.#ruleAccess = sources.length > 0 ? new RuleAccess({ hasLoginRights }) : undefined;
     this.access = this.#ruleAccess ?? allowAll;
+    const { ttlMs, graceMs, requestsMax, refreshesMax } = http;
+    this.rightsSource = sources.includes("http")
+      ? { ask: askOf(http), settings: { ttlMs, graceMs, requestsMax, refreshesMax } }
+      : undefined;
   }
 
   async open(): Promise<void> {
@@ -109,6 +117,11 @@ export class Security {
   /** Called when somebody may have lost the right to be connected. */
   onChange(recheck: () => void): void {
     this.#recheck = recheck;
+  }
+
+  /** Called at each reload that is taken: a service may have other rules by now. */
+  onReload(refresh: () => void): void {
+    this.#refresh = refresh;
   }
 
   /**
@@ -135,6 +148,7 @@ export class Security {
       throw error;
     }
     this.#recheck();
+    this.#refresh();
     await this.#warnOfOpenFiles();
   }
 
@@ -252,11 +266,8 @@ export class Security {
         return certificateMethod(authentication.certificateUser);
       case "jwt":
         return this.#jwtMethod();
-      case "http": {
-        const { url, timeoutMs, requestsMax, bearer } = authentication.http;
-        const secret = bearer === "" ? {} : { bearer };
-        return new HttpMethod((body) => request({ url, timeoutMs, body, ...secret }), requestsMax);
-      }
+      case "http":
+        return new HttpMethod(askOf(authentication.http), authentication.http.requestsMax);
       default:
         return passwordMethod(name, this.#usersOf(name) as Users, this.#verifier);
     }
@@ -275,6 +286,11 @@ export class Security {
     };
     return new JwtMethod(rules, this.#components.clock, () => this.#tokenKeys?.current);
   }
+}
+
+function askOf({ url, timeoutMs, bearer }: Settings["authentication"]["http"]): HttpAsk {
+  const secret = bearer === "" ? {} : { bearer };
+  return (body) => request({ url, timeoutMs, body, ...secret });
 }
 
 function firstOf(tables: readonly Users[]): Users {

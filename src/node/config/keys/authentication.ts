@@ -76,7 +76,8 @@ const jwt = group(
   },
 );
 
-const http = group("A service that is asked about each login, by POST with JSON.", {
+/** Of the method and of the source of that name. */
+const httpKeys = {
   url: text({
     doc: "Where to ask; empty: nobody is asked.",
     reload: "restart",
@@ -104,7 +105,37 @@ const http = group("A service that is asked about each login, by POST with JSON.
     min: 1,
     max: 10_000,
   }),
-});
+};
+
+const http = group("A service that is asked about each login, by POST with JSON.", httpKeys);
+
+const rightsService = group(
+  "A service that is asked for the rules of each client, by POST with JSON.",
+  {
+    ...httpKeys,
+    ttl: duration({
+      doc: "How long after a question a connected client is asked about again; and at each reload.",
+      reload: "restart",
+      fallback: "5m",
+      min: second,
+      max: day,
+    }),
+    grace: duration({
+      doc: "How long beyond `ttl` rules hold while no answer comes. Beyond: disconnected with 0x89.",
+      reload: "restart",
+      fallback: "10m",
+      min: second,
+      max: day,
+    }),
+    refreshesMax: count({
+      doc: "Questions about connected clients under way at once, besides `requestsMax`. Others wait.",
+      reload: "restart",
+      fallback: "16",
+      min: 1,
+      max: 10_000,
+    }),
+  },
+);
 
 export const authentication = group("Who may enter, and as whom.", {
   chain: list({
@@ -143,10 +174,11 @@ export const authorization = group("Who may publish and subscribe what.", {
   sources: list({
     doc:
       "Where rules come from, of rule_file, rules (in the store), login (rights in a token or from " +
-      "the http method). Empty: everybody may use every topic that is not the broker's own.",
+      "the http method), http (a service, whatever the login). Empty: everybody may use every " +
+      "topic that is not the broker's own.",
     reload: "restart",
     fallback: [],
-    itemsMax: 3,
+    itemsMax: 4,
     expected: "a list such as [rule_file, login]",
   }),
   ruleFile: text({
@@ -156,4 +188,5 @@ export const authorization = group("Who may publish and subscribe what.", {
     pattern: anyPath,
     expected: "a path",
   }),
+  http: rightsService,
 });

@@ -47,6 +47,7 @@ test.each([
   [{ authentication: { chain: ["anonymous", "users"] } }, "anonymous comes last"],
   [{ authentication: { chain: ["password_file"] } }, "needs authentication.passwordFile"],
   [{ authentication: { chain: ["http"] } }, "needs authentication.http.url"],
+  [{ authorization: { sources: ["http"] } }, "authorization.sources names http"],
   [{ authentication: { chain: ["jwt"] } }, "needs authentication.jwt.jwksUrl, jwksFile or secret"],
   [
     {
