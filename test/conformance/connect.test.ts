@@ -108,7 +108,11 @@ describe("the first packet", () => {
       await client.expectBytes("20 02 00 00");
     }
     const { client } = await broker().connect("old", { level: 3 });
-    await client.expectNothing();
+    client.send(subscribe4(1, [["old", 1]]));
+    await client.expectBytes("90 03 0001 01");
+    client.send(publish("old", "x", { qos: 1, id: 7 }));
+    await client.expectBytes("40 02 0007");
+    await client.expectBytes(publish("old", "x", { qos: 1, id: 1 }));
   });
 });
 
@@ -359,6 +363,16 @@ describe("acceptance", () => {
     expect(told?.reasonString).toMatch(/hash/);
   });
 
+  test("[3.1.2-29] without problem information a PUBLISH keeps its user properties", async () => {
+    const client = await broker().raw();
+    client.send(bytes(connect({ properties: "17 00" }), subscribe5(1, [["rpi", 0]])));
+    await client.expect("connack");
+    await client.expect("suback");
+    const sent = publish5("rpi", "x", { properties: "26 0001 61 0001 62" });
+    client.send(sent);
+    await client.expectBytes(sent);
+  });
+
   test("what CONNACK announces is listed", async () => {
     const { connack } = await broker().connect("announced", { expiryS: 0xffffffff });
     const { properties: told } = connack;
@@ -440,6 +454,18 @@ describe("wills", () => {
     }
     await watch.expectBytes(publish("w/2", "after e00104"));
     await watch.expectNothing();
+  });
+
+  test("[3.1.2-8] a protocol error, of a DISCONNECT too, does not delete it", async () => {
+    const watch = await watcher("w/9");
+    for (const sent of ["d000", "e0 07 00 05 11 00000001"]) {
+      const client = await broker().raw(5);
+      client.send(connect({ clientId: "w9", flags: 0x06, rest: willOf("w/9") }));
+      await client.expect("connack");
+      client.send(sent);
+      await client.expectRefused(0x82);
+      await watch.expectBytes(publish("w/9", "gone"));
+    }
   });
 
   test("[3.1.2-14] [3.1.2-15] Will Retain decides whether it is kept", async () => {

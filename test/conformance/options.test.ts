@@ -1,11 +1,13 @@
 // What operators may set, and what clients are told of it; the end of the broker.
 
-import { expect, test } from "vitest";
+import { randomBytes } from "node:crypto";
+import { expect, onTestFinished, test } from "vitest";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker, sharedBroker } from "../support/launched-broker.ts";
 import {
   connect,
   field,
+  packet,
   properties,
   publish,
   publish5,
@@ -16,6 +18,7 @@ const broker = sharedBroker([
   ...["--set", "mqtt.keepAliveMax=2s"],
   ...["--set", "mqtt.refuseControlCharacters=true"],
   ...["--set", "mqtt.topicAliasMaximum=0"],
+  ...["--set", "mqtt.serverReference=b.example:1883"],
   ...["--admin-port", "0"],
 ]);
 
@@ -53,6 +56,46 @@ test("a client that an operator ends is told 0x98", async () => {
   const { client } = await broker().connect("kicked");
   await adminOf(broker()).kickClient({ params: { clientId: "kicked" } });
   await client.expectRefused(0x98);
+});
+
+test.each([
+  [false, "9c"],
+  [true, "9d"],
+])(
+  "Server Reference in DISCONNECT and CONNACK: evacuated for good %s, 0x%s",
+  async (forGood, code) => {
+    const admin = adminOf(broker());
+    const { client } = await broker().connect("moved");
+    onTestFinished(async () => {
+      await admin.admitClients({});
+    });
+    await admin.startTask({ body: { kind: "evacuate", forGood } });
+    const reference = properties("1c", field("b.example:1883"));
+    await client.expectBytes(packet("e0", code, reference));
+    const late = await broker().raw();
+    late.send(connect());
+    await late.expectBytes(packet("20", "00", code, reference));
+    expect(await late.expectClosed()).toEqual([]);
+  },
+);
+
+test("[3.3.4-1] at the quota PUBACK and PUBREC say 0x97", async () => {
+  const limits = ["--set", "groups.default.quota=32MiB", "--set", "mqtt.publishWait=200ms"];
+  await using own = await LaunchedBroker.open(limits);
+  const { client: away } = await own.resume("away", { level: 4 });
+  away.send(subscribe4(1, [["bulk", 1]]));
+  await away.expect("suback");
+  await away.close();
+  const { client } = await own.connect("fills");
+  const payload = randomBytes(2 ** 20);
+  for (const qos of [1, 2] as const) {
+    let code = 0;
+    for (let id = 1; code === 0 && id <= 64; id++) {
+      client.send(publish5("bulk", payload, { qos, id }));
+      code = (await client.expect(qos === 1 ? "puback" : "pubrec", 30_000)).reasonCode ?? 0;
+    }
+    expect(code).toBe(0x97);
+  }
 });
 
 test("the expiry of a delayed will counts from its publication", async () => {

@@ -229,6 +229,17 @@ describe("QoS 2 from a client", () => {
     },
   );
 
+  test("[4.3.3-10] DUP does not decide: with it a message is new, without it a repeat", async () => {
+    const subscriber = await subscribed("dup/decides", 0);
+    const client = await connected("p");
+    for (const dup of [true, false]) {
+      client.send(publish("dup/decides", `${dup}`, { qos: 2, id: 1, dup }));
+      await client.expectBytes(pubrec(1));
+    }
+    await subscriber.expectBytes(publish("dup/decides", "true"));
+    await subscriber.expectNothing();
+  });
+
   test("[4.3.3-11] PUBREL of an unknown id: PUBCOMP, 0x92 in MQTT 5", async () => {
     const five = await connected("p", 5);
     five.send(pubrel(9));

@@ -83,6 +83,14 @@ describe.each(["stop", "kill"] as const)("after a %s", (end) => {
     await reader.expectNothing();
   });
 
+  test("[4.4.0-1] what was sent and not finished goes on, QoS 2 under its identifier", async () => {
+    const { client } = await broker.resume("begun", { level: 4 });
+    await client.expectBytes(pubrel(1));
+    await client.expectBytes(publish("begun", "2", { qos: 2, id: 2, dup: true }));
+    expect((await client.expect("publish")).payload.toString()).toBe("3");
+    await client.expectNothing();
+  });
+
   test("[3.3.1-5] retained messages survive with their properties", async () => {
     const { client } = await broker.connect("late");
     client.send(subscribe5(1, [["kept", 1]]));
@@ -107,6 +115,20 @@ describe.each(["stop", "kill"] as const)("after a %s", (end) => {
     const { connack } = await broker.resume("discarded", { level: 4 });
     expect(connack.sessionPresent).toBe(false);
   });
+});
+
+test("within restartGrace no session expires and no will is published", async () => {
+  await using broker = await LaunchedBroker.open();
+  const client = await broker.raw();
+  const rest = ["00", field("will"), field("gone")];
+  client.send(connect({ clientId: "cut", properties: "11 00000001", flags: 0x2c, rest }));
+  await client.expect("connack");
+  await broker.restart("kill");
+  const { client: watch } = await broker.connect("watch", { level: 4 });
+  watch.send(subscribe4(1, [["will", 1]]));
+  await watch.expect("suback");
+  await watch.expectSilence(1200);
+  expect((await broker.resume("cut")).connack.sessionPresent).toBe(true);
 });
 
 /** Everything that the tests look for, acknowledged. */
@@ -153,6 +175,17 @@ async function prepare(broker: LaunchedBroker): Promise<void> {
   await queued.expectClosed();
   await send("queued/short", "02 00000001");
   await send("queued/lasting", `02 0000003c ${userProperties}`);
+
+  const { client: begun } = await broker.resume("begun", { level: 4 });
+  begun.send(subscribe4(1, [["begun", 2]]));
+  await begun.expect("suback");
+  for (const [at, qos] of ([2, 2, 1] as const).entries()) {
+    publisher.send(publish5("begun", `${at + 1}`, { qos, id: at + 1 }));
+    await publisher.expect(qos === 1 ? "puback" : "pubrec");
+    await begun.expect("publish");
+  }
+  begun.send(pubrec(1));
+  await begun.expectBytes(pubrel(1));
 
   // Durable: however slow the restart is, the will waits for it.
   const { client: watch } = await broker.resume("watch", { level: 4 });

@@ -177,6 +177,21 @@ describe("session state", () => {
     expect((await broker().resume(id)).connack.sessionPresent).toBe(false);
   });
 
+  test("resumed with Session Expiry 0 it has its queue, and packet identifiers roll on", async () => {
+    const { client } = await broker().resume("rolls");
+    client.send(subscribe5(1, [["rolls", 1]]));
+    await client.expect("suback");
+    await publishOne("rolls", "1");
+    await client.expectBytes(publish5("rolls", "1", { qos: 1, id: 1 }));
+    client.send(puback(1));
+    await leave(client);
+    await publishOne("rolls", "2");
+    const { client: last } = await broker().resume("rolls", { expiryS: 0 });
+    await last.expectBytes(publish5("rolls", "2", { qos: 1, id: 2 }));
+    await publishOne("rolls", "3");
+    await last.expectBytes(publish5("rolls", "3", { qos: 1, id: 3 }));
+  });
+
   test("a session goes on across protocol versions", async () => {
     const { client } = await broker().resume("both", { level: 4 });
     client.send(subscribe4(1, [["both", 1]]));

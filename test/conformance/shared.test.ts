@@ -162,6 +162,40 @@ for (const durable of [false, true]) {
       await b.expectNothing();
     });
 
+    test("[4.8.2-5] what a session had at QoS 2 when it ended goes to nobody else", async () => {
+      const topic = newTopic();
+      const a = await member(`${name}e ${topic}`, topic, { durable, qos: 2 });
+      await publishAll(topic, ["had"], 2);
+      await a.expect("publish");
+      const b = await member(`${name}g ${topic}`, topic, { durable, qos: 2 });
+      const { client: anew } = await broker().connect(`${name}e ${topic}`);
+      // Nor is it a member any more.
+      await publishAll(topic, ["1", "2"]);
+      expect([await take(b), await take(b)]).toEqual(["1", "2"]);
+      await b.expectNothing();
+      await anew.expectNothing();
+    });
+
+    test("name and filter make a group, a session counts once, plain filters get their own", async () => {
+      const topic = newTopic();
+      const twice = await member(`${name}t ${topic}`, topic, { durable });
+      twice.send(subscribe5(2, [[`$share/g/${topic}`, 1]]));
+      await twice.expectBytes("90 04 0002 00 01");
+      const once = await member(`${name}u ${topic}`, topic, { durable });
+      const apart = await member(`${name}v ${topic}`, `${topic}/#`, { durable });
+      const { client: plain } = await broker().connect(`${name}w ${topic}`);
+      plain.send(subscribe5(1, [[topic, 1]]));
+      await plain.expect("suback");
+      const payloads = ["1", "2", "3", "4", "5", "6"];
+      await publishAll(topic, payloads);
+      const dealt: string[] = [];
+      for (const client of [twice, once, twice, once, twice, once]) dealt.push(await take(client));
+      expect(dealt.sort()).toEqual(payloads);
+      for (const client of [apart, plain]) {
+        for (const payload of payloads) expect(await take(client)).toBe(payload);
+      }
+    });
+
     test("[4.8.2-6] what a member refuses by PUBACK or PUBREC is done with", async () => {
       const topic = newTopic();
       const a = await member(`${name}n ${topic}`, topic, { durable, qos: 2 });
