@@ -24,6 +24,7 @@ import { type BrokerProcess, startBroker, startRefused } from "../support/broker
 import { alice, authority, mallory, renewed, server } from "../support/certificates.ts";
 import { runProgram, startProgram } from "../support/child-process.ts";
 import { freePort } from "../support/free-port.ts";
+import { collectedHeapBytes, withInspector } from "../support/heap-size.ts";
 import { waitUntil } from "../support/numbered-run.ts";
 import { connecting } from "../support/raw-mqtt.ts";
 
@@ -91,7 +92,11 @@ beforeAll(async () => {
     await replaceFile(`${name}.key`, pair.key);
   }
   await replaceFile("flagstone.yaml", configuration());
-  broker = await startBroker({ dataDir: file("data"), args: ["--config", file("flagstone.yaml")] });
+  broker = await startBroker({
+    dataDir: file("data"),
+    args: ["--config", file("flagstone.yaml")],
+    env: withInspector,
+  });
 });
 
 afterAll(async () => {
@@ -321,12 +326,19 @@ test("10,000 refused connections leave descriptors and memory as they were", asy
     }
   };
   await round(1000);
-  const before = { descriptors: await descriptors(), kib: await residentKib() };
+  const before = {
+    descriptors: await descriptors(),
+    bytes: await collectedHeapBytes(broker),
+    kib: await residentKib(),
+  };
   await round(10_000);
   for (let look = 0; (await descriptors()) > before.descriptors + 2; look++) {
     expect(look).toBeLessThan(100);
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
+  const grownBytes = (await collectedHeapBytes(broker)) - before.bytes;
+  // Compiled code comes and goes by up to 1 MB; 200 bytes that each had left behind would show.
+  expect(grownBytes).toBeLessThan(2_000_000);
   expect((await residentKib()) - before.kib).toBeLessThan(64 * 1024);
 });
 

@@ -11,12 +11,31 @@ const announced = /Debugger listening on (ws:\/\/\S+)/;
 
 type Answer = {
   readonly id?: number;
-  readonly result?: { readonly usedSize?: number };
+  readonly result?: { readonly usedSize?: number; readonly result?: { readonly value?: number } };
   readonly error?: { readonly message: string };
 };
 
 /** REQUIRES: started `withInspector`. */
-export async function collectedHeapBytes(broker: BrokerProcess): Promise<number> {
+export function collectedHeapBytes(broker: BrokerProcess): Promise<number> {
+  return collected(
+    broker,
+    async (socket) => (await ask(socket, 3, "Runtime.getHeapUsage")).usedSize,
+  );
+}
+
+/** With the buffers that the heap holds, where payloads are. REQUIRES: started `withInspector`. */
+export function collectedBytes(broker: BrokerProcess): Promise<number> {
+  const expression = "((used) => used.heapUsed + used.arrayBuffers)(process.memoryUsage())";
+  return collected(broker, async (socket) => {
+    const { result } = await ask(socket, 3, "Runtime.evaluate", { expression });
+    return result?.value;
+  });
+}
+
+async function collected(
+  broker: BrokerProcess,
+  measure: (socket: WebSocket) => Promise<number | undefined>,
+): Promise<number> {
   const url = announced.exec(broker.stderr())?.[1];
   if (url === undefined) throw new Error(`no inspector\n${broker.output()}`);
   const socket = new WebSocket(url);
@@ -25,9 +44,9 @@ export async function collectedHeapBytes(broker: BrokerProcess): Promise<number>
     // Twice: what was finalized by the first goes with the second.
     await ask(socket, 1, "HeapProfiler.collectGarbage");
     await ask(socket, 2, "HeapProfiler.collectGarbage");
-    const { usedSize } = await ask(socket, 3, "Runtime.getHeapUsage");
-    if (usedSize === undefined) throw new Error("the inspector names no size");
-    return usedSize;
+    const sizeBytes = await measure(socket);
+    if (sizeBytes === undefined) throw new Error("the inspector names no size");
+    return sizeBytes;
   } finally {
     socket.close();
   }
@@ -37,6 +56,7 @@ function ask(
   socket: WebSocket,
   id: number,
   method: string,
+  params: object = {},
 ): Promise<NonNullable<Answer["result"]>> {
   return new Promise((resolve, reject) => {
     const hear = (data: WebSocket.RawData): void => {
@@ -47,6 +67,6 @@ function ask(
       else resolve(answer.result ?? {});
     };
     socket.on("message", hear).once("close", () => reject(new Error(`${method}: closed`)));
-    socket.send(JSON.stringify({ id, method }));
+    socket.send(JSON.stringify({ id, method, params }));
   });
 }

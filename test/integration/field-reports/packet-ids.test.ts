@@ -2,16 +2,21 @@
 // packet identifiers that wrap.
 
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { createAdminClient } from "../../../src/admin/client.ts";
 import { isLong } from "../../support/amount.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import { puback, subscribe4, subscribe5 } from "../../support/mqtt-bytes.ts";
 import { pause, publishNumbered, Receiver, waitUntil } from "../../support/numbered-run.ts";
+import { keyIn } from "../../support/operated-broker.ts";
 import type { RawClient } from "../../support/raw-client.ts";
 
 let broker: LaunchedBroker;
+/** Only the first start prints it. */
+let key = "";
 
 beforeAll(async () => {
-  broker = await LaunchedBroker.open();
+  broker = await LaunchedBroker.open(["--admin-port", "0"]);
+  key = keyIn(broker.process.startLines) ?? "";
 });
 afterAll(async () => {
   await broker[Symbol.asyncDispose]();
@@ -104,6 +109,11 @@ test.each([true, false])(
     await pause(1500);
     await client.close();
     if (ended) await broker.restart("kill");
+    // The store holds nothing for it.
+    const admin = createAdminClient({ url: `http://127.0.0.1:${broker.process.adminPort}`, key });
+    const params = { clientId: topic };
+    expect(await admin.getSession({ params })).toMatchObject({ inFlight: 0, backlog: false });
+    expect((await admin.peekBacklog({ params, query: {} })).items).toEqual([]);
     const { client: back } = await broker.resume(topic, { level: 4 });
     const receiver = new Receiver();
     receiver.attach(back);

@@ -4,6 +4,7 @@
 import { readFile } from "node:fs/promises";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { isLong } from "../../support/amount.ts";
+import { collectedBytes, withInspector } from "../../support/heap-size.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import { puback, publish, publish5, subscribe4, subscribe5 } from "../../support/mqtt-bytes.ts";
 import { pause, waitUntil } from "../../support/numbered-run.ts";
@@ -22,7 +23,7 @@ let serial = 0;
 let name = "";
 
 beforeAll(async () => {
-  broker = await LaunchedBroker.open();
+  broker = await LaunchedBroker.open([], withInspector);
 });
 beforeEach(() => {
   serial++;
@@ -196,5 +197,17 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
     if (isLong) console.log(`R56 QoS ${qos}: ${Math.round((highest - before) / 2 ** 20)} MiB more`);
     // All of them at once would be several times that.
     expect(highest - before).toBeLessThan(0.6 * manyCount * payloadBytes + 48 * 1024 * 1024);
+  }
+  // Behind the others: a collection changes what is resident.
+  for (const qos of [0, 1] as const) {
+    const stopped = await connected(`stopped ${qos}`, 5);
+    const before = await collectedBytes(broker.process);
+    stopped.pause();
+    stopped.send(subscribe5(1, [[`${name}/#`, qos]]));
+    // Time to read them all, for a broker that does not wait for its reader.
+    await pause(1000);
+    // What a connection may buffer, and a page: however many there are.
+    expect((await collectedBytes(broker.process)) - before).toBeLessThan(6 * 2 ** 20);
+    stopped.drop();
   }
 }, 180_000);

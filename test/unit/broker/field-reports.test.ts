@@ -1,6 +1,7 @@
 // Reported faults (docs/reported-faults.md) that need a clock of the test's own or a look inside.
 
 import { describe, expect, test } from "vitest";
+import { readHistory } from "../../../src/admin/history.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
 
@@ -53,6 +54,31 @@ describe.each([quarterUs, -quarterUs])("R39: the wall clock steps by %i us", (st
     await world.advance(200);
     const texts = back.lines.filter((line) => line.startsWith("publish")).map((line) => line[10]);
     expect(texts).toEqual(["1", "2", "3", "4", "5", "6"]);
+  });
+
+  test("a replay from or to the time of a message cuts there, also where the step is followed", async () => {
+    const world = await BrokerWorld.start();
+    (await world.connect("s", { properties: { sessionExpiryS: 3600 } })).subscribe("t/#");
+    const p = await world.connect("p");
+    const topics = ["t/1", "t/2", "t/3", "t/4", "t/5", "t/6"];
+    for (const [at, topic] of topics.entries()) {
+      if (at === 2 || at === 4) world.clock.stepWall(at === 2 ? stepUs : -stepUs);
+      p.publish(topic, "x", { id: at + 1 });
+      await world.advance(11_000);
+    }
+    const replay = async (fromUs: number, toUs: number) => {
+      const page = readHistory(world.store, world.clock, {
+        ...{ filter: "t/#", fromUs, toUs, after: undefined, countMax: 10, bytesMax: 10_000 },
+        show: ({ topic, timeUs }) => ({ topic, timeUs }),
+      });
+      return (await world.clock.complete(page)).messages;
+    };
+    const all = await replay(0, Number.MAX_SAFE_INTEGER);
+    expect(all.map(({ topic }) => topic)).toEqual(topics);
+    for (const [at, { timeUs }] of all.entries()) {
+      expect(await replay(timeUs, Number.MAX_SAFE_INTEGER)).toEqual(all.slice(at));
+      expect(await replay(0, timeUs)).toEqual(all.slice(0, at + 1));
+    }
   });
 });
 

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "vitest";
+import { SeededRandom } from "../../../src/base/index.ts";
 import {
   ChunkPool,
   ClientConnection,
@@ -17,6 +18,8 @@ import {
   type PublishPacket,
   type ServerConnection,
 } from "../../../src/mqtt/index.ts";
+import { amount } from "../../support/amount.ts";
+import { PacketFuzz } from "../../support/fuzz-packets.ts";
 import { Conversation, connect4, connect5, publishing } from "./conversation.ts";
 import { client4, client5 } from "./support.ts";
 
@@ -227,6 +230,52 @@ describe("a client", () => {
     const talk = new Talk().accept();
     talk.server({ type: "disconnect", reasonCode: 0x8e, properties: {} });
     expect(talk.end).toMatchObject({ cause: "server_disconnect", reasonCode: 0x8e });
+  });
+});
+
+describe.each([4, 5] as const)("a client of level %i and a hostile server", (level) => {
+  const usual = ["publish", "puback", "pubrec", "pubrel", "pubcomp", "suback"] as const;
+
+  /** With exchanges of its own under way; what it is told it acknowledges. */
+  function converse(seed: number): Talk {
+    const random = new SeededRandom(seed);
+    const fuzz = new PacketFuzz(random);
+    const talk = new Talk(level === 5 ? connect5 : connect4);
+    const { client } = talk;
+    if (random.chance(0.7)) talk.accept(random.chance(0.5));
+    for (let n = 0; n < 20; n++) {
+      if (client.hasRoom && n < 3)
+        client.publish({ ...message, qos: random.pick([1, 2] as const) });
+      const likely = client.state === "connecting" ? "connack" : random.pick(usual);
+      const whole = fuzz.packet(random.chance(0.9) ? likely : fuzz.anyKind(), level);
+      const bytes = random.chance(0.1) ? fuzz.damage(whole) : whole;
+      const cut = random.below(bytes.length + 1);
+      const hasEnded = client.state === "ended";
+      for (const part of [bytes.subarray(0, cut), bytes.subarray(cut)]) client.receive(part, 0);
+      for (const packet of talk.received.splice(0)) client.acknowledge(packet);
+      // Throws at what no server could read.
+      const said = talk.said();
+      if (hasEnded) expect(said).toEqual([]);
+    }
+    return talk;
+  }
+
+  test("whatever comes, it throws nothing, says only what is well-formed, and ends once", () => {
+    const seen = new Set<string>();
+    for (let seed = 1; seed <= amount(300, 2000, 100_000); seed++) {
+      let talk: Talk | undefined;
+      expect(() => (talk = converse(seed)), `seed ${seed}`).not.toThrow();
+      const { client, events } = talk!;
+      client.transportClosed();
+      expect(
+        events.findIndex((event) => event.startsWith("end")),
+        `seed ${seed}`,
+      ).toBe(events.length - 1);
+      for (const event of events) seen.add(event.startsWith("end") ? event : event.split(" ")[0]!);
+    }
+    // It gets far enough to mean something.
+    const wanted = ["publish", "published", "suback", "end refused", "end protocol_error"];
+    expect([...seen]).toEqual(expect.arrayContaining(wanted));
   });
 });
 
