@@ -31,9 +31,8 @@ async function publishAll(topics: readonly string[], retain = false): Promise<vo
   }
 }
 
-async function expectOnly(client: RawClient, topic: string, retain = false): Promise<void> {
-  const got = await client.expect("publish");
-  expect([got.topic, got.retain]).toEqual([topic, retain]);
+async function expectOnly(client: RawClient, topic: string): Promise<void> {
+  expect((await client.expect("publish")).topic).toBe(topic);
   await client.expectNothing();
 }
 
@@ -47,7 +46,10 @@ test.each([true, false])("at delivery, of a live message: clean %s", async (clea
 test("at delivery, of a retained message", async () => {
   await publishAll(["kept/no", "kept/yes"], true);
   await rule("client kept\ntopic deny kept/no\n");
-  await expectOnly(await subscribed("kept", "kept/#"), "kept/yes", true);
+  const client = await subscribed("kept", "kept/#");
+  await client.expectBytes(publish("kept/yes", "x", { qos: 1, id: 1, retain: true }));
+  // They are read shard by shard: a PINGRESP may overtake one.
+  await client.expectSilence(300);
 });
 
 test("at delivery, of a backlog and of what was sent and not acked", async () => {
