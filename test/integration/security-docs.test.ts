@@ -31,7 +31,7 @@ test("the page's commands print what it shows", async () => {
 
 test("every configuration on the page, and each example, is a good one", () => {
   const shown = [...page.matchAll(/```yaml\n(.*?)```/gs)].map(([, text = ""]) => text);
-  expect(shown.length).toBe(2);
+  expect(shown.length).toBe(3);
   const example = readFileSync(join(root, "config/examples/secure.yaml"), "utf8");
   for (const text of [...shown, example]) {
     const read = () => readConfig({ file: { name: "shown", bytes: Buffer.from(text) } });

@@ -206,8 +206,9 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
     stopped.send(subscribe5(1, [[`${name}/#`, qos]]));
     // Time to read them all, for a broker that does not wait for its reader.
     await pause(1000);
-    // What a connection may buffer, and a page: however many there are.
-    expect((await collectedBytes(broker.process)) - before).toBeLessThan(6 * 2 ** 20);
+    // However many there are: a full outbound buffer, which costs twice its 4 MiB, or a window.
+    const mebibytesMax = qos === 0 ? 11 : 3;
+    expect((await collectedBytes(broker.process)) - before).toBeLessThan(mebibytesMax * 2 ** 20);
     stopped.drop();
   }
 }, 180_000);
