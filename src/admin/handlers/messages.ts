@@ -34,11 +34,11 @@ const retainedPerStepMax = 100;
 
 export function messageHandlers(running: Running, clock: Clock): MessageHandlers {
   return {
-    listRetained: ({ query }, caller, signal) => {
+    listRetained: async ({ query }, caller, signal) => {
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
       const countMax = query.limit ?? limitDefault;
-      const isShown = readable(running, caller, text);
+      const isShown = await readable(running, caller, text);
       const { retained } = running();
       const page = async (after: string | undefined) => {
         const { messages, next } = await retainedPage(retained, text, after, countMax, isShown);
@@ -50,7 +50,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
       const name = parseTopicName(topic);
-      const isShown = readable(running, caller, name);
+      const isShown = await readable(running, caller, name);
       const message = await running().retained.get(name);
       if (message === undefined || !isShown(name)) throw missing("retained message at", topic);
       return messageView(message, show);
@@ -59,7 +59,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     publish: async ({ body }, { user }) => {
       const { payload = "", payloadBase64 } = body;
       const topic = parseTopicName(body.topic);
-      if (user !== undefined && !running().access.rightsOf(user)("publish", topic)) {
+      if (user !== undefined && !(await running().access.rightsOf(user))("publish", topic)) {
         throw denied("write", topic);
       }
       await running().publish({
@@ -76,13 +76,13 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       });
       return { done: true };
     },
-    queryHistory: ({ query }, caller, signal) => {
+    queryHistory: async ({ query }, caller, signal) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
       const filter = parseTopicFilter(query.filter).text;
       const { store } = running();
       const wanted = {
         filter,
-        isShown: readable(running, caller, filter),
+        isShown: await readable(running, caller, filter),
         fromUs: query.fromUs ?? 0,
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
       };
@@ -107,9 +107,9 @@ type IsShown = (topic: string) => boolean;
 const all: IsShown = () => true;
 
 /** Which topics within `filter` are for the caller. @throws ADMIN_TOPIC_DENIED. */
-function readable(running: Running, { user }: Caller, filter: string): IsShown {
+async function readable(running: Running, { user }: Caller, filter: string): Promise<IsShown> {
   if (user === undefined) return all;
-  const may = running().access.rightsOf(user);
+  const may = await running().access.rightsOf(user);
   if (!may("subscribe", filter)) throw denied("read", filter);
   return (topic) => may("receive", topic);
 }
