@@ -44,6 +44,7 @@ import type { AdminHost, RunningParts } from "./ports.ts";
 import { problemOf, problemType } from "./problem.ts";
 import type { AdminSettings } from "./settings.ts";
 import type { Tasks } from "./tasks.ts";
+import { Totals } from "./totals.ts";
 import type { Traces } from "./traces.ts";
 
 export type AppParts = {
@@ -61,7 +62,11 @@ export type AppParts = {
 };
 
 /** What the socket side tells about a request. */
-export type RequestEnvironment = { readonly remote: string };
+export type RequestEnvironment = {
+  readonly remote: string;
+  /** Not the request's signal, which says nothing to one that was sent behind another. */
+  readonly socket?: { readonly destroyed: boolean } | undefined;
+};
 
 /** What a request holds until it is answered: the place of its key. */
 type RequestState = { giveBack?: () => void };
@@ -69,6 +74,8 @@ type RequestState = { giveBack?: () => void };
 type Environment = { readonly Bindings: RequestEnvironment; readonly Variables: RequestState };
 
 type Ask = Context<Environment>;
+
+type Asked = [caller: Caller, isAbandoned: () => boolean];
 
 export type AdminApp = {
   /** All that it answers; `:name` is a parameter. */
@@ -157,10 +164,11 @@ class Api {
       if (found === undefined) throw adminErrors.starting({ state: host.state() });
       return found;
     };
+    const totals = new Totals(clock);
     this.#handlers = {
       ...nodeHandlers(host, tasks, clock),
-      ...sessionHandlers(running, { clock, tasks }),
-      ...messageHandlers(running, clock),
+      ...sessionHandlers(running, { clock, tasks, totals }),
+      ...messageHandlers(running, clock, totals),
       ...storageHandlers(running),
       ...userHandlers(running),
       ...clusterHandlers(running),
@@ -197,8 +205,12 @@ class Api {
         body,
       };
       const input = checkInput(name, raw);
-      const handler = this.#handlers[name] as (...call: [unknown, Caller, AbortSignal]) => unknown;
-      const answer = await handler(input, caller, context.req.raw.signal);
+      const handler = this.#handlers[name] as (input: unknown, ...rest: Asked) => unknown;
+      const isAbandoned = (): boolean =>
+        context.env.socket?.destroyed === true || this.#parts.host.running() === undefined;
+      const answer = await handler(input, caller, isAbandoned);
+      // To its readers a store that closes looks like the end of what they read.
+      if (!isChange && !("always" in operation)) this.#needsReady();
       if (isChange) await this.#audit({ name, context, caller, body, error: undefined });
       return context.json(answer as object);
     } catch (error) {

@@ -11,8 +11,8 @@ import type { RunningParts } from "./ports.ts";
 export type Handler<K extends OperationName> = (
   input: InputOf<K>,
   caller: Caller,
-  /** Aborted when the caller has gone. */
-  signal: AbortSignal,
+  /** Whether the caller has hung up or the node stops: long work may end, its answer is not sent. */
+  isAbandoned: () => boolean,
 ) => AnswerOf<K> | Promise<AnswerOf<K>>;
 
 export type Handlers<K extends OperationName = OperationName> = { readonly [N in K]: Handler<N> };

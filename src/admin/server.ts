@@ -12,7 +12,7 @@ import {
   toError,
 } from "../base/index.ts";
 import { limitPerAddress } from "./address-limit.ts";
-import { type AdminApp, createAdminApp } from "./app.ts";
+import { type AdminApp, createAdminApp, type RequestEnvironment } from "./app.ts";
 import { AuditLog } from "./audit.ts";
 import { ApiKeys } from "./keys.ts";
 import type { AdminHost } from "./ports.ts";
@@ -65,7 +65,7 @@ export async function openAdmin(
 ): Promise<AdminServer> {
   let rooms: Rooms | undefined;
   const server = createAdaptorServer({
-    fetch: (request, env) => rooms?.app.fetch(request, { remote: remoteOf(env) }) ?? notYet(),
+    fetch: (request, env) => rooms?.app.fetch(request, environmentOf(env)) ?? notYet(),
     serverOptions: {
       headersTimeout: headersMs,
       requestTimeout: requestMs,
@@ -148,9 +148,9 @@ function notYet(): Response {
   return new Response("starting\n", { status: 503, headers: { "retry-after": "1" } });
 }
 
-function remoteOf(environment: unknown): string {
+function environmentOf(environment: unknown): RequestEnvironment {
   const { incoming } = environment as { incoming?: IncomingMessage };
-  return incoming?.socket.remoteAddress ?? "unknown";
+  return { remote: incoming?.socket.remoteAddress ?? "unknown", socket: incoming?.socket };
 }
 
 function listen(server: Server, { host, port }: AdminSettings): Promise<number> {

@@ -75,7 +75,7 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
 - **Lists** take \`limit\` (at most 1,000, default 100) and \`after\`, the \`next\` of the page before; \`total\` counts
   all pages. History, a backlog, retained messages and subscriptions by filter or topic have to be walked for it: the first
   page counts up to 10,000 items and for 2 s, \`totalIs\` says \`exact\`, \`moreThan\` or \`atLeast\`, and later pages repeat both.
-  \`count=exact\` counts however long it takes, until the caller hangs up; \`count=none\` counts nothing.
+  \`count=exact\` counts however long it takes, until the caller hangs up (8 at once, 4 of one key); \`count=none\` counts nothing.
 - **Names** in a path are percent-encoded; \`.\` and \`..\` are written \`%00.\` and \`%00..\`.
 - **Failures** are \`application/problem+json\` with \`code\`, \`kind\`, \`detail\` and \`help\`
   ([errors](errors.md)): 400 what was asked is wrong, 401 and 403 the key, 404 there is no such thing, 409

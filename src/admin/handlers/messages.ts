@@ -21,7 +21,7 @@ import {
 import { countHistory, type HistoryPosition, readHistory } from "../history.ts";
 import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
-import { countedPage } from "../totals.ts";
+import type { Totals } from "../totals.ts";
 
 export type MessageHandlers = Handlers<
   "listRetained" | "getRetained" | "deleteRetained" | "publish" | "queryHistory"
@@ -32,9 +32,9 @@ const pageBytesMax = 8 * 1024 * 1024;
 /** Each is read and decoded to be counted. */
 const retainedPerStepMax = 100;
 
-export function messageHandlers(running: Running, clock: Clock): MessageHandlers {
+export function messageHandlers(running: Running, clock: Clock, totals: Totals): MessageHandlers {
   return {
-    listRetained: ({ query }, caller, signal) => {
+    listRetained: ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
       const countMax = query.limit ?? limitDefault;
@@ -45,7 +45,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
         return { items: messages.map((message) => messageView(message, show)), next };
       };
       const count = () => countRetained(retained, text, isShown);
-      return countedPage({ page, count }, { query, clock, signal });
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
@@ -76,7 +76,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       });
       return { done: true };
     },
-    queryHistory: ({ query }, caller, signal) => {
+    queryHistory: ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
       const filter = parseTopicFilter(query.filter).text;
       const { store } = running();
@@ -97,7 +97,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
         return { items: [...messages], next: next === undefined ? undefined : encodeCursor(next) };
       };
       const count = () => countHistory(store, wanted);
-      return countedPage({ page, count }, { query, clock, signal });
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
   };
 }

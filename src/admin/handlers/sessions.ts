@@ -13,7 +13,7 @@ import {
   walkSlices,
 } from "../subscription-walk.ts";
 import type { Tasks } from "../tasks.ts";
-import { countedPage } from "../totals.ts";
+import type { Totals } from "../totals.ts";
 
 export type SessionHandlers = Handlers<
   | "listClients"
@@ -33,7 +33,15 @@ export type SessionHandlers = Handlers<
 
 export function sessionHandlers(
   running: Running,
-  { clock, tasks }: { readonly clock: Clock; readonly tasks: Pick<Tasks, "cancelEvacuations"> },
+  {
+    clock,
+    tasks,
+    totals,
+  }: {
+    readonly clock: Clock;
+    readonly tasks: Pick<Tasks, "cancelEvacuations">;
+    readonly totals: Totals;
+  },
 ): SessionHandlers {
   return {
     listClients: async ({ query }) => {
@@ -82,7 +90,7 @@ export function sessionHandlers(
       }));
       return { items, isComplete };
     },
-    peekBacklog: ({ params: { clientId }, query }, caller, signal) => {
+    peekBacklog: ({ params: { clientId }, query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller);
       const { sessions } = running();
       const page = async (after: string | undefined) => {
@@ -96,7 +104,7 @@ export function sessionHandlers(
         return { items, next: found.next };
       };
       const count = () => sessions.countBacklog(clientId);
-      return countedPage({ page, count }, { query, clock, signal });
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
     purgeSessions: ({ body }) => changeSessions(running, "purge", body),
     endSessions: ({ body }) => changeSessions(running, "end", body),
@@ -106,12 +114,12 @@ export function sessionHandlers(
       if (!isRemoved) throw missing("subscription to", filter);
       return { done: true };
     },
-    listSubscriptions: ({ query }, _caller, signal) => {
+    listSubscriptions: ({ query }, caller, isAbandoned) => {
       const parts = running();
       const page = (after: string | undefined) =>
         subscriptionPage(parts, clock, { ...query, after });
       const count = () => countSubscriptions(parts, clock, query);
-      return countedPage({ page, count }, { query, clock, signal });
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
     listSharedGroups: ({ query: { prefix, backlog, ...page } }) => {
       const asked = given({ prefix, backlog });

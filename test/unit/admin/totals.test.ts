@@ -1,15 +1,24 @@
 // Totals of lists that have to be walked: the mechanism on paper, and history, a backlog and retained
 // messages of a broker over the API.
 
-import { beforeAll, describe, expect, test } from "vitest";
+import { connect } from "node:net";
+import { beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { createAdminClient } from "../../../src/admin/client.ts";
 import { totalMax } from "../../../src/admin/contract/values.ts";
 import { messageHandlers } from "../../../src/admin/handlers/messages.ts";
 import { sessionHandlers } from "../../../src/admin/handlers/sessions.ts";
-import { type Asking, countedPage, countMsMax } from "../../../src/admin/totals.ts";
-import { SimClock, sleep } from "../../../src/base/index.ts";
+import { openAdmin } from "../../../src/admin/server.ts";
+import { type Asking, countMsMax, Totals } from "../../../src/admin/totals.ts";
+import {
+  SeededRandom,
+  SimClock,
+  SimDisk,
+  silentLogger,
+  sleep,
+  systemClock,
+} from "../../../src/base/index.ts";
 import { countStepTtvsMax, countTtvs } from "../../../src/store/count.ts";
-import { adminWorld, paperTtv } from "../../support/admin-world.ts";
+import { adminSettings, adminWorld, paperNode, paperTtv } from "../../support/admin-world.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
 
@@ -34,7 +43,9 @@ function onPaper(steps: number, perStep: number) {
     },
   };
   const ask = (query: Asking["query"] = {}) =>
-    clock.complete(countedPage(list, { query, clock, signal: { aborted: false } }));
+    clock.complete(
+      new Totals(clock).page(list, { query, caller: { keyId: "k" }, isAbandoned: () => false }),
+    );
   return { ask, seen };
 }
 
@@ -70,22 +81,95 @@ test("nothing is counted for who wants no total, and a cursor from elsewhere is 
 
 test("an exact count has no time limit, and ends when its caller goes away", async () => {
   const { node, app, clock, adminKey: key } = await adminWorld();
-  const caller = new AbortController();
+  const socket = { destroyed: false };
   let reads = 0;
   node.parts.retained.page = async () => {
-    if (++reads === 20) caller.abort();
+    socket.destroyed = ++reads >= 20;
     return { messages: [paperTtv("x", "m")], next: reads < 100 ? "more" : undefined };
   };
   const admin = createAdminClient({
     ...{ url: "http://127.0.0.1:18083", key },
     fetch: (url, { headers, signal }) => {
       expect(signal).toBeUndefined();
-      const init = { headers: { ...headers, host: "127.0.0.1:18083" }, signal: caller.signal };
-      return clock.complete(app.fetch(new Request(url, init), { remote: "127.0.0.1" }));
+      const init = { headers: { ...headers, host: "127.0.0.1:18083" } };
+      return clock.complete(app.fetch(new Request(url, init), { remote: "127.0.0.1", socket }));
     },
   });
   await admin.listRetained({ query: { limit: 1, count: "exact" } });
   expect(reads).toBe(20);
+});
+
+/** An API whose retained messages are counted in a hundred steps; `onStep` hears of each. */
+async function counting(onStep: (steps: number) => void = () => undefined) {
+  const world = await adminWorld({ requestsMax: 64 });
+  const stepsAtMs: number[] = [];
+  world.node.parts.retained.page = async (_filter, after, countMax) => {
+    if (countMax > 1) onStep(stepsAtMs.push(world.clock.elapsedMs()));
+    const next = Number(after ?? 0) + 1;
+    return { messages: [paperTtv("x", "m")], next: next < 100 ? `${next}` : undefined };
+  };
+  const statusesOf = (calls: ReadonlyArray<readonly [key: string, count: string]>) => {
+    const statuses = calls.map(async ([key, count]) => {
+      const headers = { authorization: `Bearer ${key}`, host: "127.0.0.1" };
+      const url = `http://127.0.0.1/api/v1/retained?limit=1&count=${count}`;
+      return (await world.app.fetch(new Request(url, { headers }), { remote: "::1" })).status;
+    });
+    return world.clock.complete(Promise.all(statuses));
+  };
+  return { ...world, stepsAtMs, statusesOf };
+}
+
+test("many counts at once take turns: together they go at the pace of one", async () => {
+  const { viewerKey, stepsAtMs, statusesOf } = await counting();
+  await statusesOf(Array(8).fill([viewerKey, "bounded"]));
+  expect([stepsAtMs.length, new Set(stepsAtMs).size]).toEqual([800, 800]);
+});
+
+test("exact counts, which may last for hours, take few places, and one key not all of them", async () => {
+  const { viewerKey, adminKey, statusesOf } = await counting();
+  const calls = [...Array(5).fill([viewerKey, "exact"]), [viewerKey, "bounded"]];
+  const statuses = [200, 200, 200, 200, 429, 200, 200];
+  expect(await statusesOf([...calls, [adminKey, "exact"]])).toEqual(statuses);
+  expect(await statusesOf([[viewerKey, "exact"]])).toEqual([200]);
+});
+
+test("a stop of the node ends a count, and what was read until then is no answer", async () => {
+  const { node, viewerKey, stepsAtMs, statusesOf } = await counting((steps) => {
+    if (steps === 20) node.state.node = "draining";
+  });
+  expect(await statusesOf([[viewerKey, "exact"]])).toEqual([503]);
+  expect(stepsAtMs.length).toBe(20);
+});
+
+test("exact counts end with their connection, also those that were sent behind another", async () => {
+  const { host, parts } = paperNode();
+  const [clock, random] = [systemClock, new SeededRandom(1)];
+  const disk = new SimDisk({ clock, random });
+  const components = { disk, clock, random, logger: silentLogger, version: "1", helpOf: String };
+  const server = await openAdmin({ ...adminSettings, port: 0 }, "data", host, components);
+  onTestFinished(() => server.close());
+  const counted = new Set<string>();
+  parts.retained.page = async (filter, after) => {
+    if (filter === "last") return { messages: [paperTtv("x", "m")], next: after ? undefined : "b" };
+    if (after !== undefined) counted.add(filter);
+    return { messages: [paperTtv("x", "m")], next: "more" };
+  };
+  const authorization = `Bearer ${server.firstKey}`;
+  const path = "/api/v1/retained?limit=1&count=exact&filter=";
+  const socket = connect(server.port, "127.0.0.1");
+  for (const filter of "abcd") {
+    socket.write(`GET ${path}${filter} HTTP/1.1\r\nhost: 127.0.0.1\r\n`);
+    socket.write(`authorization: ${authorization}\r\n\r\n`);
+  }
+  await expect.poll(() => counted.size, { timeout: 10_000 }).toBe(4);
+  socket.destroy();
+  const url = `http://127.0.0.1:${server.port}${path}last`;
+  const statusOf = async () => (await fetch(url, { headers: { authorization } })).status;
+  const countedBesideAnother = async () => {
+    counted.clear();
+    return [await statusOf(), counted.size];
+  };
+  await expect.poll(countedBesideAnother, { timeout: 4000 }).toEqual([200, 0]);
 });
 
 describe("of a broker", () => {
@@ -116,11 +200,12 @@ describe("of a broker", () => {
     const rightsOf = () => (_action: string, topic: string) => !topic.endsWith("7");
     const running = () =>
       ({ store: store.inner, sessions, retained, access: { rightsOf } }) as never;
+    const totals = new Totals(clock);
     const handlers: Record<string, (...call: never[]) => unknown> = {
-      ...messageHandlers(running, clock),
-      ...sessionHandlers(running, { clock, tasks: undefined as never }),
+      ...messageHandlers(running, clock, totals),
+      ...sessionHandlers(running, { clock, totals, tasks: undefined as never }),
     };
-    const call = [{ params: { clientId: "s" }, query }, { user }, { aborted: false }] as never[];
+    const call = [{ params: { clientId: "s" }, query }, { user }, () => false] as never[];
     return clock.complete(handlers[name]!(...call) as Promise<{ total: number; totalIs: string }>);
   }
 
