@@ -1,7 +1,8 @@
 // Looks at a little of everything that is stored, for `doctor`: enough to know that each shard can be
-// read and that what it wrote last is whole. `verify` reads all blocks.
+// read and that what it wrote last is whole. `verify` reads all blocks. What is dropped meanwhile is
+// passed over.
 
-import { type Disk, joinPath, readFile } from "../base/index.ts";
+import { type Disk, isCodedError, joinPath, readFile } from "../base/index.ts";
 import { isWholeCopy } from "./copy-file.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
@@ -15,7 +16,7 @@ export async function checkNewestBlocks(databases: readonly OpenDatabase[]): Pro
   let read = 0;
   const damaged: number[] = [];
   for (const log of databases.flatMap(({ logs }) => logs)) {
-    const found = await newestBlockOf(log);
+    const found = (await unlessGone(newestBlockOf(log))) ?? "none";
     if (found !== "none") read++;
     if (found === "damaged") damaged.push(log.number);
   }
@@ -50,7 +51,8 @@ export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
   const damaged = new Set<number>();
   for await (const { shard, path } of copiesIn(disk, dir)) {
     if (sizeBytes >= copiesBytesMax) break;
-    const bytes = await readFile(disk, path);
+    const bytes = await unlessGone(readFile(disk, path));
+    if (bytes === undefined) continue;
     read++;
     sizeBytes += bytes.length;
     if (!isWholeCopy(bytes)) damaged.add(shard);
@@ -59,15 +61,24 @@ export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
 }
 
 async function* copiesIn(disk: Disk, dir: string) {
-  if (!(await disk.exists(dir))) return;
-  for (const database of await disk.list(dir)) {
+  const list = async (path: string) => (await unlessGone(disk.list(path))) ?? [];
+  for (const database of await list(dir)) {
     if (!database.isDirectory) continue;
-    for (const { name } of await disk.list(joinPath(dir, database.name))) {
+    for (const { name } of await list(joinPath(dir, database.name))) {
       if (!/^s\d+$/.test(name)) continue;
       for (const file of [factsName, mapCopyName]) {
-        const path = joinPath(dir, database.name, name, file);
-        if (await disk.exists(path)) yield { shard: Number(name.slice(1)), path };
+        yield { shard: Number(name.slice(1)), path: joinPath(dir, database.name, name, file) };
       }
     }
+  }
+}
+
+/** Undefined where it is not there, or not any more. */
+async function unlessGone<T>(reading: Promise<T>): Promise<T | undefined> {
+  try {
+    return await reading;
+  } catch (error) {
+    if (isCodedError(error, "DISK_NOT_FOUND") || isCodedError(error, "KV_CLOSED")) return undefined;
+    throw error;
   }
 }

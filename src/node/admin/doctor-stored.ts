@@ -24,7 +24,7 @@ export async function storedCheck(stored: Stored): Promise<Advice> {
   } catch (error) {
     if (!isCodedError(error)) throw error;
     const help = `\`flagstone explain ${error.code}\` says more.`;
-    // A slab may be dropped or closed while it is read.
+    // The node may stop meanwhile.
     const state = error.kind === "closed" ? "warning" : "failed";
     return { name, state, message: `could not be read (${error.code})`, help };
   }

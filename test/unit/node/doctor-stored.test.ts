@@ -1,7 +1,9 @@
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { readFile, replaceFile } from "../../../src/base/index.ts";
+import { kvErrors } from "../../../src/kv/index.ts";
 import { storedCheck } from "../../../src/node/admin/doctor-stored.ts";
 import { formatStamp } from "../../../src/node/data-dir.ts";
+import { LogSlab } from "../../../src/store/slab/log-slab.ts";
 import { append, appendRequest } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -66,4 +68,27 @@ test("without a node doctor reads stamps and copies of checkpoints, and sets not
   expect(await m.clock.complete(m.disk.exists(`${dir}/quarantine`))).toBe(false);
   await rot(`${dir}/FLAGSTONE.copy`);
   expect(await atRest()).toMatchObject({ state: "failed" });
+});
+
+test.each(["list", "open"] as const)(
+  "a database that is dropped just before doctor comes to %s its files is no finding",
+  async (call) => {
+    const { m, blocks, atRest } = await stored();
+    const database = blocks.replace(/\/s\d+\/.*/, "");
+    const { disk } = m;
+    const inner = disk[call].bind(disk) as (...call: unknown[]) => Promise<never>;
+    disk[call] = async (path: string, ...rest: unknown[]) => {
+      if (path.startsWith(database)) await disk.removeDir(database);
+      return inner(path, ...rest);
+    };
+    expect(await atRest()).toMatchObject({ state: "ok" });
+  },
+);
+
+test("a slab that is dropped while doctor reads it is no finding", async () => {
+  const { running } = await stored();
+  const read = vi.spyOn(LogSlab.prototype, "readNewest");
+  onTestFinished(() => read.mockRestore());
+  read.mockRejectedValue(kvErrors.closed({ path: "slab" }));
+  expect(await running()).toMatchObject({ state: "ok" });
 });
