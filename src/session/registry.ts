@@ -255,7 +255,7 @@ export class SessionRegistry implements Sessions {
     this.#timers.start();
     if (this.#across !== undefined) return this.#across.start();
     // Before an operator asks for the few of them that are in trouble; no client waits for it.
-    readLeftStates(this.#context.store, this.#table.unknown()).catch((error: unknown) => {
+    readLeftStates(this.#context.store, this.#table.unknown(), 1).catch((error: unknown) => {
       this.#context.logger.error("session.states_unread", { error });
     });
   }

@@ -75,6 +75,8 @@ export type InspectorParts = {
 const administrativeAction = 0x98;
 /** Sessions read or changed at the same time. */
 const lanesMax = 16;
+/** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
+const pageLanesMax = 8;
 const behindShownMax = 3;
 
 export class Inspector implements SessionInspector {
@@ -286,7 +288,7 @@ export class Inspector implements SessionInspector {
     const lanes = new Lanes(lanesMax);
     const unknown = entries.filter(isUnknown);
     if (unknown.length === 0) return;
-    for (const entry of await readLeftStates(this.#parts.context.store, unknown)) {
+    for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
       await lanes.run(async () => {
         const stored = await this.#read(entry.clientId).catch(() => undefined);
         if (stored !== undefined && isUnknown(entry)) entry.closed = closedStateOf(stored);

@@ -14,10 +14,18 @@ import { type ClosedState, isUnknown, type TableEntry } from "./table.ts";
 /** Some thirty sessions at rest; little beside the cost of a call where only one is wanted. */
 const pageKeysMax = 128;
 
-/** Gives entries without a connection here their `closed`; resolves with those that still lack it. */
+/** Fewer are not worth a lane: its last page is read in part for nothing. */
+const laneSessionsMin = 64;
+
+/**
+ * Gives entries without a connection here their `closed`; resolves with those that still lack it.
+ * `lanesMax`: pages of one shard that are read at the same time. Each waits for several turns of the
+ * loop, which the checkpoint behind a replay makes long.
+ */
 export async function readLeftStates(
   store: Store,
   entries: readonly TableEntry[],
+  lanesMax: number,
 ): Promise<TableEntry[]> {
   const byShard = new Map<MapShard, TableEntry[]>();
   for (const entry of entries) {
@@ -26,16 +34,24 @@ export async function readLeftStates(
     if (known === undefined) byShard.set(shard, [entry]);
     else known.push(entry);
   }
-  const left = await Promise.all([...byShard].map(([shard, some]) => readShard(shard, some)));
-  return left.flat();
+  const lanes: Array<Promise<TableEntry[]>> = [];
+  for (const [shard, some] of byShard) {
+    // Nearly the order of their keys; where it is not, a page more is read.
+    some.sort((a, b) => (a.clientId < b.clientId ? -1 : 1));
+    const count = Math.max(laneSessionsMin, Math.ceil(some.length / lanesMax));
+    for (let at = 0; at < some.length; at += count) {
+      lanes.push(readLane(shard, some.slice(at, at + count)));
+    }
+  }
+  return (await Promise.all(lanes)).flat();
 }
 
-async function readShard(shard: MapShard, entries: TableEntry[]): Promise<TableEntry[]> {
-  // Nearly the order of their keys; where it is not, a page more is read.
-  entries.sort((a, b) => (a.clientId < b.clientId ? -1 : 1));
+async function readLane(shard: MapShard, entries: readonly TableEntry[]): Promise<TableEntry[]> {
   const wanted = new Map(entries.map((entry) => [prefixOf(entry.clientId), entry]));
   const left: TableEntry[] = [];
   for (const [prefix, entry] of wanted) {
+    // The start and a search read the same ones.
+    if (!isUnknown(entry)) continue;
     for (const [found, state] of await readPage(shard, prefix, wanted)) {
       const owner = wanted.get(found) as TableEntry;
       wanted.delete(found);

@@ -111,6 +111,29 @@ describe("finding sessions", () => {
     expect(new Map(sessions.map((each) => [each.clientId, each.inFlight]))).toEqual(expected);
   });
 
+  test("right behind a crash a search reads pages side by side, and the start leaves those out", async () => {
+    const world = await World.start();
+    const clients = Array.from({ length: 1000 }, (_, n) => world.client(`c${n}`));
+    await world.clock.complete(Promise.all(clients.map((client) => client.connectLater())));
+    await world.advance(2000);
+    await world.crash();
+    const { clock } = world;
+    const reads = countReads(world);
+    // Each page waits for 100 ms of a checkpoint.
+    for (const shard of world.store.stateShards) {
+      const { list: listKeys } = shard;
+      shard.list = (...call) => sleep(clock, 100).then(() => listKeys.call(shard, ...call));
+    }
+    const beforeMs = clock.elapsedMs();
+    await list(world, { backlog: true });
+    // One after the other they would take 1,300.
+    expect(clock.elapsedMs() - beforeMs).toBeLessThan(400);
+    await world.advance(100);
+    const { calls } = reads;
+    await world.advance(5000);
+    expect(reads.calls).toBe(calls);
+  });
+
   test("a list without a filter tells the backlog of one that was connected at a crash", async () => {
     const world = await World.start();
     const s = await world.client("s").connect();
