@@ -61,8 +61,9 @@ type Held = {
   /** As it is subscribed at the broker. */
   readonly filter: TopicFilter;
   readonly listeners: Set<BusListener>;
-  /** Who waits for the broker's answer; undefined once it has come. */
-  waiting: Done[] | undefined;
+  /** Who waits for the broker's answer. */
+  readonly waiting: Done[];
+  isGranted: boolean;
 };
 
 /** An own message that the broker is to send back. */
@@ -130,8 +131,8 @@ export class FlagstoneEmitter {
     const known = this.#held.get(topic);
     if (known !== undefined) {
       known.listeners.add(listener);
-      if (known.waiting === undefined) this.#later(done);
-      else known.waiting.push(done);
+      if (known.isGranted) this.#later(done);
+      else this.#subscribe(known, done);
       return this;
     }
     let filter: TopicFilter;
@@ -141,14 +142,10 @@ export class FlagstoneEmitter {
       this.#later(() => done(toError(error)));
       return this;
     }
-    const held: Held = { filter, listeners: new Set([listener]), waiting: [done] };
+    const held: Held = { filter, listeners: new Set([listener]), waiting: [], isGranted: false };
     this.#held.set(topic, held);
     this.#trie.add(filter, held);
-    this.#client.subscribe(filter.text, { qos: 1 }, (error) => {
-      const { waiting = [] } = held;
-      held.waiting = undefined;
-      for (const tell of waiting) tell(error ?? undefined);
-    });
+    this.#subscribe(held, done);
     return this;
   }
 
@@ -210,6 +207,15 @@ export class FlagstoneEmitter {
     // Without a connection there is nothing that a patient end could wait for.
     this.#client.end(!this.#client.connected, done);
     return this;
+  }
+
+  /** One request for all who wait; one that failed is made again for the next listener. */
+  #subscribe(held: Held, done: Done): void {
+    if (held.waiting.push(done) > 1) return;
+    this.#client.subscribe(held.filter.text, { qos: 1 }, (error) => {
+      held.isGranted = !error;
+      for (const tell of held.waiting.splice(0)) tell(error ?? undefined);
+    });
   }
 
   /** The bytes of a message that may go now. */

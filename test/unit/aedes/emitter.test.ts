@@ -212,3 +212,27 @@ test("what the broker would not take is refused with a code, and the next messag
   ]);
   expect(emitter.length).toBe(0);
 });
+
+test("a filter that the broker refused is asked for again: no later listener is told that it holds", async () => {
+  const clock = new SimClock();
+  const answers = [new Error("not authorized"), new Error("still not")];
+  const client: MqttBusClient = {
+    connected: true,
+    publish: () => undefined,
+    subscribe: (_filter, _options, done) => done(answers.shift() ?? null),
+    unsubscribe: () => undefined,
+    end: () => undefined,
+    handleMessage: () => undefined,
+  };
+  const emitter = new FlagstoneEmitter(client, { id: "one" }, clock);
+  const told: unknown[] = [];
+  for (let n = 0; n < 4; n++) {
+    emitter.on(
+      "a",
+      () => undefined,
+      (error) => told.push(error?.message),
+    );
+    await clock.advance(1);
+  }
+  expect(told).toEqual(["not authorized", "still not", undefined, undefined]);
+});
