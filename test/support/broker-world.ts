@@ -23,6 +23,7 @@ import {
   brokerSettingsDefault,
   createBroker,
   everybody,
+  type Hooks,
   type ListenerLimits,
   listenerLimitsDefault,
 } from "../../src/broker/index.ts";
@@ -49,6 +50,7 @@ export type BrokerWorldOptions = {
   /** Of the real store. */
   readonly quotaBytes?: number;
   readonly access?: AccessPort;
+  readonly hooks?: readonly Hooks[];
   /** Default: everybody may enter. */
   readonly auth?: AuthPort;
   readonly limits?: Partial<ListenerLimits>;
@@ -174,6 +176,7 @@ export class BrokerWorld {
       {
         clock,
         logger,
+        hooks: this.#options.hooks ?? [],
         store,
         network: this.network.host("broker"),
         random: new SeededRandom(7),

@@ -1,0 +1,90 @@
+// What `authorizeForward` makes of a delivery, where that meets a client's limits and a reconnect.
+
+import { describe, expect, test } from "vitest";
+import type { ForwardChange } from "../../../src/broker/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+
+const large = { payload: Buffer.alloc(200) };
+const small = { properties: { sessionExpiryS: 600, maximumPacketSize: 100, receiveMaximum: 1 } };
+
+describe.each([
+  ["at once", <T>(answer: T) => answer],
+  ["later", <T>(answer: T) => Promise.resolve(answer)],
+])("a hook that answers %s", (_how, answer) => {
+  function start(decide: (text: string) => boolean | ForwardChange) {
+    return BrokerWorld.start({
+      isWhole: true,
+      hooks: [{ authorizeForward: (_client, { payload }) => answer(decide(`${payload}`)) }],
+    });
+  }
+
+  test.each(["a", "$share/g/a"])(
+    "what it makes too large for a client of %s is left out, and the next one comes",
+    async (filter) => {
+      const world = await start((text) =>
+        text === "grows" ? large : { payload: Buffer.from("b") },
+      );
+      const s = await world.connect("s", small);
+      s.subscribe(filter, { qos: 2 });
+      await world.advance();
+      s.take();
+      const p = await world.connect("p");
+      p.publish("a", "grows", { qos: 1, id: 1 }).publish("a", "grows", { qos: 2, id: 2 });
+      p.publish("a", "stays", { qos: 2, id: 3 });
+      await world.advance(500);
+      expect(s.take()).toEqual([expect.stringMatching(/^publish a b q2 /)]);
+    },
+  );
+
+  test("what it has changed waits for a full socket, and comes changed, once and in order", async () => {
+    const world = await start((text) => ({ payload: Buffer.alloc(400_000 + Number(text)) }));
+    const s = await world.connect("s", { properties: { sessionExpiryS: 600 } });
+    s.subscribe("a", { qos: 1 });
+    await world.advance();
+    s.take();
+    s.autoAck = true;
+    s.transport.pause();
+    const p = await world.connect("p");
+    const ids = Array.from({ length: 12 }, (_, at) => at + 1);
+    for (const id of ids) p.publish("a", `${id}`, { id });
+    await world.advance(500);
+    expect(world.broker.counters.deliveriesFull).toBeGreaterThan(0);
+    s.transport.resume();
+    await world.advance(5000);
+    expect(s.take()).toEqual(ids.map((id) => `publish a (${400_000 + id}) q1 #${id}`));
+  });
+
+  test("it changes a retained message for one subscription, and the stored one stays", async () => {
+    let asked = 0;
+    const world = await start(() => ++asked > 1 || { payload: Buffer.from("changed") });
+    (await world.connect("p")).publish("a", "stored", { qos: 1, id: 1, retain: true });
+    await world.advance();
+    for (const text of ["changed", "stored"]) {
+      const s = await world.connect(text);
+      s.subscribe("a", { qos: 1 });
+      await world.advance();
+      expect(s.take().at(-1)).toBe(`publish a ${text} q1 #1 retain`);
+    }
+  });
+
+  test.each([
+    ["refuses", false],
+    ["makes too large", large],
+  ])(
+    "QoS 2 that it %s when it is sent again is released: the client may hold its id",
+    async (_what, again) => {
+      let asked = 0;
+      const world = await start(() => ++asked === 1 || again);
+      const first = await world.connect("s", small);
+      first.subscribe("a", { qos: 2 });
+      await world.advance();
+      (await world.connect("p")).publish("a", "m", { qos: 2, id: 1 });
+      await world.advance(500);
+      expect(first.take().at(-1)).toBe("publish a m q2 #1");
+      first.drop();
+      const second = await world.connect("s", { ...small, cleanStart: false });
+      await world.advance(500);
+      expect(second.take()).toEqual(["connack 0x00 present", "pubrel #1"]);
+    },
+  );
+});
