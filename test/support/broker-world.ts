@@ -23,6 +23,7 @@ import {
   brokerSettingsDefault,
   createBroker,
   everybody,
+  type Hooks,
   type ListenerLimits,
   listenerLimitsDefault,
   type RightsSource,
@@ -51,6 +52,7 @@ export type BrokerWorldOptions = {
   readonly quotaBytes?: number;
   readonly access?: AccessPort;
   readonly rightsSource?: RightsSource;
+  readonly hooks?: readonly Hooks[];
   /** Default: everybody may enter. */
   readonly auth?: AuthPort;
   readonly limits?: Partial<ListenerLimits>;
@@ -176,6 +178,7 @@ export class BrokerWorld {
       {
         clock,
         logger,
+        hooks: this.#options.hooks ?? [],
         store,
         network: this.network.host("broker"),
         random: new SeededRandom(7),

@@ -69,9 +69,10 @@ async function keepMany(count: number): Promise<void> {
   await client.close();
 }
 
+/** Without mapped files: LevelDB maps the tables that it reads, and the system takes them back at will. */
 async function residentBytes(): Promise<number> {
   const status = await readFile(`/proc/${broker.process.pid}/status`, "utf8");
-  return Number(status.match(/VmRSS:\s+(\d+) kB/)?.[1]) * 1024;
+  return Number(status.match(/RssAnon:\s+(\d+) kB/)?.[1]) * 1024;
 }
 
 describe.each(levels)("MQTT level %i", (level) => {
