@@ -9,7 +9,7 @@ import type { PublishPath } from "../publish-path.ts";
 import type { PublishQueue } from "../publish-queue.ts";
 import type { BrokerSettings } from "../settings.ts";
 import type { SubscribePath } from "../subscribe-path.ts";
-import { ForwardGate, mayBeHeld } from "./forward-gate.ts";
+import { ForwardGate } from "./forward-gate.ts";
 import { PublishGate, type PublishGateParts } from "./publish-gate.ts";
 import type { HookRunner } from "./runner.ts";
 import { SubscribeGate } from "./subscribe-gate.ts";
@@ -153,11 +153,10 @@ export class ClientHooks {
       .catch(failed);
   }
 
-  #complete(delivery: Delivery): void {
-    const { qos, packetId } = delivery;
+  #complete({ qos, packetId, dup }: Delivery): void {
     if (qos === 1) this.#session?.puback(packetId, reason.success);
-    // With PUBREL: else the client would take the next message under this id for a repeat.
-    else if (mayBeHeld(delivery)) this.#session?.pubrec(packetId, reason.success);
+    // With PUBREL: the client may hold the id, and would take its next use for a repeat.
+    else if (dup) this.#session?.pubrec(packetId, reason.success);
     else this.#session?.pubrec(packetId, reason.notAuthorized);
   }
 }

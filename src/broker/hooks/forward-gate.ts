@@ -52,8 +52,7 @@ export class ForwardGate implements SessionLink {
   publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
     if (this.#waiting.length === 0) {
       const decided = this.#ask(message);
-      const mayEndHere = !mayBeHeld(delivery) && !(decided instanceof Promise);
-      if (mayEndHere && !this.#staysOwed(decided, delivery)) {
+      if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {
         // Refused: to the session it is as good as done.
         if ("refusal" in decided) return "too_large";
         return this.#parts.link.publish(changed(message, decided.value), delivery);
@@ -160,11 +159,6 @@ export class ForwardGate implements SessionLink {
     this.#bytes -= message.frame.length;
     if (how === "refused" && delivery.qos > 0) this.#parts.complete(delivery);
   }
-}
-
-/** Whether the client may have it from an earlier connection, and keeps its packet id until PUBREL. */
-export function mayBeHeld({ qos, dup }: Delivery): boolean {
-  return qos === 2 && dup;
 }
 
 function changed(message: Ttv, content: HookPublish | undefined): Ttv {

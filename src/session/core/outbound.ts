@@ -545,7 +545,9 @@ export class Outbound {
     entry.message = undefined;
     if (result === "too_large") {
       this.#outlet.count("tooLargeDropped");
-      if (this.#isCurrent(entry)) this.#finish(entry);
+      // The client may hold the id since an earlier connection, and take its next use for a repeat.
+      if (this.#isCurrent(entry) && qos === 2 && dup) this.pubrec(packetId, 0);
+      else if (this.#isCurrent(entry)) this.#finish(entry);
     } else {
       this.#outlet.count(dup ? "resent" : "delivered");
     }

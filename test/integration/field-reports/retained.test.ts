@@ -1,7 +1,6 @@
 // Faults that users of MQTT brokers have met, against the launched broker (docs/reported-faults.md):
 // retained messages.
 
-import { readFile } from "node:fs/promises";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { isLong } from "../../support/amount.ts";
 import { collectedBytes, withInspector } from "../../support/heap-size.ts";
@@ -67,12 +66,6 @@ async function keepMany(count: number): Promise<void> {
     while (acked < sent) await pause(5);
   }
   await client.close();
-}
-
-/** Without mapped files: LevelDB maps the tables that it reads, and the system takes them back at will. */
-async function residentBytes(): Promise<number> {
-  const status = await readFile(`/proc/${broker.process.pid}/status`, "utf8");
-  return Number(status.match(/RssAnon:\s+(\d+) kB/)?.[1]) * 1024;
 }
 
 describe.each(levels)("MQTT level %i", (level) => {
@@ -171,6 +164,8 @@ test("R65: a retained message carries the Subscription Identifier", async () => 
 
 test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in flat memory`, async () => {
   await keepMany(manyCount);
+  // Else their checkpoint, which takes memory of its own, falls into a slow run.
+  await broker.restart("stop");
   for (const qos of [0, 1] as const) {
     const s = await connected(`s${qos}`, 5);
     const topics = new Set<string>();
@@ -179,7 +174,7 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
       topics.add(packet.topic);
       if (packet.qos === 1) s.send(puback(packet.messageId!));
     });
-    const before = await residentBytes();
+    const before = await collectedBytes(broker.process);
     s.send(subscribe5(1, [[`${name}/#`, qos]]));
     let highest = before;
     for (let quietSince = performance.now(); topics.size < manyCount; ) {
@@ -188,7 +183,7 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
         s.pause();
         await pause(150);
       }
-      highest = Math.max(highest, await residentBytes());
+      highest = Math.max(highest, await collectedBytes(broker.process));
       s.resume();
       await pause(100);
       if (topics.size > seen) quietSince = performance.now();
@@ -196,10 +191,9 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
     }
     expect(topics.size).toBe(manyCount);
     if (isLong) console.log(`R56 QoS ${qos}: ${Math.round((highest - before) / 2 ** 20)} MiB more`);
-    // All of them at once would be several times that.
-    expect(highest - before).toBeLessThan(0.6 * manyCount * payloadBytes + 48 * 1024 * 1024);
+    // However many there are: 16 MiB of shared pages, and an outbound buffer.
+    expect(highest - before).toBeLessThan(32 * 2 ** 20);
   }
-  // Behind the others: a collection changes what is resident.
   for (const qos of [0, 1] as const) {
     const stopped = await connected(`stopped ${qos}`, 5);
     const before = await collectedBytes(broker.process);

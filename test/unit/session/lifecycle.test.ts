@@ -303,6 +303,24 @@ describe("resuming", () => {
     expect(allKeys(world).filter((key) => key.includes("/out/"))).toEqual([]);
   });
 
+  test("QoS 2 that cannot be sent again is released: the client may hold its id", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t", { qos: 2 });
+    await world.publish("p", "t", "x".repeat(100), { qos: 2 });
+    await world.advance(100);
+    await s.drop();
+    s.take();
+    s.maxBytes = 50;
+    await s.connect();
+    await world.advance(100);
+    expect(s.take()).toEqual(["pubrel 1"]);
+    expect(world.sessions.counters.tooLargeDropped).toBe(1);
+    expect(s.pubcomp(1)).toBeUndefined();
+    await world.advance(100);
+    expect(allKeys(world).filter((key) => key.includes("/out/"))).toEqual([]);
+  });
+
   test("a failing read of bodies is tried again", async () => {
     const world = await World.start();
     const { storeError } = await import("../../support/fake-store.ts");
