@@ -2,9 +2,9 @@
 // and then by the order they were scheduled in. Simulated disk, kv and network complete their work
 // through it, so that one seed decides every interleaving.
 //
-// Promise callbacks run between tasks: each task has a turn of the event loop of its own, and Node
-// drains the microtask queue behind it, so code under test may use async/await freely but must not
-// use real timers or real IO.
+// Promise callbacks run between tasks: each task is an immediate of its own, and Node drains the
+// microtask queue behind it, so code under test may use async/await freely but must not use real
+// timers or real IO. A clock without a seed also turns the event loop between any two tasks.
 
 import type { Cancel, Clock } from "./clock.ts";
 import type { Random } from "./random.ts";
@@ -13,6 +13,8 @@ type Task = { readonly dueMs: number; readonly order: number; readonly run: () =
 
 /** 2026-01-01T00:00:00Z, a start that is not zero, so that "unset" shows. */
 const defaultWallUs = 1_767_225_600_000_000;
+/** A turn of the event loop for each task would cost a simulation a tenth of its time. */
+const seededStepsPerTurn = 32;
 
 export class SimClock implements Clock {
   #nowMs = 0;
@@ -21,6 +23,9 @@ export class SimClock implements Clock {
   readonly #random: Random | undefined;
   /** The next one last: most of what is planned is due soon, and few entries move for it. */
   readonly #tasks: Task[] = [];
+  /** The next step of each run that is under way, and the immediates that are there to take one. */
+  readonly #steps: Array<() => void> = [];
+  #immediateCount = 0;
 
   /** With `random`, tasks due at the same moment run in an order drawn from it. */
   constructor(options: { wallUs?: number; random?: Random } = {}) {
@@ -114,11 +119,23 @@ export class SimClock implements Clock {
         } catch (error) {
           return reject(error);
         }
-        setImmediate(step);
+        this.#planStep(step);
       };
-      setImmediate(step);
+      this.#planStep(step);
     });
   }
+
+  #planStep(step: () => void): void {
+    if (this.#steps.push(step) <= this.#immediateCount) return;
+    const count = this.#random === undefined ? 1 : seededStepsPerTurn;
+    for (let n = 0; n < count; n++) setImmediate(this.#takeStep);
+    this.#immediateCount += count;
+  }
+
+  readonly #takeStep = (): void => {
+    this.#immediateCount--;
+    this.#steps.shift()?.();
+  };
 
   #step(): void {
     const task = this.#tasks.pop() as Task;

@@ -105,13 +105,7 @@ export class LevelModel {
     this.finishFlush();
     applyAll(this.#tables, this.#current.batches);
     this.#current = newLog();
-    const visible = new SortedMap();
-    const view = this.#tables.snapshot();
-    for (let place = view.first; ; place = view.after(place)) {
-      const entry = view.at(place);
-      if (entry === undefined) return visible;
-      visible.set(...entry);
-    }
+    return this.#tables.copy();
   }
 
   #settleDoubt(random: SeededRandom): void {

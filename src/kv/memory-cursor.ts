@@ -6,7 +6,7 @@
 import { asBuffer } from "../base/index.ts";
 import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "./kv.ts";
 import { boundsOf, type KvBounds } from "./range.ts";
-import type { Place, SortedView } from "./sorted-map.ts";
+import { compareKeys, type Place, type SortedView } from "./sorted-map.ts";
 import type { WriteQueue } from "./writes.ts";
 
 /** As the LevelDB driver's high-water mark. */
@@ -73,13 +73,13 @@ export class SortedWalk {
   seek(key: Uint8Array): void {
     const { gte, lt } = this.#bounds;
     if (this.#isReverse) {
-      const isBeyond = lt !== undefined && Buffer.compare(key, lt) >= 0;
+      const isBeyond = lt !== undefined && compareKeys(key, lt) >= 0;
       const place = this.#view.atOrAfter(isBeyond ? lt : key);
       const found = this.#view.at(place);
-      const isHit = !isBeyond && found !== undefined && Buffer.compare(found[0], key) === 0;
+      const isHit = !isBeyond && found !== undefined && compareKeys(found[0], key) === 0;
       this.#next = isHit ? this.#view.after(place) : place;
     } else {
-      const isBelow = gte !== undefined && Buffer.compare(key, gte) < 0;
+      const isBelow = gte !== undefined && compareKeys(key, gte) < 0;
       this.#next = this.#view.atOrAfter(isBelow ? gte : key);
     }
   }
@@ -101,7 +101,7 @@ export class SortedWalk {
 
   #holds(key: Buffer): boolean {
     const { gte, lt } = this.#bounds;
-    if (gte !== undefined && Buffer.compare(key, gte) < 0) return false;
-    return lt === undefined || Buffer.compare(key, lt) < 0;
+    if (gte !== undefined && compareKeys(key, gte) < 0) return false;
+    return lt === undefined || compareKeys(key, lt) < 0;
   }
 }

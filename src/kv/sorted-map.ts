@@ -71,7 +71,7 @@ export class SortedMap {
   get(key: Uint8Array): Buffer | undefined {
     const place = placeOf(this.#chunks, key);
     const chunk = this.#chunks[place.chunk];
-    if (chunk === undefined || Buffer.compare(chunk.keys[place.index] as Buffer, key) !== 0) {
+    if (chunk === undefined || compareKeys(chunk.keys[place.index] as Buffer, key) !== 0) {
       return undefined;
     }
     return chunk.values[place.index];
@@ -85,9 +85,12 @@ export class SortedMap {
     const at = isEnd ? found.chunk - 1 : found.chunk;
     const chunk = this.#writable(at);
     const index = isEnd ? chunk.keys.length : found.index;
-    chunk.keys.splice(index, isNew ? 0 : 1, key);
-    chunk.values.splice(index, isNew ? 0 : 1, value);
-    if (!isNew) return;
+    if (!isNew) {
+      chunk.values[index] = value;
+      return;
+    }
+    chunk.keys.splice(index, 0, key);
+    chunk.values.splice(index, 0, value);
     this.#count++;
     if (chunk.keys.length > chunkEntriesMax) this.#split(at, isEnd);
   }
@@ -107,9 +110,20 @@ export class SortedMap {
     return new SortedView(this.#chunks);
   }
 
+  /** A map of its own with the same entries; as cheap as a snapshot. */
+  copy(): SortedMap {
+    const copy = new SortedMap();
+    copy.#chunks = this.#chunks;
+    copy.#edition = this.#edition;
+    copy.#count = this.#count;
+    copy.#isShared = true;
+    this.#isShared = true;
+    return copy;
+  }
+
   #holds(place: Place, key: Uint8Array): boolean {
     const found = this.#chunks[place.chunk]?.keys[place.index];
-    return found !== undefined && Buffer.compare(found, key) === 0;
+    return found !== undefined && compareKeys(found, key) === 0;
   }
 
   #writable(at: number): Chunk {
@@ -141,13 +155,23 @@ export class SortedMap {
   }
 }
 
+/** As `Buffer.compare`, whose way out of JavaScript and back costs more than a short key. */
+export function compareKeys(left: Uint8Array, right: Uint8Array): number {
+  const size = Math.min(left.length, right.length);
+  for (let at = 0; at < size; at++) {
+    const difference = (left[at] as number) - (right[at] as number);
+    if (difference !== 0) return difference;
+  }
+  return left.length - right.length;
+}
+
 function placeOf(chunks: readonly Chunk[], key: Uint8Array): Place {
   let low = 0;
   let high = chunks.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
     const keys = (chunks[middle] as Chunk).keys;
-    if (Buffer.compare(keys[keys.length - 1] as Buffer, key) < 0) low = middle + 1;
+    if (compareKeys(keys[keys.length - 1] as Buffer, key) < 0) low = middle + 1;
     else high = middle;
   }
   const chunk = chunks[low];
@@ -159,7 +183,7 @@ function indexOf(keys: readonly Buffer[], key: Uint8Array): number {
   let high = keys.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
-    if (Buffer.compare(keys[middle] as Buffer, key) < 0) low = middle + 1;
+    if (compareKeys(keys[middle] as Buffer, key) < 0) low = middle + 1;
     else high = middle;
   }
   return low;

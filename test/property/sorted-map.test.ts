@@ -45,6 +45,23 @@ test("a sorted map agrees with a plain one, and snapshots never change", () => {
   );
 });
 
+test("a map and its copy see nothing of each other's changes", () => {
+  const map = new SortedMap();
+  const set = (into: SortedMap, key: string, value: string) =>
+    into.set(Buffer.from(key), Buffer.from(value));
+  const entries = (of: SortedMap) => ["a", "b"].map((key) => of.get(Buffer.from(key))?.toString());
+  set(map, "a", "old");
+  const [early, late] = [map.copy(), map.copy()];
+  set(early, "b", "early");
+  set(map, "a", "new");
+  expect([map, early, late].map(entries)).toEqual([
+    ["new", undefined],
+    ["old", "early"],
+    ["old", undefined],
+  ]);
+  expect([map.count, early.count, late.count]).toEqual([1, 2, 1]);
+});
+
 test("100,000 keys in any order stay cheap and in order", () => {
   const map = new SortedMap();
   const count = 100_000;

@@ -116,6 +116,25 @@ describe("simulated clock", () => {
     expect(events).toEqual(["first", "its consequence", "second"]);
   });
 
+  test("only a clock with a seed runs several tasks in one turn of the event loop", async () => {
+    const play = async (clock: SimClock): Promise<string> => {
+      const events: string[] = [];
+      for (const dueMs of [1, 2]) {
+        clock.schedule(dueMs, () => {
+          events.push("task");
+          setImmediate(() => events.push("turn"));
+          void Promise.resolve().then(() => events.push("promise"));
+        });
+      }
+      await clock.advance(2);
+      await settle();
+      return events.join(" ");
+    };
+    expect(await play(new SimClock())).toBe("task promise turn task promise turn");
+    const seeded = new SimClock({ random: new SeededRandom(1) });
+    expect(await play(seeded)).toBe("task promise task promise turn turn");
+  });
+
   test("with randomness ties are drawn, the same for the same seed", async () => {
     const order = async (seed: number): Promise<string> => {
       const clock = new SimClock({ random: new SeededRandom(seed) });
