@@ -1,5 +1,5 @@
-// The error tables of all rooms up to this floor: for `flagstone explain`, the reference page, and the
-// help sentences that the HTTP API sends along.
+// The error tables of all rooms up to this floor, for the help sentences that the HTTP API sends along.
+// It leads to the whole of that API: only what is loaded with it may import this.
 
 import { adminErrors } from "../admin/index.ts";
 import { bytesErrors, diskErrors, type ErrorFactory, networkErrors } from "../base/index.ts";
@@ -13,7 +13,7 @@ import { storeErrors } from "../store/index.ts";
 import { topicErrors } from "../topic/index.ts";
 import { configErrors, nodeErrors } from "./errors.ts";
 
-export const errorTables: ReadonlyArray<Readonly<Record<string, ErrorFactory>>> = [
+const errorTables: ReadonlyArray<Readonly<Record<string, ErrorFactory>>> = [
   bytesErrors,
   diskErrors,
   networkErrors,

@@ -23,7 +23,6 @@ export { noLimit } from "./config/schema.ts";
 export { isLoopback } from "./config/security-rules.ts";
 export { showConfig } from "./config/show.ts";
 export { dataFormat } from "./data-dir.ts";
-export { errorTables, helpOfCode } from "./error-tables.ts";
 export { configErrors, nodeErrors } from "./errors.ts";
 export * from "./face.ts";
 export { createLineWriter, createLogger, type LogLevel, type NodeLogger } from "./logger.ts";

@@ -5,6 +5,8 @@ import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { expect, test } from "vitest";
+import { startBroker } from "../support/broker-process.ts";
+import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
@@ -31,6 +33,15 @@ test("a broker in memory loads no room and no package that it does not need", as
   expect(lines.length).toBeLessThan(modulesMax);
   expect(sizeBytes).toBeLessThan(bytesMax);
 });
+
+test("a launched node without an admin listener does not load the HTTP interface", () =>
+  withTemporaryFolder(async (dataDir) => {
+    await using broker = await startBroker({ dataDir, env: { NODE_DEBUG: "esm" } });
+    await broker.stop();
+    const loaded = new Set(broker.stderr().match(/(?<=\/node_modules\/)[^/]+/g));
+    expect(loaded).toContain("pino");
+    expect(loaded).not.toContain("hono");
+  }));
 
 // Half of a first start is the compiler's: it takes each function when it is first called.
 test("the first start in memory runs a bounded number of functions and calls", async () => {
