@@ -100,10 +100,11 @@ function fillVolume(path: string): void {
 const fillUp =
   (folder: string): Strike<MqttProcesses> =>
   async ({ nodes }, _victim, random) => {
-    const ballast = join(folder, "n1", "ballast");
-    fillVolume(ballast);
+    // Not `ballast`: the node would take it for its own, and remove it.
+    const filler = join(folder, "n1", "filler");
+    fillVolume(filler);
     await sleep(random.between(1_000, 4_000));
-    rmSync(ballast);
+    rmSync(filler);
     nodes[0]?.start();
     return undefined;
   };
