@@ -1,11 +1,12 @@
 // What a paced client feels of heavy work beside it: `npm run bench -- pauses`.
 //
 //   --backlog 1000000   messages that are drained, compacted and dropped      --rate 5000
+//   --stretch 3         seconds that are judged together
 //   --dir bench-data    a folder on a real disk
 //   --save NAME         keeps the lines under this name in bench/results
 //
 // A line for each kind of work: the latency of QoS 1 through a durable session meanwhile, of the worst
-// stretch of three seconds, and how often the broker's event loop was more than 50 ms late.
+// stretch, and how often the broker's event loop was more than 50 ms late.
 
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -20,11 +21,11 @@ const { values } = parseArgs({
   options: {
     backlog: { type: "string", default: "1000000" },
     rate: { type: "string", default: "5000" },
+    stretch: { type: "string", default: "3" },
     dir: { type: "string", default: "bench-data" },
     save: { type: "string" },
   },
 });
-const stretchS = 3;
 const topics = ["-q", "1", "-t", "%RUN/%i", "-f", "%RUN/#"];
 const backlog = [...topics, "-P", "4", "-w", "1000", "--fill", "json", "-n", values.backlog];
 const paced = [
@@ -35,7 +36,7 @@ const paced = [
   "-r",
   values.rate,
   "-n",
-  String(values.rate * stretchS),
+  String(Math.ceil(values.rate * values.stretch)),
 ];
 const lines = [];
 const results = [];

@@ -5,7 +5,7 @@
 //   --cores pinned,free   broker on one core and load on the other, both free, or both
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
 //   --save NAME           keeps the lines, a table and a plot under this name in bench/results
-//   --smoke               every scenario once and small: shows that the bench works, not how fast
+//   --smoke               every scenario once and small, on one start: shows that the bench works
 //
 // Brokers take turns run by run. A line holds the median run, all rates, and what that run cost. A
 // line with lost, doubled or reordered messages is wrong whatever its rate, and ends the bench with 1.
@@ -135,30 +135,34 @@ function report(scenario, broker, place, found) {
   });
 }
 
-async function measure(scenario, brokers, place, dir) {
+async function measure(scenario, running, place, core) {
+  const counts = new Map();
+  for (const broker of running) counts.set(broker, await countFor(scenario, broker, core));
+  const found = new Map(running.map((broker) => [broker, []]));
+  for (let run = 0; run < runs; run++) {
+    for (const broker of running) {
+      found.get(broker).push(await runOnce(scenario, broker, core, counts.get(broker)));
+    }
+  }
+  for (const name of [scenario.name, scenario.next]) {
+    const part = peerScenarios.find((one) => one.name === name);
+    if (part === undefined) continue;
+    for (const broker of running) {
+      const own = found.get(broker).map((one) => one[name]);
+      report(part, broker, place, own);
+    }
+  }
+}
+
+/** These scenarios, one after the other, on brokers that are started for them. */
+async function measureOnFresh(scenarios, brokers, place) {
   const cores = place === "pinned" ? { broker: 0, load: 1 } : {};
+  const dir = join(values.dir, scenarios[0].name);
   const running = [];
   try {
     for (const broker of brokers)
       running.push(await startBroker(broker, { dir, core: cores.broker }));
-    const counts = new Map();
-    for (const broker of running) {
-      counts.set(broker, await countFor(scenario, broker, cores.load));
-    }
-    const found = new Map(running.map((broker) => [broker, []]));
-    for (let run = 0; run < runs; run++) {
-      for (const broker of running) {
-        found.get(broker).push(await runOnce(scenario, broker, cores.load, counts.get(broker)));
-      }
-    }
-    for (const name of [scenario.name, scenario.next]) {
-      const part = peerScenarios.find((one) => one.name === name);
-      if (part === undefined) continue;
-      for (const broker of running) {
-        const own = found.get(broker).map((one) => one[name]);
-        report(part, broker, place, own);
-      }
-    }
+    for (const scenario of scenarios) await measure(scenario, running, place, cores.load);
   } finally {
     for (const broker of running) await broker.stop();
     rmSync(dir, { recursive: true, force: true });
@@ -186,10 +190,9 @@ try {
   emit({ scenario: "conditions", ...facts, runs, seconds });
   const canPin = cpus().length > 1 && has("taskset");
   const places = isSmoke ? ["free"] : values.cores.split(",");
+  const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
   for (const place of places.filter((one) => one !== "pinned" || canPin)) {
-    for (const scenario of chosen()) {
-      await measure(scenario, brokers, place, join(values.dir, scenario.name));
-    }
+    for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);
   }
   process.stdout.write(`\n${peersTable(lines)}`);
   if (values.save !== undefined) save(values.save);

@@ -4,7 +4,7 @@
 //   --runs 3                the cheapest of so many runs counts
 //   --dir bench-data        a folder on a real disk; tmpfs is refused
 //   --save NAME             keeps the lines, tables and plots under this name in bench/results
-//   --smoke                 the first point of each series once: shows that the bench works
+//   --smoke                 the first point of each series, once and small: shows that the bench works
 //
 // Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own,
 // warmed up by the same load. A growth above what a series allows is printed, not an error: machines
@@ -38,6 +38,7 @@ const cores = isPinned ? { broker: 0, load: 1 } : {};
 const results = fileURLToPath(new URL("results", import.meta.url));
 /** Slow points take their time: a million sessions, ten million messages. */
 const timeoutS = 600;
+const smokeCountMax = 2000;
 const lines = [];
 let isWrong = false;
 let runNumber = 0;
@@ -61,7 +62,13 @@ function pointsOf(series) {
   return isSmoke ? points.slice(0, 1) : points;
 }
 
-async function run(broker, args, name) {
+function shortened(args) {
+  const isCount = (at) => args[at - 1] === "-n";
+  return args.map((arg, at) => (isCount(at) ? String(Math.min(arg, smokeCountMax)) : arg));
+}
+
+async function run(broker, whole, name) {
+  const args = isSmoke ? shortened(whole) : whole;
   const result = await runLoad(args, { broker, core: cores.load, name, timeoutS });
   const faults = faultsOf([result]);
   if (Object.keys(faults).length === 0) return result;

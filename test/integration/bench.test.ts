@@ -4,6 +4,7 @@
 import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
+import { smallFiles } from "../support/small-files.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 
@@ -16,6 +17,7 @@ async function bench(name: string, args: readonly string[]): Promise<Result> {
   const all = [`bench/${name}.mjs`, "--dir", `bench-data/smoke-${name}`, ...args];
   const child = spawn(process.execPath, all, {
     cwd: root,
+    env: { ...process.env, ...smallFiles },
     stdio: ["ignore", "pipe", "inherit"],
   });
   let text = "";
@@ -55,7 +57,14 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
 });
 
 test("a paced client loses nothing beside a drain, a compaction and a drop", async () => {
-  const { code, lines } = await bench("pauses", ["--backlog", "2000", "--rate", "100"]);
+  const { code, lines } = await bench("pauses", [
+    "--backlog",
+    "2000",
+    "--rate",
+    "100",
+    "--stretch",
+    "0.5",
+  ]);
   expect(code).toBe(0);
   expect(lines).toHaveLength(5);
 });
