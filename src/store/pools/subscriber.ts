@@ -417,7 +417,8 @@ export class SubscriberState implements Subscriber, UseOwner {
     const { source } = reader;
     for (;;) {
       const missed = this.#missedBy(reader);
-      const hasMore = this.#hasMatchesAfter(reader);
+      // A last match is only a bound: the start of somebody's filter may put it above what is applied.
+      const hasMore = this.#hasMatchesAfter(reader) && this.#wantedAfter(reader) < source.appliedUs;
       if (missed === undefined && !hasMore) {
         reader.positionUs = Math.max(reader.positionUs, source.appliedUs);
         reader.mode = "tail";

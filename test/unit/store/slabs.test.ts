@@ -237,6 +237,21 @@ describe("references and positions of what is not there", () => {
     ];
     expect(await m.clock.complete(store.fetch(refs))).toEqual(refs.map(() => undefined));
   });
+
+  test("a filter that starts ahead of the store lets others with that filter reach the tail", async () => {
+    const m = oneShard(14);
+    const { store } = await m.boot();
+    await fill(m, store, 1);
+    const start = new Map([[store.logShards[0]!, 2 ** 52]]);
+    const ahead = new Reader(store, ["#"], new Map(), { start });
+    const other = new Reader(store, ["#"], new Map());
+    // The fault was a loop that never yields: no timeout would end this test.
+    let moves = 0;
+    other.moved = () => expect(++moves).toBeLessThan(10);
+    await m.clock.advance(100);
+    await put(m, store, "t/0", "new");
+    expect([moves, other.values.length, ahead.values]).toEqual([1, 4, []]);
+  });
 });
 
 describe("rotation", () => {
