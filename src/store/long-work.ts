@@ -30,19 +30,23 @@ type Place = {
 
 type ShardPlace = (OpenLogShard | OpenMapShard) & { readonly database: OpenDatabase };
 
+type MeasuredSlab = Place & { readonly physicalBytes: number };
+
 /** Asks the volume what each slab takes, and each shard, which remembers it. */
-export function measureStores(
+export async function measureStores(
   databases: readonly OpenDatabase[],
   options: WorkOptions,
-  onSlab: (place: Place, sizeBytes: number) => void,
-): Promise<void> {
-  const measureSlab = async (place: Place): Promise<void> =>
-    onSlab(place, await place.log.generations.sizeOf(place.generation));
+): Promise<MeasuredSlab[]> {
+  const slabs: MeasuredSlab[] = [];
+  const measureSlab = async (place: Place): Promise<void> => {
+    slabs.push({ ...place, physicalBytes: await place.log.generations.sizeOf(place.generation) });
+  };
   const steps = [
     ...placesOf(databases, options, () => true).map((slab) => slabStep(slab, measureSlab)),
     ...shardsOf(databases, options).map((shard) => shardStep(shard, ({ measure }) => measure())),
   ];
-  return eachStep("stats", "stores", steps, options);
+  await eachStep("stats", "stores", steps, options);
+  return slabs;
 }
 
 /** Checksums of all blocks, and that rows, blocks and counts agree. */

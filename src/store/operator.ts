@@ -189,20 +189,21 @@ export class Operator implements StoreOperator {
 
   async stats(options: WorkOptions = {}): Promise<StatsReport> {
     const chosen = this.#chosen(options.database);
-    const generations: GenerationInfo[] = [];
-    const streams: StreamInfo[][] = [];
-    await measureStores(chosen, options, ({ database, log, generation }, physicalBytes) => {
-      const found = log.generations.readable.find(({ number }) => number === generation);
-      if (found === undefined) return;
-      generations.push({ ...describeGeneration(found, database, log), physicalBytes });
-      streams.push(describeStreams(found, log.number));
-    });
+    const measured = await measureStores(chosen, options);
     const isChosen = (number: ShardNumber): boolean => (options.shard ?? number) === number;
     const open = chosen.filter(
       (each) =>
         this.#databases.find(each.record.name) === each && each.record.shards.some(isChosen),
     );
     const shards = open.flatMap(({ record }) => this.shards(record.name));
+    const generations: GenerationInfo[] = [];
+    const streams: StreamInfo[][] = [];
+    for (const { database, log, generation, physicalBytes } of measured) {
+      const found = log.generations.readable.find(({ number }) => number === generation);
+      if (found === undefined || !open.includes(database)) continue;
+      generations.push({ ...describeGeneration(found, database, log), physicalBytes });
+      streams.push(describeStreams(found, log.number));
+    }
     return {
       groups: [...new Set(open.map(({ group }) => group))].map((each) => this.#describeGroup(each)),
       databases: open.map((each) => this.#describeDatabase(each)),
@@ -263,7 +264,7 @@ export class Operator implements StoreOperator {
   }
 
   #describeDatabase({ record, group, logs, shards }: OpenDatabase): DatabaseInfo {
-    const { isDropped: _, voters: _voters, ...facts } = record;
+    const { isDropped: _, voters: _voters, unaltered: _unaltered, ...facts } = record;
     const { ttvs, sizeBytes } = amountOf(logs);
     let physicalBytes = 0;
     for (const shard of shards) physicalBytes += shard.sizeBytes();

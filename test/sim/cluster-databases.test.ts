@@ -4,7 +4,7 @@
 import { expect, test, vi } from "vitest";
 import { isCodedError, sleep } from "../../src/base/index.ts";
 import { MapFront } from "../../src/cluster/map-front.ts";
-import { storeErrors } from "../../src/store/index.ts";
+import { groupSettingsDefault, storeErrors } from "../../src/store/index.ts";
 import { isLong } from "../support/amount.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
@@ -76,6 +76,27 @@ test("a database is made, altered and dropped at any node, and all follow", asyn
   await clock.complete(at(c).dropDatabase("metrics"));
   expect(await alike(three)).toEqual({});
   expect(await three.values(a)).toEqual(["stays"]);
+});
+
+test("each node takes an altered group at its own next start, if it has that group", async () => {
+  const three = new ClusterThree("groups");
+  const { a, b, c, clock, machines } = three;
+  for (const each of [a, b]) each.store = { groups: [{ ...groupSettingsDefault, name: "own" }] };
+  await three.start();
+  await clock.complete(at(c).createDatabase(metrics));
+  await three.append(c, "m/1", "before");
+  await clock.complete(at(a).alterDatabase("metrics", { group: "own" }));
+  await alike(three);
+  for (const each of [b, c]) each.end("kill");
+  await three.start();
+  await three.append(b, "m/1", "after");
+  expect((await alike(three)).metrics).toMatchObject({ ttvs: 2 });
+  const infos = machines.map((each) => at(each).databases()[3]!);
+  expect(infos.map(({ group, groupNext }) => [group, groupNext])).toEqual([
+    ["default", "own"],
+    ["own", undefined],
+    ["default", undefined],
+  ]);
 });
 
 test("of changes at several nodes at once none undoes another", async () => {

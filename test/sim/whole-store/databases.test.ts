@@ -460,6 +460,7 @@ describe("the group of a database", () => {
     const altered = await m.clock.complete(first.operator.alterDatabase(name, { group: "small" }));
     await put(m, first, "a");
     expect(altered).toMatchObject({ group: "default", groupNext: "small" });
+    expect(altered).not.toHaveProperty("unaltered");
     m.crash();
     const { store } = await m.boot();
     await m.clock.advance(10_000);

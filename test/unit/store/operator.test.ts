@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import type { LocalStore, WorkProgress } from "../../../src/store/index.ts";
 import { decodeBlockKey } from "../../../src/store/layout/index-row.ts";
 import { amount } from "../../support/amount.ts";
@@ -260,6 +260,28 @@ test("stats measure every slab and shard now, tell how far they are, and end whe
   const cancelled = m.clock.complete(operator.stats({ onProgress, isCancelled }));
   await expect(cancelled).rejects.toMatchObject({ code: "STORE_WORK_CANCELLED" });
   expect(steps).toHaveLength(5);
+});
+
+test("stats name nothing that was dropped while they measured", async () => {
+  const m = machine();
+  const attach = vi.spyOn(m.disk, "attach");
+  const { store } = await m.boot();
+  const { operator } = store;
+  await m.clock.complete(operator.createDatabase({ name: "gone", shards: 1, topics: ["g"] }));
+  await burst(m, store, ["a", "g"]);
+  await m.clock.complete(Promise.all([store.rotate(), store.rotate("gone")]));
+  // Slabs are measured first; the shard that follows takes as long as the drops.
+  const onProgress = ({ what }: WorkProgress): void => {
+    if (!what.startsWith("meta")) return;
+    vi.spyOn(attach.mock.results[0]!.value, "list").mockImplementationOnce(async () => {
+      await Promise.all([operator.dropDatabase("gone"), store.dropUntil(2 ** 52)]);
+      return [];
+    });
+  };
+  const stats = await m.clock.complete(operator.stats({ onProgress }));
+  expect(stats.databases.map(({ name }) => name)).toEqual(["meta", "state", "messages"]);
+  expect(stats.generations).toMatchObject([{ shard: store.logShards[0], state: "current" }]);
+  expect(stats.streams).toEqual([]);
 });
 
 test("shards, generations, streams and groups are shown with what they hold", async () => {
