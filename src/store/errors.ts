@@ -247,7 +247,7 @@ export const storeErrors = defineErrors({
     code: "STORE_SUBSCRIPTION_INVALID",
     kind: "invalid",
     message: "the {what} of a subscription cannot be {value}",
-    help: "Give a whole number from 0 on.",
+    help: "Numbers are whole and from 0 on; filters are a list; positions and starts are Maps.",
   },
   batchMalformed: {
     code: "STORE_BATCH_MALFORMED",

@@ -229,3 +229,20 @@ test("filters change and subscriptions go while a dispatch runs; closed, it want
   expect(store.pools()).toMatchObject({ tail: 0, behind: 0 });
   expect(() => gateway.add(["a"], 1)).toThrow("closed");
 });
+
+test("a filter that was given twice is gone when it is removed once", async () => {
+  const { m, store } = await boot();
+  const gateway = new Gateway(m, store);
+  const { got } = gateway.add(["a", "a"], 100);
+  await m.clock.advance(100);
+  gateway.dispatch.removeFilter(0, "a");
+  await put(m, store, "a", ["unwanted"]);
+  expect(got).toEqual([]);
+});
+
+test("a store that is closed takes no subscription", async () => {
+  const { m, store } = await boot();
+  const gateway = new Gateway(m, store);
+  await m.clock.complete(store.close());
+  expect(() => gateway.add(["a"], 1)).toThrow("closed");
+});

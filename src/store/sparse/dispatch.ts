@@ -33,7 +33,10 @@ export type SparseSubscription = {
 };
 
 export type SparseOptions = {
-  /** There is something to `take`. Called in a turn of its own, and not again before that. */
+  /**
+   * There is something to `take`. Called in a turn of its own, and not again before that. What it
+   * throws is uncaught, as from a timer.
+   */
   readonly onReady: () => void;
   /** Bytes of TTVs from which on a batch is full. Default 1 MiB, a flush of the log. */
   readonly batchBytesMax?: number;
@@ -44,6 +47,8 @@ export type SparseOptions = {
 const batchBytesDefault = 1024 * 1024;
 /** Reports cannot be declined: beyond so many for one subscription, like ones are added up. */
 const missedMax = 64;
+/** Of one subscription. Each is a place in the trie of the store, and the consumer chooses them. */
+const filtersMax = 1_000;
 
 const counterHelp = {
   batches: "batches that were taken",
@@ -56,6 +61,7 @@ const counterHelp = {
 type Member = {
   readonly id: number;
   readonly subscriber: Subscriber<undefined>;
+  readonly filters: Set<string>;
   window: number;
   /** As the consumer knows them. */
   told: Positions;
@@ -69,7 +75,7 @@ type News = { readonly indexes: number[]; readonly missed: MissedReport[] };
  */
 export class SparseDispatch {
   readonly counters = createCounters(counterHelp);
-  readonly #store: Pick<Store, "subscribe">;
+  readonly #store: Pick<Store, "subscribe" | "refusal">;
   readonly #options: SparseOptions;
   readonly #members = new Map<number, Member>();
   #ttvs: DeliverableTtv[] = [];
@@ -82,7 +88,7 @@ export class SparseDispatch {
   #isAnnounced = false;
   #isClosed = false;
 
-  constructor(store: Pick<Store, "subscribe">, options: SparseOptions) {
+  constructor(store: Pick<Store, "subscribe" | "refusal">, options: SparseOptions) {
     this.#store = store;
     this.#options = options;
   }
@@ -91,19 +97,17 @@ export class SparseDispatch {
    * `id` is the consumer's to choose; a subscription that has it is replaced.
    * @throws STORE_SUBSCRIPTION_INVALID, STORE_LIMIT_REACHED, STORE_CLOSED, TOPIC codes.
    */
-  add(id: number, { filters, positions, window }: SparseSubscription): void {
-    if (this.#isClosed) throw storeErrors.closed();
+  add(id: number, subscription: SparseSubscription): void {
+    if (this.#isClosed || this.#store.refusal?.code === "STORE_CLOSED") throw storeErrors.closed();
     checkCount("id", id);
-    checkCount("window", window);
-    for (const positionUs of positions.values()) checkCount("position", positionUs);
-    for (const { filter } of filters) parseTopicFilter(filter);
+    const { filters, positions, window } = parseSubscription(subscription);
     this.remove(id);
     if (this.#members.size >= sparseSubscriptionsMax) {
       const limit = "the number of subscriptions of a sparse dispatch";
       throw storeErrors.limitReached({ limit, max: sparseSubscriptionsMax });
     }
     const subscriber = this.#store.subscribe({
-      filters: filters.map((filter) => ({ ...filter, context: undefined })),
+      filters: [...filters.values()],
       positions,
       port: {
         offer: (ttv) => this.#offer(member, ttv),
@@ -112,7 +116,8 @@ export class SparseDispatch {
         reachedTail: () => void this.#newsOf(member),
       },
     });
-    const member: Member = { id, subscriber, window, told: new Map(positions) };
+    const texts = new Set(filters.keys());
+    const member: Member = { id, subscriber, filters: texts, window, told: positions };
     this.#members.set(id, member);
   }
 
@@ -125,13 +130,19 @@ export class SparseDispatch {
     member.subscriber.wake();
   }
 
-  /** As those of a `Subscriber`. @throws TOPIC codes. */
+  /** As those of a `Subscriber`. @throws as `add`. */
   setFilter(id: number, filter: SparseFilter): void {
-    this.#members.get(id)?.subscriber.setFilter({ ...filter, context: undefined });
+    const parsed = parseFilter(filter);
+    const member = this.#members.get(id);
+    if (member === undefined) return;
+    if (!member.filters.has(parsed.filter)) checkFilterCount(member.filters.size + 1);
+    member.subscriber.setFilter(parsed);
+    member.filters.add(parsed.filter);
   }
 
   removeFilter(id: number, filter: string): void {
-    this.#members.get(id)?.subscriber.removeFilter(filter);
+    const member = this.#members.get(id);
+    if (member?.filters.delete(filter)) member.subscriber.removeFilter(filter);
   }
 
   /** No later batch names it. */
@@ -242,7 +253,38 @@ function addReport(reports: MissedReport[], report: MissedReport): void {
   reports[at] = { ...like, fromUs, toUs, count: like.count + report.count, estimated: true };
 }
 
+/** The pools trust what they are given, and this comes from another process. */
+function parseSubscription(given: SparseSubscription) {
+  if (!Array.isArray(given?.filters)) throw invalid("filters", given?.filters);
+  checkFilterCount(given.filters.length);
+  checkCount("window", given.window);
+  const filters = new Map(given.filters.map(parseFilter).map((each) => [each.filter, each]));
+  return { filters, positions: parseTimes("positions", given.positions), window: given.window };
+}
+
+function parseFilter(given: SparseFilter): SubscriberFilter<undefined> {
+  if (typeof given?.filter !== "string") throw invalid("filter", given?.filter);
+  const { filter, start, durable } = given;
+  parseTopicFilter(filter);
+  return { filter, start: parseTimes("start", start), durable, context: undefined };
+}
+
+function parseTimes(what: string, given: Positions): Positions {
+  if (!(given instanceof Map)) throw invalid(what, given);
+  for (const timeUs of given.values()) checkCount(what, timeUs);
+  return new Map(given);
+}
+
+function checkFilterCount(count: number): void {
+  if (count <= filtersMax) return;
+  const limit = "the number of filters of a subscription";
+  throw storeErrors.limitReached({ limit, max: filtersMax });
+}
+
 function checkCount(what: string, value: number): void {
-  if (Number.isSafeInteger(value) && value >= 0) return;
-  throw storeErrors.subscriptionInvalid({ what, value: String(value) });
+  if (!Number.isSafeInteger(value) || value < 0) throw invalid(what, value);
+}
+
+function invalid(what: string, value: unknown): Error {
+  return storeErrors.subscriptionInvalid({ what, value: String(value).slice(0, 80) });
 }

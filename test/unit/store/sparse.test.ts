@@ -91,10 +91,12 @@ function idleDispatch(): { dispatch: SparseDispatch; ports: SubscriberPort<never
   const ports: SubscriberPort<never>[] = [];
   const subscribe = <T>({ port }: SubscriberOptions<T>): Subscriber<T> => {
     ports.push(port);
-    return { positions: () => new Map(), close: () => undefined, atTail: true } as Subscriber<T>;
+    const nothing = (): void => undefined;
+    const calls = { close: nothing, setFilter: nothing, removeFilter: nothing };
+    return { ...calls, positions: () => new Map(), atTail: true } as unknown as Subscriber<T>;
   };
   const options = { clock: new SimClock(), onReady: () => undefined };
-  return { dispatch: new SparseDispatch({ subscribe }, options), ports };
+  return { dispatch: new SparseDispatch({ subscribe, refusal: undefined }, options), ports };
 }
 const plain = { filters: [], positions: new Map(), window: 1 };
 
@@ -113,6 +115,33 @@ test("what a consumer asks for is refused with a code, before anything is subscr
   for (let id = 0; id < 10_000; id++) dispatch.add(id, plain);
   expect(codeOf(() => dispatch.add(10_000, plain))).toBe("STORE_LIMIT_REACHED");
   expect(codeOf(() => dispatch.add(0, plain))).toBeUndefined();
+});
+
+test("a start or a shape that the pools cannot work with does not reach them", () => {
+  const { dispatch, ports } = idleDispatch();
+  dispatch.add(1, plain);
+  const starts = [undefined, {}, new Map([[4, Number.NaN]]), new Map([[4, "1"]])];
+  const filters = [null, "a", ...starts.map((start) => ({ filter: "a", start, durable: true }))];
+  const shapes = [undefined, { ...plain, filters: "a" }, { ...plain, positions: [1] }];
+  const calls = [
+    ...filters.map((filter) => () => dispatch.setFilter(1, filter as never)),
+    ...filters.map((filter) => () => dispatch.add(2, { ...plain, filters: [filter as never] })),
+    ...shapes.map((shape) => () => dispatch.add(2, shape as never)),
+  ];
+  expect(new Set(calls.map(codeOf))).toEqual(new Set(["STORE_SUBSCRIPTION_INVALID"]));
+  expect(ports).toHaveLength(1);
+});
+
+test("a subscription has up to 1,000 filters, however they come", () => {
+  const { dispatch } = idleDispatch();
+  const named = (n: number) => ({ filter: `f${n}`, start: new Map(), durable: true });
+  const filters = Array.from({ length: 1_001 }, (_, n) => named(n));
+  expect(codeOf(() => dispatch.add(1, { ...plain, filters }))).toBe("STORE_LIMIT_REACHED");
+  dispatch.add(1, { ...plain, filters: filters.slice(1) });
+  dispatch.setFilter(1, named(1));
+  expect(codeOf(() => dispatch.setFilter(1, named(0)))).toBe("STORE_LIMIT_REACHED");
+  dispatch.removeFilter(1, "f1");
+  dispatch.setFilter(1, named(0));
 });
 
 test("reports that nobody takes are added up: their number is bounded, their count kept", () => {
