@@ -26,7 +26,6 @@ export * from "./operator-api.ts";
 export { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-log.ts";
 export type { CatalogueReplicas } from "./shared-catalog.ts";
-export { checkCopies } from "./spot-check.ts";
 export {
   decodeSparseBatch,
   encodeSparseBatch,
@@ -39,6 +38,7 @@ export {
   type SparseOptions,
   type SparseSubscription,
 } from "./sparse/dispatch.ts";
+export { checkCopies } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,
