@@ -279,6 +279,7 @@ export class SessionRegistry implements Sessions {
       [...this.#active.values()].map((session) => session.detach({ kind: "shutdown" })),
     );
     await this.#turnstile.idle();
+    this.#wills.dropUnstored();
     await this.#groups.close();
     for (const checkpointer of this.#checkpointers.values()) {
       checkpointer.stop();

@@ -119,7 +119,7 @@ export function createSessionCounters() {
     willsUnkept: "sessions in memory that a cluster let in before their will was stored",
     willsFailed: "wills that could not be published and are tried again",
     willWritersLeft: "writers of published wills that could not be closed",
-    willsDropped: "wills that the publish path refused for good",
+    willsDropped: "wills refused for good, or in memory only and given up",
   });
 }
 

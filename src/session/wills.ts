@@ -8,13 +8,14 @@
 // guarded by that; whoever finds no mark any more has nothing to do.
 //
 // What cannot be published now (no quorum, full disk) is tried again; what the publish path refuses
-// for good (rights) is dropped and counted.
+// for good (rights) is dropped and counted, and so is a will without a mark that still waits at a stop.
 
 import { isCodedError } from "../base/index.ts";
 import type { MapEntry, MapWrite, WriterStamp } from "../store/index.ts";
 import type { ConnectRequest, Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
+import { sessionErrors } from "./errors.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
 import type { StateWriter } from "./state-writer.ts";
 import { deleteKey, eachEntry } from "./stored-session.ts";
@@ -82,6 +83,7 @@ export class WillFirer {
   /** The grace is over: publishes everything left marked. */
   async firePending(): Promise<void> {
     for (const clientId of [...this.#pending.keys()]) {
+      if (this.#stopped) return;
       await this.#turnstile.run(clientId, () => this.finishPending(clientId));
     }
   }
@@ -113,7 +115,7 @@ export class WillFirer {
 
   /** REQUIRES: the client's turn. Never rejects. */
   async publish(marked: MarkedWill): Promise<void> {
-    const { wills, counters, logger } = this.#context;
+    const { wills, counters } = this.#context;
     const { will, clientId, user } = marked.record;
     marked.attempts++;
     try {
@@ -125,8 +127,7 @@ export class WillFirer {
         this.#retry(marked, error);
         return;
       }
-      counters.willsDropped++;
-      logger.warn("session.will_dropped", { clientId, error });
+      this.#drop(clientId, error);
     }
     await this.#unmark(marked);
   }
@@ -144,6 +145,19 @@ export class WillFirer {
 
   stop(): void {
     this.#stopped = true;
+  }
+
+  /** No later run finds these. REQUIRES: stopped, and no attempt is under way. */
+  dropUnstored(): void {
+    for (const { key, record } of [...this.#pending.values()].flat()) {
+      if (key === undefined) this.#drop(record.clientId, sessionErrors.closed());
+    }
+    this.#pending.clear();
+  }
+
+  #drop(clientId: string, error: unknown): void {
+    this.#context.counters.willsDropped++;
+    this.#context.logger.warn("session.will_dropped", { clientId, error });
   }
 
   /** Takes the mark as it stands where other nodes may have it too. False: the will has gone out. */

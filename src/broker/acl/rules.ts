@@ -5,7 +5,7 @@
 //
 // `%c` and `%u` stand for client id and user, literally: a value that holds `+`, `#`, `/` or NUL is
 // none of ours to put into a filter. Allowing rules then do not count for that client, denying ones
-// deny for every value.
+// deny for every value. Nor does a value open the topics that begin with `$`, which `#` keeps shut too.
 
 import {
   covers,
@@ -32,6 +32,8 @@ export type Grant = {
 export type Rule = Omit<Grant, "filter"> & { readonly filter: TopicFilter };
 
 export const grantsMax = 10_000;
+/** Each becomes up to a kilobyte that the client chooses: 1 MiB of them would be half a gigabyte. */
+const placeholdersMax = 2 * grantsMax;
 
 const placeholder = /%[cu]/g;
 const literal = /^[^+#/\0]+$/;
@@ -63,6 +65,10 @@ export function parseGrants(value: unknown): readonly Grant[] {
     }
   }
   if (grants.length > grantsMax) throw invalidRights(`more than ${grantsMax} filters`);
+  const placeholders = grants.flatMap(({ filter }) => filter.match(placeholder) ?? []);
+  if (placeholders.length > placeholdersMax) {
+    throw invalidRights(`more than ${placeholdersMax} placeholders`);
+  }
   return grants;
 }
 
@@ -88,7 +94,8 @@ export function resolveGrant(grant: Grant, names: Names): Rule | undefined {
     isLost = true;
     return "+";
   });
-  if (isLost && effect === "allow") return undefined;
+  const gainsDollar = text.startsWith("$") && !grant.filter.startsWith("$");
+  if ((isLost || gainsDollar) && effect === "allow") return undefined;
   const filter = isLost ? widened(text) : text;
   if (topicFilterFault(filter) !== undefined) return undefined;
   return { effect, access, filter: parseTopicFilter(filter) };

@@ -8,12 +8,14 @@ import {
   type RightsSource,
   RuleAccess,
 } from "../../../src/broker/index.ts";
+import { sessionSettingsDefault } from "../../../src/session/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import type { RawMqtt } from "../../support/raw-mqtt.ts";
 
 const ttlMs = 60_000;
 const graceMs = 30_000;
 const timeoutMs = 5000;
+const { restartGraceMs } = sessionSettingsDefault;
 const durable = { properties: { sessionExpiryS: 3600 } };
 const allow = (rights: object) => ({ result: "allow", rights });
 const everything = allow({ publish: ["#"], subscribe: ["#"] });
@@ -129,6 +131,14 @@ describe("at a login", () => {
     expect([second.take(), first.isClosed]).toEqual([[`connack ${code}`], false]);
     expect(world.events("broker.login_refused")[0]?.why).toBe(why && `the http source ${why}`);
     expect(JSON.stringify(world.logged)).not.toContain("hunter2");
+  });
+
+  test("rules whose placeholders would blow an id up to hundreds of megabytes are no answer", async () => {
+    const { world, service } = await served();
+    service.answers.set("many", allow({ publish: Array(10_000).fill("%u/%c") }));
+    service.answers.set("more", allow({ publish: Array(1000).fill("%c".repeat(21)) }));
+    const clients = [await world.connect("many"), await world.connect("more")];
+    expect(clients.map((c) => c.take())).toEqual([[], ["connack 0x88"]]);
   });
 
   test("beyond requestsMax it is refused for now", async () => {
@@ -273,5 +283,35 @@ describe("a will", () => {
     service.state = "up";
     await world.advance(6000);
     expect(watcher.take()).toEqual(["publish b gone q0"]);
+  });
+
+  test("in memory that still waits at a stop is told as dropped; a stored one goes out later", async () => {
+    const { world, service, watch } = await served();
+    await world.connect("memory", { will: willOf("memory").will });
+    await world.connect("stored", willOf("stored"));
+    service.state = "down";
+    await world.advance(ttlMs + graceMs + 1000);
+    const { counters } = world.broker.sessions;
+    await world.restart();
+    const dropped = world.events("session.will_dropped").map(({ clientId }) => clientId);
+    expect([dropped, counters.willsDropped]).toEqual([["memory"], 1]);
+    service.state = "up";
+    const watcher = await watch();
+    await world.advance(restartGraceMs);
+    expect(watcher.take()).toEqual(["publish stored gone q0"]);
+  });
+
+  test("that an earlier run has left is not asked about behind a stop", async () => {
+    const { world, service } = await served();
+    for (const id of ["a", "b", "c", "d"]) await world.connect(id, willOf(id));
+    service.state = "down";
+    await world.advance(ttlMs + graceMs + 1000);
+    await world.restart();
+    service.state = "silent";
+    await world.advance(restartGraceMs + 1000);
+    const asked = service.questions.length;
+    await world.clock.complete(world.broker.close());
+    await world.advance(4 * timeoutMs);
+    expect(service.questions).toHaveLength(asked);
   });
 });

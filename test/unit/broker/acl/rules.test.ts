@@ -100,6 +100,16 @@ describe("rules", () => {
     },
   );
 
+  test("an id or user that begins with $ is given no topic that begins so", () => {
+    const access = accessOf("pattern readwrite %c/#\npattern read %u/#\npattern read a/%c\n");
+    const client: Client = { clientId: "$sparkplug", user: "$SYS" };
+    expect(access.authorize("subscribe", client, "$SYS/#")).toBe(false);
+    expect(access.authorize("publish", client, "$sparkplug/x")).toBe(false);
+    expect(access.authorize("receive", client, "a/$sparkplug")).toBe(true);
+    const denying = accessOf("everyone\ntopic read $SYS/#\npattern deny %u/no\n");
+    expect(denying.authorize("receive", client, "$SYS/no")).toBe(false);
+  });
+
   test("names that are regular expressions, or properties of objects, mean nothing", () => {
     const access = accessOf("user alice\ntopic readwrite #\n");
     for (const user of [".*", "alic.", "alice ", "ALICE", "__proto__", "constructor", ""]) {
