@@ -1,7 +1,7 @@
 // What operators may set, and what clients are told of it; the end of the broker.
 
 import { randomBytes } from "node:crypto";
-import { expect, onTestFinished, test } from "vitest";
+import { describe, expect, onTestFinished, test } from "vitest";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker, sharedBroker } from "../support/launched-broker.ts";
 import {
@@ -15,25 +15,29 @@ import {
 } from "../support/mqtt-bytes.ts";
 
 const broker = sharedBroker([
-  ...["--set", "mqtt.keepAliveMax=2s"],
   ...["--set", "mqtt.refuseControlCharacters=true"],
   ...["--set", "mqtt.topicAliasMaximum=0"],
   ...["--set", "mqtt.serverReference=b.example:1883"],
   ...["--admin-port", "0"],
 ]);
 
-test("[3.1.2-21] Server Keep Alive in CONNACK overrides the client's value", async () => {
-  const { client, connack } = await broker().connect("longer", { connect: { keepalive: 60 } });
-  expect(connack.properties?.serverKeepAlive).toBe(2);
-  const off = await broker().connect("off", { connect: { keepalive: 0 } });
-  expect(off.connack.properties?.serverKeepAlive).toBe(2);
-  const shorter = await broker().connect("shorter", { connect: { keepalive: 1 } });
-  expect(shorter.connack.properties?.serverKeepAlive).toBeUndefined();
-  // A 3.1.1 client cannot be told: it is timed by its own value.
-  const old = await broker().connect("old", { level: 4, connect: { keepalive: 60 } });
-  await shorter.client.expectRefused(0x8d);
-  await client.expectRefused(0x8d);
-  await old.client.expectSilence(1000);
+// Apart: on a busy machine it would end the clients of the other tests.
+describe("with a short keep alive", () => {
+  const broker = sharedBroker(["--set", "mqtt.keepAliveMax=2s"]);
+
+  test("[3.1.2-21] Server Keep Alive in CONNACK overrides the client's value", async () => {
+    const { client, connack } = await broker().connect("longer", { connect: { keepalive: 60 } });
+    expect(connack.properties?.serverKeepAlive).toBe(2);
+    const off = await broker().connect("off", { connect: { keepalive: 0 } });
+    expect(off.connack.properties?.serverKeepAlive).toBe(2);
+    const shorter = await broker().connect("shorter", { connect: { keepalive: 1 } });
+    expect(shorter.connack.properties?.serverKeepAlive).toBeUndefined();
+    // A 3.1.1 client cannot be told: it is timed by its own value.
+    const old = await broker().connect("old", { level: 4, connect: { keepalive: 60 } });
+    await shorter.client.expectRefused(0x8d);
+    await client.expectRefused(0x8d);
+    await old.client.expectSilence(1000);
+  });
 });
 
 test("[1.5.4-2] control characters are refused where that is set", async () => {
@@ -79,23 +83,26 @@ test.each([
   },
 );
 
-test("[3.3.4-1] at the quota PUBACK and PUBREC say 0x97", async () => {
+describe("with a small quota", () => {
   const limits = ["--set", "groups.default.quota=32MiB", "--set", "mqtt.publishWait=200ms"];
-  await using own = await LaunchedBroker.open(limits);
-  const { client: away } = await own.resume("away", { level: 4 });
-  away.send(subscribe4(1, [["bulk", 1]]));
-  await away.expect("suback");
-  await away.close();
-  const { client } = await own.connect("fills");
-  const payload = randomBytes(2 ** 20);
-  for (const qos of [1, 2] as const) {
-    let code = 0;
-    for (let id = 1; code === 0 && id <= 64; id++) {
-      client.send(publish5("bulk", payload, { qos, id }));
-      code = (await client.expect(qos === 1 ? "puback" : "pubrec", 30_000)).reasonCode ?? 0;
+  const broker = sharedBroker(limits);
+
+  test("[3.3.4-1] at the quota PUBACK and PUBREC say 0x97", async () => {
+    const { client: away } = await broker().resume("away", { level: 4 });
+    away.send(subscribe4(1, [["bulk", 1]]));
+    await away.expect("suback");
+    await away.close();
+    const { client } = await broker().connect("fills");
+    const payload = randomBytes(2 ** 20);
+    for (const qos of [1, 2] as const) {
+      let code = 0;
+      for (let id = 1; code === 0 && id <= 64; id++) {
+        client.send(publish5("bulk", payload, { qos, id }));
+        code = (await client.expect(qos === 1 ? "puback" : "pubrec", 30_000)).reasonCode ?? 0;
+      }
+      expect(code).toBe(0x97);
     }
-    expect(code).toBe(0x97);
-  }
+  });
 });
 
 test("the expiry of a delayed will counts from its publication", async () => {

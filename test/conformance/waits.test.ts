@@ -1,4 +1,4 @@
-// What shows only when a second or two have passed: wills at a takeover, and messages that expire in
+// What shows only when some seconds have passed: wills at a takeover, and messages that expire in
 // flight. They wait side by side, each with client ids and topics of its own.
 
 import { afterAll, beforeAll, describe, test } from "vitest";
@@ -18,8 +18,10 @@ import {
 import { pause } from "../support/numbered-run.ts";
 import type { RawClient } from "../support/raw-client.ts";
 
-/** Longer than a delay or an expiry of one second. */
-const passedMs = 1500;
+/** Long enough for a busy machine to store a message and send it once. */
+const expiryS = 3;
+/** Longer than that, and than a delay of one second. */
+const passedMs = 3500;
 
 let broker: LaunchedBroker;
 
@@ -38,7 +40,7 @@ async function subscribed(topic: string, receiveMaximum = 10): Promise<RawClient
   return client;
 }
 
-describe.concurrent("a second or two", () => {
+describe.concurrent("some seconds", () => {
   test.each([
     { delayS: 1, clean: false, isPublished: false },
     { delayS: 600, clean: true, isPublished: true },
@@ -59,10 +61,11 @@ describe.concurrent("a second or two", () => {
     },
   );
 
-  /** One that expires in a second, and behind it one at QoS 1 that does not. */
-  async function publishTwo(topic: string, qos: 1 | 2, first = "02 00000001"): Promise<void> {
+  /** One that expires, and behind it one at QoS 1 that does not. */
+  async function publishTwo(topic: string, qos: 1 | 2): Promise<void> {
     const { client } = await broker.connect(`p ${topic}`);
-    client.send(publish5(topic, "first", { qos, id: 1, properties: first }));
+    const expiry = `02 0000000${expiryS}`;
+    client.send(publish5(topic, "first", { qos, id: 1, properties: expiry }));
     await client.expectBytes(qos === 1 ? puback(1) : pubrec(1));
     client.send(publish5(topic, "lasts", { qos: 1, id: 2 }));
     await client.expectBytes(puback(2));
