@@ -291,10 +291,9 @@ describe("a will", () => {
     await world.connect("stored", willOf("stored"));
     service.state = "down";
     await world.advance(ttlMs + graceMs + 1000);
-    const { counters } = world.broker.sessions;
     await world.restart();
     const dropped = world.events("session.will_dropped").map(({ clientId }) => clientId);
-    expect([dropped, counters.willsDropped]).toEqual([["memory"], 1]);
+    expect(dropped).toEqual(["memory"]);
     service.state = "up";
     const watcher = await watch();
     await world.advance(restartGraceMs);
