@@ -121,11 +121,15 @@ function checkAuthorization({ authorization }: Settings, report: Report): void {
       report("authorization.sources", message);
     }
   }
-  if (authorization.sources.includes("rule_file") && authorization.ruleFile === "") {
-    report("authorization.ruleFile", "is missing: authorization.sources names rule_file");
-  }
-  if (authorization.sources.includes("http") && authorization.http.url === "") {
-    report("authorization.http.url", "is missing: authorization.sources names http");
+  for (const [source, path, value] of [
+    ["rule_file", "authorization.ruleFile", authorization.ruleFile],
+    ["http", "authorization.http.url", authorization.http.url],
+  ] as const) {
+    const isNamed = authorization.sources.includes(source);
+    if (isNamed && value === "") report(path, `is missing: authorization.sources names ${source}`);
+    // Whoever gives rules believes that they hold.
+    if (!isNamed && value !== "")
+      report(path, `is not used: add ${source} to authorization.sources`);
   }
 }
 

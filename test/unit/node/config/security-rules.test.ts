@@ -66,6 +66,8 @@ test.each([
   [{ authentication: { http: { url: "ftp://x" } } }, "expected a URL that begins with https://"],
   [{ authorization: { sources: ["acl"] } }, '"acl" is no source; there are'],
   [{ authorization: { sources: ["rule_file"] } }, "authorization.ruleFile: is missing"],
+  [{ authorization: { ruleFile: "rules.acl" } }, "authorization.ruleFile: is not used"],
+  [{ authorization: { http: { url: "http://[::1]/" } } }, "authorization.http.url: is not used"],
 ])("%j is refused", (input, fault) => {
   expect(faultOf(input)).toContain(fault);
 });
