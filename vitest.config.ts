@@ -30,9 +30,18 @@ const fromBuild = {
 const isRun = process.argv.includes("run");
 const plugins = isRun && isBuilt() ? [fromBuild] : [];
 
+// Each history drops a whole world. Every full collection takes the compiled code of its closures
+// along, and threads that help to collect only compete for the cores: together a tenth of the time.
+const roomyHeap = [
+  "--initial-old-space-size=384",
+  "--min-semi-space-size=48",
+  "--max-semi-space-size=48",
+  "--single-threaded-gc",
+];
+
 // One project a suite; `npm test` runs the quick ones, .ci/run the rest. Files share the modules of
 // their worker, which the quick suites spent a third of their time on: nothing in src/ is global.
-const project = (name: string, timeoutMs: number) => ({
+const project = (name: string, timeoutMs: number, execArgv: string[] = []) => ({
   plugins,
   test: {
     name,
@@ -41,6 +50,7 @@ const project = (name: string, timeoutMs: number) => ({
     testTimeout: timeoutMs * longFactor,
     hookTimeout: timeoutMs * longFactor,
     pool: "forks" as const,
+    execArgv,
     server: { deps: { external: [/\/dist\/.*\.js$/] } },
   },
 });
@@ -55,7 +65,7 @@ export default defineConfig({
       project("conformance", 120_000),
       project("tidy", 60_000),
       // Simulations bound their virtual time themselves; in CI they wait for a core.
-      project("sim", 2_400_000),
+      project("sim", 2_400_000, roomyHeap),
       project("crash", 900_000),
       project("integration", 600_000),
     ],

@@ -8,9 +8,10 @@
 
 import { hash32, SeededRandom } from "../../src/base/index.ts";
 import type { LocalStore } from "../../src/store/index.ts";
+import type { CrowdMembers } from "./broker-crowd.ts";
 import { type Aim, aimedPhases, BrokerMachine, brokerHost } from "./broker-machine.ts";
 import type { Crowd, CrowdClient } from "./crowd-client.ts";
-import { CrowdPublisher } from "./crowd-publisher.ts";
+import type { CrowdPublisher } from "./crowd-publisher.ts";
 import { CrowdSubscriber } from "./crowd-subscriber.ts";
 import { type HistoryCounts, historyCountsZero } from "./history-counts.ts";
 import { formatMessage, type Message, SubscriptionOracle } from "./subscription-oracle.ts";
@@ -41,8 +42,8 @@ export class BrokerHistory {
   readonly machine: BrokerMachine;
   readonly oracle: SubscriptionOracle;
   readonly #random: SeededRandom;
-  readonly #publishers: CrowdPublisher[];
-  readonly #subscribers: CrowdSubscriber[];
+  readonly #publishers: readonly CrowdPublisher[];
+  readonly #subscribers: readonly CrowdSubscriber[];
   readonly #lines: string[] = [];
   #faultLines: readonly string[] | undefined;
   #hash = 0;
@@ -52,13 +53,13 @@ export class BrokerHistory {
   #aim: Aim | undefined;
   #noted = 0;
 
-  constructor(seed: number | string) {
+  constructor(seed: number | string, gather: (crowd: Crowd) => CrowdMembers) {
     this.#random = new SeededRandom(`history ${seed}`);
     this.machine = new BrokerMachine(`machine ${seed}`);
     this.oracle = new SubscriptionOracle((text) => this.#fault(text));
-    const crowd = this.#createCrowd();
-    this.#publishers = createPublishers(crowd);
-    this.#subscribers = createSubscribers(crowd);
+    const { publishers, subscribers } = gather(this.#createCrowd());
+    this.#publishers = publishers;
+    this.#subscribers = subscribers;
     for (const subscriber of this.#subscribers) {
       subscriber.onRetained = (topic, message) => this.#checkRetained(subscriber, topic, message);
     }
@@ -84,7 +85,7 @@ export class BrokerHistory {
         this.#countDeath(this.#aim);
         await this.#restart();
       }
-      if (life < lives) await this.#endLife();
+      if (life < lives) await this.#endLife(life === lives - 1);
     }
     await this.#finish();
   }
@@ -119,10 +120,13 @@ export class BrokerHistory {
     this.machine.aim(this.#aim);
   }
 
-  async #endLife(): Promise<void> {
+  async #endLife(isLastEnd: boolean): Promise<void> {
     const { clock } = this.machine;
     this.#sumCounters();
-    if (this.#random.chance(0.15)) {
+    const { kills, powerCuts, recoveryDeaths } = this.counts;
+    // In every history the node dies at work.
+    const mustDie = isLastEnd && kills + powerCuts === recoveryDeaths;
+    if (this.#random.chance(0.15) && !mustDie) {
       this.#heal();
       this.#note("-- SIGTERM");
       if (await this.#stop()) this.counts.stops++;
@@ -549,45 +553,4 @@ export class BrokerHistory {
     this.#faultLines ??= [...this.#lines];
     this.faults.push(`operation ${this.counts.operations}: ${text}`);
   }
-}
-
-function createPublishers(crowd: Crowd): CrowdPublisher[] {
-  return [
-    new CrowdPublisher(crowd, { clientId: "p5", level: 5, durable: true }),
-    new CrowdPublisher(crowd, { clientId: "p4", level: 4, durable: true }),
-    new CrowdPublisher(crowd, { clientId: "e5", level: 5, durable: false, hasWills: true }),
-    new CrowdPublisher(crowd, { clientId: "e4", level: 4, durable: false }),
-  ];
-}
-
-function createSubscribers(crowd: Crowd): CrowdSubscriber[] {
-  const five = { level: 5, durable: true } as const;
-  const four = { level: 4, durable: true } as const;
-  return [
-    new CrowdSubscriber(crowd, { ...five, clientId: "s-all", receiveMaximum: 5 }, [
-      { filter: "#", qos: 2 },
-    ]),
-    new CrowdSubscriber(crowd, { ...four, clientId: "s-shy", isShy: true }, [
-      { filter: "a/+", qos: 1 },
-    ]),
-    new CrowdSubscriber(crowd, { ...five, clientId: "s-wide", hasWills: true }, [
-      { filter: "a/#", qos: 1, identifier: 1 },
-      { filter: "a/1", qos: 2, identifier: 2 },
-      { filter: "b/#", qos: 2, identifier: 3 },
-    ]),
-    new CrowdSubscriber(crowd, { ...five, clientId: "s-fickle", receiveMaximum: 50 }, [
-      { filter: "b/#", qos: 1 },
-      { filter: "r/+", qos: 2, retainHandling: 1 },
-      { filter: "a/2", qos: 2 },
-      { filter: "a/1", qos: 1 },
-    ]),
-    new CrowdSubscriber(crowd, { ...four, clientId: "s-zero" }, [{ filter: "a/+", qos: 0 }]),
-    new CrowdSubscriber(crowd, { level: 5, durable: false, clientId: "m5" }, [
-      { filter: "#", qos: 1 },
-    ]),
-    new CrowdSubscriber(crowd, { level: 4, durable: false, clientId: "m4" }, [
-      { filter: "a/#", qos: 2 },
-      { filter: "r/#", qos: 1 },
-    ]),
-  ];
 }

@@ -6,14 +6,16 @@
 // runs one seed alone. Without these variables: 1,000 seeds, half of them in each file.
 
 import { expect } from "vitest";
-import { isLong } from "./amount.ts";
+import { isLong, longPrefix } from "./amount.ts";
+import { createWholeCrowd, drawSmallCrowd } from "./broker-crowd.ts";
 import { BrokerHistory } from "./broker-history.ts";
 import { aimedPhases } from "./broker-machine.ts";
 import { addCounts, type HistoryCounts, historyCountsZero } from "./history-counts.ts";
 
 export const shares = 2;
 const operations = 500;
-const lives = 4;
+/** Every so many seeds one has the whole crowd and four lives, the others a small one and two. */
+const wholeEvery = isLong ? 1 : 11;
 /** Every so many seeds one runs twice. */
 const twiceEvery = 50;
 /** Fewer seeds need not have met everything. */
@@ -40,15 +42,18 @@ export async function runSeeds(share: number): Promise<HistoryCounts> {
 }
 
 async function runSeed(seed: number): Promise<BrokerHistory> {
-  const history = new BrokerHistory(seed);
+  const isWhole = seed % wholeEvery === 0;
+  const history = new BrokerHistory(seed, isWhole ? createWholeCrowd : drawSmallCrowd);
   try {
-    await history.run(operations, lives);
+    await history.run(operations, isWhole ? 4 : 2);
   } catch (error) {
     throw new Error(describe(seed, history, String(error)), { cause: error });
   }
   if (history.faults.length > 0) {
     throw new Error(describe(seed, history, history.faults.slice(0, 10).join("\n")));
   }
+  const { kills, powerCuts, recoveryDeaths } = history.counts;
+  expect(kills + powerCuts, `deaths at work of seed ${seed}`).toBeGreaterThan(recoveryDeaths);
   return history;
 }
 
@@ -59,7 +64,7 @@ function describe(seed: number, history: BrokerHistory, text: string): string {
     text,
     "the last events (milliseconds, who, what):",
     ...history.lastLines,
-    "repeat with: FLAGSTONE_SIM_SEED=" +
+    `repeat with: ${longPrefix}FLAGSTONE_SIM_SEED=` +
       `${seed} FLAGSTONE_SIM_SEEDS=1 npx vitest run --project sim test/sim/broker.test.ts`,
     `found in test/sim/${file}.test.ts`,
   ].join("\n");
