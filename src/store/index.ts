@@ -5,6 +5,7 @@ export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { CopyPage, CopySource, SlabStoreName } from "./copies/copy-source.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
 export type { Shortage } from "./core/shortage.ts";
+export { countTtvs } from "./count.ts";
 export { storeErrors } from "./errors.ts";
 export type { EvidenceItem } from "./evidence.ts";
 export type {
@@ -25,6 +26,19 @@ export * from "./operator-api.ts";
 export { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 export type { ShardEntry, ShardLog, ShardLogHandlers, ShardLogs } from "./shard-log.ts";
 export type { CatalogueReplicas } from "./shared-catalog.ts";
+export {
+  decodeSparseBatch,
+  encodeSparseBatch,
+  type SparseBatch,
+  type SparseShare,
+} from "./sparse/batch.ts";
+export {
+  SparseDispatch,
+  type SparseFilter,
+  type SparseOptions,
+  type SparseSubscription,
+} from "./sparse/dispatch.ts";
+export { checkCopies } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,

@@ -23,8 +23,10 @@ import {
   brokerSettingsDefault,
   createBroker,
   everybody,
+  type Hooks,
   type ListenerLimits,
   listenerLimitsDefault,
+  type RightsSource,
 } from "../../src/broker/index.ts";
 import type { ServerConnectionSettings } from "../../src/mqtt/index.ts";
 import {
@@ -49,6 +51,8 @@ export type BrokerWorldOptions = {
   /** Of the real store. */
   readonly quotaBytes?: number;
   readonly access?: AccessPort;
+  readonly rightsSource?: RightsSource;
+  readonly hooks?: readonly Hooks[];
   /** Default: everybody may enter. */
   readonly auth?: AuthPort;
   readonly limits?: Partial<ListenerLimits>;
@@ -174,9 +178,11 @@ export class BrokerWorld {
       {
         clock,
         logger,
+        hooks: this.#options.hooks ?? [],
         store,
         network: this.network.host("broker"),
         random: new SeededRandom(7),
+        rightsSource: this.#options.rightsSource,
         ...(access !== undefined && { access }),
         ...(memoryBytes !== undefined && { memoryBytes }),
         createSessions: (ports) =>

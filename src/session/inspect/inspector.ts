@@ -4,10 +4,8 @@
 // Every change is made in the turn of its client, guarded by the session's claim, and durable when the
 // call resolves.
 
-import { Slices } from "../../base/index.ts";
 import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
-  BacklogMessage,
   BacklogPage,
   ChangeRequest,
   PageRequest,
@@ -23,7 +21,6 @@ import type {
 } from "../api.ts";
 import type { Closing } from "../closing.ts";
 import type { SessionContext } from "../context.ts";
-import { isExpired } from "../core/choose.ts";
 import type { Operation } from "../core/node-words.ts";
 import {
   decodeClaim,
@@ -34,7 +31,6 @@ import {
   type Owner,
 } from "../core/records.ts";
 import type { DurableSession } from "../durable.ts";
-import { sessionErrors } from "../errors.ts";
 import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
@@ -47,9 +43,9 @@ import {
   type StoredSession,
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
+import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
 import { readLeftStates } from "./left-states.ts";
-import { checkedCount, pageCountMax } from "./page.ts";
-import { peekBacklog } from "./peek.ts";
+import { checkedCount } from "./page.ts";
 import {
   type ClosedState,
   countOf,
@@ -63,6 +59,7 @@ import {
   type TableEntry,
   waitingBehind,
 } from "./table.ts";
+import { gentleSlices, searchSlices } from "./turns.ts";
 
 export type InspectorParts = {
   readonly context: SessionContext;
@@ -78,8 +75,8 @@ export type InspectorParts = {
 const administrativeAction = 0x98;
 /** Sessions read or changed at the same time. */
 const lanesMax = 16;
-/** Sessions and filters looked at in one turn, some 300 us of work: messages go on meanwhile. */
-const rowsPerTurnMax = 1000;
+/** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
+const pageLanesMax = 8;
 const behindShownMax = 3;
 
 export class Inspector implements SessionInspector {
@@ -93,10 +90,11 @@ export class Inspector implements SessionInspector {
     const { found, next, total } = await this.#find(query, page);
     if (!asksState(query)) await this.#learn(found);
     const sessions: SessionSummary[] = [];
-    for (const entry of found) {
-      const summary = await this.#summaryOf(entry);
-      // Ended since it was found.
-      if (summary !== undefined) sessions.push(summary);
+    // Together: each read waits for turns of the loop, which others may make long.
+    for (let at = 0; at < found.length; at += lanesMax) {
+      const some = found.slice(at, at + lanesMax).map((entry) => this.#summaryOf(entry));
+      // Without those that have ended since they were found.
+      sessions.push(...(await Promise.all(some)).filter((summary) => summary !== undefined));
     }
     return { sessions, next, total };
   }
@@ -137,14 +135,17 @@ export class Inspector implements SessionInspector {
   }
 
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean {
-    const entry = this.#parts.table.get(clientId);
-    if (entry === undefined) return false;
-    for (const filter of filtersIn(entry)) if (isWanted(filter)) return true;
+    for (const filter of this.filtersOf(clientId)) if (isWanted(filter)) return true;
     return false;
   }
 
+  filtersOf(clientId: string): Iterable<string> {
+    const entry = this.#parts.table.get(clientId);
+    return entry === undefined ? [] : filtersIn(entry);
+  }
+
   async subscriptionCount(prefix: string): Promise<number> {
-    const slices = this.#slices();
+    const slices = gentleSlices(this.#parts.context.clock);
     let count = 0;
     for (const entry of this.#parts.table.behind(prefix, "")) {
       count += countOf(entry);
@@ -159,7 +160,7 @@ export class Inspector implements SessionInspector {
     const { store, clock } = context;
     const clientIds: string[] = [];
     let count = 0;
-    const slices = this.#slices();
+    const slices = gentleSlices(clock);
     for (const entry of table.behind("", "")) {
       const pause = slices.looked(1 + entry.filters.size);
       if (pause !== undefined) await pause;
@@ -175,25 +176,25 @@ export class Inspector implements SessionInspector {
   async readingOf(clientId: string): Promise<SessionReading | undefined> {
     const stored = await this.#read(clientId);
     if (stored === undefined) return undefined;
-    const positions = this.#parts.attached(clientId)?.closedState.cursor ?? stored.cursor;
-    return { positions, filters: readWith(stored) };
+    const { positions, filters } = this.#backlogOf(stored);
+    return { positions, filters };
   }
 
   async peek(clientId: string, page: PageRequest): Promise<BacklogPage | undefined> {
     const stored = await this.#read(clientId);
     if (stored === undefined) return undefined;
-    const { context, attached } = this.#parts;
-    const countMax = checkedCount(page);
-    const at = page.after === undefined ? undefined : parsePosition(page.after);
-    const inFlight = at === undefined ? await this.#inFlightOf(stored, countMax) : [];
-    const restMax = countMax - inFlight.length;
-    const positions = at ?? attached(clientId)?.closedState.cursor ?? stored.cursor;
-    if (restMax <= 0) return { messages: inFlight, next: formatPosition(positions) };
-    const { store, clock } = context;
-    const options = { clientId, filters: readWith(stored), positions, countMax: restMax };
-    const found = await peekBacklog(store, clock, options);
-    const next = found.next === undefined ? undefined : formatPosition(found.next);
-    return { messages: [...inFlight, ...found.messages], next };
+    return backlogPage(this.#parts.context, this.#backlogOf(stored), page);
+  }
+
+  async *countBacklog(clientId: string): AsyncIterable<number> {
+    const stored = await this.#read(clientId);
+    if (stored !== undefined) yield* countBacklog(this.#parts.context, this.#backlogOf(stored));
+  }
+
+  #backlogOf(stored: StoredSession): Backlog {
+    const { clientId } = stored.claim;
+    const positions = this.#parts.attached(clientId)?.closedState.cursor ?? stored.cursor;
+    return { clientId, inFlight: stored.inFlight, filters: readWith(stored), positions };
   }
 
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
@@ -202,7 +203,7 @@ export class Inspector implements SessionInspector {
 
   async giveUp(shards: readonly number[]): Promise<void> {
     const { table, context } = this.#parts;
-    const slices = this.#slices();
+    const slices = gentleSlices(context.clock);
     const lanes = new Lanes(lanesMax);
     let failure: unknown;
     for (const entry of table.behind("", "")) {
@@ -264,8 +265,8 @@ export class Inspector implements SessionInspector {
     const found: TableEntry[] = [];
     let total = 0;
     let next: string | undefined;
-    const slices = this.#slices();
     const { store, clock } = context;
+    const slices = searchSlices(clock);
     const at = { store, nowUs: clock.wallUs() };
     for (const entry of table.among(query)) {
       const pause = slices.looked(1 + entry.filters.size);
@@ -282,17 +283,12 @@ export class Inspector implements SessionInspector {
     return { found, next, total };
   }
 
-  #slices(): Slices {
-    const { clock } = this.#parts.context;
-    return new Slices(rowsPerTurnMax, () => new Promise((resolve) => clock.soon(resolve)));
-  }
-
   /** Reads what only the store knows: of a session at another node each time, else once. */
   async #learn(entries: readonly TableEntry[]): Promise<void> {
     const lanes = new Lanes(lanesMax);
     const unknown = entries.filter(isUnknown);
     if (unknown.length === 0) return;
-    for (const entry of await readLeftStates(this.#parts.context.store, unknown)) {
+    for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
       await lanes.run(async () => {
         const stored = await this.#read(entry.clientId).catch(() => undefined);
         if (stored !== undefined && isUnknown(entry)) entry.closed = closedStateOf(stored);
@@ -334,24 +330,6 @@ export class Inspector implements SessionInspector {
       lagMs: waiting.length === 0 ? undefined : Math.max(0, Math.round((nowUs - fromUs) / 1000)),
       dropped: state?.dropped ?? 0,
     };
-  }
-
-  async #inFlightOf(stored: StoredSession, countMax: number): Promise<BacklogMessage[]> {
-    const { store, clock } = this.#parts.context;
-    const records = stored.inFlight.slice(0, countMax).filter(({ record }) => !record.released);
-    const refs = records.flatMap(({ record: { source } }) =>
-      source.kind === "log" ? [source.ref] : [],
-    );
-    const bodies = await store.fetch(refs);
-    const messages: BacklogMessage[] = [];
-    let at = 0;
-    for (const { record } of records) {
-      const { source, qos } = record;
-      const message = source.kind === "log" ? bodies[at++] : source.message;
-      if (message === undefined || isExpired(message, clock.wallUs())) continue;
-      messages.push({ message, qos, inFlight: true });
-    }
-    return messages;
   }
 
   // -------------------------------------------------------------- changing
@@ -513,21 +491,4 @@ function stateWrites(stored: StoredSession, state: ClosedState): MapWrite[] {
 /** As a session stands in the store. */
 export function closedStateOf({ cursor, inFlight, dropped }: StoredSession) {
   return { cursor, inFlight: inFlight.length, dropped };
-}
-
-/** `shard:time` pairs. */
-function formatPosition(positions: Positions): string {
-  return [...positions].map(([shard, timeUs]) => `${shard}:${timeUs}`).join(",");
-}
-
-function parsePosition(text: string): Positions {
-  const positions = new Map<number, number>();
-  for (const pair of text === "" ? [] : text.split(",")) {
-    const [shard, timeUs] = pair.split(":").map(Number);
-    if (!Number.isSafeInteger(shard) || !Number.isSafeInteger(timeUs)) {
-      throw sessionErrors.pageInvalid({ what: "after", max: pageCountMax });
-    }
-    positions.set(shard as number, timeUs as number);
-  }
-  return positions;
 }
