@@ -14,7 +14,7 @@ import { addCounts, type HistoryCounts, historyCountsZero } from "./history-coun
 
 export const shares = 2;
 const operations = 500;
-/** Every so many seeds one has the whole crowd and four lives, the others a small one and two. */
+/** Every so many seeds one has the whole crowd and four lives, the others a small one and three. */
 const wholeEvery = isLong ? 1 : 11;
 /** Every so many seeds one runs twice. */
 const twiceEvery = 50;
@@ -45,7 +45,7 @@ async function runSeed(seed: number): Promise<BrokerHistory> {
   const isWhole = seed % wholeEvery === 0;
   const history = new BrokerHistory(seed, isWhole ? createWholeCrowd : drawSmallCrowd);
   try {
-    await history.run(operations, isWhole ? 4 : 2);
+    await history.run(operations, isWhole ? 4 : 3);
   } catch (error) {
     throw new Error(describe(seed, history, String(error)), { cause: error });
   }

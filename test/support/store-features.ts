@@ -3,6 +3,7 @@
 
 import type { SeededRandom } from "../../src/base/index.ts";
 import { groupSettingsDefault, type OnFull, type StoreSettings } from "../../src/store/index.ts";
+import { isLong } from "./amount.ts";
 
 export type Features = {
   /** A group with little room. */
@@ -18,6 +19,8 @@ export type Features = {
   readonly damage: boolean;
   /** A write buffer with little room. */
   readonly buffer: boolean;
+  /** One shard of messages and one of state in place of two each: a third fewer calls. */
+  readonly narrow: boolean;
 };
 
 export const featureNames = [
@@ -26,12 +29,19 @@ export const featureNames = [
 
 const featureChance = 0.5;
 const damageChance = 0.3;
+const narrowChance = isLong ? 0 : 0.8;
 
 export function drawFeatures(random: SeededRandom): Features {
   // Damage may lose what the others must not lose: what is judged then is what readers are told.
   if (random.chance(damageChance)) {
     const none = { quota: "none", databases: false, holds: false, retention: false } as const;
-    return { ...none, clock: false, damage: true, buffer: false };
+    return {
+      ...none,
+      clock: false,
+      damage: true,
+      buffer: false,
+      narrow: random.chance(narrowChance),
+    };
   }
   const hasQuota = random.chance(featureChance);
   const onFull = random.chance(0.5) ? "refuse" : "drop_oldest";
@@ -43,13 +53,14 @@ export function drawFeatures(random: SeededRandom): Features {
     clock: random.chance(featureChance),
     damage: false,
     buffer: !hasQuota && random.chance(0.2),
+    narrow: random.chance(narrowChance),
   };
 }
 
 const kib = 1024;
 
 export function settingsOf(features: Features): Partial<StoreSettings> {
-  const { quota, retention, buffer } = features;
+  const { quota, retention, buffer, narrow } = features;
   const group = {
     ...groupSettingsDefault,
     ...(quota === "none" ? {} : { quotaBytes: 576 * kib, onFull: quota }),
@@ -68,6 +79,7 @@ export function settingsOf(features: Features): Partial<StoreSettings> {
       groups: [group],
     },
     ...(retention ? kept : {}),
+    ...(narrow ? { shards: 1, stateShards: 1 } : {}),
   };
 }
 

@@ -2,7 +2,7 @@
 // what all histories together must have met.
 
 import { expect, test } from "vitest";
-import { isLong } from "./amount.ts";
+import { isLong, longPrefix } from "./amount.ts";
 import type { Features } from "./store-features.ts";
 import { StoreWorld, type WorldCounts } from "./store-world.ts";
 
@@ -19,7 +19,7 @@ export async function runSeed(seed: number): Promise<StoreWorld> {
   try {
     await world.run(operations, endings);
   } catch (error) {
-    const repeat = `FLAGSTONE_SIM_SEED=${seed} npx vitest run --project sim store`;
+    const repeat = `${longPrefix}FLAGSTONE_SIM_SEED=${seed} npx vitest run --project sim store`;
     const story = `${JSON.stringify(world.features)} ${world.rotten.join("; ")}`;
     const said = `seed ${seed}: ${String(error)}\n${story}\nrepeat with: ${repeat}`;
     throw new Error(said, { cause: error });
