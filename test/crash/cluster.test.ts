@@ -60,7 +60,7 @@ async function besiege(cluster: ClusterProcesses, random: SeededRandom): Promise
     slowdowns.push(slowdownNow());
     await cluster.until("whole", () => cluster.isWhole());
     // The first acks behind it may have waited for a leader that is gone.
-    await sleep(random.between(500, 2_500));
+    await cluster.pace.swell(random.between(500, 2_500));
     if (strike === killAll) outages.push([beginMs, performance.now() + stallMsMax]);
   }
   isOver = true;
@@ -165,7 +165,7 @@ test("a local directory grows to three members under kills and publishers, and n
     /** One after the other: while it joins, is sent what it lacks, and has become a voter. */
     const killSome = async (count: number): Promise<void> => {
       for (let kills = 0; kills < count; kills++) {
-        await sleep(random.between(100, 2_500));
+        await cluster.pace.swell(random.between(100, 2_500));
         const victim = random.pick(cluster.nodes);
         await victim.stop("SIGKILL");
         victim.start();

@@ -96,7 +96,7 @@ async function besiege(
     const [name, strike] = given[(places + fault) % given.length] as (typeof strikes)[number];
     tally.note((await strike(cluster, victim, random)) ?? name);
     slowdowns.push(slowdownNow());
-    await sleep(random.between(500, 1_500));
+    await cluster.pace.swell(random.between(500, 1_500));
   }
   isOver = true;
   await Promise.all(clients);

@@ -16,6 +16,7 @@ import {
 import { createClassicDriver } from "../../src/kv/index.ts";
 import { defaultLogSettings, type Member } from "../../src/raft/index.ts";
 import { openLocalStore } from "../../src/store/index.ts";
+import { Pace } from "./pace.ts";
 import { type Links, ProxyLinks } from "./raft-links.ts";
 import { KvNode, sleep } from "./raft-processes.ts";
 import { append, appendRequest } from "./store-calls.ts";
@@ -61,6 +62,7 @@ export class ClusterProcesses {
   /** When each ack came. */
   readonly ackMs: number[] = [];
   unanswered = 0;
+  readonly pace = new Pace();
   readonly #folder: string;
 
   private constructor(folder: string, links: Links) {
@@ -159,9 +161,11 @@ export class ClusterProcesses {
         this.ackMs.push(performance.now());
         return true;
       });
-      if ((await Promise.all(sent)).every((isAcked) => isAcked)) continue;
-      place++;
-      await sleep(20);
+      if ((await Promise.all(sent)).every((isAcked) => isAcked)) await this.pace.rest();
+      else {
+        place++;
+        await sleep(20);
+      }
     }
   }
 

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import type { Operation } from "../../src/raft/index.ts";
+import { Pace } from "./pace.ts";
 import { type Links, ProxyLinks } from "./raft-links.ts";
 
 const program = fileURLToPath(new URL("../crash/programs/raft-kv.mjs", import.meta.url));
@@ -155,6 +156,7 @@ export class KvCluster {
   #value = 1;
   /** Moments of acknowledged writes, ms. */
   readonly acks: number[] = [];
+  readonly pace = new Pace();
 
   private constructor(links: Links) {
     this.links = links;
@@ -235,6 +237,7 @@ export class KvCluster {
         if (answer?.value === value) {
           operation.end = performance.now();
           this.acks.push(operation.end);
+          await this.pace.rest();
         } else {
           if (answer !== undefined && didNotHappen.has(answer.error ?? "")) {
             history.splice(history.indexOf(operation), 1);
