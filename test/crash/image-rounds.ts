@@ -99,16 +99,15 @@ export type ImageOptions = {
   readonly start: (dataDir: string) => Promise<BrokerProcess>;
   /** What is owed is missing when nothing of it has come for so long. */
   readonly stillMs?: number;
-  /** Stops when so many images failed. Default: goes through all. */
-  readonly failuresMax?: number;
+  /** Stops at the first failure that says this. Default: goes through all. */
+  readonly endsAt?: RegExp;
 };
 
 /** One text per image that lost something or did not start. */
 export async function checkImages(options: ImageOptions): Promise<string[]> {
   const { run, count, seed, scratch } = options;
   const failures: string[] = [];
-  const failuresMax = options.failuresMax ?? count;
-  for (let number = 0; number < count && failures.length < failuresMax; number++) {
+  for (let number = 0; number < count; number++) {
     const cut = drawPowerCut(run.operations, `${seed}/${number}`, options.namesModel, run.openedAt);
     const folder = join(scratch, `image-${number}`);
     writeImage(buildImage(run.history, cut), folder);
@@ -117,6 +116,7 @@ export async function checkImages(options: ImageOptions): Promise<string[]> {
     else {
       const said = formatPowerCut(cut, run.operations);
       failures.push(`image ${number} of seed ${seed}: ${said}\n${failure}`);
+      if (options.endsAt?.test(failure)) break;
     }
   }
   return failures;

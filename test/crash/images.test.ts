@@ -9,7 +9,7 @@ import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { isLong } from "../support/amount.ts";
-import { type BrokerProcess, startBroker } from "../support/broker-process.ts";
+import { type BrokerProcess, shortLived, startBroker } from "../support/broker-process.ts";
 import { RawClient } from "../support/raw-client.ts";
 import { syncsBetween, traceProcess } from "../support/strace.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
@@ -29,11 +29,13 @@ const ackedPerRun = 1000;
 const runMsMax = 600_000;
 
 // Small segments and young checkpoints: a short run goes through all that a long one does.
-const args = [
-  ...["--set", "log.segmentBytes=256KiB", "--set", "store.checkpointAge=1s"],
-  ...["--admin-port", "0"],
-];
+const args = ["--set", "log.segmentBytes=256KiB", "--set", "store.checkpointAge=1s"];
+/** Drops and packing are asked for over HTTP. A ballast that is made meanwhile is in each image. */
+const recordedArgs = [...args, "--admin-port", "0", "--set", "data.ballast=1MiB"];
 const env = { FLAGSTONE_TEST_SIGNALS: "1" };
+
+const startOnImage = (dataDir: string): Promise<BrokerProcess> =>
+  startBroker({ dataDir, args, env, nodeArgs: shortLived });
 
 /** LevelDB's folders by name; every other folder holds our own files. */
 const namesModel = (folder: string): NamesModel =>
@@ -66,7 +68,7 @@ function record(
   const before = { acked: ackedPerRun, copyTo: join(scratch, "before") };
   return recordRun({
     recording: createRecording(dataDir, scratch, syncs),
-    start: (recorded) => startBroker({ dataDir, args, env: { ...recorded, ...env } }),
+    start: (recorded) => startBroker({ dataDir, args: recordedArgs, env: { ...recorded, ...env } }),
     seed,
     acked: ackedPerRun,
     stir: (broker) => {
@@ -109,7 +111,7 @@ test.each(seeds)(
         seed,
         scratch,
         namesModel,
-        start: (dataDir) => startBroker({ dataDir, args, env }),
+        start: startOnImage,
         stillMs: 20_000,
       });
       const { ackedCount } = run.oracle;
@@ -130,6 +132,7 @@ test.each(seeds)(
 test(
   "a build that does not sync is found out",
   async () => {
+    const loss = /loss: [1-9]|session is gone/;
     await withTemporaryFolder(async (scratch) => {
       const failures = await checkImages({
         run: await record(scratch, "images-1", "ignored"),
@@ -137,11 +140,11 @@ test(
         seed: "no-sync",
         scratch,
         namesModel,
-        start: (dataDir) => startBroker({ dataDir, args, env }),
+        start: startOnImage,
         stillMs: 1500,
-        failuresMax: 8,
+        endsAt: loss,
       });
-      expect(failures.join("\n")).toMatch(/loss: [1-9]|session is gone/);
+      expect(failures.join("\n")).toMatch(loss);
     });
   },
   runMsMax,

@@ -17,6 +17,7 @@ const main = fileURLToPath(new URL("../support/toy-broker.mjs", import.meta.url)
 
 /** Nobody waits this long for a sound broker unless the machine is busy. */
 const soundWithinMs = 30_000;
+const loss = /loss: [1-9]|session is gone/;
 
 const killRounds = (scratch: string, fault: string, rounds: number) =>
   runKillRounds({
@@ -45,7 +46,7 @@ async function imageFailures(scratch: string, fault: string, count: number): Pro
     start: (folder) => startBroker({ main, dataDir: folder }),
     stillMs: fault === "" ? soundWithinMs : 1500,
     // Not every cut falls where the fault shows. The first image that does is enough.
-    ...(fault !== "" && { failuresMax: 1 }),
+    endsAt: loss,
   });
 }
 
@@ -82,7 +83,7 @@ describe("image rounds", () => {
     await withTemporaryFolder(async (scratch) => {
       const failures = await imageFailures(scratch, fault, 40);
       expect(failures.length).toBeGreaterThan(0);
-      expect(failures.join("\n")).toMatch(/loss: [1-9]|session is gone/);
+      expect(failures.join("\n")).toMatch(loss);
     });
   });
 });

@@ -9,6 +9,7 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { readdirSync, statSync } from "node:fs";
 import { fileURLToPath } from "node:url";
+import { isLong } from "./amount.ts";
 
 export type Exit = { readonly code: number | null; readonly signal: NodeJS.Signals | null };
 
@@ -21,6 +22,8 @@ export type BrokerOptions = {
   /** Further arguments of `start`. */
   readonly args?: readonly string[];
   readonly env?: Readonly<Record<string, string>>;
+  /** Of Node itself. */
+  readonly nodeArgs?: readonly string[];
   /** Default 20 s. */
   readonly readyWithinMs?: number;
 };
@@ -44,6 +47,12 @@ export type BrokerProcess = {
   readonly exited: Promise<Exit>;
   [Symbol.asyncDispose](): Promise<void>;
 };
+
+/**
+ * `nodeArgs` of brokers that live for a second or two: the optimizing compiler takes a third of their
+ * CPU, for code that is done when they end. The long suite runs them as users do.
+ */
+export const shortLived: readonly string[] = isLong ? [] : ["--no-opt"];
 
 const startLinesMax = 12;
 const readyLine = /^ready mqtt=(\S+):(\d+) admin=(off|\S+:(\d+)) ms=(\d+)$/;
@@ -115,13 +124,13 @@ type Run = {
 };
 
 function launch(options: BrokerOptions): Run {
-  const { dataDir, port = 0, args = [] } = options;
+  const { dataDir, port = 0, args = [], nodeArgs = [] } = options;
   const main = options.main ?? launcherPath();
   // Many run at the same time, and most tests need none.
   const admin = args.some((arg) => arg.includes("admin")) ? [] : ["--admin-port", "off"];
   const child = spawn(
     process.execPath,
-    [main, "start", "--data", dataDir, "--port", String(port), ...admin, ...args],
+    [...nodeArgs, main, "start", "--data", dataDir, "--port", String(port), ...admin, ...args],
     { env: { ...process.env, ...options.env }, stdio: ["ignore", "pipe", "pipe"] },
   );
   live.add(child);
