@@ -24,6 +24,8 @@ export type RoundsOptions = {
   readonly rounds: number;
   readonly random: SeededRandom;
   readonly qos: 1 | 2;
+  /** What is acknowledged is lost when nothing has come for so long. Default 30 s. */
+  readonly lostAfterMs?: number;
 };
 
 const away = { clientId: "away", clean: false, reconnectPeriod: 0 } as const;
@@ -83,13 +85,17 @@ export async function runRounds(options: RoundsOptions): Promise<RoundsResult> {
     publisher.end(true);
     host = await start(options);
   }
-  const received = await collect(host, acked);
+  const received = await collect(host, acked, options.lostAfterMs);
   await kill(host);
   return judge(acked, received);
 }
 
 /** All that the subscriber gets until it has been quiet for a while. */
-async function collect(host: Host, acked: readonly number[]): Promise<number[]> {
+async function collect(
+  host: Host,
+  acked: readonly number[],
+  lostAfterMs = slowMsMax,
+): Promise<number[]> {
   const received: number[] = [];
   const missing = new Set(acked);
   const client = mqtt.connect(host.url, away);
@@ -101,7 +107,7 @@ async function collect(host: Host, acked: readonly number[]): Promise<number[]> 
     quietSince = Date.now();
   });
   const isQuiet = (): boolean =>
-    Date.now() - quietSince > (missing.size === 0 ? quietMs : slowMsMax);
+    Date.now() - quietSince > (missing.size === 0 ? quietMs : lostAfterMs);
   await until(isQuiet, Number.POSITIVE_INFINITY);
   client.end(true);
   return received;

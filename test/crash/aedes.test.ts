@@ -1,6 +1,7 @@
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../src/base/index.ts";
+import { isLong } from "../support/amount.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 import { ackedPerRoundMin, type RoundsResult, runRounds } from "./aedes-rounds.ts";
 
@@ -11,8 +12,10 @@ const level = pathOf("programs/aedes-level.mjs");
 const rounds = 20;
 
 function run(host: string, qos: 1 | 2): Promise<RoundsResult> {
+  // What the other one loses never comes, and is only told: figures are taken from the long suite.
+  const patience = host === level && !isLong ? { lostAfterMs: 3000 } : {};
   return withTemporaryFolder((cwd) =>
-    runRounds({ host, cwd, rounds, random: new SeededRandom(qos), qos }),
+    runRounds({ host, cwd, rounds, random: new SeededRandom(qos), qos, ...patience }),
   );
 }
 

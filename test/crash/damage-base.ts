@@ -4,7 +4,7 @@
 import { cpSync } from "node:fs";
 import { join } from "node:path";
 import mqtt, { type IPublishPacket, type MqttClient } from "mqtt";
-import { type BrokerProcess, startBroker } from "../support/broker-process.ts";
+import { type BrokerProcess, shortLived, startBroker } from "../support/broker-process.ts";
 
 // One shard each: a case is a start, and starts have to be quick. Small segments: the log goes on, so
 // that not everything is in it.
@@ -65,7 +65,13 @@ export async function makeBase(scratch: string): Promise<DamageBase> {
 }
 
 export function start(dataDir: string): Promise<BrokerProcess> {
-  return startBroker({ dataDir, args: damageArgs, env, readyWithinMs: 60_000 });
+  return startBroker({
+    dataDir,
+    args: damageArgs,
+    env,
+    nodeArgs: shortLived,
+    readyWithinMs: 60_000,
+  });
 }
 
 async function subscribe(port: number): Promise<void> {

@@ -7,7 +7,8 @@ import { join } from "node:path";
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../src/base/index.ts";
 import { isLong } from "../support/amount.ts";
-import { startAndKill, startBroker } from "../support/broker-process.ts";
+import { shortLived, startAndKill, startBroker } from "../support/broker-process.ts";
+import { smallFiles } from "../support/small-files.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 import { drawAims, killAimNames } from "./kill-aims.ts";
 import { type KillReport, runKillRounds } from "./kill-rounds.ts";
@@ -27,10 +28,11 @@ test.each(seeds)(
   "kill -9 under load loses nothing acked, doubles nothing at QoS 2, keeps order (seed %s)",
   async (seed) => {
     await withTemporaryFolder(async (scratch) => {
-      const dataDir = join(scratch, "data");
+      const common = { dataDir: join(scratch, "data"), nodeArgs: shortLived };
       const report = await runKillRounds({
-        start: (port, env) => startBroker({ dataDir, port, env }),
-        startAndKill: (port, afterMs) => startAndKill({ dataDir, port }, afterMs),
+        start: (port, env) => startBroker({ ...common, port, env: { ...smallFiles, ...env } }),
+        startAndKill: (port, afterMs) =>
+          startAndKill({ ...common, port, env: smallFiles }, afterMs),
         rounds,
         ackedPerRound,
         seed,
