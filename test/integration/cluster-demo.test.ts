@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { expect, test } from "vitest";
+import { smallFiles } from "../support/small-files.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const script = fileURLToPath(new URL("../../scripts/cluster-demo.mjs", import.meta.url));
@@ -13,6 +14,7 @@ test("the demo loses, doubles and reorders nothing at QoS 2 while each of its no
   withTemporaryFolder(async (folder) => {
     const args = ["--data", join(folder, "demo"), "--seconds", "30", "--kill-every", "4"];
     const { stdout } = await promisify(execFile)(process.execPath, [script, ...args], {
+      env: { ...process.env, ...smallFiles },
       timeout: 240_000,
     });
     const lines = stdout.trim().split("\n");

@@ -9,6 +9,7 @@ import { afterEach, expect, test, vi } from "vitest";
 import { isLong } from "../support/amount.ts";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
+import { defaultFiles } from "../support/small-files.ts";
 
 const mib = 2 ** 20;
 const quotaMib = 64;
@@ -59,7 +60,7 @@ async function diskBytes(dir: string): Promise<number> {
 test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} MiB without a refusal, an idle sparse session beside`, {
   timeout: passage.timeoutMs,
 }, async () => {
-  broker = await LaunchedBroker.open(quotaOf(passage.quotaMib));
+  broker = await LaunchedBroker.open(quotaOf(passage.quotaMib), {}, defaultFiles);
   const sparse = await client("sparse");
   await sparse.subscribeAsync("rare/#", { qos: 1 });
   await sparse.endAsync();
@@ -71,10 +72,11 @@ test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} M
   });
   const publisher = await client("publisher", 5, true);
   const total = (passage.throughMib * mib) / passage.payloadBytes;
+  const payloads = Array.from({ length: 32 }, () => Buffer.alloc(passage.payloadBytes));
   let highest = 0;
   for (let sent = 0; sent < total; ) {
-    const batch = Array.from({ length: 32 }, (_, n) => {
-      const payload = Buffer.alloc(passage.payloadBytes, `${sent + n} ${Math.random()} `);
+    const batch = payloads.map((payload, n) => {
+      payload.fill(`${sent + n} ${Math.random()} `);
       return publisher.publishAsync(`bulk/${(sent + n) % 16}`, payload, { qos: 1 });
     });
     // A refusal (0x97) rejects.
@@ -94,7 +96,7 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
   timeout: 300_000,
 }, async () => {
   const args = [...quota, "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
-  broker = await LaunchedBroker.open(args);
+  broker = await LaunchedBroker.open(args, {}, defaultFiles);
   const away = await client("away");
   await away.subscribeAsync("bulk/#", { qos: 1 });
   await away.endAsync();
@@ -150,7 +152,7 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
 test("a flood of retained messages ends within the quota; clearing them makes room by itself", async () => {
   const quotaBytes = 32 * mib;
   const args = [...quotaOf(32), "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
-  broker = await LaunchedBroker.open(args);
+  broker = await LaunchedBroker.open(args, {}, defaultFiles);
   const { dataDir } = broker;
   const publisher = await client("publisher", 5, true);
   const retain = (topic: string, sizeBytes: number): Promise<number | undefined> =>

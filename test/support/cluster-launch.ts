@@ -5,6 +5,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { launcherPath } from "./broker-process.ts";
+import { smallFiles } from "./small-files.ts";
 
 const readyMs = 120_000;
 
@@ -84,7 +85,8 @@ export async function spawnNode(
   const settings = { data: { dir: join(folder, name) }, cluster, admin: { port: 0 }, ...others };
   writeFileSync(path, JSON.stringify(settings));
   const argv = [launcherPath(), "start", "--config", path];
-  const member = new LaunchedMember(spawn(process.execPath, argv, { cwd: folder }), key);
+  const env = { ...process.env, ...smallFiles };
+  const member = new LaunchedMember(spawn(process.execPath, argv, { cwd: folder, env }), key);
   await member.ready();
   return member;
 }

@@ -11,6 +11,7 @@ import { afterAll, afterEach, beforeAll } from "vitest";
 import { type BrokerProcess, startBroker } from "./broker-process.ts";
 import { ClusterPeers, chosenNode } from "./cluster-peers.ts";
 import { type PacketOf, type ProtocolLevel, RawClient } from "./raw-client.ts";
+import { smallFiles } from "./small-files.ts";
 
 const readyWithinMs = 240_000;
 const quickMs = 1_000;
@@ -54,8 +55,10 @@ export class LaunchedBroker {
 
   static async open(
     args: readonly string[] = [],
-    env: Readonly<Record<string, string>> = {},
+    variables: Readonly<Record<string, string>> = {},
+    files = smallFiles,
   ): Promise<LaunchedBroker> {
+    const env = { ...files, ...variables };
     const dataDir = await realpath(await mkdtemp(join(tmpdir(), "flagstone-test-")));
     const node = chosenNode();
     const peers =

@@ -180,6 +180,8 @@ export class MqttProcesses {
 
   /** Everybody serves, reaches everybody, and knows the same leaders. */
   async isWhole(): Promise<boolean> {
+    // Each look is passed on to all: they would take their time from the one that is starting.
+    if (this.nodes.some(({ mqttPort }) => mqttPort === undefined)) return false;
     const looks = await Promise.all(this.nodes.map((node) => node.look()));
     const leaders = looks.map((look) => {
       const isWell = look?.hasMajority === true && look.sites.every(({ answers }) => answers);

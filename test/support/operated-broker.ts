@@ -5,6 +5,7 @@ import mqtt, { type MqttClient } from "mqtt";
 import { type AdminClient, createAdminClient } from "../../src/admin/client.ts";
 import { type BrokerProcess, startBroker } from "./broker-process.ts";
 import { runFlagstone } from "./command-line.ts";
+import { smallFiles } from "./small-files.ts";
 import { withTemporaryFolder } from "./temporary-folder.ts";
 
 export type Operated = {
@@ -31,7 +32,8 @@ export type OperatedOptions = {
 
 /** The caller ends the broker. */
 export async function startOperated(options: OperatedOptions): Promise<Operated> {
-  const { folder, dataDir = join(folder, "data"), args = [], env = {} } = options;
+  const { folder, dataDir = join(folder, "data"), args = [] } = options;
+  const env = { ...smallFiles, ...options.env };
   const broker = await startBroker({ dataDir, args: ["--admin-port", "0", ...args], env });
   const url = `http://127.0.0.1:${broker.adminPort}`;
   const key = options.key ?? (keyIn(broker.startLines) as string);

@@ -37,6 +37,8 @@ beforeAll(async () => {
     ...["--set", `mqtt.maxPacketSize=${limitBytes / mib}MiB`],
     ...["--set", "mqtt.preAuthSocketsPerAddress=0"],
     ...["--set", "mqtt.preAuthTime=3s"],
+    // The twins of R41 wait a second each round from then on: the last few rounds show that.
+    ...(isLong ? [] : ["--set", "protection.flappingSlowdown=550"]),
   ];
   broker = await LaunchedBroker.open(args, withInspector);
 });

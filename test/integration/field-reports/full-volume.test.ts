@@ -9,6 +9,7 @@ import { connectAsync, type MqttClient } from "mqtt";
 import { expect, test } from "vitest";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import { compilePreload } from "../../support/preload.ts";
+import { defaultFiles } from "../../support/small-files.ts";
 
 const mib = 2 ** 20;
 const volumeBytes = 512 * mib;
@@ -61,12 +62,14 @@ test.each(volumes)(
     const file = join(folder, "free");
     const setFree = (freeBytes: number): Promise<void> => writeFile(file, String(freeBytes));
     await setFree(roomy);
-    await using broker = await LaunchedBroker.open(["--set", "mqtt.publishWait=1s"], {
+    const volume = {
       LD_PRELOAD: compilePreload(shim),
       FLAGSTONE_VOLUME_FREE: file,
       FLAGSTONE_VOLUME_SIZE: String(volumeBytes),
       ...{ UV_USE_IO_URING: "0", ...env },
-    });
+    };
+    const args = ["--set", "mqtt.publishWait=1s"];
+    await using broker = await LaunchedBroker.open(args, volume, defaultFiles);
     const connect = (clientId: string, isDurable = false): Promise<MqttClient> =>
       connectAsync(`mqtt://127.0.0.1:${broker.port}`, {
         ...{ clientId, protocolVersion: 5, reconnectPeriod: 0, clean: !isDurable },

@@ -7,6 +7,7 @@ import { isLong } from "../../support/amount.ts";
 import { collectedHeapBytes, withInspector } from "../../support/heap-size.ts";
 import { LaunchedBroker } from "../../support/launched-broker.ts";
 import { puback, publish, subscribe5 } from "../../support/mqtt-bytes.ts";
+import { defaultFiles } from "../../support/small-files.ts";
 
 const count = isLong ? 10_000_000 : 150_000;
 const batchCount = 5_000;
@@ -35,7 +36,7 @@ async function fill(broker: LaunchedBroker): Promise<void> {
 }
 
 test(`R93: with ${count} messages for an absent client a start fits into 512 MB`, async () => {
-  await using broker = await LaunchedBroker.open([], withInspector);
+  await using broker = await LaunchedBroker.open([], withInspector, defaultFiles);
   const { client } = await broker.resume("s");
   client.send(subscribe5(1, [["t/#", 1]]));
   await client.expect("suback");

@@ -19,6 +19,7 @@ async function use(broker) {
   await client.endAsync();
 }
 
+// Each start reads a segment of the log to its end: `aedes` has those of the default size.
 const cycles = {
   memory: async () => {
     const broker = await createBroker({ memory: true });
@@ -33,7 +34,10 @@ const cycles = {
     await broker.close();
   },
   disk: async () => {
-    const broker = await createBroker({ dir: "broker" });
+    const broker = await createBroker({
+      dir: "broker",
+      settings: { log: { segmentBytes: "1MiB" } },
+    });
     await use(broker);
     await broker.close();
   },
@@ -46,7 +50,7 @@ const cycles = {
     await broker.close();
   },
   store: async () => {
-    const { close } = await openLocalStore({ dir: "store" });
+    const { close } = await openLocalStore({ dir: "store", log: { segmentBytes: 2 ** 20 } });
     await close();
   },
   aedes: async () => {
