@@ -186,6 +186,10 @@ export function paperNode() {
       },
     ),
     mayHave: () => true,
+    filtersOf: (clientId) => detail(clientId).filters.map(({ filter }) => filter),
+    countBacklog: async function* () {
+      yield 1;
+    },
     giveUp: async () => undefined,
     behind: note("sessions.behind", async () => ({ count: 0, clientIds: [] })),
     get: note("sessions.get", async (clientId: string) =>
@@ -239,6 +243,7 @@ export function paperNode() {
     alterDatabase: note("store.alterDatabase", async (name: string) => database(name)),
     dropDatabase: note("store.dropDatabase", async () => undefined),
     mapShard: () => ({}) as never,
+    stats: async () => ({}) as never,
     groups: () => [
       {
         fsync: "always",
@@ -276,6 +281,7 @@ export function paperNode() {
     holds: () => [hold("audit")],
     hold: note("store.hold", async (name: string) => hold(name)),
     releaseHold: note("store.releaseHold", async () => undefined),
+    spotCheck: async () => ({ read: 3, damaged: [] }),
     verify: async () => ({ slabs: 1, blocks: 2, ttvs: 3, findings: [] }),
     repack: async () => ({
       ...{ slabs: 1, packed: 1, withoutRoom: 0, blocksBefore: 9, blocksAfter: 2 },
@@ -297,7 +303,7 @@ export function paperNode() {
     rules: () => "allow all\n",
     replaceRules: note("access.replaceRules", async () => undefined),
     checkRules: note("access.checkRules", () => undefined),
-    rightsOf: () => () => true,
+    rightsOf: async () => () => true,
   };
   const sharedGroups: GroupInspector = {
     list: note("sharedGroups.list", () => {

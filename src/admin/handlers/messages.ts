@@ -16,12 +16,12 @@ import {
   type Handlers,
   isPlace,
   missing,
-  pageRequest,
   type Running,
 } from "../handler-types.ts";
-import { type HistoryPosition, readHistory } from "../history.ts";
+import { countHistory, type HistoryPosition, readHistory } from "../history.ts";
 import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
+import type { Totals } from "../totals.ts";
 
 export type MessageHandlers = Handlers<
   "listRetained" | "getRetained" | "deleteRetained" | "publish" | "queryHistory"
@@ -29,22 +29,28 @@ export type MessageHandlers = Handlers<
 
 /** Of messages as they are stored; an answer may be six times as long. */
 const pageBytesMax = 8 * 1024 * 1024;
+/** Each is read and decoded to be counted. */
+const retainedPerStepMax = 100;
 
-export function messageHandlers(running: Running, clock: Clock): MessageHandlers {
+export function messageHandlers(running: Running, clock: Clock, totals: Totals): MessageHandlers {
   return {
-    listRetained: async ({ query }, caller) => {
+    listRetained: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller);
       const { text } = parseTopicFilter(query.filter ?? "#");
-      const { after, countMax } = pageRequest(query);
-      const isShown = readable(running, caller, text);
-      const page = await retainedPage(running().retained, text, after, countMax, isShown);
-      const items = page.messages.map((message) => messageView(message, show));
-      return given({ items, next: page.next });
+      const countMax = query.limit ?? limitDefault;
+      const isShown = await readable(running, caller, text);
+      const { retained } = running();
+      const page = async (after: string | undefined) => {
+        const { messages, next } = await retainedPage(retained, text, after, countMax, isShown);
+        return { items: messages.map((message) => messageView(message, show)), next };
+      };
+      const count = () => countRetained(retained, text, isShown);
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
       const name = parseTopicName(topic);
-      const isShown = readable(running, caller, name);
+      const isShown = await readable(running, caller, name);
       const message = await running().retained.get(name);
       if (message === undefined || !isShown(name)) throw missing("retained message at", topic);
       return messageView(message, show);
@@ -53,7 +59,7 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
     publish: async ({ body }, { user }) => {
       const { payload = "", payloadBase64 } = body;
       const topic = parseTopicName(body.topic);
-      if (user !== undefined && !running().access.rightsOf(user)("publish", topic)) {
+      if (user !== undefined && !(await running().access.rightsOf(user))("publish", topic)) {
         throw denied("write", topic);
       }
       await running().publish({
@@ -70,21 +76,28 @@ export function messageHandlers(running: Running, clock: Clock): MessageHandlers
       });
       return { done: true };
     },
-    queryHistory: async ({ query }, caller) => {
+    queryHistory: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
       const filter = parseTopicFilter(query.filter).text;
-      const page = await readHistory(running().store, clock, {
+      const { store } = running();
+      const wanted = {
         filter,
-        isShown: readable(running, caller, filter),
+        isShown: await readable(running, caller, filter),
         fromUs: query.fromUs ?? 0,
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
-        after: decodeCursor(query.after, isPosition),
-        countMax: query.limit ?? limitDefault,
-        bytesMax: pageBytesMax,
-        show: (ttv) => messageView(ttv, show),
-      });
-      const next = page.next === undefined ? undefined : encodeCursor(page.next);
-      return given({ items: [...page.messages], next });
+      };
+      const page = async (after: string | undefined) => {
+        const { messages, next } = await readHistory(store, clock, {
+          ...wanted,
+          after: decodeCursor(after, isPosition),
+          countMax: query.limit ?? limitDefault,
+          bytesMax: pageBytesMax,
+          show: (ttv) => messageView(ttv, show),
+        });
+        return { items: [...messages], next: next === undefined ? undefined : encodeCursor(next) };
+      };
+      const count = () => countHistory(store, wanted);
+      return totals.page({ page, count }, { query, caller, isAbandoned });
     },
   };
 }
@@ -94,9 +107,9 @@ type IsShown = (topic: string) => boolean;
 const all: IsShown = () => true;
 
 /** Which topics within `filter` are for the caller. @throws ADMIN_TOPIC_DENIED. */
-function readable(running: Running, { user }: Caller, filter: string): IsShown {
+async function readable(running: Running, { user }: Caller, filter: string): Promise<IsShown> {
   if (user === undefined) return all;
-  const may = running().access.rightsOf(user);
+  const may = await running().access.rightsOf(user);
   if (!may("subscribe", filter)) throw denied("read", filter);
   return (topic) => may("receive", topic);
 }
@@ -126,6 +139,15 @@ async function retainedPage(
     next = page.next;
   } while (next !== undefined && messages.length < countMax);
   return { messages, next };
+}
+
+async function* countRetained(retained: Retained, filter: string, isShown: IsShown) {
+  let after: string | undefined;
+  do {
+    const { messages, next } = await retained.page(filter, after, retainedPerStepMax);
+    yield messages.filter(({ topic }) => isShown(topic)).length;
+    after = next;
+  } while (after !== undefined);
 }
 
 type Clearing = Pick<ReturnType<Running>, "retained" | "publish">;

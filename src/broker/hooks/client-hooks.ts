@@ -153,8 +153,10 @@ export class ClientHooks {
       .catch(failed);
   }
 
-  #complete({ qos, packetId }: Delivery): void {
+  #complete({ qos, packetId, dup }: Delivery): void {
     if (qos === 1) this.#session?.puback(packetId, reason.success);
+    // With PUBREL: the client may hold the id, and would take its next use for a repeat.
+    else if (dup) this.#session?.pubrec(packetId, reason.success);
     else this.#session?.pubrec(packetId, reason.notAuthorized);
   }
 }

@@ -4,6 +4,8 @@ import type { AnswerOf, Message } from "../../admin/client.ts";
 import {
   argument,
   askCommand,
+  countedPages,
+  countOption,
   pageOptions,
   pages,
   pageTable,
@@ -16,11 +18,13 @@ import type { Command, CommandFamily } from "../command.ts";
 export const subscriptions: Command = askCommand({
   name: "subscriptions",
   summary: "subscriptions of durable sessions and connected clients",
+  watches: true,
   options: [
     { flags: "--filter <filter>", doc: "exactly this filter" },
     { flags: "--topic <topic>", doc: "those that match this topic" },
     { flags: "--prefix <text>", doc: "client ids that begin so" },
     ...pageOptions,
+    countOption,
   ],
   examples: ["subscriptions --topic orders/7", "subscriptions --filter 'orders/#' --all -o json"],
   show: async (input) => {
@@ -31,7 +35,7 @@ export const subscriptions: Command = askCommand({
       ...(topic === undefined ? {} : { topic }),
       ...(prefix === undefined ? {} : { clientIdPrefix: prefix }),
     };
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.listSubscriptions({ query: { ...filters, ...query } }),
     );
     const columns: readonly Column<AnswerOf<"listSubscriptions">["items"][number]>[] = [
@@ -49,6 +53,7 @@ export const subscriptions: Command = askCommand({
 export const shared: Command = askCommand({
   name: "shared",
   summary: "groups of shared subscriptions",
+  watches: true,
   options: [
     { flags: "--prefix <text>", doc: "shared filters that begin so" },
     { flags: "--backlog", doc: "only those with waiting messages" },
@@ -92,13 +97,14 @@ const messageColumns = (withPayload: boolean): readonly Column<Message>[] => [
 const listRetained = askCommand({
   name: "list",
   summary: "retained messages by topic filter",
+  watches: true,
   arguments: [{ name: "[filter]", doc: "topic filter; # for all" }],
-  options: [payloadOption, ...pageOptions],
+  options: [payloadOption, ...pageOptions, countOption],
   examples: ["retained list 'sensors/+/state'", "retained --all -o json"],
   show: async (input) => {
     const filter = input.arguments[0] ?? "#";
     const payload = input.options.isOn("payload");
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.listRetained({ query: { filter, ...(payload ? { payload } : {}), ...query } }),
     );
     return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };
@@ -156,12 +162,14 @@ export const retained: CommandFamily = {
 export const history: Command = askCommand({
   name: "history",
   summary: "stored messages by topic filter and time",
+  watches: true,
   arguments: [{ name: "[filter]", doc: "topic filter" }],
   options: [
     { flags: "--from <time>", doc: "1h, 7d or 2026-01-31T12:00:00Z" },
     { flags: "--to <time>", doc: "the same" },
     payloadOption,
     ...pageOptions,
+    countOption,
   ],
   examples: [
     "history 'orders/#' --from 1h",
@@ -181,7 +189,7 @@ export const history: Command = askCommand({
       ...(to === undefined ? {} : { toUs: to }),
       ...(payload ? { payload } : {}),
     };
-    const page = await pages(input, (query) =>
+    const page = await countedPages(input, (query) =>
       input.admin.queryHistory({ query: { filter, ...range, ...query } }),
     );
     return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };

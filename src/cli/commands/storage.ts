@@ -25,7 +25,10 @@ const databaseColumns: readonly Column<ItemOf<"listDatabases">>[] = [
   { head: "DATABASE", cell: (row) => row.name },
   { head: "LAYOUT", cell: (row) => row.layout },
   { head: "SHARDS", cell: (row) => row.shards.length, isRight: true },
-  { head: "GROUP", cell: (row) => row.group },
+  {
+    head: "GROUP",
+    cell: ({ group, groupNext }) => (groupNext ? `${group} (next start: ${groupNext})` : group),
+  },
   {
     head: "KEEPS",
     cell: (row) => (row.retention.ageMs === 0 ? "for ever" : span(row.retention.ageMs)),
@@ -54,12 +57,15 @@ const changeOptions: readonly OptionSpec[] = [
     doc: "topic filter routed here; may be given again",
     repeats: true,
   },
+  { flags: "--group <name>", doc: "its group; where that is altered, from the next start on" },
 ];
 
 function changeOf(input: CommandInput) {
   const keep = input.options.text("keep");
   const topics = input.options.texts("topics");
+  const group = input.options.text("group");
   return {
+    ...(group === undefined ? {} : { group }),
     ...(keep === undefined ? {} : { retention: { ageMs: keepMsOf(keep) } }),
     ...(topics.length === 0 ? {} : { topics: [...topics] }),
   };
@@ -246,6 +252,7 @@ const slabColumns: readonly Column<ItemOf<"listGenerations">>[] = [
 export const slabs: Command = askCommand({
   name: "slabs",
   summary: "slabs: each generation of each shard",
+  watches: true,
   options: [{ flags: "--shard <number>", doc: "only this shard" }, databaseOption],
   examples: ["slabs", "slabs --shard 6 -o json"],
   show: async (input) => {
@@ -283,6 +290,7 @@ async function logShards({
 export const streams: Command = askCommand({
   name: "streams",
   summary: "streams of a slab with their learned structure",
+  watches: true,
   arguments: [
     { name: "[shard]", doc: "number of the shard" },
     { name: "[generation]", doc: "number of the generation" },
@@ -326,6 +334,7 @@ const holdColumns: readonly Column<ItemOf<"listHolds">>[] = [
 const listHolds = askCommand({
   name: "list",
   summary: "holds that keep generations",
+  watches: true,
   examples: ["holds", "holds -o json"],
   show: async ({ admin }) => {
     const value = await admin.listHolds();

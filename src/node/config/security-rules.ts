@@ -11,7 +11,7 @@ export type Report = (path: string, message: string) => void;
 type ListenerSettings = Settings["listeners"][string];
 
 const methods = ["certificate", "jwt", "password_file", "users", "http", "anonymous"];
-const sources = ["rule_file", "rules", "login"];
+const sources = ["rule_file", "rules", "login", "http"];
 
 export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || (host.startsWith("127.") && isIpv4(host));
@@ -121,8 +121,15 @@ function checkAuthorization({ authorization }: Settings, report: Report): void {
       report("authorization.sources", message);
     }
   }
-  if (authorization.sources.includes("rule_file") && authorization.ruleFile === "") {
-    report("authorization.ruleFile", "is missing: authorization.sources names rule_file");
+  for (const [source, path, value] of [
+    ["rule_file", "authorization.ruleFile", authorization.ruleFile],
+    ["http", "authorization.http.url", authorization.http.url],
+  ] as const) {
+    const isNamed = authorization.sources.includes(source);
+    if (isNamed && value === "") report(path, `is missing: authorization.sources names ${source}`);
+    // Whoever gives rules believes that they hold.
+    if (!isNamed && value !== "")
+      report(path, `is not used: add ${source} to authorization.sources`);
   }
 }
 

@@ -47,6 +47,7 @@ test.each([
   [{ authentication: { chain: ["anonymous", "users"] } }, "anonymous comes last"],
   [{ authentication: { chain: ["password_file"] } }, "needs authentication.passwordFile"],
   [{ authentication: { chain: ["http"] } }, "needs authentication.http.url"],
+  [{ authorization: { sources: ["http"] } }, "authorization.sources names http"],
   [{ authentication: { chain: ["jwt"] } }, "needs authentication.jwt.jwksUrl, jwksFile or secret"],
   [
     {
@@ -65,6 +66,8 @@ test.each([
   [{ authentication: { http: { url: "ftp://x" } } }, "expected a URL that begins with https://"],
   [{ authorization: { sources: ["acl"] } }, '"acl" is no source; there are'],
   [{ authorization: { sources: ["rule_file"] } }, "authorization.ruleFile: is missing"],
+  [{ authorization: { ruleFile: "rules.acl" } }, "authorization.ruleFile: is not used"],
+  [{ authorization: { http: { url: "http://[::1]/" } } }, "authorization.http.url: is not used"],
 ])("%j is refused", (input, fault) => {
   expect(faultOf(input)).toContain(fault);
 });
