@@ -9,6 +9,7 @@ import { afterEach, expect, test, vi } from "vitest";
 import { isLong } from "../support/amount.ts";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
+import { defaultFiles } from "../support/small-files.ts";
 
 const mib = 2 ** 20;
 const quotaMib = 64;
@@ -59,7 +60,7 @@ async function diskBytes(dir: string): Promise<number> {
 test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} MiB without a refusal, an idle sparse session beside`, {
   timeout: passage.timeoutMs,
 }, async () => {
-  broker = await LaunchedBroker.open(quotaOf(passage.quotaMib));
+  broker = await LaunchedBroker.open(quotaOf(passage.quotaMib), {}, defaultFiles);
   const sparse = await client("sparse");
   await sparse.subscribeAsync("rare/#", { qos: 1 });
   await sparse.endAsync();
@@ -95,7 +96,7 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
   timeout: 300_000,
 }, async () => {
   const args = [...quota, "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
-  broker = await LaunchedBroker.open(args);
+  broker = await LaunchedBroker.open(args, {}, defaultFiles);
   const away = await client("away");
   await away.subscribeAsync("bulk/#", { qos: 1 });
   await away.endAsync();
@@ -151,7 +152,7 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
 test("a flood of retained messages ends within the quota; clearing them makes room by itself", async () => {
   const quotaBytes = 32 * mib;
   const args = [...quotaOf(32), "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
-  broker = await LaunchedBroker.open(args);
+  broker = await LaunchedBroker.open(args, {}, defaultFiles);
   const { dataDir } = broker;
   const publisher = await client("publisher", 5, true);
   const retain = (topic: string, sizeBytes: number): Promise<number | undefined> =>
