@@ -123,6 +123,28 @@ console.log(store.logShards.length);
 await close();`,
         says: "4\n",
       },
+      {
+        name: "many subscriptions of one consumer",
+        blocks: [5],
+        before: `
+import { openLocalStore } from "flagstone/store";
+const { store, close } = await openLocalStore({ dir: "./samples" });
+const sample = { topic: "metrics/a", publisher: "p", form: "raw", qos: 1, retain: false };
+const frame = Buffer.from("1");
+await new Promise((done) => store.append({ ...sample, expiryUs: 0, expiryOffset: 0, frame }, done));
+const link = { isFull: false, write: (sent) => {
+  const { ttvs, subscriptions: [{ id, indexes }] } = decodeSparseBatch(sent);
+  if (indexes.length > 0) deliver(id, ttvs[indexes[0]]);
+} };
+const bytes = encodeSparseBatch({ ttvs: [], subscriptions: [] });
+let deliver;
+const delivered = new Promise((resolve) => { deliver = (id, { topic }) => resolve(id + " " + topic); });`,
+        after: `
+console.log(await delivered);
+dispatch.close();
+await close();`,
+        says: "7 metrics/a\n",
+      },
     ],
   },
   {
