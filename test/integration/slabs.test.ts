@@ -1,6 +1,7 @@
 // Long work on slabs, through the command line on the launched broker: rotten bytes are found and
 // named, small blocks become large ones.
 
+import { randomBytes } from "node:crypto";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import mqtt from "mqtt";
@@ -34,7 +35,8 @@ test("verify names rotten bytes and ends with 1; repack ends with 0", { timeout:
       ...{ clean: false, properties: { sessionExpiryInterval: 3_600 } },
     });
     await client.subscribeAsync("#", { qos: 1 });
-    for (let n = 0; n < 20; n++) await client.publishAsync("a/b", "x".repeat(500), { qos: 1 });
+    // Random: in a compressed run of one letter a flipped bit may unpack to the same bytes.
+    for (let n = 0; n < 20; n++) await client.publishAsync("a/b", randomBytes(500), { qos: 1 });
     await rotate(first);
     await client.endAsync();
     const whole = await run(first, ["verify"]);

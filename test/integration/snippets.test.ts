@@ -131,7 +131,8 @@ import { openLocalStore } from "flagstone/store";
 const { store, close } = await openLocalStore({ dir: "./samples" });
 const sample = { topic: "metrics/a", publisher: "p", form: "raw", qos: 1, retain: false };
 const frame = Buffer.from("1");
-await new Promise((done) => store.append({ ...sample, expiryUs: 0, expiryOffset: 0, frame }, done));
+const rest = { expiryUs: 0, expiryOffset: 0, keep: true, frame };
+await new Promise((done) => store.append({ ...sample, ...rest }, done));
 const link = { isFull: false, write: (sent) => {
   const { ttvs, subscriptions: [{ id, indexes }] } = decodeSparseBatch(sent);
   if (indexes.length > 0) deliver(id, ttvs[indexes[0]]);
