@@ -116,7 +116,7 @@ export const operations = {
     path: "/sessions/{clientId}/backlog",
     role: "viewer",
     tag: "sessions",
-    summary: "Messages that wait, in the order of delivery, consuming none",
+    summary: "Messages that wait, those of each shard in their order, consuming none",
   },
   purgeSessions: {
     method: "post",

@@ -383,7 +383,7 @@ export interface SessionInspector {
   behind(untilUs: Positions): Promise<SessionsBehind>;
   /** From where on it reads, and by which filters; a filter wants what is later than its start. */
   readingOf(clientId: string): Promise<SessionReading | undefined>;
-  /** The first messages that wait, in the order of delivery; consumes and changes nothing. */
+  /** The first messages that wait, those of each shard in their order; consumes and changes nothing. */
   peek(clientId: string, page: PageRequest): Promise<BacklogPage | undefined>;
   /** All pages of `peek` together: how many each step has met. REQUIRES: a pause between two. */
   countBacklog(clientId: string): AsyncIterable<number>;

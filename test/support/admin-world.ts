@@ -173,6 +173,10 @@ export function paperNode() {
     filters: [subscription("x/+"), subscription(`own/${clientId}`)],
   });
   const has = (clientId: string): boolean => all.some((each) => each.clientId === clientId);
+  const changed = async ({ clientIdPrefix = "b" }: { readonly clientIdPrefix?: string }) => ({
+    clientIds: [clientIdPrefix],
+    next: undefined,
+  });
   const sessions: SessionInspector = {
     list: note(
       "sessions.list",
@@ -211,8 +215,8 @@ export function paperNode() {
       const messages = [{ message: paperTtv("x/1", "secret"), qos: 1 as const, inFlight: true }];
       return { messages, next: undefined };
     }),
-    purge: note("sessions.purge", async () => ({ clientIds: ["b"], next: undefined })),
-    end: note("sessions.end", async () => ({ clientIds: ["b"], next: undefined })),
+    purge: note("sessions.purge", changed),
+    end: note("sessions.end", changed),
     removeSubscription: note(
       "sessions.removeSubscription",
       async (clientId: string, filter: string) => (has(clientId) ? filter === "x/+" : undefined),

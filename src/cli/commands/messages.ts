@@ -12,7 +12,7 @@ import {
   payloadOption,
   timeUsOf,
 } from "../admin/ask.ts";
-import { bytes, type Column, grouped, payloadText, time } from "../admin/output.ts";
+import { bytes, type Column, grouped, payloadText, printable, time } from "../admin/output.ts";
 import type { Command, CommandFamily } from "../command.ts";
 
 export const subscriptions: Command = askCommand({
@@ -143,7 +143,7 @@ const deleteRetained = askCommand({
     const did = dryRun ? "would be cleared; do it with --yes" : "cleared";
     const names = topics
       .slice(0, 20)
-      .map((topic) => `  ${topic}\n`)
+      .map((topic) => `  ${printable(topic)}\n`)
       .join("");
     return {
       value: { topics, dryRun },

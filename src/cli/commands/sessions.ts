@@ -22,6 +22,7 @@ import {
   factsOf,
   grouped,
   payloadText,
+  printable,
   span,
   tableOf,
   time,
@@ -206,7 +207,7 @@ async function change(input: AskInput, operation: Change, verb: string): Promise
   const sum = `${grouped(clientIds.length)} ${clientIds.length === 1 ? "session" : "sessions"} ${did}\n`;
   const names = clientIds
     .slice(0, 20)
-    .map((id) => `  ${id}\n`)
+    .map((id) => `  ${printable(id)}\n`)
     .join("");
   return { value: { clientIds, dryRun }, table: () => `${names}${sum}` };
 }

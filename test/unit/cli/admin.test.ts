@@ -499,3 +499,10 @@ test("in a terminal an error names its code, in a command that explains it", asy
   expect(code).toMatch(/^(ADMIN|SESSION)_/);
   expect(await run(["explain", code])).toMatchObject({ code: 0, error: "" });
 });
+
+test("no client id steers the terminal of who ends or purges its session", async () => {
+  for (const verb of ["end", "purge"]) {
+    const { out } = await run(["sessions", verb, "--prefix", "e\u001b[2Kvil"]);
+    expect(out).toContain("  e\u00b7[2Kvil\n");
+  }
+});
