@@ -168,7 +168,7 @@ export class Generations {
   measure(): Promise<number> {
     return this.#sizes.measure(
       this.#table.generations.map(({ number, state }) => {
-        return { number, isAtRest: state === "sealed" && !this.isOpen(number) };
+        return { number, rest: state === "sealed" ? this.#shelf.restOf(number) : undefined };
       }),
     );
   }

@@ -31,6 +31,7 @@ import type { TtvRunSource, TtvSource } from "../types.ts";
 import type { BlockReader } from "./block-reader.ts";
 import { hasWindows } from "./layouts.ts";
 import type { SlabProofs, TopicWrite } from "./slab-parts.ts";
+import type { Rest } from "./slab-sizes.ts";
 import type { SlabStores } from "./slab-stores.ts";
 
 /** Blocks of one batch: larger ones do not make LevelDB faster. */
@@ -295,6 +296,10 @@ export class LogSlab implements SlabSource {
 
   get isResting(): boolean {
     return this.#parts.stores.isResting;
+  }
+
+  get restNow(): Rest {
+    return this.#parts.stores.restNow;
   }
 
   /** Closes the stores until the next read. REQUIRES: sealed, and wholly written. */

@@ -14,6 +14,7 @@ import type { OpenSlabs } from "./open-slabs.ts";
 import { SlabFolders } from "./slab-folders.ts";
 import { folderName, type SlabName } from "./slab-name.ts";
 import type { SlabExpected } from "./slab-parts.ts";
+import type { Rest } from "./slab-sizes.ts";
 import type { SlabCounters, SlabStores } from "./slab-stores.ts";
 
 export type SlabShelfParts = {
@@ -32,6 +33,8 @@ export type OpenHooks = {
   readonly make: (stores: SlabStores) => Promise<LogSlab>;
   readonly onOpened: (slab: LogSlab | undefined) => void;
 };
+
+const neverOpened: Rest = {};
 
 export class SlabShelf {
   readonly #parts: SlabShelfParts;
@@ -68,6 +71,11 @@ export class SlabShelf {
   /** Whether the slab's stores are open now. */
   isOpen(number: number): boolean {
     return this.#slabs.get(number)?.isResting === false;
+  }
+
+  restOf(number: number): Rest {
+    const slab = this.#slabs.get(number);
+    return slab === undefined ? neverOpened : slab.restNow;
   }
 
   /**

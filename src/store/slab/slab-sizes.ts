@@ -1,7 +1,11 @@
 // What the slabs of a shard take on the volume. Those that are sealed and closed do not change, and
-// are asked for once; the others each time.
+// are asked for once in each rest; the others each time. Opening changes a size: LevelDB turns its log
+// into a table, and for a moment has both.
 
-type Size = { readonly sizeBytes: number; readonly isAtRest: boolean };
+/** Stands for one stretch of time in which a sealed slab is closed; undefined while it can change. */
+export type Rest = object | undefined;
+
+type Size = { readonly sizeBytes: number; rest: Rest };
 
 export class SlabSizes {
   readonly #ask: (generation: number) => Promise<number>;
@@ -13,15 +17,14 @@ export class SlabSizes {
 
   /** The sum over these generations; what is known of others is forgotten. */
   async measure(
-    generations: ReadonlyArray<{ readonly number: number; readonly isAtRest: boolean }>,
+    generations: ReadonlyArray<{ readonly number: number; readonly rest: Rest }>,
   ): Promise<number> {
     let sum = 0;
-    for (const { number, isAtRest } of generations) {
-      const known = this.#sizes.get(number);
-      const isKnown = isAtRest && known?.isAtRest === true;
-      const sizeBytes = isKnown ? known.sizeBytes : await this.#ask(number);
-      this.#sizes.set(number, { sizeBytes, isAtRest });
-      sum += sizeBytes;
+    for (const { number, rest } of generations) {
+      if (rest === undefined || rest !== this.#sizes.get(number)?.rest) {
+        this.#sizes.set(number, { sizeBytes: await this.#ask(number), rest });
+      }
+      sum += this.of(number);
     }
     const numbers = new Set(generations.map(({ number }) => number));
     for (const number of this.#sizes.keys()) if (!numbers.has(number)) this.#sizes.delete(number);
@@ -31,7 +34,7 @@ export class SlabSizes {
   /** It is another folder now, or written anew: asked for again. */
   doubt(generation: number): void {
     const known = this.#sizes.get(generation);
-    if (known !== undefined) this.#sizes.set(generation, { ...known, isAtRest: false });
+    if (known !== undefined) known.rest = undefined;
   }
 
   /** As last measured. */

@@ -26,6 +26,7 @@ import {
   windowRows,
 } from "./rows.ts";
 import { readTopics, type SlabPair, type SlabProofs, type TopicWrite } from "./slab-parts.ts";
+import type { Rest } from "./slab-sizes.ts";
 
 /** Parts of windows read at once: few windows have more than one. */
 const windowPartsAhead = 2;
@@ -71,6 +72,11 @@ export class SlabStores {
 
   get isResting(): boolean {
     return this.#pair === undefined;
+  }
+
+  /** Another one each time the stores have been open. */
+  get restNow(): Rest {
+    return this.isResting ? this.#resting : undefined;
   }
 
   /** Closes the stores, when nobody uses them, until somebody does again. */

@@ -99,9 +99,9 @@ test("on LevelDB sizes are what du says, verify, compact and repack go through, 
     await close();
     const again = await open(folder);
     expect(await again.store.operator.logicalHash(shard)).toBe(hash);
-    const measured = (): number => again.store.operator.shards("messages")[0]?.physicalBytes ?? 0;
-    await until(() => measured() > 0);
+    // The measurement of the start may have seen a slab that was being opened for the hash.
+    const { shards } = await again.store.operator.stats({ database: "messages" });
     const used = await nodeDisk.usedBytes(join(folder, "db/messages"));
-    expect(Math.abs(measured() - used)).toBeLessThan(used * 0.05);
+    expect(Math.abs((shards[0]?.physicalBytes ?? 0) - used)).toBeLessThan(used * 0.05);
     await again.close();
   }));
