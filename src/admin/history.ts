@@ -7,6 +7,7 @@
 
 import { type Clock, sleep } from "../base/index.ts";
 import { countTtvs, type DeliverableTtv, type ShardNumber, type Store } from "../store/index.ts";
+import { adminErrors } from "./errors.ts";
 
 export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards">;
 
@@ -43,6 +44,14 @@ type Share<T> = {
 const waitMsMax = 10_000;
 const lookMs = 5;
 
+/** @throws ADMIN_INPUT_INVALID for a range that ends before it begins. */
+export function checkRange(range: Partial<Record<"fromUs" | "toUs", number | undefined>>): void {
+  const { fromUs = 0, toUs = fromUs } = range;
+  if (fromUs <= toUs) return;
+  const reason = `the range ends ${(fromUs - toUs) / 1e6} s before it begins: "from" is the earlier time`;
+  throw adminErrors.inputInvalid({ reason });
+}
+
 export async function readHistory<T>(
   store: HistoryStore,
   clock: Clock,
@@ -73,7 +82,8 @@ export function countHistory(
   query: Pick<HistoryQuery<unknown>, "filter" | "fromUs" | "toUs" | "isShown">,
 ): Iterable<number> {
   const { filter, fromUs, toUs, isShown } = query;
-  const start = new Map(store.logShards.map((shard) => [shard, Math.max(0, fromUs - 1)]));
+  const start = new Map(store.tail());
+  for (const shard of store.logShards) start.set(shard, Math.max(0, fromUs - 1));
   const filters = [{ filter, start, durable: false, context: undefined }];
   const isCounted = (ttv: DeliverableTtv): boolean => isShown?.(ttv.topic) !== false;
   return countTtvs(store, { filters, positions: start, toUs, isCounted });

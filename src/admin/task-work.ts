@@ -5,6 +5,7 @@ import { type Clock, type Disk, isCodedError, joinPath, sleep } from "../base/in
 import type { ShardNumber, StoreOperator, WorkOptions, WorkProgress } from "../store/index.ts";
 import type { Task } from "./contract.ts";
 import { type ExportPosition, type ExportStore, exportMessages } from "./export.ts";
+import { countHistory } from "./history.ts";
 import type { DoorPort } from "./ports.ts";
 
 export type TaskKind = Task["kind"];
@@ -28,7 +29,7 @@ export type TaskOptions = {
 export type TaskStore = {
   readonly operator: Pick<
     StoreOperator,
-    "shards" | "generations" | "explain" | "dropUntil" | "verify" | "compact" | "repack"
+    "shards" | "generations" | "dropUntil" | "verify" | "compact" | "repack"
   >;
   readonly messages: ExportStore;
   /** @throws ADMIN_NOT_SERVED at a store node. */
@@ -47,6 +48,8 @@ export type StoredTask = {
   shardsLeft: ShardNumber[];
   shardsTotal: number;
   report: Report;
+  /** What its work told last; of work that goes shard by shard, about the shard at hand. */
+  progress?: WorkProgress | undefined;
   /** How far an export is. */
   position?: ExportPosition;
   endedMs: number | undefined;
@@ -73,6 +76,13 @@ export function workOff(run: TaskRun): Promise<void> {
   if (kind === "drop") return dropGenerations(run);
   if (kind === "evacuate") return evacuateClients(run);
   return eachShard(run, kind);
+}
+
+/** What the work of a kind counts, for a task that has not told anything yet. */
+export function unitOf(kind: TaskKind): string {
+  if (kind === "export") return "messages";
+  if (kind === "drop") return "generations";
+  return kind === "evacuate" ? "clients" : "steps";
 }
 
 export function exportPath(exportsDir: string, id: string): string {
@@ -142,8 +152,8 @@ async function dropGenerations(run: TaskRun): Promise<void> {
     await save();
   }
   stored.report.held = left().length;
+  tell("removing folders");
   while (!isStopped() && all().some(({ state }) => state === "dropping")) {
-    tell("removing folders");
     await sleep(clock, lookMs);
   }
 }
@@ -181,35 +191,53 @@ async function evacuateClients({
 
 // ---------------------------------------------------------------- exporting
 
+/** Counts first, once: what streams hold says little of a filter and a range of time. */
 async function exportAll(run: TaskRun): Promise<void> {
   const { stored, store, clock, disk, exportsDir, isStopped, onProgress, save } = run;
   const { filter = "#", database, fromUs = 0, toUs = 0 } = stored.options;
-  const { operator, messages } = store;
-  const found = await operator.explain(filter, database === undefined ? {} : { database });
-  const total = found.streams.reduce((sum, { ttvs }) => sum + ttvs, 0);
-  const numbers = database === undefined ? undefined : operator.shards(database);
-  const shards = numbers?.map(({ number }) => number) ?? messages.logShards;
+  const messages = viewOf(store, database);
+  const wanted = { filter, fromUs, toUs };
+  const tell = (what: string, done: number, total: number): void =>
+    onProgress({ done, total, unit: "messages", what });
+  let total = stored.progress?.total ?? 0;
+  if (stored.position === undefined) {
+    total = 0;
+    for (const found of countHistory(messages, wanted)) {
+      total += found;
+      tell("counting", 0, total);
+      // Nothing found: the disk is being read.
+      await (found === 0 ? sleep(clock, 1) : new Promise<void>((resolve) => clock.soon(resolve)));
+      if (isStopped()) return;
+    }
+    onProgress(undefined);
+    tell("exporting", 0, total);
+  }
   await disk.makeDir(exportsDir);
   const position = await exportMessages(
-    { store: { ...viewOf(messages), logShards: shards }, clock, disk },
-    { path: exportPath(exportsDir, stored.id), filter, fromUs, toUs, position: stored.position },
+    { store: messages, clock, disk },
+    { ...wanted, path: exportPath(exportsDir, stored.id), position: stored.position },
     {
       isStopped,
-      // What streams hold is more than what matches, and grows no more than that.
-      reached: (done) =>
-        onProgress({ done, total: Math.max(total, done), unit: "messages", what: "exporting" }),
+      reached: (done) => tell("exporting", done, Math.max(total, done)),
       save: async (reached) => {
         stored.position = reached;
         await save();
       },
     },
   );
+  // Retention may have taken some of what was counted.
+  if (position.isDone) tell("exporting", position.messages, position.messages);
   stored.position = position;
   stored.report.messages = position.messages;
   stored.report.bytes = position.bytes;
 }
 
-/** A store's methods with other shards. */
-function viewOf(store: ExportStore): Pick<ExportStore, "subscribe" | "tail"> {
-  return { subscribe: (options) => store.subscribe(options), tail: () => store.tail() };
+/** The messages of one database, or of all. */
+function viewOf({ messages, operator }: TaskStore, database: string | undefined): ExportStore {
+  const shards = database === undefined ? undefined : operator.shards(database);
+  return {
+    subscribe: (options) => messages.subscribe(options),
+    tail: () => messages.tail(),
+    logShards: shards?.map(({ number }) => number) ?? messages.logShards,
+  };
 }

@@ -13,7 +13,6 @@ import {
   type Random,
   toError,
 } from "../base/index.ts";
-import type { WorkProgress } from "../store/index.ts";
 import type { Task } from "./contract.ts";
 import { adminErrors } from "./errors.ts";
 import { type ListKind, readList, writeList } from "./list-file.ts";
@@ -24,6 +23,7 @@ import {
   type TaskKind,
   type TaskOptions,
   type TaskStore,
+  unitOf,
   workOff,
 } from "./task-work.ts";
 
@@ -43,9 +43,8 @@ const exportsFolder = "exports";
 
 type Live = {
   readonly stored: StoredTask;
-  progress: WorkProgress | undefined;
-  /** Of the shard at work. */
-  sinceMs: number;
+  /** Where the rate is measured from: the first word of this run, or the start of a shard or phase. */
+  since: { readonly atMs: number; readonly done: number } | undefined;
   work: Promise<void> | undefined;
   /** Tells the work that is under way to stop, whatever the task is asked to do next. */
   stop: () => void;
@@ -199,8 +198,7 @@ export class Tasks {
   }
 
   #add(stored: StoredTask): Live {
-    const idle = { progress: undefined, sinceMs: 0, work: undefined, stop: () => undefined };
-    const live: Live = { stored, ...idle };
+    const live: Live = { stored, since: undefined, work: undefined, stop: () => undefined };
     this.#tasks.set(stored.id, live);
     return live;
   }
@@ -254,8 +252,7 @@ export class Tasks {
     const { stored } = live;
     const { clock, disk } = this.#components;
     if (isStopped()) return;
-    live.sinceMs = clock.elapsedMs();
-    live.progress = undefined;
+    live.since = undefined;
     await workOff({
       stored,
       store,
@@ -264,8 +261,9 @@ export class Tasks {
       exportsDir: this.#exportsDir,
       isStopped,
       onProgress: (progress) => {
-        if (progress === undefined) live.sinceMs = clock.elapsedMs();
-        live.progress = progress;
+        stored.progress = progress;
+        if (progress === undefined) live.since = { atMs: clock.elapsedMs(), done: 0 };
+        else live.since ??= { atMs: clock.elapsedMs(), done: progress.done };
       },
       save: () => this.#save(),
     });
@@ -278,14 +276,14 @@ export class Tasks {
     await this.#save();
   }
 
-  #view({ stored, progress, sinceMs }: Live): Task {
+  #view({ stored, since }: Live): Task {
+    const { progress } = stored;
     const { id, kind, options, state, startedMs, endedMs, shardsLeft, shardsTotal } = stored;
     const shardsDone = shardsTotal - shardsLeft.length;
     const isRunning = state === "running";
-    const elapsedS = (this.#components.clock.elapsedMs() - sinceMs) / 1000;
     const done = progress?.done ?? 0;
     const total = progress?.total ?? 0;
-    const ratePerS = isRunning && elapsedS > 0 ? Math.round((done / elapsedS) * 10) / 10 : 0;
+    const ratePerS = isRunning ? rateOf(since, done, this.#components.clock.elapsedMs()) : 0;
     // Shards are of much the same size: what this one takes, the others will take.
     const isByShard = shardKinds.some((each) => each === kind);
     const shardsBehind = isByShard ? Math.max(0, shardsLeft.length - 1) : 0;
@@ -300,7 +298,7 @@ export class Tasks {
       phase: isRunning && !isByShard ? (progress?.what ?? "starting") : phaseOf(stored, shardsDone),
       done: isRunning || !isByShard ? done : shardsDone,
       total: isRunning || !isByShard ? total : shardsTotal,
-      unit: isRunning || !isByShard ? (progress?.unit ?? "steps") : "shards",
+      unit: isRunning || !isByShard ? (progress?.unit ?? unitOf(kind)) : "shards",
       ratePerS,
       etaMs: isRunning && ratePerS > 0 ? Math.round((left / ratePerS) * 1000) : undefined,
       report: { ...stored.report },
@@ -331,6 +329,12 @@ const steps: Readonly<Record<TaskVerb, Partial<Record<Task["state"], Task["state
 
 function isActive({ stored: { state } }: Live): boolean {
   return state === "running" || state === "paused";
+}
+
+/** A second, to a tenth. What earlier runs have done took none of this one's time. */
+function rateOf(since: Live["since"], done: number, nowMs: number): number {
+  if (since === undefined || nowMs <= since.atMs) return 0;
+  return Math.round(((done - since.done) / (nowMs - since.atMs)) * 10_000) / 10;
 }
 
 function phaseOf({ state, shardsTotal }: StoredTask, shardsDone: number): string {

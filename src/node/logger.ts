@@ -131,7 +131,7 @@ const waitingBytesMax = 1024 * 1024;
 
 const foldWindowMs = 10_000;
 const printedPerWindow = 5;
-/** Event names are fixed, so this is only a guard against a caller that builds them. */
+/** Events, codes and operations are fixed names: only a guard against a caller that builds them. */
 const foldKeysMax = 1000;
 
 type Emit = (level: LogLevel, event: string, fields: LogFields) => void;
@@ -148,7 +148,7 @@ class Fold {
   }
 
   take(level: LogLevel, event: string, fields: LogFields): void {
-    const key = `${level} ${event} ${String(fields.code ?? "")}`;
+    const key = [level, event, fields.code, fields.operation].join(" ");
     const repeats = this.#open.get(key);
     if (repeats !== undefined) {
       repeats.count++;

@@ -15,6 +15,7 @@ import {
   listOf,
   type Running,
 } from "../handler-types.ts";
+import { checkRange } from "../history.ts";
 import type { ApiKeys } from "../keys.ts";
 import type { AdminHost } from "../ports.ts";
 import type { Tasks } from "../tasks.ts";
@@ -65,6 +66,7 @@ export function accessHandlers(parts: AccessParts): AccessHandlers {
       running();
       if (kind === "drop") checkRole(caller, "admin", "to drop what is stored");
       if (options.filter !== undefined) parseTopicFilter(options.filter);
+      checkRange(options);
       return tasks.start(kind, given(options));
     },
     removeTask: async ({ params: { task } }) => {

@@ -18,7 +18,7 @@ import {
   missing,
   type Running,
 } from "../handler-types.ts";
-import { countHistory, type HistoryPosition, readHistory } from "../history.ts";
+import { checkRange, countHistory, type HistoryPosition, readHistory } from "../history.ts";
 import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
 import type { Totals } from "../totals.ts";
@@ -79,6 +79,7 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
     queryHistory: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
       const filter = parseTopicFilter(query.filter).text;
+      checkRange(query);
       const { store } = running();
       const wanted = {
         filter,

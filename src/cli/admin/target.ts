@@ -62,7 +62,16 @@ export function targetOf({ options, io }: Asking): AdminClientOptions {
   const isSaved = saved !== undefined && isSameAddress(url, saved.url);
   const key =
     options.text("key") ?? io.environment.FLAGSTONE_KEY ?? (isSaved ? saved.key : undefined);
-  return { url, ...(key === undefined ? {} : { key }) };
+  return { url, ...(key === undefined ? {} : { key: checkKey(key) }) };
+}
+
+/** Without the space around it, such as the line end of a file. @throws CLI_USAGE. */
+export function checkKey(text: string): string {
+  const key = text.trim();
+  if (/^[!-~]*$/.test(key)) return key;
+  throw cliErrors.usage({
+    reason: "an API key is one word of ASCII; this one has a space, a line end or other characters",
+  });
 }
 
 /** REQUIRES: both were checked. */

@@ -4,7 +4,7 @@
 import type { AnswerOf } from "../../admin/client.ts";
 import { argument, askCommand, pageOptions, pages, pageTable } from "../admin/ask.ts";
 import { formatOf, outputOption, printed, tableOf } from "../admin/output.ts";
-import { checkUrl, readContexts, writeContexts } from "../admin/target.ts";
+import { checkKey, checkUrl, readContexts, writeContexts } from "../admin/target.ts";
 import type { Command, CommandFamily } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
@@ -178,7 +178,7 @@ const addContext: Command = {
     const url = checkUrl(input.options.needed("url", "--url"));
     const key = input.options.text("key") ?? input.io.environment.FLAGSTONE_KEY;
     const { current, contexts } = readContexts(input.io);
-    const context = key === undefined ? { url } : { url, key };
+    const context = key === undefined ? { url } : { url, key: checkKey(key) };
     writeContexts(input.io, {
       current: current ?? name,
       contexts: { ...contexts, [name]: context },

@@ -141,6 +141,32 @@ describe("an export", () => {
     isEachOnce(await linesOf(tasks, id));
   });
 
+  test("tells how far it is when paused, after a restart and at its end, and the rate of this run", async () => {
+    const { open, store, clock, pass, until } = machine();
+    let tasks = await open();
+    tasks.begin(store);
+    const { id, unit } = await clock.complete(tasks.start("export", { filter: "#" }));
+    expect(unit).toBe("messages");
+    while (tasks.get(id).done === 0) await pass(1);
+    expect(tasks.get(id).etaMs).toBeGreaterThanOrEqual(0);
+    await clock.complete(tasks.steer(id, "pause"));
+    await clock.complete(tasks.close());
+    tasks = await open();
+    tasks.begin(store);
+    expect(tasks.get(id)).toMatchObject({ state: "paused", total: count + 1, unit: "messages" });
+    const { done } = tasks.get(id);
+    expect(done).toBeGreaterThan(0);
+    await clock.complete(tasks.steer(id, "resume"));
+    await pass(3);
+    expect(tasks.get(id)).toMatchObject({ done, ratePerS: 0 });
+    await until(tasks, id, "done");
+    const none = await clock.complete(tasks.start("export", { filter: "#", toUs: 1 }));
+    await until(tasks, none.id, "done");
+    expect(tasks.get(none.id)).toMatchObject({ done: 0, total: 0 });
+    await clock.complete(tasks.close());
+    expect((await open()).get(id)).toMatchObject({ done: count + 1, total: count + 1 });
+  });
+
   test("that is cancelled, or forgotten, leaves no file", async () => {
     const { open, store, clock, disk, pass, until } = machine();
     const tasks = await open();

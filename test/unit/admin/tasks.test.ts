@@ -32,7 +32,6 @@ function machine(stepMs = 1000) {
       dropped.push(untilUs);
       return due.length;
     },
-    explain: async () => ({ streams: [] }) as never,
     shards: () => [1, 2, 3].map((number) => ({ number }) as ShardInfo),
     verify: async ({ shard = 0, onProgress, isCancelled }: WorkOptions = {}) => {
       visited.push(shard);

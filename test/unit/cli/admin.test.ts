@@ -506,3 +506,27 @@ test("no client id steers the terminal of who ends or purges its session", async
     expect(out).toContain("  e\u00b7[2Kvil\n");
   }
 });
+
+test("no topic steers the terminal of who deletes its retained message", async () => {
+  const { retained } = world.node.parts;
+  const { page } = retained;
+  const { messages } = await page("#", undefined, 1);
+  const evil = { ...messages[0], topic: "e\u001b[2Kvil" } as never;
+  retained.page = async () => ({ messages: [evil], next: undefined });
+  const { out } = await run(["retained", "delete", "#"]);
+  retained.page = page;
+  expect(out).toContain("  e\u00b7[2Kvil\n");
+});
+
+test("a range of time that ends before it begins is refused, not answered with nothing", async () => {
+  for (const command of [["history"], ["export", "--out", `${folder}/out`]]) {
+    const { code, error } = await run([...command, "#", "--from", "1h", "--to", "2h"]);
+    expect([code, error]).toEqual([1, expect.stringMatching(/^the range ends 3[56].* before it/)]);
+  }
+});
+
+test("a line end behind a key does no harm; one within it is said to be the key's fault", async () => {
+  expect((await run(["status", "--key", `${world.adminKey}\r\n`])).code).toBe(0);
+  const { code, error } = await run(["status", "--key", "fs_a\nb"]);
+  expect([code, error]).toEqual([2, expect.stringContaining("an API key is one word")]);
+});

@@ -119,6 +119,12 @@ test("the same event with another error code is folded apart", () => {
   expect(lines).toHaveLength(10);
 });
 
+test("the same event about another operation is folded apart", () => {
+  const { logger, lines } = capture();
+  for (let index = 0; index < 10; index++) logger.info("a.b", { operation: `o${index % 2}` });
+  expect(lines).toHaveLength(10);
+});
+
 test("flush writes what is folded", () => {
   const { logger, records } = capture();
   for (let index = 0; index < 7; index++) logger.info("a.b");
