@@ -4,7 +4,8 @@
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
-// order, and the end of the transport behind it.
+// order, and the end of the transport behind it; also behind what came with CONNECT and waits for its
+// answer, since a client may send its message and DISCONNECT, and leave.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
 import type { InboundPublish, ServerConnection } from "../mqtt/index.ts";
@@ -91,7 +92,7 @@ export class Reading {
   }
 
   closeBehindUnread(close: () => void): void {
-    if (this.#unread.length === 0) return close();
+    if (this.#isAllRead()) return close();
     this.#close = close;
     this.update();
   }
@@ -123,7 +124,8 @@ export class Reading {
     this.#isBehind = isBehind;
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
-    if (mayRead && hasUnread) this.#planTurn();
+    const mayClose = this.#close !== undefined && this.#isAllRead();
+    if ((mayRead && hasUnread) || mayClose) this.#planTurn();
     const isPaused = !mayRead || hasUnread;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
@@ -142,6 +144,10 @@ export class Reading {
     this.#isPaused = false;
     this.#unread.length = 0;
     if (this.#close !== undefined) this.#planTurn();
+  }
+
+  #isAllRead(): boolean {
+    return this.#unread.length === 0 && !this.#parts.core.holdsBytesBehindConnect;
   }
 
   #mayRead(): boolean {
@@ -176,7 +182,7 @@ export class Reading {
       else unread[0] = bytes.subarray(readBytes);
     }
     const close = this.#close;
-    if (close === undefined || unread.length > 0) return this.update();
+    if (close === undefined || !this.#isAllRead()) return this.update();
     this.#close = undefined;
     close();
   }

@@ -10,6 +10,10 @@ export class HeldBytes {
     this.bytesMax = bytesMax;
   }
 
+  get isEmpty(): boolean {
+    return this.#length === 0;
+  }
+
   /** Copies `bytes`; false when they are too many. */
   add(bytes: Buffer): boolean {
     if (this.#length + bytes.length > this.bytesMax) return false;

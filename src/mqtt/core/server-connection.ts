@@ -168,6 +168,10 @@ export class ServerConnection implements PlainOwner {
     );
   }
 
+  get holdsBytesBehindConnect(): boolean {
+    return !this.#held.isEmpty;
+  }
+
   /** When `tick` has something to do at the earliest; undefined: not before another input. */
   get deadlineMs(): number | undefined {
     if (this.#state === "ended") return undefined;

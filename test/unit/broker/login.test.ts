@@ -12,7 +12,7 @@ import {
   type Verdict,
 } from "../../../src/broker/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import type { RawMqtt } from "../../support/raw-mqtt.ts";
+import { connecting, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 import { scramFinal, scramFirst } from "../../support/scram-client.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
@@ -187,6 +187,38 @@ describe("logins", () => {
     expect(world.broker.counts().connections).toBe(0);
     expect(world.broker.sessions.counts()).toEqual({ durable: 0, connected: 0 });
   });
+
+  test.each([
+    ["allow", "with DISCONNECT", ["publish t x q0"]],
+    ["allow", "without a word", ["publish t x q0", "publish will gone q0"]],
+    ["deny", "with DISCONNECT", []],
+  ] as const)(
+    "what a client sent behind CONNECT before it left goes by its login: %s, %s",
+    async (kind, how, heard) => {
+      const { table, world } = await tableWorld({ isWhole: true });
+      const s = (await world.connect("s", as("bob", "b"))).subscribe("#", { qos: 0 });
+      await world.advance();
+      s.take();
+      const answers: Array<(verdict: Verdict) => void> = [];
+      table.verdict = () => new Promise((resolve) => answers.push(resolve));
+      const c = await world.dial();
+      const payload = Buffer.from("gone");
+      const will = { topic: "will", payload, qos: 0, retain: false, properties: {} } as const;
+      const bye = { type: "disconnect", reasonCode: 0, properties: {} } as const;
+      c.say(
+        connecting("c", { ...as("alice", "a"), will }),
+        publishing("t", "x", { qos: 0 }),
+        ...(how === "with DISCONNECT" ? [bye] : []),
+      );
+      await world.advance();
+      c.drop();
+      await world.advance(100);
+      answers[0]?.({ kind, why: "", identity: { user: "alice", method: "table", proof: "a" } });
+      await world.advance(100);
+      expect(s.take()).toEqual(heard);
+      expect(world.broker.counts().connections).toBe(1);
+    },
+  );
 
   test("R124: a recheck lets go only whose login is no longer good", async () => {
     const { table, world } = await tableWorld();
