@@ -140,7 +140,10 @@ export class ThrottledAuth implements AuthPort {
     if (this.#throttle.isHeld(request)) return held;
     const verdict = this.#inner.authenticate(request);
     if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
-    return verdict.then((found) => this.#noted(request, found));
+    // Guesses that came together have all passed the look above.
+    return verdict.then((found) =>
+      this.#throttle.isHeld(request) ? held : this.#noted(request, found),
+    );
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {

@@ -6,6 +6,7 @@ import {
   throttleSettingsDefault,
 } from "../../../../src/broker/auth/throttle.ts";
 import type { AuthPort, LoginRequest, Verdict } from "../../../../src/broker/index.ts";
+import { loginRequest } from "../../../support/login-request.ts";
 
 const settings = { ...throttleSettingsDefault, failedPerNameMax: 3, failedPerAddressMax: 6 };
 
@@ -92,6 +93,20 @@ describe("after too many wrong logins", () => {
     }
     expect(door.try("bob", "guess")).toBe("held");
   });
+});
+
+test("guesses that are under way together hear no more verdicts than those in turn", async () => {
+  const door = new Door();
+  const slow: AuthPort = {
+    authenticate: async (request) => door.authenticate(request),
+    begin: () => undefined,
+    isCurrent: () => true,
+  };
+  const verdicts = ["a", "b", "c", "d", "right"].map(async (word) => {
+    const request = loginRequest({ userName: "alice", password: word });
+    return (await new ThrottledAuth(door.throttle, slow).authenticate(request)).kind;
+  });
+  expect(await Promise.all(verdicts)).toEqual(["deny", "deny", "deny", "held", "held"]);
 });
 
 test("names and addresses that run together are different ones", () => {
