@@ -42,6 +42,8 @@ export class WillFirer {
   readonly #turnstile: Turnstile;
   /** Marked by an earlier run or failed in this one, by client id. */
   readonly #pending = new Map<string, MarkedWill[]>();
+  /** Clients whose wills have a timer. One for all of them: each would try all, and multiply. */
+  readonly #timed = new Set<string>();
   #stopped = false;
 
   constructor(context: SessionContext, turnstile: Turnstile) {
@@ -202,15 +204,18 @@ export class WillFirer {
     const { record, attempts } = marked;
     const { clientId } = record;
     counters.willsFailed++;
-    logger.warn("session.will_failed", { clientId, attempt: attempts, error });
+    if (attempts === 1) logger.warn("session.will_failed", { clientId, error });
     // Its writer was forgotten: whether the will went out is not known, and it is owed.
     if (isCodedError(error, "STORE_WRITER_FENCED")) {
       marked.fencedEpoch = record.writerEpoch;
       record.writerEpoch = 0;
     }
     this.#add(marked);
+    if (this.#timed.has(clientId)) return;
+    this.#timed.add(clientId);
     const delayMs = settings.retryDelayMs * 2 ** Math.min(attempts, 16);
     clock.schedule(Math.min(delayMs, settings.retryDelayMsMax), () => {
+      this.#timed.delete(clientId);
       if (this.#stopped) return;
       this.#turnstile.run(clientId, () => this.finishPending(clientId)).catch(() => undefined);
     });

@@ -134,6 +134,7 @@ export class World implements WillPublisher {
   readonly clients: TestClient[] = [];
   readonly wills: string[] = [];
   readonly logged: string[] = [];
+  readonly warned: string[] = [];
   /** Set: publishing a will fails with it. */
   failWills: Error | undefined;
   holdWills: Promise<void> | undefined;
@@ -261,6 +262,7 @@ export class World implements WillPublisher {
     this.fanOut = new FanOut();
     const logger: Logger = {
       ...silentLogger,
+      warn: (event) => this.warned.push(event),
       error: (event) => this.logged.push(event),
     };
     const components = { store, clock, logger, live: this.fanOut, wills: this };

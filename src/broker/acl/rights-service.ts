@@ -20,7 +20,7 @@ export type RightsServiceSettings = {
   readonly ttlMs: number;
   /** How long behind `ttlMs` an answer holds while no other comes. */
   readonly graceMs: number;
-  /** Questions under way for logins, wills and keys; one more fails. */
+  /** Questions under way for logins, and as many for wills and keys; one more fails. */
   readonly requestsMax: number;
   /** Questions under way for leases, besides those; the others wait. */
   readonly refreshesMax: number;
@@ -61,7 +61,9 @@ const recordBytes = 100;
 export class RightsService {
   readonly #settings: RightsServiceSettings;
   readonly #parts: RightsServiceParts;
-  readonly #forRequests: HttpService;
+  readonly #forLogins: HttpService;
+  /** Apart from logins: behind an outage the wills that wait would keep their clients out. */
+  readonly #forAbsent: HttpService;
   readonly #forRefreshes: HttpService;
   readonly #last: Lru<RightsAnswer> = createLru(rememberedBytesMax, sizeOf);
   readonly #leases = new Set<Lease>();
@@ -75,13 +77,14 @@ export class RightsService {
   constructor({ ask, settings }: RightsSource, parts: RightsServiceParts) {
     this.#settings = settings;
     this.#parts = parts;
-    this.#forRequests = new HttpService("the http source", ask, settings.requestsMax);
+    this.#forLogins = new HttpService("the http source", ask, settings.requestsMax);
+    this.#forAbsent = new HttpService("the http source", ask, settings.requestsMax);
     this.#forRefreshes = new HttpService("the http source", ask, settings.refreshesMax);
   }
 
   /** At a login: only a new answer will do. Never rejects. */
   ask(names: Names): Promise<RightsAnswer | Unavailable> {
-    return this.#ask(this.#forRequests, names);
+    return this.#ask(this.#forLogins, names);
   }
 
   /**
@@ -92,7 +95,7 @@ export class RightsService {
     const { ttlMs, graceMs } = this.#settings;
     const last = this.#last.get(keyOf(names));
     if (last?.round === this.#round && this.#ageMs(last) < ttlMs) return last;
-    const answer = await this.ask(names);
+    const answer = await this.#ask(this.#forAbsent, names);
     if (answer.kind !== "unavailable") return answer;
     const kept = this.#last.get(keyOf(names));
     if (kept !== undefined && this.#ageMs(kept) < ttlMs + graceMs) return kept;

@@ -285,6 +285,17 @@ describe("a will", () => {
     expect(watcher.take()).toEqual(["publish b gone q0"]);
   });
 
+  test("that waits for the service takes no place of a login", async () => {
+    const { world, service } = await served({ requestsMax: 1 });
+    (await world.connect("a", willOf("a", 100))).drop();
+    service.state = "silent";
+    await world.advance(101_000);
+    expect(service.underWay).toBe(1);
+    service.state = "up";
+    const c = await world.connect("c");
+    expect([c.take(), c.isClosed]).toEqual([[], false]);
+  });
+
   test("in memory that still waits at a stop is told as dropped; a stored one goes out later", async () => {
     const { world, service, watch } = await served();
     await world.connect("memory", { will: willOf("memory").will });

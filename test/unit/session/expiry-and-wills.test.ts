@@ -348,6 +348,22 @@ describe("wills", () => {
     expect(world.sessions.counters.willsDropped).toBe(1);
     expect(allKeys(world).filter((key) => key.startsWith("fire/"))).toEqual([]);
   });
+
+  test("wills of a client that wait are tried at one pace however many they are, and logged once", async () => {
+    const world = await World.start();
+    const s = world.client("s");
+    world.failWills = storeError("STORE_QUOTA_EXCEEDED", "limit");
+    for (let n = 0; n < 2; n++) await (await s.connect({ expiryS: 3600, will: bye })).drop();
+    await world.advance(10_000);
+    const { counters } = world.sessions;
+    const before = counters.willsFailed;
+    await world.advance(10_000);
+    expect(counters.willsFailed - before).toBe(4);
+    expect(world.warned).toEqual(["session.will_failed", "session.will_failed"]);
+    world.failWills = undefined;
+    await world.advance(6000);
+    expect(world.wills).toEqual(["s w bye", "s w bye"]);
+  });
 });
 
 function allKeys(world: World): string[] {

@@ -19,7 +19,7 @@ const jwt = group(
       expected: "a URL that begins with https:// or http://, without user and password",
     }),
     jwksFile: text({
-      doc: "File with the key set; read again when it changes.",
+      doc: "File with the key set; read again at a reload.",
       reload: "restart",
       fallback: "",
       pattern: anyPath,
@@ -76,6 +76,8 @@ const jwt = group(
   },
 );
 
+const requestsMax = { reload: "restart", fallback: "100", min: 1, max: 10_000 } as const;
+
 /** Of the method and of the source of that name. */
 const httpKeys = {
   url: text({
@@ -99,11 +101,8 @@ const httpKeys = {
     max: minute,
   }),
   requestsMax: count({
+    ...requestsMax,
     doc: "Questions under way at once. Beyond: refused with 0x88.",
-    reload: "restart",
-    fallback: "100",
-    min: 1,
-    max: 10_000,
   }),
 };
 
@@ -113,6 +112,10 @@ const rightsService = group(
   "A service that is asked for the rules of each client, by POST with JSON.",
   {
     ...httpKeys,
+    requestsMax: count({
+      ...requestsMax,
+      doc: "Questions about logins under way at once, and as many about wills and keys. Beyond: refused with 0x88.",
+    }),
     ttl: duration({
       doc: "How long after a question a connected client is asked about again; and at each reload.",
       reload: "restart",
