@@ -217,8 +217,7 @@ export const operations = {
     path: "/databases/{database}",
     role: "admin",
     tag: "storage",
-    summary:
-      "Change retention, routing or learning of a database, or its group from the next start",
+    summary: "Change retention, routing, learning or group of a database",
     change: true,
   },
   dropDatabase: {

@@ -16,7 +16,6 @@ import type { TtvSource } from "./types.ts";
 
 /** What all appends have in common that a shard cooked before its process was deposed. */
 export type CookingReign = {
-  readonly isEarly: boolean;
   readonly refused: (request: AppendRequest, error: CodedError) => void;
 };
 
@@ -60,7 +59,7 @@ export class CookedAppend implements Item, TtvSource {
   }
 
   get isEarly(): boolean {
-    return this.#reign.isEarly;
+    return true;
   }
 
   get stream(): number {

@@ -29,7 +29,6 @@ export type CookRunParts = {
   readonly run: AppendRun;
   /** What topics have their places in now. */
   readonly lts: () => Lts;
-  readonly isEarly: boolean;
   readonly done: AppendRunDone;
 };
 
@@ -57,7 +56,7 @@ export class CookedRun implements Item {
   readonly kind = logItemKind.append;
   readonly count: number;
   readonly sizeBytes: number;
-  readonly isEarly: boolean;
+  readonly isEarly = true;
   readonly lts: Lts;
   readonly #run: AppendRun;
   readonly #flags: number;
@@ -69,9 +68,8 @@ export class CookedRun implements Item {
   #firstUs = 0;
 
   /** As many of the run as fit one item, from `from` on. */
-  constructor({ run, lts: ltsNow, isEarly, done }: CookRunParts, from: number) {
+  constructor({ run, lts: ltsNow, done }: CookRunParts, from: number) {
     const lts = ltsNow();
-    this.isEarly = isEarly;
     this.lts = lts;
     this.#done = done;
     this.#run = run;

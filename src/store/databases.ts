@@ -27,6 +27,7 @@ import { ltsSettingsOf } from "./layout-options.ts";
 import { LedLog } from "./log-replica.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { MapShard } from "./map/map-shard.ts";
+import { Membership } from "./membership.ts";
 import type { DatabaseChange, DatabaseSpec } from "./operator-api.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { defaultDatabase, Routes } from "./routes.ts";
@@ -34,7 +35,9 @@ import type { OpenLogShard, OpenMapShard, ShardOpener } from "./shard-opener.ts"
 
 export type OpenDatabase = {
   record: DatabaseRecord;
-  readonly group: Group;
+  /** That of `member`. */
+  group: Group;
+  readonly member: Membership;
   readonly logs: readonly LogShard[];
   readonly maps: readonly MapShard[];
   /** Where writes go: to `logs` and `maps`, or to what is put in front of each of them. */
@@ -49,6 +52,7 @@ export type DatabasesParts = {
   readonly groups: {
     of(database: string, asked?: string): Group;
     join(record: DatabaseRecord): Group;
+    move(database: OpenDatabase, to: Group): void;
   };
   readonly interest: UseTable;
   readonly checkpointer: Checkpointer;
@@ -148,12 +152,13 @@ export class Databases {
     entered?: (database: OpenDatabase) => void,
   ): Promise<OpenDatabase> {
     const group = this.#parts.groups.join(record);
+    const member = new Membership(group);
     const closer = new Closer();
     const opened = await Promise.allSettled(
       record.shards.map((number) =>
         record.layout === "map"
-          ? this.#parts.opener.openMap(record, number, group)
-          : this.#openLog(record, number, group),
+          ? this.#parts.opener.openMap(record, number, member)
+          : this.#openLog(record, number, member),
       ),
     );
     const shards = opened.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
@@ -169,6 +174,7 @@ export class Databases {
     const database: OpenDatabase = {
       record,
       group,
+      member,
       shards,
       closer,
       logs,
@@ -182,10 +188,10 @@ export class Databases {
     return database;
   }
 
-  #openLog(record: DatabaseRecord, number: ShardNumber, group: Group): Promise<OpenLogShard> {
+  #openLog(record: DatabaseRecord, number: ShardNumber, member: Membership): Promise<OpenLogShard> {
     const { opener, interest, lts, onSealed, onMoved } = this.#parts;
     return opener.openLog(record, number, {
-      group,
+      member,
       interest,
       onMoved,
       ordinal: assertPresent(this.#ordinals.get(number), "a log shard has its ordinal"),
@@ -199,6 +205,14 @@ export class Databases {
         if (database !== undefined) onSealed(database, log);
       },
     });
+  }
+
+  /** It is as this record says, which is durable, but for its topics: see `activate`. */
+  follow(database: OpenDatabase, record: DatabaseRecord): void {
+    const { groups } = this.#parts;
+    const isRegrouped = record.group !== database.record.group;
+    database.record = record;
+    if (isRegrouped) groups.move(database, groups.join(record));
   }
 
   /** Topics go there from now on. */
@@ -271,7 +285,7 @@ export class Databases {
       await putDatabase(this.#meta, record);
       const isLaidOutAnew =
         JSON.stringify(record.layoutOptions) !== JSON.stringify(database.record.layoutOptions);
-      database.record = record;
+      this.follow(database, record);
       this.activate(database);
       if (isLaidOutAnew) await Promise.all(database.logFronts.map((log) => log.rotate()));
       return database;

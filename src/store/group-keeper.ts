@@ -6,7 +6,8 @@
 // are ended, so that the next look can drop them. Holds are kept by all of it. Beside that the maps of
 // a full group are compacted.
 //
-// One look at a time. A look that fails is logged and tried again.
+// One look at a time. A look that fails is logged and tried again. Nothing is concluded from a look
+// at a group during which a database has moved in or out: the next one follows at once.
 
 import {
   type Cancel,
@@ -123,6 +124,11 @@ export class GroupKeeper {
     this.#arm(0);
   }
 
+  measureSoon(group: Group): void {
+    this.#measuredAtMs.delete(group);
+    this.kick();
+  }
+
   isDue(group: Group): boolean {
     return group.writtenBytes > group.quotaBytes * measureShare;
   }
@@ -148,7 +154,9 @@ export class GroupKeeper {
     try {
       await this.#lookAtVolume();
       for (const group of this.#parts.groups) {
+        const { moves } = group;
         await this.#measure(group);
+        if (group.moves !== moves) continue;
         if (group.state !== "open") await this.#free(group);
         if (group.state === "full") this.#reclaim(group);
       }
@@ -181,12 +189,13 @@ export class GroupKeeper {
     const isOld = nowMs - lastMs >= measureIntervalMs || group.state !== "open";
     if (!isOld && !this.isDue(group)) return group.update();
     this.#measuredAtMs.set(group, nowMs);
-    const { sinceBytes, rowsBytes } = group;
+    const { sinceBytes, rowsBytes, moves } = group;
     let sizeBytes = 0;
     for (const shard of this.#parts.shardsOf(group)) {
       if (this.#closed) return;
       sizeBytes += await shard.measure();
     }
+    if (group.moves !== moves) return;
     group.measured(sizeBytes, sinceBytes, rowsBytes);
     this.#tell(group);
   }
@@ -204,6 +213,8 @@ export class GroupKeeper {
 
   async #free(group: Group): Promise<void> {
     const shards = this.#parts.shardsOf(group);
+    const { moves } = group;
+    const isAsFound = (): boolean => group.moves === moves;
     await this.#shortenLog(group);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return;
@@ -213,17 +224,17 @@ export class GroupKeeper {
     const floors = await this.#lookUpFloors();
     if (floors !== undefined) {
       const isConsumed = (log: LogShard, untilUs: number): boolean =>
-        untilUs <= (floors.get(log.number) ?? 0);
+        isAsFound() && untilUs <= (floors.get(log.number) ?? 0);
       const freed = await this.#drop(group, logs, excess, isConsumed, "consumed");
-      if (freed > 0) return this.#measureSoon(group);
+      if (freed > 0) return this.measureSoon(group);
       await this.#endConsumed(logs, isConsumed);
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
-    const freed = await this.#drop(group, logs, 1, () => true, "sacrificed");
-    const isStuck = freed === 0 && (await this.#endConsumed(logs, () => true)) === 0;
+    const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
+    const isStuck = freed === 0 && (await this.#endConsumed(logs, isAsFound)) === 0;
     if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
-    this.#measureSoon(group);
+    this.measureSoon(group);
   }
 
   /** Nothing acked goes for a guess: rows are written, to be measured. */
@@ -232,7 +243,7 @@ export class GroupKeeper {
       ({ map, shard }) => map?.room.isExpecting === true && shard.refusal === undefined,
     );
     for (const { shard } of due) await shard.checkpoint();
-    if (due.length > 0 || group.rowsBytes > 0) this.#measureSoon(group);
+    if (due.length > 0 || group.rowsBytes > 0) this.measureSoon(group);
   }
 
   /** Beside the looks: it takes as long as the maps are large. */
@@ -243,14 +254,9 @@ export class GroupKeeper {
       .flatMap(({ map, sizeBytes }) => (map === undefined ? [] : { map, sizeBytes: sizeBytes() }));
     const pass = this.#reclaimers.get(group)?.begin(maps, this.#freeBytes);
     pass?.then(
-      () => this.#measureSoon(group),
+      () => this.measureSoon(group),
       (error: unknown) => this.#failed(error),
     );
-  }
-
-  #measureSoon(group: Group): void {
-    this.#measuredAtMs.delete(group);
-    this.kick();
   }
 
   /** All groups share the log: a quiet shard of another may keep all that this one has written. */

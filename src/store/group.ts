@@ -103,6 +103,7 @@ export class Group {
   #expectedBytes = 0;
   #unjudgedBytes = 0;
   #changedAtMs = 0;
+  #moves = 0;
 
   constructor(parts: GroupParts, counters: Record<keyof typeof groupCounterHelp, number>) {
     const { settings, volumeBytes, pendingBytesMax, log, clock, relieve } = parts;
@@ -165,10 +166,16 @@ export class Group {
     return this.#sinceBytes + this.#rowsBytes;
   }
 
-  /** The memory of rows that wait for the store of a map has changed: what leaves it is written. */
-  rowsChanged(deltaBytes: number): void {
-    this.gate.addMemory(deltaBytes);
-    if (deltaBytes < 0) this.rowsWritten(-deltaBytes);
+  /** How often a database has moved in or out: what was concluded before the last time is void. */
+  get moves(): number {
+    return this.#moves;
+  }
+
+  /** A database has moved in or out, with so much on disk. */
+  regrouped(deltaBytes: number): void {
+    this.#moves++;
+    this.#measuredBytes = Math.max(0, this.#measuredBytes + deltaBytes);
+    this.update();
   }
 
   rowsWritten(sizeBytes: number): void {

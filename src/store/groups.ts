@@ -128,6 +128,20 @@ export class Groups {
     throw storeErrors.databaseInvalid({ database: String(name).slice(0, 80), reason });
   }
 
+  /** At once, with all that it holds and all who wait for it. Never within an apply. */
+  move(database: OpenDatabase, to: Group): void {
+    const { group: from, member, shards, record } = database;
+    if (to === from) return;
+    database.group = to;
+    const measuredBytes = shards.reduce((sum, shard) => sum + shard.sizeBytes(), 0);
+    member.moveTo(to, measuredBytes);
+    for (const group of [from, to]) this.#keeper?.measureSoon(group);
+    // An open entry would wait as long as the group before has said.
+    for (const { shard } of shards) shard.flush();
+    const fields = { database: record.name, from: from.name, to: to.name };
+    this.#parts.logger.info("store.database_regrouped", fields);
+  }
+
   databasesOf(group: Group): readonly OpenDatabase[] {
     return this.#parts.databases().filter((database) => database.group === group);
   }

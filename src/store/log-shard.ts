@@ -86,8 +86,6 @@ export type LogShardParts = {
   /** The state is another, later one: readers at the tail, which was at `tailUs`, are behind. */
   readonly onMoved: (tailUs: number) => void;
   readonly interest: UseTable;
-  /** Appends are told before they are synced. */
-  readonly acksEarly: boolean;
   readonly phase: (name: string) => void;
 };
 
@@ -100,7 +98,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   readonly #parts: LogShardParts;
   #state: LogState;
   readonly #interest: UseTable;
-  readonly #acksEarly: boolean;
   /** Another one once this process was deposed: what an earlier reign decided is forgotten. */
   #reign: CookingReign;
   readonly #phase: (name: string) => void;
@@ -120,7 +117,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     this.#state = parts.state;
     this.#interest = parts.interest;
     this.#live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
-    this.#acksEarly = parts.acksEarly;
     this.#reign = this.#newReign();
     this.#phase = parts.phase;
     this.#relearns = parts.state.generations.isCurrentLost;
@@ -197,7 +193,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Many appends of one publisher; see `AppendRun`. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const lts = (): Lts => this.generations.cooking.lts;
-    cookRun(this.shard, { run, lts, isEarly: this.#acksEarly, done });
+    cookRun(this.shard, { run, lts, done });
   }
 
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void {
@@ -398,7 +394,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   #newReign(): CookingReign {
     const reign: CookingReign = {
-      isEarly: this.#acksEarly,
       refused: (request, error) => {
         if (reign === this.#reign) this.#refuse(request, error);
       },

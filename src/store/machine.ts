@@ -15,7 +15,7 @@ export interface Item {
   readonly kind: number;
   /** At least as much as `encode` writes. */
   readonly sizeBytes: number;
-  /** `done` runs when the operating system has the entry, before it is durable and applied. */
+  /** Under `fsync: interval`, `done` runs when the operating system has the entry: before the sync. */
   readonly isEarly?: boolean;
   /**
    * How many items it is in the entry, all of its kind, one microsecond apart; `encode` writes the

@@ -48,7 +48,7 @@ export type DatabaseSpec = {
   readonly group?: string;
 };
 
-/** What may be changed later; shards and layout may not. Another group holds from the next start. */
+/** What may be changed later; shards and layout may not. */
 export type DatabaseChange = Pick<DatabaseSpec, "retention" | "layoutOptions" | "topics" | "group">;
 
 export type DatabaseInfo = {
@@ -60,8 +60,6 @@ export type DatabaseInfo = {
   readonly layoutOptions: LayoutOptions;
   readonly topics: readonly string[];
   readonly group: string;
-  /** Where it was altered: the group that it has from the next start of this node on. */
-  readonly groupNext?: string;
   /** Made by the node itself; cannot be dropped. */
   readonly isBuiltIn: boolean;
   readonly ttvs: number;

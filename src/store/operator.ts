@@ -270,9 +270,7 @@ export class Operator implements StoreOperator {
     for (const shard of shards) physicalBytes += shard.sizeBytes();
     const isBuiltIn = builtInDatabases.includes(record.name);
     const amount = { ttvs, logicalBytes: sizeBytes, physicalBytes };
-    const next = this.#groups.of(record.name, record.group);
-    const groups = { group: group.name, ...(next !== group && { groupNext: next.name }) };
-    return { ...facts, ...groups, isBuiltIn, ...amount };
+    return { ...facts, group: group.name, isBuiltIn, ...amount };
   }
 
   #describeGroup(group: Group): GroupInfo {

@@ -18,15 +18,19 @@ export type FlushSettings = {
 
 type OnOpened = (shard: Shard) => void;
 
-/** For one shard: what is called whenever it opens an entry. */
-export function createPacer(settings: FlushSettings, clock: Clock, endTurn: OnOpened): OnOpened {
-  const { flushIntervalMs = 0, idleFlushIntervalMs = 0 } = settings;
-  if (flushIntervalMs === 0 && idleFlushIntervalMs === 0) return endTurn;
+/** For one shard: what is called whenever it opens an entry. `settings` are asked each time. */
+export function createPacer(
+  settings: () => FlushSettings,
+  clock: Clock,
+  endTurn: OnOpened,
+): OnOpened {
   let busyUntilMs = Number.NEGATIVE_INFINITY;
   let cancel: Cancel | undefined;
   return (shard) => {
     // The entry before was full, and has gone before its time.
     cancel?.();
+    const { flushIntervalMs = 0, idleFlushIntervalMs = 0 } = settings();
+    if (flushIntervalMs === 0 && idleFlushIntervalMs === 0) return endTurn(shard);
     const nowMs = clock.elapsedMs();
     const delayMs = nowMs < busyUntilMs ? flushIntervalMs : idleFlushIntervalMs;
     busyUntilMs = nowMs + delayMs + flushIntervalMs;

@@ -22,19 +22,19 @@ import type { LtsSettings } from "./core/lts.ts";
 import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceTable } from "./evidence.ts";
-import type { Group } from "./group.ts";
 import type { GroupShard } from "./group-keeper.ts";
 import { HoldTable } from "./holds.ts";
 import { LogShard } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";
 import { visitLogged } from "./logged-ttvs.ts";
-import { entryItemsMax, type ShardMachine } from "./machine.ts";
+import type { ShardMachine } from "./machine.ts";
 import { MapCopier, type MapCopySizes } from "./map/map-copy.ts";
 import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
 import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
+import type { Membership } from "./membership.ts";
 import type { MendParts } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
@@ -71,7 +71,7 @@ export type ShardOpenerParts = {
 
 /** What a log shard needs of its database. */
 export type LogShardContext = {
-  readonly group: Group;
+  readonly member: Membership;
   readonly interest: UseTable;
   readonly ordinal: number;
   readonly lts: () => LtsSettings;
@@ -99,7 +99,7 @@ export class ShardOpener {
   async openMap(
     database: DatabaseRecord,
     number: ShardNumber,
-    group: Group,
+    member: Membership,
   ): Promise<OpenMapShard> {
     const closer = new Closer();
     try {
@@ -117,7 +117,7 @@ export class ShardOpener {
       const makeSlab = (opened: DurableKv): MapSlab =>
         new MapSlab(
           opened,
-          (deltaBytes) => group.rowsChanged(deltaBytes),
+          (deltaBytes) => member.rowsChanged(deltaBytes),
           new MapCopier({ dir, ...this.#mendParts }, this.#parts.mapCopySizes),
         );
       let place = folder;
@@ -131,7 +131,7 @@ export class ShardOpener {
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
-      const room = new MapRoom(group, database.name);
+      const room = new MapRoom(member, database.name);
       const map = new MapShard(makeSlab(kv), room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
@@ -217,8 +217,7 @@ export class ShardOpener {
     context: LogShardContext,
     closer: Closer,
   ): Promise<LogShard> {
-    const { ordinal, interest, group } = context;
-    const acksEarly = group.fsync === "interval";
+    const { ordinal, interest, member } = context;
     await interest.load(ordinal, store);
     const load = (): Promise<LogState> => this.#loadLog(dir, store, context, () => log);
     const { phase } = this.#parts;
@@ -226,7 +225,6 @@ export class ShardOpener {
     const log: LogShard = new LogShard({
       ordinal,
       interest,
-      acksEarly,
       phase,
       load,
       state: await load(),
@@ -234,7 +232,7 @@ export class ShardOpener {
       onMoved: (tailUs) => context.onMoved(log, tailUs),
     });
     closer.own(log);
-    const shard = this.#makeShard(dir, store, log, group);
+    const shard = this.#makeShard(dir, store, log, member);
     log.attach(shard);
     await shard.recover();
     await log.begin();
@@ -258,7 +256,7 @@ export class ShardOpener {
   #openGenerations(
     dir: string,
     store: ShardStore,
-    { group, interest, ordinal, lts, onSealed }: LogShardContext,
+    { member, interest, ordinal, lts, onSealed }: LogShardContext,
     log: () => LogShard,
   ): Promise<Generations> {
     const { log: wal, shardLogs, logger, reader, openSlabs, slabCounters, phase } = this.#parts;
@@ -283,10 +281,10 @@ export class ShardOpener {
         onFailure: (error) =>
           log().shard.fail(storeErrors.failed({ reason: error.message }, error)),
         onSealed: (sizeBytes) => {
-          group.grown(sizeBytes);
+          member.group.grown(sizeBytes);
           onSealed(log());
         },
-        onMemory: (deltaBytes) => group.gate.addMemory(deltaBytes),
+        onMemory: (deltaBytes) => member.addMemory(deltaBytes),
       },
       store,
     );
@@ -339,20 +337,17 @@ export class ShardOpener {
     return new LocalLog(number, { log, logger, backlogs, sender: this.#sender, epoch });
   }
 
-  /** `group`: of a log shard, whose appends go by its settings. */
-  #makeShard(dir: string, store: ShardStore, machine: ShardMachine, group?: Group): Shard {
+  /** `member`: of a log shard, whose appends go by the settings of its group. */
+  #makeShard(dir: string, store: ShardStore, machine: ShardMachine, member?: Membership): Shard {
     const { clock, logger, endTurn, phase, onFailure } = this.#parts;
-    const flush = group?.flush ?? {};
     const number = store.shard;
     const shard: Shard = new Shard({
       log: this.#makeLog(dir, number, () => shard.epoch),
       store,
       machine,
-      acksEarly: group?.fsync === "interval",
-      // Two at least: evidence is exchanged within one entry.
-      itemsMax: Math.max(2, Math.min(flush.maxItems ?? entryItemsMax, entryItemsMax)),
+      member,
       logger,
-      endTurn: createPacer(flush, clock, endTurn),
+      endTurn: member ? createPacer(() => member.group.flush, clock, endTurn) : endTurn,
       phase,
       onFailure,
       time: new CommitClock(this.#time),

@@ -26,6 +26,7 @@ import type { CopySource } from "./copies/copy-source.ts";
 import { checkpointOf, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
+import type { Membership } from "./membership.ts";
 import { neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
 import { checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
@@ -45,10 +46,8 @@ export type ShardParts = {
   /** Asks for a call of `flush`: at the end of this turn, unless its group lets it wait. */
   readonly endTurn: (shard: Shard) => void;
   readonly phase: (name: string) => void;
-  /** An entry is proposed at so many items; `entryItemsMax` at most. */
-  readonly itemsMax?: number;
-  /** There are items whose `done` does not wait for the sync. */
-  readonly acksEarly?: boolean;
+  /** Of a log shard: at how many items an entry goes, and whether acks wait for the sync. */
+  readonly member?: Pick<Membership, "itemsMax" | "acksEarly"> | undefined;
   /** The shard will never take an entry again. */
   readonly onFailure: (error: CodedError) => void;
 };
@@ -173,7 +172,7 @@ export class Shard {
     time.claim();
     log.start(nextIndex, {
       onCommitted: (entry) => this.#commit(entry),
-      ...(this.#parts.acksEarly === true && { onWritten: (index) => this.#tellEarly(index) }),
+      ...(this.#parts.member !== undefined && { onWritten: (index) => this.#tellEarly(index) }),
       onFailed: (error) => this.fail(storeErrors.failed({ reason: error.message }, error)),
       onForeign: (entry) => this.#applyForeign(entry),
       onLost: (index, error) => this.#lose(index, error),
@@ -217,7 +216,7 @@ export class Shard {
     if (isTooMany || openBytes + item.sizeBytes > entryBytesMax) this.flush();
     const entry = this.#open ?? this.#begin();
     const { writer, items } = entry;
-    const { time, itemsMax = entryItemsMax } = this.#parts;
+    const { time, member } = this.#parts;
     const timeUs = items.length === 0 ? entry.lastUs : time.following();
     writer.u8(item.kind).varint(timeUs - entry.lastUs);
     entry.lastUs = timeUs + count - 1;
@@ -228,6 +227,7 @@ export class Shard {
     entry.ends.push(writer.length);
     entry.count += count;
     this.counters.itemsCooked += count;
+    const itemsMax = member?.itemsMax ?? entryItemsMax;
     if (writer.length >= entryBytesMax || entry.count >= itemsMax) this.flush();
     return timeUs;
   }
@@ -579,7 +579,7 @@ export class Shard {
   }
 
   #tellEarly(index: number): void {
-    if (this.#failure !== undefined) return;
+    if (this.#failure !== undefined || this.#parts.member?.acksEarly !== true) return;
     const entry = this.#waiting.find((each) => each.index === index);
     if (entry === undefined || entry.isEarlyTold) return;
     entry.isEarlyTold = true;

@@ -248,7 +248,7 @@ export class SharedCatalogue {
     databases.sweep(isGone);
     for (const record of this.#admit(records)) {
       const open = databases.find(record.name);
-      if (open !== undefined) open.record = record;
+      if (open !== undefined) databases.follow(open, record);
       else if (!this.#isClosed) await this.#open(record);
     }
     this.#route();

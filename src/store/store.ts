@@ -437,8 +437,9 @@ export class LocalStore implements Store {
   }
 
   onceWritable(listener: () => void, topic?: string): Cancel {
-    const group = topic === undefined ? this.#homeGroup : this.#databases.byTopic(topic).group;
-    return group.gate.onceWritable(listener);
+    const databases = this.#databases;
+    const open = topic === undefined ? databases.find(defaultDatabase) : databases.byTopic(topic);
+    return (open?.member ?? this.#homeGroup.gate).onceWritable(listener);
   }
 
   /** Who says up to where the sessions have everything: asked near a quota. */

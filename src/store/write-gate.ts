@@ -18,6 +18,12 @@ export type WriteGateParts = {
   readonly more?: () => CodedError | undefined;
 };
 
+type Waiter = {
+  readonly listener: () => void;
+  readonly owner?: object | undefined;
+  gate: WriteGate;
+};
+
 const resumeShare = 7 / 8;
 /** How often a closed gate looks whether it may open. */
 const lookIntervalMs = 5;
@@ -26,7 +32,7 @@ export class WriteGate {
   readonly #parts: WriteGateParts;
   #memoryBytes = 0;
   #closedBy: CodedError | undefined;
-  readonly #waiting = new Set<{ readonly listener: () => void }>();
+  readonly #waiting = new Set<Waiter>();
   #cancel: Cancel | undefined;
   #relieving = false;
 
@@ -61,21 +67,33 @@ export class WriteGate {
    * Calls back once when appends are taken again; at once when they are. Who goes away cancels: the
    * gate of a full disk may stay closed for hours.
    */
-  onceWritable(listener: () => void): Cancel {
+  onceWritable(listener: () => void, owner?: object): Cancel {
     if (this.refusal === undefined) {
       listener();
       return () => undefined;
     }
-    const waiter = { listener };
-    this.#waiting.add(waiter);
-    if (this.#cancel === undefined) this.#arm();
-    return () => this.#waiting.delete(waiter);
+    const waiter: Waiter = { listener, owner, gate: this };
+    this.#admit(waiter);
+    return () => waiter.gate.#waiting.delete(waiter);
+  }
+
+  /** Those who wait for `owner` do so at another gate from now on. */
+  handOver(owner: object, to: WriteGate): void {
+    for (const waiter of this.#waiting) {
+      if (waiter.owner === owner && this.#waiting.delete(waiter)) to.#admit(waiter);
+    }
   }
 
   /** Those who wait are not called: the store is at its end. */
   close(): void {
     this.#cancel?.();
     this.#waiting.clear();
+  }
+
+  #admit(waiter: Waiter): void {
+    waiter.gate = this;
+    this.#waiting.add(waiter);
+    if (this.#cancel === undefined) this.#arm();
   }
 
   #look(share: number): CodedError | undefined {

@@ -78,7 +78,7 @@ test("a database is made, altered and dropped at any node, and all follow", asyn
   expect(await three.values(a)).toEqual(["stays"]);
 });
 
-test("each node takes an altered group at its own next start, if it has that group", async () => {
+test("each node takes an altered group while it runs, and keeps it, if it has that group", async () => {
   const three = new ClusterThree("groups");
   const { a, b, c, clock, machines } = three;
   for (const each of [a, b]) each.store = { groups: [{ ...groupSettingsDefault, name: "own" }] };
@@ -87,16 +87,13 @@ test("each node takes an altered group at its own next start, if it has that gro
   await three.append(c, "m/1", "before");
   await clock.complete(at(a).alterDatabase("metrics", { group: "own" }));
   await alike(three);
+  const groups = () => machines.map((each) => at(each).databases()[3]!.group);
+  expect(groups()).toEqual(["own", "own", "default"]);
   for (const each of [b, c]) each.end("kill");
   await three.start();
   await three.append(b, "m/1", "after");
   expect((await alike(three)).metrics).toMatchObject({ ttvs: 2 });
-  const infos = machines.map((each) => at(each).databases()[3]!);
-  expect(infos.map(({ group, groupNext }) => [group, groupNext])).toEqual([
-    ["default", "own"],
-    ["own", undefined],
-    ["default", undefined],
-  ]);
+  expect(groups()).toEqual(["own", "own", "default"]);
 });
 
 test("of changes at several nodes at once none undoes another", async () => {

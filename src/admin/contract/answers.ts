@@ -210,7 +210,6 @@ export const database = v.object({
   layoutOptions,
   topics: v.array(text),
   group: text,
-  groupNext: v.optional(text),
   isBuiltIn: flag,
   ttvs: whole,
   logicalBytes: whole,

@@ -25,10 +25,7 @@ const databaseColumns: readonly Column<ItemOf<"listDatabases">>[] = [
   { head: "DATABASE", cell: (row) => row.name },
   { head: "LAYOUT", cell: (row) => row.layout },
   { head: "SHARDS", cell: (row) => row.shards.length, isRight: true },
-  {
-    head: "GROUP",
-    cell: ({ group, groupNext }) => (groupNext ? `${group} (next start: ${groupNext})` : group),
-  },
+  { head: "GROUP", cell: (row) => row.group },
   {
     head: "KEEPS",
     cell: (row) => (row.retention.ageMs === 0 ? "for ever" : span(row.retention.ageMs)),
@@ -57,7 +54,7 @@ const changeOptions: readonly OptionSpec[] = [
     doc: "topic filter routed here; may be given again",
     repeats: true,
   },
-  { flags: "--group <name>", doc: "its group; where that is altered, from the next start on" },
+  { flags: "--group <name>", doc: "its group" },
 ];
 
 function changeOf(input: CommandInput) {

@@ -7,6 +7,7 @@
 import type { Cancel, CodedError } from "../../base/index.ts";
 import type { MapWrite } from "../api.ts";
 import type { Group } from "../group.ts";
+import type { Membership } from "../membership.ts";
 
 /** Log, store and copy. */
 const placesOfRow = 3;
@@ -19,13 +20,13 @@ export type Churn = { writtenBytes: number; hasDeleted: boolean };
 export class MapRoom {
   /** Since the last compaction. What a process before this one has deleted is not known. */
   churn: Churn = { writtenBytes: 0, hasDeleted: true };
-  readonly #group: Group;
+  readonly #member: Membership;
   readonly #database: string;
   #proposedBytes = 0;
   #uncopiedBytes = 0;
 
-  constructor(group: Group, database: string) {
-    this.#group = group;
+  constructor(member: Membership, database: string) {
+    this.#member = member;
     this.#database = database;
   }
 
@@ -41,13 +42,13 @@ export class MapRoom {
   /** Deletes pass, and `meta` does: who alters or drops a database to make room writes there. */
   refusalOf(writes: readonly MapWrite[]): CodedError | undefined {
     const puts = this.#database !== "meta" && writes.some(({ value }) => value !== undefined);
-    return puts ? this.#group.putRefusal : undefined;
+    return puts ? this.#member.group.putRefusal : undefined;
   }
 
   proposed(key: string, value: Uint8Array | undefined): void {
     const sizeBytes = bytesOf(key, value);
     this.#proposedBytes += sizeBytes;
-    this.#group.expect(placesOfRow * sizeBytes);
+    this.#member.expect(placesOfRow * sizeBytes);
   }
 
   /** Log and store count it from here on. It may have been proposed by another process. */
@@ -58,20 +59,20 @@ export class MapRoom {
     this.#uncopiedBytes += sizeBytes;
     this.churn.writtenBytes += sizeBytes;
     if (value === undefined) this.churn.hasDeleted = true;
-    this.#group.expect(sizeBytes - placesOfRow * ownBytes);
+    this.#member.expect(sizeBytes - placesOfRow * ownBytes);
   }
 
   /** `uncopiedBytes` as it was when the checkpoint began. */
   copied(uncopiedBytes: number): void {
     const sizeBytes = Math.min(uncopiedBytes, this.#uncopiedBytes);
     this.#uncopiedBytes -= sizeBytes;
-    this.#group.expect(-sizeBytes);
-    this.#group.rowsWritten(sizeBytes);
+    this.#member.expect(-sizeBytes);
+    this.#member.group.rowsWritten(sizeBytes);
   }
 
   /** What was proposed may never be applied. */
   depose(): void {
-    this.#group.expect(-placesOfRow * this.#proposedBytes);
+    this.#member.expect(-placesOfRow * this.#proposedBytes);
     this.#proposedBytes = 0;
   }
 

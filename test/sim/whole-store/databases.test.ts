@@ -454,20 +454,17 @@ describe("the group of a database", () => {
     expect(m.events.map(({ event }) => event)).toContain("store.database_in_other_group");
   });
 
-  test.each(["messages", "keys"])("of %s is altered from the next start on", async (name) => {
+  test.each(["messages", "keys"])("of %s is altered at once, and for good", async (name) => {
     const m = machine({ groups: [small], databases: [{ name: "keys", layout: "map" }] });
     const { store: first } = await m.boot();
-    const altered = await m.clock.complete(first.operator.alterDatabase(name, { group: "small" }));
     await put(m, first, "a");
-    expect(altered).toMatchObject({ group: "default", groupNext: "small" });
+    const altered = await m.clock.complete(first.operator.alterDatabase(name, { group: "small" }));
+    expect(altered.group).toBe("small");
     expect(altered).not.toHaveProperty("unaltered");
     m.crash();
     const { store } = await m.boot();
     await m.clock.advance(10_000);
-    expect([infoOf(store, name).group, infoOf(store, name).groupNext]).toEqual([
-      "small",
-      undefined,
-    ]);
+    expect(infoOf(store, name).group).toBe("small");
     expect(store.refusal?.code).toBe(name === "messages" ? "STORE_QUOTA_EXCEEDED" : undefined);
   });
 
