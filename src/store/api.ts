@@ -9,8 +9,16 @@ import type { Cancel, CodedError } from "../base/index.ts";
 
 export type ShardNumber = number;
 
-/** Commit times by shard; a shard that is absent counts as position 0. */
+/**
+ * Commit times by shard; a shard that is absent counts as position 0. Those that a store of
+ * `openLocalStore` hands out have one more entry, under `identityKey`: keep it with the others. Such a
+ * store refuses positions of another one (STORE_POSITION_FOREIGN), and those that name a shard of a
+ * dropped database (STORE_POSITION_GONE).
+ */
 export type Positions = ReadonlyMap<ShardNumber, number>;
+
+/** The number of no shard: what positions have there says of which store they are. */
+export const identityKey = 0;
 
 // ---------------------------------------------------------------- TTVs
 
@@ -413,7 +421,9 @@ export interface Store {
   /** The same for databases that were made, altered or dropped: behind it `logShards` has them. */
   catalogueBarrier?(): Promise<void> | undefined;
 
-  /** Offers begin in a later turn of the event loop, without a `wake`. */
+  /** Of a store that marks its positions. @throws STORE_POSITION_FOREIGN, STORE_POSITION_GONE. */
+  checkPositions?(...all: readonly Positions[]): void;
+  /** Offers begin in a later turn of the event loop, without a `wake`. @throws as `checkPositions`. */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;
   /** TTVs by reference, undefined where the body is gone. Order of the input. */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>>;

@@ -2,7 +2,14 @@
 // worth each time it is asked and stands still between, so whoever asks sets the pace. What is
 // committed after the count began is not of it: it ends however fast others publish.
 
-import type { DeliverableTtv, Positions, ShardNumber, Store, SubscriberFilter } from "./api.ts";
+import {
+  type DeliverableTtv,
+  identityKey,
+  type Positions,
+  type ShardNumber,
+  type Store,
+  type SubscriberFilter,
+} from "./api.ts";
 
 /** Some 100 us of work. */
 export const countStepTtvsMax = 250;
@@ -16,14 +23,16 @@ export type CountWanted<T> = {
   readonly isCounted: (ttv: DeliverableTtv, matches: readonly T[]) => boolean;
 };
 
-type Counted = Pick<Store, "subscribe" | "tail">;
+type Counted = Pick<Store, "subscribe" | "tail" | "checkPositions">;
 
 /**
  * How many each step has met; none while the disk is read. REQUIRES: turns of the event loop between
  * two steps.
  */
 export function* countTtvs<T>(store: Counted, wanted: CountWanted<T>): Generator<number> {
+  store.checkPositions?.(wanted.positions, ...wanted.filters.map(({ start }) => start));
   for (const [shard, tailUs] of store.tail()) {
+    if (shard === identityKey) continue;
     const untilUs = Math.min(tailUs, wanted.toUs ?? tailUs);
     const afterUs = wanted.positions.get(shard) ?? 0;
     if (afterUs < untilUs) yield* countShard(store, wanted, { shard, afterUs, untilUs });

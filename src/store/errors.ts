@@ -249,6 +249,18 @@ export const storeErrors = defineErrors({
     message: "the {what} of a subscription cannot be {value}",
     help: "Numbers are whole and from 0 on; filters are a list; positions and starts are Maps.",
   },
+  positionForeign: {
+    code: "STORE_POSITION_FOREIGN",
+    kind: "invalid",
+    message: "these positions are of store {found}, and this is store {store}",
+    help: "Open the store that they were taken from; or begin anew, with an empty Map or `tail()`.",
+  },
+  positionGone: {
+    code: "STORE_POSITION_GONE",
+    kind: "invalid",
+    message: "these positions name shard {shard}, which no log database of this store has",
+    help: "Its database was dropped, with what was unread. Delete that shard from the positions to go on with the others; a new database of the same name is read from its beginning.",
+  },
   batchMalformed: {
     code: "STORE_BATCH_MALFORMED",
     kind: "corrupt",

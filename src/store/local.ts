@@ -22,6 +22,7 @@ import {
 import { createClassicDriver, type KvDriver, kvErrors } from "../kv/index.ts";
 import { defaultLogSettings, type LogSettings, openLog } from "../log/index.ts";
 import { storeErrors } from "./errors.ts";
+import { ensureStoreId } from "./identity.ts";
 import { type MemoryMachine, memorySegmentBytes } from "./memory-machine.ts";
 import { type StoreSettings, storeSettingsDefault } from "./settings.ts";
 import { type LocalStore, openStore } from "./store.ts";
@@ -35,6 +36,8 @@ export type LocalStoreOptions = {
   readonly log?: Partial<LogSettings>;
   readonly clock?: Clock;
   readonly logger?: Logger;
+  /** Draws the identity of a store that has none, and nothing else. Default: that of the system. */
+  readonly random?: Random;
   /** Counts durable filters with `store.interest`. */
   readonly prepare?: (store: LocalStore) => Promise<void> | void;
 };
@@ -119,6 +122,8 @@ async function openInto(
       { ...parts, log },
     ),
   );
+  // Not the randomness of a machine in memory: two of them with one seed are two stores.
+  store.identify(await ensureStoreId(store.meta, log, options.random ?? systemRandom));
   await options.prepare?.(store);
   await store.start();
   closer.defer(() => lastCheckpoint(store, components));

@@ -7,7 +7,7 @@
 import { type Clock, joinPath } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import { alarmsOf } from "./alarms.ts";
-import type { MapShard, ShardNumber } from "./api.ts";
+import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { builtInDatabases } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
@@ -54,6 +54,7 @@ import { waitingStreams } from "./waiting.ts";
 export type OperatorParts = DropParts & {
   readonly changes: Pick<Databases, "create" | "alter" | "drop">;
   readonly groups: Groups;
+  readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
 };
@@ -68,6 +69,7 @@ export class Operator implements StoreOperator {
   readonly #changes: OperatorParts["changes"];
   readonly #dropParts: DropParts;
   readonly #groups: Groups;
+  readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
 
@@ -76,6 +78,7 @@ export class Operator implements StoreOperator {
     this.#changes = parts.changes;
     this.#dropParts = parts;
     this.#groups = parts.groups;
+    this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
   }
@@ -179,7 +182,8 @@ export class Operator implements StoreOperator {
     return explainFilter(this.#chosen(options.database), filter, options);
   }
 
-  waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
+  async waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
+    this.#checkPositions(options.positions, ...wishes.map(({ start }) => start));
     return waitingStreams(this.#chosen(undefined), wishes, options);
   }
 

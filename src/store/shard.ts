@@ -26,7 +26,6 @@ import type { CopySource } from "./copies/copy-source.ts";
 import { checkpointOf, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
-import type { Membership } from "./membership.ts";
 import { neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
 import { checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
@@ -47,7 +46,7 @@ export type ShardParts = {
   readonly endTurn: (shard: Shard) => void;
   readonly phase: (name: string) => void;
   /** Of a log shard: at how many items an entry goes, and whether acks wait for the sync. */
-  readonly member?: Pick<Membership, "itemsMax" | "acksEarly"> | undefined;
+  readonly member?: { readonly itemsMax: number; readonly acksEarly: boolean } | undefined;
   /** The shard will never take an entry again. */
   readonly onFailure: (error: CodedError) => void;
 };

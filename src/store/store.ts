@@ -25,6 +25,7 @@ import type {
   InterestFace,
   MapShard as MapShardFace,
   MapWrite,
+  Positions,
   ShardNumber,
   Store,
   Subscriber,
@@ -50,6 +51,7 @@ import type { LogFront, ShardFronts } from "./fronts.ts";
 import { type Group, groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-keeper.ts";
 import { Groups } from "./groups.ts";
+import { StoreIdentity } from "./identity.ts";
 import type { LogShard } from "./log-shard.ts";
 import { expectRows } from "./map/map-room.ts";
 import { Operator } from "./operator.ts";
@@ -140,6 +142,7 @@ export class LocalStore implements Store {
   readonly #announced: DatabaseRecord[] = [];
   #retention: RetentionKeeper | undefined;
   #consumed: (() => Promise<ConsumedFloors>) | undefined;
+  #identity: StoreIdentity | undefined;
   #failure: CodedError | undefined;
 
   constructor(settings: StoreSettings, components: StoreComponents, volumeBytes: number) {
@@ -223,6 +226,7 @@ export class LocalStore implements Store {
       logger: this.#components.logger,
       counters: this.counters,
       evidence: this.evidence,
+      checkPositions: (...all) => this.checkPositions(...all),
       barrier: shared && (() => shared.barrier()),
     });
   }
@@ -448,7 +452,17 @@ export class LocalStore implements Store {
   }
 
   tail(): Map<ShardNumber, number> {
-    return new Map(this.#databases.logs.map((log) => [log.number, log.appliedUs]));
+    const tail = new Map(this.#databases.logs.map((log) => [log.number, log.appliedUs]));
+    return this.#identity?.mark(tail) ?? tail;
+  }
+
+  /** From now on positions are marked and checked. Not under a broker, which keeps them inside. */
+  identify(id: number): void {
+    this.#identity = new StoreIdentity(id, () => this.logShards);
+  }
+
+  checkPositions(...all: readonly Positions[]): void {
+    this.#identity?.check(...all);
   }
 
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T> {
@@ -458,6 +472,7 @@ export class LocalStore implements Store {
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,
+      identity: this.#identity,
       wideStreamsMin: this.#settings.wideStreamsMin,
       logger,
       nowMs: () => clock.elapsedMs(),

@@ -18,6 +18,7 @@ import type {
   TtvRun,
 } from "../api.ts";
 import type { MissingWant } from "../core/missing.ts";
+import type { StoreIdentity } from "../identity.ts";
 import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
@@ -30,6 +31,7 @@ export type PoolParts = {
   readonly interest: UseTable;
   readonly counters: PoolCounters;
   readonly readAhead: ReadAhead;
+  readonly identity?: StoreIdentity | undefined;
   readonly wideStreamsMin: number;
   readonly logger: Logger;
   /** Resolves in a later turn of the event loop: long backlogs must not hold up the others. */
@@ -118,6 +120,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   readonly #matched: unknown[] = [];
 
   constructor(parts: PoolParts, options: SubscriberOptions<unknown>) {
+    parts.identity?.check(options.positions, ...options.filters.map(({ start }) => start));
     this.#parts = parts;
     this.#port = options.port;
     for (const source of parts.sources) {
@@ -142,7 +145,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     for (const reader of this.#readers) {
       positions.set(reader.source.number, this.#positionOf(reader));
     }
-    return positions;
+    return this.#parts.identity?.mark(positions) ?? positions;
   }
 
   /** Adds its readers to what is counted. */
@@ -214,6 +217,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   /** A replaced filter keeps the positions: they are the subscriber's, not the filter's. */
   setFilter(filter: SubscriberFilter): void {
     if (this.#closed) return;
+    this.#parts.identity?.check(filter.start);
     const replaced = this.#uses.get(filter.filter);
     this.#addUse(filter);
     // After the new use was added, so that the shared entry keeps what it knows.

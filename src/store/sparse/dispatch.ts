@@ -95,14 +95,14 @@ export class SparseDispatch {
 
   /**
    * `id` is the consumer's to choose; a subscription that has it is replaced.
-   * @throws STORE_SUBSCRIPTION_INVALID, STORE_LIMIT_REACHED, STORE_CLOSED, TOPIC codes.
+   * @throws STORE_SUBSCRIPTION_INVALID, STORE_LIMIT_REACHED, STORE_CLOSED, TOPIC codes, and what
+   * the store has against its positions.
    */
   add(id: number, subscription: SparseSubscription): void {
     if (this.#isClosed || this.#store.refusal?.code === "STORE_CLOSED") throw storeErrors.closed();
     checkCount("id", id);
     const { filters, positions, window } = parseSubscription(subscription);
-    this.remove(id);
-    if (this.#members.size >= sparseSubscriptionsMax) {
+    if (!this.#members.has(id) && this.#members.size >= sparseSubscriptionsMax) {
       const limit = "the number of subscriptions of a sparse dispatch";
       throw storeErrors.limitReached({ limit, max: sparseSubscriptionsMax });
     }
@@ -116,6 +116,7 @@ export class SparseDispatch {
         reachedTail: () => void this.#newsOf(member),
       },
     });
+    this.remove(id);
     const texts = new Set(filters.keys());
     const member: Member = { id, subscriber, filters: texts, window, told: positions };
     this.#members.set(id, member);

@@ -198,7 +198,7 @@ async function memoryBackend(): Promise<BackendRig> {
     ...atOnce,
     open: async (settings = {}) => {
       clock = steadyClock();
-      return (await openLocalStore({ memory, settings, clock })).store;
+      return (await openLocalStore({ memory, settings, clock, random: new SeededRandom(1) })).store;
     },
     end: async () => {
       clock.kill();
@@ -219,7 +219,13 @@ async function folderBackend(): Promise<BackendRig> {
   return {
     ...atOnce,
     open: async (settings = {}) => {
-      opened = await openLocalStore({ dir, settings, log, clock: steadyClock() });
+      opened = await openLocalStore({
+        dir,
+        settings,
+        log,
+        clock: steadyClock(),
+        random: new SeededRandom(1),
+      });
       return opened.store;
     },
     end,

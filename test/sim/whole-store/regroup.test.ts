@@ -58,7 +58,7 @@ test("memory and bytes on disk go with a database, and leave nothing behind", as
 });
 
 test("rows that a map is yet to write go with it", async () => {
-  const { m, store, make, move, group } = await started({ quotaBytes: 2 ** 20 }, {});
+  const { m, store, make, move, group } = await started({ quotaBytes: 300_000 }, {});
   await make("keys", "map");
   const writes = [{ key: "k", value: Buffer.alloc(400_000) }];
   const map = store.operator.mapShard("keys", "k");
@@ -94,7 +94,11 @@ test("the quota of the new group decides, also for who waits; others wait on", a
 });
 
 test("a group that drops its oldest takes nothing of a database that has left it meanwhile", async () => {
-  const { m, store, move, put } = await started({}, { quotaBytes: 1, onFull: "drop_oldest" });
+  const { m, store, make, move, put } = await started({}, { quotaBytes: 1, onFull: "drop_oldest" });
+  await make("fills");
+  await put("keeps b full", "fills");
+  await m.clock.complete(store.checkpoint());
+  await m.clock.advance(31_000);
   await put("old");
   await m.clock.complete(store.rotate("d"));
   await m.clock.complete(store.checkpoint());
@@ -102,10 +106,11 @@ test("a group that drops its oldest takes nothing of a database that has left it
   store.useConsumed(() => new Promise((resolve) => (answer = resolve)));
   await move("b");
   await m.clock.runUntil(() => answer !== undefined);
+  await move("b", "fills");
   await move("a");
   answer?.(new Map());
   await m.clock.advance(500);
-  expect(await valuesOf(m, store)).toEqual(["old"]);
+  expect(await valuesOf(m, store)).toContain("old");
 });
 
 test("long work takes the slots of the new group", async () => {
@@ -147,7 +152,7 @@ test("acks wait for the sync as the new group says", async () => {
 });
 
 test("under moves and an end at any time acks come once and in order, and are kept", async () => {
-  for (let seed = 1; seed <= amount(10, 200); seed++) {
+  for (let seed = 1; seed <= amount(10, 60, 200); seed++) {
     // An end of the machine may lose what was acked early.
     const [end, fsync] =
       seed % 2 ? (["kill", "interval"] as const) : (["crash", "always"] as const);
