@@ -378,7 +378,10 @@ export interface Store {
 
   /** Where an append of this topic and publisher goes. */
   shardOf(topic: string, publisher: string): ShardNumber;
-  /** Routes by topic to a database and by publisher to a shard. `done` in commit order. */
+  /**
+   * Routes by topic to a database and by publisher to a shard. `done` in commit order; with
+   * STORE_ARGUMENT_INVALID, at once, where a field is missing or could not be read back as it is.
+   */
   append(request: AppendRequest, done: AppendDone): void;
   /** Many at once, and for much less; a store that cannot do it has none. */
   appendRun?(run: AppendRun, done: AppendRunDone): void;

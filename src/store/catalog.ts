@@ -113,9 +113,10 @@ function keepAltered(existing: DatabaseRecord, wanted: DatabaseRecord): Database
   };
 }
 
-/** A change that the next start does not take back. @throws STORE_DATABASE_INVALID. */
+/** A change that the next start does not take back. @throws as `fitDatabase`. */
 export function alterRecord(record: DatabaseRecord, change: DatabaseChange): DatabaseRecord {
-  return { ...applyChange(record, change), unaltered: record.unaltered ?? alterableOf(record) };
+  const changed = fitDatabase(record, { ...change, name: record.name });
+  return { ...changed, unaltered: record.unaltered ?? alterableOf(record) };
 }
 
 function alterableOf({ retention, layoutOptions, topics }: Alterable): Alterable {

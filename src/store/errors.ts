@@ -129,6 +129,12 @@ export const storeErrors = defineErrors({
     message: "writer {writer} skipped from sequence {last} to {got}",
     help: "Append in sequence, beginning at 1 after opening.",
   },
+  argumentInvalid: {
+    code: "STORE_ARGUMENT_INVALID",
+    kind: "invalid",
+    message: "{argument} must be {wanted}",
+    help: "Nothing was written; correct the call.",
+  },
   keyInvalid: {
     code: "STORE_KEY_INVALID",
     kind: "invalid",

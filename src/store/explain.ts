@@ -1,7 +1,7 @@
 // What a filter costs to read: the streams it touches in each generation, and the blocks of them that
 // their summaries cannot rule out. Reads index rows, never blocks, up to a limit.
 
-import { parseTopicFilter } from "../topic/index.ts";
+import { parseTopicFilter, type TopicFilter } from "../topic/index.ts";
 import type { PlannedStream } from "./core/lts.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { mayMatch } from "./layout/summary.ts";
@@ -16,6 +16,7 @@ const wideShare = 0.5;
 const blocksWorthAdvice = 64;
 
 type Budget = { rows: number };
+type Look = { readonly sinceUs: number; readonly budget: Budget };
 
 /** @throws TOPIC codes for a bad filter. */
 export async function explainFilter(
@@ -25,25 +26,20 @@ export async function explainFilter(
 ): Promise<Explanation> {
   const filter = parseTopicFilter(text);
   const budget: Budget = { rows: options.rowsMax ?? rowsMaxDefault };
+  const look = { sinceUs: options.sinceUs ?? 0, budget };
   const streams: ExplainedStream[] = [];
   let streamsTotal = 0;
-  for (const { logs } of databases) {
-    for (const log of logs) {
-      for (const { number, toUs } of log.generations.readable) {
-        if (toUs !== undefined && toUs - 1 <= (options.sinceUs ?? 0)) continue;
+  for (const log of databases.flatMap(({ logs }) => logs)) {
+    for (const { number, toUs } of log.generations.readable) {
+      if (toUs !== undefined && toUs - 1 <= look.sinceUs) continue;
+      try {
         const slab = await log.generations.slabOf(number);
         if (slab === undefined) continue;
-        const endWalk = slab.beginWalk();
-        try {
-          streamsTotal += slab.lts.streamCount;
-          for (const planned of slab.plan(filter)) {
-            streams.push(
-              await explainStream(log, slab, planned, { sinceUs: options.sinceUs ?? 0, budget }),
-            );
-          }
-        } finally {
-          endWalk();
-        }
+        const found = await explainSlab(log, slab, filter, look);
+        streamsTotal += found.streamCount;
+        for (const stream of found.streams) streams.push(stream);
+      } catch (error) {
+        if (!isGone(log, number)) throw error;
       }
     }
   }
@@ -61,11 +57,31 @@ export async function explainFilter(
   };
 }
 
+/** Dropped while it was looked at, by itself or with its database: it costs nothing any more. */
+function isGone({ shard, generations }: LogShard, generation: number): boolean {
+  if (shard.failure?.code === "STORE_DATABASE_DROPPED") return true;
+  return generations.readable.every(({ number }) => number !== generation);
+}
+
+async function explainSlab(log: LogShard, slab: LogSlab, filter: TopicFilter, look: Look) {
+  const endWalk = slab.beginWalk();
+  try {
+    const { streamCount } = slab.lts;
+    const streams: ExplainedStream[] = [];
+    for (const planned of slab.plan(filter)) {
+      streams.push(await explainStream(log, slab, planned, look));
+    }
+    return { streamCount, streams };
+  } finally {
+    endWalk();
+  }
+}
+
 async function explainStream(
   log: LogShard,
   slab: LogSlab,
   { stream, structure, residual }: PlannedStream,
-  { sinceUs, budget }: { sinceUs: number; budget: Budget },
+  { sinceUs, budget }: Look,
 ): Promise<ExplainedStream> {
   let blocks = 0;
   let blocksToRead = 0;

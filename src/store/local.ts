@@ -98,9 +98,9 @@ async function openInto(
   components: Components,
   onFailure: (error: Error) => void,
 ): Promise<LocalStore> {
-  const { disk, kv } = components;
+  const { disk } = components;
   await disk.makeDir(dir);
-  closer.own(await takeLock(kv, dir));
+  closer.own(await takeLock(components, dir));
   const raft = joinPath(dir, "raft");
   const isReplica = (await disk.exists(raft)) && (await disk.list(raft)).length > 0;
   if (isReplica) throw storeErrors.replicated({ dir });
@@ -150,9 +150,17 @@ function componentsOf({ memory, clock = systemClock, logger }: LocalStoreOptions
   return { ...base, disk: disk.attach(), kv: kv.attach(), random: memory.nextRandom() };
 }
 
-async function takeLock(kv: KvDriver, dir: string) {
+async function takeLock({ kv, logger }: Components, dir: string) {
+  const path = joinPath(dir, "lock");
+  const open = () => kv.open(path, { writeBufferBytes: 64 * 1024 });
   try {
-    return await kv.open(joinPath(dir, "lock"), { writeBufferBytes: 64 * 1024 });
+    return await open().catch(async (error: unknown) => {
+      if (!isCodedError(error, kvErrors.corrupt.row.code)) throw error;
+      // It holds nothing but the lock. One that is held is not removed, and opens for nobody.
+      logger.warn("store.lock_rebuilt", { path, reason: error.message });
+      await kv.destroy(path);
+      return open();
+    });
   } catch (error) {
     if (!isCodedError(error, kvErrors.locked.row.code)) throw error;
     throw storeErrors.inUse({ dir }, error);

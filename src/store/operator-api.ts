@@ -351,7 +351,10 @@ export interface StoreOperator {
   databases(): DatabaseInfo[];
   /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID. */
   createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo>;
-  /** @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_INVALID, STORE_LAYOUT_UNFIT. */
+  /**
+   * @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_INVALID, STORE_LAYOUT_UNFIT, STORE_SHARDS_FIXED,
+   * STORE_LAYOUT_FIXED.
+   */
   alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo>;
   /**
    * Its data go in the background.

@@ -8,6 +8,7 @@ import { type Clock, joinPath } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import { alarmsOf } from "./alarms.ts";
 import type { MapShard, ShardNumber } from "./api.ts";
+import { invalid, isText, isWhole } from "./arguments.ts";
 import { builtInDatabases } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
@@ -160,6 +161,8 @@ export class Operator implements StoreOperator {
     if (this.#databases.isBarred(database)) {
       throw storeErrors.databaseDropped({ database: database.record.name });
     }
+    if (!isText(name)) throw invalid("the name of a hold", "text");
+    if (![...(options.afterUs?.values() ?? [])].every(isWhole)) throw invalid("afterUs", "whole");
     for (const log of database.logs) log.holds.checkRoom(name);
     await Promise.all(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),
@@ -176,6 +179,7 @@ export class Operator implements StoreOperator {
   // -------------------------------------------------------------- looking through
 
   async explain(filter: string, options: ExplainOptions = {}): Promise<Explanation> {
+    if (!isWhole(options.sinceUs ?? 0)) throw invalid("sinceUs", "whole");
     return explainFilter(this.#chosen(options.database), filter, options);
   }
 
@@ -218,6 +222,7 @@ export class Operator implements StoreOperator {
   }
 
   async repack(options: RepackOptions = {}): Promise<RepackReport> {
+    if (!((options.bytesPerSecondMax ?? 1) > 0)) throw invalid("bytesPerSecondMax", "positive");
     return repackSlabs(this.#chosen(options.database), options, this.#clock);
   }
 

@@ -96,3 +96,12 @@ export function checkVersion(entry: ShardEntry, shard: number): void {
     version: entry.version,
   });
 }
+
+/** Dispatches the item at `beforeUs` and applies the one behind it; returns the time of that one. */
+export function applyNext(machine: ShardMachine, reader: ByteReader, beforeUs: number): number {
+  machine.dispatch(beforeUs);
+  const kind = reader.u8();
+  const timeUs = beforeUs + reader.varint();
+  machine.apply(kind, timeUs, reader);
+  return timeUs;
+}

@@ -28,7 +28,7 @@ import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
 import { neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
-import { checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
+import { applyNext, checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
 import {
   type CheckpointRecord,
   type RecoveryPoint,
@@ -223,7 +223,13 @@ export class Shard {
     entry.lastUs = timeUs + count - 1;
     this.cookedUs = entry.lastUs;
     if (count > 1) time.through(entry.lastUs);
-    item.encode(writer, timeUs);
+    try {
+      item.encode(writer, timeUs);
+    } catch (error) {
+      // Half an item must not reach the log: no start would get past it.
+      this.#applyFailed(error);
+      throw error;
+    }
     items.push(item);
     entry.ends.push(writer.length);
     entry.count += count;
@@ -478,7 +484,7 @@ export class Shard {
         timeUs += left;
       } else {
         for (machine.apply(kind, timeUs, reader); left > 0; left--) {
-          timeUs = this.#applyNext(reader, timeUs);
+          timeUs = applyNext(machine, reader, timeUs);
         }
       }
       this.#appliedUs = timeUs;
@@ -488,15 +494,6 @@ export class Shard {
     this.#appliedIndex = index;
     this.counters.entriesApplied++;
     this.#tellApplied();
-  }
-
-  #applyNext(reader: ByteReader, beforeUs: number): number {
-    const { machine } = this.#parts;
-    machine.dispatch(beforeUs);
-    const kind = reader.u8();
-    const timeUs = beforeUs + reader.varint();
-    machine.apply(kind, timeUs, reader);
-    return timeUs;
   }
 
   #applyForeign(entry: ShardEntry): undefined | Promise<void> {

@@ -128,7 +128,8 @@ export class SharedCatalogue {
   /** A change of how topics are learned ends the current generations. */
   async alter(name: string, change: DatabaseChange): Promise<OpenDatabase> {
     await this.#beforeChange();
-    const before = await replaceDatabase(this.#meta, name, (record) => applyChange(record, change));
+    const spec = { ...change, name };
+    const before = await replaceDatabase(this.#meta, name, (record) => fitDatabase(record, spec));
     await this.#settled();
     const database = this.#parts.databases.get(name);
     if (!isSame(before.layoutOptions, database.record.layoutOptions)) {

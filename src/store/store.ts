@@ -33,6 +33,7 @@ import type {
   TtvRef,
   WriterStamp,
 } from "./api.ts";
+import { appendError, runError } from "./arguments.ts";
 import {
   type DatabaseRecord,
   ensureDatabase,
@@ -356,7 +357,8 @@ export class LocalStore implements Store {
   }
 
   append(request: AppendRequest, done: AppendDone): void {
-    if (this.#failure !== undefined) return done(this.#failure, undefined);
+    const error = this.#failure ?? appendError(request);
+    if (error !== undefined) return done(error, undefined);
     const { group, logFronts, record } = this.#databases.byTopic(request.topic);
     if (request.keep && group.isRefusing) {
       const { refusal } = group.gate;
@@ -375,6 +377,8 @@ export class LocalStore implements Store {
 
   /** The same for many at once, and for much less. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
+    const fault = runError(run);
+    if (fault !== undefined) return done(fault, { from: 0, count: run.topics.length, timeUs: 0 });
     const { group } = this.#databases.get(defaultDatabase);
     const isPlain = this.#failure === undefined && !group.isRefusing;
     const home = isPlain ? this.#databases.home(run.publisher) : undefined;

@@ -2,6 +2,7 @@
 // level by level and a wildcard look-up can step over whole branches.
 
 import type { CodedError } from "../../base/index.ts";
+import { isText } from "../arguments.ts";
 import { storeErrors } from "../errors.ts";
 
 /** Longest key in UTF-8 bytes. */
@@ -28,6 +29,7 @@ export function unescapeLevel(level: string): string {
 
 /** Why a key cannot be written; undefined when it can. */
 export function mapKeyError(key: string): CodedError | undefined {
+  if (!isText(key)) return storeErrors.keyInvalid({ reason: "it is not well-formed text" });
   if (key.includes(separator)) return storeErrors.keyInvalid({ reason: "it holds U+0000" });
   if (key.length * utf8BytesMax <= mapKeyBytesMax) return undefined;
   const sizeBytes = Buffer.byteLength(key, "utf8");

@@ -49,10 +49,9 @@ import {
   type Newest,
   preconditionsError,
 } from "./decision.ts";
-import { mapKeyError } from "./keys.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
-import { encodeWrites, readRecords, writesBytesMax } from "./map-writes.ts";
+import { encodeWrites, malformedError, readRecords, writesBytesMax } from "./map-writes.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
 import type { Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
@@ -346,11 +345,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   writesError(writes: readonly MapWrite[]): CodedError | undefined {
-    for (const { key } of writes) {
-      const error = mapKeyError(key);
-      if (error !== undefined) return error;
-    }
-    return this.shard.sizeError(writesBytesMax(writes));
+    return malformedError(writes) ?? this.shard.sizeError(writesBytesMax(writes));
   }
 
   async #pump(): Promise<void> {

@@ -1,9 +1,11 @@
 // What a map shard's writes look like in an entry, and what a transaction's reads are judged by.
 
-import type { ByteWriter } from "../../base/index.ts";
+import type { ByteWriter, CodedError } from "../../base/index.ts";
 import { parseTopicFilter } from "../../topic/index.ts";
 import type { MapWrite } from "../api.ts";
+import { invalid } from "../arguments.ts";
 import type { ReadRecord } from "../core/conflicts.ts";
+import { mapKeyError } from "./keys.ts";
 import type { Commit } from "./transaction.ts";
 
 /** Keys are longer than topics: only their wildcards matter here. */
@@ -18,6 +20,16 @@ export function readRecords(commit: Commit): ReadRecord[] {
     return { target: parseTopicFilter(`${branch}#`, branchLimits), ...always };
   });
   return [...keys, ...branches];
+}
+
+/** Why one of them can never be written; undefined when all can. */
+export function malformedError(writes: readonly MapWrite[]): CodedError | undefined {
+  for (const { key, value } of writes) {
+    const error = mapKeyError(key);
+    if (error !== undefined) return error;
+    if (value !== undefined && !(value instanceof Uint8Array)) return invalid("a value", "bytes");
+  }
+  return undefined;
 }
 
 const utf8BytesMax = 3;

@@ -4,6 +4,7 @@
 import type { CodedError } from "../../base/index.ts";
 import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapTransaction, MapWrite } from "../api.ts";
+import { invalid } from "../arguments.ts";
 import { storeErrors } from "../errors.ts";
 
 /** What a transaction wants to commit. */
@@ -114,6 +115,8 @@ class Transaction implements MapTransaction {
   }
 
   put(key: string, value: Uint8Array): void {
+    // Without a value it would delete.
+    if (value === undefined) throw invalid("a value", "bytes");
     this.#schedule(key, value);
   }
 

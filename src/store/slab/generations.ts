@@ -405,9 +405,9 @@ export class Generations {
     this.waits.close();
     // What is being opened is opened to its end, to be closed with the rest.
     await Promise.allSettled([this.#preparing]);
-    await this.#shelf.close();
+    // In one turn: a checkpoint that ends now moves a slab from the packs to the shelf.
+    await Promise.all([this.#shelf.close(), this.packs.close()]);
     await this.#prepared?.stores.close();
-    await this.packs.close();
     this.#parts.onMemory(-this.#memoryBytes);
     this.#memoryBytes = 0;
   }

@@ -231,6 +231,21 @@ describe("packing a generation anew", () => {
     }
   });
 
+  test("a store that closes while a checkpoint switches to the new slab leaves nothing open", async () => {
+    const m = oneShard(70);
+    const process = await m.boot();
+    await sparse(m, process.store, 2);
+    // The switch comes behind the closing of the slab that it replaces, and before that of the next.
+    m.kv.inject({ on: "write", path: "s0003/store", delayMs: 100 });
+    m.kv.inject({ on: "read", path: "g00000002", delayMs: 1_000 });
+    const before = m.phases.get("checkpoint.prepared");
+    process.store.operator.repack({ all: true }).catch(() => undefined);
+    await m.clock.runUntil(() => m.phases.get("checkpoint.prepared") !== before);
+    await m.stop(process);
+    expect(m.phases.get("repack.switched")).toBe(1);
+    expect((await readAll(m, (await m.boot()).store)).values).toHaveLength(2);
+  });
+
   test("what has expired goes, and readers that come after are told how much", async () => {
     const m = oneShard(8);
     const { store } = await m.boot();

@@ -1,0 +1,87 @@
+// What callers ask to have written, looked at before anything is decided about it. Programs without
+// types may give anything, and what the log takes must be read again as it was meant: by every later
+// start, and beside the TTVs of others in one block.
+//
+// Every message passes here: nothing is allocated unless it is refused.
+
+import type { CodedError } from "../base/index.ts";
+import type { AppendRequest, AppendRun } from "./api.ts";
+import { storeErrors } from "./errors.ts";
+
+/** The seconds left are four bytes in the frame. */
+const secondsBytes = 4;
+const packetIdMax = 0xffff;
+
+/** Half a surrogate pair has no UTF-8: it would come back as another text. */
+export function isText(value: unknown): value is string {
+  return typeof value === "string" && value.isWellFormed();
+}
+
+export function isWhole(value: unknown): value is number {
+  return Number.isSafeInteger(value) && (value as number) >= 0;
+}
+
+export function invalid(argument: string, wanted: keyof typeof wants): CodedError {
+  return storeErrors.argumentInvalid({ argument, wanted: wants[wanted] });
+}
+
+const wants = {
+  text: "a string without half a surrogate pair",
+  whole: "a whole number from 0 to 2^53 - 1",
+  positive: "a number above 0",
+  bytes: "a Buffer or Uint8Array",
+  flag: "true or false",
+  form: '"raw", "v4" or "v5"',
+  qos: "0, 1 or 2",
+  offset: "0, or the offset of four bytes in the frame",
+  evidence: "undefined, or whole numbers for incarnation, ownerEpoch and packetId",
+  writer: "undefined, or a name with whole numbers for epoch and sequence",
+  topics: "a list of one or more",
+  starts: "ascending offsets in the bytes, one more than there are topics",
+};
+
+/** Why it can never be appended; undefined when it can. */
+export function appendError(request: AppendRequest): CodedError | undefined {
+  const { frame, expiryOffset, evidence, writer } = request;
+  if (!isText(request.topic)) return invalid("topic", "text");
+  if (!(frame instanceof Uint8Array)) return invalid("frame", "bytes");
+  if (typeof request.keep !== "boolean") return invalid("keep", "flag");
+  if (!isWhole(request.expiryUs)) return invalid("expiryUs", "whole");
+  const isInFrame = isWhole(expiryOffset) && expiryOffset + secondsBytes <= frame.length;
+  if (expiryOffset !== 0 && !isInFrame) return invalid("expiryOffset", "offset");
+  if (evidence !== undefined && !isEvidence(evidence)) return invalid("evidence", "evidence");
+  if (writer !== undefined && !isStamp(writer)) return invalid("writer", "writer");
+  return originError(request);
+}
+
+/** The same for a run, which is refused as a whole. */
+export function runError(run: AppendRun): CodedError | undefined {
+  const { topics, bytes, starts } = run;
+  if (topics.length === 0) return invalid("topics", "topics");
+  if (!(bytes instanceof Uint8Array)) return invalid("bytes", "bytes");
+  let from = starts?.[0];
+  if (!isWhole(from)) return invalid("starts", "starts");
+  for (let at = 0; at < topics.length; at++) {
+    const to: unknown = starts[at + 1];
+    if (!isWhole(to) || to < from || to > bytes.length) return invalid("starts", "starts");
+    const isSame = at > 0 && topics[at] === topics[at - 1];
+    if (!isSame && !isText(topics[at])) return invalid("topic", "text");
+    from = to;
+  }
+  return originError(run);
+}
+
+function originError({ publisher, form, qos }: AppendRequest | AppendRun): CodedError | undefined {
+  if (!isText(publisher)) return invalid("publisher", "text");
+  if (form !== "raw" && form !== "v4" && form !== "v5") return invalid("form", "form");
+  return qos === 0 || qos === 1 || qos === 2 ? undefined : invalid("qos", "qos");
+}
+
+function isEvidence(evidence: AppendRequest["evidence"]): boolean {
+  if (!isWhole(evidence?.packetId) || evidence.packetId > packetIdMax) return false;
+  return isWhole(evidence.incarnation) && isWhole(evidence.ownerEpoch);
+}
+
+function isStamp(stamp: AppendRequest["writer"]): boolean {
+  return isText(stamp?.name) && isWhole(stamp.epoch) && isWhole(stamp.sequence);
+}

@@ -1,0 +1,147 @@
+import { describe, expect, test } from "vitest";
+import { SimClock } from "../../../src/base/index.ts";
+import {
+  type AppendRun,
+  type LocalStore,
+  MemoryMachine,
+  openLocalStore,
+} from "../../../src/store/index.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+const machine = () => new StoreMachine({ seed: 1, store: { shards: 1 } });
+type Call = (store: LocalStore) => Promise<unknown>;
+
+const appendWith =
+  (over: object): Call =>
+  (store) =>
+    append(store, appendRequest("t", "v", over));
+const runWith =
+  (over: object): Call =>
+  (store) => {
+    const bytes = Buffer.from("abcd");
+    const run: AppendRun = {
+      publisher: "p",
+      form: "raw",
+      qos: 1,
+      topics: ["a", "b"],
+      bytes,
+      starts: [0, 2, 4],
+    };
+    return new Promise((resolve, reject) => {
+      store.appendRun({ ...run, ...over }, (error) => (error ? reject(error) : resolve(undefined)));
+    });
+  };
+const put =
+  (key: string, value: unknown): Call =>
+  (store) =>
+    store.state("").transact(async (tx) => tx.put(key, value as Buffer));
+
+const invalidCalls: Record<string, Call> = {
+  "an append without expiryUs": appendWith({ expiryUs: undefined }),
+  "an expiry that is no whole number": appendWith({ expiryUs: 1.5 }),
+  "an expiry offset beyond the frame": appendWith({ expiryOffset: 1 }),
+  "an append without keep": appendWith({ keep: undefined }),
+  "a string as a frame": appendWith({ frame: "text" }),
+  "QoS 3": appendWith({ qos: 3 }),
+  "an unknown form": appendWith({ form: "v3" }),
+  "half a surrogate pair in a topic": appendWith({ topic: "a/\ud800" }),
+  "an append without publisher": appendWith({ publisher: undefined }),
+  "a packet id above 16 bits": appendWith({
+    evidence: { incarnation: 1, ownerEpoch: 1, packetId: 70_000 },
+  }),
+  "a writer without sequence": appendWith({ writer: { name: "w", epoch: 1 } }),
+  "a run beyond its bytes": runWith({ starts: [0, 2, 5] }),
+  "a run that goes backwards": runWith({ starts: [3, 1, 4] }),
+  "a run without topics": runWith({ topics: [], starts: [0] }),
+  "a run at QoS 3": runWith({ qos: 3 }),
+  "half a surrogate pair in a run": runWith({ topics: ["a", "\ud800"] }),
+  "an object as a value": put("k", {}),
+  "a string as a value": put("k", "text"),
+  "a put without value": put("k", undefined),
+  "a hold from no time": (store) =>
+    store.operator.hold("h", { afterUs: new Map([[store.logShards[0]!, Number.NaN]]) }),
+  "an explanation since no time": ({ operator }) => operator.explain("#", { sinceUs: Number.NaN }),
+  "packing at no speed": ({ operator }) => operator.repack({ bytesPerSecondMax: 0 }),
+};
+
+/** Between two appends of its turn; what a start after a kill has then. */
+async function amidOthers(call: Call): Promise<{ code: unknown; values: string[] }> {
+  const m = machine();
+  const { store } = await m.boot();
+  const [, outcome] = await m.clock.complete(
+    Promise.allSettled([
+      append(store, appendRequest("t", "before")),
+      call(store),
+      append(store, appendRequest("t", "after")),
+    ]),
+  );
+  m.kill();
+  const reader = new Reader((await m.boot()).store, ["#"], new Map());
+  await m.clock.runUntil(() => reader.subscriber.atTail);
+  const code = outcome.status === "rejected" ? outcome.reason.code : undefined;
+  return { code, values: reader.values };
+}
+
+describe("a store that is used without types", () => {
+  const values = ["before", "after"];
+
+  test.each(Object.entries(invalidCalls))(
+    "refuses %s, and nobody else notices",
+    async (_, call) => {
+      expect(await amidOthers(call)).toEqual({ code: "STORE_ARGUMENT_INVALID", values });
+    },
+  );
+
+  test("refuses a key that would come back as another", async () => {
+    const outcome = await amidOthers(put("\ud800", Buffer.from("v")));
+    expect(outcome).toEqual({ code: "STORE_KEY_INVALID", values });
+  });
+
+  test.each([
+    [{ shards: 8 }, "STORE_SHARDS_FIXED"],
+    [{ layout: "map" }, "STORE_LAYOUT_FIXED"],
+  ])("does not pretend to alter %o", async (change: object, code) => {
+    const outcome = await amidOthers(({ operator }) => operator.alterDatabase("messages", change));
+    expect(outcome).toEqual({ code, values });
+  });
+
+  test("never logs half an item: its shard ends, and the next start succeeds", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const nameless = { length: 1 } as string;
+    await expect(store.closeWriter(nameless, "p")).rejects.toThrow();
+    await m.clock.advance(100);
+    expect(store.refusal?.code).toBe("STORE_FAILED");
+    m.kill();
+    expect((await m.boot()).store.refusal).toBeUndefined();
+  });
+});
+
+test("a store alone opens though its lock is damaged, and is locked again", async () => {
+  const clock = new SimClock();
+  const options = { memory: new MemoryMachine(clock), clock, settings: { shards: 1 } };
+  await clock.complete((await clock.complete(openLocalStore(options))).close());
+  options.memory.kv.damage("store/lock");
+  const opened = await clock.complete(openLocalStore(options));
+  const second = clock.complete(openLocalStore(options));
+  await expect(second).rejects.toMatchObject({ code: "STORE_IN_USE" });
+  await clock.complete(opened.close());
+});
+
+test.each<[string, Call]>([
+  ["database", ({ operator }) => operator.dropDatabase("other")],
+  ["generation", (store) => store.dropUntil(Number.MAX_SAFE_INTEGER, "other")],
+])("explain passes over a %s that is dropped meanwhile", async (_, drop) => {
+  const m = machine();
+  const { store } = await m.boot();
+  const { operator } = store;
+  await m.clock.complete(operator.createDatabase({ name: "other", shards: 1, topics: ["o/#"] }));
+  for (const topic of ["m", "o/1", "o/2"]) {
+    await m.clock.complete(append(store, appendRequest(topic, "v")));
+  }
+  await m.clock.complete(store.rotate("other"));
+  m.kv.inject({ on: "read", path: "other/s0004/g00000001/index", delayMs: 1_000 });
+  const [told] = await m.clock.complete(Promise.all([operator.explain("#"), drop(store)]));
+  expect(told.streams.filter(({ ttvs }) => ttvs > 0).every(({ shard }) => shard === 3)).toBe(true);
+});
