@@ -105,7 +105,8 @@ async function eachShard(run: TaskRun, kind: ShardKind): Promise<void> {
       addTo(stored.report, await store.operator[kind](options));
     } catch (error) {
       if (isStopped() && isCodedError(error, "STORE_WORK_CANCELLED")) return;
-      throw error;
+      // Its database was dropped since the task began.
+      if (!isCodedError(error, "STORE_SHARD_NOT_FOUND")) throw error;
     }
     stored.shardsLeft = stored.shardsLeft.slice(1);
     await save();

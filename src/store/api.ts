@@ -159,6 +159,7 @@ export type MapEntry = {
   readonly key: string;
   /** Commit time of the write: the version. */
   readonly timeUs: number;
+  /** Shared with the store's cache: copy it to change it. */
   readonly value: Buffer;
 };
 

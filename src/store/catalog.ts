@@ -239,6 +239,30 @@ export function applyChange(record: DatabaseRecord, change: DatabaseChange): Dat
   return changed;
 }
 
+const specKeys: ReadonlyArray<keyof DatabaseSpec> = [
+  "name",
+  "layout",
+  "shards",
+  "replicationFactor",
+  "retention",
+  "layoutOptions",
+  "topics",
+  "group",
+];
+
+/** A misspelt key would leave its default in force. @throws STORE_DATABASE_INVALID. */
+export function checkSpecKeys(name: string, spec: DatabaseChange): void {
+  for (const [given, known] of [
+    [spec, specKeys],
+    [spec.retention ?? {}, Object.keys(retentionDefault)],
+  ] as const) {
+    const key = Object.keys(given).find((each) => !known.some((one) => one === each));
+    if (key === undefined) continue;
+    const reason = `there is no key ${JSON.stringify(key.slice(0, 80))}, but: ${known.join(", ")}`;
+    throw storeErrors.databaseInvalid({ database: String(name).slice(0, 80), reason });
+  }
+}
+
 function parseSpec(spec: DatabaseSpec): {
   record: Omit<DatabaseRecord, "shards">;
   shardCount: number;

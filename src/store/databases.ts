@@ -7,7 +7,8 @@
 
 import { assertPresent, type Clock, Closer, hash32, type Logger, toError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
-import type { MapShard as MapShardFace, ShardNumber } from "./api.ts";
+import type { MapShard as MapShardFace, ShardNumber, TtvRef } from "./api.ts";
+import { invalid, isWhole } from "./arguments.ts";
 import {
   alterRecord,
   builtInDatabases,
@@ -205,6 +206,13 @@ export class Databases {
         if (database !== undefined) onSealed(database, log);
       },
     });
+  }
+
+  /** Undefined where the body is gone. Rejects with STORE_ARGUMENT_INVALID. */
+  fetch(ref: TtvRef): ReturnType<LogShard["fetch"]> | undefined {
+    const log = this.logs.find(({ number }) => number === ref.shard);
+    if (log === undefined || (isWhole(ref.stream) && isWhole(ref.timeUs))) return log?.fetch(ref);
+    return Promise.reject(invalid("stream and time of a reference", "whole"));
   }
 
   /** It is as this record says, which is durable, but for its topics: see `activate`. */

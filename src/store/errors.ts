@@ -174,7 +174,7 @@ export const storeErrors = defineErrors({
   shardMissing: {
     code: "STORE_SHARD_NOT_FOUND",
     kind: "invalid",
-    message: "there is no log shard {shard}",
+    message: "there is no such shard: {shard}",
     help: "List the shards and use one of their numbers.",
   },
   holdMissing: {

@@ -6,6 +6,7 @@
 import type { Random } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import { identityKey, type MapShard, type Positions, type ShardNumber } from "./api.ts";
+import { invalid, isWhole } from "./arguments.ts";
 import { storeErrors } from "./errors.ts";
 
 const rowKey = "store_id";
@@ -25,13 +26,17 @@ export class StoreIdentity {
     return positions.set(identityKey, this.#id);
   }
 
-  /** Those without a mark are plain times. @throws STORE_POSITION_FOREIGN, STORE_POSITION_GONE. */
+  /**
+   * Those without a mark are plain times.
+   * @throws STORE_POSITION_FOREIGN, STORE_POSITION_GONE, STORE_ARGUMENT_INVALID.
+   */
   check(...all: readonly Positions[]): void {
     const known = new Set([identityKey, ...this.#logShards()]);
     for (const positions of all) {
       const found = positions.get(identityKey) ?? this.#id;
       if (found !== this.#id) throw storeErrors.positionForeign({ found, store: this.#id });
-      for (const shard of positions.keys()) {
+      for (const [shard, timeUs] of positions) {
+        if (!isWhole(timeUs)) throw invalid("a position", "whole");
         if (!known.has(shard)) throw storeErrors.positionGone({ shard });
       }
     }

@@ -9,7 +9,7 @@ import type { WriteAheadLog } from "../log/index.ts";
 import { alarmsOf } from "./alarms.ts";
 import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { invalid, isText, isWhole } from "./arguments.ts";
-import { builtInDatabases } from "./catalog.ts";
+import { builtInDatabases, checkSpecKeys } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
 import type { Databases, OpenDatabase } from "./databases.ts";
@@ -91,11 +91,13 @@ export class Operator implements StoreOperator {
   }
 
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
+    checkSpecKeys(spec.name, spec);
     this.#groups.check(spec.name, spec.group);
     return this.#describeDatabase(await this.#changes.create(spec));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {
+    checkSpecKeys(name, change);
     const { group, ...rest } = change;
     const isGroupAlone = group !== undefined && Object.keys(rest).length === 0;
     if (!isGroupAlone || builtInDatabases.includes(name)) this.#refuseMap(name);
@@ -183,20 +185,20 @@ export class Operator implements StoreOperator {
 
   async explain(filter: string, options: ExplainOptions = {}): Promise<Explanation> {
     if (!isWhole(options.sinceUs ?? 0)) throw invalid("sinceUs", "whole");
-    return explainFilter(this.#chosen(options.database), filter, options);
+    return explainFilter(this.#chosen(options), filter, options);
   }
 
   async waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
     this.#checkPositions(options.positions, ...wishes.map(({ start }) => start));
-    return waitingStreams(this.#chosen(undefined), wishes, options);
+    return waitingStreams(this.#chosen({}), wishes, options);
   }
 
   async spotCheck(): Promise<SpotCheck> {
-    return checkNewestBlocks(this.#chosen(undefined));
+    return checkNewestBlocks(this.#chosen({}));
   }
 
   async stats(options: WorkOptions = {}): Promise<StatsReport> {
-    const chosen = this.#chosen(options.database);
+    const chosen = this.#chosen(options);
     const measured = await measureStores(chosen, options);
     const isChosen = (number: ShardNumber): boolean => (options.shard ?? number) === number;
     const open = chosen.filter(
@@ -222,16 +224,16 @@ export class Operator implements StoreOperator {
   }
 
   async verify(options: WorkOptions = {}): Promise<VerifyReport> {
-    return verifySlabs(this.#chosen(options.database), options);
+    return verifySlabs(this.#chosen(options), options);
   }
 
   async repack(options: RepackOptions = {}): Promise<RepackReport> {
     if (!((options.bytesPerSecondMax ?? 1) > 0)) throw invalid("bytesPerSecondMax", "positive");
-    return repackSlabs(this.#chosen(options.database), options, this.#clock);
+    return repackSlabs(this.#chosen(options), options, this.#clock);
   }
 
   async compact(options: WorkOptions = {}): Promise<CompactReport> {
-    return compactStores(this.#chosen(options.database), options, this.#log);
+    return compactStores(this.#chosen(options), options, this.#log);
   }
 
   async logicalHash(number: ShardNumber): Promise<string> {
@@ -245,8 +247,12 @@ export class Operator implements StoreOperator {
 
   // -------------------------------------------------------------- inside
 
-  #chosen(database: string | undefined): readonly OpenDatabase[] {
-    return database === undefined ? this.#databases.list : [this.#database(database)];
+  /** @throws STORE_DATABASE_NOT_FOUND, STORE_SHARD_NOT_FOUND: work on nothing would report no fault. */
+  #chosen({ database, shard }: Pick<WorkOptions, "database" | "shard">): readonly OpenDatabase[] {
+    const chosen = database === undefined ? this.#databases.list : [this.#database(database)];
+    if (shard === undefined || chosen.some(({ record }) => record.shards.includes(shard)))
+      return chosen;
+    throw storeErrors.shardMissing({ shard });
   }
 
   #hold(name: string, database: OpenDatabase): HoldInfo {

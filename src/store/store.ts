@@ -496,10 +496,7 @@ export class LocalStore implements Store {
   }
 
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
-    const { logs } = this.#databases;
-    return Promise.all(
-      refs.map((ref) => logs.find((candidate) => candidate.number === ref.shard)?.fetch(ref)),
-    );
+    return Promise.all(refs.map((ref) => this.#databases.fetch(ref)));
   }
 
   /** How its readers stand now. */

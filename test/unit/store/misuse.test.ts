@@ -145,3 +145,38 @@ test.each<[string, Call]>([
   const [told] = await m.clock.complete(Promise.all([operator.explain("#"), drop(store)]));
   expect(told.streams.filter(({ ttvs }) => ttvs > 0).every(({ shard }) => shard === 3)).toBe(true);
 });
+
+test.each<[string, string, Call]>([
+  [
+    "a shard that is not there",
+    "STORE_SHARD_NOT_FOUND",
+    ({ operator }) => operator.verify({ shard: 99 }),
+  ],
+  [
+    "a misspelt key",
+    "STORE_DATABASE_INVALID",
+    ({ operator }) => operator.createDatabase({ name: "a", shard: 1 } as never),
+  ],
+  [
+    "a misspelt retention",
+    "STORE_DATABASE_INVALID",
+    ({ operator }) => operator.alterDatabase("messages", { retention: { age: 1 } } as never),
+  ],
+  [
+    "a negative stream",
+    "STORE_ARGUMENT_INVALID",
+    (store) => store.fetch([{ shard: 3, generation: 1, stream: -1, timeUs: 1 }]),
+  ],
+  [
+    "a position that is no time",
+    "STORE_ARGUMENT_INVALID",
+    async (store) => {
+      store.identify(1);
+      return new Reader(store, ["#"], new Map([[3, Number.NaN]]));
+    },
+  ],
+])("%s is refused with %s, not taken for nothing", async (_, code, call) => {
+  const m = machine();
+  const { store } = await m.boot();
+  await expect(m.clock.complete(call(store))).rejects.toMatchObject({ code });
+});
