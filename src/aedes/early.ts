@@ -27,8 +27,8 @@ export class EarlyStores {
   readonly #store: StoreEarly;
   readonly #stored = new WeakMap<Uint8Array, Stored>();
   #authorize: AuthorizePublish;
-  /** What Aedes calls; undefined once released. */
-  #outermost: AuthorizePublish | undefined;
+  /** What Aedes calls, also when the store is closed: without it Aedes would acknowledge unasked. */
+  #outermost: AuthorizePublish;
 
   /** REQUIRES: the broker has `authorizePublish`. Setting another one later works as before. */
   constructor(broker: AedesBroker, store: StoreEarly) {
@@ -63,14 +63,6 @@ export class EarlyStores {
     await new Promise<void>((resolve) => systemClock.soon(resolve));
     packet.brokerCounter = ++broker.counter;
     return true;
-  }
-
-  /** Gives the broker its own function back. */
-  release(): void {
-    this.#outermost = undefined;
-    const value = this.#authorize;
-    const own = { configurable: true, enumerable: true, writable: true, value };
-    Object.defineProperty(this.#broker, "authorizePublish", own);
   }
 
   /** A program may keep the function and ask it from the next one: only the last word stores. */

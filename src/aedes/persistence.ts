@@ -6,7 +6,14 @@
 // has no session expiry; `cleanSubscriptions` and a clean connect end it.
 
 import { Readable } from "node:stream";
-import { type Clock, isCodedError, type Logger, silentLogger, systemClock } from "../base/index.ts";
+import {
+  type Clock,
+  guardLogger,
+  isCodedError,
+  type Logger,
+  silentLogger,
+  systemClock,
+} from "../base/index.ts";
 import type { MapWrite, Store } from "../store/index.ts";
 import {
   matches,
@@ -78,8 +85,9 @@ export class StorePersistence {
 
   /** @throws as `checkValues`. */
   constructor(components: PersistenceComponents, options: PersistenceOptions = {}) {
-    const { name = "default", acks = "durable", logger = silentLogger } = options;
+    const { name = "default", acks = "durable" } = options;
     checkValues(options);
+    const logger = guardLogger(options.logger ?? silentLogger);
     this.#components = components;
     this.#logger = logger;
     this.#acks = acks;
@@ -372,7 +380,6 @@ export class StorePersistence {
   }
 
   async #destroy(): Promise<void> {
-    this.#early?.release();
     await this.#state.close(this.#components.clock ?? systemClock);
     await this.#components.close?.();
   }

@@ -17,3 +17,18 @@ export const silentLogger: Logger = {
   warn: () => undefined,
   error: () => undefined,
 };
+
+/** For the logger of a program, which is called in the midst of work: it may throw, or reject. */
+export function guardLogger(logger: Logger): Logger {
+  const said =
+    (level: keyof Logger): Logger[keyof Logger] =>
+    (event, fields) => {
+      try {
+        const result: unknown = logger[level](event, fields);
+        if (result instanceof Promise) result.catch(() => undefined);
+      } catch {
+        // There is nobody else to tell.
+      }
+    };
+  return { debug: said("debug"), info: said("info"), warn: said("warn"), error: said("error") };
+}

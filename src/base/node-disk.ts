@@ -43,6 +43,11 @@ export function createNodeDisk(calls: FileCalls = fs): Disk {
   };
 }
 
+/** The one name of something that exists: absolute, without links. */
+export function realPath(path: string): Promise<string> {
+  return promised("realpath", path, fs.promises.realpath(path));
+}
+
 const removeAll = { recursive: true, force: true } as const;
 
 /** What a failed call of node:fs becomes, by its errno. */

@@ -18,6 +18,7 @@ import {
   isCodedError,
   joinPath,
   parentDir,
+  realPath,
   replaceFile,
   syncFully,
   toError,
@@ -99,16 +100,35 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
     await moveLevel(mended, path, disk);
   }
   await disk.makeDir(path);
+  const folder = await realPath(path);
+  if (takenFolders.has(folder)) throw kvErrors.locked({ path });
+  takenFolders.add(folder);
+  try {
+    const level = await startLevel(path, folder, options, disk);
+    openPaths.add(path);
+    const stretchBytes = stretchBuffers * (options.writeBufferBytes ?? defaultWriteBufferBytes);
+    return new ClassicKv(path, level, { ...parts, stretchBytes });
+  } catch (error) {
+    takenFolders.delete(folder);
+    throw error;
+  }
+}
+
+async function startLevel(
+  path: string,
+  folder: string,
+  options: KvOptions,
+  disk: Disk,
+): Promise<Level> {
   try {
     await checkLevel(path, options, disk);
   } catch (error) {
     throw levelError(path, error);
   }
-  const writeBufferBytes = options.writeBufferBytes ?? defaultWriteBufferBytes;
-  const level: Level = new (await loadLevel())<Buffer, Buffer>(path, {
+  const level: Level = new (await loadLevel())<Buffer, Buffer>(folder, {
     keyEncoding: "buffer",
     valueEncoding: "buffer",
-    writeBufferSize: writeBufferBytes,
+    writeBufferSize: options.writeBufferBytes ?? defaultWriteBufferBytes,
     cacheSize: options.cacheBytes ?? defaultCacheBytes,
   });
   try {
@@ -119,13 +139,12 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
   try {
     // LevelDB does not sync a manifest that it has just begun: after a power cut a store that was
     // made and written with `sync` might not open.
-    await syncFiles(parts.disk, path, /^(MANIFEST-\d+|CURRENT)$/);
+    await syncFiles(disk, path, /^(MANIFEST-\d+|CURRENT)$/);
   } catch (error) {
     await level.close();
     throw levelError(path, error);
   }
-  openPaths.add(path);
-  return new ClassicKv(path, level, { ...parts, stretchBytes: stretchBuffers * writeBufferBytes });
+  return level;
 }
 
 async function checkLevel(path: string, options: KvOptions, disk: Disk): Promise<void> {
@@ -235,7 +254,7 @@ async function destroyLevel(path: string, disk: Disk): Promise<void> {
   await disk.remove(path + condemnedSuffix);
   if (!(await disk.exists(path))) return;
   try {
-    await (await loadLevel()).destroy(path);
+    await (await loadLevel()).destroy(await realPath(path));
   } catch (error) {
     throw levelError(path, error);
   }
@@ -245,6 +264,12 @@ async function destroyLevel(path: string, disk: Disk): Promise<void> {
 
 /** Stores that are open, by path: a folder that was moved under one would be written to still. */
 const openPaths = new Set<string>();
+
+/**
+ * Real paths of the stores that are open or opening. The kernel's lock keeps out other processes only,
+ * and LevelDB knows those of its own by the name that it was given: `data` is not `./data` to it.
+ */
+const takenFolders = new Set<string>();
 
 async function moveLevel(path: string, to: string, disk: Disk): Promise<void> {
   if (openPaths.has(path)) throw kvErrors.locked({ path });
@@ -386,6 +411,7 @@ class ClassicKv implements Kv {
       await guarded(this.path, this.#level.close());
     } finally {
       openPaths.delete(this.path);
+      takenFolders.delete(this.#level.location);
     }
   }
 

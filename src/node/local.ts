@@ -1,7 +1,14 @@
 // A node on this machine: real clock, disk, LevelDB and network, assembled as this version is. Each
 // component can be brought along instead, so that tests run the same node on a simulated machine.
 
-import { nodeDisk, nodeNetwork, silentLogger, systemClock, systemRandom } from "../base/index.ts";
+import {
+  guardLogger,
+  nodeDisk,
+  nodeNetwork,
+  silentLogger,
+  systemClock,
+  systemRandom,
+} from "../base/index.ts";
 import { createClassicDriver } from "../kv/index.ts";
 import type { Assemble, Components } from "./assemble.ts";
 import { assembleNode } from "./assembly.ts";
@@ -66,7 +73,8 @@ export async function startNode(
 ): Promise<RunningNode> {
   const settings = settingsOf(given);
   checkOptions<Components>("startNode", components, componentRules);
-  const all = { ...localComponents(), ...components };
+  const guarded = guardLogger(components.logger ?? silentLogger);
+  const all = { ...localComponents(), ...components, logger: guarded };
   if (settings.cluster.name === "") return composeNode(settings, all, assembleNode);
   // A node by itself loads nothing of clusters.
   const assemble: Assemble = settings.cluster.storeOnly

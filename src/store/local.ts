@@ -9,6 +9,7 @@ import {
   Closer,
   type CodedError,
   type Disk,
+  guardLogger,
   isCodedError,
   joinPath,
   type Logger,
@@ -141,7 +142,7 @@ function lastCheckpoint(store: LocalStore, { clock, logger }: Components): Promi
 const memoryLog = { segmentBytes: memorySegmentBytes, zeroFillBytes: 64 * 1024 };
 
 function componentsOf({ memory, clock = systemClock, logger }: LocalStoreOptions): Components {
-  const base = { clock, logger: logger ?? silentLogger };
+  const base = { clock, logger: guardLogger(logger ?? silentLogger) };
   if (memory === undefined) {
     const kv = createClassicDriver({ disk: nodeDisk });
     return { ...base, disk: nodeDisk, kv, random: systemRandom };

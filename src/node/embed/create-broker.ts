@@ -61,6 +61,7 @@ type GivenSettings = {
   readonly listeners?: Readonly<Record<string, unknown>>;
   readonly data?: { readonly dir?: unknown };
   readonly log?: object;
+  readonly admin?: object;
 };
 
 const durationRule = {
@@ -172,6 +173,7 @@ class LocalBroker implements EmbeddedBroker {
   #port: number;
   /** Where it listened last: the next start takes the same ports. */
   #bound: readonly BoundListener[] = [];
+  #adminPort: number | undefined;
   #starting: Promise<void> | undefined;
   #closed: Promise<void> | undefined;
 
@@ -239,6 +241,7 @@ class LocalBroker implements EmbeddedBroker {
     this.#process = process;
     this.#node = node;
     this.#bound = node.listeners;
+    this.#adminPort = node.admin?.port;
     const plain = node.listeners.find(({ type }) => type === "tcp");
     this.#host = this.#options.host ?? plain?.host ?? this.#host;
     this.#port = (plain ?? node.listeners[0])?.port ?? this.#port;
@@ -314,6 +317,7 @@ class LocalBroker implements EmbeddedBroker {
       listeners: this.#onTheSamePorts(listeners),
       data: { dir: dir ?? "memory", ...ballast, ...given.data },
       log: { ...small, ...given.log },
+      ...(this.#adminPort !== undefined && { admin: { ...given.admin, port: this.#adminPort } }),
     });
   }
 

@@ -102,14 +102,8 @@ export class MortalProcess {
   #loggerOf(logger: Logger): Logger {
     const said =
       (level: keyof Logger): Logger[keyof Logger] =>
-      (event, fields) => {
-        if (this.#isDead) return;
-        try {
-          logger[level](event, fields);
-        } catch {
-          // The program's logger: there is nobody else to tell, and the broker is in the midst of work.
-        }
-      };
+      (event, fields) =>
+        this.#isDead ? undefined : logger[level](event, fields);
     return { debug: said("debug"), info: said("info"), warn: said("warn"), error: said("error") };
   }
 }

@@ -222,6 +222,22 @@ test("after destroy every call is refused with a code, and destroy may be called
   await expect(persistence.outgoingStream({ id: "c" }).toArray()).rejects.toMatchObject(closed);
 });
 
+test("an Aedes that outlives its persistence acknowledges nothing that is owed to somebody", async () => {
+  const machine = createMachine();
+  const { persistence } = await machine.start();
+  await persistence.addSubscriptions({ id: "away" }, [{ topic: "#", qos: 1 }]);
+  const publisher = await machine.connect({ clientId: "p" });
+  // Behind it Aedes is done with the CONNECT, which would fail on a closed store by itself.
+  await publisher.publishAsync("in time", "x", { qos: 1 });
+  const heard: string[] = [];
+  publisher.on("packetreceive", ({ cmd }) => heard.push(cmd));
+  const closed = new Promise<void>((resolve) => publisher.once("close", () => resolve()));
+  await persistence.destroy();
+  publisher.publish("late", "x", { qos: 1 });
+  await closed;
+  expect(heard).toEqual([]);
+});
+
 test("a damaged record is passed over and keeps nobody from the others", async () => {
   const machine = createMachine();
   const { persistence, store } = await machine.start();

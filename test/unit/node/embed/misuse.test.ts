@@ -1,10 +1,10 @@
 // What a program may get wrong, and what may end under it: told with codes, and nothing is waited for
 // in vain.
 
-import { readdirSync } from "node:fs";
-import { join } from "node:path";
-import { expect, test } from "vitest";
-import { openPersistence } from "../../../../src/aedes/index.ts";
+import { readdirSync, symlinkSync } from "node:fs";
+import { join, relative } from "node:path";
+import { expect, onTestFinished, test } from "vitest";
+import { createPersistence, openPersistence } from "../../../../src/aedes/index.ts";
 import {
   createBroker,
   createSettings,
@@ -283,8 +283,8 @@ test("after a crash every listener and the HTTP interface are where they were", 
   const { port } = broker.admin ?? { port: 0 };
   await broker.crash();
   expect(broker.listeners.map(({ name, port }) => [name, port])).toEqual(before);
-  await expect(fetch(`http://127.0.0.1:${port}/livez`)).rejects.toThrow();
-  const response = await fetch(`http://127.0.0.1:${broker.admin?.port}/livez`);
+  expect(broker.admin?.port).toBe(port);
+  const response = await fetch(`http://127.0.0.1:${port}/livez`);
   expect(response.status).toBe(200);
   await response.arrayBuffer();
 });
@@ -316,6 +316,45 @@ test("a folder has one owner: a second node, store or persistence is told, and d
     expect(await codeOf(openPersistence(at("store")))).toBe("STORE_IN_USE");
     await opened.close();
   }));
+
+test("a folder has one owner under all its names, also when they come at the same time", () =>
+  withTemporaryFolder(async (folder) => {
+    const [dir, link] = [join(folder, "data"), join(folder, "link")];
+    const settings = { data: { ballast: "0" }, log: { segmentBytes: "256KiB" } };
+    const names = [dir, relative(".", dir), `${dir}/.`];
+    const starts = names.map((name) => createBroker({ dir: name, settings }));
+    const codes = await Promise.all(starts.map(codeOf));
+    expect(codes.sort()).toEqual(["NODE_DATA_DIR_IN_USE", "NODE_DATA_DIR_IN_USE", "fine"]);
+    symlinkSync(dir, link);
+    expect(await codeOf(createBroker({ dir: link }))).toBe("NODE_DATA_DIR_IN_USE");
+    expect(await codeOf(openPersistence({ dir: link }))).toBe("STORE_IN_USE");
+    await (await Promise.any(starts)).close();
+    await (await createBroker({ dir: link, settings })).close();
+  }));
+
+test.each([
+  ["throws", () => JSON.parse("{")],
+  ["rejects", async () => JSON.parse("{")],
+])("a logger that %s disturbs no broker, node, store or persistence", (_how, fail) =>
+  withTemporaryFolder(async (dir) => {
+    const unhandled: unknown[] = [];
+    const note = (reason: unknown) => unhandled.push(reason);
+    process.on("unhandledRejection", note);
+    onTestFinished(() => void process.off("unhandledRejection", note));
+    const logger = { debug: fail, info: fail, warn: fail, error: fail };
+    const log = { segmentBytes: 256 * 1024 };
+    await openBroker({ logger });
+    const listeners = { tcp: { port: 0 } };
+    const settings = createSettings({ data: { dir, ballast: "0" }, log, listeners });
+    await (await startNode(settings, { logger })).close();
+    const { store, close } = await openLocalStore({ dir, log, logger });
+    const persistence = createPersistence(store, { logger });
+    await persistence.destroy();
+    expect(await persistence.delWill({ id: "logged as kept" })).toBeUndefined();
+    await close();
+    expect(unhandled).toEqual([]);
+  }),
+);
 
 test("a broker leaves the process as it was", async () => {
   const facts = () => ({
