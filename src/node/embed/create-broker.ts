@@ -311,7 +311,9 @@ class LocalBroker implements EmbeddedBroker {
     const given = settings as GivenSettings;
     const small = memory === true ? { segmentBytes: `${memorySegmentBytes / 1024}KiB` } : {};
     const ballast = memory === true ? { ballast: "0" } : {};
-    const { listeners = { mqtt: { host: host ?? "127.0.0.1", port: this.#port } } } = given;
+    const { listeners: named = {} } = given;
+    const one = { mqtt: { host: host ?? "127.0.0.1", port: this.#port } };
+    const listeners = isRecord(named) && Object.keys(named).length === 0 ? one : named;
     return createSettings({
       ...settings,
       listeners: this.#onTheSamePorts(listeners),

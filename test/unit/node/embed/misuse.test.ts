@@ -461,3 +461,8 @@ test("a write that comes when the body of its transaction has ended is refused, 
   expect(() => kept.put("late", Buffer.from("x"))).toThrow("has ended");
   expect(await codeOf(kept.deletePrefix(""))).toBe(invalid);
 });
+
+test("settings that name no listener leave the broker on a free port", async () => {
+  const broker = await openBroker({ settings: { listeners: {} } });
+  expect(broker.port).not.toBe(1883);
+});
