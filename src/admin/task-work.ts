@@ -2,7 +2,13 @@
 // notes in what is kept of its task how far it is: the next process goes on from there.
 
 import { type Clock, type Disk, isCodedError, joinPath, sleep } from "../base/index.ts";
-import type { ShardNumber, StoreOperator, WorkOptions, WorkProgress } from "../store/index.ts";
+import type {
+  ShardInfo,
+  ShardNumber,
+  StoreOperator,
+  WorkOptions,
+  WorkProgress,
+} from "../store/index.ts";
 import type { Task } from "./contract.ts";
 import { type ExportPosition, type ExportStore, exportMessages } from "./export.ts";
 import { countHistory } from "./history.ts";
@@ -48,7 +54,9 @@ export type StoredTask = {
   shardsLeft: ShardNumber[];
   shardsTotal: number;
   report: Report;
-  /** What its work told last; of work that goes shard by shard, about the shard at hand. */
+  /** Of work that goes shard by shard: bytes of each that it has to look at, as they were at first. */
+  sizes?: Readonly<Record<ShardNumber, number>>;
+  /** What its work told last. */
   progress?: WorkProgress | undefined;
   /** How far an export is. */
   position?: ExportPosition;
@@ -82,7 +90,7 @@ export function workOff(run: TaskRun): Promise<void> {
 export function unitOf(kind: TaskKind): string {
   if (kind === "export") return "messages";
   if (kind === "drop") return "generations";
-  return kind === "evacuate" ? "clients" : "steps";
+  return kind === "evacuate" ? "clients" : "bytes";
 }
 
 export function exportPath(exportsDir: string, id: string): string {
@@ -91,16 +99,24 @@ export function exportPath(exportsDir: string, id: string): string {
 
 // ---------------------------------------------------------------- shard by shard
 
-export const shardKinds = ["verify", "compact", "repack"] as const;
-type ShardKind = (typeof shardKinds)[number];
+type ShardKind = "verify" | "compact" | "repack";
 
+/** Shards differ much in size, so it is bytes that tell how far the whole is. */
 async function eachShard(run: TaskRun, kind: ShardKind): Promise<void> {
   const { stored, store, isStopped, onProgress, save } = run;
-  for (;;) {
-    const [shard] = stored.shardsLeft;
-    if (isStopped() || shard === undefined) return;
-    onProgress(undefined);
-    const options: WorkOptions = { shard, isCancelled: isStopped, onProgress };
+  stored.sizes ??= sizesOf(store, kind, stored.shardsLeft);
+  const { sizes, shardsTotal } = stored;
+  const total = sum(Object.values(sizes));
+  for (const shard of stored.shardsLeft) {
+    if (isStopped()) return;
+    const what = `shard ${shardsTotal - stored.shardsLeft.length + 1} of ${shardsTotal}`;
+    const behind = total - sum(stored.shardsLeft.map((each) => sizes[each] ?? 0));
+    const onShare = (share: number): void => {
+      const done = behind + Math.floor(share * (sizes[shard] ?? 0));
+      if (!isStopped()) onProgress({ done, total, unit: "bytes", what });
+    };
+    onShare(0);
+    const options: WorkOptions = { shard, isCancelled: isStopped, onShare };
     try {
       addTo(stored.report, await store.operator[kind](options));
     } catch (error) {
@@ -110,7 +126,23 @@ async function eachShard(run: TaskRun, kind: ShardKind): Promise<void> {
     stored.shardsLeft = stored.shardsLeft.slice(1);
     await save();
   }
+  onProgress({ done: shardsTotal, total: shardsTotal, unit: "shards", what: "ending" });
 }
+
+function sizesOf({ operator }: TaskStore, kind: ShardKind, wanted: readonly ShardNumber[]) {
+  const sizeOf = ({ number, generations, physicalBytes }: ShardInfo): number => {
+    const slabs = generations === 0 ? [] : operator.generations(number);
+    const bytesOf = (isOf: (state: string) => boolean): number =>
+      sum(slabs.filter(({ state }) => isOf(state)).map((slab) => slab.physicalBytes));
+    if (kind === "verify") return bytesOf((state) => state !== "dropping");
+    if (kind === "repack") return bytesOf((state) => state === "sealed");
+    return Math.max(0, physicalBytes - bytesOf((state) => state !== "sealed"));
+  };
+  const shards = operator.shards().filter(({ number }) => wanted.includes(number));
+  return Object.fromEntries(shards.map((shard) => [shard.number, sizeOf(shard)]));
+}
+
+const sum = (counts: readonly number[]): number => counts.reduce((a, b) => a + b, 0);
 
 const findingsMax = 1000;
 
@@ -225,8 +257,8 @@ async function exportAll(run: TaskRun): Promise<void> {
       },
     },
   );
-  // Retention may have taken some of what was counted.
-  if (position.isDone) tell("exporting", position.messages, position.messages);
+  // Retention, expiry or a drop took them after they were counted: the file is not all that was asked.
+  if (position.isDone && position.messages < total) stored.report.gone = total - position.messages;
   stored.position = position;
   stored.report.messages = position.messages;
   stored.report.bytes = position.bytes;

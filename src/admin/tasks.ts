@@ -19,7 +19,6 @@ import { type ListKind, readList, writeList } from "./list-file.ts";
 import {
   exportPath,
   type StoredTask,
-  shardKinds,
   type TaskKind,
   type TaskOptions,
   type TaskStore,
@@ -43,7 +42,7 @@ const exportsFolder = "exports";
 
 type Live = {
   readonly stored: StoredTask;
-  /** Where the rate is measured from: the first word of this run, or the start of a shard or phase. */
+  /** Where the rate is measured from: the first word of this run, or the start of a phase. */
   since: { readonly atMs: number; readonly done: number } | undefined;
   work: Promise<void> | undefined;
   /** Tells the work that is under way to stop, whatever the task is asked to do next. */
@@ -278,16 +277,12 @@ export class Tasks {
 
   #view({ stored, since }: Live): Task {
     const { progress } = stored;
-    const { id, kind, options, state, startedMs, endedMs, shardsLeft, shardsTotal } = stored;
-    const shardsDone = shardsTotal - shardsLeft.length;
+    const { id, kind, options, state, startedMs, endedMs } = stored;
     const isRunning = state === "running";
     const done = progress?.done ?? 0;
     const total = progress?.total ?? 0;
     const ratePerS = isRunning ? rateOf(since, done, this.#components.clock.elapsedMs()) : 0;
-    // Shards are of much the same size: what this one takes, the others will take.
-    const isByShard = shardKinds.some((each) => each === kind);
-    const shardsBehind = isByShard ? Math.max(0, shardsLeft.length - 1) : 0;
-    const left = Math.max(0, total - done) + shardsBehind * total;
+    const left = Math.max(0, total - done);
     return {
       id,
       kind,
@@ -295,10 +290,10 @@ export class Tasks {
       options: { ...options },
       startedMs,
       endedMs,
-      phase: isRunning && !isByShard ? (progress?.what ?? "starting") : phaseOf(stored, shardsDone),
-      done: isRunning || !isByShard ? done : shardsDone,
-      total: isRunning || !isByShard ? total : shardsTotal,
-      unit: isRunning || !isByShard ? (progress?.unit ?? unitOf(kind)) : "shards",
+      phase: isRunning ? (progress?.what ?? "starting") : state,
+      done,
+      total,
+      unit: progress?.unit ?? unitOf(kind),
       ratePerS,
       etaMs: isRunning && ratePerS > 0 ? Math.round((left / ratePerS) * 1000) : undefined,
       report: { ...stored.report },
@@ -334,11 +329,8 @@ function isActive({ stored: { state } }: Live): boolean {
 /** A second, to a tenth. What earlier runs have done took none of this one's time. */
 function rateOf(since: Live["since"], done: number, nowMs: number): number {
   if (since === undefined || nowMs <= since.atMs) return 0;
-  return Math.round(((done - since.done) / (nowMs - since.atMs)) * 10_000) / 10;
-}
-
-function phaseOf({ state, shardsTotal }: StoredTask, shardsDone: number): string {
-  return state === "running" ? `shard ${shardsDone + 1} of ${shardsTotal}` : state;
+  // The last word of work by shards counts in another unit.
+  return Math.round((Math.max(0, done - since.done) / (nowMs - since.atMs)) * 10_000) / 10;
 }
 
 async function readTasks(path: string, { disk, logger }: TaskComponents): Promise<StoredTask[]> {

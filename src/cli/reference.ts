@@ -84,6 +84,7 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
   not in \`admin.hosts\`, are refused.
 - **Without a key**: \`/livez\`, \`/readyz\` (\`?verbose\` names the checks), \`/startupz\` and, unless
   \`admin.openMetrics\` is off, \`/metrics\` ([metrics](metrics.md)).
+- **The file of an export** that is done: \`GET ${apiPrefix}/tasks/{task}/export\` (role operator; \`downloadExport\`).
 - **Events**: \`${apiPrefix}/events\` is a stream of server-sent events: \`status\` each second, \`alarms\` and \`tasks\` when
   they change.`;
 

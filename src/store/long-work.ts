@@ -1,9 +1,10 @@
 // Work of an operator that looks at whole slabs and stores, one at a time within the work slots of
 // its group: measuring, verifying, compacting, packing anew. It reports after each and can be
-// cancelled between two.
+// cancelled between two; what goes block by block does both at each block.
 
 import type { Clock } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
+import { totalOf } from "./core/generations.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
@@ -27,6 +28,9 @@ type Place = {
   readonly log: LogShard;
   readonly generation: number;
 };
+
+/** Tells how much of a step is done, 0 to 1. @throws STORE_WORK_CANCELLED. */
+type Reached = (part: number) => void;
 
 type ShardPlace = (OpenLogShard | OpenMapShard) & { readonly database: OpenDatabase };
 
@@ -58,7 +62,8 @@ export async function verifySlabs(
   const findings: VerifyFinding[] = [];
   let blocks = 0;
   let ttvs = 0;
-  await eachSlab("verify", places, options, async ({ database, log, generation }) => {
+  await eachSlab("verify", places, options, async (place, reached) => {
+    const { database, log, generation } = place;
     const shard = log.number;
     const find = (stream: number, reason: string): void => {
       if (isDropped(database)) return;
@@ -66,7 +71,9 @@ export async function verifySlabs(
     };
     const slab = await log.generations.slabOf(generation);
     if (slab === undefined) return find(0, "the slab cannot be opened");
+    const [ttvsBefore, ttvsOfSlab] = [ttvs, ttvsOf(place)];
     for await (const { stream, batch, from } of walkSlab(slab)) {
+      reached((ttvs - ttvsBefore) / Math.max(1, ttvsOfSlab));
       blocks++;
       if (batch instanceof LostBatch) {
         if (batch.reason === "expired") continue;
@@ -82,6 +89,12 @@ export async function verifySlabs(
   return { slabs: places.length, blocks, ttvs, findings };
 }
 
+/** Those in sealed blocks. */
+function ttvsOf({ log, generation }: Place): number {
+  const found = log.generations.readable.find(({ number }) => number === generation);
+  return found === undefined ? 0 : totalOf(found).ttvs;
+}
+
 /** Packs those sealed slabs anew that gain by it. A slab that is dropped meanwhile is left alone. */
 export async function repackSlabs(
   databases: readonly OpenDatabase[],
@@ -89,11 +102,11 @@ export async function repackSlabs(
   clock: Clock,
 ): Promise<RepackReport> {
   const places = placesOf(databases, options, (state) => state === "sealed");
-  const pace = createPace(options, clock);
+  const wait = createPace(options, clock);
   const sums = { blocksBefore: 0, blocksAfter: 0, bytesBefore: 0, bytesAfter: 0, ttvsExpired: 0 };
   let packed = 0;
   let withoutRoom = 0;
-  await eachSlab("repack", places, options, async ({ database, log, generation }) => {
+  await eachSlab("repack", places, options, async ({ database, log, generation }, reached) => {
     const nowUs = clock.wallUs();
     if (options.all !== true && !(await log.gainsByRepack(generation, nowUs))) return;
     const bytesBefore = await log.generations.sizeOf(generation);
@@ -101,6 +114,12 @@ export async function repackSlabs(
       withoutRoom++;
       return;
     }
+    let readBytes = 0;
+    const pace = async (sizeBytes: number): Promise<void> => {
+      reached(readBytes / Math.max(1, bytesBefore));
+      readBytes += sizeBytes;
+      await wait(sizeBytes);
+    };
     const counts = await log.repack(generation, { nowUs, pace });
     if (counts === undefined) return;
     packed++;
@@ -117,15 +136,14 @@ const bytesPerSecondDefault = 32 * 1024 * 1024;
 /** Shorter pauses cost more than they spread. */
 const pauseMsMin = 20;
 
-/** Waits so that no more is read than the options allow, and ends the work when it is cancelled. */
+/** Waits so that no more is read than the options allow. */
 function createPace(
-  { bytesPerSecondMax = bytesPerSecondDefault, isCancelled }: RepackOptions,
+  { bytesPerSecondMax = bytesPerSecondDefault }: RepackOptions,
   clock: Clock,
 ): (sizeBytes: number) => Promise<void> {
   const beginMs = clock.elapsedMs();
   let readBytes = 0;
   return async (sizeBytes) => {
-    if (isCancelled?.() === true) throw storeErrors.workCancelled({ work: "repack" });
     readBytes += sizeBytes;
     const waitMs = beginMs + (readBytes / bytesPerSecondMax) * 1_000 - clock.elapsedMs();
     if (waitMs < pauseMsMin) return;
@@ -213,27 +231,32 @@ function placesOf(
 type Step = {
   readonly database: OpenDatabase;
   readonly what: string;
-  readonly run: () => Promise<unknown>;
+  /** As last measured: what it weighs among the steps. */
+  readonly sizeBytes: number;
+  readonly run: (reached: Reached) => Promise<unknown>;
 };
 
 function shardStep(place: ShardPlace, visit: (place: ShardPlace) => Promise<unknown>): Step {
-  const { database, shard } = place;
+  const { database, shard, log } = place;
+  const slabs = log?.generations.list.map(({ number }) => log.generations.physicalOf(number)) ?? [];
   return {
     database,
     what: `${database.record.name} shard ${shard.number}`,
+    sizeBytes: slabs.reduce((rest, sizeBytes) => rest - sizeBytes, place.sizeBytes()),
     run: () => visit(place),
   };
 }
 
-function slabStep(place: Place, visit: (place: Place) => Promise<void>): Step {
+function slabStep(place: Place, visit: (place: Place, reached: Reached) => Promise<void>): Step {
   const { database, log, generation } = place;
   return {
     database,
     what: `${database.record.name} shard ${log.number} generation ${generation}`,
-    run: async () => {
+    sizeBytes: log.generations.physicalOf(generation),
+    run: async (reached) => {
       // Dropped since the list was made: there is nothing left to look at.
       const isThere = log.generations.readable.some(({ number }) => number === generation);
-      if (isThere) await visit(place);
+      if (isThere) await visit(place, reached);
     },
   };
 }
@@ -242,12 +265,25 @@ async function eachStep(
   work: string,
   unit: string,
   steps: readonly Step[],
-  { onProgress, isCancelled }: WorkOptions,
+  { onProgress, onShare, isCancelled }: WorkOptions,
 ): Promise<void> {
-  for (const [done, { database, what, run }] of steps.entries()) {
+  const goOn = (): void => {
     if (isCancelled?.() === true) throw storeErrors.workCancelled({ work });
+  };
+  const weightOf = ({ sizeBytes }: Step): number => Math.max(1, sizeBytes);
+  const whole = steps.reduce((sum, step) => sum + weightOf(step), 0);
+  let behind = 0;
+  for (const [done, step] of steps.entries()) {
+    const { database, what, run } = step;
+    goOn();
     onProgress?.({ done, total: steps.length, unit, what });
-    await database.group.slots.run(() => unlessDropped(database, run));
+    const reached: Reached = (part) => {
+      goOn();
+      onShare?.((behind + Math.min(1, part) * weightOf(step)) / whole);
+    };
+    await database.group.slots.run(() => unlessDropped(database, () => run(reached)));
+    behind += weightOf(step);
+    onShare?.(behind / whole);
   }
   onProgress?.({ done: steps.length, total: steps.length, unit, what: "done" });
 }
@@ -273,7 +309,7 @@ function eachSlab(
   work: string,
   places: readonly Place[],
   options: WorkOptions,
-  visit: (place: Place) => Promise<void>,
+  visit: (place: Place, reached: Reached) => Promise<void>,
 ): Promise<void> {
   return eachStep(
     work,

@@ -256,7 +256,9 @@ export type WorkOptions = {
   readonly database?: string;
   readonly shard?: ShardNumber;
   readonly onProgress?: (progress: WorkProgress) => void;
-  /** Looked at between two steps; the work ends with STORE_WORK_CANCELLED. */
+  /** How much is done, 0 to 1, by bytes on disk; `verify` and `repack` tell it at each block. */
+  readonly onShare?: (share: number) => void;
+  /** Looked at between two steps, or two such blocks; the work ends with STORE_WORK_CANCELLED. */
   readonly isCancelled?: () => boolean;
 };
 

@@ -31,6 +31,7 @@ export const exportCommand: Command = askCommand({
     const { admin, options } = input;
     const known = options.text("task");
     const out = options.text("out");
+    checkChoice(input);
     if (options.isOn("background")) {
       const begun = await admin.startTask({ body: bodyOf(input) });
       const hint = `export --task ${begun.id} --out FILE`;
@@ -49,17 +50,37 @@ export const exportCommand: Command = askCommand({
       known === undefined
         ? await admin.startTask({ body: bodyOf(input) })
         : await admin.getTask({ params: { task: known } });
+    if (begun.kind !== "export") throw cliErrors.usage({ reason: `${begun.id} is no export` });
     const ended = await finished(admin, begun, input.io);
     const sizeBytes = await fetchTo(out, ended, input);
     await admin.removeTask({ params: { task: ended.id } });
     const messages = Number(ended.report?.messages ?? 0);
-    const value = { file: out, messages, bytes: sizeBytes };
+    const gone = Number(ended.report?.gone ?? 0);
+    const value = { file: out, messages, gone, bytes: sizeBytes };
+    const lack = gone === 0 ? "" : `; ${grouped(gone)} more were dropped or expired while it ran`;
     return {
       value,
-      table: () => `${grouped(messages)} messages, ${bytes(sizeBytes)}, in ${out}\n`,
+      table: () => `${grouped(messages)} messages, ${bytes(sizeBytes)}, in ${out}${lack}\n`,
     };
   },
 });
+
+/** What would be passed over is refused: the file would not be the one that was asked for. */
+function checkChoice(input: AskInput): void {
+  const { options } = input;
+  const isGiven = (name: string): boolean => options.text(name) !== undefined;
+  if (options.isOn("background") && ["out", "task"].some(isGiven)) {
+    throw cliErrors.usage({ reason: "--background fetches nothing: it takes no --out or --task" });
+  }
+  if (
+    isGiven("task") &&
+    (input.arguments[0] !== undefined || ["from", "to", "database"].some(isGiven))
+  ) {
+    const reason =
+      "--task fetches all that it wrote: it takes no filter, --from, --to or --database";
+    throw cliErrors.usage({ reason });
+  }
+}
 
 function bodyOf(input: AskInput) {
   const { options, io } = input;

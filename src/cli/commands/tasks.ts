@@ -3,24 +3,33 @@
 
 import type { AdminClient, Task } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
+import { isCodedError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
-import { type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
+import { bytes, type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
 import type { Command, CommandFamily, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 
 const percent = ({ done, total }: Task): string =>
   total === 0 ? "-" : `${Math.floor((done / total) * 100)} %`;
 
+const doneOf = ({ done, total, unit }: Task): string =>
+  unit === "bytes"
+    ? `${bytes(done)}/${bytes(total)}`
+    : `${grouped(done)}/${grouped(total)} ${unit}`;
+
+function rateOf({ ratePerS, unit }: Task): string | undefined {
+  if (ratePerS === 0) return undefined;
+  if (unit === "bytes") return `${bytes(ratePerS)}/s`;
+  return `${ratePerS < 10 ? ratePerS : grouped(Math.round(ratePerS))}/s`;
+}
+
 const columns: readonly Column<Task>[] = [
   { head: "TASK", cell: (row) => row.id },
   { head: "STATE", cell: (row) => row.state },
   { head: "PHASE", cell: (row) => row.phase },
-  {
-    head: "DONE",
-    cell: (row) => `${grouped(row.done)}/${grouped(row.total)} ${row.unit}`,
-    isRight: true,
-  },
+  { head: "DONE", cell: doneOf, isRight: true },
   { head: "PART", cell: percent, isRight: true },
+  { head: "RATE", cell: rateOf, isRight: true },
   { head: "LEFT", cell: (row) => span(row.etaMs), isRight: true },
   { head: "ERROR", cell: (row) => row.error },
 ];
@@ -148,7 +157,16 @@ async function runTask(input: AskInput, kind: "verify" | "compact" | "repack"): 
 
 /** Waits with a bar in a terminal. @throws CLI_TASK_FAILED. */
 export async function finished(admin: AdminClient, begun: Task, io: Io): Promise<Task> {
-  const ended = await untilEnded(admin, begun, io);
+  const ended = await untilEnded(admin, begun, io).catch((error: unknown) => {
+    // It survives the node's restart, and only its id leads back to it.
+    if (!isCodedError(error, "ADMIN_CALL_FAILED")) throw error;
+    const fetch =
+      begun.kind === "export" ? `, \`export --task ${begun.id} --out FILE\` fetches it` : "";
+    io.error(
+      `the task was not seen to end: \`tasks show ${begun.id}\` tells how it stands${fetch}\n`,
+    );
+    throw error;
+  });
   if (ended.state === "failed") {
     throw cliErrors.taskFailed({ task: ended.id, reason: ended.error ?? "see the node's log" });
   }
@@ -163,12 +181,15 @@ const barWidth = 30;
 
 async function untilEnded(admin: AdminClient, begun: Task, io: Io): Promise<Task> {
   let task = begun;
-  while (task.state === "running" || task.state === "paused") {
-    if (io.isTerminal) io.error(`\r${bar(task)}`);
-    await sleep(io.clock, lookMs);
-    task = await admin.getTask({ params: { task: task.id } });
+  try {
+    while (task.state === "running" || task.state === "paused") {
+      if (io.isTerminal) io.error(`\r${bar(task)}`);
+      await sleep(io.clock, lookMs);
+      task = await admin.getTask({ params: { task: task.id } });
+    }
+  } finally {
+    if (io.isTerminal) io.error(`\r${" ".repeat(barWidth + 50)}\r`);
   }
-  if (io.isTerminal) io.error(`\r${" ".repeat(barWidth + 50)}\r`);
   return task;
 }
 

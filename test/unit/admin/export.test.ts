@@ -167,6 +167,25 @@ describe("an export", () => {
     expect((await open()).get(id)).toMatchObject({ done: count + 1, total: count + 1 });
   });
 
+  test("tells how many of the messages that it counted were gone before it came to them", async () => {
+    const { open, store, clock, pass, until } = machine();
+    const logShards = [...store.messages.logShards];
+    const messages: TaskStore["messages"] = {
+      subscribe: (options) => store.messages.subscribe(options),
+      tail: () => store.messages.tail(),
+      logShards,
+    };
+    const tasks = await open();
+    tasks.begin({ ...store, messages });
+    const { id } = await clock.complete(tasks.start("export", { filter: "#" }));
+    while (tasks.get(id).done === 0) await pass(1);
+    logShards.length = 0;
+    await until(tasks, id, "done");
+    const { done, total, report } = tasks.get(id);
+    expect(done).toBeLessThan(count);
+    expect([total, report]).toMatchObject([count + 1, { messages: done, gone: total - done }]);
+  });
+
   test("that is cancelled, or forgotten, leaves no file", async () => {
     const { open, store, clock, disk, pass, until } = machine();
     const tasks = await open();

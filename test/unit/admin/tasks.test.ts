@@ -19,7 +19,7 @@ function machine(stepMs = 1000) {
   const visited: number[] = [];
   const dropped: number[] = [];
   const generations = [10, 20, 30].flatMap((toUs) =>
-    [1, 2, 3].map((shard) => ({ shard, toUs, state: "sealed", isHeld: false })),
+    [1, 2, 3].map((shard) => ({ shard, toUs, state: "sealed", isHeld: false, physicalBytes: 400 })),
   );
   const state = { failAt: undefined as number | undefined };
   const operator: TaskStore["operator"] = {
@@ -32,12 +32,12 @@ function machine(stepMs = 1000) {
       dropped.push(untilUs);
       return due.length;
     },
-    shards: () => [1, 2, 3].map((number) => ({ number }) as ShardInfo),
-    verify: async ({ shard = 0, onProgress, isCancelled }: WorkOptions = {}) => {
+    shards: () => [1, 2, 3].map((number) => ({ number, generations: 3 }) as ShardInfo),
+    verify: async ({ shard = 0, onShare, isCancelled }: WorkOptions = {}) => {
       visited.push(shard);
       for (let done = 1; done <= 4; done++) {
         await sleep(clock, stepMs);
-        onProgress?.({ done, total: 4, unit: "blocks", what: "blocks" });
+        onShare?.(done / 4);
         if (isCancelled?.())
           throw new CodedError("STORE_WORK_CANCELLED", "closed", "cancelled", {});
         if (state.failAt === shard) throw new Error("unreadable");
@@ -86,7 +86,12 @@ test("a task goes over all shards, tells how far it is, and sums up what it foun
   const { id } = await clock.complete(tasks.start("verify", {}));
   await pass(2500);
   const running = tasks.get(id);
-  expect(running).toMatchObject({ state: "running", phase: "shard 1 of 3", done: 2, total: 4 });
+  expect(running).toMatchObject({
+    state: "running",
+    phase: "shard 1 of 3",
+    done: 600,
+    total: 3600,
+  });
   expect(running.etaMs).toBeGreaterThan(8000);
   expect(running.etaMs).toBeLessThan(15_000);
   await pass(12_000);
@@ -95,6 +100,26 @@ test("a task goes over all shards, tells how far it is, and sums up what it foun
     report: { slabs: 3, blocks: 12, ttvs: 30, findings: [] },
   });
   expect(tasks.activeCount).toBe(0);
+});
+
+test("done and total are of all shards by their sizes, also when paused and after a restart", async () => {
+  const { open, store, clock, pass, generations } = machine();
+  Object.assign(generations[1] as object, { physicalBytes: 6800 });
+  let tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("verify", {}));
+  await pass(5500);
+  const whole = { total: 10_000, unit: "bytes" };
+  expect(tasks.get(id)).toMatchObject({ ...whole, phase: "shard 2 of 3", done: 1200 + 1900 });
+  await clock.complete(tasks.steer(id, "pause"));
+  await clock.complete(tasks.close());
+  generations.length = 0;
+  tasks = await open();
+  tasks.begin(store);
+  expect(tasks.get(id)).toMatchObject({ ...whole, state: "paused", done: 3100 });
+  await clock.complete(tasks.steer(id, "resume"));
+  await pass(4500);
+  expect(tasks.get(id)).toMatchObject({ ...whole, phase: "shard 3 of 3", done: 8800 });
 });
 
 test("packing anew is a task like others", async () => {
@@ -235,7 +260,7 @@ test("a drop tells what is held and stays, and waits until the folders are gone"
   const tasks = await open();
   tasks.begin(store);
   Object.assign(generations[0] as object, { isHeld: true });
-  const removing = { shard: 2, toUs: 5, state: "dropping", isHeld: true };
+  const removing = { shard: 2, toUs: 5, state: "dropping", isHeld: true, physicalBytes: 400 };
   generations.push(removing);
   const { id } = await clock.complete(tasks.start("drop", { untilUs: 10 }));
   await pass(5000);

@@ -289,8 +289,8 @@ test("a verify that finds damage ends with 1 and says where", async () => {
 
 test("long work is waited for with a bar in a terminal, and without one to a pipe", async () => {
   const { clock, node } = world;
-  node.parts.operator.verify = async ({ onProgress } = {}) => {
-    onProgress?.({ done: 1, total: 2, unit: "blocks", what: "blocks" });
+  node.parts.operator.verify = async ({ onShare } = {}) => {
+    onShare?.(0.5);
     await sleep(clock, 1200);
     return { slabs: 1, blocks: 2, ttvs: 3, findings: [] };
   };
@@ -391,6 +391,42 @@ test("a trace prints what comes until it is stopped, and ends on the node too", 
   expect(world.traces.list().at(-1)).toMatchObject({ state: "ended", lines: 2 });
   const both = await run(["trace", "--client", "a", "--filter", "b"]);
   expect([both.code, both.error]).toEqual([2, expect.stringContaining("say what to watch")]);
+});
+
+test("a running task shows how much is done and its rate, bytes as people read them", async () => {
+  const [task] = world.tasks.list();
+  const running = { state: "running", done: 2048, total: 8192, unit: "bytes", ratePerS: 1024 };
+  vi.stubGlobal("fetch", async () => Response.json({ ...task, ...running }));
+  const { out } = await run(["tasks", "show", taskId]);
+  expect(out).toMatch(/done +2.0 KiB\/8.0 KiB\npart +25 %\nrate +1.0 KiB\/s\n/);
+});
+
+test("who waits for a task and loses the node is told which task it was", async () => {
+  const begun = Response.json({ ...world.tasks.get(taskId), state: "running" });
+  const refused = new TypeError("failed", { cause: { code: "ECONNREFUSED" } });
+  vi.stubGlobal("fetch", vi.fn().mockResolvedValueOnce(begun).mockRejectedValue(refused));
+  const { code, error } = await run(["verify"]);
+  expect([code, error]).toEqual([4, expect.stringContaining(`tasks show ${taskId}`)]);
+});
+
+test("an export passes over none of its arguments, and says what went before it was written", async () => {
+  const out = ["--out", join(folder, "out")];
+  const fetching = ["--task", taskId, ...out];
+  for (const words of [
+    ["#", "--background", ...out],
+    ["#", ...fetching],
+    ["--from", "1h", ...fetching],
+    ["--task", taskId, "--background"],
+  ]) {
+    expect(await run(["export", ...words])).toMatchObject({ code: 2, out: "" });
+  }
+  expect((await run(["export", ...fetching])).error).toContain("is no export");
+  const report = { messages: 1, gone: 3400 };
+  const short = { ...world.tasks.get(taskId), kind: "export", state: "done", report };
+  vi.stubGlobal("fetch", async (_url: string, { method }: RequestInit) =>
+    Response.json(method === "DELETE" ? { done: true } : short),
+  );
+  expect((await run(["export", ...fetching])).out).toContain("3,400 more were dropped or expired");
 });
 
 test("an export to a file that is there leaves it, and begins no work", async () => {

@@ -111,6 +111,28 @@ describe("verify", () => {
     expect(store.blockCache.sizeBytes).toBe(0);
   });
 
+  test.each(["verify", "repack"] as const)(
+    "%s tells its share within a slab, and is cancelled within one",
+    async (work) => {
+      const m = machine();
+      const { store } = await m.boot();
+      const topics = Array.from({ length: 1_200 }, (_, n) => `a/${n % 5}`);
+      await burst(m, store, topics);
+      await m.clock.complete(store.rotate());
+      const shares: number[] = [];
+      const options = { all: true, onShare: (share: number) => void shares.push(share) };
+      await m.clock.complete<object>(store.operator[work](options));
+      expect(shares).toEqual(shares.toSorted((a, b) => a - b));
+      expect(new Set(shares).size).toBeGreaterThan(4);
+      expect(shares.at(-1)).toBe(1);
+      shares.length = 0;
+      const isCancelled = () => shares.length > 0;
+      const cancelled = m.clock.complete<object>(store.operator[work]({ ...options, isCancelled }));
+      await expect(cancelled).rejects.toMatchObject({ code: "STORE_WORK_CANCELLED" });
+      expect(shares).toHaveLength(1);
+    },
+  );
+
   test("names shard, generation and stream of what is damaged, and goes on to the end", async () => {
     const m = machine();
     const { store } = await m.boot();
