@@ -147,7 +147,7 @@ const rotate = askCommand({
 
 const trim = askCommand({
   name: "trim",
-  summary: "drop sealed generations that ended before a time",
+  summary: "drop sealed generations that ended before a time, read or not, as retention does",
   arguments: [{ name: "[name]", doc: "database; messages when it is not given" }],
   options: [
     { flags: "--before <time>", doc: "1h, 7d or 2026-01-31T12:00:00Z" },
