@@ -30,6 +30,13 @@ export class Flights {
     return this.#underWay.splice(0, open < 0 ? this.#underWay.length : open);
   }
 
+  /** Whether a vote, or the asking for one, waits for its write. */
+  get holdsVote(): boolean {
+    return this.#underWay.some(({ messages }) =>
+      messages.some(({ type }) => type === "vote" || type === "vote-resp"),
+    );
+  }
+
   /** Age of the oldest. */
   hangsMs(nowMs: number): number {
     const oldest = this.#underWay[0];

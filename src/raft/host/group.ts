@@ -273,8 +273,9 @@ export class Group {
     this.#disk.pump();
     const leads = this.#raft.role === "leader";
     if (leads) this.#watch.stepDownIfHung();
+    const awaitsVotes = this.#watch.tickVotes();
     // A node that cannot write cannot lead; one that slept first listens for its leader.
-    const rests = !leads && (isAfterStall || this.#watch.hangsFor(1));
+    const rests = !leads && (isAfterStall || awaitsVotes || this.#watch.hangsFor(1));
     if (!rests) this.#raft.tick();
     if (leads) this.#watch.yieldWithoutSpace();
     this.#repair.tick();

@@ -2,12 +2,13 @@
 // space, keeps its clients waiting while another member may do better.
 //
 // Keeps: a leader that hangs for two elections steps down; one that has no space for an election
-// hands over, and so does the next, until leadership meets a member that has.
+// hands over, and so does the next, until leadership meets a member that has; an election gets
+// the more time the longer this node's vote in it took to write.
 
 import type { Logger } from "../../base/index.ts";
 import type { WriteAheadLog } from "../../log/index.ts";
 import type { Raft } from "../core/raft.ts";
-import type { NodeId } from "../core/types.ts";
+import { type NodeId, noNode } from "../core/types.ts";
 import type { HostCounters } from "./counters.ts";
 import type { Flights } from "./flights.ts";
 import type { HostSettings } from "./ports.ts";
@@ -20,6 +21,9 @@ export type WatchHost = {
   readonly nowMs: () => number;
 };
 
+/** The longest wait for the votes of others, in elections: four syncs that just do not hang. */
+const votesElectionsMax = 4;
+
 export class WriteWatch {
   readonly #place: { readonly group: number; readonly node: NodeId };
   readonly #host: WatchHost;
@@ -27,6 +31,8 @@ export class WriteWatch {
   readonly #flights: Flights;
   /** Ticks for which this leader's log has had no space. */
   #fullTicks = 0;
+  /** Ticks for which the votes of others are still waited for. */
+  #votesTicks = 0;
 
   constructor(
     place: { readonly group: number; readonly node: NodeId },
@@ -43,6 +49,23 @@ export class WriteWatch {
   hangsFor(elections: number): boolean {
     const { raft, tickMs } = this.#host.settings;
     return this.#hangsMs() > elections * raft.electionTicks * tickMs;
+  }
+
+  /**
+   * A tick has passed. True while a vote of this node is written, and for twice as long behind it:
+   * another's may wait for a write before its own. On slow disks each election would else void the
+   * one before.
+   */
+  tickVotes(): boolean {
+    if (this.#flights.holdsVote) {
+      const ticksMax = votesElectionsMax * this.#host.settings.raft.electionTicks;
+      this.#votesTicks = Math.min(this.#votesTicks + 2, ticksMax);
+      return true;
+    }
+    if (this.#raft.leader !== noNode) this.#votesTicks = 0;
+    if (this.#votesTicks === 0) return false;
+    this.#votesTicks--;
+    return true;
   }
 
   /** REQUIRES: this node leads. */
