@@ -26,8 +26,8 @@ import { cutOff, kill, pause, type Strike } from "../support/strikes.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const seed = process.env.FLAGSTONE_SEED ?? "1";
-const faultsMin = Number(process.env.FLAGSTONE_FAULTS ?? (isLong ? 500 : 40));
-/** A machine that is too busy for all of them does what it can. */
+const faultsAsked = Number(process.env.FLAGSTONE_FAULTS ?? (isLong ? 500 : 40));
+/** A machine that is too busy for all of them does what it can, and the closing line says so. */
 const strikeMsMax = isLong ? Number.POSITIVE_INFINITY : 300_000;
 /** An election takes 2 to 4 s, a client notices silence after 3 s. */
 const failoverMsMax = 8_000;
@@ -193,7 +193,7 @@ class Siege {
     await cluster.until("acked", () => writers.every(({ acked }) => acked > 5));
     const endMs = performance.now() + strikeMsMax;
     const isOver = (): boolean => performance.now() > endMs || life.faults.length > 0;
-    for (let fault = 0; fault < faultsMin && !isOver(); fault++) await this.#strike(fault);
+    for (let fault = 0; fault < faultsAsked && !isOver(); fault++) await this.#strike(fault);
     life.isCalm = true;
     for (const node of cluster.nodes) node.start();
     await cluster.until("whole", () => cluster.isWhole());
@@ -363,7 +363,10 @@ class Siege {
     const { writers, readers, churners, mortals } = this;
     const sum = (numbers: readonly number[]): number =>
       numbers.reduce((all, each) => all + each, 0);
+    const faults = sum([...this.counts.values()]);
+    const cutShort = faults < faultsAsked ? ` (CUT SHORT after ${strikeMsMax / 1000} s)` : "";
     const told = [
+      `${faults} of ${faultsAsked} faults${cutShort}`,
       `${sum(writers.map(({ acked }) => acked))} acked, ${sum(writers.map((w) => w.refused))} refused`,
       `${sum(readers.map(({ received }) => received))} received`,
       `${sum(readers.map((r) => r.takeovers + r.connection))} connections and takeovers of readers`,
