@@ -2,7 +2,7 @@
 // step a group, and the leader of the roster says where shards shall stand.
 //
 // Keeps: all that is under way stands in the roster and in the groups' configurations, so whoever leads
-// next goes on; few shards are sent to new members at a time.
+// next goes on; few shards are sent to new members at a time; leaders are made even one by one.
 // For now a node holds all shards of the store, so a shard is placed on every active site.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
@@ -26,6 +26,8 @@ export type ControllerSettings = {
   readonly silentMs: number;
   /** A member that lacks more entries of a shard has not caught up. */
   readonly lagEntriesMax: number;
+  /** The end of a hand-over is waited for so long before leaders are made more even. */
+  readonly handOverMsMax: number;
 };
 
 export const defaultControllerSettings: ControllerSettings = {
@@ -33,6 +35,8 @@ export const defaultControllerSettings: ControllerSettings = {
   movesMax: 4,
   silentMs: 5_000,
   lagEntriesMax: 64,
+  // An election on the slowest disks that do not count as hung.
+  handOverMsMax: 15_000,
 };
 
 export type ControllerParts = {
@@ -52,6 +56,8 @@ export class Controller {
   readonly #settings: ControllerSettings;
   /** When the member of a group was last heard of by its leader here. */
   readonly #heardMs = new Map<string, number>();
+  /** The last one that this node began, until another is known to lead. */
+  #handing: { readonly shard: number; readonly sinceMs: number } | undefined;
   #cancel: Cancel | undefined;
   #isBusy = false;
   #isDraining = false;
@@ -181,9 +187,11 @@ export class Controller {
   }
 
   #handOver(): void {
-    const { host, roster } = this.#parts;
+    const { host, roster, clock } = this.#parts;
     const own = roster.group.node;
     const drains = this.#isDraining || roster.roster.sites.get(own)?.state === "evacuating";
+    // Counts do not show it yet: on slow disks all groups would go, and come back, for ever.
+    if (!drains && this.#awaitsHeir(own)) return;
     const counts = new Map<NodeId, number>();
     for (const { leader } of host.status()) counts.set(leader, (counts.get(leader) ?? 0) + 1);
     const views = this.#led()
@@ -193,9 +201,21 @@ export class Controller {
     if (move === undefined) return;
     try {
       host.group(move.shard)?.transfer(move.to);
+      this.#handing = { shard: move.shard, sinceMs: clock.elapsedMs() };
     } catch (error) {
       if (!isCodedError(error)) throw error; // led by another meanwhile
     }
+  }
+
+  #awaitsHeir(own: NodeId): boolean {
+    if (this.#handing === undefined) return false;
+    const { host, clock } = this.#parts;
+    const { shard, sinceMs } = this.#handing;
+    const leader = host.group(shard)?.leader;
+    const isOpen = leader === own || leader === 0;
+    if (isOpen && clock.elapsedMs() - sinceMs < this.#settings.handOverMsMax) return true;
+    this.#handing = undefined;
+    return false;
   }
 
   #led(): GroupStatus[] {

@@ -2,9 +2,10 @@
 // out, those of others are answered from what is here.
 //
 // Keeps: what arrives is checked and never trusted; the rows of a shard store are held for one asking a
-// shard and node, and not for long; a hash that takes long is worked on once.
+// shard and node, and not for long behind its last page; they are read once for it, however long that
+// takes, and so is a hash worked on.
 
-import { type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
+import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
 import type { CopySource } from "../store/index.ts";
 import {
   type CopyAnswer,
@@ -28,8 +29,13 @@ export type CopiesParts = {
 };
 
 /** Rows of a shard store that another node asked for, page by page. */
-type Held = { readonly token: number; readonly rows: readonly CopyRow[] };
+type Held = {
+  readonly token: number;
+  readonly rows: Promise<readonly CopyRow[]>;
+  cancelDrop?: Cancel;
+};
 
+/** Behind the last question. */
 const heldMs = 60_000;
 const pageBytesMax = 256 * 1024;
 /** A hash that is not there by then is asked for again. */
@@ -115,17 +121,17 @@ export class Copies {
   ): Promise<CopyAnswer> {
     let held = this.#held.get(asker);
     if (from === 0 && held?.token !== token) {
-      held = { token, rows: await supply.facts() };
-      const kept = held;
+      held?.cancelDrop?.();
+      held = { token, rows: supply.facts() };
       this.#held.set(asker, held);
-      this.#parts.clock.schedule(heldMs, () => {
-        if (this.#held.get(asker) === kept) this.#held.delete(asker);
-      });
     }
     if (held?.token !== token) return { kind: "gone" };
+    held.cancelDrop?.();
+    held.cancelDrop = this.#parts.clock.schedule(heldMs, () => void this.#held.delete(asker));
+    const all = await held.rows;
     const rows: CopyRow[] = [];
     for (let sizeBytes = 0; sizeBytes < pageBytesMax; ) {
-      const row = held.rows[from + rows.length];
+      const row = all[from + rows.length];
       if (row === undefined) return { kind: "rows", rows, isEnd: true };
       rows.push(row);
       sizeBytes += row[0].length + row[1].length;

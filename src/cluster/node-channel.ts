@@ -61,7 +61,7 @@ export type PeerListener = (node: number, isReached: boolean) => void;
 export type ChannelSettings = {
   /** Between two beats to a peer. */
   readonly beatMs: number;
-  /** A peer whose beats stay away so long is not reached. */
+  /** A peer whose beats and words stay away so long is not reached. */
   readonly silentMsMax: number;
   /** Bytes sent to a peer that it has not told to have come; one word is always taken. */
   readonly windowBytesMax: number;
@@ -106,7 +106,8 @@ type Peer = {
   isHeard: boolean;
   /** Its link to this side, where all of it has come so far. */
   heard: Heard | undefined;
-  beatAtMs: number;
+  /** Of its last beat, or part of a word. */
+  heardAtMs: number;
   isReached: boolean;
 };
 
@@ -208,7 +209,7 @@ export class MemberChannel implements NodeChannel {
     const known = this.#peers.get(node);
     if (known !== undefined) return known;
     const link = { link: 1, parts: 0, sentBytes: 0, takenBytes: 0, isHeard: false };
-    const made = { node, ...link, heard: undefined, beatAtMs: this.#nowMs, isReached: false };
+    const made = { node, ...link, heard: undefined, heardAtMs: this.#nowMs, isReached: false };
     this.#peers.set(node, made);
     return made;
   }
@@ -218,7 +219,7 @@ export class MemberChannel implements NodeChannel {
     const { beatMs, silentMsMax } = this.#settings;
     const wanted = new Set(members().filter((node) => node !== this.node));
     for (const peer of this.#peers.values()) {
-      const isSilent = this.#nowMs - peer.beatAtMs > silentMsMax;
+      const isSilent = this.#nowMs - peer.heardAtMs > silentMsMax;
       if (peer.isReached && (isSilent || !wanted.has(peer.node))) this.#lose(peer);
     }
     for (const node of wanted) this.#sendBeat(this.#peer(node));
@@ -234,7 +235,7 @@ export class MemberChannel implements NodeChannel {
   }
 
   #onBeat(peer: Peer, { own, parts, heard }: ChannelNote & { kind: "beat" }): void {
-    peer.beatAtMs = this.#nowMs;
+    peer.heardAtMs = this.#nowMs;
     const { isReached, link, heard: before } = peer;
     if (before?.start !== own.start || before.link !== own.link) {
       this.#lose(peer);
@@ -336,6 +337,8 @@ export class MemberChannel implements NodeChannel {
       this.#sendBeat(peer);
       return;
     }
+    // On a slow link beats wait behind a long word.
+    peer.heardAtMs = this.#nowMs;
     if (isLast) this.#onLetter(peer, Buffer.concat(heard.pieces.splice(0)));
     if (heard.bytes - heard.toldBytes > this.#settings.windowBytesMax / 4) this.#sendBeat(peer);
   }

@@ -1,14 +1,9 @@
 // Commands for the roster from any node: carried out here where this node leads it, and sent to the
 // leader else, again and again until it answers or time is up. A repeat is answered like the first.
+//
+// Keeps: an answer counts whichever sending it is to, so a slow disk or link only makes it late.
 
-import {
-  type Cancel,
-  type Clock,
-  isCodedError,
-  type Logger,
-  sleep,
-  toError,
-} from "../base/index.ts";
+import { type Clock, isCodedError, type Logger, sleep, toError } from "../base/index.ts";
 import type { Group, RaftHost } from "../raft/index.ts";
 import type { Roster, RosterAnswer, RosterCommand } from "./core/roster.ts";
 import {
@@ -38,10 +33,14 @@ export type RosterClientParts = {
 export type MemberKind = { readonly node: number; readonly kind: NodeKind };
 export type ClockOffset = { readonly node: number; readonly aheadMs: number };
 
+type Ask = RosterNote & { readonly kind: "ask" };
+
 /** Before a command is tried again. */
 const retryMs = 100;
 /** An answer is waited for so long before the command is sent again. */
 const answerMs = 1_000;
+/** For an answer on which something depends. No leader is elected over a link that is slower. */
+const slowAnswerMs = 4_000;
 /** Longer than an election. */
 const patienceMs = 15_000;
 /** Commands of others under way here; more are dropped, and come again. */
@@ -55,7 +54,8 @@ export class RosterClient {
   readonly #parts: RosterClientParts;
   readonly #waiting = new Map<number, (note: RosterNote) => void>();
   readonly #reads: ReadRounds;
-  #asks = 0;
+  /** Commands of others under way here, by node and id. */
+  readonly #asks = new Set<string>();
   #nextId: number;
   #isClosed = false;
 
@@ -88,9 +88,15 @@ export class RosterClient {
    * @throws CLUSTER_CHANGE_REFUSED, CLUSTER_ROSTER_UNREACHED: then it may have happened or may yet.
    */
   async change(command: RosterCommand): Promise<RosterAnswer & { ok: true }> {
-    const answer = await this.#insist(() => this.#attempt(command));
-    if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
-    return answer;
+    const id = ++this.#nextId;
+    try {
+      const told = new Promise<RosterNote>((resolve) => this.#waiting.set(id, resolve));
+      const answer = await this.#insist(() => this.#attempt({ kind: "ask", id, command }, told));
+      if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
+      return answer;
+    } finally {
+      this.#waiting.delete(id);
+    }
   }
 
   /**
@@ -101,9 +107,15 @@ export class RosterClient {
   clockOffsets(): Promise<ClockOffset[]> {
     const { voters } = this.group.status().configuration;
     const others = voters.filter((node) => node !== this.group.node);
+    const offsets = new Map<number, ClockOffset>();
+    const ask = async (node: number): Promise<void> => {
+      const offset = await this.#askTime(node, slowAnswerMs);
+      if (offset !== undefined) offsets.set(node, offset);
+    };
     return this.#insist(async () => {
-      const answers = await Promise.all(others.map((node) => this.#askTime(node)));
-      const known = answers.filter((answer) => answer !== undefined);
+      // One that is silent holds up nobody for long; one that is slow counts in a later round.
+      await this.#within(answerMs, Promise.all(others.map(ask)));
+      const known = others.flatMap((node) => offsets.get(node) ?? []);
       return 2 * (known.length + 1) > voters.length ? known : undefined;
     });
   }
@@ -113,17 +125,17 @@ export class RosterClient {
     const others = [...this.roster.sites.values()].filter(
       ({ node, state }) => node !== this.group.node && state !== "left",
     );
-    const answers = await Promise.all(others.map(({ node }) => this.#askTime(node)));
+    const answers = await Promise.all(others.map(({ node }) => this.#askTime(node, answerMs)));
     return answers.filter((answer) => answer !== undefined);
   }
 
-  /** What those nodes are, as far as they answer within a second and know what is asked. */
+  /** What those nodes are, as far as they answer within four seconds and know what is asked. */
   async kinds(nodes: readonly number[]): Promise<MemberKind[]> {
     const answers = await Promise.all(nodes.map((node) => this.#askKind(node)));
     return answers.filter((answer) => answer !== undefined);
   }
 
-  /** What those nodes speak, as far as they answer within a second; this one may be among them. */
+  /** What those nodes speak, as far as they answer within four seconds; this one may be among them. */
   async spoken(nodes: readonly number[]): Promise<Map<number, Spoken>> {
     const found = new Map<number, Spoken>();
     const ask = async (node: number): Promise<void> => {
@@ -160,10 +172,12 @@ export class RosterClient {
   }
 
   /** Undefined when nobody took it, or nobody answered. */
-  async #attempt(command: RosterCommand): Promise<RosterAnswer | undefined> {
-    if (this.group.role === "leader") return this.#propose(command);
-    const { leader } = this.group;
-    const note = await this.#exchange(leader, (id) => ({ kind: "ask", id, command }));
+  async #attempt(ask: Ask, told: Promise<RosterNote>): Promise<RosterAnswer | undefined> {
+    // Between two attempts an answer may have come.
+    const isOpen = this.#waiting.has(ask.id);
+    if (isOpen && this.group.role === "leader") return this.#propose(ask.command);
+    if (isOpen && !this.#tell(this.group.leader, ask)) return undefined;
+    const note = await this.#within(answerMs, told);
     return note?.kind === "answer" ? note.answer : undefined;
   }
 
@@ -178,10 +192,10 @@ export class RosterClient {
     }
   }
 
-  async #askTime(node: number): Promise<ClockOffset | undefined> {
+  async #askTime(node: number, waitMs: number): Promise<ClockOffset | undefined> {
     const { clock } = this.#parts;
     const sentMs = clock.elapsedMs();
-    const note = await this.#exchange(node, (id) => ({ kind: "clock", id, wallUs: 0 }));
+    const note = await this.#exchange(node, (id) => ({ kind: "clock", id, wallUs: 0 }), waitMs);
     if (note?.kind !== "clock") return undefined;
     const wayMs = clock.elapsedMs() - sentMs;
     const aheadMs = (clock.wallUs() - note.wallUs) / 1_000;
@@ -204,49 +218,63 @@ export class RosterClient {
     return note?.kind === "speaks" ? note.spoken : undefined;
   }
 
-  async #exchange(to: number, noteOf: (id: number) => RosterNote): Promise<RosterNote | undefined> {
-    const { host, clock } = this.#parts;
+  async #exchange(
+    to: number,
+    noteOf: (id: number) => RosterNote,
+    waitMs = slowAnswerMs,
+  ): Promise<RosterNote | undefined> {
     const id = ++this.#nextId;
-    if (to === 0 || !host.tell(rosterGroup, to, encodeRosterNote(noteOf(id)))) return undefined;
-    let cancel: Cancel | undefined;
-    const note = await new Promise<RosterNote | undefined>((resolve) => {
-      this.#waiting.set(id, resolve);
-      cancel = clock.schedule(answerMs, () => resolve(undefined));
-    });
-    cancel?.();
+    if (!this.#tell(to, noteOf(id))) return undefined;
+    const told = new Promise<RosterNote>((resolve) => this.#waiting.set(id, resolve));
+    const note = await this.#within(waitMs, told);
     this.#waiting.delete(id);
     return note;
+  }
+
+  /** False when it was not taken. */
+  #tell(to: number, note: RosterNote): boolean {
+    return to !== 0 && this.#parts.host.tell(rosterGroup, to, encodeRosterNote(note));
+  }
+
+  /** Undefined when it has not come by then. */
+  #within<T>(waitMs: number, coming: Promise<T>): Promise<T | undefined> {
+    return new Promise((resolve, reject) => {
+      const cancel = this.#parts.clock.schedule(waitMs, () => resolve(undefined));
+      void coming.then(resolve, reject).finally(cancel);
+    });
   }
 
   #onTold(from: number, data: Uint8Array): void {
     const note = decodeRosterNote(data);
     if (note === undefined) return;
-    const { host, clock, kind } = this.#parts;
+    const { clock, kind } = this.#parts;
     if (note.kind === "ask") void this.#answer(from, note.id, note.command);
     else if (note.kind === "clock" && note.wallUs === 0) {
-      const { id } = note;
-      host.tell(rosterGroup, from, encodeRosterNote({ kind: "clock", id, wallUs: clock.wallUs() }));
+      this.#tell(from, { ...note, wallUs: clock.wallUs() });
     } else if (note.kind === "serves" && note.what === undefined) {
-      const { id } = note;
       if (kind === undefined) return; // an answer would be a question
-      host.tell(rosterGroup, from, encodeRosterNote({ kind: "serves", id, what: kind }));
+      this.#tell(from, { ...note, what: kind });
     } else if (note.kind === "speaks" && note.spoken === undefined) {
-      host.tell(rosterGroup, from, encodeRosterNote({ ...note, spoken: this.#spoken }));
-    } else this.#waiting.get(note.id)?.(note);
+      this.#tell(from, { ...note, spoken: this.#spoken });
+    } else {
+      this.#waiting.get(note.id)?.(note);
+      this.#waiting.delete(note.id);
+    }
   }
 
   async #answer(from: number, id: number, command: RosterCommand): Promise<void> {
-    if (this.#asks >= asksMax || this.group.role !== "leader") return;
-    this.#asks++;
+    const asking = `${from}/${id}`;
+    // A repeat would give a slow disk more to write.
+    if (this.#asks.has(asking)) return;
+    if (this.#asks.size >= asksMax || this.group.role !== "leader") return;
+    this.#asks.add(asking);
     try {
       const answer = await this.#propose(command);
-      if (answer === undefined) return;
-      const note = encodeRosterNote({ kind: "answer", id, answer });
-      this.#parts.host.tell(rosterGroup, from, note);
+      if (answer !== undefined) this.#tell(from, { kind: "answer", id, answer });
     } catch (error) {
       this.#parts.logger.error("cluster.roster_failed", { reason: toError(error).message });
     } finally {
-      this.#asks--;
+      this.#asks.delete(asking);
     }
   }
 }

@@ -5,7 +5,14 @@ import { SeededRandom, SimClock, silentLogger } from "../../src/base/index.ts";
 import { createClusterCounters } from "../../src/cluster/counters.ts";
 import { type ChannelSettings, MemberChannel } from "../../src/cluster/index.ts";
 
-type Way = { lost: boolean; refused: boolean; queue: Buffer[] };
+type Way = {
+  lost: boolean;
+  refused: boolean;
+  /** Above 0, notes leave one after the other. */
+  msPerByte: number;
+  freeMs: number;
+  queue: Buffer[];
+};
 
 export class ChannelWorld {
   readonly clock = new SimClock({ random: new SeededRandom(5) });
@@ -17,7 +24,8 @@ export class ChannelWorld {
 
   way(from: number, to: number): Way {
     const key = `${from}>${to}`;
-    const known = this.ways.get(key) ?? { lost: false, refused: false, queue: [] };
+    const fresh = { lost: false, refused: false, msPerByte: 0, freeMs: 0, queue: [] };
+    const known = this.ways.get(key) ?? fresh;
     this.ways.set(key, known);
     return known;
   }
@@ -38,7 +46,9 @@ export class ChannelWorld {
         if (way.refused) return false;
         if (way.lost) return true;
         way.queue.push(Buffer.from(bytes));
-        this.clock.schedule(1, () => {
+        const nowMs = this.clock.elapsedMs();
+        way.freeMs = Math.max(way.freeMs, nowMs) + bytes.length * way.msPerByte;
+        this.clock.schedule(1 + way.freeMs - nowMs, () => {
           this.nodes.get(to)?.receive(node, way.queue.shift() as Buffer);
         });
         return true;

@@ -35,12 +35,17 @@ export class ClusterWorld {
   readonly network: SimNetwork;
   readonly founding: Founding;
   keep: KeepSettings | undefined;
+  /** Of the next starts. */
+  raft = quickRaft;
+  /** Bounds of the time that bytes take on any link; may be changed at any moment. */
+  readonly delayMs: [low: number, high: number] = [0.05, 1];
 
   constructor(seed: string, founders: readonly string[]) {
     this.random = new SeededRandom(seed);
     this.clock = new SimClock({ random: this.random.split("clock") });
     const random = this.random.split("network");
-    this.network = new SimNetwork({ clock: this.clock, random, cutEvery: 50 });
+    const { clock, delayMs } = this;
+    this.network = new SimNetwork({ clock, random, delayMs, cutEvery: 50 });
     const members = founders.map((name) => ({ name, address: { host: name, port } }));
     this.founding = { cluster: "sim", members };
   }
@@ -101,7 +106,7 @@ export class ClusterMachine {
     };
     openClusterNode(
       {
-        ...{ dir: "data", name: this.name, raft: quickRaft },
+        ...{ dir: "data", name: this.name, raft: this.#world.raft },
         founding: this.founding,
         versions: this.versions,
         keep: this.#world.keep,

@@ -59,7 +59,8 @@ export type SendForward = (to: number, message: ForwardMessage) => void;
 /**
  * How long an answer is waited for, in multiples of `answerMs`; doubled each time that none comes.
  * A new leader is known before its claim is applied, and decides nothing until then: a batch is soon
- * repeated. A repeated opening makes the one before void: a slow leader must get the time for one.
+ * repeated. A repeated opening makes the one before void: a slow leader must get the time for one,
+ * and gets more than the most once a late answer has shown that it needs it.
  */
 const patience = { forNewLeader: 1 / 8, usual: 1, forOpeningMax: 4 };
 
@@ -82,6 +83,8 @@ export class ForwardQueue {
   #patience = patience.usual;
   #token = 0;
   #isOpening = false;
+  /** The first asking of this leader for the opening that is under way. */
+  #firstAsking = { token: 0, sentMs: 0 };
   #leader = 0;
 
   constructor(
@@ -120,6 +123,7 @@ export class ForwardQueue {
     if (node === this.#leader) return;
     this.#leader = node;
     this.#patience = this.#epoch === undefined ? patience.usual : patience.forNewLeader;
+    this.#isOpening = false;
     this.#again(nowMs);
   }
 
@@ -161,7 +165,13 @@ export class ForwardQueue {
   }
 
   #opened({ token, epoch }: { token: number; epoch: number }, nowMs: number): void {
-    if (!this.#isOpening || token !== this.#token) return;
+    if (!this.#isOpening || token < this.#firstAsking.token || token > this.#token) return;
+    if (token < this.#token) {
+      const { answerMs, waitMs } = this.#settings;
+      const neededMs = Math.min(2 * (nowMs - this.#firstAsking.sentMs), waitMs);
+      this.#patience = Math.max(this.#patience, neededMs / answerMs);
+      return;
+    }
     this.#isOpening = false;
     this.#epoch = epoch;
     this.#patience = patience.usual;
@@ -202,10 +212,8 @@ export class ForwardQueue {
   }
 
   #again(nowMs: number): void {
-    const isOpening = this.#isOpening;
-    this.#isOpening = false;
-    if (isOpening) return this.#pump(nowMs);
-    if (this.#sent > 0) this.#sendBatch(this.#sent, nowMs);
+    if (this.#isOpening) this.#sendOpening(nowMs);
+    else if (this.#sent > 0) this.#sendBatch(this.#sent, nowMs);
     else this.#pump(nowMs);
   }
 
@@ -214,9 +222,8 @@ export class ForwardQueue {
     if (this.#waiting.length === 0) return;
     if (this.#epoch === undefined) {
       this.#isOpening = true;
-      this.#sentMs = nowMs;
-      this.#send(this.#leader, { kind: "open", token: ++this.#token, name: this.#name });
-      return;
+      this.#firstAsking = { token: this.#token + 1, sentMs: nowMs };
+      return this.#sendOpening(nowMs);
     }
     const { batchRequestsMax, batchBytesMax } = this.#settings;
     let count = 0;
@@ -227,6 +234,11 @@ export class ForwardQueue {
       count++;
     }
     this.#sendBatch(count, nowMs);
+  }
+
+  #sendOpening(nowMs: number): void {
+    this.#sentMs = nowMs;
+    this.#send(this.#leader, { kind: "open", token: ++this.#token, name: this.#name });
   }
 
   #sendBatch(count: number, nowMs: number): void {

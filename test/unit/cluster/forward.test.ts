@@ -151,6 +151,34 @@ describe("writes on their way to a leader", () => {
     expect(values()).toEqual(["1: a to 2"]);
   });
 
+  test.each([5_000, 12_000])("a leader that needs %i ms for each opening is written to", (ms) => {
+    const { queue, append, values } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    const dueMs: number[] = [];
+    const sent: string[] = [];
+    for (let nowMs = 0; nowMs <= 2 * ms; nowMs += 50) {
+      const token = dueMs.indexOf(nowMs) + 1;
+      if (token > 0) queue.receive({ kind: "opened", token, epoch: 70 + token }, nowMs);
+      queue.tick(nowMs);
+      for (const text of values()) {
+        if (text === "open to 2") dueMs.push(nowMs + ms);
+        else sent.push(text);
+      }
+    }
+    expect(sent).toContain("1: a to 2");
+  });
+
+  test("the late opening of a former leader does not make a new one be waited for longer", () => {
+    const { queue, append, values } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    queue.setLeader(3, 10_000);
+    queue.receive({ kind: "opened", token: 1, epoch: 70 }, 10_900);
+    queue.tick(11_000);
+    expect(values()).toEqual(["open to 2", "open to 3", "open to 3"]);
+  });
+
   test("a writer that is not known any more leaves unknown what was under way, and that alone", () => {
     const { queue, answers, append, values, opened, stored } = queueOf();
     queue.setLeader(2, 0);

@@ -122,6 +122,17 @@ describe("a channel between nodes", () => {
     }
   });
 
+  test("a long word that holds up the beats on a slow link arrives, and the link stays", async () => {
+    const world = new ChannelWorld();
+    const [one, two] = [world.add(1), world.add(2, { partBytesMax: 1_000 })];
+    await world.clock.advance(1_000);
+    const heard = listen(one);
+    world.way(2, 1).msPerByte = 0.5;
+    two.tell(1, "word", word("x".repeat(10_000)));
+    await world.clock.advance(10_000);
+    expect(heard).toEqual([`2: ${"x".repeat(10_000)}`]);
+  });
+
   test("a word that the network does not take ends the link at once", async () => {
     const world = new ChannelWorld();
     const [one] = [world.add(1), world.add(2)];
