@@ -85,7 +85,8 @@ export class SimNames {
       let next = dir.names.get(name);
       if (next === undefined) {
         next = new SimDir();
-        this.#change([{ dir, name, node: next }]);
+        if (this.#journal.length > 0) this.#change([{ dir, name, node: next }]);
+        else for (const names of [dir.names, dir.durable]) names.set(name, next);
       }
       if (next.kind !== "dir") throw simError("mkdir", path, "ENOTDIR");
       this.#commit(this.#journal.filter((operation) => touches(operation, dir, name)));
@@ -188,7 +189,9 @@ export class SimNames {
 }
 
 function splitPath(path: string): string[] {
-  return path.split("/").filter((part) => part !== "" && part !== ".");
+  const parts = path.split("/");
+  const isPlain = !parts.includes("") && !parts.includes(".");
+  return isPlain ? parts : parts.filter((part) => part !== "" && part !== ".");
 }
 
 function touches(operation: NameOperation, dir: SimDir, name?: string): boolean {

@@ -128,9 +128,10 @@ class Log implements WriteAheadLog {
 
   async start(recovered: Recovered): Promise<void> {
     const { freeFiles, liveBytes, fileNumber } = recovered;
+    const isPutOff = this.isNew && this.#place.settings.firstSegmentAt === "append";
     try {
       await this.#pool.adopt(freeFiles, liveBytes, fileNumber);
-      await this.#commit.openFirst();
+      if (!isPutOff) await this.#commit.openFirst();
     } catch (error) {
       await this.#pool.close();
       throw error;

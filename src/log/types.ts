@@ -65,6 +65,8 @@ export type LogSettings = {
   readonly pendingBytesMax: number;
   /** Step in which a new segment is filled with zeros, in the background. */
   readonly zeroFillBytes: number;
+  /** When a new log makes its first segment. `append`: for a disk that cannot be full at the start. */
+  readonly firstSegmentAt: "open" | "append";
 };
 
 export const defaultLogSettings: LogSettings = {
@@ -79,6 +81,7 @@ export const defaultLogSettings: LogSettings = {
   recordBytesMax: 8 * 1024 * 1024 + 64 * 1024,
   pendingBytesMax: 64 * 1024 * 1024,
   zeroFillBytes: 1024 * 1024,
+  firstSegmentAt: "open",
 };
 
 export type LogComponents = {

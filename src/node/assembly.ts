@@ -44,9 +44,12 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
     context.fail(codedError(error));
   };
   const syncTimes = createHistogram(syncBoundsMs);
+  const { catalogue } = dataDir;
+  // The start in a private directory writes nothing.
+  const firstSegmentAt = catalogue === undefined ? "open" : "append";
   const log = closer.own(
     await openLog(
-      logSettings(settings, dataDir.space),
+      { ...logSettings(settings, dataDir.space), firstSegmentAt },
       {
         disk,
         clock,
@@ -70,6 +73,7 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
       log,
       clock,
       logger,
+      catalogue,
       onFailure,
       ...hooks,
     }),

@@ -7,6 +7,7 @@
 // is spent; what a start then still lacks is told as a number.
 
 import {
+  assert,
   CodedError,
   crc32,
   type Disk,
@@ -22,6 +23,7 @@ import {
   toError,
 } from "../base/index.ts";
 import { type Kv, type KvDriver, kvErrors } from "../kv/index.ts";
+import type { CatalogueRows } from "../store/index.ts";
 import { ballastName, isFullError, spendBallast, startRoomBytes } from "./ballast.ts";
 import { nodeErrors } from "./errors.ts";
 import { closeAfterFailure } from "./failed-start.ts";
@@ -45,6 +47,8 @@ export type DataDir = {
   /** Whether this start made it. */
   readonly isNew: boolean;
   readonly space: DiskSpace;
+  /** Of a private one: the catalogue of its databases, which is not among its files. */
+  readonly catalogue?: CatalogueRows;
   /** From now on it is a replica's for every build. May be repeated. */
   markReplica(): Promise<void>;
   /** Gives the lock back. */
@@ -91,6 +95,29 @@ export async function openDataDir(
   } catch (error) {
     throw await plainError(path, toError(error), components);
   }
+}
+
+/**
+ * On a machine in memory that one broker has to itself. No other process comes to it, and no other
+ * build: it has no lock, no stamp and no identity.
+ */
+export async function openPrivateDir(
+  path: string,
+  disk: Disk,
+  catalogue: CatalogueRows,
+): Promise<DataDir> {
+  const isNew = !(await disk.exists(path));
+  await disk.makeDir(path);
+  return {
+    path,
+    siteId: "0".repeat(32),
+    format: dataFormat,
+    isNew,
+    space: await disk.space(path),
+    catalogue,
+    markReplica: async () => assert(false, "a private directory is no replica"),
+    close: async () => undefined,
+  };
 }
 
 /** A replica's log is read by members only, and data of a local node are dropped for nobody. */

@@ -3,10 +3,12 @@
 
 import { nodeDisk, nodeNetwork, silentLogger, systemClock, systemRandom } from "../base/index.ts";
 import { createClassicDriver } from "../kv/index.ts";
+import type { CatalogueRows } from "../store/index.ts";
 import type { Assemble, Components } from "./assemble.ts";
 import { assembleNode } from "./assembly.ts";
 import { createSettings } from "./config/config.ts";
 import type { Settings } from "./config/keys.ts";
+import { openPrivateDir } from "./data-dir.ts";
 import {
   checkArgument,
   checkOptions,
@@ -73,6 +75,18 @@ export async function startNode(
     ? async (context) => (await import("./cluster/store-node.ts")).assembleStoreNode(context)
     : async (context) => (await import("./cluster/serving-node.ts")).assembleServingNode(context);
   return composeNode(settings, all, assemble);
+}
+
+/** A node by itself that nobody sees but through its listeners and `inside`; see `openPrivateDir`. */
+export function startPrivateNode(
+  settings: Settings,
+  components: Partial<Components>,
+  catalogue: CatalogueRows,
+): Promise<RunningNode> {
+  const all = { ...localComponents(), ...components };
+  return composeNode(settings, all, assembleNode, (path) =>
+    openPrivateDir(path, all.disk, catalogue),
+  );
 }
 
 function settingsOf(given: unknown): Settings {

@@ -65,6 +65,7 @@ export async function composeNode(
   settings: Settings,
   components: Components,
   assemble: Assemble,
+  openDir: typeof openDataDir = openDataDir,
 ): Promise<RunningNode> {
   const { clock, logger } = components;
   const startedMs = clock.elapsedMs();
@@ -72,7 +73,7 @@ export async function composeNode(
   const failure = createFailure(logger);
   try {
     const use = settings.cluster.name === "" ? "local" : "member";
-    const dataDir = closer.own(await openDataDir(settings.data.dir, components, use));
+    const dataDir = closer.own(await openDir(settings.data.dir, components, use));
     const operated = await openOperator({ settings, dataDir, components }, closer);
     const ballast = closer.own(createBallast(dataDir.path, settings.data.ballastBytes, components));
     const assembled = closer.own(

@@ -7,7 +7,7 @@
 
 import { isCodedError } from "../base/index.ts";
 import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
-import type { MapShard } from "./api.ts";
+import type { CatalogueRows, CatalogueTransaction } from "./catalog-rows.ts";
 import { storeErrors } from "./errors.ts";
 import type {
   DatabaseChange,
@@ -75,7 +75,7 @@ export const cataloguePrefix = "database/";
 const nextNumberKey = "next_shard_number";
 
 /** In order of their first shard. */
-export async function readCatalogue(meta: MapShard): Promise<DatabaseRecord[]> {
+export async function readCatalogue(meta: CatalogueRows): Promise<DatabaseRecord[]> {
   const entries = await meta.list(cataloguePrefix, { countMax: databasesMax + 1 });
   return entries
     .map(({ key, value }) => parseRecord(key.slice(cataloguePrefix.length), value))
@@ -86,7 +86,10 @@ export async function readCatalogue(meta: MapShard): Promise<DatabaseRecord[]> {
  * The database of that name, created when it does not exist; else brought in line with what may
  * change. @throws STORE_DATABASE_INVALID, STORE_SHARDS_FIXED, STORE_LAYOUT_FIXED.
  */
-export async function ensureDatabase(meta: MapShard, spec: DatabaseSpec): Promise<DatabaseRecord> {
+export async function ensureDatabase(
+  meta: CatalogueRows,
+  spec: DatabaseSpec,
+): Promise<DatabaseRecord> {
   const existing = (await readCatalogue(meta)).find((each) => each.name === spec.name);
   if (existing === undefined || existing.isDropped) return createDatabase(meta, spec);
   const changed = keepAltered(existing, fitDatabase({ ...existing, ...existing.unaltered }, spec));
@@ -136,7 +139,7 @@ export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): Datab
 
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */
 export async function createDatabase(
-  meta: MapShard,
+  meta: CatalogueRows,
   spec: DatabaseSpec,
   origin?: Origin,
 ): Promise<DatabaseRecord> {
@@ -178,7 +181,7 @@ function checkRoom(databases: readonly DatabaseRecord[], first: number, count: n
 }
 
 /** The lowest number that no shard has had. */
-export async function readNextShard(meta: Pick<MapShard, "get">): Promise<number> {
+export async function readNextShard(meta: Pick<CatalogueTransaction, "get">): Promise<number> {
   const next = await meta.get(nextNumberKey);
   return next === undefined ? firstFreeNumber : Number(next.value.toString());
 }
@@ -188,7 +191,7 @@ export async function readNextShard(meta: Pick<MapShard, "get">): Promise<number
  * was. @throws STORE_DATABASE_NOT_FOUND.
  */
 export async function replaceDatabase(
-  meta: MapShard,
+  meta: CatalogueRows,
   name: string,
   change: (record: DatabaseRecord) => DatabaseRecord | undefined,
 ): Promise<DatabaseRecord> {
@@ -212,14 +215,14 @@ export function checkMeant({ name, shards }: DatabaseRecord, shard: number | und
   }
 }
 
-export async function putDatabase(meta: MapShard, record: DatabaseRecord): Promise<void> {
+export async function putDatabase(meta: CatalogueRows, record: DatabaseRecord): Promise<void> {
   await meta.transact(async (tx) => {
     tx.put(cataloguePrefix + record.name, formatRecord(record));
   });
 }
 
 /** Its folders are gone. */
-export async function forgetDatabase(meta: MapShard, name: string): Promise<void> {
+export async function forgetDatabase(meta: CatalogueRows, name: string): Promise<void> {
   await meta.transact(async (tx) => {
     tx.delete(cataloguePrefix + name);
   });

@@ -18,6 +18,7 @@ import {
   putDatabase,
   readCatalogue,
 } from "./catalog.ts";
+import type { CatalogueRows } from "./catalog-rows.ts";
 import type { Checkpointer } from "./checkpointer.ts";
 import type { LtsSettings } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
@@ -64,6 +65,8 @@ export type DatabasesParts = {
   readonly onMoved: (log: LogShard, tailUs: number) => void;
   /** Of replicas. */
   readonly fronts: ShardFronts | undefined;
+  /** In the place of `meta`. */
+  readonly catalogue: CatalogueRows | undefined;
 };
 
 export class Databases {
@@ -336,8 +339,8 @@ export class Databases {
     for (const { closer } of [...this.#open.values()].reverse()) await closer.close();
   }
 
-  get #meta(): MapShardFace {
-    return this.mapShard("meta", "");
+  get #meta(): CatalogueRows {
+    return this.#parts.catalogue ?? this.mapShard("meta", "");
   }
 
   #change<T>(work: () => Promise<T>): Promise<T> {

@@ -69,7 +69,7 @@ export async function rebuildLogStore(parts: RebuildParts): Promise<void> {
 /** For a map shard: its rows hold absolute values, so that the log is replayed over them. */
 export async function rebuildMapStore(parts: RebuildParts, map: DurableKv): Promise<void> {
   const { store, logger } = parts;
-  if (!store.isBlank) return;
+  if (!store.isBlank || map.isEmpty) return;
   let rowUs = 0;
   await map.scan({}, (_, value) => {
     rowUs = Math.max(rowUs, timeOf(value));

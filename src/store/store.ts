@@ -40,6 +40,7 @@ import {
   metaDatabase,
   readCatalogue,
 } from "./catalog.ts";
+import type { CatalogueRows } from "./catalog-rows.ts";
 import { Checkpointer } from "./checkpointer.ts";
 import { requestOf } from "./cooked-run.ts";
 import { dropCounterHelp } from "./database-drop.ts";
@@ -82,6 +83,8 @@ export type StoreComponents = {
   readonly fronts?: ShardFronts;
   /** With it, and `fronts`, databases follow what any node writes to the catalogue. */
   readonly replicas?: CatalogueReplicas;
+  /** Keeps the catalogue in the place of `meta`. Not with `replicas`. */
+  readonly catalogue?: CatalogueRows | undefined;
   /** Told each time a named phase is reached: tests stop the process there. */
   readonly phase?: (name: string) => void;
   /** Told once when the store can never write again. */
@@ -195,6 +198,7 @@ export class LocalStore implements Store {
       lts: settings.lts,
       interest: this.#interest,
       fronts: components.fronts,
+      catalogue: components.catalogue,
       checkpointer: this.#checkpointer,
       groups: this.#groups,
       onSealed: (database, shard) => this.#grown(database, shard),
@@ -241,8 +245,8 @@ export class LocalStore implements Store {
 
   async openMaps(): Promise<void> {
     const { shards, stateShards = shards, retention, topics, databases } = this.#settings;
-    const { maps } = await this.#databases.open(metaDatabase);
-    const catalogue = assertPresent(maps[0], "meta has one shard");
+    await this.#databases.open(metaDatabase);
+    const catalogue = this.#catalogue;
     await this.#databases.resumeRemovals();
     await this.#ensure(catalogue, { name: "state", layout: "map", shards: stateShards });
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;
@@ -260,8 +264,13 @@ export class LocalStore implements Store {
     }
   }
 
+  get #catalogue(): CatalogueRows {
+    const { maps } = this.#databases.get("meta");
+    return this.#components.catalogue ?? assertPresent(maps[0], "meta has one shard");
+  }
+
   /** A replica waits until whoever leads `meta` has made it. */
-  async #ensure(catalogue: MapShardFace, spec: DatabaseSpec): Promise<void> {
+  async #ensure(catalogue: CatalogueRows, spec: DatabaseSpec): Promise<void> {
     for (;;) {
       try {
         if (this.#shared !== undefined) return await this.#shared.ensure(spec);
@@ -280,7 +289,7 @@ export class LocalStore implements Store {
   }
 
   async start(): Promise<void> {
-    const catalogue = assertPresent(this.#databases.get("meta").maps[0], "meta has one shard");
+    const catalogue = this.#catalogue;
     // What another node has made since is opened by following.
     const records = this.#shared === undefined ? await readCatalogue(catalogue) : this.#announced;
     const opened = await Promise.allSettled(

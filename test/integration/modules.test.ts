@@ -48,8 +48,8 @@ test("the first start in memory runs a bounded number of functions and calls", a
   const { stdout } = await execute(process.execPath, [startWork]);
   console.log(stdout);
   const { functions, calls } = JSON.parse(stdout) as { functions: number; calls: number };
-  // Now 1,153 and 13,600.
+  // Now 787 and 8,800.
   expect(functions).toBeGreaterThan(500);
-  expect(functions).toBeLessThan(1300);
-  expect(calls).toBeLessThan(16_000);
+  expect(functions).toBeLessThan(900);
+  expect(calls).toBeLessThan(10_500);
 });

@@ -2,12 +2,11 @@
 // the typed settings, and beside them every effective value with its place.
 // Rules between keys are left to `rules.ts`.
 
-import { assert } from "../../base/index.ts";
 import type { Fault } from "./fault.ts";
 import type { Place } from "./place.ts";
 import type { Layer, Leaf } from "./read.ts";
 import type { Entries, Field, Group, Named, RawValue } from "./schema.ts";
-import { parseValue, settingName } from "./schema.ts";
+import { settingName } from "./schema.ts";
 
 /** The value of one key as it holds, and where it came from. */
 export type Effective = Leaf;
@@ -47,10 +46,13 @@ type Spot = {
 class Resolver {
   readonly effective = new Map<string, Effective>();
   readonly #layers: readonly Layer[];
+  /** Of each path the one that wins. */
+  readonly #leaves: ReadonlyMap<string, Leaf>;
   readonly #faults: Fault[];
 
   constructor(layers: readonly Layer[], faults: Fault[]) {
     this.#layers = layers;
+    this.#leaves = new Map(layers.flatMap(({ leaves }) => [...leaves]));
     this.#faults = faults;
   }
 
@@ -87,9 +89,8 @@ class Resolver {
     path: string,
     otherwise: { fallback: RawValue | undefined; place: Place },
   ): unknown {
-    for (const layer of this.#layers.toReversed()) {
-      const leaf = layer.leaves.get(path);
-      if (leaf === undefined) continue;
+    const leaf = this.#leaves.get(path);
+    if (leaf !== undefined) {
       this.effective.set(path, leaf);
       return leaf.value;
     }
@@ -97,10 +98,9 @@ class Resolver {
       this.#missing(field, path, otherwise.place);
       return undefined;
     }
-    const parsed = parseValue(field, otherwise.fallback);
-    assert(parsed.issue === undefined, `the default of ${path} does not fit its own key`);
-    this.effective.set(path, { path, field, value: parsed.value, place: byDefault });
-    return parsed.value;
+    const value = field.readDefault(otherwise.fallback);
+    this.effective.set(path, { path, field, value, place: byDefault });
+    return value;
   }
 
   #missing(field: Field, path: string, place: Place): void {

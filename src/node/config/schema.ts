@@ -35,6 +35,8 @@ export type Field<T = unknown, Unit extends string = string> = {
   readonly kind: FieldKind;
   readonly unit: Unit;
   readonly schema: v.GenericSchema<unknown, T>;
+  /** What `schema` makes of a default, without its checks: a test has made them. */
+  readonly readDefault: (raw: RawValue) => unknown;
   readonly doc: string;
   readonly reload: Reload;
   /** Text of the default, as a file would hold it; undefined when the key must be given. */
@@ -188,6 +190,7 @@ export function flag(options: Doc & { fallback: "true" | "false" }): Field<boole
     kind: "flag",
     unit: "",
     schema: scalar((text) => (text === "true" ? true : text === "false" ? false : undefined)),
+    readDefault: (raw) => raw === "true",
     expected: "true or false",
     format: String,
   });
@@ -244,6 +247,7 @@ export function list(
       v.array(v.pipe(v.string(), v.minLength(1))),
       v.maxLength(options.itemsMax, outOfRange),
     ),
+    readDefault: (raw) => [...raw],
     expected: options.expected,
     range: `at most ${options.itemsMax} items`,
     format: (value) => `[${(value as readonly string[]).map(quoteItem).join(", ")}]`,
@@ -259,6 +263,8 @@ type FieldFacts<T, U extends string> = {
   kind: FieldKind;
   unit: U;
   schema: v.GenericSchema<unknown, T>;
+  /** Where the value is not the text itself. */
+  readDefault?: (raw: RawValue) => unknown;
   expected: string;
   range?: string;
   zero?: string;
@@ -275,6 +281,7 @@ function field<T, U extends string>(
     doc: options.doc,
     reload: options.reload,
     fallback: options.fallback,
+    readDefault: String,
     range: undefined,
     zero: undefined,
     choices: undefined,
@@ -295,16 +302,15 @@ function numeric<U extends string>(options: NumberOptions, form: NumberForm<U>):
   const allowed = (value: number) =>
     value === noLimit || (value === 0 && zero === "as_is") || inRange(value, options);
   const zeroDoc = zero === "no_limit" ? "no limit" : options.zeroDoc;
+  const read = (raw: RawValue): number | undefined => {
+    const value = form.parse(String(raw));
+    return value === 0 && zero === "no_limit" ? noLimit : value;
+  };
   return field<number, U>(options, {
     kind: form.kind,
     unit: form.unit,
-    schema: v.pipe(
-      scalar((text) => {
-        const value = form.parse(text);
-        return value === 0 && zero === "no_limit" ? noLimit : value;
-      }),
-      v.check(allowed, outOfRange),
-    ),
+    schema: v.pipe(scalar(read), v.check(allowed, outOfRange)),
+    readDefault: read,
     expected: form.expected,
     range: `${form.format(options.min)} to ${form.format(options.max)}`,
     ...(zero === "refused" || zeroDoc === undefined ? {} : { zero: zeroDoc }),

@@ -14,7 +14,8 @@ const methods = ["certificate", "jwt", "password_file", "users", "http", "anonym
 const sources = ["rule_file", "rules", "login", "http"];
 
 export function isLoopback(host: string): boolean {
-  return host === "localhost" || host === "::1" || (host.startsWith("127.") && isIpv4(host));
+  if (host === "127.0.0.1" || host === "localhost" || host === "::1") return true;
+  return host.startsWith("127.") && isIpv4(host);
 }
 
 /** The methods that a listener asks; empty: only what is safe without any. */

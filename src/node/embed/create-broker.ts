@@ -14,13 +14,13 @@ import {
   systemClock,
 } from "../../base/index.ts";
 import type { Hooks } from "../../broker/index.ts";
-import { MemoryMachine, memorySegmentBytes } from "../../store/index.ts";
+import { MemoryCatalogue, MemoryMachine, memorySegmentBytes } from "../../store/index.ts";
 import type { AdminAddress } from "../admin/operator.ts";
 import type { BoundListener, Components } from "../assemble.ts";
 import { createSettings } from "../config/config.ts";
 import type { Settings } from "../config/keys.ts";
 import { nodeErrors } from "../errors.ts";
-import { startNode } from "../local.ts";
+import { startNode, startPrivateNode } from "../local.ts";
 import type { RunningNode } from "../node.ts";
 import {
   amountRule,
@@ -165,6 +165,9 @@ class LocalBroker implements EmbeddedBroker {
   readonly #events = new EventHub();
   readonly #manual: ManualClock | undefined;
   readonly #machine: MemoryMachine | undefined;
+  readonly #catalogue = new MemoryCatalogue();
+  /** In memory, and no operator or other node looks into it. The first start decides. */
+  #isPrivate: boolean | undefined;
   #fail: (error: CodedError) => void = () => undefined;
   #node: RunningNode | undefined;
   #process: MortalProcess | undefined;
@@ -235,7 +238,12 @@ class LocalBroker implements EmbeddedBroker {
     const { logger = silentLogger } = this.#options;
     const settings = this.#settings();
     const process = new MortalProcess({ clock: this.#base, network: nodeNetwork, logger });
-    const node = await startNode(settings, this.#components(process));
+    const components = this.#components(process);
+    this.#isPrivate ??=
+      this.#machine !== undefined && !settings.admin.enabled && settings.cluster.name === "";
+    const node = await (this.#isPrivate
+      ? startPrivateNode(settings, components, this.#catalogue)
+      : startNode(settings, components));
     this.#process = process;
     this.#node = node;
     this.#bound = node.listeners;

@@ -173,7 +173,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   async get(key: string): Promise<MapEntry | undefined> {
-    const version = await this.#read((slab) => slab.load(key));
+    const version = await this.#read((slab) => slab.get(key));
     return version.value === undefined
       ? undefined
       : { key, timeUs: version.timeUs, value: version.value };

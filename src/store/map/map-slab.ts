@@ -80,6 +80,11 @@ export class MapSlab {
     return this.#overlay.get(key) ?? this.#cache.get(key) ?? this.#absent.get(key);
   }
 
+  /** The applied version. Of an empty store it is not worth a place in the cache. */
+  get(key: string): Promise<Version> {
+    return this.#kv.isEmpty ? Promise.resolve(this.peek(key) ?? absent) : this.load(key);
+  }
+
   /** The applied version; brings it into the cache. */
   load(key: string): Promise<Version> {
     const known = this.peek(key);

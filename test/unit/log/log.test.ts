@@ -39,6 +39,16 @@ describe("appending", () => {
     await harness.close(log);
   });
 
+  test("a new log may leave its first segment to the first append", async () => {
+    const harness = new LogHarness({ settings: { firstSegmentAt: "append" } });
+    await harness.close(await harness.open());
+    const log = await harness.open();
+    expect(await harness.names()).toEqual([]);
+    await harness.appendAll(log, recordsOf(1, 1, 3));
+    harness.disk.crash();
+    expect(await harness.read(await harness.open(), 1)).toEqual(recordsOf(1, 1, 3));
+  });
+
   test("all appends of one turn share one flush", async () => {
     const harness = new LogHarness();
     const log = await harness.open();

@@ -4,6 +4,7 @@ import { readConfig } from "../../../../src/node/config/config.ts";
 import { configurationSchema, formatSchema } from "../../../../src/node/config/json-schema.ts";
 import { keyTable } from "../../../../src/node/config/keys.ts";
 import { configurationReference } from "../../../../src/node/config/reference.ts";
+import { type Entries, type Named, parseValue } from "../../../../src/node/config/schema.ts";
 import { showConfig } from "../../../../src/node/config/show.ts";
 import { fieldsOf } from "../../../../src/node/config/walk.ts";
 
@@ -16,6 +17,22 @@ test("docs/reference/configuration.md is what the key table says (else: npm run 
 
 test("config/flagstone.schema.json is what the key table says (else: npm run docs)", () => {
   expect(read("config/flagstone.schema.json")).toBe(formatSchema(configurationSchema(keyTable)));
+});
+
+test("every default fits its key, and is read as if somebody had written it", () => {
+  const check = (entries: Entries, builtIn: Named["builtIn"] = {}): void => {
+    for (const [key, entry] of Object.entries(entries)) {
+      if (entry.node !== "field") {
+        check(entry.entries, entry.node === "named" ? entry.builtIn : {});
+        continue;
+      }
+      for (const raw of [entry.fallback, ...Object.values(builtIn).map((each) => each[key])]) {
+        if (raw === undefined) continue;
+        expect({ value: entry.readDefault(raw) }, key).toEqual(parseValue(entry, raw));
+      }
+    }
+  };
+  check(keyTable);
 });
 
 test("the example file changes nothing as it stands", () => {

@@ -25,9 +25,17 @@ test("a start in memory makes few calls of its machine, and waits for few turns 
   await open({ clock: "manual" });
   const counts = { calls: calls.mock.calls.length, turns: turns.mock.calls.length };
   vi.restoreAllMocks();
-  // Now 206 and 124.
-  expect(counts.calls).toBeLessThan(260);
-  expect(counts.turns).toBeLessThan(160);
+  // Now 142 and 73.
+  expect(counts.calls).toBeLessThan(180);
+  expect(counts.turns).toBeLessThan(90);
+});
+
+test("a start in memory writes nothing", async () => {
+  const calls = vi.spyOn(SimCalls.prototype, "start");
+  await open();
+  const operations = calls.mock.calls.map(([, { operation }]) => operation);
+  vi.restoreAllMocks();
+  expect(operations).not.toContain("write");
 });
 
 test("brokers in memory have ports of their own", async () => {

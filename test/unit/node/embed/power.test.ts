@@ -171,3 +171,31 @@ async function wantedBriefly(broker: EmbeddedBroker): Promise<void> {
   await (await broker.subscribe("a", { name: "n", expiryS: 1 })).close();
   await broker.publish("a", "x");
 }
+
+test("a power cut at any turn of the very first write leaves a broker that keeps what it acked", async () => {
+  let isAcked = false;
+  for (let turns = 0; !isAcked; turns++) {
+    const broker = await openBroker({ seed: turns });
+    const first = broker.publish("n", "1", { retain: true }).then(
+      () => true,
+      () => false, // the power was cut
+    );
+    for (let turn = 0; turn < turns; turn++) await new Promise(setImmediate);
+    await broker.crash();
+    isAcked = await first;
+    if (isAcked) expect(`${(await broker.retained("n"))?.payload}`).toBe("1");
+    await broker.publish("n", "2", { retain: true });
+    await broker.crash();
+    expect(`${(await broker.retained("n"))?.payload}`).toBe("2");
+    await broker.close();
+  }
+});
+
+test("the catalogue of databases outlasts a power cut", async () => {
+  const messages = { shards: 2 };
+  const broker = await openBroker({ settings: { databases: { messages } } });
+  messages.shards = 3;
+  await expect(broker.crash()).rejects.toMatchObject({ code: "STORE_SHARDS_FIXED" });
+  messages.shards = 2;
+  await broker.crash();
+});
