@@ -10,10 +10,12 @@ import {
   systemRandom,
 } from "../base/index.ts";
 import { createClassicDriver } from "../kv/index.ts";
+import type { CatalogueRows } from "../store/index.ts";
 import type { Assemble, Components } from "./assemble.ts";
 import { assembleNode } from "./assembly.ts";
 import { createSettings } from "./config/config.ts";
 import type { Settings } from "./config/keys.ts";
+import { openPrivateDir } from "./data-dir.ts";
 import {
   checkArgument,
   checkOptions,
@@ -73,14 +75,30 @@ export async function startNode(
 ): Promise<RunningNode> {
   const settings = settingsOf(given);
   checkOptions<Components>("startNode", components, componentRules);
-  const guarded = guardLogger(components.logger ?? silentLogger);
-  const all = { ...localComponents(), ...components, logger: guarded };
+  const all = completed(components);
   if (settings.cluster.name === "") return composeNode(settings, all, assembleNode);
   // A node by itself loads nothing of clusters.
   const assemble: Assemble = settings.cluster.storeOnly
     ? async (context) => (await import("./cluster/store-node.ts")).assembleStoreNode(context)
     : async (context) => (await import("./cluster/serving-node.ts")).assembleServingNode(context);
   return composeNode(settings, all, assemble);
+}
+
+/** A node by itself that nobody sees but through its listeners and `inside`; see `openPrivateDir`. */
+export function startPrivateNode(
+  settings: Settings,
+  components: Partial<Components>,
+  catalogue: CatalogueRows,
+): Promise<RunningNode> {
+  const all = completed(components);
+  return composeNode(settings, all, assembleNode, (path) =>
+    openPrivateDir(path, all.disk, catalogue),
+  );
+}
+
+function completed(components: Partial<Components>): Components {
+  const logger = guardLogger(components.logger ?? silentLogger);
+  return { ...localComponents(), ...components, logger };
 }
 
 function settingsOf(given: unknown): Settings {

@@ -1,7 +1,9 @@
 // The face of the store room, published as `flagstone/store`.
 export * from "./api.ts";
 export type { Origin } from "./catalog.ts";
+export { type CatalogueRows, MemoryCatalogue } from "./catalog-rows.ts";
 export { type StoreEvent, storeChannelName } from "./channel.ts";
+export type { StoreComponents } from "./components.ts";
 export type { CopyPage, CopySource, SlabStoreName } from "./copies/copy-source.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
 export type { Shortage } from "./core/shortage.ts";
@@ -42,6 +44,5 @@ export { checkCopies } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,
-  type StoreComponents,
 } from "./store.ts";
 export { type Decided, errorOf, refusals, type ShardRequest } from "./verdict.ts";

@@ -7,16 +7,11 @@
 import {
   assertPresent,
   type Cancel,
-  type Clock,
   type CodedError,
   createCounters,
-  type Disk,
   isCodedError,
-  type Logger,
   sleep,
 } from "../base/index.ts";
-import type { KvDriver } from "../kv/index.ts";
-import type { WriteAheadLog } from "../log/index.ts";
 import type {
   AppendDone,
   AppendRequest,
@@ -42,13 +37,15 @@ import {
   metaDatabase,
   readCatalogue,
 } from "./catalog.ts";
+import type { CatalogueRows } from "./catalog-rows.ts";
 import { Checkpointer } from "./checkpointer.ts";
+import type { StoreComponents } from "./components.ts";
 import { requestOf } from "./cooked-run.ts";
 import { dropCounterHelp } from "./database-drop.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceRouter } from "./evidence-router.ts";
-import type { LogFront, ShardFronts } from "./fronts.ts";
+import type { LogFront } from "./fronts.ts";
 import { type Group, groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-keeper.ts";
 import { Groups } from "./groups.ts";
@@ -66,30 +63,11 @@ import { type RetainedDatabase, RetentionKeeper, retentionCounterHelp } from "./
 import { defaultDatabase } from "./routes.ts";
 import type { StoreSettings } from "./settings.ts";
 import type { Shard } from "./shard.ts";
-import type { ShardLogs } from "./shard-log.ts";
 import { ShardOpener } from "./shard-opener.ts";
 import { type CatalogueReplicas, SharedCatalogue } from "./shared-catalog.ts";
 import { BlockReader } from "./slab/block-reader.ts";
 import { OpenSlabs } from "./slab/open-slabs.ts";
 import { slabCounterHelp } from "./slab/slab-stores.ts";
-
-export type StoreComponents = {
-  readonly disk: Disk;
-  readonly kv: KvDriver;
-  readonly log: WriteAheadLog;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  /** Replicated logs of the shards, in the place of local ones. */
-  readonly shardLogs?: ShardLogs;
-  /** What sends writes to those who lead the shards. */
-  readonly fronts?: ShardFronts;
-  /** With it, and `fronts`, databases follow what any node writes to the catalogue. */
-  readonly replicas?: CatalogueReplicas;
-  /** Told each time a named phase is reached: tests stop the process there. */
-  readonly phase?: (name: string) => void;
-  /** Told once when the store can never write again. */
-  readonly onFailure?: (error: CodedError) => void;
-};
 
 /** Wait before a failed catch-up read is tried again. */
 const readRetryMs = 200;
@@ -199,6 +177,7 @@ export class LocalStore implements Store {
       lts: settings.lts,
       interest: this.#interest,
       fronts: components.fronts,
+      catalogue: components.catalogue,
       checkpointer: this.#checkpointer,
       groups: this.#groups,
       onSealed: (database, shard) => this.#grown(database, shard),
@@ -246,8 +225,8 @@ export class LocalStore implements Store {
 
   async openMaps(): Promise<void> {
     const { shards, stateShards = shards, retention, topics, databases } = this.#settings;
-    const { maps } = await this.#databases.open(metaDatabase);
-    const catalogue = assertPresent(maps[0], "meta has one shard");
+    await this.#databases.open(metaDatabase);
+    const catalogue = this.#catalogue;
     await this.#databases.resumeRemovals();
     await this.#ensure(catalogue, { name: "state", layout: "map", shards: stateShards });
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;
@@ -265,8 +244,13 @@ export class LocalStore implements Store {
     }
   }
 
+  get #catalogue(): CatalogueRows {
+    const { maps } = this.#databases.get("meta");
+    return this.#components.catalogue ?? assertPresent(maps[0], "meta has one shard");
+  }
+
   /** A replica waits until whoever leads `meta` has made it. */
-  async #ensure(catalogue: MapShardFace, spec: DatabaseSpec): Promise<void> {
+  async #ensure(catalogue: CatalogueRows, spec: DatabaseSpec): Promise<void> {
     for (;;) {
       try {
         if (this.#shared !== undefined) return await this.#shared.ensure(spec);
@@ -285,7 +269,7 @@ export class LocalStore implements Store {
   }
 
   async start(): Promise<void> {
-    const catalogue = assertPresent(this.#databases.get("meta").maps[0], "meta has one shard");
+    const catalogue = this.#catalogue;
     // What another node has made since is opened by following.
     const records = this.#shared === undefined ? await readCatalogue(catalogue) : this.#announced;
     const opened = await Promise.allSettled(
