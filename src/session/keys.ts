@@ -8,7 +8,7 @@
 //   group/<shared filter>/claim|start|cursor|ids    durable shared groups, sharded by their names
 //   group/<shared filter>/out/<number>              messages that members hold
 //   fire/<client>/<epoch>                           wills that are being published
-//   will/<client>/<start>/<number>                  on a cluster: wills of sessions in memory
+//   will/<client>/<start>/<number>                  wills of sessions in memory
 //   fence/<client>                                  in each shard: against former owners
 //   retained/<topic>                                sharded by topic, the others by client id
 // A long client id or filter is replaced by its SHA-256, and the record holds the text.

@@ -33,7 +33,9 @@ import type { Groups } from "./groups/member.ts";
 import { Inspector } from "./inspect/inspector.ts";
 import { readLeftStates } from "./inspect/left-states.ts";
 import { SessionTable } from "./inspect/table.ts";
+import { KeptWills } from "./kept-wills.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
+import { LeftWills } from "./left-wills.ts";
 import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
 import { RetainedStore } from "./retained.ts";
@@ -95,6 +97,8 @@ export class SessionRegistry implements Sessions {
   readonly sharedGroups: GroupInspector;
   readonly #table = new SessionTable();
   readonly #wills: WillFirer;
+  readonly #keptWills: KeptWills;
+  readonly #leftWills: LeftWills;
   readonly #groups: NodeGroups;
   readonly #rows: StoredRows;
   readonly #closing: Closing;
@@ -152,6 +156,13 @@ export class SessionRegistry implements Sessions {
     });
     this.sharedGroups = groups;
     this.#wills = new WillFirer(this.#context, this.#turnstile);
+    const willParts = { context: this.#context, turnstile: this.#turnstile, wills: this.#wills };
+    this.#keptWills = new KeptWills({
+      ...willParts,
+      owner: this.#context.owner ?? { node: 0, start: String(this.#timeline.startedUs) },
+      keeps: () => nodes?.keepsWills() ?? true,
+    });
+    this.#leftWills = new LeftWills({ ...willParts, kept: this.#keptWills });
     this.#closing = new Closing({
       context: this.#context,
       timeline: this.#timeline,
@@ -188,6 +199,7 @@ export class SessionRegistry implements Sessions {
       turnstile: this.#turnstile,
       closing: this.#closing,
       wills: this.#wills,
+      leftWills: this.#leftWills,
       isConnected: (clientId) => this.#active.has(clientId),
     });
     const { createAcross } = components;
@@ -204,6 +216,7 @@ export class SessionRegistry implements Sessions {
       timeline: this.#timeline,
       timers: this.#timers,
       wills: this.#wills,
+      keptWills: this.#keptWills,
       attached: this.#active,
       dropped: (session) => this.#dropped(session),
       operated: (operation) => inspector.operateHere(operation),
@@ -227,7 +240,11 @@ export class SessionRegistry implements Sessions {
 
   async #loadShard(shard: MapShard): Promise<void> {
     if (this.#across !== undefined) return this.#across.follow(shard);
-    // Every durable session has exactly one key under one of the two.
+    await Promise.all([this.#loadDurable(shard), this.#leftWills.load(shard)]);
+  }
+
+  /** Every durable session has exactly one key under one of the two. */
+  async #loadDurable(shard: MapShard): Promise<void> {
     await eachEntry(shard, livePrefix, ({ value }) => {
       this.#durableCount++;
       const record = this.#readable(() => decodeLive(value));
@@ -274,6 +291,7 @@ export class SessionRegistry implements Sessions {
     this.#closed = true;
     this.#timers.stop();
     this.#wills.stop();
+    this.#keptWills.stop();
     this.#across?.stop();
     await Promise.allSettled(
       [...this.#active.values()].map((session) => session.detach({ kind: "shutdown" })),
@@ -291,8 +309,15 @@ export class SessionRegistry implements Sessions {
 
   async #connect(request: ConnectRequest, link: SessionLink): Promise<ConnectOutcome> {
     if (this.#closed) throw sessionErrors.closed();
-    if (this.#across === undefined) return this.#admit(request, link, alone);
-    return this.#across.connect(request, (cleared) => this.#admit(request, link, cleared));
+    if (this.#across !== undefined) {
+      return this.#across.connect(request, (cleared) => this.#admit(request, link, cleared));
+    }
+    const { clientId } = request;
+    if (this.#leftWills.has(clientId)) await this.#leftWills.fire(clientId);
+    const outcome = await this.#admit(request, link, alone);
+    const session = this.#active.get(clientId);
+    if (isInMemoryWithWill(session)) await this.#keptWills.keep(session, alone);
+    return outcome;
   }
 
   async #admit(
@@ -313,7 +338,7 @@ export class SessionRegistry implements Sessions {
       // The old session has stopped already: its connection must not go on without one.
       if (this.#active.get(clientId) === active) this.#active.delete(clientId);
       active.endLink(sessionTakenOver);
-      if (!active.durable) await this.#across?.keptWills.end(active, "publish");
+      if (!active.durable) await this.#keptWills.end(active, "publish");
       throw error;
     }
   }
@@ -399,7 +424,7 @@ export class SessionRegistry implements Sessions {
     if (active !== undefined) this.#phase("takeover.claimed");
     active?.endLink(sessionTakenOver);
     if (marked !== undefined) await this.#wills.publish(marked);
-    if (isInMemoryWithWill(active)) await this.#publishWillOf(active);
+    if (isInMemoryWithWill(active)) await this.#keptWills.end(active, "publish");
     return { session, sessionPresent: present };
   }
 
@@ -482,11 +507,7 @@ export class SessionRegistry implements Sessions {
   async #dropped(session: Attached): Promise<void> {
     if (this.#active.get(session.clientId) === session) this.#active.delete(session.clientId);
     if (session.durable) this.#table.closed(session.clientId, undefined);
-    if (isInMemoryWithWill(session)) await this.#publishWillOf(session);
-  }
-
-  #publishWillOf(session: MemorySession): Promise<void> {
-    return this.#across?.keptWills.end(session, "publish") ?? this.#wills.publishUnstored(session);
+    if (isInMemoryWithWill(session)) await this.#keptWills.end(session, "publish");
   }
 
   readonly #detachMemory = (session: MemorySession, cause: DetachCause): Promise<void> => {
@@ -496,13 +517,10 @@ export class SessionRegistry implements Sessions {
       await this.#finishPublishes(session.clientId, cause);
       if (this.#active.get(session.clientId) !== session) return;
       const isLost = cause.kind === "lost" || cause.kind === "moved";
-      const kept = this.#across?.keptWills;
       // Still attached: a node that its client comes to meanwhile asks for it, and so waits.
-      if (kept !== undefined) await kept.end(session, isLost ? "publish" : "cancel");
+      if (session.will !== undefined)
+        await this.#keptWills.end(session, isLost ? "publish" : "cancel");
       this.#active.delete(session.clientId);
-      if (kept === undefined && isLost && session.will !== undefined) {
-        await this.#wills.publishUnstored(session);
-      }
     });
   };
 

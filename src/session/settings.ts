@@ -116,7 +116,7 @@ export function createSessionCounters() {
     recordsCorrupt: "stored records that could not be read and were passed over or discarded",
     sessionsFenced: "sessions ended because another owner had claimed them",
     willsPublished: "wills published",
-    willsUnkept: "sessions in memory that a cluster let in before their will was stored",
+    willsUnkept: "sessions in memory that were let in before their will was stored",
     willsFailed: "wills that could not be published and are tried again",
     willWritersLeft: "writers of published wills that could not be closed",
     willsDropped: "wills refused for good, or in memory only and given up",

@@ -15,6 +15,7 @@ import type { SessionContext } from "./context.ts";
 import { decodeDue, decodeLive, type LiveRecord, neverUs } from "./core/records.ts";
 import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
+import type { LeftWills } from "./left-wills.ts";
 import { deleteKey, eachEntry, readStoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
 import type { Turnstile } from "./turnstile.ts";
@@ -26,6 +27,7 @@ export type TimerOptions = {
   readonly turnstile: Turnstile;
   readonly closing: Closing;
   readonly wills: WillFirer;
+  readonly leftWills: LeftWills;
   readonly isConnected: (clientId: string) => boolean;
 };
 
@@ -204,9 +206,10 @@ export class SessionTimers {
 
   #endGrace(): void {
     if (this.#stopped) return;
-    const { context, wills } = this.#options;
+    const { context, wills, leftWills } = this.#options;
     for (const shard of context.store.stateShards) this.sweep(shard);
-    Promise.all([wills.firePending(), this.#settleLeft()]).catch((error: unknown) => {
+    const left = [wills.firePending(), leftWills.fireAll(), this.#settleLeft()];
+    Promise.all(left).catch((error: unknown) => {
       context.logger.warn("session.grace_failed", { error });
       if (this.#stopped) return;
       const retryMs = context.settings.retryDelayMsMax;

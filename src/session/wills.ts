@@ -17,6 +17,7 @@ import type { SessionContext } from "./context.ts";
 import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
+import { Lanes } from "./lanes.ts";
 import type { StateWriter } from "./state-writer.ts";
 import { deleteKey, eachEntry } from "./stored-session.ts";
 import type { Turnstile } from "./turnstile.ts";
@@ -82,12 +83,22 @@ export class WillFirer {
     }
   }
 
-  /** The grace is over: publishes everything left marked. */
+  /** The grace is over: publishes everything left marked, side by side: each may wait for rights. */
   async firePending(): Promise<void> {
+    const lanes = new Lanes(this.#context.settings.timerJobsMax);
+    let failure: unknown;
     for (const clientId of [...this.#pending.keys()]) {
-      if (this.#stopped) return;
-      await this.#turnstile.run(clientId, () => this.finishPending(clientId));
+      const fire = async (): Promise<void> => {
+        if (!this.#stopped) await this.finishPending(clientId);
+      };
+      await lanes.run(() =>
+        this.#turnstile.run(clientId, fire).catch((error: unknown) => {
+          failure = error;
+        }),
+      );
     }
+    await lanes.idle();
+    if (failure !== undefined) throw failure;
   }
 
   /**
@@ -102,7 +113,13 @@ export class WillFirer {
     for (const marked of pending) await this.publish(marked);
   }
 
-  /** Where another node may have left them: a client has few, mostly none. */
+  /** The same, for who has or may have written a mark that is not known here. */
+  async finishMarked(clientId: string): Promise<void> {
+    if (this.#context.owner === undefined) await this.#findMarks(clientId);
+    await this.finishPending(clientId);
+  }
+
+  /** A client has few, mostly none. */
   async #findMarks(clientId: string): Promise<void> {
     const shard = this.#context.store.state(clientId);
     const prefix = sessionKeys(clientId).firePrefix;

@@ -131,6 +131,21 @@ test("within restartGrace no session expires and no will is published", async ()
   expect((await broker.resume("cut")).connack.sessionPresent).toBe(true);
 });
 
+test("[3.1.2-8] the will of a clean session is published after kill -9", async () => {
+  await using broker = await LaunchedBroker.open(["--set", "mqtt.restartGrace=0"]);
+  const { client: before } = await broker.resume("watch", { level: 4 });
+  before.send(subscribe4(1, [["will", 1]]));
+  await before.expect("suback");
+  const client = await broker.raw();
+  const rest = ["00", field("will"), field("gone")];
+  client.send(connect({ clientId: "cut", flags: 0x0e, rest }));
+  await client.expect("connack");
+  await broker.restart("kill");
+  const { client: watch } = await broker.resume("watch", { level: 4 });
+  expect((await watch.expect("publish")).payload.toString()).toBe("gone");
+  await watch.expectNothing();
+});
+
 /** Everything that the tests look for, acknowledged. */
 async function prepare(broker: LaunchedBroker): Promise<void> {
   for (const [clientId, filter, options, identifier] of [

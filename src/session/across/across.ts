@@ -30,6 +30,7 @@ import {
 import type { LiveRecord, Owner } from "../core/records.ts";
 import type { DurableSession } from "../durable.ts";
 import { sessionErrors } from "../errors.ts";
+import type { KeptWills } from "../kept-wills.ts";
 import { fenceKey, sessionKeys } from "../keys.ts";
 import type { MemorySession } from "../memory.ts";
 import type { SessionNodes } from "../nodes.ts";
@@ -38,8 +39,8 @@ import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { Turnstile } from "../turnstile.ts";
 import type { WillFirer } from "../wills.ts";
-import { KeptWills } from "./kept-wills.ts";
 import { KnownSessions } from "./known-sessions.ts";
+import { OthersWills } from "./others-wills.ts";
 import { type Coming, Presence } from "./presence.ts";
 import { Sweeps } from "./sweeps.ts";
 
@@ -54,6 +55,7 @@ export type AcrossParts = {
   readonly timeline: Timeline;
   readonly timers: SessionTimers;
   readonly wills: WillFirer;
+  readonly keptWills: KeptWills;
   readonly attached: ReadonlyMap<string, AttachedSession>;
   /** It is stopped, and attached no more; its will goes its way if it has no record. */
   readonly dropped: (session: AttachedSession) => Promise<void>;
@@ -80,8 +82,8 @@ export type Cleared = {
 };
 
 export class Across {
-  readonly keptWills: KeptWills;
   readonly #parts: AcrossParts;
+  readonly #othersWills: OthersWills;
   readonly #presence: Presence;
   readonly #sweeps: Sweeps;
   readonly #known: KnownSessions;
@@ -101,14 +103,8 @@ export class Across {
       },
       displaced: (clientId) => this.#displace(clientId),
     });
-    this.keptWills = new KeptWills({
-      ...parts,
-      owned: (shard, owner) => this.#sweeps.owned(shard, owner),
-      taken: (session) => {
-        if (attached.get(session.clientId) === session) this.#displace(session.clientId);
-      },
-    });
-    this.#sweeps = new Sweeps({ ...parts, keptWills: this.keptWills });
+    this.#othersWills = new OthersWills(parts);
+    this.#sweeps = new Sweeps(parts);
     this.#known = new KnownSessions({
       context: parts.context,
       isOwn: (owner) => this.#isOwn(owner),
@@ -125,7 +121,13 @@ export class Across {
   /** Before the store serves: resolves when the sessions of the shard are known. */
   async follow(shard: MapShard): Promise<void> {
     await this.#known.follow(shard);
-    await this.keptWills.follow(shard);
+    const { keptWills, attached } = this.#parts;
+    await keptWills.follow(shard, {
+      owned: (shard, owner) => this.#sweeps.owned(shard, owner),
+      taken: (session) => {
+        if (attached.get(session.clientId) === session) this.#displace(session.clientId);
+      },
+    });
   }
 
   start(): void {
@@ -135,7 +137,7 @@ export class Across {
   stop(): void {
     this.#isStopped = true;
     this.#sweeps.stop();
-    this.keptWills.stop();
+    this.#othersWills.stop();
   }
 
   /** Runs `connect` as often as another node is faster with its claim. REQUIRES: the client's turn. */
@@ -149,7 +151,7 @@ export class Across {
     try {
       for (let attempt = 1; ; attempt++) {
         const cleared = await this.#clear(coming, request);
-        if (cleared.hasQuorum) await this.keptWills.markLeft(clientId);
+        if (cleared.hasQuorum) await this.#othersWills.markLeft(clientId);
         try {
           const outcome = await connect(cleared);
           const session = attached.get(clientId);
@@ -157,7 +159,7 @@ export class Across {
           if (session === undefined) return taken;
           session.arrivedUs = coming.arrivedUs;
           if (session.durable) await this.#checkClaim(session);
-          else await this.keptWills.keep(session, cleared);
+          else await this.#parts.keptWills.keep(session, cleared);
           if (!coming.isOvertaken) return taken;
           await this.#leave(session);
         } catch (error) {

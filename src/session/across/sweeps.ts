@@ -11,12 +11,12 @@ import type { MapShard } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import { Absence } from "../core/absence.ts";
 import type { Owner } from "../core/records.ts";
+import type { KeptWills } from "../kept-wills.ts";
 import { dueOfKey, duePrefix, fencePrefix, firePrefix } from "../keys.ts";
 import type { SessionNodes } from "../nodes.ts";
 import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { WillFirer } from "../wills.ts";
-import type { KeptWills } from "./kept-wills.ts";
 
 export type SweepParts = {
   readonly context: SessionContext;

@@ -129,7 +129,7 @@ export type DueRecord = {
   readonly inFlight: number;
   readonly dropped: number;
 };
-/** Of a session in memory at a node of a cluster. */
+/** Of a session in memory. A node by itself is owner 0, with the time of its start. */
 export type KeptWill = Omit<FireRecord, "writerEpoch"> & { readonly owner: Owner };
 export type FireRecord = {
   readonly clientId: string;

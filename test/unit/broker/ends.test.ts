@@ -87,6 +87,7 @@ describe("how a connection ends decides about its will", () => {
     world.store.keepsAnswers = true;
     c.say(publishing("stored", "1", { id: 1 }), publishing("loose", "2", { qos: 0 }));
     await world.advance();
+    world.store.keepsAnswers = false;
     c.drop();
     await world.advance(1000);
     expect(watcher.take()).toEqual([]);

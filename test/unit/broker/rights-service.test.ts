@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { sleep } from "../../../src/base/index.ts";
 import {
   AuthChain,
@@ -9,13 +9,14 @@ import {
   RuleAccess,
 } from "../../../src/broker/index.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import type { RawMqtt } from "../../support/raw-mqtt.ts";
 
 const ttlMs = 60_000;
 const graceMs = 30_000;
 const timeoutMs = 5000;
-const { restartGraceMs } = sessionSettingsDefault;
+const { restartGraceMs, timerJobsMax } = sessionSettingsDefault;
 const durable = { properties: { sessionExpiryS: 3600 } };
 const allow = (rights: object) => ({ result: "allow", rights });
 const everything = allow({ publish: ["#"], subscribe: ["#"] });
@@ -298,8 +299,11 @@ describe("a will", () => {
 
   test("in memory that still waits at a stop is told as dropped; a stored one goes out later", async () => {
     const { world, service, watch } = await served();
-    await world.connect("memory", { will: willOf("memory").will });
     await world.connect("stored", willOf("stored"));
+    await world.connect("kept", { will: willOf("kept").will });
+    const full = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+    vi.spyOn(world.store, "growthRefusal", "get").mockReturnValue(full);
+    await world.connect("memory", { will: willOf("memory").will });
     service.state = "down";
     await world.advance(ttlMs + graceMs + 1000);
     await world.restart();
@@ -308,12 +312,32 @@ describe("a will", () => {
     service.state = "up";
     const watcher = await watch();
     await world.advance(restartGraceMs);
-    expect(watcher.take()).toEqual(["publish stored gone q0"]);
+    expect(watcher.take().sort()).toEqual(["publish kept gone q0", "publish stored gone q0"]);
+  });
+
+  test("that is delayed waits for a silent service side by side with others", async () => {
+    const { world, service } = await served();
+    for (const id of "abcdefgh") (await world.connect(id, willOf(id, 100))).drop();
+    service.state = "silent";
+    await world.advance(101_000 + timeoutMs);
+    const asked = service.questions.slice(8).map(({ clientId }) => clientId);
+    expect(new Set(asked).size).toBe(8);
+  });
+
+  test("that an earlier run has left waits for a silent service side by side with others", async () => {
+    const { world, service } = await served();
+    for (const id of "abcd") await world.connect(id, willOf(id));
+    service.state = "down";
+    await world.advance(ttlMs + graceMs + 1000);
+    await world.restart();
+    service.state = "silent";
+    await world.advance(restartGraceMs + 1000);
+    expect(service.underWay).toBe(4);
   });
 
   test("that an earlier run has left is not asked about behind a stop", async () => {
     const { world, service } = await served();
-    for (const id of ["a", "b", "c", "d"]) await world.connect(id, willOf(id));
+    for (let n = 0; n < timerJobsMax + 4; n++) await world.connect(`c${n}`, willOf(`c${n}`));
     service.state = "down";
     await world.advance(ttlMs + graceMs + 1000);
     await world.restart();

@@ -3,32 +3,39 @@
 // Keeps
 // - A connection has a row of its own. Its will goes out by whoever exchanges that row for a mark, in
 //   one guarded write: its node, the node that its client comes to, or the leader of the shard.
-// - A will that may have a row never goes out in another way.
+// - A will that may have a row never goes out in another way, but at a node by itself whose store
+//   refuses: who is connected hears of it as well as can be, and the row is deleted when that works.
 // - A connection whose row somebody else has taken is ended: its client was said to be gone.
 // - No client waits for a row longer than `takeoverWait`; the write is tried until it has worked.
 //
-// Leaves the marks to `WillFirer`, and who counts as dead to `Sweeps`.
+// Leaves the marks to `WillFirer`, and who counts as dead to `LeftWills` or, on a cluster, `Sweeps`.
 
-import { isCodedError, sleep } from "../../base/index.ts";
-import { followRows, type MapEntry, type MapShard } from "../../store/index.ts";
-import type { Will } from "../api.ts";
-import type { SessionContext } from "../context.ts";
-import { decodeKeptWill, encodeKeptWill, type KeptWill, type Owner } from "../core/records.ts";
-import { keptWillPrefix, keptWillsOf, keyLevel, sessionKeys } from "../keys.ts";
-import { Lanes } from "../lanes.ts";
-import type { MemorySession } from "../memory.ts";
-import type { SessionNodes } from "../nodes.ts";
-import { settlesWithin } from "../settles-within.ts";
-import type { BuiltWrites } from "../state-writer.ts";
-import { deleteKey, eachEntry } from "../stored-session.ts";
-import { Turnstile } from "../turnstile.ts";
-import type { WillFirer } from "../wills.ts";
+import { isCodedError, sleep } from "../base/index.ts";
+import { followRows, type MapEntry, type MapShard } from "../store/index.ts";
+import type { Will } from "./api.ts";
+import type { SessionContext } from "./context.ts";
+import { decodeKeptWill, encodeKeptWill, type KeptWill, type Owner } from "./core/records.ts";
+import { keptWillPrefix, keptWillsOf, keyLevel } from "./keys.ts";
+import { Lanes } from "./lanes.ts";
+import type { MemorySession } from "./memory.ts";
+import { settlesWithin } from "./settles-within.ts";
+import type { BuiltWrites } from "./state-writer.ts";
+import { deleteKey, eachEntry } from "./stored-session.ts";
+import { Turnstile } from "./turnstile.ts";
+import type { WillFirer } from "./wills.ts";
 
 export type KeptWillsParts = {
   readonly context: SessionContext;
-  readonly nodes: SessionNodes;
+  /** This start of this node. */
+  readonly owner: Owner;
+  /** False: connections get no row yet. */
+  readonly keeps: () => boolean;
   readonly turnstile: Turnstile;
   readonly wills: WillFirer;
+};
+
+/** Where other nodes write rows too. */
+export type KeptWillsFollower = {
   /** A row names this owner. Called within the apply. */
   readonly owned: (shard: MapShard, owner: Owner) => void;
   /** Another node publishes its will. */
@@ -48,13 +55,11 @@ type Own = {
   putting: Promise<void>;
 };
 
-const aliveKind = "session.alive";
 /** Rows of a client looked at by a CONNECT; it has one for each node that failed under it. */
 const rowsMax = 16;
-/** Between two looks at a mark that another node is busy with: about as long as its writes take. */
-const markLookMs = 20;
 
 export class KeptWills {
+  readonly owner: Owner;
   readonly #parts: KeptWillsParts;
   readonly #byKey = new Map<string, Own>();
   readonly #bySession = new Map<MemorySession, Own>();
@@ -65,27 +70,34 @@ export class KeptWills {
 
   constructor(parts: KeptWillsParts) {
     this.#parts = parts;
-    parts.nodes.handle(aliveKind, () => new Uint8Array());
+    this.owner = parts.owner;
   }
 
-  async follow(shard: MapShard): Promise<void> {
-    const { context, owned } = this.#parts;
+  async follow(shard: MapShard, { owned, taken }: KeptWillsFollower): Promise<void> {
+    const { context } = this.#parts;
+    const gone = (key: string): void => {
+      const own = this.#byKey.get(key);
+      if (own === undefined) return;
+      own.row = "gone";
+      // Not within the apply.
+      if (own.fate === undefined) context.clock.soon(() => taken(own.session));
+    };
     await followRows(shard, keptWillPrefix, {
       put: (key, value) => {
         const record = this.#byKey.has(key) ? undefined : this.#read({ key, value });
         if (record !== undefined) owned(shard, record.owner);
       },
-      gone: (key) => this.#gone(key),
+      gone,
       exchanged: (keys) => {
         for (const { key, row, session } of this.#byKey.values()) {
           const isHere = context.store.state(session.clientId) === shard;
-          if (isHere && row === "there" && !keys.has(key)) this.#gone(key);
+          if (isHere && row === "there" && !keys.has(key)) gone(key);
         }
       },
     });
   }
 
-  /** What fails from now on is left to the others. */
+  /** What fails from now on is left to the others, or to the next start. */
   stop(): void {
     this.#isStopped = true;
   }
@@ -94,10 +106,10 @@ export class KeptWills {
 
   /** Before CONNACK. REQUIRES: the client's turn. */
   async keep(session: MemorySession, { hasQuorum }: { hasQuorum: boolean }): Promise<void> {
-    const { nodes, context } = this.#parts;
+    const { keeps, context } = this.#parts;
     const { clientId, will } = session;
-    if (will === undefined || !nodes.keepsWills()) return;
-    const key = `${keptWillsOf(clientId)}${keyLevel(nodes.start)}/${++this.#count}`;
+    if (will === undefined || !keeps()) return;
+    const key = `${keptWillsOf(clientId)}${keyLevel(this.owner.start)}/${++this.#count}`;
     const putting = Promise.resolve();
     const own: Own = { key, session, will, row: "none", fate: undefined, putting };
     this.#byKey.set(key, own);
@@ -114,12 +126,12 @@ export class KeptWills {
 
   async #put(own: Own): Promise<void> {
     if (!isWanted(own)) return;
-    const { context, nodes } = this.#parts;
+    const { context, owner } = this.#parts;
     const { key, will, row, session } = own;
     const { clientId, user } = session;
     const { growthRefusal } = context.store;
     if (row === "none" && growthRefusal !== undefined) throw growthRefusal;
-    const value = encodeKeptWill({ clientId, user, will, owner: nodes });
+    const value = encodeKeptWill({ clientId, user, will, owner });
     own.row = "sent";
     try {
       await this.#write(clientId, { writes: [{ key, value }], guards: [] });
@@ -134,7 +146,7 @@ export class KeptWills {
 
   /** Its connection has ended. Once for a session. REQUIRES: the client's turn. Never rejects. */
   async end(session: MemorySession, fate: Fate): Promise<void> {
-    const { turnstile, wills } = this.#parts;
+    const { context, turnstile, wills } = this.#parts;
     const { clientId } = session;
     const own = this.#bySession.get(session);
     this.#bySession.delete(session);
@@ -144,14 +156,20 @@ export class KeptWills {
       if (fate === "publish") await wills.publishUnstored(session);
       return;
     }
+    if (fate === "publish" && context.owner === undefined && context.store.refusal !== undefined) {
+      // A mark might wait for room, and no other node is there to find the row.
+      own.fate = "cancel";
+      void this.#remove(own); // never rejects
+      return wills.publishUnstored(session);
+    }
     const removing = this.#remove(own);
     const publish = async (): Promise<void> => {
       const mayBeMarked = await removing;
       if (this.#isStopped || fate === "cancel") return;
       if (own.row === "none") await wills.publishUnstored(session);
-      else if (mayBeMarked) await wills.finishPending(clientId);
+      else if (mayBeMarked) await wills.finishMarked(clientId);
     };
-    // A mark that is left is adopted by the leader.
+    // A mark that is left is adopted by the leader, or by the next start.
     const failed = (error: unknown): void => this.#failed(clientId, error);
     if (await this.#inTime(removing)) await publish().catch(failed);
     else removing.then(() => turnstile.run(clientId, publish)).catch(failed);
@@ -178,61 +196,34 @@ export class KeptWills {
     return mayBeMarked;
   }
 
-  #gone(key: string): void {
-    const own = this.#byKey.get(key);
-    if (own === undefined) return;
-    own.row = "gone";
-    // Not within the apply.
-    if (own.fate === undefined)
-      this.#parts.context.clock.soon(() => this.#parts.taken(own.session));
-  }
-
   // -------------------------------------------------------------- of others
 
   /**
-   * Its client is here now: what failed nodes have left is marked, and so goes out before all that it
-   * publishes. A node that answers knows better how its connection ended.
-   * REQUIRES: the client's turn, behind a barrier.
+   * Marks what a client has left with other owners that have failed; whether there was any.
+   * REQUIRES: the client's turn.
    */
-  async markLeft(clientId: string): Promise<void> {
-    const { context, nodes } = this.#parts;
-    const shard = context.store.state(clientId);
+  async markLeft(
+    clientId: string,
+    hasFailed: (owner: Owner) => Promise<boolean>,
+  ): Promise<boolean> {
+    const shard = this.#parts.context.store.state(clientId);
     let hasMarked = false;
     for (const entry of await shard.list(keptWillsOf(clientId), { countMax: rowsMax })) {
       const record = this.#read(entry);
-      if (record === undefined || record.owner.start === nodes.start) continue;
-      if (await this.#answers(record.owner)) continue;
-      if (await this.#mark(entry, record)) hasMarked = true;
+      if (record === undefined || record.owner.start === this.owner.start) continue;
+      if ((await hasFailed(record.owner)) && (await this.#mark(entry, record))) hasMarked = true;
     }
-    if (hasMarked || (await this.#othersPublished(shard, clientId))) return;
-    // Its node has died too, or waits for an election: then this attempt waits with it, and may lose.
-    await this.#parts.wills.finishPending(clientId);
-    await this.#othersPublished(shard, clientId);
+    return hasMarked;
   }
 
-  /** A CONNECT that fought for a mark could lose, and go on while the will is still to come. */
-  async #othersPublished(shard: MapShard, clientId: string): Promise<boolean> {
-    const { clock, settings } = this.#parts.context;
-    const { firePrefix } = sessionKeys(clientId);
-    const endMs = clock.elapsedMs() + settings.takeoverWaitMs;
-    while ((await shard.list(firePrefix, { countMax: 1 })).length > 0) {
-      if (this.#isStopped || clock.elapsedMs() >= endMs) return false;
-      await sleep(clock, markLookMs);
-    }
-    return true;
-  }
-
-  async #answers({ node, start }: Owner): Promise<boolean> {
-    const { nodes, context } = this.#parts;
-    if (nodes.startOf(node) !== start) return false;
-    try {
-      await nodes.ask(node, aliveKind, new Uint8Array(), context.settings.takeoverWaitMs);
-      return true;
-    } catch (error) {
-      if (!isCodedError(error)) throw error;
-      context.counters.peersUnanswered++;
-      return false;
-    }
+  /** Who has a row in the shard. */
+  async listClients(shard: MapShard): Promise<string[]> {
+    const clientIds: string[] = [];
+    await eachEntry(shard, keptWillPrefix, (entry) => {
+      const record = this.#read(entry);
+      if (record !== undefined) clientIds.push(record.clientId);
+    });
+    return clientIds;
   }
 
   /** Publishes the wills of owners that are dead. Rejects when one is left. */
@@ -245,7 +236,7 @@ export class KeptWills {
       if (record === undefined || !isDead(record.owner)) return;
       const fire = async (): Promise<void> => {
         if (this.#isStopped || !isDead(record.owner)) return;
-        if (await this.#mark(entry, record)) await wills.finishPending(record.clientId);
+        if (await this.#mark(entry, record)) await wills.finishMarked(record.clientId);
       };
       await lanes.run(() =>
         turnstile.run(record.clientId, fire).catch((error: unknown) => {

@@ -1,0 +1,78 @@
+// What a CONNECT at a node of a cluster does about wills that its client has left at other nodes
+// (decision 103).
+//
+// Keeps: they go out before CONNACK, unless their node answers or `takeoverWait` is over.
+
+import { isCodedError, sleep } from "../../base/index.ts";
+import type { MapShard } from "../../store/index.ts";
+import type { SessionContext } from "../context.ts";
+import type { Owner } from "../core/records.ts";
+import type { KeptWills } from "../kept-wills.ts";
+import { sessionKeys } from "../keys.ts";
+import type { SessionNodes } from "../nodes.ts";
+import type { WillFirer } from "../wills.ts";
+
+export type OthersWillsParts = {
+  readonly context: SessionContext;
+  readonly nodes: SessionNodes;
+  readonly wills: WillFirer;
+  readonly keptWills: KeptWills;
+};
+
+const aliveKind = "session.alive";
+/** Between two looks at a mark that another node is busy with: about as long as its writes take. */
+const markLookMs = 20;
+
+export class OthersWills {
+  readonly #parts: OthersWillsParts;
+  #isStopped = false;
+
+  constructor(parts: OthersWillsParts) {
+    this.#parts = parts;
+    parts.nodes.handle(aliveKind, () => new Uint8Array());
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /**
+   * Its client is here now: what failed nodes have left is marked, and so goes out before all that it
+   * publishes. A node that answers knows better how its connection ended.
+   * REQUIRES: the client's turn, behind a barrier.
+   */
+  async markLeft(clientId: string): Promise<void> {
+    const { context, keptWills, wills } = this.#parts;
+    const shard = context.store.state(clientId);
+    if (await keptWills.markLeft(clientId, async (owner) => !(await this.#answers(owner)))) return;
+    if (await this.#othersPublished(shard, clientId)) return;
+    // Its node has died too, or waits for an election: then this attempt waits with it, and may lose.
+    await wills.finishPending(clientId);
+    await this.#othersPublished(shard, clientId);
+  }
+
+  /** A CONNECT that fought for a mark could lose, and go on while the will is still to come. */
+  async #othersPublished(shard: MapShard, clientId: string): Promise<boolean> {
+    const { clock, settings } = this.#parts.context;
+    const { firePrefix } = sessionKeys(clientId);
+    const endMs = clock.elapsedMs() + settings.takeoverWaitMs;
+    while ((await shard.list(firePrefix, { countMax: 1 })).length > 0) {
+      if (this.#isStopped || clock.elapsedMs() >= endMs) return false;
+      await sleep(clock, markLookMs);
+    }
+    return true;
+  }
+
+  async #answers({ node, start }: Owner): Promise<boolean> {
+    const { nodes, context } = this.#parts;
+    if (nodes.startOf(node) !== start) return false;
+    try {
+      await nodes.ask(node, aliveKind, new Uint8Array(), context.settings.takeoverWaitMs);
+      return true;
+    } catch (error) {
+      if (!isCodedError(error)) throw error;
+      context.counters.peersUnanswered++;
+      return false;
+    }
+  }
+}

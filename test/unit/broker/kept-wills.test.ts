@@ -1,0 +1,127 @@
+// Wills of sessions in memory at a node by itself (docs/decisions/103).
+
+import { expect, test, vi } from "vitest";
+import { sessionSettingsDefault } from "../../../src/session/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+
+const { restartGraceMs, takeoverWaitMs } = sessionSettingsDefault;
+const will = { topic: "state", payload: Buffer.from("off"), retain: false, properties: {} };
+const mortal = { will: { ...will, qos: 0 } } as const;
+const once = ["publish state off q0"];
+const full = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+
+async function watch(world: BrokerWorld) {
+  const watcher = (await world.connect("watcher")).subscribe("#", { qos: 1 });
+  await world.advance();
+  return watcher;
+}
+
+/** What a watcher who comes now hears until all is over; no row is left then. */
+async function heard(world: BrokerWorld): Promise<string[]> {
+  const watcher = await watch(world);
+  await world.advance(restartGraceMs + 10_000);
+  expect(await rows(world)).toEqual([]);
+  return watcher.take().slice(1);
+}
+
+async function rows(world: BrokerWorld): Promise<string[]> {
+  const lists = world.store.stateShards.flatMap((shard) =>
+    ["will/", "fire/"].map((prefix) => shard.list(prefix, { countMax: 10 })),
+  );
+  return (await world.clock.complete(Promise.all(lists))).flat().map(({ key }) => key);
+}
+
+/** Until the function that is returned is called. */
+function refuseWrites(world: BrokerWorld, clientId: string): () => void {
+  const write = vi.spyOn(world.store.state(clientId), "write");
+  write.mockImplementation((_writes, _guards, done) => done(full, 0));
+  world.store.refusal = full;
+  return () => {
+    write.mockRestore();
+    world.store.refusal = undefined;
+  };
+}
+
+test.each(["kill", "power"] as const)(
+  "after a %s a will goes out once, behind the grace",
+  async (death) => {
+    const world = await BrokerWorld.start();
+    await world.connect("plug", mortal);
+    await world.crash(death);
+    await world.crash(death);
+    const watcher = await watch(world);
+    await world.advance(restartGraceMs - 1000);
+    expect(watcher.take()).toEqual(["suback #1 0x01"]);
+    await world.advance(2000);
+    expect(watcher.take()).toEqual(once);
+    await world.crash(death);
+    expect(await heard(world)).toEqual([]);
+  },
+);
+
+test("the will of who is back within the grace comes before what it says, and its new one stays", async () => {
+  const world = await BrokerWorld.start();
+  await world.connect("plug", mortal);
+  await world.crash();
+  const watcher = await watch(world);
+  const plug = await world.dial();
+  plug.connect("plug", mortal);
+  plug.publish("state", "on", { qos: 0 });
+  await world.advance(restartGraceMs + 1000);
+  expect(watcher.take().slice(1)).toEqual([...once, "publish state on q0"]);
+  await world.crash();
+  expect(await heard(world)).toEqual(once);
+});
+
+test("DISCONNECT, a loss, a takeover and a stop leave no will to the next start", async () => {
+  const world = await BrokerWorld.start();
+  await world.connect("stopped", mortal);
+  await world.restart();
+  (await world.connect("leaves", mortal)).disconnect();
+  (await world.connect("lost", mortal)).drop();
+  await world.connect("taken", mortal);
+  await world.connect("taken");
+  await world.advance(200);
+  await world.crash();
+  expect(await heard(world)).toEqual([]);
+});
+
+test("a client without a will costs no write, and no read of wills, whatever others have left", async () => {
+  const world = await BrokerWorld.start();
+  await world.connect("plug", mortal);
+  await world.crash();
+  const shard = world.store.state("plain");
+  const [list, write] = [vi.spyOn(shard, "list"), vi.spyOn(shard, "write")];
+  (await world.connect("plain")).drop();
+  await world.advance();
+  expect(list.mock.calls.filter(([prefix]) => /^(will|fire)\//.test(prefix))).toEqual([]);
+  expect(write).not.toHaveBeenCalled();
+});
+
+test("while nothing can be written a will reaches who is connected, and not again later", async () => {
+  const world = await BrokerWorld.start();
+  const watcher = await watch(world);
+  const plug = await world.connect("plug", mortal);
+  const mend = refuseWrites(world, "plug");
+  plug.drop();
+  await world.advance();
+  expect(watcher.take().slice(1)).toEqual(once);
+  mend();
+  await world.advance(6000);
+  expect([watcher.take(), await rows(world)]).toEqual([[], []]);
+});
+
+test("while nothing can be written a client is let in, and neither of its wills is lost", async () => {
+  const world = await BrokerWorld.start();
+  await world.connect("plug", mortal);
+  await world.crash();
+  const mend = refuseWrites(world, "plug");
+  const plug = await world.connect("plug", mortal);
+  await world.advance(takeoverWaitMs);
+  expect(plug.take()).toEqual(["connack 0x00"]);
+  mend();
+  await world.advance(6000);
+  await world.crash();
+  expect(await heard(world)).toEqual([...once, ...once]);
+});
