@@ -121,7 +121,7 @@ export interface EmbeddedBroker extends Inside {
   /**
    * Power cut: connections are gone, what was not durable is lost, calls that are under way and loops
    * of `subscribe` end with NODE_CRASHED. Resolves when the broker runs again on the same ports. Where
-   * that fails it says why, and may be called again.
+   * that fails it says why, and may be called again. On a manual clock it takes one millisecond.
    * @throws NODE_CRASH_IN_MEMORY_ONLY, NODE_CLOSED, what a start refuses with.
    */
   crash(): Promise<void>;
@@ -298,6 +298,8 @@ class LocalBroker implements EmbeddedBroker {
     machine.crash();
     await node?.abandon(nodeErrors.crashed());
     await this.#process?.kill();
+    // Starts are told apart by their times: what the last one left would count as connected.
+    await this.#manual?.advance(1);
     await this.start();
   }
 

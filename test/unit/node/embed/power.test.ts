@@ -199,3 +199,17 @@ test("the catalogue of databases outlasts a power cut", async () => {
   messages.shards = 2;
   await broker.crash();
 });
+
+test.each([0, 3600])(
+  "the will of a session of %i s comes behind a power cut, also when the clock has not been turned",
+  async (sessionExpiryInterval) => {
+    const broker = await openBroker({ clock: "manual" });
+    const will = { topic: "w", payload: Buffer.from("gone"), qos: 1 as const, retain: true };
+    await connectTo(broker, { clientId: "c", will, properties: { sessionExpiryInterval } });
+    await broker.crash();
+    await broker.clock.advance(29_000);
+    expect(await broker.retained("w")).toBeUndefined();
+    await broker.clock.advance(2000);
+    await expect.poll(async () => (await broker.retained("w"))?.payload.toString()).toBe("gone");
+  },
+);
