@@ -3,8 +3,8 @@
 // Keeps
 // - A connection has a row of its own. Its will goes out by whoever exchanges that row for a mark, in
 //   one guarded write: its node, the node that its client comes to, or the leader of the shard.
-// - A will that may have a row never goes out in another way, but at a node by itself whose store
-//   refuses: who is connected hears of it as well as can be, and the row is deleted when that works.
+// - A will that may have a row never goes out in another way, but at a node by itself whose disk
+//   is full: who is connected hears of it as well as can be, and the row is deleted when that works.
 // - A connection whose row somebody else has taken is ended: its client was said to be gone.
 // - No client waits for a row longer than `takeoverWait`; the write is tried until it has worked.
 //
@@ -108,7 +108,7 @@ export class KeptWills {
   async keep(session: MemorySession, { hasQuorum }: { hasQuorum: boolean }): Promise<void> {
     const { keeps, context } = this.#parts;
     const { clientId, will } = session;
-    if (will === undefined || !keeps()) return;
+    if (will === undefined || this.#isStopped || !keeps()) return;
     const key = `${keptWillsOf(clientId)}${keyLevel(this.owner.start)}/${++this.#count}`;
     const putting = Promise.resolve();
     const own: Own = { key, session, will, row: "none", fate: undefined, putting };
@@ -156,8 +156,9 @@ export class KeptWills {
       if (fate === "publish") await wills.publishUnstored(session);
       return;
     }
-    if (fate === "publish" && context.owner === undefined && context.store.refusal !== undefined) {
-      // A mark might wait for room, and no other node is there to find the row.
+    const isDiskFull = context.store.refusal?.code === "STORE_DISK_FULL";
+    if (fate === "publish" && context.owner === undefined && isDiskFull) {
+      // A mark would wait for room, and no other node is there to find the row.
       own.fate = "cancel";
       void this.#remove(own); // never rejects
       return wills.publishUnstored(session);
@@ -228,24 +229,34 @@ export class KeptWills {
 
   /** Publishes the wills of owners that are dead. Rejects when one is left. */
   async sweep(shard: MapShard, isDead: (owner: Owner) => boolean): Promise<void> {
-    const { context, turnstile, wills } = this.#parts;
-    const lanes = new Lanes(context.settings.timerJobsMax);
+    const lanes = new Lanes(this.#parts.context.settings.timerJobsMax);
     let failure: unknown;
     await eachEntry(shard, keptWillPrefix, async (entry) => {
       const record = this.#read(entry);
       if (record === undefined || !isDead(record.owner)) return;
-      const fire = async (): Promise<void> => {
-        if (this.#isStopped || !isDead(record.owner)) return;
-        if (await this.#mark(entry, record)) await wills.finishMarked(record.clientId);
-      };
       await lanes.run(() =>
-        turnstile.run(record.clientId, fire).catch((error: unknown) => {
+        this.#fire(entry, record, isDead).catch((error: unknown) => {
           failure = error;
         }),
       );
     });
     await lanes.idle();
     if (failure !== undefined) throw failure;
+  }
+
+  /** A mark that waits for room gives up the client's turn meanwhile: the client may come back. */
+  async #fire(entry: MapEntry, record: KeptWill, isDead: (owner: Owner) => boolean): Promise<void> {
+    const { turnstile, wills } = this.#parts;
+    const { clientId, owner } = record;
+    const finish = (): Promise<void> => wills.finishMarked(clientId);
+    const { late } = await turnstile.run(clientId, async () => {
+      if (this.#isStopped || !isDead(owner)) return {};
+      const marking = this.#mark(entry, record);
+      if (!(await this.#inTime(marking))) return { late: marking };
+      if (await marking) await finish();
+      return {};
+    });
+    if (await late) await turnstile.run(clientId, finish);
   }
 
   // -------------------------------------------------------------- rows

@@ -9,7 +9,7 @@ const { restartGraceMs, takeoverWaitMs } = sessionSettingsDefault;
 const will = { topic: "state", payload: Buffer.from("off"), retain: false, properties: {} };
 const mortal = { will: { ...will, qos: 0 } } as const;
 const once = ["publish state off q0"];
-const full = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+const full = storeErrors.full();
 
 async function watch(world: BrokerWorld) {
   const watcher = (await world.connect("watcher")).subscribe("#", { qos: 1 });
@@ -124,4 +124,34 @@ test("while nothing can be written a client is let in, and neither of its wills 
   await world.advance(6000);
   await world.crash();
   expect(await heard(world)).toEqual([...once, ...once]);
+});
+
+test("a will that a used quota holds back is kept, over a crash too", async () => {
+  const world = await BrokerWorld.start();
+  const plug = await world.connect("plug", { will: { ...mortal.will, qos: 1, retain: true } });
+  world.store.refusal = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+  plug.drop();
+  await world.advance(60_000);
+  world.store.refusal = undefined;
+  await world.crash();
+  expect(await heard(world)).toEqual(["publish state off q1 #1"]);
+});
+
+test("a mark that waits for room behind the grace does not keep its client out", async () => {
+  const world = await BrokerWorld.start();
+  await world.connect("plug", mortal);
+  await world.crash();
+  const shard = world.store.state("plug");
+  const real = shard.write.bind(shard);
+  const write = vi.spyOn(shard, "write").mockImplementation(() => undefined);
+  await world.advance(restartGraceMs + 1000);
+  const plug = await world.connect("plug");
+  await world.advance(2 * takeoverWaitMs);
+  expect(plug.take()).toEqual(["connack 0x00"]);
+  const waiting = [...write.mock.calls];
+  write.mockRestore();
+  const watcher = await watch(world);
+  for (const call of waiting) real(...call);
+  await world.advance(6000);
+  expect([watcher.take().slice(1), await rows(world)]).toEqual([once, []]);
 });
