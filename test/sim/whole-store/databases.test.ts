@@ -205,7 +205,7 @@ describe("what cannot be is refused with a code", () => {
     }
     await refused(store.operator.dropDatabase("nothing"), "STORE_DATABASE_NOT_FOUND");
     await refused(store.operator.alterDatabase("nothing", {}), "STORE_DATABASE_NOT_FOUND");
-    expect(() => store.operator.generations(99)).toThrow("no log shard 99");
+    expect(() => store.operator.generations(99)).toThrow("no such shard: 99");
   });
 
   test.each([
