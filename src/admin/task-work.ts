@@ -124,6 +124,8 @@ async function eachShard(run: TaskRun, kind: ShardKind): Promise<void> {
       // Its database was dropped since the task began.
       if (!isCodedError(error, "STORE_SHARD_NOT_FOUND")) throw error;
     }
+    // Throws where the one database that was asked for is gone: "no findings" would be a lie.
+    store.operator.shards(stored.options.database);
     stored.shardsLeft = stored.shardsLeft.slice(1);
     await save();
   }

@@ -36,6 +36,7 @@ const wants = {
   offset: "0, or the offset of four bytes in the frame",
   evidence: "undefined, or whole numbers for incarnation, ownerEpoch and packetId",
   writer: "undefined, or a name with whole numbers for epoch and sequence",
+  positions: "a Map of whole numbers: commit times by shard",
   topics: "a list of one or more",
   starts: "ascending offsets in the bytes, one more than there are topics",
 };

@@ -33,10 +33,11 @@ export class StoreIdentity {
   check(...all: readonly Positions[]): void {
     const known = new Set([identityKey, ...this.#logShards()]);
     for (const positions of all) {
+      const isMap = positions instanceof Map && [...positions].flat().every(isWhole);
+      if (!isMap) throw invalid("positions", "positions");
       const found = positions.get(identityKey) ?? this.#id;
       if (found !== this.#id) throw storeErrors.positionForeign({ found, store: this.#id });
-      for (const [shard, timeUs] of positions) {
-        if (!isWhole(timeUs)) throw invalid("a position", "whole");
+      for (const shard of positions.keys()) {
         if (!known.has(shard)) throw storeErrors.positionGone({ shard });
       }
     }

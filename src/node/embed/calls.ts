@@ -5,6 +5,7 @@
 
 export class Calls {
   readonly #rejects = new Set<(error: Error) => void>();
+  #abandoned: Error | undefined;
 
   get size(): number {
     return this.#rejects.size;
@@ -13,13 +14,16 @@ export class Calls {
   /** As `call`, unless `abandon` comes first. */
   track<T>(call: Promise<T>): Promise<T> {
     return new Promise<T>((resolve, reject) => {
-      this.#rejects.add(reject);
+      // The call itself may have ended the node, before it is tracked.
+      if (this.#abandoned === undefined) this.#rejects.add(reject);
+      else reject(this.#abandoned);
       call.then(resolve, reject).finally(() => this.#rejects.delete(reject));
     });
   }
 
-  /** All that are under way reject with it. */
+  /** All that are under way reject with it, and so do later ones. */
   abandon(error: Error): void {
+    this.#abandoned ??= error;
     for (const reject of this.#rejects) reject(error);
     this.#rejects.clear();
   }

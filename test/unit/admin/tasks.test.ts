@@ -11,6 +11,7 @@ import {
   sleep,
 } from "../../../src/base/index.ts";
 import type { GenerationInfo, ShardInfo, WorkOptions } from "../../../src/store/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 
 function machine(stepMs = 1000) {
   const clock = new SimClock();
@@ -194,6 +195,22 @@ test("a task survives a restart: the shards behind it are not done again", async
   await pass(20_000);
   expect(visited).toEqual([1, 2, 2, 3]);
   expect(after.get(id)).toMatchObject({ state: "done", report: { slabs: 3, blocks: 12 } });
+});
+
+test("a verify whose database is dropped meanwhile fails; one of all databases goes on", async () => {
+  const { open, store, clock, pass } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  const one = await clock.complete(tasks.start("verify", { database: "m" }));
+  const all = await clock.complete(tasks.start("verify", {}));
+  store.operator.verify = () => Promise.reject(storeErrors.shardMissing({ shard: 2 }));
+  store.operator.shards = (database) => {
+    if (database === undefined) return [];
+    throw storeErrors.databaseMissing({ database });
+  };
+  await pass(20_000);
+  expect(tasks.get(one.id)).toMatchObject({ state: "failed", error: "there is no database m" });
+  expect(tasks.get(all.id).state).toBe("done");
 });
 
 test("a task that fails says why", async () => {

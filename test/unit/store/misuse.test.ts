@@ -168,6 +168,14 @@ test.each<[string, string, Call]>([
     (store) => store.fetch([{ shard: 3, generation: 1, stream: -1, timeUs: 1 }]),
   ],
   [
+    "positions that are no Map",
+    "STORE_ARGUMENT_INVALID",
+    async (store) => {
+      store.identify(1);
+      store.checkPositions([[3, 1]] as never);
+    },
+  ],
+  [
     "a position that is no time",
     "STORE_ARGUMENT_INVALID",
     async (store) => {

@@ -213,3 +213,15 @@ test.each([0, 3600])(
     await expect.poll(async () => (await broker.retained("w"))?.payload.toString()).toBe("gone");
   },
 );
+
+test("a transaction whose body cuts the power at once ends with the crash", async () => {
+  const broker = await openBroker();
+  let crashed: Promise<void> | undefined;
+  const cut = broker.transact("owner", async (tx) => {
+    tx.put("k", Buffer.from("1"));
+    crashed = broker.crash();
+    await crashed;
+  });
+  await expect(cut).rejects.toMatchObject({ code: "NODE_CRASHED" });
+  await crashed;
+}, 10_000);
