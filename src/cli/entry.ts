@@ -55,6 +55,14 @@ process.stderr.on("error", () => undefined);
 
 process.on("uncaughtException", (error) => process.exit(reportError(error, io)));
 
+// Behind the start: Node compiles its own modules anew once a flag of V8 has changed.
+const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
+if (process.argv[2] === "start" && !isHeapSet) {
+  systemClock.schedule(1000, async () =>
+    (await import("./heap-room.ts")).keepHeapRoom(systemClock),
+  );
+}
+
 // Timers do not keep a process alive here (a node lives by its listeners), but a command that waits,
 // for a reconnect say, is not done.
 const whileRunning = setInterval(() => undefined, 2 ** 30);

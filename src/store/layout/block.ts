@@ -20,13 +20,24 @@ const UINT32 = 0x1_0000_0000;
 /** Most TTVs of a block: two bytes. Writers seal far below. */
 export const blockTtvsMax = 0xffff;
 
-/** REQUIRES: at least one TTV; times grow strictly. */
-export function encodeBlock(batch: TtvBatch): Buffer {
+/** Mostly more than its block takes. */
+function blockBytesAbout(batch: TtvBatch): number {
+  return batch.frameStart(batch.count) + 1024 + 16 * batch.count;
+}
+
+/**
+ * A view of the memory of `writer`, which begins anew.
+ * REQUIRES: at least one TTV; times grow strictly.
+ */
+export function encodeBlock(
+  batch: TtvBatch,
+  writer = new ByteWriter(blockBytesAbout(batch)),
+): Buffer {
   const count = batch.count;
   assert(count > 0 && count <= blockTtvsMax, `a block of ${count} TTVs`);
   const frames = batch.frames().subarray(0, batch.frameStart(count));
   const expires = anyExpires(batch);
-  const writer = new ByteWriter(frames.length + 1024 + 16 * count);
+  writer.reset();
   writer
     .u8(blockVersion)
     .u8(expires ? expiryFlag : 0)

@@ -49,8 +49,9 @@ export type BlockWrite = { readonly row: BlockRow; readonly value: Buffer };
 const rowVersion = 1;
 const blockKeyBytes = 12;
 
-export function writeBlock(stream: number, batch: TtvBatch): BlockWrite {
-  const value = encodeBlock(batch);
+/** With `writer` the value is in its memory, and valid until that is used again. */
+export function writeBlock(stream: number, batch: TtvBatch, writer?: ByteWriter): BlockWrite {
+  const value = encodeBlock(batch, writer);
   const row: BlockRow = {
     stream,
     firstTimeUs: batch.timeUs(0),

@@ -530,8 +530,8 @@ export class Generations {
   }
 
   #makeSlab(stores: SlabStores, lts: Lts, span: LogSlabSpan): LogSlab {
-    const { reader, logger, phase, onMemory, openSlabs } = this.#parts;
-    const handedOn = { stores, lts, reader, logger, phase };
+    const { reader, logger, phase, onMemory, openSlabs, kv } = this.#parts;
+    const handedOn = { stores, lts, reader, logger, phase, clock: kv.clock };
     const slab: LogSlab = new LogSlab(
       {
         loadLts: () => loadLtsOf(stores, this.#parts.lts()),

@@ -6,7 +6,15 @@
 // which it becomes findable on disk; `blocks` never holds a block without all earlier ones of its
 // stream being written before it; nothing is overwritten.
 
-import { assert, isCodedError, type Logger, toError } from "../../base/index.ts";
+import {
+  assert,
+  ByteWriter,
+  type Cancel,
+  type Clock,
+  isCodedError,
+  type Logger,
+  toError,
+} from "../../base/index.ts";
 import { kvErrors } from "../../kv/index.ts";
 import type { TopicFilter } from "../../topic/index.ts";
 import type { CopyPage, SlabStoreName } from "../copies/copy-source.ts";
@@ -15,13 +23,7 @@ import type { LtsRecord } from "../core/lts-trie.ts";
 import type { Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import { storeErrors } from "../errors.ts";
-import {
-  type BlockRow,
-  type BlockWrite,
-  gapOf,
-  unreadableSize,
-  writeBlock,
-} from "../layout/index-row.ts";
+import { type BlockRow, gapOf, unreadableSize, writeBlock } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
 import { OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
@@ -36,6 +38,12 @@ import type { SlabStores } from "./slab-stores.ts";
 
 /** Blocks of one batch: larger ones do not make LevelDB faster. */
 const batchBlocksMax = 32;
+/**
+ * Behind a write the next one waits so long, or for so many bytes: its two trips through the thread
+ * pool cost more than encoding a block does.
+ */
+const gatherMs = 100;
+const gatherBytes = 512 * 1024;
 const corruptRow = "STORE_ROW_CORRUPT";
 /** Rows of a slab without windows that are sorted in memory: some 200 MB. */
 const sortedRowsMax = 2_000_000;
@@ -48,6 +56,7 @@ export type LogSlabParts = {
   /** Reads it again from the stores of a slab that has ended. */
   readonly loadLts: () => Promise<Lts>;
   readonly reader: BlockReader;
+  readonly clock: Clock;
   readonly logger: Logger;
   readonly phase: (name: string) => void;
   /** Bytes of unwritten blocks changed by this much. */
@@ -99,6 +108,10 @@ export class LogSlab implements SlabSource {
   /** Sealed and not yet on disk, by stream, oldest first. */
   readonly #unwritten = new Map<number, OpenBlock[]>();
   readonly #queue: Sealed[] = [];
+  /** Frames of the blocks in the queue that no write has taken. */
+  #queuedBytes = 0;
+  /** Set while blocks gather behind a write. */
+  #cancelGather: Cancel | undefined;
   #topics: TopicWrite[] = [];
   readonly #lastWrittenUs = new Map<number, number>();
   readonly #rowPages = new Map<number, BlockRow[]>();
@@ -222,17 +235,19 @@ export class LogSlab implements SlabSource {
   }
 
   /**
-   * Seals the largest open blocks, until they make up half of what all take: small ones would cost
-   * more on disk than they free.
+   * Writes what is sealed, and the largest open blocks, until that is half of what all take: small ones
+   * would cost more on disk than they free.
    */
   sealLargest(): void {
     const blocks = [...this.#open].sort(([, a], [, b]) => b.memoryBytes - a.memoryBytes);
-    let leftBytes = blocks.reduce((sum, [, block]) => sum + block.memoryBytes, 0) / 2;
+    const openBytes = blocks.reduce((sum, [, block]) => sum + block.memoryBytes, 0);
+    let leftBytes = (openBytes - this.#queuedBytes) / 2;
     for (const [stream, block] of blocks) {
-      if (leftBytes <= 0) return;
+      if (leftBytes <= 0) break;
       leftBytes -= block.memoryBytes;
       this.#seal(stream, block);
     }
+    this.#kick();
   }
 
   /** The generation has ended: no time at or above `toUs` belongs to it. */
@@ -310,6 +325,7 @@ export class LogSlab implements SlabSource {
   /** What is not written yet stays in the log. */
   async close(): Promise<void> {
     this.#closed = true;
+    this.#cancelGather?.();
     await this.#parts.stores.close();
     await this.#writing;
   }
@@ -332,15 +348,29 @@ export class LogSlab implements SlabSource {
       sizeBytes: block.framesBytes,
       firstUs: block.timeUs(0),
     });
+    this.#queuedBytes += block.framesBytes;
     this.#parts.phase("slab.sealed");
-    this.#kick();
+    if (this.#isDue) this.#kick();
+  }
+
+  get #isDue(): boolean {
+    if (this.#cancelGather === undefined) return true;
+    return this.#queuedBytes >= gatherBytes || this.#queue.length >= batchBlocksMax;
+  }
+
+  #gather(): void {
+    this.#cancelGather?.();
+    this.#cancelGather = this.#parts.clock.schedule(gatherMs, () => {
+      this.#cancelGather = undefined;
+      this.#kick();
+    });
   }
 
   #kick(): void {
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
     if (this.#queue.length === 0 && this.#topics.length === 0) return;
     this.#writing = Promise.resolve()
-      .then(() => this.#drain())
+      .then(() => this.#writeBatch())
       .catch((error: unknown) => {
         // Closing ends a write without success; anything else is a fault that a start mends.
         if (this.#closed || this.#failure !== undefined) return;
@@ -351,21 +381,23 @@ export class LogSlab implements SlabSource {
       })
       .finally(() => {
         this.#writing = undefined;
+        if (this.#isDue) this.#kick();
       });
   }
 
-  async #drain(): Promise<void> {
-    while (this.#queue.length > 0 || this.#topics.length > 0) {
-      const sealed = this.#queue.slice(0, batchBlocksMax);
-      const topics = this.#topics;
-      this.#topics = [];
-      const writes = sealed.map(({ stream, block }): BlockWrite => writeBlock(stream, block));
-      await this.#parts.stores.write(writes, topics);
-      this.#queue.splice(0, sealed.length);
-      for (const [at, item] of sealed.entries()) this.#settle(item, (writes[at] as BlockWrite).row);
-      this.#writtenCount += sealed.length;
-      this.#parts.phase("slab.written");
-    }
+  async #writeBatch(): Promise<void> {
+    const sealed = this.#queue.slice(0, batchBlocksMax);
+    const topics = this.#topics;
+    this.#topics = [];
+    for (const { block } of sealed) this.#queuedBytes -= block.framesBytes;
+    const writer = new ByteWriter();
+    const blocks = sealed.map((each) => () => writeBlock(each.stream, each.block, writer));
+    const rows = await this.#parts.stores.write(blocks, topics);
+    this.#queue.splice(0, sealed.length);
+    for (const [at, item] of sealed.entries()) this.#settle(item, rows[at] as BlockRow);
+    this.#writtenCount += sealed.length;
+    if (!this.#closed) this.#gather();
+    this.#parts.phase("slab.written");
   }
 
   #settle({ stream, block }: Sealed, row: BlockRow): void {

@@ -163,7 +163,11 @@ class StreamPacker {
   async flush(): Promise<void> {
     const writes = this.#writes;
     this.#writes = [];
-    if (writes.length > 0) await this.#target.write(writes, []);
+    if (writes.length > 0)
+      await this.#target.write(
+        writes.map((write) => () => write),
+        [],
+      );
   }
 
   /** The last that was made, if it is a gap of what has expired: it may grow. */

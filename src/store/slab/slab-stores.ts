@@ -89,17 +89,27 @@ export class SlabStores {
     this.#resting = Promise.allSettled([pair.blocks.close(), pair.index.close()]);
   }
 
-  write(blocks: readonly BlockWrite[], topics: readonly TopicWrite[]): Promise<void> {
+  /**
+   * Resolves with the rows of the blocks. A value is copied before the next one is asked for; where a
+   * write fails, all are asked for again.
+   */
+  write(
+    blocks: ReadonlyArray<() => BlockWrite>,
+    topics: readonly TopicWrite[],
+  ): Promise<readonly BlockRow[]> {
     return this.#use(async (pair) => {
+      const rows: BlockRow[] = [];
       if (blocks.length > 0) {
         await pair.blocks.write((batch) => {
-          for (const { row, value } of blocks) {
+          for (const [at, encode] of blocks.entries()) {
+            const { row, value } = encode();
             batch.put(encodeBlockKey(row.lastTimeUs, row.stream), value);
+            rows[at] = row;
           }
         });
       }
       await pair.index.write((batch) => {
-        for (const { row } of blocks) {
+        for (const row of rows) {
           batch.put(blockRowKey(row.stream, row.lastTimeUs), encodeBlockRow(row));
         }
         for (const { record, timeUs } of topics) {
@@ -107,6 +117,7 @@ export class SlabStores {
           batch.put(row.key, row.value);
         }
       });
+      return rows;
     });
   }
 

@@ -1,0 +1,36 @@
+// Room for garbage above what is alive (docs/decisions/054-room-for-garbage.md).
+//
+// V8 begins a full collection when the old generation and the Buffers made since the last one exceed
+// what was alive then by some share, which may be a tenth. Under load that is eight times a second,
+// long before a minor collection would have freed those Buffers for nothing. So the share is set here.
+// Of the launcher only: a program that embeds Flagstone owns its process.
+
+import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8";
+import type { Clock } from "../base/index.ts";
+
+/** Twice what V8 lets young Buffers take before it collects the young generation for them. */
+const roomBytesMin = 64 * 1024 * 1024;
+/** The larger the heap, the longer a collection. */
+const roomPercentMin = 50;
+/** A heap that grows fast has too much room for this long. */
+const lookIntervalMs = 1000;
+
+export type Heap = {
+  readonly oldBytes: () => number;
+  /** By how much it may grow between two full collections. */
+  readonly growBy: (percent: number) => void;
+};
+
+const processHeap: Heap = {
+  oldBytes: () =>
+    getHeapSpaceStatistics()
+      .filter((space) => !space.space_name.startsWith("new_"))
+      .reduce((sum, space) => sum + space.space_used_size, 0),
+  growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
+};
+
+/** For as long as the process runs. */
+export function keepHeapRoom(clock: Clock, heap = processHeap): void {
+  heap.growBy(Math.max(roomPercentMin, Math.round((100 * roomBytesMin) / heap.oldBytes())));
+  clock.schedule(lookIntervalMs, () => keepHeapRoom(clock, heap));
+}

@@ -1,0 +1,22 @@
+import { spawnSync } from "node:child_process";
+import { expect, test } from "vitest";
+import { SimClock } from "../../../src/base/sim-clock.ts";
+import { keepHeapRoom } from "../../../src/cli/heap-room.ts";
+
+const mib = 1024 * 1024;
+
+test("a small heap has room for 64 MiB of garbage, a large one for half of itself", async () => {
+  const clock = new SimClock();
+  const percents: number[] = [];
+  let oldBytes = 16 * mib;
+  keepHeapRoom(clock, { oldBytes: () => oldBytes, growBy: (percent) => percents.push(percent) });
+  for (oldBytes of [64 * mib, 1024 * mib]) await clock.advance(1000);
+  expect(percents).toEqual([400, 100, 50]);
+});
+
+test("the V8 of this Node knows the flag", () => {
+  const module = new URL("../../../dist/cli/heap-room.js", import.meta.url);
+  const program = `(await import("${module}")).keepHeapRoom({ schedule() {} })`;
+  const run = spawnSync(process.execPath, ["--input-type=module", "-e", program]);
+  expect([run.status, String(run.stdout), String(run.stderr)]).toEqual([0, "", ""]);
+});
