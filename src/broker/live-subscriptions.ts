@@ -26,6 +26,7 @@ const anyFilter: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" }
 export class LiveTrie implements LiveSubscriptions {
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
   readonly #targets = new Map<LiveTarget, Map<string, Held>>();
+  #storedTakers = 0;
 
   constructor(topicCacheMax: number) {
     this.#trie = new CachedTrie(topicCacheMax, byTarget);
@@ -44,12 +45,18 @@ export class LiveTrie implements LiveSubscriptions {
     return this.#targets.size;
   }
 
+  /** Somebody is served here with what is stored, too. */
+  get takesStored(): boolean {
+    return this.#storedTakers > 0;
+  }
+
   /** Whether the target had no subscription to this filter. */
   set(target: LiveTarget, subscription: Subscription): boolean {
     let held = this.#targets.get(target);
     if (held === undefined) {
       held = new Map();
       this.#targets.set(target, held);
+      if (target.takes !== "unstored") this.#storedTakers++;
     }
     const before = held.get(subscription.filter);
     if (before !== undefined) this.#trie.remove(before.filter, before.entry);
@@ -67,7 +74,7 @@ export class LiveTrie implements LiveSubscriptions {
     if (held === undefined || found === undefined) return false;
     this.#trie.remove(found.filter, found.entry);
     held.delete(filter);
-    if (held.size === 0) this.#targets.delete(target);
+    if (held.size === 0) this.#forget(target);
     return true;
   }
 
@@ -76,13 +83,18 @@ export class LiveTrie implements LiveSubscriptions {
     const held = this.#targets.get(target);
     if (held === undefined) return [];
     for (const { filter, entry } of held.values()) this.#trie.remove(filter, entry);
-    this.#targets.delete(target);
+    this.#forget(target);
     return [...held.keys()];
   }
 
   /** The result may be kept: later changes of subscriptions do not show in it. */
   match(topic: string): readonly LiveMatch[] {
     return this.#trie.match(topic);
+  }
+
+  #forget(target: LiveTarget): void {
+    this.#targets.delete(target);
+    if (target.takes !== "unstored") this.#storedTakers--;
   }
 }
 

@@ -263,6 +263,7 @@ export class PublishPath implements WillPublisher {
   deliverBatch(batch: StoredBatch): void {
     const { counters, live } = this.#parts;
     counters.publishesStored += batch.count;
+    if (!live.takesStored) return;
     let topic: string | undefined;
     let matches: readonly LiveMatch[] = [];
     for (const { from, count, timeUs } of batch.told) {

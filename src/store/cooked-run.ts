@@ -1,8 +1,8 @@
 // A run between its cooking and its `done`: many appends of one publisher as one item of their entry,
 // where they stand as the appends they are. Whoever replays the entry sees no difference.
 //
-// What is applied, and shown to readers at the tail, are the bytes of the run itself, topic by topic in
-// one piece: they belong to the store, and nobody changes them afterwards.
+// What is applied, and shown to readers at the tail, are the bytes of the run itself, stream by stream
+// in one piece: they belong to the store, and nobody changes them afterwards.
 
 import { asBuffer, ByteSource, type ByteWriter, type CodedError } from "../base/index.ts";
 import type { AppendRequest, AppendRun, AppendRunDone } from "./api.ts";
@@ -34,8 +34,9 @@ export type CookRunParts = {
 
 /** Cooks all of it, in as many items as it takes. */
 export function cookRun(shard: Shard, parts: CookRunParts): void {
-  for (let from = 0; from < parts.run.topics.length; ) {
-    const item = new CookedRun(parts, from);
+  const places = new Array<Place | undefined>(parts.run.topics.length).fill(undefined);
+  for (let from = 0; from < places.length; ) {
+    const item = new CookedRun(parts, places, from);
     const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes);
     if (refusal === undefined) {
       item.learn();
@@ -62,106 +63,111 @@ export class CookedRun implements Item {
   readonly #flags: number;
   readonly #from: number;
   readonly #done: AppendRunDone;
-  /** Undefined before it is learned. */
-  readonly #places: Array<Place | undefined> = [];
-  #learned: Array<readonly LtsRecord[] | undefined> | undefined;
+  /** Of the whole run, like its topics; undefined before it is learned. */
+  readonly #places: Array<Place | undefined>;
+  #learned: Map<number, readonly LtsRecord[]> | undefined;
   #firstUs = 0;
 
   /** As many of the run as fit one item, from `from` on. */
-  constructor({ run, lts: ltsNow, done }: CookRunParts, from: number) {
+  constructor(
+    { run, lts: ltsNow, done }: CookRunParts,
+    places: Array<Place | undefined>,
+    from: number,
+  ) {
     const lts = ltsNow();
     this.lts = lts;
     this.#done = done;
     this.#run = run;
     this.#from = from;
+    this.#places = places;
     this.#flags = flagsOf({ form: run.form, qos: run.qos, retain: false });
-    const max = Math.min(run.topics.length, from + itemAppendsMax);
+    const { topics, starts } = run;
+    const max = Math.min(topics.length, from + itemAppendsMax);
+    const namesBytes = namesBytesMax(run.publisher);
     let sizeBytes = 0;
-    for (let index = from; index < max; index++) {
-      const topic = run.topics[index];
-      const isSame = index > from && topic === run.topics[index - 1];
-      const place = isSame ? this.#places[index - 1 - from] : lts.lookup(topic as string);
-      const bytes = sizeBytesMax(run, index, place !== undefined);
-      if (index > from && sizeBytes + bytes > itemBytesMax) break;
+    let at = from;
+    for (; at < max; at++) {
+      const topic = topics[at] as string;
+      const place = at > from && topic === topics[at - 1] ? places[at - 1] : lts.lookup(topic);
+      const topicBytes = place === undefined ? topicBytesMax(topic) : topic.length * utf8BytesMax;
+      const bytes = (starts[at + 1] as number) - (starts[at] as number) + topicBytes + namesBytes;
+      if (at > from && sizeBytes + bytes > itemBytesMax) break;
       sizeBytes += bytes;
-      this.#places.push(place);
+      places[at] = place;
     }
     this.sizeBytes = sizeBytes;
-    this.count = this.#places.length;
+    this.count = at - from;
   }
 
   /** Gives a place to each topic that is new. REQUIRES: it is cooked next. */
   learn(): void {
-    for (let at = 0; at < this.count; at++) {
-      if (this.#places[at] !== undefined) continue;
-      if (at > 0 && this.#run.topics[this.#from + at] === this.#run.topics[this.#from + at - 1]) {
-        this.#places[at] = this.#places[at - 1];
+    const { topics } = this.#run;
+    const places = this.#places;
+    for (let at = this.#from; at < this.#to; at++) {
+      if (places[at] !== undefined) continue;
+      if (at > this.#from && topics[at] === topics[at - 1]) {
+        places[at] = places[at - 1];
         continue;
       }
       const learned: LtsRecord[] = [];
-      this.#places[at] = this.lts.place(this.#run.topics[this.#from + at] as string, learned);
-      this.#learned ??= [];
-      this.#learned[at] = learned;
+      places[at] = this.lts.place(topics[at] as string, learned);
+      if (learned.length === 0) continue;
+      this.#learned ??= new Map();
+      this.#learned.set(at, learned);
     }
   }
 
   /** Puts all of it into the slab, and before those who read there. REQUIRES: its trie is `lts`. */
   applyTo(slab: LogSlab, { firstUs, live }: CommittedRun): void {
-    const { topics, publisher, starts } = this.#run;
-    const [first, flags] = [this.#from, this.#flags];
-    const bytes = asBuffer(this.#run.bytes);
-    for (let at = 0; at < this.count; ) {
-      const place = this.#places[at] as Place;
-      const topic = topics[first + at] as string;
-      slab.learn(this.#learnedAt(at), firstUs + at);
-      const from = first + at;
-      // One topic has one place.
-      for (at++; at < this.count && this.#places[at] === place; at++);
-      const run: TtvRunSource = {
-        topic,
-        publisher,
-        flags,
-        bytes,
-        starts,
-        firstUs: firstUs - first,
-      };
-      const span = { from, to: first + at };
-      slab.appendRun(run, span, place);
-      live.addRun(run, span, { generation: slab.generation, stream: place.stream });
+    const { topics, publisher, bytes, starts } = this.#run;
+    const places = this.#places;
+    const run: TtvRunSource = {
+      topics,
+      places,
+      publisher,
+      flags: this.#flags,
+      bytes: asBuffer(bytes),
+      starts,
+      firstUs: firstUs - this.#from,
+    };
+    for (const [at, learned] of this.#learned ?? []) slab.learn(learned, run.firstUs + at);
+    for (let from = this.#from, to = from; from < this.#to; from = to) {
+      const { stream } = places[from] as Place;
+      for (to++; to < this.#to && places[to]?.stream === stream; to++);
+      const span = { from, to };
+      slab.appendRun(run, span);
+      live.addRun(run, span, slab.generation);
     }
   }
 
-  #learnedAt(at: number): readonly LtsRecord[] {
-    return this.#learned?.[at] ?? nothingLearned;
+  get #to(): number {
+    return this.#from + this.count;
   }
 
   encode(writer: ByteWriter, timeUs: number): void {
     this.#firstUs = timeUs;
     const { topics, publisher, bytes, starts } = this.#run;
+    const places = this.#places;
     const source = new ByteSource(bytes);
     /** Where the last one wrote what the next one of its topic writes too. */
     let headFrom = 0;
     let headTo = 0;
-    for (let at = 0; at < this.count; at++) {
-      const index = this.#from + at;
-      const learned = this.#learnedAt(at);
+    for (let at = this.#from; at < this.#to; at++) {
       // Their times follow each other.
-      if (at > 0) writer.u8(this.kind).u8(1);
-      if (headTo > 0 && this.#places[at] === this.#places[at - 1]) {
-        const from = writer.length;
+      if (at > this.#from) writer.u8(this.kind).u8(1);
+      if (headTo > 0 && places[at] === places[at - 1]) {
         writer.again(headFrom, headTo);
-        headFrom = from;
-        headTo = writer.length;
       } else {
+        const learned = this.#learned?.get(at) ?? nothingLearned;
         headFrom = writer.length;
         writer.u8(runBodyFlags(learned));
         if (learned.length > 0) writeLtsRecords(writer, learned);
-        writer.varint((this.#places[at] as Place).stream).string(topics[index] as string);
+        writer.varint((places[at] as Place).stream).string(topics[at] as string);
         writer.string(publisher).u8(this.#flags).u8(0).u8(0);
         headTo = learned.length > 0 ? 0 : writer.length;
       }
-      const from = starts[index] as number;
-      const to = starts[index + 1] as number;
+      const from = starts[at] as number;
+      const to = starts[at + 1] as number;
       writer.varint(to - from).rawFrom(source, from, to);
     }
   }
@@ -171,17 +177,6 @@ export class CookedRun implements Item {
     const timeUs = error === undefined ? this.#firstUs : 0;
     this.#done(error, { from: this.#from, count, timeUs });
   }
-}
-
-function sizeBytesMax(
-  { topics, starts, publisher }: AppendRun,
-  index: number,
-  isPlaced: boolean,
-): number {
-  const topic = topics[index] as string;
-  const frameBytes = (starts[index + 1] as number) - (starts[index] as number);
-  const topicBytes = isPlaced ? topic.length * utf8BytesMax : topicBytesMax(topic);
-  return frameBytes + topicBytes + namesBytesMax(publisher);
 }
 
 /** The same as an append by itself. */

@@ -4,10 +4,11 @@
 // Readers hear of each TTV before of the next one, or of each run of them before of what follows it.
 
 import type { DeliverableTtv, ShardNumber } from "./api.ts";
+import type { Place } from "./core/place.ts";
 import { sourceToDeliverable } from "./deliverable.ts";
 import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
 import { TailRun } from "./pools/tail-run.ts";
-import type { TtvRunSource, TtvSource } from "./types.ts";
+import type { RunSpan, TtvRunSource, TtvSource } from "./types.ts";
 
 const none: readonly never[] = [];
 
@@ -40,18 +41,24 @@ export class LiveOffers {
     this.#waiting.push({ offered: sourceToDeliverable(ttv, ref), entries });
   }
 
-  /** The same for those of a run from `from` on and before `to`. */
-  addRun(
-    run: TtvRunSource,
-    { from, to }: { readonly from: number; readonly to: number },
-    { generation, stream }: { readonly generation: number; readonly stream: number },
-  ): void {
-    const matchable = { topic: run.topic, expiryUs: 0 };
-    const entries = this.#interest.match(this.#ordinal, matchable, run.firstUs + to - 1);
-    if (!entries.some(isRead)) return;
-    if (this.#lastRun(entries, generation, stream)?.extend(run, from, to)) return;
-    const ref = { shard: this.#number(), generation, stream };
-    this.#waiting.push({ offered: new TailRun(run, from, { count: to - from, ref }), entries });
+  /** The same for a span of a run, all of one stream. */
+  addRun(run: TtvRunSource, span: RunSpan, generation: number): void {
+    const { places } = run;
+    const { stream } = places[span.from] as Place;
+    for (let from = span.from, to = from; from < span.to; from = to) {
+      const entries = this.#entriesAt(run, from);
+      let isMixed = false;
+      for (to++; to < span.to; to++) {
+        if (places[to] === places[to - 1]) continue;
+        if (this.#entriesAt(run, to) !== entries) break;
+        isMixed = true;
+      }
+      this.#interest.matched(this.#ordinal, entries, run.firstUs + to - 1, 0);
+      if (!entries.some(isRead)) continue;
+      const ref = { shard: this.#number(), generation, stream };
+      const offered = new TailRun(run, from, { count: to - from, isMixed, ref });
+      this.#waiting.push({ offered, entries });
+    }
   }
 
   /** Offers all that was added; nothing up to `timeUs` is still to come. */
@@ -60,12 +67,8 @@ export class LiveOffers {
     this.dispatchedUs = timeUs;
   }
 
-  /** The run that was added last, if it is of this stream and for the same readers. */
-  #lastRun(entries: readonly UseEntry[], generation: number, stream: number): TailRun | undefined {
-    const last = this.#waiting.at(-1);
-    if (last?.entries !== entries || !(last.offered instanceof TailRun)) return undefined;
-    const { ref } = last.offered;
-    return ref.generation === generation && ref.stream === stream ? last.offered : undefined;
+  #entriesAt({ topics, places }: TtvRunSource, at: number): readonly UseEntry[] {
+    return this.#interest.entriesAt(topics[at] as string, places[at] as Place);
   }
 
   #offerAll(): void {

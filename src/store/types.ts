@@ -4,6 +4,7 @@
 // frames without decoding them.
 
 import { ByteSource } from "../base/index.ts";
+import type { Place } from "./core/place.ts";
 
 /** The unit stored. */
 export type Ttv = {
@@ -29,17 +30,21 @@ export type TtvSource = Omit<Ttv, "frame"> & {
 };
 
 /**
- * TTVs of one topic and publisher that never expire, their times one after the other: that at `n` has
- * `firstUs + n`, and its frame goes from `starts[n]` to `starts[n + 1]`.
+ * TTVs of one publisher that never expire, their times one after the other: that at `n` has
+ * `firstUs + n`, and its frame goes from `starts[n]` to `starts[n + 1]`. One topic has one place.
  */
 export type TtvRunSource = {
-  readonly topic: string;
+  readonly topics: readonly string[];
+  readonly places: ReadonlyArray<Place | undefined>;
   readonly publisher: string;
   readonly flags: number;
   readonly firstUs: number;
   readonly bytes: Buffer;
   readonly starts: Uint32Array | readonly number[];
 };
+
+/** Those of a run from `from` on and before `to`. */
+export type RunSpan = { readonly from: number; readonly to: number };
 
 export function sourceOf(ttv: Ttv): TtvSource {
   const { topic, timeUs, publisher, flags, expiryUs, expiryOffset, frame } = ttv;

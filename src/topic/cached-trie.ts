@@ -23,6 +23,7 @@ export class CachedTrie<V, R extends object> {
   /** Topics by their first level. */
   readonly #branches = new Map<string, string[]>();
   #shared: Shared<R> | undefined;
+  #version = 0;
   /** Since everything was last forgotten. */
   #topicsTaken = 0;
   #valuesTaken = 0;
@@ -41,6 +42,11 @@ export class CachedTrie<V, R extends object> {
   /** Topics whose results are remembered. */
   get cachedCount(): number {
     return this.#results.size;
+  }
+
+  /** Grows with each change of the filters. */
+  get version(): number {
+    return this.#version;
   }
 
   add(filter: TopicFilter, value: V): void {
@@ -95,6 +101,7 @@ export class CachedTrie<V, R extends object> {
   }
 
   #forget({ words }: TopicFilter): void {
+    this.#version++;
     this.#shared = undefined;
     if (this.#results.size === 0) return;
     const first = words[0] as string;

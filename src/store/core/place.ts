@@ -25,6 +25,9 @@ export type Place = {
   topicId: number;
   /** What summaries hold of the topic, made with the first. */
   keys: readonly number[] | undefined;
+  /** The filters that match the topic, as of this version of them. */
+  matches: readonly unknown[];
+  matchesVersion: number;
 };
 
 /** Longer words are seldom the same. */
@@ -60,6 +63,8 @@ export class WordTable {
       block: 0,
       topicId: 0,
       keys: undefined,
+      matches: noWords,
+      matchesVersion: -1,
     };
   }
 

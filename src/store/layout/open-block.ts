@@ -123,8 +123,7 @@ export class OpenBlock implements TtvBatch {
 
   /** The same for a frame among other bytes, of a topic whose place is known. */
   appendAt(ttv: TtvSource, place: Place): void {
-    const isKnown = place.block === this.#number;
-    this.#add(ttv, isKnown ? place.topicId : this.#topicIdAt(ttv.topic, place));
+    this.#add(ttv, this.#topicIdAt(ttv.topic, place));
   }
 
   /** How many of a run, from `from` on and before `to`, go in before the block should be sealed. */
@@ -142,16 +141,14 @@ export class OpenBlock implements TtvBatch {
   }
 
   /** `appendAt` for those of a run from `from` on and before `to`. REQUIRES: there is room for them. */
-  appendRun(run: TtvRunSource, from: number, to: number, place: Place): void {
-    const isKnown = place.block === this.#number;
-    const topicId = isKnown ? place.topicId : this.#topicIdAt(run.topic, place);
+  appendRun(run: TtvRunSource, from: number, to: number): void {
     const publisherId = this.#publisherIdFor(run.publisher);
     const first = this.#count;
     const firstUs = run.firstUs + from;
     assert(!this.#sealed, "a sealed block takes no more TTVs");
     assert(first === 0 || firstUs > this.timeUs(first - 1), "times in a block grow strictly");
     while (first + to - from > this.#times.length) this.#growTables();
-    const { bytes, starts } = run;
+    const { bytes, starts, topics, places } = run;
     const begin = starts[from] as number;
     const start = this.framesBytes;
     const shift = start - begin;
@@ -162,11 +159,9 @@ export class OpenBlock implements TtvBatch {
       this.#starts[index + 1] = (starts[at + 1] as number) + shift;
       this.#times[index] = run.firstUs + at;
       this.#flags[index] = run.flags;
-      this.#topicIds[index] = topicId;
+      this.#topicIds[index] = this.#topicIdAt(topics[at] as string, places[at] as Place);
       this.#publisherIdOf[index] = publisherId;
     }
-    this.#expiries.fill(0, first, first + to - from);
-    this.#expiryOffsets.fill(0, first, first + to - from);
     this.#count = first + to - from;
   }
 
@@ -252,8 +247,12 @@ export class OpenBlock implements TtvBatch {
     return id;
   }
 
-  /** A topic that was forgotten and placed again meanwhile is listed twice. */
   #topicIdAt(topic: string, place: Place): number {
+    return place.block === this.#number ? place.topicId : this.#listPlace(topic, place);
+  }
+
+  /** A topic that was forgotten and placed again meanwhile is listed twice. */
+  #listPlace(topic: string, place: Place): number {
     if (place.words === undefined) {
       this.#places = undefined;
       return this.#topicIdFor(topic, place.varying);

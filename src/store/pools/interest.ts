@@ -13,6 +13,7 @@ import { assert } from "../../base/index.ts";
 import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
+import type { Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import type { FillInSteps } from "../durable-kv.ts";
 import { rowPrefix, type ShardStore } from "../shard-store.ts";
@@ -207,11 +208,30 @@ export class InterestTable<Use> implements InterestFace {
     timeUs: number,
   ): ReadonlyArray<FilterEntry<Use>> {
     const entries = this.#entriesOf(topic);
+    this.matched(ordinal, entries, timeUs, expiryUs);
+    return entries;
+  }
+
+  /** The first half of `match`, without a look-up while the filters stay the same. */
+  entriesAt(topic: string, place: Place): ReadonlyArray<FilterEntry<Use>> {
+    if (place.matchesVersion !== this.#trie.version) {
+      place.matches = this.#entriesOf(topic);
+      place.matchesVersion = this.#trie.version;
+    }
+    return place.matches as ReadonlyArray<FilterEntry<Use>>;
+  }
+
+  /** The second half: enough for the last one of several that match the same. */
+  matched(
+    ordinal: number,
+    entries: ReadonlyArray<FilterEntry<Use>>,
+    timeUs: number,
+    expiryUs: number,
+  ): void {
     for (const entry of entries) {
       this.#times.matched(ordinal, entry.row, timeUs, expiryUs);
       if (entry.refs > 0) this.#times.outdate(ordinal, entry.row);
     }
-    return entries;
   }
 
   /**

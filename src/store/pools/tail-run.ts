@@ -7,13 +7,13 @@ import { isRetain, type Qos, qosOf, type TtvRunSource } from "../types.ts";
 
 export class TailRun implements TtvRun {
   readonly kind = "stored";
-  count: number;
+  readonly count: number;
   readonly ref: Omit<TtvRef, "timeUs">;
   readonly frames: Buffer;
   readonly #run: TtvRunSource;
   readonly #first: number;
-  /** By TTV, once they differ. */
-  #topics: string[] | undefined;
+  /** Not all have one topic. */
+  readonly #isMixed: boolean;
   /** Made when the first reader asks for one. */
   #ttvs: Array<DeliverableTtv | undefined> | undefined;
 
@@ -21,29 +21,22 @@ export class TailRun implements TtvRun {
   constructor(
     run: TtvRunSource,
     first: number,
-    options: { readonly count: number; readonly ref: Omit<TtvRef, "timeUs"> },
+    options: {
+      readonly count: number;
+      readonly isMixed: boolean;
+      readonly ref: Omit<TtvRef, "timeUs">;
+    },
   ) {
     this.#run = run;
     this.#first = first;
     this.count = options.count;
+    this.#isMixed = options.isMixed;
     this.ref = options.ref;
     this.frames = run.bytes;
   }
 
-  /** Takes those of another topic, if they follow its own in memory and in time. */
-  extend(run: TtvRunSource, from: number, to: number): boolean {
-    const own = this.#run;
-    const follows =
-      run.bytes === own.bytes && run.starts === own.starts && run.firstUs === own.firstUs;
-    if (!follows || from !== this.#first + this.count) return false;
-    this.#topics ??= new Array(this.count).fill(own.topic);
-    for (let at = from; at < to; at++) this.#topics.push(run.topic);
-    this.count += to - from;
-    return true;
-  }
-
   get topicCount(): number {
-    return this.#topics?.length ?? 1;
+    return this.#isMixed ? this.count : 1;
   }
 
   get form(): TtvForm {
@@ -79,11 +72,11 @@ export class TailRun implements TtvRun {
   }
 
   topicId(index: number): number {
-    return this.#topics === undefined ? 0 : index;
+    return this.#isMixed ? index : 0;
   }
 
   topic(index: number): string {
-    return this.#topics?.[index] ?? this.#run.topic;
+    return this.#run.topics[this.#first + index] as string;
   }
 
   /** One by itself: one object for all readers. */

@@ -29,7 +29,7 @@ import { OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
 import type { BatchRef, BatchWindow, SlabSource } from "../pools/source.ts";
-import type { TtvRunSource, TtvSource } from "../types.ts";
+import type { RunSpan, TtvRunSource, TtvSource } from "../types.ts";
 import type { BlockReader } from "./block-reader.ts";
 import { hasWindows } from "./layouts.ts";
 import type { SlabProofs, TopicWrite } from "./slab-parts.ts";
@@ -199,9 +199,9 @@ export class LogSlab implements SlabSource {
     this.#appended(stream, block, before);
   }
 
-  /** `append` for those of a run from `from` on and before `to`: the same blocks, in fewer steps. */
-  appendRun(run: TtvRunSource, span: { readonly from: number; readonly to: number }, place: Place) {
-    const { stream } = place;
+  /** `append` for a span of a run, all of one stream: the same blocks, in fewer steps. */
+  appendRun(run: TtvRunSource, span: RunSpan): void {
+    const { stream } = run.places[span.from] as Place;
     for (let at = span.from; at < span.to; ) {
       let block = this.#open.get(stream);
       let count = block?.roomFor(run, at, span.to) ?? 0;
@@ -212,7 +212,7 @@ export class LogSlab implements SlabSource {
       block ??= this.#openBlock(stream);
       if (count === 0) count = block.roomFor(run, at, span.to);
       const before = block.count === 0 ? 0 : block.memoryBytes;
-      block.appendRun(run, at, at + count, place);
+      block.appendRun(run, at, at + count);
       at += count;
       this.#appended(stream, block, before);
     }
