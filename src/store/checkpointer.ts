@@ -1,6 +1,7 @@
 // When checkpoints are taken: a shard's after so many log bytes or so long a dirty time, one at a
 // time over the whole process. What a start had to replay is checkpointed soon after it, so that a
 // process that keeps ending early neither replays ever more nor keeps ever more log.
+// A quiet shard is not left to keep the log of busy ones, whose segments could not be used again.
 // A checkpoint that fails is tried again; until then the log keeps what it covers. One that takes
 // very long, because its volume takes nothing, does not keep the other shards from theirs; and when
 // it goes on not coming about, the shard's entries are copied out of the log, which everybody shares.
@@ -15,6 +16,14 @@ export type CheckpointPolicy = {
   readonly ageMsMax: number;
 };
 
+export type CheckpointerParts = {
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly log: { readonly counters: { readonly bytes: number } };
+};
+
+/** A shard stays dirty while all together log so many times `bytesMax`: below the spare segments. */
+const loggedSharesMax = 3;
 /** Log bytes of a shard without a checkpoint at which its entries are copied out of the log. */
 const stuckBytesMax = 1024 * 1024 * 1024;
 /** Time without a checkpoint that is due, after which they are, if it is they that keep the log. */
@@ -28,9 +37,10 @@ export class Checkpointer {
   readonly #policy: CheckpointPolicy;
   readonly #clock: Clock;
   readonly #logger: Logger;
+  readonly #log: CheckpointerParts["log"];
   readonly #shards = new Set<Shard>();
-  /** When a shard was first seen dirty. */
-  readonly #dirtySinceMs = new Map<Shard, number>();
+  /** When a shard was first seen dirty, and what the log had written by then. */
+  readonly #dirtySince = new Map<Shard, { readonly ms: number; readonly loggedBytes: number }>();
   /** When a shard's checkpoint was first due, or its entries were last copied. */
   readonly #dueSinceMs = new Map<Shard, number>();
   #copying = false;
@@ -38,23 +48,25 @@ export class Checkpointer {
   #endTurn: (() => void) | undefined;
   #closed = false;
 
-  constructor(policy: CheckpointPolicy, clock: Clock, logger: Logger) {
+  constructor(policy: CheckpointPolicy, { clock, logger, log }: CheckpointerParts) {
     this.#policy = policy;
     this.#clock = clock;
     this.#logger = logger;
+    this.#log = log;
   }
 
   /** A shard that begins dirty was replayed: it is due at once. */
   watch(shard: Shard): void {
     this.#shards.add(shard);
-    if (shard.isDirty) this.#dirtySinceMs.set(shard, Number.NEGATIVE_INFINITY);
+    if (shard.isDirty)
+      this.#dirtySince.set(shard, { ms: Number.NEGATIVE_INFINITY, loggedBytes: 0 });
     if (this.#cancel === undefined && !this.#closed) this.#arm();
   }
 
   /** The shard is about to be closed for good. */
   unwatch(shard: Shard): void {
     this.#shards.delete(shard);
-    this.#dirtySinceMs.delete(shard);
+    this.#dirtySince.delete(shard);
     this.#dueSinceMs.delete(shard);
   }
 
@@ -97,7 +109,7 @@ export class Checkpointer {
   async #attempt(shard: Shard): Promise<void> {
     try {
       await shard.checkpoint();
-      this.#dirtySinceMs.delete(shard);
+      this.#dirtySince.delete(shard);
       this.#dueSinceMs.delete(shard);
     } catch (error) {
       // The shard logged what failed; the next look tries again.
@@ -139,14 +151,17 @@ export class Checkpointer {
 
   #isDue(shard: Shard): boolean {
     if (!shard.isDirty || shard.failure !== undefined) {
-      this.#dirtySinceMs.delete(shard);
+      this.#dirtySince.delete(shard);
       return false;
     }
     const nowMs = this.#clock.elapsedMs();
-    const sinceMs = this.#dirtySinceMs.get(shard) ?? nowMs;
-    this.#dirtySinceMs.set(shard, sinceMs);
+    const loggedBytes = this.#log.counters.bytes;
+    const since = this.#dirtySince.get(shard) ?? { ms: nowMs, loggedBytes };
+    this.#dirtySince.set(shard, since);
     const { bytesMax, ageMsMax } = this.#policy;
-    if (shard.isAwaited) return true;
-    return shard.bytesSinceCheckpoint >= bytesMax || nowMs - sinceMs >= ageMsMax;
+    if (shard.isAwaited || shard.bytesSinceCheckpoint >= bytesMax) return true;
+    return (
+      nowMs - since.ms >= ageMsMax || loggedBytes - since.loggedBytes >= loggedSharesMax * bytesMax
+    );
   }
 }

@@ -144,7 +144,7 @@ export class LocalStore implements Store {
       consumed: () => this.#consumed,
     });
     const checkpoint = this.#groups.checkpointPolicy(settings.checkpoint);
-    this.#checkpointer = new Checkpointer(checkpoint, clock, logger);
+    this.#checkpointer = new Checkpointer(checkpoint, components);
     const reader = new BlockReader({ cache: this.blockCache, disk, quarantineDir, logger });
     this.reading = {
       cache: this.blockCache.counters,

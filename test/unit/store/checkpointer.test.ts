@@ -29,3 +29,19 @@ test("a process that keeps being killed does not keep ever more log", async () =
   }
   expect(Math.max(...logFiles)).toBeLessThan(8);
 });
+
+test("a quiet shard does not keep the log of a busy one from being used again", async () => {
+  const checkpoint = { bytesMax: 64 * 1024, ageMsMax: 60_000 };
+  const m = new StoreMachine({ seed: 13, store: { checkpoint } });
+  const { store, log } = await m.boot();
+  store.interest.add("#", new Map());
+  const write = (publisher: string, value: string) =>
+    m.clock.complete(append(store, { ...appendRequest("a/b", value), publisher }));
+  const busy = store.shardOf("a/b", "busy");
+  await write(["p", "q", "r", "s"].find((name) => store.shardOf("a/b", name) !== busy) ?? "", "v");
+  for (let second = 0; second < 40; second++) {
+    await write("busy", "v".repeat(40_000));
+    await m.clock.advance(1000);
+  }
+  expect(log.counters.segmentsCreated).toBeLessThan(12);
+});

@@ -33,7 +33,7 @@ export const store = group("Caches and checkpoints of the message store.", {
     max: 10_000_000,
   }),
   checkpointBytes: size({
-    doc: "Log of one shard after which it checkpoints; bounds the replay at start.",
+    doc: "Log of one shard after which it checkpoints, or three times that of all; bounds the replay at start.",
     reload: "restart",
     fallback: "64MiB",
     min: 64 * kib,
