@@ -34,7 +34,7 @@ const scenarios = [
     bytesMax: 200,
   },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
-  { name: "replay", of: "store", fan: 3, bytesMax: 2000 },
+  { name: "replay", of: "store", fan: 3, bytesMax: 200 },
 ];
 
 /** Adds up what lies between the end of a collection and the begin of the next. */
@@ -86,6 +86,7 @@ async function measure({ name, args, next, fan = 1, bytesMax }) {
     const count = String(Math.ceil(messages / fan));
     const warm = String(Math.ceil(messages / fan / 4));
     await runLoad([...args, "-n", warm], { broker, name: "warm" });
+    if (next !== undefined) await runLoad([...next, "-n", warm], { broker, name: "warm" });
     const run = (given) => () => runLoad([...given, "-n", count], { broker, name: "run" });
     tell(name, bytesMax, await measured(trace, run(args)));
     if (next === undefined) return;

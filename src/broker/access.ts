@@ -74,6 +74,11 @@ export class Rights {
     return !this.#isClosed(action, topic) && this.#access.authorize(action, client, topic);
   }
 
+  /** Without rules, what may be done with one ordinary topic may be done with all. */
+  isOpenLike(topic: string): boolean {
+    return this.#access === allowAll && topic.charCodeAt(0) !== dollar;
+  }
+
   /**
    * Somebody without a connection, as `may` and `mayWill` want it; undefined: it may do nothing.
    * @throws BROKER_RIGHTS_UNAVAILABLE.

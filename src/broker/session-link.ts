@@ -10,7 +10,7 @@ import {
   type StoredFrame,
   StoredRun,
 } from "../mqtt/index.ts";
-import type { Delivery, MessageRun, SessionLink } from "../session/index.ts";
+import type { Delivery, MessageRun, RunDelivery, SessionLink } from "../session/index.ts";
 import type { Ttv, TtvRun } from "../store/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -87,13 +87,13 @@ export class ClientLink implements SessionLink {
     return result;
   }
 
-  publishRun(run: MessageRun | TtvRun, count: number, packetIds: Uint16Array): boolean {
+  publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean {
     const { core, output, counters, device, tap } = this.#parts;
     if (device !== undefined || tap.isWatched) return false;
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
-    if (!output.admits(sizeBytes) || !core.sendRun(frames, count, packetIds)) return false;
+    if (!output.admits(sizeBytes) || !core.sendRun(frames, count, delivery)) return false;
     if (run.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;
@@ -110,20 +110,15 @@ export class ClientLink implements SessionLink {
   }
 
   #storedFrames(run: TtvRun, count: number): FrameRun | undefined {
-    if (run.form !== (this.version === 5 ? "v5" : "v4") || !this.#mayReceive(run, count)) {
-      return undefined;
-    }
-    return storedRun.fill(run, count, this.version) ? storedRun : undefined;
+    if (run.form === "raw" || !this.#mayReceive(run, count)) return undefined;
+    return storedRun.fill(run, count, run.form === "v5" ? 5 : 4) ? storedRun : undefined;
   }
 
-  /** Each topic of the run is asked for once. */
   #mayReceive(run: TtvRun, count: number): boolean {
     const { owner, rights } = this.#parts;
-    const asked = new Uint8Array(run.topicCount);
+    if (rights.isOpenLike(run.topic(0))) return true;
     for (let index = 0; index < count; index++) {
-      const id = run.topicId(index);
-      if (asked[id] === 1) continue;
-      asked[id] = 1;
+      if (index > 0 && run.topicId(index) === run.topicId(index - 1)) continue;
       if (!rights.may("receive", owner.client, run.topic(index))) return false;
     }
     return true;

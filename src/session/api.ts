@@ -33,6 +33,12 @@ export interface MessageRun {
   frameBytes(index: number): number;
 }
 
+/** How the messages of a run are delivered: alike but for their ids. */
+export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
+  /** By message, at QoS 1. */
+  readonly packetIds: Uint16Array;
+};
+
 /** One live connection as a session sees it. Nothing is sent before the CONNACK went out. */
 export interface SessionLink {
   /** 4 for MQTT 3.1 and 3.1.1, 5 for MQTT 5. */
@@ -48,10 +54,10 @@ export interface SessionLink {
    */
   publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full";
   /**
-   * Queues the first `count` messages of a run at its QoS, under these ids at QoS 1. False: nothing
-   * was queued, each has to be tried by itself. REQUIRES: of QoS 0 or 1, not retained.
+   * Queues the first `count` messages of a run at its QoS. False: nothing was queued, each has to
+   * be tried by itself. REQUIRES: of QoS 0 or 1, not retained.
    */
-  publishRun?(run: MessageRun | TtvRun, count: number, packetIds: Uint16Array): boolean;
+  publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   /** Whether `publish` would not say `too_large`. For shared groups, which ask another member. */
   fits(message: Ttv, delivery: Delivery): boolean;
   pubrel(packetId: number, reasonCode: number): void;

@@ -31,6 +31,7 @@ export class Checkpointer {
   #timer: Cancel | undefined;
   #timerDueMs = 0;
   #urgent = new Set<Checkpointed>();
+  #lastRoundMs = Number.NEGATIVE_INFINITY;
   #lastRoundKeys = 0;
   #failures = 0;
 
@@ -98,8 +99,14 @@ export class Checkpointer {
       const backoff = settings.retryDelayMs * 2 ** Math.min(this.#failures - 1, 16);
       return Math.min(backoff, settings.retryDelayMsMax);
     }
-    const paceMs = (this.#lastRoundKeys / settings.checkpointKeysPerS) * 1000;
-    return Math.min(settings.checkpointDelayMsMax, Math.max(settings.checkpointDelayMs, paceMs));
+    const { checkpointDelayMs, checkpointDelayMsMax } = settings;
+    return Math.min(checkpointDelayMsMax, Math.max(checkpointDelayMs, this.#paceMs()));
+  }
+
+  /** What the keys since the last round began take at the configured rate. */
+  #paceMs(): number {
+    const { checkpointKeysPerS, checkpointDelayMsMax } = this.#settings;
+    return Math.min(checkpointDelayMsMax, (this.#lastRoundKeys / checkpointKeysPerS) * 1000);
   }
 
   #arm(delayMs: number): void {
@@ -109,7 +116,10 @@ export class Checkpointer {
     this.#timerDueMs = dueMs;
     this.#timer = this.#clock.schedule(delayMs, () => {
       this.#timer = undefined;
-      this.#round();
+      // It may have been set before the last round had its keys.
+      const leftMs = this.#lastRoundMs + this.#paceMs() - this.#clock.elapsedMs();
+      if (leftMs >= 1 && this.#failures === 0) this.#arm(leftMs);
+      else this.#round();
     });
   }
 
@@ -117,6 +127,7 @@ export class Checkpointer {
   #round(): void {
     const sessions = this.#dirty;
     this.#dirty = new Set();
+    this.#lastRoundMs = this.#clock.elapsedMs();
     this.#lastRoundKeys = 0;
     // What failed has gone with its session.
     if (sessions.size === 0) this.#failures = 0;

@@ -1,5 +1,5 @@
 // What a durable session takes from the store while its connection is there: messages come from the
-// store's reader one by one, go into the window, and move the cursor.
+// store's reader in runs or one by one, go into the window, and move the cursor.
 //
 // Invariants
 // - The cursor of a shard is the time up to which everything matching was dispatched; what is
@@ -46,6 +46,9 @@ export type DispatchParts = {
   readonly renew: () => void;
 };
 
+/** Stands for each message of a run. */
+const anyMessage = { publisher: "", qos: 1, retain: false } as const;
+
 export class Dispatch implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
   readonly #parts: DispatchParts;
@@ -59,6 +62,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #mayTrim: boolean;
   #state: "waiting" | "open" | "stopped" = "waiting";
   #cursorChanged = false;
+  #passedForGood = false;
   #liveWaits = false;
   #turn: "live" | "retained" = "live";
   #offering = false;
@@ -92,8 +96,15 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return this.#cursorChanged;
   }
 
+  /** Since `collected` it has passed what must not be met again: lost, purged, recorded. */
+  get hasPassedForGood(): boolean {
+    return this.#passedForGood;
+  }
+
+  /** The cursor is being written as it stands. */
   collected(): void {
     this.#cursorChanged = false;
+    this.#passedForGood = false;
   }
 
   failed(): void {
@@ -144,6 +155,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#trim?.close();
     this.#trim = undefined;
     this.#mayTrim = false;
+    this.#passedForGood = true;
     this.#subscriber?.close();
     this.#subscriber = undefined;
     for (const [shard, timeUs] of this.#context.store.tail()) this.#cursor.set(shard, timeUs);
@@ -176,18 +188,26 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return taken;
   }
 
-  /** What goes at QoS 1 as it is, at once; all else, and what needs a second look, one by one. */
-  offerRun(run: TtvRun, matches: readonly Subscription[]): number {
-    const { outbound, jobs, reservation } = this.#parts;
+  /** What goes at QoS 1 and alike, at once; all else, and what needs a second look, one by one. */
+  offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
+    const { clientId, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
-    if (run.qos !== 1 || run.retain || !isPlainMatch(matches)) return 0;
+    if (run.qos !== 1 || run.retain || matches.some(({ noLocal }) => noLocal)) return 0;
+    const choice = chooseDelivery(anyMessage, matches, clientId);
+    if (choice?.qos !== 1) return 0;
     const { shard } = run.ref;
-    if (reservation.inDoubt(shard, run.timeUs(0))) return 0;
-    if (!reservation.allows(shard, run.timeUs(run.count - 1))) return 0;
+    const lastUs = run.timeUs(run.count - 1);
+    const dup = reservation.inDoubt(shard, run.timeUs(0));
+    if (dup !== reservation.inDoubt(shard, lastUs) || !reservation.allows(shard, lastUs)) return 0;
+    if (!outbound.admits(run.frameBytes(0))) {
+      this.#liveWaits = true;
+      this.renewIfWanted();
+      return "full";
+    }
     this.#offering = true;
     let taken = 0;
     try {
-      taken = outbound.dispatchOwed(run);
+      taken = outbound.dispatchOwed(run, { dup, subscriptionIds: choice.identifiers });
     } finally {
       this.#offering = false;
     }
@@ -226,7 +246,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #take(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { clientId, jobs, outbound, reservation } = this.#parts;
     const { shard } = ttv.ref;
-    if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) return true;
+    if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
+      this.#passedForGood = true;
+      return true;
+    }
     const choice = chooseDelivery(ttv, matches, clientId);
     if (choice === undefined) return true;
     // Two system clocks are read for the wall time: not for messages that never expire.
@@ -260,6 +283,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   #lost(count: number): void {
     this.#dropped += count;
+    this.#passedForGood = true;
     this.#parts.lost(count);
     this.#moved();
   }
@@ -339,14 +363,4 @@ export class Dispatch implements SubscriberPort<Subscription> {
 /** What brought one message brings the stored ones behind it too, whoever published them. */
 function bringsAll({ qos, noLocal }: Subscription): boolean {
   return qos > 0 && !noLocal;
-}
-
-/** A message at QoS 1 goes out at QoS 1, once, whoever published it, with nothing added. */
-function isPlainMatch(matches: readonly Subscription[]): boolean {
-  let granted = 0;
-  for (const { qos, noLocal, identifier } of matches) {
-    if (noLocal || identifier !== 0) return false;
-    granted = Math.max(granted, qos);
-  }
-  return granted > 0;
 }

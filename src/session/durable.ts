@@ -6,9 +6,11 @@
 // - Cursor and in-flight records are collected into one write, puts of in-flight records first and
 //   deletes last, so that a write cut in parts loses and repeats nothing: a record above the stored
 //   cursor is recognised at resume.
+// - Of a busy reader the cursor is written as it stood before its oldest message in flight, and no
+//   records (docs/decisions/058): what stays unacked has them one checkpoint delay later.
 // - After `stop` nothing is sent and nothing is collected; the closing write takes the exact state.
 
-import { type CodedError, isCodedError } from "../base/index.ts";
+import { type Cancel, type CodedError, isCodedError } from "../base/index.ts";
 import type { MapWrite, Positions, PublisherClaim, SubscriberFilter, Ttv } from "../store/index.ts";
 import type {
   DetachCause,
@@ -46,7 +48,7 @@ import { Resends } from "./resends.ts";
 import type { CollectedJobs, RetainedJobs } from "./retained-jobs.ts";
 import { createJobs, createOutbound, sendQos0 } from "./sending.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
-import { changeWrites, guarded, type StoredSession } from "./stored-session.ts";
+import { type ChangedState, changeWrites, guarded, type StoredSession } from "./stored-session.ts";
 
 /** What a claim has made of the stored session. */
 export type ClaimedSession = {
@@ -64,6 +66,8 @@ const unrecordedMany = 16;
 export type DetachDurable = (session: DurableSession, cause: DetachCause) => Promise<void>;
 
 type Settle = (error: CodedError | undefined) => void;
+/** How far a checkpoint says that the session has come. */
+type Progress = Pick<ChangedState, "changes" | "cursor">;
 
 export class DurableSession implements Session, LiveTarget, Checkpointed, ConnectedState {
   readonly clientId: string;
@@ -85,6 +89,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly #subscriptions: DurableSubscriptions;
   readonly #shared: SharedMember;
   readonly #dispatch: Dispatch;
+  /** Looks after what the last checkpoint has left out. */
+  #followUp: Cancel | undefined;
   #opened = false;
   #stopped = false;
 
@@ -176,10 +182,12 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   skipBacklog(): Promise<void> {
     if (this.#stopped) return Promise.reject(this.#stoppedError());
     this.#dispatch.skip();
+    // As it stands now: what is sent until it is written has no record yet.
+    const cursor = { key: this.keys.cursor, value: encodeCursor(this.#dispatch.cursor) };
     // Behind it nothing older is on its way.
     return new Promise((resolve, reject) => {
       this.#submit({
-        build: () => guarded(this.keys, this.epoch, [this.#cursorWrite()]),
+        build: () => guarded(this.keys, this.epoch, [cursor]),
         done: (error) => (error === undefined ? resolve() : reject(error)),
       });
     });
@@ -300,6 +308,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#stopped = true;
     this.#dispatch.stop();
     this.#jobs.stop();
+    this.#followUp?.();
     this.#checkpointer.forget(this);
     this.#context.live.removeAll(this);
     this.#shared.stop();
@@ -329,13 +338,34 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   collect(): (BuiltWrites & { settle: Settle }) | undefined {
     if (this.#stopped || !this.#hasChanges()) return undefined;
-    const changes = this.#outbound.collect();
+    this.#followUp?.();
+    const { changes, cursor } = this.#isFlowing() ? this.#collectBehind() : this.#collectAll();
     const jobs = this.#jobs.collect();
-    const ids = this.#reservation.wanted ? this.#renewal(this.#positions) : undefined;
-    this.#dispatch.collected();
-    const writes = this.#writes(changes, jobs, ids);
+    const ids = this.#reservation.wanted ? this.#renewal(cursor.positions) : undefined;
+    const writes = changeWrites(this.keys, { changes, jobs, ids, cursor });
     const settle: Settle = (error) => this.#settle(error, { changes, jobs, ids });
     return { settle, ...guarded(this.#stored.keys, this.epoch, writes) };
+  }
+
+  /** Nothing has happened since the last checkpoint that would do harm if it happened again. */
+  #isFlowing(): boolean {
+    const { table, plain } = this.#outbound;
+    if (table.hasPuts || this.#dispatch.hasPassedForGood) return false;
+    return this.#jobs.isIdle && !this.#jobs.hasChanges && plain.isFlowing;
+  }
+
+  #collectAll(): Progress {
+    this.#dispatch.collected();
+    return { changes: this.#outbound.collect(), cursor: this.#dispatch.cursor };
+  }
+
+  /** As if what is in flight without a record had not been sent yet. */
+  #collectBehind(): Progress {
+    const { clock, settings } = this.#context;
+    const { table, plain } = this.#outbound;
+    const { positions, dropped } = this.#dispatch.cursor;
+    this.#followUp = clock.schedule(settings.checkpointDelayMs, () => this.#changed(plain.lingers));
+    return { changes: table.collect(), cursor: { positions: plain.leaveOut(positions), dropped } };
   }
 
   /** The exact state at an orderly end, and what settles it. REQUIRES: stopped. */
@@ -343,9 +373,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const { keys } = this.#stored;
     const changes = this.#outbound.collectExact();
     const jobs = this.#jobs.collect();
-    const ids = this.#reservation.exact(this.#positions);
+    const { cursor } = this.#dispatch;
+    const ids = this.#reservation.exact(cursor.positions);
     const over = jobs.filter(({ record }) => record === undefined);
-    const writes = this.#writes(changes, over, ids);
+    const writes = changeWrites(keys, { changes, jobs: over, ids, cursor });
     for (const record of this.#jobs.exact()) {
       writes.push({ key: keys.job(record.filter), value: encodeJob(record) });
     }
@@ -437,19 +468,16 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   // -------------------------------------------------------------- changes of state
 
-  get #positions(): Positions {
-    return this.#dispatch.cursor.positions;
-  }
-
   #changed(urgent: boolean): void {
     if (!this.#stopped) this.#checkpointer.mark(this, urgent);
   }
 
   /** By itself where a checkpoint would record many messages that are about to be acked. */
   #renew(): void {
-    if (this.#outbound.unrecordedCount < unrecordedMany || this.#checkpointer.writer.failing) {
+    const { plain } = this.#outbound;
+    if (plain.size < unrecordedMany || this.#checkpointer.writer.failing) {
       this.#changed(this.#reservation.urgent);
-    } else if (this.#outbound.hasStraggler) {
+    } else if (plain.hasStraggler) {
       // Its id needs a record before the reservation comes round to it.
       this.#changed(true);
     } else {
@@ -481,10 +509,6 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return this.#reservation.renewal({ tail: store.tail(), wallUs: clock.wallUs() }, cursor);
   }
 
-  #cursorWrite(): MapWrite {
-    return { key: this.keys.cursor, value: encodeCursor(this.#dispatch.cursor) };
-  }
-
   #hasChanges(): boolean {
     return (
       this.#dispatch.hasChanges ||
@@ -492,11 +516,6 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       this.#jobs.hasChanges ||
       this.#reservation.wanted
     );
-  }
-
-  #writes(changes: CollectedChanges, jobs: CollectedJobs, ids: IdsRecord | undefined): MapWrite[] {
-    const { cursor } = this.#dispatch;
-    return changeWrites(this.#stored.keys, { changes, jobs, ids, cursor });
   }
 
   #settle(

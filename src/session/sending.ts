@@ -29,8 +29,8 @@ export function createOutbound(
   return new Outbound({
     outlet: {
       publish: (message, delivery) => (host.isStopped() ? "full" : link.publish(message, delivery)),
-      publishRun: (run, count, packetIds) =>
-        !host.isStopped() && link.publishRun?.(run, count, packetIds) === true,
+      publishRun: (run, count, delivery) =>
+        !host.isStopped() && link.publishRun?.(run, count, delivery) === true,
       pubrel: (packetId, reasonCode) => {
         if (!host.isStopped()) link.pubrel(packetId, reasonCode);
       },

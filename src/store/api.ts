@@ -262,7 +262,8 @@ export type DeliverableTtv = Ttv & { readonly ref: TtvRef };
 
 /**
  * TTVs of one shard and stream that follow each other for a reader: of one form, QoS and retain flag,
- * none of them expires, and the same filters match them all. Valid during the call.
+ * none of them expires, and the same filters match them all. All their topics begin with `$`, or none.
+ * Valid during the call.
  */
 export interface TtvRun {
   readonly kind: "stored";
@@ -274,12 +275,11 @@ export interface TtvRun {
   readonly ref: Omit<TtvRef, "timeUs">;
   /** Frames back to back, those of the run among them; views, never to be written to. */
   readonly frames: Buffer;
-  /** Ids of topics are below it; equal ids are equal topics. */
-  readonly topicCount: number;
   timeUs(index: number): number;
   /** In `frames`; for `count` the end of the last one. */
   frameStart(index: number): number;
   frameBytes(index: number): number;
+  /** Equal ids are equal topics. */
   topicId(index: number): number;
   topic(index: number): string;
 }
@@ -292,10 +292,10 @@ export interface SubscriberPort<T = unknown> {
    */
   offer(ttv: DeliverableTtv, matches: readonly T[]): boolean;
   /**
-   * Several at once, for ports that take them. Returns how many were taken, from the first on: the
-   * others are offered one by one.
+   * One or several at once, for ports that take them so. Returns how many were taken, from the first
+   * on; the others are offered again, one by one after 0. "full" is false of `offer`, for the first.
    */
-  offerRun?(run: TtvRun, matches: readonly T[]): number;
+  offerRun?(run: TtvRun, matches: readonly T[]): number | "full";
   /** The position of a shard moved past TTVs that did not match. Cheap; called rarely. */
   moved(shard: ShardNumber, positionUs: number): void;
   /** Retention or damage removed TTVs before this subscriber got them. */

@@ -19,6 +19,16 @@ export interface FrameRun {
   readonly idOffsets: Uint32Array;
 }
 
+/** How a run goes to one receiver. */
+export type RunOptions = {
+  /** By frame, at QoS 1. */
+  readonly packetIds: Uint16Array;
+  /** Never at QoS 0. */
+  readonly dup: boolean;
+  /** Of the subscriptions that match; MQTT 5 only. */
+  readonly subscriptionIds: readonly number[];
+};
+
 const plainQos1 = 0x32;
 const nothing = Buffer.alloc(0);
 

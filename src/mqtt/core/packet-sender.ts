@@ -6,13 +6,14 @@
 
 import { encodePacket } from "../codec/encode.ts";
 import { type ForwardOptions, forwardSize, writeForward } from "../codec/forward.ts";
+import { RunForward } from "../codec/forward-run.ts";
 import { describeFrame } from "../codec/frame-layout.ts";
 import type { OutputBuffer } from "../codec/output.ts";
 import type { MqttVersion, Packet, PublishAckType, Qos } from "../codec/packets.ts";
 import { noProperties, type Properties } from "../codec/properties.ts";
 import type { StoredFrame } from "../codec/publish-frame.ts";
 import { type ReasonCode, reason } from "../codec/reasons.ts";
-import type { FrameRun } from "../codec/stored-run.ts";
+import type { FrameRun, RunOptions } from "../codec/stored-run.ts";
 import { OutboundAliases } from "./aliases.ts";
 
 export type SendOptions = {
@@ -54,6 +55,9 @@ const ackTypes = new Map<number, PublishAckType>(
 
 /** First byte of an ack, by which `sendAck` knows it. */
 export const ackFirst = ackFirstBytes;
+
+/** Scratch of one call. */
+const runForward = new RunForward();
 
 export class PacketSender {
   readonly #output: OutputBuffer;
@@ -138,25 +142,16 @@ export class PacketSender {
   }
 
   /**
-   * Sends the first `count` frames of a run as they are, under packet ids of ours at QoS 1. False,
-   * and nothing is sent, where the peer's form, aliases or packet size ask for each by itself.
+   * Sends the first `count` frames of a run, in the peer's form. False, and nothing is sent, where its
+   * aliases or packet size ask for each by itself.
    */
-  sendRun(run: FrameRun, count: number, packetIds: Uint16Array): boolean {
+  sendRun(run: FrameRun, count: number, options: RunOptions): boolean {
     const { version, maxPacketSize } = this.#limits;
-    if (!this.#open || version !== run.version || this.#aliases.enabled) return false;
-    if (run.frameBytesMax > maxPacketSize) return false;
-    const end = run.starts[count] as number;
-    const at = this.#output.reserve(end - run.start);
-    const chunk = this.#output.chunk;
-    run.bytes.copy(chunk, at, run.start, end);
-    if (run.qos === 0) return true;
-    const shift = at - run.start;
-    for (let index = 0; index < count; index++) {
-      const id = (run.idOffsets[index] as number) + shift;
-      const packetId = packetIds[index] as number;
-      chunk[id] = packetId >>> 8;
-      chunk[id + 1] = packetId & 0xff;
-    }
+    if (!this.#open || this.#aliases.enabled) return false;
+    runForward.plan(run, count, version, options);
+    if (runForward.frameBytesMax > maxPacketSize) return false;
+    const at = this.#output.reserve(runForward.sizeBytes);
+    runForward.write(run, options, this.#output.chunk, at);
     return true;
   }
 

@@ -34,7 +34,7 @@ import {
   type ReasonCode,
   reason,
 } from "../codec/reasons.ts";
-import type { FrameRun } from "../codec/stored-run.ts";
+import type { FrameRun, RunOptions } from "../codec/stored-run.ts";
 import { mqttErrors, protocolError, quotaExceeded, reasonCodeOf } from "../errors.ts";
 import type { AckToken } from "./ack-queue.ts";
 import { AuthExchange } from "./auth-exchange.ts";
@@ -332,8 +332,8 @@ export class ServerConnection implements PlainOwner {
   }
 
   /** False, and nothing is sent, where each has to be sent by itself. See `PacketSender.sendRun`. */
-  sendRun(run: FrameRun, count: number, packetIds: Uint16Array): boolean {
-    return this.#state === "connected" && this.#sender.sendRun(run, count, packetIds);
+  sendRun(run: FrameRun, count: number, options: RunOptions): boolean {
+    return this.#state === "connected" && this.#sender.sendRun(run, count, options);
   }
 
   /** REQUIRES: in the order of the PUBRECs (4.6.0-4). */

@@ -68,16 +68,23 @@ export class InFlightTable {
     return this.#dirty.size > 0 || this.#deletes.size > 0;
   }
 
+  /** Records wait to be written, not only to be deleted. */
+  get hasPuts(): boolean {
+    return this.#dirty.size > 0;
+  }
+
   get nextSendNumber(): number {
     return this.#nextSendNumber;
   }
 
-  takeSendNumber(): number {
-    return this.#nextSendNumber++;
+  /** The first of so many that follow each other. */
+  takeSendNumbers(count: number): number {
+    this.#nextSendNumber += count;
+    return this.#nextSendNumber - count;
   }
 
   has(packetId: number): boolean {
-    return this.#byId.has(packetId);
+    return this.#byId.size > 0 && this.#byId.has(packetId);
   }
 
   get(packetId: number): InFlight | undefined {

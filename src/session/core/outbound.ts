@@ -12,14 +12,13 @@
 import { assert } from "../../base/index.ts";
 import type { Ttv, TtvRun } from "../../store/index.ts";
 import type { Delivery, MessageRun } from "../api.ts";
-import { type Choice, isExpired } from "./choose.ts";
+import { isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { keepMessage } from "./kept-message.ts";
-import type { Outlet, SendResult } from "./outlet.ts";
+import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
-import { type Origin, PlainInFlight, sentEntry } from "./plain-in-flight.ts";
-import type { InFlightSource } from "./records.ts";
+import { type Manner, PlainSender } from "./plain-sender.ts";
 import { Window } from "./window.ts";
 
 export type OutboundOptions = {
@@ -31,25 +30,8 @@ export type OutboundOptions = {
   readonly durable: boolean;
 };
 
-/** A message that may be sent, and how. */
-export type Outgoing = {
-  readonly message: Ttv;
-  readonly choice: Choice;
-  readonly source: InFlightSource;
-  /** It may have been sent before under another id. */
-  readonly dup: boolean;
-  /** The shared group that deals it, at QoS 1 and 2. */
-  readonly dealt?: Dealt | undefined;
-};
-
 type QueuedQos0 = { readonly kind: "qos0"; readonly message: Ttv; readonly delivery: Delivery };
 type Queued = QueuedQos0 | InFlight;
-
-/** Packet ids of a run that is being sent: scratch of one call. */
-const rowIds = new Uint16Array(1024);
-
-/** With a whole reservation behind these, most packet ids still lie before its own comes again. */
-const stragglerBehind = 4096;
 
 /** Result codes of the ack calls: a protocol error of the client, or nothing to complain of. */
 const protocolError = 0x82;
@@ -58,15 +40,13 @@ const refusedFrom = 0x80;
 
 export class Outbound {
   readonly table = new InFlightTable();
+  /** Sent at QoS 1 and without an entry: of a session that keeps nothing, or not recorded yet. */
+  readonly plain: PlainSender;
   readonly #outlet: Outlet;
   readonly #ids: IdSource;
   readonly #durable: boolean;
   readonly #window: Window;
   readonly #bytesMax: number;
-  /** Sent at QoS 1 and without a record: of a session that keeps nothing, or since the last write. */
-  readonly #plain = new PlainInFlight();
-  readonly #inUse = (packetId: number): boolean =>
-    this.table.has(packetId) || this.#plain.has(packetId);
   #queue: Queued[] = [];
   #queuedQos0Bytes = 0;
   #resendsLeft = 0;
@@ -81,6 +61,8 @@ export class Outbound {
     this.#durable = options.durable;
     this.#bytesMax = options.bytesMax;
     this.#window = new Window(options.countMax, options.bytesMax);
+    const { outlet, ids, durable } = options;
+    this.plain = new PlainSender({ outlet, ids, durable, window: this.#window, table: this.table });
   }
 
   /** Messages wait to be sent: nothing new may overtake them. */
@@ -165,47 +147,13 @@ export class Outbound {
    */
   dispatchRun(run: MessageRun): number {
     assert(!this.#durable, "what is owed stands somewhere");
-    if (this.blocked) return 0;
-    if (run.qos === 0) {
-      if (!this.#outlet.publishRun(run, run.count, rowIds)) return 0;
-      this.#outlet.count("delivered", run.count);
-      return run.count;
-    }
-    const count = this.#sendRow(run);
-    for (let index = 0; index < count; index++) {
-      const sizeBytes = run.frameBytes(index);
-      this.#plain.add(rowIds[index] as number, sizeBytes);
-      this.#window.take(sizeBytes);
-    }
-    return count;
+    return this.blocked ? 0 : this.plain.sendLive(run);
   }
 
   /** The same for what is owed, at QoS 1. REQUIRES: the session keeps what it owes. */
-  dispatchOwed(run: TtvRun): number {
+  dispatchOwed(run: TtvRun, manner: Manner): number {
     assert(this.#durable, "nothing is owed");
-    const count = this.blocked ? 0 : this.#sendRow(run);
-    for (let index = 0; index < count; index++) {
-      const sizeBytes = run.frameBytes(index);
-      this.#addOwed(rowIds[index] as number, sizeBytes, run.ref, run.timeUs(index));
-      this.#window.take(sizeBytes);
-    }
-    if (count > 0) this.#outlet.changed(false);
-    return count;
-  }
-
-  /** Sends what finds room of a run under ids that follow each other, which are in `rowIds` then. */
-  #sendRow(run: MessageRun | TtvRun): number {
-    const count = Math.min(this.#window.admitsOf(run), rowIds.length);
-    const position = this.#ids.next;
-    const first = count === 0 ? undefined : this.#ids.takeRow?.(count, this.#inUse);
-    if (first === undefined) return 0;
-    for (let index = 0; index < count; index++) rowIds[index] = first + index;
-    if (!this.#outlet.publishRun(run, count, rowIds)) {
-      this.#ids.rewind(position);
-      return 0;
-    }
-    this.#outlet.count("delivered", count);
-    return count;
+    return this.blocked ? 0 : this.plain.sendOwed(run, manner);
   }
 
   /** Sends what can be sent of what waits. */
@@ -220,11 +168,7 @@ export class Outbound {
   }
 
   puback(packetId: number): number | undefined {
-    const plainBytes = this.#plain.remove(packetId);
-    if (plainBytes !== undefined) {
-      this.#window.release(plainBytes);
-      return undefined;
-    }
+    if (this.plain.acked(packetId)) return undefined;
     const entry = this.table.get(packetId);
     // An id of before a crash is not known any more; its message is sent again under another.
     if (entry === undefined) return undefined;
@@ -236,14 +180,15 @@ export class Outbound {
   /** The id at which it stopped for a protocol error. */
   pubacks(packetIds: Uint16Array, count: number): number | undefined {
     for (let index = 0; index < count; index++) {
+      index = this.plain.ackedEach(packetIds, index, count);
       const packetId = packetIds[index] as number;
-      if (this.puback(packetId) !== undefined) return packetId;
+      if (index < count && this.puback(packetId) !== undefined) return packetId;
     }
     return undefined;
   }
 
   pubrec(packetId: number, reasonCode: number): number | undefined {
-    if (this.#plain.has(packetId)) return protocolError;
+    if (this.plain.has(packetId)) return protocolError;
     const entry = this.table.get(packetId);
     if (entry === undefined) {
       if (reasonCode < refusedFrom) this.#outlet.pubrel(packetId, idNotFound);
@@ -273,7 +218,7 @@ export class Outbound {
   }
 
   pubcomp(packetId: number): number | undefined {
-    if (this.#plain.has(packetId)) return protocolError;
+    if (this.plain.has(packetId)) return protocolError;
     const entry = this.table.get(packetId);
     if (entry === undefined) return undefined;
     if (entry.qos !== 2 || !entry.releaseBound) return protocolError;
@@ -283,40 +228,23 @@ export class Outbound {
 
   /** Messages at QoS 1 and 2 that are not finished. */
   get inFlightCount(): number {
-    return this.table.size + this.#plain.size;
-  }
-
-  /** Those of them that get their records with the next `collect`. */
-  get unrecordedCount(): number {
-    return this.#plain.size;
-  }
-
-  /** Thousands have been sent behind one of these. Looks at each. */
-  get hasStraggler(): boolean {
-    const sentSince = this.table.nextSendNumber - this.#plain.firstSendNumber();
-    return sentSince > stragglerBehind;
+    return this.table.size + this.plain.size;
   }
 
   get hasChanges(): boolean {
-    return this.table.hasChanges || (this.#durable && this.#plain.size > 0);
+    return this.table.hasChanges || (this.#durable && this.plain.size > 0);
   }
 
-  /** What has to be written, for one write. */
+  /** What has to be written, for one write. REQUIRES: the session keeps what it owes. */
   collect(): CollectedChanges {
-    this.#keepPlain();
+    this.plain.record();
     return this.table.collect();
   }
 
   /** As `collect`, with every record exact about what was sent. */
   collectExact(): CollectedChanges {
-    this.#keepPlain();
+    this.plain.record();
     return this.table.collectExact();
-  }
-
-  /** What is owed and still in flight gets its entry, and so a record. */
-  #keepPlain(): void {
-    if (!this.#durable) return;
-    for (const owed of this.#plain.takeOwed()) this.table.add(sentEntry(owed));
   }
 
   /** The changes are durable: bindings and releases among them take effect. */
@@ -411,11 +339,13 @@ export class Outbound {
     const sizeBytes = outgoing.message.frame.length;
     if (!this.#window.admits(sizeBytes)) return "wait";
     const position = this.#ids.next;
-    const packetId = this.#ids.take(this.#inUse);
+    const packetId = this.#ids.take(this.plain.inUse);
     if (packetId === undefined) return "wait";
     const { dealt } = outgoing;
-    if (qos === 1 && !this.blocked && isPlain(outgoing, this.#durable)) {
-      return this.#sendPlain(outgoing, packetId, position);
+    if (qos === 1 && !this.blocked && this.plain.takes(outgoing)) {
+      if (this.plain.send(outgoing, packetId)) return "taken";
+      this.#ids.rewind(position);
+      return "wait";
     }
     const entry = this.#newEntry(outgoing, packetId, qos);
     if (qos === 2 && dealt?.waitsForGroup) this.#unassigned.set(dealt, entry);
@@ -440,44 +370,9 @@ export class Outbound {
     return "taken";
   }
 
-  #addOwed(packetId: number, sizeBytes: number, origin: Origin, timeUs: number): void {
-    const sendNumber = this.table.takeSendNumber();
-    this.#plain.addOwed(packetId, sizeBytes, sendNumber, origin, timeUs);
-  }
-
-  /**
-   * At QoS 1: no entry, since nothing is sent again on this connection. What is owed and still in
-   * flight when records are collected becomes one then.
-   */
-  #sendPlain(outgoing: Outgoing, packetId: number, position: number): "taken" | "wait" {
-    const { message, choice, dup, source } = outgoing;
-    const sizeBytes = message.frame.length;
-    // Known before it is sent: the ack may come while the call is still under way.
-    if (!this.#durable) this.#plain.add(packetId, sizeBytes);
-    else if (source.kind === "log") {
-      this.#addOwed(packetId, sizeBytes, source.ref, source.ref.timeUs);
-    }
-    this.#window.take(sizeBytes);
-    const { retain, identifiers: subscriptionIds } = choice;
-    const delivery = { qos: 1, dup, retain, packetId, subscriptionIds } as const;
-    const result = this.#outlet.publish(message, delivery);
-    if (result === "sent") {
-      this.#outlet.count(dup ? "resent" : "delivered");
-      if (this.#durable) this.#outlet.changed(false);
-      return "taken";
-    }
-    if (this.#plain.remove(packetId) !== undefined) this.#window.release(sizeBytes);
-    if (result === "too_large") {
-      this.#outlet.count("tooLargeDropped");
-      return "taken";
-    }
-    this.#ids.rewind(position);
-    return "wait";
-  }
-
   #newEntry(outgoing: Outgoing, packetId: number, qos: 1 | 2): InFlight {
     return {
-      sendNumber: this.table.takeSendNumber(),
+      sendNumber: this.table.takeSendNumbers(1),
       packetId,
       qos,
       retain: outgoing.choice.retain,
@@ -586,12 +481,4 @@ export class Outbound {
 
 function isQos0(item: Queued): item is QueuedQos0 {
   return "kind" in item;
-}
-
-/** Nothing but its place has to be known of it once it is sent. */
-function isPlain({ source, choice, dealt, dup }: Outgoing, durable: boolean): boolean {
-  if (dealt !== undefined) return false;
-  if (!durable) return true;
-  if (source.kind !== "log" || source.group !== undefined || dup || choice.retain) return false;
-  return choice.identifiers.length === 0;
 }

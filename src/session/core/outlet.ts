@@ -1,7 +1,22 @@
-// What `Outbound` asks of its owner: the connection to send through, and who writes and counts.
+// What `Outbound` is given, and what it asks of its owner: the connection to send through, and who
+// writes and counts.
 
 import type { Ttv, TtvRun } from "../../store/index.ts";
-import type { Delivery, MessageRun } from "../api.ts";
+import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
+import type { Choice } from "./choose.ts";
+import type { Dealt } from "./dealt.ts";
+import type { InFlightSource } from "./records.ts";
+
+/** A message that may be sent, and how. */
+export type Outgoing = {
+  readonly message: Ttv;
+  readonly choice: Choice;
+  readonly source: InFlightSource;
+  /** It may have been sent before under another id. */
+  readonly dup: boolean;
+  /** The shared group that deals it, at QoS 1 and 2. */
+  readonly dealt?: Dealt | undefined;
+};
 
 export type SendResult = "sent" | "too_large" | "full";
 
@@ -15,7 +30,7 @@ export type OutboundEvent =
 export interface Outlet {
   publish(message: Ttv, delivery: Delivery): SendResult;
   /** See `SessionLink.publishRun`. */
-  publishRun(run: MessageRun | TtvRun, count: number, packetIds: Uint16Array): boolean;
+  publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;

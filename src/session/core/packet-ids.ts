@@ -9,7 +9,8 @@ const idCount = 65_535;
 export type IdSource = {
   take(inUse: (packetId: number) => boolean): number | undefined;
   /** See `PacketIds.takeRow`. */
-  takeRow?(count: number, inUse: (packetId: number) => boolean): number | undefined;
+  takeRow(count: number, inUse: (packetId: number) => boolean): number | undefined;
+  readonly rowMax: number;
   readonly next: number;
   rewind(position: number): void;
 };
@@ -32,6 +33,11 @@ export class PacketIds {
   /** Reserved positions left. */
   get left(): number {
     return this.#end - this.#next;
+  }
+
+  /** The most that a row may have: it ends with the reservation, and where ids roll over. */
+  get rowMax(): number {
+    return Math.min(this.left, idCount - ((this.#next - 1) % idCount));
   }
 
   extend(end: number): void {
@@ -58,7 +64,7 @@ export class PacketIds {
    */
   takeRow(count: number, inUse: (packetId: number) => boolean): number | undefined {
     const first = ((this.#next - 1) % idCount) + 1;
-    if (this.#next + count > this.#end || first + count - 1 > idCount) return undefined;
+    if (count > this.rowMax) return undefined;
     for (let packetId = first; packetId < first + count; packetId++) {
       if (inUse(packetId)) return undefined;
     }

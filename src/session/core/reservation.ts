@@ -81,6 +81,10 @@ export class Reservation {
     return this.ids.next;
   }
 
+  get rowMax(): number {
+    return this.ids.rowMax;
+  }
+
   rewind(position: number): void {
     this.ids.rewind(position);
   }

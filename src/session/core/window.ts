@@ -38,13 +38,13 @@ export class Window {
   }
 
   /** May exceed the limits: releases owed from an earlier connection hold slots too. */
-  take(sizeBytes: number): void {
-    this.#count++;
+  take(sizeBytes: number, count = 1): void {
+    this.#count += count;
     this.#bytes += sizeBytes;
   }
 
-  release(sizeBytes: number): void {
-    this.#count--;
+  release(sizeBytes: number, count = 1): void {
+    this.#count -= count;
     this.#bytes -= sizeBytes;
   }
 }

@@ -15,7 +15,7 @@ import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
 import type { Dealt } from "../core/dealt.ts";
 import { keepMessage } from "../core/kept-message.ts";
-import type { Outgoing } from "../core/outbound.ts";
+import type { Outgoing } from "../core/outlet.ts";
 import type { InFlightSource } from "../core/records.ts";
 import type { Assignment } from "./assignments.ts";
 import { type DealOutcome, type GroupHost, GroupStore } from "./group-store.ts";

@@ -5,7 +5,8 @@
 import type { Positions } from "../../store/index.ts";
 import type { SessionLink, Subscription } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
-import type { Outbound, Outgoing } from "../core/outbound.ts";
+import type { Outbound } from "../core/outbound.ts";
+import type { Outgoing } from "../core/outlet.ts";
 import type { InFlightRecord } from "../core/records.ts";
 import type { Candidate } from "./strategy.ts";
 

@@ -263,8 +263,9 @@ function checkWord(id: number, wordCount: number): void {
 
 function readTimes(reader: ByteReader, firstTimeUs: number, times: Float64Array): void {
   reader.varints(times, 1);
-  let timeUs = firstTimeUs;
-  times[0] = timeUs;
+  times[0] = firstTimeUs;
+  // From the table: begun with the argument, each sum would be an object.
+  let timeUs = times[0];
   for (let index = 1; index < times.length; index++) {
     const deltaUs = times[index] as number;
     timeUs += deltaUs;

@@ -6,13 +6,13 @@ import type { TtvForm, TtvRun } from "../api.ts";
 import { formNameOf } from "../deliverable.ts";
 import { type TtvBatch, topicAt } from "../layout/ttv-view.ts";
 import { isRetain, type Qos, qosOf } from "../types.ts";
-import { type BatchOrigin, nowhere } from "./stored-ttv.ts";
+import { type BatchOrigin, noBatch, nowhere } from "./stored-ttv.ts";
 
 export class BatchRun implements TtvRun {
   readonly kind = "stored";
   count = 0;
   #origin: BatchOrigin = nowhere;
-  #batch: TtvBatch | undefined;
+  #batch: TtvBatch = noBatch;
   #first = 0;
   #frames: Buffer = nothing;
 
@@ -30,31 +30,27 @@ export class BatchRun implements TtvRun {
   }
 
   get form(): TtvForm {
-    return formNameOf(this.#at.flags(this.#first));
+    return formNameOf(this.#batch.flags(this.#first));
   }
 
   get qos(): Qos {
-    return qosOf(this.#at.flags(this.#first));
+    return qosOf(this.#batch.flags(this.#first));
   }
 
   get retain(): boolean {
-    return isRetain(this.#at.flags(this.#first));
+    return isRetain(this.#batch.flags(this.#first));
   }
 
   get frames(): Buffer {
     return this.#frames;
   }
 
-  get topicCount(): number {
-    return this.#at.topicCount;
-  }
-
   timeUs(index: number): number {
-    return this.#at.timeUs(this.#first + index);
+    return this.#batch.timeUs(this.#first + index);
   }
 
   frameStart(index: number): number {
-    return this.#at.frameStart(this.#first + index);
+    return this.#batch.frameStart(this.#first + index);
   }
 
   frameBytes(index: number): number {
@@ -62,16 +58,11 @@ export class BatchRun implements TtvRun {
   }
 
   topicId(index: number): number {
-    return this.#at.topicId(this.#first + index);
+    return this.#batch.topicId(this.#first + index);
   }
 
   topic(index: number): string {
-    return topicAt(this.#at, this.#origin.structure, this.#first + index);
-  }
-
-  /** REQUIRES: it was set. */
-  get #at(): TtvBatch {
-    return this.#batch as TtvBatch;
+    return topicAt(this.#batch, this.#origin.structure, this.#first + index);
   }
 }
 

@@ -8,44 +8,27 @@
 // other.
 
 import type { DeliverableTtv, MissedReport, TtvRun } from "../api.ts";
-import type { PlannedStream } from "../core/lts.ts";
 import type { MissingWant } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
 import { type BlockRow, metAtUs } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
-import { mayMatch } from "../layout/summary.ts";
-import { indexAfter, matchTopics, type TopicMatch, type TtvBatch } from "../layout/ttv-view.ts";
+import { indexAfter, type TtvBatch } from "../layout/ttv-view.ts";
 import { BatchRun } from "./batch-run.ts";
 import type { FilterUse } from "./filter-use.ts";
+import {
+  type BlockAhead,
+  blockMayMatch,
+  createHead,
+  type Head,
+  look,
+  matchesAt,
+  nextOf,
+  runLength,
+} from "./head.ts";
 import { Merge } from "./merge.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import type { BatchRef, BatchWindow, ShardSource, SlabSource } from "./source.ts";
-import { type BatchOrigin, StoredTtv } from "./stored-ttv.ts";
-
-type Wanted = {
-  readonly use: FilterUse;
-  readonly residual: PlannedStream["residual"];
-  readonly startUs: number;
-};
-
-type Head = {
-  readonly stream: number;
-  readonly origin: BatchOrigin;
-  readonly wanted: Wanted[];
-  ref: BatchRef | undefined;
-  /** The batch that is open, and the index of its next candidate. */
-  batch: TtvBatch | undefined;
-  at: number;
-  /** The block behind it, read while this one is passed on. */
-  ahead: { readonly row: BlockRow; batch: TtvBatch | Promise<TtvBatch> } | undefined;
-  /** What each of `wanted` matches in the batch, made when `topicCount` was what is kept. */
-  topicMatches: TopicMatch[];
-  topicCount: number;
-  /** Contexts of the uses that match, where that is the same for all TTVs of the batch. */
-  alike: readonly unknown[] | undefined;
-  /** What is left of the head in this window, where the cursor goes by windows. */
-  queue: BatchRef[];
-};
+import { StoredTtv } from "./stored-ttv.ts";
 
 export type CursorParts = {
   readonly counters: { blocksSkipped: number };
@@ -55,8 +38,9 @@ export type CursorParts = {
   readonly wideStreamsMin: number;
 };
 
-/** TTVs in one run. */
-const runTtvsMax = 1024;
+/** Blocks read ahead together, which is one trip to the disk: of one stream, and of all. */
+const headBlocksAheadMax = 8;
+const cursorBlocksAheadMax = 32;
 
 /** Valid until it is consumed. */
 export type CursorItem = { readonly ttv: DeliverableTtv; readonly matches: readonly unknown[] };
@@ -119,14 +103,14 @@ export class ShardCursor {
     }
   }
 
-  /** The item of `peek` and what may be taken with it; undefined where that is nothing. */
+  /** The item of `peek` and what may be taken with it; undefined where it goes by itself. */
   peekRun(): TtvRun | undefined {
     const head = this.#heads.first;
     const batch = this.#itemBatch;
     if (this.#item === undefined || head === undefined || batch === undefined) return undefined;
     // So far the TTVs of the first head come before those of any other.
     const count = runLength(head, batch, Math.min(this.#untilUs, this.#heads.secondUs));
-    return count < 2 ? undefined : this.#run.set(head.origin, batch, head.at, count);
+    return count === 0 ? undefined : this.#run.set(head.origin, batch, head.at, count);
   }
 
   /** The item of `peek` was taken, or the first `count` of `peekRun`. */
@@ -154,7 +138,7 @@ export class ShardCursor {
   relax(): void {
     this.#giveAhead(this.#aheadBytes);
     for (const head of this.#byStream.values()) {
-      head.ahead = undefined;
+      head.ahead.length = 0;
       if (head.ref?.kind === "disk") head.batch = undefined;
     }
   }
@@ -260,8 +244,8 @@ export class ShardCursor {
 
   /** Moves a head to its next batch that can match, and keeps it among the heads if there is one. */
   #seek(slab: SlabSource, head: Head, afterUs: number): Promise<void> | undefined {
-    const found =
-      this.#windowUs === undefined ? slab.next(head.stream, afterUs) : nextOf(head, afterUs);
+    let found: ReturnType<SlabSource["next"]> = nextOf(head, afterUs);
+    if (this.#windowUs === undefined) found ??= slab.next(head.stream, afterUs);
     if (found instanceof Promise) return found.then((ref) => this.#place(slab, head, ref, afterUs));
     return this.#place(slab, head, found, afterUs);
   }
@@ -326,32 +310,31 @@ export class ShardCursor {
     return batch;
   }
 
-  /** Begins to read the block behind `row`, where it is known without asking the disk. */
+  /** At the last block that was asked for: begins to read those behind it, as far as they are known. */
   #readAhead(slab: SlabSource, head: Head, { lastTimeUs }: BlockRow): void {
-    const row = this.#windowUs === undefined ? slab.known?.(head.stream, lastTimeUs) : rowOf(head);
-    if (row === undefined || metAtUs(row) > this.#untilUs || !blockMayMatch(head, row)) return;
-    if (this.#closed || !this.#parts.readAhead.take(row.sizeBytes, this.#aheadBytes)) return;
-    this.#aheadBytes += row.sizeBytes;
-    const batch = slab.read(head.stream, row);
-    const ahead: Head["ahead"] = { row, batch };
-    head.ahead = ahead;
-    // A fault is told to whoever waits for it; a cursor that is let go has nobody who does.
-    if (batch instanceof Promise) {
-      batch.then(
-        (view) => {
-          ahead.batch = view;
-        },
-        () => undefined,
-      );
+    if (lastTimeUs < head.askedUs || this.#closed) return;
+    const count = head.aheadCount;
+    const share = Math.ceil(cursorBlocksAheadMax / this.#byStream.size);
+    head.aheadCount = Math.min(2 * count, headBlocksAheadMax, share);
+    if (this.#windowUs === undefined) queueKnown(slab, head, lastTimeUs, count);
+    for (const ref of head.queue.slice(0, count)) {
+      if (ref.kind === "memory" || metAtUs(ref.row) > this.#untilUs) return;
+      const { row } = ref;
+      if (!blockMayMatch(head, row)) continue;
+      if (!this.#parts.readAhead.take(row.sizeBytes, this.#aheadBytes)) return;
+      this.#aheadBytes += row.sizeBytes;
+      head.ahead.push(beginRead(slab, head, row));
+      head.askedUs = row.lastTimeUs;
     }
   }
 
-  #takeAhead(head: Head, row: BlockRow): TtvBatch | Promise<TtvBatch> | undefined {
-    const { ahead } = head;
-    if (ahead === undefined) return undefined;
-    head.ahead = undefined;
-    this.#giveAhead(ahead.row.sizeBytes);
-    return ahead.row.lastTimeUs === row.lastTimeUs ? ahead.batch : undefined;
+  #takeAhead({ ahead }: Head, { lastTimeUs }: BlockRow): TtvBatch | Promise<TtvBatch> | undefined {
+    while (ahead[0] !== undefined && ahead[0].row.lastTimeUs <= lastTimeUs) {
+      const { row, batch } = ahead.shift() as BlockAhead;
+      this.#giveAhead(row.sizeBytes);
+      if (row.lastTimeUs === lastTimeUs) return batch;
+    }
+    return undefined;
   }
 
   #scan(slab: SlabSource, head: Head, batch: TtvBatch): Promise<void> | undefined {
@@ -402,23 +385,6 @@ export class ShardCursor {
 const nothing: readonly unknown[] = [];
 const wantsNothing = (): readonly MissingWant[] => [];
 
-function createHead(planned: PlannedStream, shard: number, generation: number): Head {
-  const { stream, structure } = planned;
-  return {
-    stream,
-    origin: { shard, generation, stream, structure },
-    ahead: undefined,
-    wanted: [],
-    ref: undefined,
-    batch: undefined,
-    at: -1,
-    topicMatches: [],
-    topicCount: 0,
-    alike: undefined,
-    queue: [],
-  };
-}
-
 /** Many streams, and all that is in them: nothing that a summary could leave out. */
 function isWide(heads: ReadonlyMap<number, Head>, wideStreamsMin: number): boolean {
   if (heads.size < wideStreamsMin) return false;
@@ -428,81 +394,31 @@ function isWide(heads: ReadonlyMap<number, Head>, wideStreamsMin: number): boole
   return true;
 }
 
-/** The next batch of a head in its window. */
-function nextOf({ queue }: Head, afterUs: number): BatchRef | undefined {
-  for (let ref = queue.shift(); ref !== undefined; ref = queue.shift()) {
-    const lastUs =
-      ref.kind === "memory" ? ref.batch.timeUs(ref.batch.count - 1) : ref.row.lastTimeUs;
-    if (lastUs > afterUs) return ref;
+/** Its queue is the blocks behind `afterUs` that are known without asking the disk, so many at most. */
+function queueKnown(
+  slab: SlabSource,
+  { stream, queue }: Head,
+  afterUs: number,
+  count: number,
+): void {
+  queue.length = 0;
+  let row = slab.known?.(stream, afterUs);
+  while (row !== undefined && queue.push({ kind: "disk", row }) < count) {
+    row = slab.known?.(stream, row.lastTimeUs);
   }
-  return undefined;
 }
 
-/** The next block of a head in its window. */
-function rowOf({ queue }: Head): BlockRow | undefined {
-  return queue[0]?.kind === "disk" ? queue[0].row : undefined;
-}
-
-function blockMayMatch(head: Head, { summary }: BlockRow): boolean {
-  return head.wanted.some(({ residual }) => mayMatch(summary, residual));
-}
-
-/** What the head's batch holds by now is matched with what is wanted of it. */
-function look(head: Head, batch: TtvBatch): void {
-  const { wanted } = head;
-  head.topicMatches = wanted.map(({ residual }) => matchTopics(batch, residual));
-  head.topicCount = batch.topicCount;
-  const isEven = head.topicMatches.every((match) => typeof match === "string");
-  const fromUs = batch.timeUs(0);
-  head.alike = isEven && allStarted(wanted, fromUs) ? matchesAt(head, batch, fromUs) : undefined;
-}
-
-/**
- * Contexts of the uses that match the head's candidate; undefined where none does. REQUIRES that its
- * batch was looked at.
- */
-function matchesAt(head: Head, batch: TtvBatch, timeUs: number): readonly unknown[] | undefined {
-  const { wanted } = head;
-  let matches: readonly unknown[] | undefined;
-  for (let at = 0; at < wanted.length; at++) {
-    const { use, startUs } = wanted[at] as Wanted;
-    const match = head.topicMatches[at];
-    if (match === "none" || match === undefined) continue;
-    if (match !== "all" && match[batch.topicId(head.at)] !== 1) continue;
-    if (timeUs <= startUs) continue;
-    matches = matches === undefined ? use.alone : [...matches, use.context];
+function beginRead(slab: SlabSource, { stream }: Head, row: BlockRow): BlockAhead {
+  const batch = slab.read(stream, row);
+  const ahead: BlockAhead = { row, batch };
+  // A fault is told to whoever waits for it; a cursor that is let go has nobody who does.
+  if (batch instanceof Promise) {
+    batch.then(
+      (view) => {
+        ahead.batch = view;
+      },
+      () => undefined,
+    );
   }
-  return matches;
-}
-
-/**
- * How many TTVs of the head may go together, its candidate first. REQUIRES that its batch was looked
- * at.
- */
-function runLength(head: Head, batch: TtvBatch, untilUs: number): number {
-  const { at, wanted, topicMatches } = head;
-  if (batch.expiryUs(at) !== 0 || !allStarted(wanted, batch.timeUs(at))) return 1;
-  const flags = batch.flags(at);
-  const first = batch.topicId(at);
-  const isEven = topicMatches.every((match) => typeof match === "string");
-  const end = Math.min(batch.count, at + runTtvsMax);
-  let next = at + 1;
-  while (next < end && batch.timeUs(next) <= untilUs) {
-    if (batch.flags(next) !== flags || batch.expiryUs(next) !== 0) break;
-    if (!isEven && !matchesAlike(topicMatches, first, batch.topicId(next))) break;
-    next++;
-  }
-  return next - at;
-}
-
-function allStarted(wanted: readonly Wanted[], timeUs: number): boolean {
-  for (const { startUs } of wanted) if (timeUs <= startUs) return false;
-  return true;
-}
-
-function matchesAlike(matches: readonly TopicMatch[], first: number, second: number): boolean {
-  for (const match of matches) {
-    if (typeof match !== "string" && match[first] !== match[second]) return false;
-  }
-  return true;
+  return ahead;
 }

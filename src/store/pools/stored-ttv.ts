@@ -79,4 +79,4 @@ export class StoredTtv implements DeliverableTtv {
 }
 
 /** Before it is set. */
-const noBatch = undefined as unknown as TtvBatch;
+export const noBatch = undefined as unknown as TtvBatch;

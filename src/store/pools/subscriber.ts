@@ -19,7 +19,7 @@ import type {
 } from "../api.ts";
 import type { MissingWant } from "../core/missing.ts";
 import type { StoreIdentity } from "../identity.ts";
-import { ShardCursor } from "./cursor.ts";
+import { type CursorItem, ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import type { ShardSource } from "./source.ts";
@@ -263,7 +263,9 @@ export class SubscriberState implements Subscriber, UseOwner {
     if (this.#closed || reader === undefined || reader.mode !== "tail") return;
     let taken = 0;
     if (run.firstUs > reader.positionUs) {
-      taken = this.#offerRunSafely(run, matches);
+      const answer = this.#offerRunSafely(run, matches);
+      if (answer === "full") return this.#fallBehind(reader, run.firstUs);
+      taken = answer;
       if (taken > 0) reader.positionUs = run.timeUs(taken - 1);
       this.#parts.counters.realtimeTtvs += taken;
     }
@@ -277,10 +279,14 @@ export class SubscriberState implements Subscriber, UseOwner {
     if (this.#offerSafely(ttv, matches)) {
       reader.positionUs = ttv.timeUs;
       this.#parts.counters.realtimeTtvs++;
-      return;
+    } else {
+      this.#fallBehind(reader, ttv.timeUs);
     }
-    // Everything before this TTV was dispatched; it and what follows wait on disk and in blocks.
-    reader.positionUs = ttv.timeUs - 1;
+  }
+
+  /** Everything before this TTV was dispatched; it and what follows wait on disk and in blocks. */
+  #fallBehind(reader: Reader, timeUs: number): void {
+    reader.positionUs = timeUs - 1;
     reader.mode = "behind";
     this.#parts.counters.fallBehinds++;
   }
@@ -295,7 +301,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     }
   }
 
-  #offerRunSafely(run: TtvRun, matches: readonly unknown[]): number {
+  #offerRunSafely(run: TtvRun, matches: readonly unknown[]): number | "full" {
     try {
       return this.#port.offerRun?.(run, matches) ?? 0;
     } catch (error) {
@@ -375,39 +381,37 @@ export class SubscriberState implements Subscriber, UseOwner {
         this.#port.moved(reader.source.number, reader.positionUs);
         continue;
       }
-      const { ttv, matches } = item;
-      const inRun = reader.singles > 0 ? 0 : this.#offerRun(reader, cursor, matches);
-      if (inRun > 0) {
-        taken += inRun;
-        continue;
-      }
-      if (!this.#offerSafely(ttv, matches)) {
+      const count = this.#offerRun(reader, cursor, item) || this.#offerOne(reader, cursor, item);
+      if (count === "full") {
         reader.blockedMs ??= this.#parts.nowMs();
         reader.singles = 0;
         return "blocked";
       }
-      reader.singles = Math.max(0, reader.singles - 1);
-      cursor.consume();
-      this.#took(reader, 1, ttv.timeUs);
-      taken++;
+      taken += count;
     }
     return "more";
   }
 
   /** How many were taken together; 0: the next one is to be offered by itself. */
-  #offerRun(reader: Reader, cursor: ShardCursor, matches: readonly unknown[]): number {
-    if (this.#port.offerRun === undefined) return 0;
+  #offerRun(reader: Reader, cursor: ShardCursor, { matches }: CursorItem): number | "full" {
+    if (this.#port.offerRun === undefined || reader.singles > 0) return 0;
     const run = cursor.peekRun();
     if (run === undefined) return 0;
-    const { count } = run;
     const taken = this.#offerRunSafely(run, matches);
-    // Taken in part there is no room, which the next one is told when it is offered by itself.
-    if (taken < count) reader.singles = taken > 0 ? 1 : count;
-    if (taken === 0) return 0;
+    if (taken === 0) reader.singles = run.count;
+    if (taken === 0 || taken === "full") return taken;
     const timeUs = run.timeUs(taken - 1);
     cursor.consume(taken);
     this.#took(reader, taken, timeUs);
     return taken;
+  }
+
+  #offerOne(reader: Reader, cursor: ShardCursor, { ttv, matches }: CursorItem): 1 | "full" {
+    if (!this.#offerSafely(ttv, matches)) return "full";
+    reader.singles = Math.max(0, reader.singles - 1);
+    cursor.consume();
+    this.#took(reader, 1, ttv.timeUs);
+    return 1;
   }
 
   #took(reader: Reader, count: number, timeUs: number): void {

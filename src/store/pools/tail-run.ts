@@ -35,10 +35,6 @@ export class TailRun implements TtvRun {
     this.frames = run.bytes;
   }
 
-  get topicCount(): number {
-    return this.#isMixed ? this.count : 1;
-  }
-
   get form(): TtvForm {
     return formNameOf(this.#run.flags);
   }

@@ -191,7 +191,7 @@ describe("in-flight records", () => {
     table.restore(entryOf(9, record, true));
     expect(table.get(5)?.sendNumber).toBe(9);
     expect(table.collect().deletes).toEqual([1]);
-    expect(table.takeSendNumber()).toBe(10);
+    expect(table.takeSendNumbers(1)).toBe(10);
   });
 
   test("without an orderly end everything may have been sent", () => {
@@ -316,11 +316,12 @@ describe("plain messages in flight", () => {
     const origin = { shard: 1, generation: 2, stream: 3 };
     const ids = [65_530, 5, 21, 37, 1000];
     ids.forEach((packetId, index) => {
-      table.addOwed(packetId, 10, index + 7, origin, index);
+      table.add(packetId, 10);
+      table.owe(packetId, 1, index + 7, { ref: origin, timeUs: () => index });
     });
     expect(table.remove(21)).toBe(10);
     expect(
-      table.takeOwed().map(({ packetId, sendNumber, timeUs }) => [packetId, sendNumber, timeUs]),
+      table.takeOwed().map(({ packetId, sendNumber, ref }) => [packetId, sendNumber, ref.timeUs]),
     ).toEqual([
       [65_530, 7, 0],
       [5, 8, 1],

@@ -1,8 +1,9 @@
 // Writes of session state: shared, split, in order, one at a time.
 
 import { describe, expect, test } from "vitest";
-import { SimClock } from "../../../src/base/index.ts";
-import { createSessionCounters } from "../../../src/session/settings.ts";
+import { SimClock, silentLogger } from "../../../src/base/index.ts";
+import { Checkpointer } from "../../../src/session/checkpointer.ts";
+import { createSessionCounters, sessionSettingsDefault } from "../../../src/session/settings.ts";
 import { type StateOperation, StateWriter } from "../../../src/session/state-writer.ts";
 import type { MapGuard, MapWrite } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
@@ -132,3 +133,24 @@ test("a checkpoint that is cut in parts by a crash repeats and loses nothing", a
     expect(keys.filter((key) => key.includes("/out/"))).toEqual([]);
   }
 }, 60_000);
+
+test("checkpoints keep their pace, also where a session changes before its turn has come", async () => {
+  const { clock, writer } = setUp();
+  const counters = createSessionCounters();
+  const parts = { clock, counters, logger: silentLogger, phase: () => undefined };
+  const checkpointer = new Checkpointer(writer, parts, sessionSettingsDefault);
+  const times: number[] = [];
+  const session = {
+    clientId: "s",
+    fenced: () => undefined,
+    collect: () => {
+      times.push(Math.round(clock.elapsedMs()));
+      checkpointer.mark(session, false);
+      const writes = Array.from({ length: 800 }, (_, n) => put(`k/${n}`));
+      return { writes, guards: [], settle: () => undefined };
+    },
+  };
+  checkpointer.mark(session, false);
+  await clock.advance(500);
+  expect(times).toEqual([50, 250, 450]);
+});

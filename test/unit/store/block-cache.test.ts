@@ -1,5 +1,6 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { BlockCache, type CachedBatch } from "../../../src/store/pools/block-cache.ts";
+import { SlabStores } from "../../../src/store/slab/slab-stores.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -60,4 +61,19 @@ test("many readers of much more than fits keep the decoded blocks of a store wit
   );
   expect(mostBytes).toBeGreaterThan(budget / 2);
   expect(mostBytes).toBeLessThanOrEqual(budget);
+});
+
+test("blocks that are not written yet are read where they lie, and never enter the cache", async () => {
+  const m = new StoreMachine({ seed: 4, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const stuck = vi
+    .spyOn(SlabStores.prototype, "write")
+    .mockReturnValue(new Promise(() => undefined));
+  const all = Array.from({ length: 600 }, () => append(store, appendRequest("t", "x")));
+  await m.clock.complete(Promise.all(all));
+  const reader = new Reader(store, ["#"], new Map());
+  await m.clock.advance(100);
+  const writes = stuck.mock.calls.length;
+  stuck.mockRestore();
+  expect([writes, reader.received.length, store.blockCache.sizeBytes]).toEqual([1, 600, 0]);
 });

@@ -92,3 +92,21 @@ for (const [name, bytesMax] of [
     expect([store.readAhead.usedBytes, store.readAhead.cursors]).toEqual([0, 0]);
   });
 }
+
+test("a reader that goes on reads more at a time, and each block once, however often it waits", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const store = await filled(m, 64 * mib);
+  const reader = new Reader(store, ["s0"], new Map(), { room: 0 });
+  const { counters } = store.blockCache;
+  const trips: number[] = [];
+  for (let n = 0; n < perStream; n++) {
+    const before = counters.blocksRead;
+    reader.room = 1;
+    reader.subscriber.wake();
+    await m.clock.advance(20);
+    if (counters.blocksRead > before) trips.push(counters.blocksRead - before);
+    expect(store.readAhead.usedBytes).toBe(0);
+  }
+  // Three to a block; the first block comes with the one behind it.
+  expect([reader.received.length, ...trips]).toEqual([perStream, 2, 2, 4, 6]);
+});

@@ -1,0 +1,127 @@
+// The frames of a run for one receiver: the bytes that `forward.ts` makes of each (property test),
+// without an object for any.
+//
+// Where form agrees and nothing is added, they are one copy with ids patched. Otherwise each gets a new
+// head and its properties, between a copy of its topic and one of its payload.
+
+import { ByteSource, viewOf } from "../../base/index.ts";
+import type { MqttVersion } from "./packets.ts";
+import type { FrameRun, RunOptions } from "./stored-run.ts";
+import { putVarint, varintSize } from "./writer.ts";
+
+const dupFlag = 0x08;
+const subscriptionIdentifierId = 0x0b;
+
+/** Scratch: it holds one run at a time, from `plan` to `write`. */
+export class RunForward {
+  /** Of all frames, and of the largest or more. */
+  sizeBytes = 0;
+  frameBytesMax = 0;
+  #count = 0;
+  #version: MqttVersion = 4;
+  #isAsItIs = false;
+  /** Properties that each frame gets. */
+  #addedBytes = 0;
+  /** Of the frame at hand: where its parts begin, and lengths as it goes out. */
+  #bodyStart = 0;
+  #propertiesStart = 0;
+  #payloadStart = 0;
+  #propertiesLength = 0;
+  #remaining = 0;
+
+  /** The first `count` frames, in the form of `version`. */
+  plan(run: FrameRun, count: number, version: MqttVersion, options: RunOptions): void {
+    this.#count = count;
+    this.#version = version;
+    this.#addedBytes = 0;
+    if (version === 5) {
+      for (const id of options.subscriptionIds) this.#addedBytes += 1 + varintSize(id);
+    }
+    this.#isAsItIs = version === run.version && this.#addedBytes === 0;
+    this.sizeBytes = this.#isAsItIs ? (run.starts[count] as number) - run.start : 0;
+    this.frameBytesMax = this.#isAsItIs ? run.frameBytesMax : 0;
+    if (this.#isAsItIs) return;
+    for (let index = 0; index < count; index++) {
+      this.#locate(run, index);
+      const frameBytes = 1 + varintSize(this.#remaining) + this.#remaining;
+      this.sizeBytes += frameBytes;
+      this.frameBytesMax = Math.max(this.frameBytesMax, frameBytes);
+    }
+  }
+
+  /** REQUIRES: what `plan` was given, and room for `sizeBytes`. */
+  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
+    if (this.#isAsItIs) this.#writePatched(run, options, target, offset);
+    else this.#writeRebuilt(run, options, target, offset);
+  }
+
+  #writePatched(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
+    const { starts, idOffsets } = run;
+    const { packetIds, dup } = options;
+    const count = this.#count;
+    run.bytes.copy(target, offset, run.start, starts[count]);
+    if (run.qos === 0) return;
+    const shift = offset - run.start;
+    for (let index = 0; index < count; index++) {
+      const at = (idOffsets[index] as number) + shift;
+      const packetId = packetIds[index] as number;
+      target[at] = packetId >>> 8;
+      target[at + 1] = packetId & 0xff;
+    }
+    if (!dup) return;
+    const first = firstByteOf(run, options);
+    for (let index = 0; index < count; index++) target[(starts[index] as number) + shift] = first;
+  }
+
+  #writeRebuilt(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
+    const source = new ByteSource(run.bytes);
+    const view = viewOf(target);
+    const first = firstByteOf(run, options);
+    let at = offset;
+    const copy = (from: number, to: number): void => {
+      source.copy(from, to, target, view, at);
+      at += to - from;
+    };
+    for (let index = 0; index < this.#count; index++) {
+      this.#locate(run, index);
+      target[at] = first;
+      at = putVarint(target, at + 1, this.#remaining);
+      copy(this.#bodyStart, run.idOffsets[index] as number);
+      if (run.qos === 1) at = target.writeUInt16BE(options.packetIds[index] as number, at);
+      if (this.#version === 5) {
+        at = putVarint(target, at, this.#propertiesLength);
+        copy(this.#propertiesStart, this.#payloadStart);
+        for (const id of options.subscriptionIds) {
+          target[at] = subscriptionIdentifierId;
+          at = putVarint(target, at + 1, id);
+        }
+      }
+      copy(this.#payloadStart, run.starts[index + 1] as number);
+    }
+  }
+
+  #locate({ bytes, starts, idOffsets, qos, version }: FrameRun, index: number): void {
+    let at = (starts[index] as number) + 1;
+    while ((bytes[at] as number) >= 0x80) at++;
+    this.#bodyStart = at + 1;
+    at = (idOffsets[index] as number) + (qos === 1 ? 2 : 0);
+    const headBytes = at - this.#bodyStart;
+    let ownBytes = 0;
+    for (let shift = 0, more = version === 5; more; shift += 7) {
+      const byte = bytes[at++] as number;
+      ownBytes |= (byte & 0x7f) << shift;
+      more = byte >= 0x80;
+    }
+    this.#propertiesStart = at;
+    this.#payloadStart = at + ownBytes;
+    const length = ownBytes + this.#addedBytes;
+    this.#propertiesLength = length;
+    const propertiesBytes = this.#version === 5 ? varintSize(length) + length : 0;
+    const payloadBytes = (starts[index + 1] as number) - this.#payloadStart;
+    this.#remaining = headBytes + propertiesBytes + payloadBytes;
+  }
+}
+
+function firstByteOf({ bytes, start }: FrameRun, { dup }: RunOptions): number {
+  return (bytes[start] as number) | (dup ? dupFlag : 0);
+}

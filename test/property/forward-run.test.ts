@@ -1,0 +1,57 @@
+// A run, forwarded, is its frames forwarded one by one.
+
+import fc from "fast-check";
+import { expect, test } from "vitest";
+import { RunForward } from "../../src/mqtt/codec/forward-run.ts";
+import { encodePacket, forwardPublish, type MqttVersion, StoredRun } from "../../src/mqtt/index.ts";
+import { amount } from "../support/amount.ts";
+import { publishing } from "../support/raw-mqtt.ts";
+
+const versions = fc.constantFrom<MqttVersion>(4, 5);
+/** Around the sizes at which a length takes one byte more. */
+const sizes = fc.oneof(fc.nat(4), fc.integer({ min: 105, max: 130 }), fc.constant(16_370));
+const message = fc.record({
+  topic: fc.constantFrom("t", "a/ä/longer"),
+  payloadBytes: sizes,
+  propertyBytes: fc.option(sizes, { freq: 2 }),
+  packetId: fc.integer({ min: 1, max: 65_535 }),
+});
+const runs = fc.record({
+  messages: fc.array(message, { minLength: 1, maxLength: 6 }),
+  from: versions,
+  to: versions,
+  dup: fc.boolean(),
+  subscriptionIds: fc.array(fc.integer({ min: 1, max: 0xfffffff }), { maxLength: 2 }),
+});
+
+test("the frames of a run go out as each would by itself, in any form", () => {
+  const forward = new RunForward();
+  fc.assert(
+    fc.property(runs, ({ messages, from, to, dup, subscriptionIds }) => {
+      const frames = messages.map(({ topic, payloadBytes, propertyBytes }, n) => {
+        const has = from === 5 && propertyBytes !== null;
+        const properties = has ? { contentType: "c".repeat(propertyBytes) } : {};
+        const packet = publishing(topic, `${n}`.repeat(payloadBytes), { id: 9, properties });
+        return encodePacket(packet, from);
+      });
+      const before = Buffer.from("xyz");
+      const frameStart = (index: number) =>
+        Buffer.concat([before, ...frames.slice(0, index)]).length;
+      const run = new StoredRun();
+      run.fill({ frames: Buffer.concat([before, ...frames]), frameStart }, frames.length, from);
+      const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
+      forward.plan(run, frames.length, to, { packetIds, dup, subscriptionIds });
+      const out = Buffer.alloc(5 + forward.sizeBytes);
+      forward.write(run, { packetIds, dup, subscriptionIds }, out, 5);
+      const each = frames.map((bytes, n) =>
+        forwardPublish(
+          { bytes, version: from, expiryOffset: 0 },
+          { version: to, qos: 1, dup, retain: false, packetId: packetIds[n]!, subscriptionIds },
+        ),
+      );
+      expect(out.toString("hex", 5)).toBe(Buffer.concat(each).toString("hex"));
+      expect(forward.frameBytesMax).toBe(Math.max(...each.map(({ length }) => length)));
+    }),
+    { numRuns: amount(100, 500) },
+  );
+});
