@@ -109,7 +109,7 @@ export class PublishQueue implements StoreWaitOwner {
   /** Nobody wants to be told of each message, and nothing waits for the store. */
   get takesRuns(): boolean {
     if (this.#parts.published !== undefined) return false;
-    return this.#steps.length === 0 || (this.#parts.path.takesBatches && !this.#isStuck);
+    return this.#steps.length === 0 || (this.#parts.path.takesBatches && !this.#isStuck());
   }
 
   /**
@@ -184,7 +184,7 @@ export class PublishQueue implements StoreWaitOwner {
   #collect(run: PublishRun): boolean {
     const { path } = this.#parts;
     if (this.#batch?.admits(run) === false) this.flush();
-    if (run.qos === 0 || !path.takesBatches || this.#isStuck || this.#isEnded) return false;
+    if (run.qos === 0 || !path.takesBatches || this.#isStuck() || this.#isEnded) return false;
     if (path.store.refusalOf(run.topic.text) !== undefined) return false;
     const token = this.#owner.oweRun(run);
     if (token === undefined) return false;
@@ -256,14 +256,14 @@ export class PublishQueue implements StoreWaitOwner {
         this.#write(step);
       } else {
         this.#hold(step);
-        if (!this.#hasFailed) this.#awaitStore();
+        if (!this.#hasFailed()) this.#awaitStore();
       }
     }
     this.#drain();
   }
 
   #mayWrite(step: Publish): boolean {
-    if (this.#isStuck) return false;
+    if (this.#isStuck()) return false;
     return !writes(step) || this.#parts.path.refusalOf(step.message.topic, step.plan) === undefined;
   }
 
@@ -374,7 +374,7 @@ export class PublishQueue implements StoreWaitOwner {
       return;
     }
     // What was held behind one that has failed, once that one is refused.
-    if (this.#steps.held > 0 && !this.#hasFailed && !this.#isResuming) this.#awaitStore();
+    if (this.#steps.held > 0 && !this.#hasFailed() && !this.#isResuming) this.#awaitStore();
     this.#update();
   }
 
@@ -402,12 +402,12 @@ export class PublishQueue implements StoreWaitOwner {
   // -------------------------------------------------------------- what cannot be stored
 
   /** What comes now may not be given to the store before it has taken what came earlier. */
-  get #isStuck(): boolean {
-    return this.#steps.held > 0 || this.#hasFailed;
+  #isStuck(): boolean {
+    return this.#steps.held > 0 || this.#hasFailed();
   }
 
   /** Where other nodes write too, what failed is tried again behind what was decided: nobody waits. */
-  get #hasFailed(): boolean {
+  #hasFailed(): boolean {
     return this.#steps.failed > 0 && !this.#parts.path.isShared;
   }
 
@@ -484,7 +484,7 @@ export class PublishQueue implements StoreWaitOwner {
         this.#awaitStore();
       }
       // Also when one before it has failed, or was sent back to wait: nothing overtakes it.
-      if (this.#wait.isWaiting || this.#hasFailed) break;
+      if (this.#wait.isWaiting || this.#hasFailed()) break;
       this.#write(step);
     }
     this.#isResuming = false;
@@ -521,7 +521,7 @@ export class PublishQueue implements StoreWaitOwner {
     // Hysteresis: a client at the brim is not stopped and started for every message.
     const share = this.#isBlocked ? 0.5 : 1;
     const isBlocked =
-      this.#isStuck ||
+      this.#isStuck() ||
       path.isCrowded ||
       messages > settings.publishesMax * share ||
       (messages > 1 && bytes > settings.publishBytesMax * share);

@@ -40,7 +40,7 @@ export class RecordGroup {
 
   /** Bytes of the flush, header included. */
   get sizeBytes(): number {
-    return this.#bodyBytes + flushHeaderBytes(this.spans.size, this.#blockCount);
+    return this.#bodyBytes + flushHeaderBytes(this.spans.size, this.#blockCount());
   }
 
   /** False when the record must wait for the next group. */
@@ -76,7 +76,7 @@ export class RecordGroup {
     this.#lastSpan = undefined;
   }
 
-  get #blockCount(): number {
+  #blockCount(): number {
     return this.blockSizes.length + (this.#openBlockBytes > 0 ? 1 : 0);
   }
 

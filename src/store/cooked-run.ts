@@ -62,6 +62,7 @@ export class CookedRun implements Item {
   readonly #run: AppendRun;
   readonly #flags: number;
   readonly #from: number;
+  readonly #to: number;
   readonly #done: AppendRunDone;
   /** Of the whole run, like its topics; undefined before it is learned. */
   readonly #places: Array<Place | undefined>;
@@ -96,6 +97,7 @@ export class CookedRun implements Item {
       places[at] = place;
     }
     this.sizeBytes = sizeBytes;
+    this.#to = at;
     this.count = at - from;
   }
 
@@ -138,10 +140,6 @@ export class CookedRun implements Item {
       slab.appendRun(run, span);
       live.addRun(run, span, slab.generation);
     }
-  }
-
-  get #to(): number {
-    return this.#from + this.count;
   }
 
   encode(writer: ByteWriter, timeUs: number): void {

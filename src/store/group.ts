@@ -207,7 +207,7 @@ export class Group {
   }
 
   /** What is in memory is on the disk soon; what was just written counts twice for a moment. */
-  get #usedBytes(): number {
+  #usedBytes(): number {
     return this.physicalBytes + this.gate.memoryBytes + this.#rowsBytes + this.#expectedBytes;
   }
 
@@ -219,7 +219,7 @@ export class Group {
 
   update(): void {
     this.#unjudgedBytes = 0;
-    const state = nextQuotaState(this.#state, this.#usedBytes, this.quotaBytes);
+    const state = nextQuotaState(this.#state, this.#usedBytes(), this.quotaBytes);
     if (state === this.#state) return;
     if (state === "full") this.counters.quotaFullTimes++;
     if (state === "near" && this.#state === "open") this.counters.quotaNearTimes++;
@@ -229,7 +229,7 @@ export class Group {
 
   /** The reserve of the quota is used up. */
   get isOver(): boolean {
-    return this.#state === "full" && this.#usedBytes > this.quotaBytes;
+    return this.#state === "full" && this.#usedBytes() > this.quotaBytes;
   }
 
   /** Appends are refused whether their callers have asked the gate or not. */

@@ -350,10 +350,10 @@ export class LogSlab implements SlabSource {
     });
     this.#queuedBytes += block.framesBytes;
     this.#parts.phase("slab.sealed");
-    if (this.#isDue) this.#kick();
+    if (this.#isDue()) this.#kick();
   }
 
-  get #isDue(): boolean {
+  #isDue(): boolean {
     if (this.#cancelGather === undefined) return true;
     return this.#queuedBytes >= gatherBytes || this.#queue.length >= batchBlocksMax;
   }
@@ -381,7 +381,7 @@ export class LogSlab implements SlabSource {
       })
       .finally(() => {
         this.#writing = undefined;
-        if (this.#isDue) this.#kick();
+        if (this.#isDue()) this.#kick();
       });
   }
 
