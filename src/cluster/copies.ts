@@ -59,6 +59,7 @@ export class Copies {
       clock,
       settings,
       node,
+      before: this.#sources.get(shard),
       nextId: () => ++this.#lastId,
       send: (id, question) => {
         this.#parts.counters.copyQuestions++;

@@ -1,7 +1,7 @@
 // Another replica as a source of copies: questions to it, one at a time, and its answers.
 //
 // Keeps: a question is asked again, under its number, until its answer came or the other is silent for
-// too long; an answer to anything else is dropped; no more bytes a second than the limit.
+// too long, which is the longer the slower it has been; an answer to anything else is dropped; no more bytes a second than the limit.
 
 import { type Cancel, type Clock, sleep } from "../base/index.ts";
 import type { CopyPage, CopySource, SlabStoreName } from "../store/index.ts";
@@ -11,7 +11,7 @@ import type { CopyAnswer, CopyQuestion, CopyRow } from "./core/copy-codec.ts";
 export type CopySettings = {
   /** A question without an answer is asked again; later, where the one before took long. */
   readonly answerMs: number;
-  /** Without any answer the other is given up. */
+  /** Without any answer the other is given up; later, where it was slow or given up before. */
   readonly patienceMs: number;
   /** Of one shard: the log of those that are well goes by the same wire and disk. */
   readonly bytesPerSecondMax: number;
@@ -31,7 +31,12 @@ export type RemoteCopyParts = {
   /** Unique on this node. */
   readonly nextId: () => number;
   readonly send: (id: number, question: CopyQuestion) => void;
+  /** The try before this one, from the same node. */
+  readonly before?: RemoteCopy | undefined;
 };
+
+/** A page at 2 KiB a second. A leader that has died is waited for so long at worst. */
+const patienceMsMax = 120_000;
 
 type Open = {
   readonly id: number;
@@ -47,9 +52,13 @@ export class RemoteCopy implements CopySource {
   #notBeforeMs = 0;
   /** What the last answer took. Each repeat brings a page more: too early, they clog a slow link. */
   #tookMs = 0;
+  /** What a try that was given up has waited in vain. */
+  #vainMs: number;
 
-  constructor(parts: RemoteCopyParts) {
+  constructor({ before, ...parts }: RemoteCopyParts) {
     this.#parts = parts;
+    const isSame = before !== undefined && before.#parts.node === parts.node;
+    this.#vainMs = isSame ? before.#vainMs : 0;
     this.id = `node ${parts.node}`;
   }
 
@@ -117,17 +126,23 @@ export class RemoteCopy implements CopySource {
   async #askUntilAnswered(id: number, question: CopyQuestion): Promise<CopyAnswer> {
     const { clock, settings, node } = this.#parts;
     const beganMs = clock.elapsedMs();
-    do {
-      const answer = await this.#askOnce(id, question);
+    const neededMs = Math.min(Math.max(4 * this.#tookMs, 2 * this.#vainMs), patienceMsMax);
+    const patienceMs = Math.max(settings.patienceMs, neededMs);
+    let waitMs = Math.max(settings.answerMs, 2 * this.#tookMs, this.#vainMs);
+    for (let leftMs = patienceMs; leftMs >= 1; waitMs *= 2) {
+      const answer = await this.#askOnce(id, question, Math.min(waitMs, leftMs));
+      leftMs = beganMs + patienceMs - clock.elapsedMs();
       if (answer === undefined) continue;
       this.#tookMs = clock.elapsedMs() - beganMs;
+      if (answer.kind === "rows" && question.kind !== "facts") this.#vainMs = 0;
       return answer;
-    } while (clock.elapsedMs() - beganMs < settings.patienceMs);
+    }
+    this.#vainMs = patienceMs;
     throw storeErrors.copyGone({ what: `an answer (node ${node})` });
   }
 
-  #askOnce(id: number, question: CopyQuestion): Promise<CopyAnswer | undefined> {
-    const { clock, settings, send } = this.#parts;
+  #askOnce(id: number, question: CopyQuestion, waitMs: number): Promise<CopyAnswer | undefined> {
+    const { clock, send } = this.#parts;
     return new Promise((resolve) => {
       if (this.#isClosed) return resolve({ kind: "gone" });
       let cancel: Cancel = () => undefined;
@@ -136,7 +151,6 @@ export class RemoteCopy implements CopySource {
         this.#open = undefined;
         resolve(answer);
       };
-      const waitMs = Math.min(Math.max(settings.answerMs, 2 * this.#tookMs), settings.patienceMs);
       cancel = clock.schedule(waitMs, () => end(undefined));
       this.#open = { id, resolve: end };
       send(id, question);

@@ -4,7 +4,7 @@
 import { type Clock, toError } from "../base/index.ts";
 import { type LogReplica, type ShardCall, storeErrors } from "../store/index.ts";
 import type { ForwardMessage } from "./core/forward-codec.ts";
-import type { ForwardSettings, SendForward } from "./core/forward-queue.ts";
+import { type ForwardSettings, patience, type SendForward } from "./core/forward-queue.ts";
 
 export type ShardCallsParts = {
   readonly replica: LogReplica;
@@ -23,6 +23,9 @@ type Open = {
   readonly call: ShardCall;
   readonly sinceMs: number;
   sentMs: number;
+  /** To whom, and how often in a row. */
+  to: number;
+  sendings: number;
   resolve(value: number): void;
   reject(error: Error): void;
 };
@@ -48,8 +51,9 @@ export class ShardCalls {
     return new Promise((resolve, reject) => {
       const sinceMs = clock.elapsedMs();
       const id = ++this.#lastId;
-      this.#open.set(id, { call, sinceMs, sentMs: sinceMs, resolve, reject });
-      this.#send(id, call);
+      const open = { call, sinceMs, sentMs: sinceMs, to: 0, sendings: 0, resolve, reject };
+      this.#open.set(id, open);
+      this.#send(id, open);
     });
   }
 
@@ -57,10 +61,12 @@ export class ShardCalls {
     const { clock, settings } = this.#parts;
     const nowMs = clock.elapsedMs();
     for (const [id, open] of this.#open) {
+      const isSame = open.to !== 0 && open.to === this.#parts.leader();
+      const times = isSame ? Math.min(2 ** (open.sendings - 1), patience.most) : patience.usual;
       if (nowMs - open.sinceMs >= settings.waitMs) this.#lose(id, open);
-      else if (nowMs - open.sentMs >= settings.answerMs) {
+      else if (nowMs - open.sentMs >= times * settings.answerMs) {
         open.sentMs = nowMs;
-        this.#send(id, open.call);
+        this.#send(id, open);
       }
     }
   }
@@ -96,8 +102,11 @@ export class ShardCalls {
     for (const [id, open] of this.#open) this.#lose(id, open);
   }
 
-  #send(id: number, call: ShardCall): void {
+  #send(id: number, open: Open): void {
+    const { call } = open;
     const to = this.#parts.leader();
+    open.sendings = to === open.to ? open.sendings + 1 : 1;
+    open.to = to;
     if (to !== 0) this.#parts.send(to, { kind: "call", name: this.#parts.name, id, call });
   }
 

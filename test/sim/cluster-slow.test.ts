@@ -126,3 +126,17 @@ test("the version is raised over slow links", async () => {
   expect(nodeOf(c).roster.roster.version).toBe(1);
   expect(await clock.complete(raiseVersion(nodeOf(followerOf(three)).roster))).toBe(versions.max);
 });
+
+test("where every sync takes five seconds leaders stay, and writes are acked", async () => {
+  const three = await settled(threeOf("very slow disks"));
+  const { a, clock } = three;
+  const rule = { on: "fdatasync", delayMs: 5_000, times: Number.POSITIVE_INFINITY } as const;
+  for (const { disk } of three.machines) disk.inject(rule);
+  const append = (value: string) => three.append(a, "t", value).catch(() => undefined);
+  // The first ones show how slow they are.
+  for (const endMs = clock.elapsedMs() + 90_000; clock.elapsedMs() < endMs; ) await append("p");
+  const groups = () => nodeOf(a).host.status();
+  const terms = groups().map(({ term }) => term);
+  for (let count = 0; count < 10; count++) await three.append(a, "t", "p");
+  expect(groups().map(({ term }) => term)).toEqual(terms);
+});

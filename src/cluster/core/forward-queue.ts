@@ -19,7 +19,7 @@ export type ForwardSettings = {
   readonly requestsBytesMax: number;
   readonly batchRequestsMax: number;
   readonly batchBytesMax: number;
-  /** Without an answer for so long a message is sent again. */
+  /** Without an answer for so long a message is sent again; later, where answers have been slow. */
   readonly answerMs: number;
   /** Then whoever waits is told that the fate is unknown. */
   readonly waitMs: number;
@@ -60,9 +60,10 @@ export type SendForward = (to: number, message: ForwardMessage) => void;
  * How long an answer is waited for, in multiples of `answerMs`; doubled each time that none comes.
  * A new leader is known before its claim is applied, and decides nothing until then: a batch is soon
  * repeated. A repeated opening makes the one before void: a slow leader must get the time for one,
- * and gets more than the most once a late answer has shown that it needs it.
+ * and gets more than the most once a late answer has shown that it needs it. A batch gets twice what
+ * the one before took: each repeat is more for a link or a disk that is slow already.
  */
-const patience = { forNewLeader: 1 / 8, usual: 1, forOpeningMax: 4 };
+export const patience = { forNewLeader: 1 / 8, usual: 1, most: 4 };
 
 export class ForwardQueue {
   readonly #shard: number;
@@ -80,6 +81,8 @@ export class ForwardQueue {
   /** Requests under way; 0: none. */
   #sent = 0;
   #sentMs = 0;
+  /** When the batch that is under way went to this leader first. */
+  #firstSentMs = 0;
   #patience = patience.usual;
   #token = 0;
   #isOpening = false;
@@ -124,6 +127,7 @@ export class ForwardQueue {
     this.#leader = node;
     this.#patience = this.#epoch === undefined ? patience.usual : patience.forNewLeader;
     this.#isOpening = false;
+    this.#firstSentMs = nowMs;
     this.#again(nowMs);
   }
 
@@ -135,8 +139,7 @@ export class ForwardQueue {
     }
     const isUnderWay = this.#isOpening || this.#sent > 0;
     if (!isUnderWay || nowMs - this.#sentMs < answerMs * this.#patience) return;
-    const most = this.#isOpening ? patience.forOpeningMax : patience.usual;
-    this.#patience = Math.min(2 * this.#patience, most);
+    this.#patience = Math.min(2 * this.#patience, patience.most);
     this.#again(nowMs);
   }
 
@@ -182,13 +185,18 @@ export class ForwardQueue {
   #answered(message: ForwardMessage & { kind: "answers" }, nowMs: number): void {
     const { epoch, first, verdicts, fenced } = message;
     if (epoch !== this.#epoch) return; // to an earlier writer
+    const { answerMs, waitMs } = this.#settings;
+    // A leader that says "not now" is not slow, and has to be asked again.
+    const isWhole = verdicts.length >= this.#sent;
+    if (first === this.#first && !isWhole) this.#patience = Math.min(this.#patience, patience.usual);
+    const neededMs = isWhole ? Math.min(2 * (nowMs - this.#firstSentMs), waitMs / 2) : 0;
     for (const [at, verdict] of verdicts.entries()) {
       // Those before were answered already; nothing is answered that was not sent.
       if (first + at !== this.#first || this.#sent === 0) continue;
       const waiting = this.#waiting.shift() as Waiting;
       this.#first++;
       this.#sent--;
-      this.#patience = patience.usual;
+      this.#patience = Math.max(patience.usual, neededMs / answerMs);
       this.#bytes -= waiting.bytes;
       this.#landing.push({ waiting, verdict });
     }
@@ -233,6 +241,7 @@ export class ForwardQueue {
       if (count > 0 && (count >= batchRequestsMax || bytes > batchBytesMax)) break;
       count++;
     }
+    this.#firstSentMs = nowMs;
     this.#sendBatch(count, nowMs);
   }
 

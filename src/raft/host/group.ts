@@ -424,6 +424,7 @@ export class Group {
     const { number, hardState, snapshot, entries, messagesAfterSync } = ready;
     const flight = this.#flights.begin(number, messagesAfterSync, this.#host.nowMs());
     const landed = (error: Error | undefined): void => {
+      this.#host.writePace.ended(flight.sinceMs, this.#host.nowMs());
       if (error === undefined) this.#land(flight);
       else if (isIoError(error)) this.#host.failHost(error);
       else this.fail(error);

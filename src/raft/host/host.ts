@@ -29,6 +29,7 @@ import { MetaFile } from "./meta-file.ts";
 import { Outbox } from "./outbox.ts";
 import type { HostSettings, SnapshotStore, StateMachine, Transport } from "./ports.ts";
 import { SnapshotTransfers } from "./transfers.ts";
+import { WritePace } from "./write-pace.ts";
 
 export type HostComponents = {
   readonly disk: Disk;
@@ -358,6 +359,7 @@ export class RaftHost {
       metas: this.#metas,
       metaPath: metaPath(dir),
       snapshots: this.#snapshots,
+      writePace: new WritePace(),
       nowMs: () => clock.elapsedMs(),
       send: (group, message) => this.#send(group, message),
       offer: (group, message) => this.#transfers.offer(group, message),

@@ -3,7 +3,8 @@
 //
 // Keeps: a leader that hangs for two elections steps down; one that has no space for an election
 // hands over, and so does the next, until leadership meets a member that has; an election gets
-// the more time the longer this node's vote in it took to write.
+// the more time the longer this node's vote in it took to write. Where writes usually take longer
+// than an election, their time counts in its place.
 
 import type { Logger } from "../../base/index.ts";
 import type { WriteAheadLog } from "../../log/index.ts";
@@ -12,12 +13,14 @@ import { type NodeId, noNode } from "../core/types.ts";
 import type { HostCounters } from "./counters.ts";
 import type { Flights } from "./flights.ts";
 import type { HostSettings } from "./ports.ts";
+import type { WritePace } from "./write-pace.ts";
 
 export type WatchHost = {
   readonly log: WriteAheadLog;
   readonly settings: HostSettings;
   readonly counters: HostCounters;
   readonly logger: Logger;
+  readonly writePace: WritePace;
   readonly nowMs: () => number;
 };
 
@@ -47,8 +50,7 @@ export class WriteWatch {
 
   /** Whether the oldest write has been under way for longer than so many elections. */
   hangsFor(elections: number): boolean {
-    const { raft, tickMs } = this.#host.settings;
-    return this.#hangsMs() > elections * raft.electionTicks * tickMs;
+    return this.#hangsMs() > elections * this.#patienceMs;
   }
 
   /**
@@ -58,7 +60,9 @@ export class WriteWatch {
    */
   tickVotes(): boolean {
     if (this.#flights.holdsVote) {
-      const ticksMax = votesElectionsMax * this.#host.settings.raft.electionTicks;
+      const ticksMax = Math.ceil(
+        (votesElectionsMax * this.#patienceMs) / this.#host.settings.tickMs,
+      );
       this.#votesTicks = Math.min(this.#votesTicks + 2, ticksMax);
       return true;
     }
@@ -95,6 +99,11 @@ export class WriteWatch {
     const answering = new Set(peers.filter(({ active }) => active).map(({ node }) => node));
     const nodes = configuration.voters.filter((node) => answering.has(node));
     return nodes.find((node) => node > this.#place.node) ?? nodes[0];
+  }
+
+  get #patienceMs(): number {
+    const { settings, writePace } = this.#host;
+    return Math.max(settings.raft.electionTicks * settings.tickMs, writePace.allowedMs);
   }
 
   #hangsMs(): number {

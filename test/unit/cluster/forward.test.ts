@@ -119,13 +119,42 @@ describe("writes on their way to a leader", () => {
       }
       return moments;
     };
-    expect(resentAtMs(0, 3_000)).toEqual([125, 375, 875, 1_875, 2_875]);
+    expect(resentAtMs(0, 3_000)).toEqual([125, 375, 875, 1_875]);
     // A leader that has decided something is given its time.
     queue.setLeader(2, 3_000);
     stored(70, 1, 500);
     append("b", 3_000);
     values();
     expect(resentAtMs(3_000, 4_000)).toEqual([4_000]);
+  });
+
+  test("a batch without an answer is sent ever more seldom, down to every four seconds", () => {
+    const { queue, append, values, opened } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    opened(1, 70);
+    values();
+    const seconds = Array.from({ length: 14 }, (_, at) => at + 1).filter((second) => {
+      queue.tick(second * 1_000);
+      return values().length > 0;
+    });
+    expect(seconds).toEqual([1, 3, 7, 11]);
+  });
+
+  test("a leader that needs three seconds for each batch is sent the later ones once", () => {
+    const { queue, append, values, opened } = queueOf();
+    queue.setLeader(2, 0);
+    append("a");
+    opened(1, 70);
+    const sendings = [1, 2, 3].map((first) => {
+      for (const second of [2, 1, 0]) queue.tick((3 * first - second) * 1_000 - 1);
+      const count = values().filter((each) => each.startsWith(`${first}:`)).length;
+      const verdicts = [{ timeUs: first, refusal: 0 }];
+      queue.receive({ kind: "answers", epoch: 70, first, verdicts, fenced: false }, 3_000 * first);
+      append(`after ${first}`, 3_000 * first);
+      return count;
+    });
+    expect(sendings).toEqual([2, 1, 1]);
   });
 
   test("an opening that is not answered is asked for again, and the older one does not count", () => {

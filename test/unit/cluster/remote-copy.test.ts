@@ -1,8 +1,11 @@
 // Pages of another replica over a link that is slow, loses questions, or is faster than allowed.
 
 import { expect, test } from "vitest";
-import { SimClock } from "../../../src/base/index.ts";
+import { SimClock, silentLogger } from "../../../src/base/index.ts";
+import { Copies } from "../../../src/cluster/copies.ts";
+import { createClusterCounters } from "../../../src/cluster/counters.ts";
 import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-copy.ts";
+import type { CopySource } from "../../../src/store/index.ts";
 
 const mib = 2 ** 20;
 const row = [Buffer.alloc(0), Buffer.alloc(mib / 4)] as const;
@@ -33,6 +36,29 @@ function linkOf(pageMs: number, isLost: (question: number) => boolean, settings 
 test("a copy gets on where a page takes longer than an answer should, and few come twice", async () => {
   const { questions } = await linkOf(2_500, () => false)(100);
   expect(questions).toBeLessThan(105);
+});
+
+test("a copy gets on where a page takes 25 s: a try that was given up makes the next more patient", async () => {
+  const clock = new SimClock();
+  const parts = { clock, logger: silentLogger, counters: createClusterCounters() };
+  const page = async () => ({ rows: [row], isEnd: false });
+  const giver: Copies = new Copies({
+    ...parts,
+    supplyOf: () => ({ map: page }) as unknown as CopySource,
+    send: (shard, _, bytes) => void clock.schedule(25_000, () => taker.receive(shard, 2, bytes)),
+  });
+  const taker: Copies = new Copies({
+    ...parts,
+    supplyOf: () => undefined,
+    send: (shard, _, bytes) => void giver.receive(shard, 1, bytes),
+  });
+  const tries: boolean[] = [];
+  for (let count = 0; count < 3; count++) {
+    const source = taker.from(5, 2);
+    const pages = source.map(undefined).then(() => source.map(undefined));
+    tries.push(await clock.complete(pages.then(() => true).catch(() => false)));
+  }
+  expect(tries).toEqual([false, false, true]);
 });
 
 test("a question that is lost is asked again", async () => {
