@@ -302,6 +302,17 @@ export const contract = {
     params: v.strictObject({ task: taskId, verb: v.picklist(["pause", "resume", "cancel"]) }),
     answer: answers.task,
   },
+  throttleTask: {
+    params: v.strictObject({ task: taskId }),
+    body: v.strictObject({
+      bytesPerSecond: v.pipe(
+        whole,
+        v.check((rate) => rate === 0 || rate >= 65_536, "64 KiB at least, or 0"),
+        v.description("0: as `cluster.copyRate` says"),
+      ),
+    }),
+    answer: answers.task,
+  },
   listTraces: { answer: listOf(answers.trace) },
   startTrace: {
     body: v.pipe(
@@ -379,7 +390,10 @@ export const contract = {
     answer: answers.done,
   },
   setReplicas: {
-    body: v.strictObject({ count: v.pipe(whole, v.minValue(1), v.maxValue(7)) }),
+    body: v.strictObject({
+      count: v.pipe(whole, v.minValue(1), v.maxValue(7)),
+      placement: v.optional(answers.placement),
+    }),
     answer: answers.done,
   },
   upgradeCluster: { answer: v.object({ version: whole }) },

@@ -337,7 +337,15 @@ export const operations = {
     path: "/tasks/{task}/{verb}",
     role: "operator",
     tag: "tasks",
-    summary: "Pause, resume or cancel a task",
+    summary: "Pause, resume or cancel a task; a move of the cluster (role admin) is taken back",
+    change: true,
+  },
+  throttleTask: {
+    method: "put",
+    path: "/tasks/{task}/rate",
+    role: "admin",
+    tag: "tasks",
+    summary: "How fast each shard of a move of the cluster is copied",
     change: true,
   },
   listTraces: {
@@ -485,7 +493,7 @@ export const operations = {
     path: "/cluster/replicas",
     role: "admin",
     tag: "cluster",
-    summary: "How many replicas shards need: no site goes while fewer would be left",
+    summary: "How many replicas shards need, and whether those of messages lie on no more sites",
     change: true,
   },
   upgradeCluster: {

@@ -107,15 +107,30 @@ export interface ReportsPort {
   gather(kind: string): Promise<readonly NodeReport[]>;
 }
 
+/** Moves of shards, as tasks that every node of the cluster shows. @throws ADMIN_THING_NOT_FOUND. */
+export interface MovesPort {
+  /** Newest first. */
+  list(): AnswerOf<"getTask">[];
+  get(id: string): AnswerOf<"getTask">;
+  /** Committed when it resolves. @throws CLUSTER_*. */
+  steer(
+    id: string,
+    verb: "pause" | "resume" | "cancel" | "throttle",
+    bytesPerSecond?: number,
+  ): Promise<AnswerOf<"getTask">>;
+}
+
 /** Sites of the cluster. Changes are committed when they resolve. @throws CLUSTER_*. */
 export interface ClusterPort {
   /** Undefined at a store node. */
   readonly reports?: ReportsPort | undefined;
+  readonly moves?: MovesPort;
   look(): Promise<ClusterView>;
   join(site: JoiningSite): Promise<JoinedCluster>;
   steer(verb: "evacuate" | "stay" | "forget", node: number): Promise<void>;
   move(node: number, address: string, zone: string | undefined): Promise<void>;
-  setReplicas(count: number): Promise<void>;
+  /** Without `placement` that stays as it is. */
+  setReplicas(count: number, placement?: ClusterView["placement"]): Promise<void>;
   /** Resolves with the version that is in force then. */
   upgrade(): Promise<number>;
 }

@@ -14,7 +14,7 @@ import { type ExportPosition, type ExportStore, exportMessages } from "./export.
 import { countHistory } from "./history.ts";
 import type { DoorPort } from "./ports.ts";
 
-export type TaskKind = Task["kind"];
+export type TaskKind = Exclude<Task["kind"], "move">;
 
 export type TaskOptions = {
   readonly database?: string;
@@ -185,6 +185,10 @@ async function dropGenerations(run: TaskRun): Promise<void> {
     const dropped = await operator.dropUntil(endUs, { database, force });
     addTo(stored.report, { generations: dropped });
     await save();
+  }
+  // Where the generations of those end is not known here.
+  if (!isStopped() && operator.shards(database).some(({ isElsewhere }) => isElsewhere)) {
+    addTo(stored.report, { generations: await operator.dropUntil(untilUs, { database, force }) });
   }
   stored.report.held = left().length;
   tell("removing folders");

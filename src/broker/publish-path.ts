@@ -332,9 +332,11 @@ export class PublishPath implements WillPublisher {
     const { counters, log, store, rights } = this.#parts;
     await this.idleOf(clientId);
     // By a process that ended before it could note that. The log has the retained write before it.
-    if (stamp !== undefined && store.writerResult(stamp, clientId, will.topic) !== undefined)
-      return;
     const { topic } = will;
+    if (stamp !== undefined) {
+      const asked = store.askWriterResult?.(stamp, clientId, topic);
+      if ((asked ? await asked : store.writerResult(stamp, clientId, topic)) !== undefined) return;
+    }
     const client = await rights.clientOf({ clientId, user });
     if (client === undefined || !rights.mayWill(client, topic)) {
       counters.willsDenied++;

@@ -43,8 +43,10 @@ import {
   type StoreSettings,
   storeSettingsDefault,
 } from "../store/index.ts";
+import { Board } from "./board.ts";
 import { Controller } from "./controller.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
+import { copyRateOf } from "./core/moves.ts";
 import { type Roster, type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
 import { releaseVersions, type Versions } from "./core/versions.ts";
@@ -59,6 +61,7 @@ import { watchRoom } from "./room-watch.ts";
 import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
 import { ShardGroups } from "./shard-groups.ts";
+import { Spread } from "./spread.ts";
 import { checkVersion } from "./upgrade.ts";
 
 export type ClusterNodeSettings = {
@@ -99,7 +102,7 @@ export type ClusterNodeComponents = {
   readonly onFull?: (full: boolean) => void;
   /** With the map databases open, before the logs of messages are. */
   readonly prepare?: (
-    opened: Pick<ClusterNode, "store" | "channel" | "host" | "roster">,
+    opened: Pick<ClusterNode, "store" | "channel" | "host" | "roster" | "board">,
   ) => Promise<void>;
   /** How far the start is. */
   readonly onPhase?: (phase: string) => void;
@@ -119,9 +122,11 @@ export type ClusterNode = {
   /** Sites of the cluster, and changes of them. */
   readonly roster: RosterClient;
   readonly controller: Controller;
+  /** How all groups stand, whether this node votes in them or not. */
+  readonly board: Board;
   /** Words to the other nodes; whoever owns this node lets it begin. */
   readonly channel: NodeChannel & Pick<MemberChannel, "begin">;
-  /** Writes go to whoever leads their shard, reads are of what is here. */
+  /** Writes go to whoever leads their shard, reads are of what is here, or at a replica. */
   readonly store: LocalStore;
   close(): Promise<void>;
   [Symbol.asyncDispose](): Promise<void>;
@@ -181,8 +186,11 @@ async function openInto(
     ),
   );
   const { keep, copies } = settings;
-  const logs = new RaftLogs({ node, voters, keep, copies }, { clock, log, logger });
   const machine = new RosterMachine({ versions, logger, onOutdated: fail });
+  const logs = new RaftLogs(
+    { node, voters, keep, copies },
+    { clock, log, logger, copyRateOf: (shard) => copyRateOf(machine.roster, shard) },
+  );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
   const transport = createTransport(settings, components, { identity, life });
@@ -208,7 +216,11 @@ async function openInto(
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
   const isGone = (shard: number): boolean => replicas?.isGone(shard) === true;
-  const controller = new Controller({ host, roster, clock, logger, founding, isGone });
+  const board = new Board({ node, host, machine, clock });
+  closer.defer(() => board.close());
+  const spread = new Spread({ node, host, board, logs, machine, clock, logger });
+  const shards = { isGone, isLog: (shard: number) => spread.isLog(shard), board };
+  const controller = new Controller({ host, roster, clock, logger, founding, ...shards });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
   await takePart(settings, { roster, node, failure: () => failure }, components);
@@ -218,7 +230,7 @@ async function openInto(
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
   const forwarder = createForwarder({ node, start, logs }, components);
-  replicas = new ShardGroups({ host, logs, roster, forwarder, clock });
+  replicas = new ShardGroups({ host, logs, roster, forwarder, board, clock });
   const store = closer.own(
     await openStore(
       {
@@ -237,13 +249,17 @@ async function openInto(
         shardLogs: logs,
         fronts: forwarder,
         replicas,
+        whereabouts: spread,
       },
     ),
   );
+  spread.attach(store);
+  closer.defer(() => spread.close());
   closer.defer(() => forwarder.close());
   closer.defer(watchRoom({ node, host, machine, clock, room: store.room }));
-  await components.prepare?.({ store, channel, host, roster });
+  await components.prepare?.({ store, channel, host, roster, board });
   await store.start();
+  await spread.begin();
   const close = (): Promise<void> => closer.close();
   return {
     identity,
@@ -253,6 +269,7 @@ async function openInto(
     logs,
     roster,
     controller,
+    board,
     channel,
     store,
     close,

@@ -3,18 +3,21 @@
 //
 // Keeps: all that is under way stands in the roster and in the groups' configurations, so whoever leads
 // next goes on; few shards are sent to new members at a time; leaders are made even one by one.
-// For now a node holds all shards of the store, so a shard is placed on every active site.
+// Shards of maps are placed on every active site; so are those of messages, unless they are spread.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
-import type { Group, GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
+import type { Configuration, Group, GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
+import type { Board } from "./board.ts";
+import { isHeldBack, isUnderWay } from "./core/moves.ts";
 import {
+  isSettled,
   type LeadView,
   nextHandOver,
   nextStep,
   type PlacementStep,
   placementOf,
 } from "./core/placement.ts";
-import { placeable, type RosterCommand, replicasMax, type Site } from "./core/roster.ts";
+import { type Move, placeable, type RosterCommand, replicasMax, type Site } from "./core/roster.ts";
 import type { RosterClient } from "./roster-client.ts";
 import { rosterGroup } from "./roster-machine.ts";
 
@@ -48,6 +51,9 @@ export type ControllerParts = {
   readonly founding: (RosterCommand & { kind: "found" }) | undefined;
   /** Its database was dropped. */
   readonly isGone: (shard: number) => boolean;
+  /** It is of messages, and need not be at every site. */
+  readonly isLog: (shard: number) => boolean;
+  readonly board: Board;
   readonly settings?: ControllerSettings;
 };
 
@@ -116,15 +122,21 @@ export class Controller {
 
   /** As the leader of the roster: founds it, places shards, lets empty sites go. */
   async #govern(): Promise<void> {
-    const { roster: client, founding, host, isGone } = this.#parts;
+    const { roster: client, founding, board, isGone, isLog } = this.#parts;
     if (client.roster.cluster === "") {
       if (founding !== undefined) await this.#found(founding);
       return;
     }
-    const groups = host.status();
+    const groups = board.views();
+    const { moves, placements } = client.roster;
+    // Of a shard that is not open here yet, or not told of, nothing is known.
+    const known = groups.filter(({ configuration }) => configuration.voters.length > 0);
+    const unknown = new Set(placements.keys());
+    for (const { group } of known) unknown.delete(group);
     for (const { group } of groups) {
       const { roster } = client;
-      const wanted = placementOf(group, this.#sitesFor(group), replicasMax);
+      const count = roster.spread === "on" && isLog(group) ? roster.replicas : replicasMax;
+      const wanted = placementOf(group, this.#sitesFor(group), count);
       const placed = roster.placements.get(group);
       if (wanted.length === 0 || placed?.join() === wanted.join()) continue;
       await client.change({ kind: "place", shard: group, nodes: wanted });
@@ -132,10 +144,27 @@ export class Controller {
     for (const shard of client.roster.placements.keys()) {
       if (isGone(shard)) await client.change({ kind: "unplace", shard });
     }
+    if (unknown.size > 0) return;
+    for (const move of moves.filter(isUnderWay)) await this.#follow(move);
     for (const { node, state } of client.roster.sites.values()) {
       if (state !== "evacuating" || groups.some((group) => isIn(group, node))) continue;
       await client.change({ kind: "leave", node });
     }
+  }
+
+  /** Says that it has begun, and that it has ended. REQUIRES: all shards were placed since it is. */
+  async #follow({ number, cause, node, startedMs, shards }: Move): Promise<void> {
+    const { roster: client, board, clock } = this.#parts;
+    const { placements, sites } = client.roster;
+    const stands = (shard: number): boolean => {
+      const [view, wanted] = [board.viewOf(shard), placements.get(shard)];
+      return wanted === undefined || (view !== undefined && isSettled(view.configuration, wanted));
+    };
+    const isLeaving = cause === "evacuate" && sites.get(node)?.state === "evacuating";
+    if (startedMs > 0 && (isLeaving || !shards.every(stands))) return;
+    const verb = startedMs === 0 ? "begin" : "end";
+    const value = Math.floor(clock.wallUs() / 1_000);
+    await client.change({ kind: "steer", move: number, verb, value });
   }
 
   /** At the newest version that all first members speak, of those that answer. */
@@ -157,18 +186,28 @@ export class Controller {
 
   /** One step of each group that this node leads. */
   async #move(): Promise<void> {
-    const { host } = this.#parts;
+    const { host, roster } = this.#parts;
     const led = this.#led();
     let moves = led.filter(({ configuration }) => configuration.learners.length > 0).length;
     for (const status of led) {
       const step = nextStep(this.#viewOf(status));
-      if (step === undefined) continue;
+      if (step === undefined || this.#isTooSoon(status.group, step)) continue;
       const isLearner = step.kind === "change" && step.change.op === "learner";
       if (isLearner && moves >= this.#settings.movesMax) continue;
+      if (isLearner && isHeldBack(roster.roster, status.group)) continue;
       if (isLearner) moves++;
       const group = host.group(status.group);
       if (group !== undefined) await this.#take(group, step);
     }
+  }
+
+  /** A node does not start without the roster and the maps: it stays in them while it has a replica. */
+  #isTooSoon(group: number, step: PlacementStep): boolean {
+    const { board, roster, isLog } = this.#parts;
+    if (!board.isInUse || step.kind !== "change" || step.change.op !== "remove") return false;
+    const { node } = step.change;
+    if (isLog(group) || roster.roster.sites.get(node)?.state !== "evacuating") return false;
+    return board.views().some((view) => isLog(view.group) && isIn(view, node));
   }
 
   async #take(group: Group, step: PlacementStep): Promise<void> {
@@ -187,13 +226,13 @@ export class Controller {
   }
 
   #handOver(): void {
-    const { host, roster, clock } = this.#parts;
+    const { host, roster, clock, board } = this.#parts;
     const own = roster.group.node;
     const drains = this.#isDraining || roster.roster.sites.get(own)?.state === "evacuating";
     // Counts do not show it yet: on slow disks all groups would go, and come back, for ever.
     if (!drains && this.#awaitsHeir(own)) return;
     const counts = new Map<NodeId, number>();
-    for (const { leader } of host.status()) counts.set(leader, (counts.get(leader) ?? 0) + 1);
+    for (const { leader } of board.views()) counts.set(leader, (counts.get(leader) ?? 0) + 1);
     const views = this.#led()
       .filter(({ transferTo }) => transferTo === 0)
       .map((status): LeadView => ({ shard: status.group, ...this.#viewOf(status) }));
@@ -224,7 +263,8 @@ export class Controller {
       .filter(({ role, state }) => role === "leader" && state === "up");
   }
 
-  #viewOf({ group, id: leader, configuration, commit, peers }: GroupStatus) {
+  #viewOf(status: GroupStatus) {
+    const { group, id: leader, configuration, commit, peers } = status;
     const nowMs = this.#parts.clock.elapsedMs();
     const caughtUp = new Set<NodeId>([leader]);
     for (const { node, active, match } of peers) {
@@ -232,6 +272,8 @@ export class Controller {
       if (active) this.#heardMs.set(key, nowMs);
       const heardMs = this.#heardMs.get(key) ?? Number.NEGATIVE_INFINITY;
       const isHere = nowMs - heardMs < this.#settings.silentMs;
+      if (configuration.learners.includes(node) && !this.#parts.board.isReady(node, status))
+        continue;
       if (isHere && match + this.#settings.lagEntriesMax >= commit) caughtUp.add(node);
     }
     const placed = this.#parts.roster.roster.placements.get(group);
@@ -240,6 +282,6 @@ export class Controller {
   }
 }
 
-function isIn({ configuration }: GroupStatus, node: NodeId): boolean {
+function isIn({ configuration }: { readonly configuration: Configuration }, node: NodeId): boolean {
   return configuration.voters.includes(node) || configuration.learners.includes(node);
 }

@@ -24,6 +24,8 @@ export type CopiesParts = {
   readonly counters: ClusterCounters;
   readonly settings?: CopySettings | undefined;
   readonly send: (shard: number, to: number, bytes: Uint8Array) => void;
+  /** Bytes a second, where a move of the shard is throttled. */
+  readonly rateOf?: (shard: number) => number | undefined;
   /** What the shard here gives; undefined while it is not open. */
   readonly supplyOf: (shard: number) => CopySource | undefined;
 };
@@ -60,6 +62,7 @@ export class Copies {
       settings,
       node,
       before: this.#sources.get(shard),
+      bytesPerSecondMax: () => this.#parts.rateOf?.(shard),
       nextId: () => ++this.#lastId,
       send: (id, question) => {
         this.#parts.counters.copyQuestions++;
@@ -71,8 +74,17 @@ export class Copies {
     return source;
   }
 
-  /** False when the message is not about copies. */
-  receive(shard: number, from: number, bytes: Uint8Array): boolean {
+  /** The replica here was cleared: rows that are held of it lead nowhere. */
+  forget(shard: number): void {
+    for (const [asker, { cancelDrop }] of this.#held) {
+      if (!asker.startsWith(`${shard}/`)) continue;
+      cancelDrop?.();
+      this.#held.delete(asker);
+    }
+  }
+
+  /** False when the message is not about copies. `incarnation`: of the replica that says it. */
+  receive(shard: number, from: number, bytes: Uint8Array, incarnation = 1): boolean {
     if (!isCopyMessage(bytes)) return false;
     const { counters, logger } = this.#parts;
     const message = decodeCopyMessage(bytes);
@@ -80,7 +92,7 @@ export class Copies {
       counters.copiesBroken++;
     } else if (message.kind === "answer") {
       if (message.answer.kind === "rows") counters.copyBytesTaken += bytes.length;
-      this.#sources.get(shard)?.receive(message.id, message.answer);
+      this.#sources.get(shard)?.receive(message.id, message.answer, incarnation);
     } else {
       void this.#answer(shard, from, message.question)
         .catch((error: unknown): CopyAnswer => {

@@ -20,7 +20,7 @@ import {
 import { openStore, type ShardInfo, storeSettingsDefault } from "../store/index.ts";
 import type { ClusterNodeComponents, ClusterNodeSettings } from "./cluster-node.ts";
 import { noFence } from "./core/claims.ts";
-import type { Roster } from "./core/roster.ts";
+import { emptyRoster, type Roster } from "./core/roster.ts";
 import { encodeRoster, rosterVersion } from "./core/roster-codec.ts";
 import { releaseVersions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
@@ -155,11 +155,11 @@ async function prepareBeside(
   const site = { node, siteId, diskId, name, address };
   await (await MemberTable.open(disk, beside)).admit([{ ...site, removed: false }]);
   const roster: Roster = {
+    ...emptyRoster,
     cluster,
     version: releaseVersions.max,
     replicas: 1,
     sites: new Map([[node, { ...site, addressNumber: 1, zone: "", state: "active" }]]),
-    placements: new Map(),
   };
   await beginReplicas(disk, beside, node, [
     {

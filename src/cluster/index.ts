@@ -13,6 +13,8 @@ export {
   type ForwardSettings,
 } from "./core/forward-queue.ts";
 export { defaultKeepSettings, type KeepSettings } from "./core/kept-log.ts";
+export { isUnderWay } from "./core/moves.ts";
+export { isSettled } from "./core/placement.ts";
 export * from "./core/roster.ts";
 export type { NodeKind } from "./core/roster-codec.ts";
 export { releaseVersions, type Versions, versionOf } from "./core/versions.ts";

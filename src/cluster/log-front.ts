@@ -68,11 +68,17 @@ export class ForwardedLog implements LogFront {
       if (error !== undefined) return done(error, undefined);
       if (why !== refusals.repeat) return done(undefined, { kind: "stored", timeUs });
       if (writer === undefined) return done(undefined, { kind: "repeat" });
-      const first = replica.writerResult(writer);
-      if (first !== undefined) return done(undefined, { kind: "stored", timeUs: first });
-      // Opened anew since.
-      return done(storeErrors.fateUnknown({ shard: this.number }), undefined);
+      const afar = this.askWriterResult(writer);
+      if (afar === undefined) return this.#repeated(replica.writerResult(writer), done);
+      const told = (first?: number): void => replica.callSafely(() => this.#repeated(first, done));
+      afar.then(told, () => told());
     });
+  }
+
+  /** Without a time its writer was opened anew since, or no replica tells. */
+  #repeated(timeUs: number | undefined, done: AppendDone): void {
+    if (timeUs !== undefined) done(undefined, { kind: "stored", timeUs });
+    else done(storeErrors.fateUnknown({ shard: this.number }), undefined);
   }
 
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void {
@@ -143,6 +149,10 @@ export class ForwardedLog implements LogFront {
 
   writerResult(stamp: WriterStamp): number | undefined {
     return this.#parts.replica.writerResult(stamp);
+  }
+
+  askWriterResult(stamp: WriterStamp): Promise<number | undefined> | undefined {
+    return this.#parts.replica.askWriterResult?.(stamp);
   }
 
   /** Sealed, here as well. */

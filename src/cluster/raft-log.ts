@@ -10,6 +10,7 @@ import { asBuffer, type Clock, type CodedError, isCodedError, toError } from "..
 import type { CommandEntry, Group, SnapshotHead, StateMachine } from "../raft/index.ts";
 import {
   type CopySource,
+  noCopy,
   type ShardEntry,
   type ShardLog,
   type ShardLogHandlers,
@@ -40,7 +41,9 @@ export type RaftLogParts = {
   /** Opens the group with this log as its machine, or makes it. */
   readonly openGroup: (log: RaftLog) => Promise<Group>;
   /** Another member says something about the shard. */
-  readonly onTold?: (shard: number, from: number, data: Uint8Array) => void;
+  readonly onTold?: (shard: number, from: number, data: Uint8Array, incarnation: number) => void;
+  /** One try of a barrier, where this node has no vote; else undefined. */
+  readonly readElsewhere?: (shard: number) => Promise<void> | undefined;
   /** The replica of the shard at another node. */
   readonly copyFrom?: (shard: number, node: number) => RemoteCopy;
   readonly keep?: KeepSettings | undefined;
@@ -65,8 +68,8 @@ export class RaftLog implements ShardLog, StateMachine {
   readonly #parts: RaftLogParts;
   readonly #fence = new AppliedFence();
   readonly #fates = new Fates(openMax, (_, fate, index) => this.#tell(fate, index));
-  readonly #bytes = new LogBytes();
-  readonly #kept: KeptLog;
+  #bytes = new LogBytes();
+  #kept: KeptLog;
   readonly #reads: ReadRounds;
   /** Claims above the last snapshot, oldest first. */
   #fences: Fence[] = [];
@@ -76,6 +79,9 @@ export class RaftLog implements ShardLog, StateMachine {
   #visit: Visit | undefined;
   #isLeading = false;
   #isEnded = false;
+  /** Its group is closed for a moment, which is no end of the shard. */
+  #isClearing = false;
+  #isCopying = false;
   /** Entries are on their way to the shard. */
   #isTaking = false;
   #proposals = 0;
@@ -99,7 +105,10 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#parts = parts;
     this.#kept = new KeptLog(parts.keep ?? defaultKeepSettings);
     const late = (): Error => this.#notLeader();
-    const read = async () => this.#group?.read() ?? Promise.reject(late());
+    const read = async () => {
+      const group = this.#isClearing ? undefined : this.#group;
+      return parts.readElsewhere?.(shard) ?? group?.read() ?? Promise.reject(late());
+    };
     this.#reads = new ReadRounds({ clock: parts.clock, read, late });
   }
 
@@ -193,6 +202,49 @@ export class RaftLog implements ShardLog, StateMachine {
     return undefined;
   }
 
+  /** Nothing is on its way in. */
+  get mayClear(): boolean {
+    const isBusy = this.#isEnded || this.#isCopying || this.#group?.isInstalling !== false;
+    return !isBusy && this.#handlers?.onAdopt !== undefined;
+  }
+
+  /**
+   * Gives up all that this replica holds: `clearGroup` its log, then the shard its state, so that no
+   * mark is ever above the checkpoint. Then it waits to be taken in anew. A failure ends the shard.
+   * REQUIRES: `mayClear`.
+   */
+  async clear(clearGroup: () => Promise<void>): Promise<void> {
+    this.#isClearing = true;
+    try {
+      this.#depose();
+      await clearGroup();
+      await this.#handlers?.onAdopt?.(noCopy, (work) => this.#exclusively(work));
+      this.#forgetAll();
+      this.#isEnded = false;
+      this.#group = await this.#parts.openGroup(this);
+      this.#claimant = new Claimant(this.#group.epoch);
+    } catch (error) {
+      this.#isEnded = true;
+      const isClosed = isCodedError(error) && error.kind === "closed";
+      if (!isClosed) this.#handlers?.onFailed(toError(error));
+      throw error;
+    } finally {
+      this.#isClearing = false;
+    }
+  }
+
+  #forgetAll(): void {
+    this.#group = undefined;
+    this.#fence.current = new AppliedFence().current;
+    this.#fences = [];
+    this.#bytes = new LogBytes();
+    this.#kept = new KeptLog(this.#parts.keep ?? defaultKeepSettings);
+    this.#takenIndex = 0;
+    this.#checkpointIndex = 0;
+    this.#releasedIndex = 0;
+    this.#snapshotIndex = 0;
+  }
+
   // ---------------------------------------------------------------- the group's side
 
   apply(entries: readonly CommandEntry[]): readonly unknown[] | Promise<readonly unknown[]> {
@@ -213,8 +265,8 @@ export class RaftLog implements ShardLog, StateMachine {
     if (term !== undefined) this.#claim(term);
   }
 
-  told(from: number, data: Uint8Array): void {
-    this.#parts.onTold?.(this.shard, from, data);
+  told(from: number, data: Uint8Array, incarnation: number): void {
+    this.#parts.onTold?.(this.shard, from, data, incarnation);
   }
 
   ended(reason: Error): void {
@@ -224,7 +276,7 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#source?.close();
     this.#claiming?.reject(reason);
     for (const go of this.#waiting.splice(0)) go();
-    this.#handlers?.onFailed(reason);
+    if (!this.#isClearing) this.#handlers?.onFailed(reason);
   }
 
   wantSnapshot(extent?: "all"): void {
@@ -263,12 +315,15 @@ export class RaftLog implements ShardLog, StateMachine {
     if (copyFrom === undefined || adopt === undefined || this.#isEnded) throw storeErrors.closed();
     const source = copyFrom(this.shard, from);
     this.#source = source;
+    this.#isCopying = true;
     try {
       await adopt(source, (work) => this.#exclusively(work));
       counters.copiesAdopted++;
     } catch (error) {
       counters.copiesFailed++;
       throw error;
+    } finally {
+      this.#isCopying = false;
     }
     if (this.#checkpointIndex >= meta.index) return;
     throw storeErrors.copyGone({ what: `its state up to ${meta.index}` });

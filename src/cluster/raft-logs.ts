@@ -1,10 +1,11 @@
 // The logs of all replicated shards of a node: each is the machine of the group that has its number.
 
-import type { Clock, Logger } from "../base/index.ts";
+import { assertPresent, type Clock, type Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { Group, RaftHost, StateMachine } from "../raft/index.ts";
 import type { Origin, ShardLog, ShardLogs } from "../store/index.ts";
 import { Copies } from "./copies.ts";
+import { isAskNote } from "./core/board-codec.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
 import { type ClusterCounters, createClusterCounters } from "./counters.ts";
 import type { ForwardPeers } from "./forwarder.ts";
@@ -25,6 +26,17 @@ export type RaftLogsParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly log: WriteAheadLog;
+  /** Bytes a second at which a shard is copied, where a move of it is throttled. */
+  readonly copyRateOf?: (shard: number) => number | undefined;
+};
+
+/** Shards in which this node has no vote. */
+export type Elsewhere = {
+  /** Of any shard; 0: none is known. */
+  leaderOf(shard: number): number;
+  /** One try of a barrier; undefined where this node has a vote. */
+  read(shard: number): Promise<void> | undefined;
+  receive(shard: number, from: number, bytes: Uint8Array): void;
 };
 
 export const metaGroup = 1;
@@ -41,6 +53,9 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly #origins = new Map<number, Origin>();
   readonly #copies: Copies;
   #host: RaftHost | undefined;
+  elsewhere: Elsewhere | undefined;
+  /** Resolves when the last clearing is over. Never rejects. */
+  clearing: Promise<void> | undefined;
   /** Takes what other members say about a shard. */
   onTold: ((shard: number, from: number, data: Uint8Array) => void) | undefined;
 
@@ -54,6 +69,7 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
       counters: this.counters,
       settings: settings.copies,
       send: (shard, to, bytes) => void this.send(shard, to, bytes),
+      rateOf: (shard) => parts.copyRateOf?.(shard),
       supplyOf: (shard) => this.#logs.get(shard)?.supply,
     });
   }
@@ -76,9 +92,12 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
       counters: this.counters,
       recordBytesMax: this.#log.payloadBytesMax,
       openGroup: (opened) => this.#openGroup(opened),
-      onTold: (number, from, data) => {
-        if (!this.#copies.receive(number, from, data)) this.onTold?.(number, from, data);
+      onTold: (number, from, data, incarnation) => {
+        if (isAskNote(data)) return this.elsewhere?.receive(number, from, data);
+        if (!this.#copies.receive(number, from, data, incarnation))
+          this.onTold?.(number, from, data);
       },
+      readElsewhere: (number) => this.elsewhere?.read(number),
       copyFrom: (number, node) => this.#copies.from(number, node),
       keep: this.#settings.keep,
     });
@@ -89,6 +108,21 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   /** What the group of the shard begins with: the same at all nodes. */
   expect(shard: number, origin: Origin): void {
     this.#origins.set(shard, origin);
+  }
+
+  /** The replica here gives up what it holds, and goes on in `epoch`. False: not now. */
+  async clear(shard: number, epoch: number): Promise<boolean> {
+    const log = this.#logs.get(shard);
+    if (log?.mayClear !== true) return false;
+    const host = assertPresent(this.#host, "a shard is open behind its host");
+    const cleared = log.clear(async () => {
+      await host.clearGroup(shard, epoch);
+      this.#copies.forget(shard);
+    });
+    this.clearing = cleared.catch(() => undefined); // told to whoever asked for it
+    await cleared;
+    this.counters.replicasCleared++;
+    return true;
   }
 
   /** The shard is dropped. */
@@ -102,7 +136,7 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   }
 
   leaderOf(shard: number): number {
-    return this.#host?.group(shard)?.leader ?? 0;
+    return this.elsewhere?.leaderOf(shard) ?? this.#host?.group(shard)?.leader ?? 0;
   }
 
   send(shard: number, to: number, bytes: Uint8Array): boolean {

@@ -3,12 +3,16 @@
 // Keeps: nothing is changed before the operator has typed what will be; all replicas of the member go
 // on or none is begun with; whoever is cut off in between repeats it. Each group gets a new epoch, so
 // that nobody of before is led by what goes on here. What was acked and is on lost disks alone is lost.
+// Where shards are spread, some of them may go on by themselves; with the whole member, those that were
+// moved away from it begin empty.
 
 import { type Disk, joinPath } from "../base/index.ts";
 import { openLog } from "../log/index.ts";
 import {
   type CommandEntry,
+  forceBeginning,
   forceRecovery,
+  isBlankReplica,
   isVoter,
   MemberTable,
   type ReplicaReport,
@@ -16,6 +20,7 @@ import {
   recoveryConfirmation,
   surveyReplicas,
 } from "../raft/index.ts";
+import { listLogShards } from "../store/index.ts";
 import type { ClusterNodeComponents, ClusterNodeSettings } from "./cluster-node.ts";
 import { decodeShardCommand } from "./core/claims.ts";
 import { clusterErrors } from "./errors.ts";
@@ -26,6 +31,8 @@ import { rosterGroup } from "./roster-machine.ts";
 export type RecoverySettings = Pick<ClusterNodeSettings, "dir" | "log"> & {
   /** The name of the cluster, for the words to type. */
   readonly cluster: string;
+  /** Only these, of a cluster that goes on. */
+  readonly shards?: readonly number[] | undefined;
 };
 
 export type RecoveryComponents = Pick<
@@ -40,6 +47,8 @@ export type MemberSurvey = {
   readonly name: string;
   /** By group; group 0 is the roster. */
   readonly replicas: readonly ReplicaReport[];
+  /** Shards that lie at other nodes: they would begin anew, without their messages. */
+  readonly empty: readonly number[];
   /** What must be typed, word for word, to go on with this member alone. */
   readonly confirmation: string;
   /** Why it cannot go on alone; undefined when it can. */
@@ -67,14 +76,16 @@ export function recoverMember(
   components: RecoveryComponents,
 ): Promise<MemberSurvey> {
   return withLog(settings, components, async (place) => {
-    const { confirmation, fault, replicas, node } = await survey(settings, place);
+    const { confirmation, fault, replicas, node, empty } = await survey(settings, place);
     const refuse = (reason: string): Error =>
       clusterErrors.recoveryRefused({ dir: settings.dir, reason });
     if (fault !== undefined) throw refuse(fault);
     if (typed !== confirmation) throw refuse(`it takes the words "${confirmation}"`);
+    const epoch = nextEpoch(replicas, node);
     for (const report of replicas) {
       if (isAlone(report, node)) continue;
-      await forceRecovery(place, report.group, recoveryConfirmation(report));
+      if (empty.includes(report.group)) await forceBeginning(place, report.group, epoch);
+      else await forceRecovery(place, report.group, recoveryConfirmation(report));
     }
     return survey(settings, place);
   });
@@ -103,19 +114,37 @@ async function withLog<T>(
   }
 }
 
-async function survey({ dir, cluster }: RecoverySettings, place: Place): Promise<MemberSurvey> {
+async function survey(settings: RecoverySettings, place: Place): Promise<MemberSurvey> {
+  const { dir, cluster, shards } = settings;
   const { node, name } = await selfOf(place.disk, dir);
   const surveyed = await surveyReplicas(place, timeOf);
   // What the roster's entries say has no time.
-  const replicas = surveyed.map((each) =>
+  const all = surveyed.map((each) =>
     each.group === rosterGroup ? { ...each, lastTime: undefined } : each,
   );
-  const last = replicas.find(({ group }) => group === rosterGroup);
-  const epoch =
-    1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each, node) ? 1 : 0)));
+  const replicas = all.filter(({ group }) => shards?.includes(group) ?? true);
+  const ofMessages = await listLogShards(place.disk, joinPath(dir, "db"));
+  const isAway = (each: ReplicaReport) => ofMessages.has(each.group) && isBlankReplica(each);
+  const empty = shards === undefined ? replicas.filter(isAway).map(({ group }) => group) : [];
+  const held = replicas.filter(({ group }) => !empty.includes(group));
+  const last = replicas.find(({ group }) => group === (shards?.[0] ?? rosterGroup));
+  const what = shards === undefined ? cluster : `shards ${shards.join(" ")} of ${cluster}`;
   const at = `${last?.lastTerm ?? 0}/${last?.lastIndex ?? 0}`;
-  const confirmation = `recover ${cluster} from node ${node} at ${at} as epoch ${epoch}`;
-  return { cluster, node, name, replicas, confirmation, fault: faultOf(replicas, node) };
+  const without = empty.length === 0 ? "" : `, shards ${empty.join(" ")} empty`;
+  const epoch = nextEpoch(replicas, node);
+  const confirmation = `recover ${what} from node ${node} at ${at} as epoch ${epoch}${without}`;
+  const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
+  const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
+  const hasRoster = all.some(({ group }) => group === rosterGroup);
+  const fault =
+    (hasRoster ? undefined : "it has no replica of the roster") ??
+    (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
+    faultOf(held, node, empty);
+  return { cluster, node, name, replicas, empty, confirmation, fault };
+}
+
+function nextEpoch(replicas: readonly ReplicaReport[], node: number): number {
+  return 1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each, node) ? 1 : 0)));
 }
 
 async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: string }> {
@@ -126,14 +155,16 @@ async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: st
   return own;
 }
 
-function faultOf(replicas: readonly ReplicaReport[], node: number): string | undefined {
-  if (!replicas.some(({ group }) => group === rosterGroup))
-    return "it has no replica of the roster";
+function faultOf(
+  replicas: readonly ReplicaReport[],
+  node: number,
+  empty: readonly number[],
+): string | undefined {
   const damaged = replicas.find(({ damage }) => damage !== undefined);
   if (damaged !== undefined) return `its replica of group ${damaged.group} is damaged`;
   const learner = replicas.find(({ configuration }) => !isVoter(configuration, node));
   if (learner !== undefined) return `its replica of group ${learner.group} was still being copied`;
-  if (!replicas.every((each) => isAlone(each, node))) return undefined;
+  if (empty.length > 0 || !replicas.every((each) => isAlone(each, node))) return undefined;
   return "it is the only voter of all its groups: start it";
 }
 

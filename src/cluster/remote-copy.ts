@@ -31,6 +31,8 @@ export type RemoteCopyParts = {
   /** Unique on this node. */
   readonly nextId: () => number;
   readonly send: (id: number, question: CopyQuestion) => void;
+  /** Of a move that is throttled, in the place of that of the settings. */
+  readonly bytesPerSecondMax?: () => number | undefined;
   /** The try before this one, from the same node. */
   readonly before?: RemoteCopy | undefined;
 };
@@ -44,10 +46,11 @@ type Open = {
 };
 
 export class RemoteCopy implements CopySource {
-  readonly id: string;
   readonly #parts: RemoteCopyParts;
   #open: Open | undefined;
   #isClosed = false;
+  /** Of the other replica, at its first answer. */
+  #incarnation: number | undefined;
   /** No question before: what was taken is paid for. */
   #notBeforeMs = 0;
   /** What the last answer took. Each repeat brings a page more: too early, they clog a slow link. */
@@ -59,7 +62,12 @@ export class RemoteCopy implements CopySource {
     this.#parts = parts;
     const isSame = before !== undefined && before.#parts.node === parts.node;
     this.#vainMs = isSame ? before.#vainMs : 0;
-    this.id = `node ${parts.node}`;
+  }
+
+  /** A replica that was cleared and filled again has other blocks under the same names. */
+  get id(): string {
+    const life = (this.#incarnation ?? 1) === 1 ? "" : `.${this.#incarnation}`;
+    return `node ${this.#parts.node}${life}`;
   }
 
   async facts(): Promise<readonly CopyRow[]> {
@@ -96,8 +104,10 @@ export class RemoteCopy implements CopySource {
     this.#open?.resolve({ kind: "gone" });
   }
 
-  receive(id: number, answer: CopyAnswer): void {
-    if (this.#open?.id === id) this.#open.resolve(answer);
+  receive(id: number, answer: CopyAnswer, incarnation = 1): void {
+    if (this.#open?.id !== id) return;
+    this.#incarnation ??= incarnation;
+    this.#open.resolve(incarnation === this.#incarnation ? answer : { kind: "gone" });
   }
 
   async #page(question: CopyQuestion): Promise<CopyPage> {
@@ -107,7 +117,8 @@ export class RemoteCopy implements CopySource {
     let sizeBytes = 0;
     for (const [key, value] of answer.rows) sizeBytes += key.length + value.length;
     const nowMs = clock.elapsedMs();
-    const costMs = (1_000 * sizeBytes) / settings.bytesPerSecondMax;
+    const rate = this.#parts.bytesPerSecondMax?.() ?? settings.bytesPerSecondMax;
+    const costMs = (1_000 * sizeBytes) / rate;
     this.#notBeforeMs = Math.max(this.#notBeforeMs, nowMs) + costMs;
     return answer;
   }

@@ -34,7 +34,9 @@ export function watchRoom({ node, host, machine, room, clock }: RoomWatchParts):
     }
     const { shortage: own } = room;
     if (own !== undefined && byNode.size > 0 && voters.includes(node)) byNode.set(node, own);
-    room.heed({ voterCount: voters.length, byNode });
+    // Any of them may be the replicas of one shard.
+    const { spread, replicas } = machine.roster;
+    room.heed({ voterCount: spread === "on" ? replicas : voters.length, byNode });
   };
   const say = (): void => {
     const { shortage } = room;

@@ -6,6 +6,7 @@
 
 import type { ListenAddress, Logger } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";
+import { isBoardNote } from "./core/board-codec.ts";
 import { isChannelNote } from "./core/channel-codec.ts";
 import { applyCommand, emptyRoster, type Roster, type RosterAnswer } from "./core/roster.ts";
 import {
@@ -42,6 +43,7 @@ export class RosterMachine implements StateMachine {
   /** Takes what else they say: every member is one of this group. */
   onChannel: ((from: number, data: Uint8Array) => void) | undefined;
   onShortage: ((from: number, data: Uint8Array) => void) | undefined;
+  onBoard: ((from: number, data: Uint8Array) => void) | undefined;
   readonly #parts: RosterMachineParts;
   #members: MemberPort | undefined;
 
@@ -89,6 +91,7 @@ export class RosterMachine implements StateMachine {
   told(from: number, data: Uint8Array): void {
     if (isChannelNote(data)) this.onChannel?.(from, data);
     else if (isShortageNote(data)) this.onShortage?.(from, data);
+    else if (isBoardNote(data)) this.onBoard?.(from, data);
     else this.onTold?.(from, data);
   }
 

@@ -4,6 +4,7 @@
 import { assertPresent, type Clock, type CodedError, sleep } from "../base/index.ts";
 import type { RaftHost } from "../raft/index.ts";
 import type { CatalogueReplicas, Origin } from "../store/index.ts";
+import type { Board } from "./board.ts";
 import { versionOf } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import type { Forwarder } from "./forwarder.ts";
@@ -16,6 +17,7 @@ export type ShardGroupsParts = {
   readonly logs: RaftLogs;
   readonly roster: RosterClient;
   readonly forwarder: Forwarder;
+  readonly board: Board;
   readonly clock: Clock;
 };
 
@@ -75,12 +77,15 @@ export class ShardGroups implements CatalogueReplicas {
   }
 
   async drop(isGone: (shard: number) => boolean): Promise<void> {
-    const { host, logs, forwarder } = this.#parts;
+    const { host, logs, forwarder, board } = this.#parts;
     this.#isGone = isGone;
+    // Its group is closed meanwhile, and would be opened again.
+    if (logs.clearing !== undefined) await logs.clearing;
     const gone = host.storedGroups().filter((group) => this.isGone(group));
     for (const shard of gone) {
       forwarder.leave(shard);
       logs.forget(shard);
+      board.forget(shard);
     }
     await Promise.all(gone.map((group) => host.dropGroup(group)));
   }

@@ -29,7 +29,9 @@ export { createMemorySnapshots } from "./host/memory-snapshots.ts";
 export { type MemoryFaults, MemoryNetwork, noFaults } from "./host/memory-transport.ts";
 export * from "./host/ports.ts";
 export {
+  forceBeginning,
   forceRecovery,
+  isBlankReplica,
   formatReplicas,
   type RankedReplica,
   type RecoveryPlace,

@@ -401,6 +401,12 @@ export interface Store {
   openWriter(name: string, publisher: string, topic?: string): Promise<number>;
   /** Commit time of what was appended under this stamp; undefined when it was not. */
   writerResult(stamp: WriterStamp, publisher: string, topic?: string): number | undefined;
+  /** In the place of that, where the shard lies at other nodes of a cluster; else undefined. */
+  askWriterResult?(
+    stamp: WriterStamp,
+    publisher: string,
+    topic?: string,
+  ): Promise<number | undefined> | undefined;
   /** Forgets a writer that appends nothing more. Resolves when durable. */
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */

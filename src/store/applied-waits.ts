@@ -5,6 +5,10 @@ type Wait = { readonly timeUs: number; readonly then: () => void };
 export class AppliedWaits {
   #waits: Wait[] = [];
 
+  get times(): number[] {
+    return this.#waits.map(({ timeUs }) => timeUs);
+  }
+
   add(timeUs: number, then: () => void): void {
     this.#waits.push({ timeUs, then });
   }

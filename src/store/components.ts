@@ -4,6 +4,7 @@ import type { Clock, CodedError, Disk, Logger } from "../base/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { CatalogueRows } from "./catalog-rows.ts";
+import type { Whereabouts } from "./far/placed-log.ts";
 import type { ShardFronts } from "./fronts.ts";
 import type { ShardLogs } from "./shard-log.ts";
 import type { CatalogueReplicas } from "./shared-catalog.ts";
@@ -20,6 +21,8 @@ export type StoreComponents = {
   readonly fronts?: ShardFronts;
   /** With it, and `fronts`, databases follow what any node writes to the catalogue. */
   readonly replicas?: CatalogueReplicas;
+  /** With it, and `fronts`, log shards are read at other nodes where this one has no replica. */
+  readonly whereabouts?: Whereabouts;
   /** Keeps the catalogue in the place of `meta`. Not with `replicas`. */
   readonly catalogue?: CatalogueRows | undefined;
   /** Told each time a named phase is reached: tests stop the process there. */

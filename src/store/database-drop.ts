@@ -7,7 +7,7 @@
 
 import { type Logger, toError } from "../base/index.ts";
 import { builtInDatabases } from "./catalog.ts";
-import { type Databases, type OpenDatabase, shardOf } from "./databases.ts";
+import { type Databases, holdsByShard, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import type { TakenId } from "./evidence.ts";
 import type { EvidenceRouter } from "./evidence-router.ts";
@@ -98,30 +98,37 @@ async function dropByForce(parts: DropParts, name: string, options: DatabaseDrop
 }
 
 /** What was asked of it at this node, or acked by another, is applied here behind it. */
-async function catchUp({ evidence }: DropParts, { logs }: OpenDatabase): Promise<void> {
+async function catchUp({ evidence }: DropParts, { logs, placed }: OpenDatabase): Promise<void> {
   await evidence.handedOn();
   const applied = ({ shard }: LogShard) =>
     shard.barrier() ?? new Promise<void>((done) => shard.whenApplied(shard.cookedUs, done));
   await Promise.all(logs.map(applied));
+  await Promise.all(placed.map((each) => each.refresh()));
 }
 
-function storedIn({ logs }: OpenDatabase): number {
-  return logs.reduce((sum, { counters }) => sum + counters.ttvsAppended, 0);
+function storedIn({ logs, placed }: OpenDatabase): number {
+  const followed = placed.reduce((sum, { followedCount }) => sum + followedCount, 0);
+  return logs.reduce((sum, { counters }) => sum + counters.ttvsAppended, followed);
 }
 
 async function owedBy({ logs, record }: OpenDatabase, owedIn: DatabaseDropOptions["owedIn"]) {
   return owedIn === undefined || logs.length === 0 ? nobody : owedIn(record.shards);
 }
 
-function holdsOf({ logs }: OpenDatabase): string[] {
-  return [...new Set(logs.flatMap((log) => log.holds.list.map(({ name }) => name)))];
+function holdsOf(database: OpenDatabase): string[] {
+  return [...new Set(holdsByShard(database).flatMap(([, holds]) => holds.map(({ name }) => name)))];
 }
 
 /** On a cluster only the node that serves a publisher may change its evidence: it cannot be kept. */
-async function unreleasedIn({ barrier }: DropParts, { logs }: OpenDatabase): Promise<number> {
+async function unreleasedIn(
+  { barrier }: DropParts,
+  { logs, placed }: OpenDatabase,
+): Promise<number> {
   if (barrier === undefined) return 0;
   let count = 0;
-  for (const { evidence } of logs) count += (await evidence.unreleased()).length;
+  for (const [at, { evidence }] of logs.entries()) {
+    count += (await placed[at]?.countUnreleased()) ?? (await evidence.unreleased()).length;
+  }
   return count;
 }
 

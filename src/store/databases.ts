@@ -23,8 +23,11 @@ import type { CatalogueRows } from "./catalog-rows.ts";
 import type { Checkpointer } from "./checkpointer.ts";
 import type { LtsSettings } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
+import type { PlacedLog } from "./far/placed-log.ts";
+import { PlacedReplica } from "./far/placed-replica.ts";
 import type { LogFront, ShardFronts } from "./fronts.ts";
 import type { Group } from "./group.ts";
+import type { Hold } from "./holds.ts";
 import { ltsSettingsOf } from "./layout-options.ts";
 import { LedLog } from "./log-replica.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -41,6 +44,10 @@ export type OpenDatabase = {
   group: Group;
   readonly member: Membership;
   readonly logs: readonly LogShard[];
+  /** On a cluster: `logs` as they are wherever they lie. */
+  readonly placed: readonly PlacedLog[];
+  /** What readers read: `placed`, or `logs` themselves. */
+  readonly sources: ReadonlyArray<LogShard | PlacedLog>;
   readonly maps: readonly MapShard[];
   /** Where writes go: to `logs` and `maps`, or to what is put in front of each of them. */
   readonly logFronts: readonly LogFront[];
@@ -70,6 +77,7 @@ export type DatabasesParts = {
   readonly onMoved: (log: LogShard, tailUs: number) => void;
   /** Of replicas. */
   readonly fronts: ShardFronts | undefined;
+  readonly place: ((log: LogShard) => PlacedLog) | undefined;
   /** In the place of `meta`. */
   readonly catalogue: CatalogueRows | undefined;
 };
@@ -101,6 +109,10 @@ export class Databases {
 
   get logs(): readonly LogShard[] {
     return this.list.flatMap(({ logs }) => logs);
+  }
+
+  get sources(): OpenDatabase["sources"] {
+    return this.list.flatMap(({ sources }) => sources);
   }
 
   /** @throws STORE_DATABASE_NOT_FOUND. */
@@ -172,9 +184,12 @@ export class Databases {
       await closer.close();
       throw failed.reason;
     }
-    const { fronts } = this.#parts;
+    const { fronts, place } = this.#parts;
     const logs = shards.flatMap(({ log }) => (log === undefined ? [] : [log]));
     const maps = shards.flatMap(({ map }) => (map === undefined ? [] : [map]));
+    const placed = place === undefined ? [] : logs.map(place);
+    const replicaOf = (log: LogShard, at: number): LedLog =>
+      placed[at] === undefined ? new LedLog(log) : new PlacedReplica(placed[at]);
     const database: OpenDatabase = {
       record,
       group,
@@ -182,8 +197,10 @@ export class Databases {
       shards,
       closer,
       logs,
+      placed,
+      sources: place === undefined ? logs : placed,
       maps,
-      logFronts: logs.map((log) => fronts?.log(new LedLog(log)) ?? log),
+      logFronts: logs.map((log, at) => fronts?.log(replicaOf(log, at)) ?? log),
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
     this.#open.set(record.name, database);
@@ -197,7 +214,11 @@ export class Databases {
     return opener.openLog(record, number, {
       member,
       interest,
-      onMoved,
+      onMoved: (log, tailUs) => {
+        const { placed = [] } = this.#open.get(record.name) ?? {};
+        if (log.dispatchedUs > tailUs) placed.find((each) => each.log === log)?.forgetRecent();
+        onMoved(log, tailUs);
+      },
       ordinal: assertPresent(this.#ordinals.get(number), "a log shard has its ordinal"),
       lts: () =>
         ltsSettingsOf(
@@ -213,7 +234,7 @@ export class Databases {
 
   /** Undefined where the body is gone. Rejects with STORE_ARGUMENT_INVALID. */
   fetch(ref: TtvRef): ReturnType<LogShard["fetch"]> | undefined {
-    const log = this.logs.find(({ number }) => number === ref.shard);
+    const log = this.sources.find(({ number }) => number === ref.shard);
     if (log === undefined || (isWhole(ref.stream) && isWhole(ref.timeUs))) return log?.fetch(ref);
     return Promise.reject(invalid("stream and time of a reference", "whole"));
   }
@@ -400,6 +421,14 @@ export class Databases {
       await forgetDatabase(this.#meta, record.name);
     });
   }
+}
+
+/** Of shards that lie at other nodes as last told. */
+export function holdsByShard({
+  logs,
+  placed,
+}: OpenDatabase): Array<[ShardNumber, readonly Hold[]]> {
+  return logs.map((log, at) => [log.number, placed[at]?.summary?.holds ?? log.holds.list]);
 }
 
 /** The shard of a publisher. */

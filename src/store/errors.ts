@@ -9,6 +9,12 @@ export const storeErrors = defineErrors({
     message: "shard {shard} is led by another node ({leader})",
     help: "The write did not happen; try again, there or when a leader is known.",
   },
+  replicaUnreached: {
+    code: "STORE_REPLICA_UNREACHED",
+    kind: "retry",
+    message: "shard {shard} lies at other nodes, and the one that was asked has not answered",
+    help: "The next one is asked. `flagstone cluster status` shows which nodes hold the shard.",
+  },
   fateUnknown: {
     code: "STORE_FATE_UNKNOWN",
     kind: "retry",

@@ -33,6 +33,8 @@ export interface LogFront {
   openWriter(name: string): Promise<number>;
   closeWriter(name: string): Promise<void>;
   writerResult(stamp: WriterStamp): number | undefined;
+  /** Where that is known at another node only. */
+  askWriterResult?(stamp: WriterStamp): Promise<number | undefined> | undefined;
   rotate(): Promise<void>;
   dropUntil(untilUs: number, options?: { readonly force?: boolean }): Promise<number>;
   hold(name: string, afterUs: number): Promise<void>;
@@ -77,6 +79,7 @@ export interface LogReplica extends ShardReplica {
   /** Evidence that is applied here, by packet id: whether it is routed. */
   takenIds(publisher: string, incarnation: number): Promise<ReadonlyMap<number, boolean>>;
   writerResult(stamp: WriterStamp): number | undefined;
+  askWriterResult?: LogFront["askWriterResult"];
   /** What is applied here is in its slabs. */
   checkpoint(): Promise<void>;
 }

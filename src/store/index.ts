@@ -5,11 +5,13 @@ export { type CatalogueRows, MemoryCatalogue } from "./catalog-rows.ts";
 export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { StoreComponents } from "./components.ts";
 export type { CopyPage, CopySource, SlabStoreName } from "./copies/copy-source.ts";
+export { noCopy } from "./copies/staged.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
 export type { Shortage } from "./core/shortage.ts";
 export { countTtvs } from "./count.ts";
 export { storeErrors } from "./errors.ts";
 export type { EvidenceItem } from "./evidence.ts";
+export type { Whereabouts } from "./far/placed-log.ts";
 export type {
   LogFront,
   LogReplica,
@@ -40,7 +42,7 @@ export {
   type SparseOptions,
   type SparseSubscription,
 } from "./sparse/dispatch.ts";
-export { checkCopies } from "./spot-check.ts";
+export { checkCopies, listLogShards } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,

@@ -2,7 +2,9 @@
 // matched, kept until those who appended them have heard.
 //
 // Readers hear of each TTV before of the next one, or of each run of them before of what follows it.
+// Where a shard is followed at another node too, a time counts from whichever has it first.
 
+import { assert } from "../base/index.ts";
 import type { DeliverableTtv, ShardNumber } from "./api.ts";
 import { sourceToDeliverable } from "./deliverable.ts";
 import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
@@ -24,6 +26,8 @@ export class LiveOffers {
 
   /** Everything up to here has been offered. */
   dispatchedUs = 0;
+  /** Is shown every TTV, read or not, for nodes without a replica. */
+  tap: ((ttv: DeliverableTtv) => void) | undefined;
 
   constructor(interest: UseTable, ordinal: number, number: () => ShardNumber) {
     this.#interest = interest;
@@ -34,10 +38,20 @@ export class LiveOffers {
   /** Counts what the TTV matches, and keeps it where somebody reads that. */
   add(ttv: TtvSource, generation: number, stream: number): void {
     const { timeUs } = ttv;
+    if (timeUs <= this.dispatchedUs) return;
     const entries = this.#interest.match(this.#ordinal, ttv, timeUs);
-    if (!entries.some(isRead)) return;
-    const ref = { shard: this.#number(), generation, stream, timeUs };
-    this.#waiting.push({ offered: sourceToDeliverable(ttv, ref), entries });
+    if (this.tap === undefined && !entries.some(isRead)) return;
+    const offered = sourceToDeliverable(ttv, { shard: this.#number(), generation, stream, timeUs });
+    this.tap?.(offered);
+    this.#waiting.push({ offered, entries });
+  }
+
+  /** The same of one that another node has applied. */
+  addWhole(ttv: DeliverableTtv): void {
+    if (ttv.timeUs <= this.dispatchedUs) return;
+    const entries = this.#interest.match(this.#ordinal, ttv, ttv.timeUs);
+    this.tap?.(ttv);
+    this.#waiting.push({ offered: ttv, entries });
   }
 
   /** The same for those of a run from `from` on and before `to`. */
@@ -46,6 +60,7 @@ export class LiveOffers {
     { from, to }: { readonly from: number; readonly to: number },
     { generation, stream }: { readonly generation: number; readonly stream: number },
   ): void {
+    assert(this.tap === undefined, "runs are appended only where a shard is led for ever");
     const matchable = { topic: run.topic, expiryUs: 0 };
     const entries = this.#interest.match(this.#ordinal, matchable, run.firstUs + to - 1);
     if (!entries.some(isRead)) return;
@@ -57,7 +72,7 @@ export class LiveOffers {
   /** Offers all that was added; nothing up to `timeUs` is still to come. */
   dispatch(timeUs: number): void {
     if (this.#waiting.length > 0) this.#offerAll();
-    this.dispatchedUs = timeUs;
+    if (timeUs > this.dispatchedUs) this.dispatchedUs = timeUs;
   }
 
   /** The run that was added last, if it is of this stream and for the same readers. */

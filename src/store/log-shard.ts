@@ -102,7 +102,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #reign: CookingReign;
   readonly #phase: (name: string) => void;
   #shard: Shard | undefined;
-  readonly #live: LiveOffers;
+  readonly live: LiveOffers;
   #rotation: Promise<void> | undefined;
   /** Replay passed a loss: streams of later entries may build on what is gone. */
   #relearns: boolean;
@@ -116,7 +116,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     this.#parts = parts;
     this.#state = parts.state;
     this.#interest = parts.interest;
-    this.#live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
+    this.live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
     this.#reign = this.#newReign();
     this.#phase = parts.phase;
     this.#relearns = parts.state.generations.isCurrentLost;
@@ -125,7 +125,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Closes the circle of shard and machine; called once, before anything else. */
   attach(shard: Shard): void {
     this.#shard = shard;
-    this.#live.dispatchedUs = shard.appliedUs;
+    this.live.dispatchedUs = shard.appliedUs;
   }
 
   get shard(): Shard {
@@ -158,7 +158,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   /** Everything up to here has been offered to the readers at the tail. */
   get dispatchedUs(): number {
-    return this.#live.dispatchedUs;
+    return this.live.dispatchedUs;
   }
 
   get isAwaited(): boolean {
@@ -167,7 +167,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   /** Replay is over: dispatch begins behind it. */
   async begin(): Promise<void> {
-    this.#live.dispatchedUs = this.appliedUs;
+    this.live.dispatchedUs = this.appliedUs;
     // What was replayed in another way than it stands in the log must not be replayed again.
     if (this.#relearns) await this.shard.checkpoint();
     this.#relearns = false;
@@ -441,7 +441,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     item.committed(entry, endsAt);
     slab.append(item, place);
     this.counters.ttvsAppended++;
-    this.#live.add(item, slab.generation, place.stream);
+    this.live.add(item, slab.generation, place.stream);
     return true;
   }
 
@@ -450,12 +450,12 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     if (slab !== undefined && slab.lts !== item.lts) return false;
     const counted = slab === undefined ? "ttvsSkipped" : "ttvsAppended";
     this.counters[counted] += item.count;
-    if (slab !== undefined) item.applyTo(slab, { firstUs, live: this.#live });
+    if (slab !== undefined) item.applyTo(slab, { firstUs, live: this.live });
     return true;
   }
 
   dispatch(timeUs: number): void {
-    this.#live.dispatch(timeUs);
+    this.live.dispatch(timeUs);
   }
 
   beforeReplay(kind: number, body: ByteReader): Promise<void> | undefined {
@@ -495,8 +495,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
         this.depose(storeErrors.fateUnknown({ shard: this.number }));
         this.#state = state;
         this.#relearns = state.generations.isCurrentLost;
-        const tailUs = this.#live.dispatchedUs;
-        this.#live.dispatchedUs = this.appliedUs;
+        const tailUs = this.live.dispatchedUs;
+        this.live.dispatch(this.appliedUs);
         this.#parts.onMoved(tailUs);
       },
     });
@@ -519,7 +519,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     }
     const source = sourceOf(ttv);
     const stream = this.#store(slab, item, source);
-    this.#live.add(source, slab.generation, stream);
+    this.live.add(source, slab.generation, stream);
   }
 
   #store(slab: LogSlab, item: AppendItem, ttv: TtvSource): number {

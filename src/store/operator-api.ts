@@ -115,6 +115,8 @@ export type ShardInfo = {
   /** Spans of commit time that were lost, dropped or set aside and are remembered. */
   readonly missing: number;
   readonly failure: string | undefined;
+  /** It lies at other nodes of the cluster: the figures are of what this one has of it. */
+  readonly isElsewhere?: boolean;
 };
 
 export type GenerationInfo = {

@@ -12,7 +12,7 @@ import { invalid, isText, isWhole } from "./arguments.ts";
 import { builtInDatabases, checkSpecKeys } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
-import type { Databases, OpenDatabase } from "./databases.ts";
+import { type Databases, holdsByShard, type OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { explainFilter } from "./explain.ts";
 import type { Group } from "./group.ts";
@@ -172,13 +172,16 @@ export class Operator implements StoreOperator {
     await Promise.all(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),
     );
+    await refreshHolds(database);
     return this.#hold(name, database);
   }
 
   async releaseHold(name: string, database = defaultDatabase): Promise<void> {
     const open = this.#database(database);
+    if (open.placed.some(({ summary }) => summary !== undefined)) await refreshHolds(open);
     this.#hold(name, open);
     await Promise.all(open.logFronts.map((log) => log.releaseHold(name)));
+    await refreshHolds(open);
   }
 
   // -------------------------------------------------------------- looking through
@@ -311,7 +314,7 @@ export class Operator implements StoreOperator {
   }
 
   #describeShard(
-    { record, group }: OpenDatabase,
+    { record, group, placed }: OpenDatabase,
     { shard, log, sizeBytes }: OpenLogShard | OpenMapShard,
   ): ShardInfo {
     const amount = amountOf(log === undefined ? [] : [log]);
@@ -332,6 +335,7 @@ export class Operator implements StoreOperator {
       consumedUs: this.#groups.keeper?.floorOf(shard.number),
       missing: (log?.generations.missing.length ?? 0) + shard.recoveries.length,
       failure: shard.failure?.message,
+      ...(placed.some((each) => each.log === log && each.summary) && { isElsewhere: true }),
     };
   }
 }
@@ -381,12 +385,17 @@ function amountOf(logs: readonly LogShard[]): Amount {
   return { ttvs, sizeBytes };
 }
 
-function holdsOf({ record, logs }: OpenDatabase): HoldInfo[] {
+async function refreshHolds({ placed }: OpenDatabase): Promise<void> {
+  await Promise.all(placed.map((each) => each.refresh()));
+}
+
+function holdsOf(database: OpenDatabase): HoldInfo[] {
+  const { record } = database;
   const found = new Map<string, { afterUs: Map<ShardNumber, number>; lostTtvs: number }>();
-  for (const log of logs) {
-    for (const hold of log.holds.list) {
+  for (const [shard, holds] of holdsByShard(database)) {
+    for (const hold of holds) {
       const known = found.get(hold.name) ?? { afterUs: new Map(), lostTtvs: 0 };
-      known.afterUs.set(log.number, hold.afterUs);
+      known.afterUs.set(shard, hold.afterUs);
       known.lostTtvs += hold.lostTtvs;
       found.set(hold.name, known);
     }

@@ -5,8 +5,9 @@
 // a hold keeps stays, and what is later than it stays with it.
 
 import { type Cancel, type Clock, type Logger, toError } from "../base/index.ts";
-import { type Generation, totalOf } from "./core/generations.ts";
+import { amountOfShard, type Generation, totalOf } from "./core/generations.ts";
 import { dropWaitMs, isRotationDue } from "./core/retention.ts";
+import type { PlacedLog } from "./far/placed-log.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { Retention } from "./operator-api.ts";
 import { layoutName } from "./slab/layouts.ts";
@@ -15,6 +16,8 @@ import { layoutName } from "./slab/layouts.ts";
 export type RetainedDatabase = {
   readonly name: string;
   readonly logs: readonly LogShard[];
+  /** On a cluster: those of them that lie at other nodes count too. */
+  readonly placed?: readonly PlacedLog[];
   readonly retention: Retention;
   /** Logical bytes at which the generation of one shard ends. */
   readonly generationBytesMax: number;
@@ -98,12 +101,12 @@ export class RetentionKeeper {
   }
 
   /** One generation at a look: the oldest of all shards. */
-  #dropOverBytes({ logs, retention }: RetainedDatabase): void {
+  #dropOverBytes({ logs, placed, retention }: RetainedDatabase): void {
     if (retention.bytes === 0) return;
     let sizeBytes = 0;
     let oldest: { log: LogShard; generation: Generation } | undefined;
-    for (const log of logs) {
-      for (const each of log.generations.readable) sizeBytes += totalOf(each).sizeBytes;
+    for (const [at, log] of logs.entries()) {
+      sizeBytes += (placed?.[at]?.summary ?? amountOfShard(log.generations.readable)).sizeBytes;
       const generation = this.#isResting(log) ? undefined : droppable(log);
       if (generation === undefined) continue;
       const endUs = generation.toUs as number;

@@ -23,7 +23,7 @@ import { AppliedWaits } from "./applied-waits.ts";
 import { tellStore } from "./channel.ts";
 import type { CommitClock } from "./commit-clock.ts";
 import type { CopySource } from "./copies/copy-source.ts";
-import { checkpointOf, type StagedState } from "./copies/staged.ts";
+import { checkpointOf, noCopy, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
 import { neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
@@ -347,13 +347,12 @@ export class Shard {
     const { machine } = this.#parts;
     const facts = await source.facts();
     const record = checkpointOf(facts);
-    const staged =
-      record.index > this.#appliedIndex ? await machine.stage?.(source, facts) : undefined;
+    const isWanted = (): boolean => record.index > this.#appliedIndex || source === noCopy;
+    const staged = isWanted() ? await machine.stage?.(source, facts) : undefined;
     await exclusively(async () => {
       while (this.#foreign !== undefined) await this.#foreign;
       while (this.#checkpointing !== undefined) await this.#checkpointing.catch(() => undefined);
-      const isLater = record.index > this.#appliedIndex && this.#failure === undefined;
-      if (staged === undefined || !isLater) {
+      if (staged === undefined || !isWanted() || this.#failure !== undefined) {
         await staged?.abandon();
         if (this.#failure !== undefined) throw this.#failure;
         return this.checkpointIndex;
@@ -402,7 +401,7 @@ export class Shard {
     }
     log.release(store.releasableIndex);
     this.#tellApplied();
-    logger.info("store.replica_copied", { ...fields, ...staged.counts });
+    if (record.index > 0) logger.info("store.replica_copied", { ...fields, ...staged.counts });
   }
 
   async #takeCheckpoint(): Promise<void> {

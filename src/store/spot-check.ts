@@ -2,7 +2,7 @@
 // read and that what it wrote last is whole. `verify` reads all blocks. What is dropped meanwhile is
 // passed over.
 
-import { type Disk, isCodedError, joinPath, readFile } from "../base/index.ts";
+import { type Disk, isCodedError, joinPath, parentDir, readFile } from "../base/index.ts";
 import { isWholeCopy } from "./copy-file.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
@@ -10,6 +10,7 @@ import type { LogShard } from "./log-shard.ts";
 import { mapCopyName } from "./map/map-copy.ts";
 import type { SpotCheck } from "./operator-api.ts";
 import { factsName } from "./shard-facts.ts";
+import { parseFolderName } from "./slab/slab-name.ts";
 
 /** One block for each log shard, past the cache. @throws codes of a volume that does not answer. */
 export async function checkNewestBlocks(databases: readonly OpenDatabase[]): Promise<SpotCheck> {
@@ -58,6 +59,16 @@ export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
     if (!isWholeCopy(bytes)) damaged.add(shard);
   }
   return { read, damaged: [...damaged] };
+}
+
+/** Shards of a store that is closed whose folders hold slabs of messages. `dir`: of all databases. */
+export async function listLogShards(disk: Disk, dir: string): Promise<Set<number>> {
+  const found = new Set<number>();
+  for await (const { shard, path } of copiesIn(disk, dir)) {
+    const entries = await disk.list(parentDir(path));
+    if (entries.some(({ name }) => parseFolderName(name) !== undefined)) found.add(shard);
+  }
+  return found;
 }
 
 async function* copiesIn(disk: Disk, dir: string) {

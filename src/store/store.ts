@@ -45,6 +45,8 @@ import { dropCounterHelp } from "./database-drop.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceRouter } from "./evidence-router.ts";
+import type { PlacedLog } from "./far/placed-log.ts";
+import { createPlacing } from "./far/placing.ts";
 import type { LogFront } from "./fronts.ts";
 import { type Group, groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-keeper.ts";
@@ -58,6 +60,7 @@ import { BlockCache } from "./pools/block-cache.ts";
 import type { FilterUse } from "./pools/filter-use.ts";
 import { InterestTable } from "./pools/interest.ts";
 import { ReadAhead } from "./pools/read-ahead.ts";
+import type { ShardSource } from "./pools/source.ts";
 import { type PoolState, poolCounterHelp, SubscriberState } from "./pools/subscriber.ts";
 import { type RetainedDatabase, RetentionKeeper, retentionCounterHelp } from "./retention.ts";
 import { defaultDatabase } from "./routes.ts";
@@ -115,7 +118,7 @@ export class LocalStore implements Store {
   readonly #turn = new Set<Shard>();
   readonly #subscribers = new Set<SubscriberState>();
   /** By ordinal. */
-  readonly #sources: LogShard[] = [];
+  readonly #sources: ShardSource[] = [];
   readonly #shared: SharedCatalogue | undefined;
   /** Log databases that `start` opens. */
   readonly #announced: DatabaseRecord[] = [];
@@ -169,6 +172,10 @@ export class LocalStore implements Store {
       endTurn: (shard) => this.#endTurn(shard),
       onFailure: (error) => this.#fail(error),
     });
+    const onMoved = ({ ordinal, appliedUs }: ShardSource, tailUs: number): void => {
+      this.#interest.mayHaveMatched(ordinal, appliedUs);
+      for (const subscriber of this.#subscribers) subscriber.moved(ordinal, tailUs);
+    };
     this.#databases = new Databases({
       opener,
       log,
@@ -183,10 +190,12 @@ export class LocalStore implements Store {
       onSealed: (database, shard) => this.#grown(database, shard),
       onOpened: (database) => this.#opened(database),
       onClosing: (database) => this.#closing(database),
-      onMoved: ({ ordinal, appliedUs }, tailUs) => {
-        this.#interest.mayHaveMatched(ordinal, appliedUs);
-        for (const subscriber of this.#subscribers) subscriber.moved(ordinal, tailUs);
-      },
+      onMoved,
+      place: createPlacing(components, {
+        onMoved,
+        interest: this.#interest,
+        subscribeTo: (sources) => (options) => this.#subscribe(sources, options),
+      }),
     });
     const { replicas } = components;
     const shared = replicas && this.#share(replicas);
@@ -280,7 +289,7 @@ export class LocalStore implements Store {
     for (const each of opened) {
       if (each.status === "rejected") throw each.reason;
       this.#databases.activate(each.value);
-      for (const log of each.value.logs) this.#sources[log.ordinal] = log;
+      for (const log of each.value.sources) this.#sources[log.ordinal] = log;
     }
     // A replica that was away may know a shorter retention than holds now.
     if (this.#shared === undefined) this.#retain();
@@ -304,6 +313,11 @@ export class LocalStore implements Store {
 
   get logShards(): readonly ShardNumber[] {
     return this.#interest.shards;
+  }
+
+  /** For the cluster, which says where they lie. */
+  get placedLogs(): readonly PlacedLog[] {
+    return this.#databases.list.flatMap(({ placed }) => placed);
   }
 
   /** The database `meta`: what belongs to the node or cluster as a whole. One shard. */
@@ -395,6 +409,10 @@ export class LocalStore implements Store {
     return this.#writerShard(publisher, topic).writerResult(stamp);
   }
 
+  askWriterResult(stamp: WriterStamp, publisher: string, topic?: string) {
+    return this.#writerShard(publisher, topic).askWriterResult?.(stamp);
+  }
+
   closeWriter(name: string, publisher: string, topic?: string): Promise<void> {
     return this.#writerShard(publisher, topic).closeWriter(name);
   }
@@ -440,7 +458,7 @@ export class LocalStore implements Store {
   }
 
   tail(): Map<ShardNumber, number> {
-    const tail = new Map(this.#databases.logs.map((log) => [log.number, log.appliedUs]));
+    const tail = new Map(this.#databases.sources.map((log) => [log.number, log.appliedUs]));
     return this.#identity?.mark(tail) ?? tail;
   }
 
@@ -454,9 +472,13 @@ export class LocalStore implements Store {
   }
 
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T> {
+    return this.#subscribe(this.#databases.sources, options);
+  }
+
+  #subscribe<T>(sources: readonly ShardSource[], options: SubscriberOptions<T>): Subscriber<T> {
     const { clock, logger } = this.#components;
     const parts = {
-      sources: this.#databases.logs,
+      sources,
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,
@@ -529,11 +551,11 @@ export class LocalStore implements Store {
     return shardOf(this.#databases.byTopic(topic).logFronts, publisher);
   }
 
-  #retained({ record, logs, group }: OpenDatabase): RetainedDatabase {
+  #retained({ record, logs, placed, group }: OpenDatabase): RetainedDatabase {
     const { name, retention } = record;
     const { generationBytesMax } = this.#settings;
     const ownBytes = this.#groups.generationBytes(group, retention);
-    return { name, logs, retention, generationBytesMax: generationBytesMax || ownBytes };
+    return { name, logs, placed, retention, generationBytesMax: generationBytesMax || ownBytes };
   }
 
   #grown(database: OpenDatabase, log: LogShard): void {
@@ -542,23 +564,19 @@ export class LocalStore implements Store {
   }
 
   /** Other nodes may write to it already: readers do not wait until this one can. */
-  async #opened({ logs, logFronts }: OpenDatabase): Promise<void> {
+  async #opened({ sources: logs, logFronts }: OpenDatabase): Promise<void> {
     if (logs.length === 0) return;
     // Filters that came while it was opened know nothing of what was applied by then.
     for (const { ordinal, appliedUs } of logs) this.#interest.mayHaveMatched(ordinal, appliedUs);
-    this.#addSources(logs);
-    const pause = () => sleep(this.#components.clock, leaderWaitMs);
-    await this.evidence.cover((publisher) => shardOf(logFronts, publisher), pause);
-  }
-
-  #addSources(logs: readonly LogShard[]): void {
     for (const log of logs) {
       this.#sources[log.ordinal] = log;
       for (const subscriber of this.#subscribers) subscriber.addSource(log);
     }
+    const pause = () => sleep(this.#components.clock, leaderWaitMs);
+    await this.evidence.cover((publisher) => shardOf(logFronts, publisher), pause);
   }
 
-  #closing({ logs }: OpenDatabase): void {
+  #closing({ sources: logs }: OpenDatabase): void {
     for (const log of logs) {
       for (const subscriber of this.#subscribers) subscriber.removeSource(log);
     }

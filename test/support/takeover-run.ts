@@ -312,11 +312,10 @@ export class TakeoverRun {
   #strikes: number;
   #repairs: Array<{ atMs: number; repair: () => void }> = [];
 
-  constructor(seed: number | string, coverage: TakeoverCoverage) {
+  constructor(seed: number | string, coverage: TakeoverCoverage, placement?: "spread") {
     this.coverage = coverage;
-    this.#cluster = new MqttCluster(`takeovers ${seed}`, {
-      mqtt: { restartGrace: "1s" },
-    });
+    const names = placement === "spread" ? ["a", "b", "c", "d", "e"] : undefined;
+    this.#cluster = new MqttCluster(`takeovers ${seed}`, { mqtt: { restartGrace: "1s" } }, names);
     this.#random = this.#cluster.random.split("history");
     this.#readers = [
       new Reader(this, "one", 1),
@@ -339,6 +338,9 @@ export class TakeoverRun {
     try {
       await this.#cluster.start();
       await this.#until(() => this.#readers.every(({ isSubscribed }) => isSubscribed));
+      // Shards leave their nodes while the history goes on.
+      const [first, , , fourth] = this.#cluster.machines;
+      if (fourth) await clock.complete(first!.parts!.member!.port.setReplicas(3, "spread"));
       const { takeovers } = this.coverage;
       const isEnough = (): boolean =>
         this.#strikes === 0 &&

@@ -250,6 +250,7 @@ export const shard = v.object({
   consumedUs: v.optional(timeUs),
   missing: whole,
   failure: v.optional(text),
+  isElsewhere: v.optional(v.pipe(flag, v.description("it lies at other nodes of the cluster"))),
 });
 
 export const generation = v.object({
@@ -306,7 +307,7 @@ export const taskStates = ["running", "paused", "done", "failed", "cancelled"] a
 
 export const task = v.object({
   id: text,
-  kind: v.picklist(taskKinds),
+  kind: v.picklist([...taskKinds, "move"]),
   state: v.picklist(taskStates),
   phase: text,
   done: whole,
@@ -419,12 +420,21 @@ const raftGroup = v.object({
   group: v.pipe(whole, v.description("0: the roster; else the number of a shard")),
   database: v.optional(text),
   leader: v.pipe(whole, v.description("0: none known, so nothing of it is acked")),
-  state: v.pipe(v.picklist(["up", "repairing", "removed", "failed"]), v.description("here")),
+  state: v.pipe(
+    v.picklist(["up", "repairing", "removed", "failed", "elsewhere"]),
+    v.description("here"),
+  ),
   applied: v.pipe(whole, v.description("here")),
   commit: v.pipe(whole, v.description("as known here")),
   voters: v.array(whole),
   learners: v.array(whole),
+  placed: v.optional(v.pipe(v.array(whole), v.description("the nodes that shall vote"))),
 });
+
+export const placement = v.pipe(
+  v.picklist(["everywhere", "spread"]),
+  v.description("spread: a shard of messages lies on as many sites as it needs replicas"),
+);
 
 export const cluster = v.object({
   name: text,
@@ -432,6 +442,8 @@ export const cluster = v.object({
   node: v.pipe(whole, v.description("the one that answers")),
   version: v.pipe(whole, v.description("in force: what nodes may write and say to each other")),
   replicas: v.pipe(whole, v.description("that shards need")),
+  placement: v.optional(placement),
+  isMoving: v.optional(v.pipe(flag, v.description("a move among the tasks has not ended"))),
   hasMajority: v.pipe(flag, v.description("every group here has a leader")),
   sites: v.array(site),
   groups: v.array(raftGroup),

@@ -26,8 +26,8 @@ export function clusterHandlers(running: Running): ClusterHandlers {
       return { done: true };
     },
     upgradeCluster: async () => ({ version: await cluster().upgrade() }),
-    setReplicas: async ({ body: { count } }) => {
-      await cluster().setReplicas(count);
+    setReplicas: async ({ body: { count, placement } }) => {
+      await cluster().setReplicas(count, placement);
       return { done: true };
     },
   };

@@ -32,6 +32,7 @@ export const recover: Command = {
   options: [
     ...configOptions,
     { flags: "--with <file>", doc: "what another node printed with -o json", repeats: true },
+    { flags: "--shard <number>", doc: "only this shard, where they are spread", repeats: true },
     { flags: "--confirm <words>", doc: "the words that a look shows, and it is done" },
     outputOption,
   ],
@@ -45,13 +46,20 @@ export const recover: Command = {
     const { name } = memberOf(settings, "recover");
     const { recoverMember, surveyMember } = await import("../../node/cluster/offline.ts");
     const confirm = options.text("confirm");
+    const shards = options.texts("shard").map(shardOf);
+    const only = shards.length === 0 ? {} : { shards };
     if (confirm !== undefined) {
-      const { node } = await recoverMember(settings, confirm);
+      const { node } = await recoverMember(settings, confirm, only);
+      if (shards.length > 0) {
+        io.out(`node ${node} is the only voter of shards ${shards.join(" ")}: start it, then\n`);
+        io.out("`cluster forget` for each of the nodes that are lost\n");
+        return exitCodes.ok;
+      }
       io.out(`node ${node} is the only voter of all its groups: start it, then\n`);
       io.out("`cluster replicas 1`, and `cluster forget` for each of the nodes that are lost\n");
       return exitCodes.ok;
     }
-    const own = await surveyMember(settings);
+    const own = await surveyMember(settings, only);
     const others = await Promise.all(options.texts("with").map(readSurvey));
     const isSame = ({ cluster }: MemberSurvey): boolean => cluster === own.cluster;
     if (!others.every(isSame)) {
@@ -61,6 +69,11 @@ export const recover: Command = {
     return exitCodes.ok;
   },
 };
+
+function shardOf(text: string): number {
+  if (/^[1-9]\d{0,8}$/.test(text)) return Number(text);
+  throw cliErrors.usage({ reason: `--shard is a number, as status shows it, got "${text}"` });
+}
 
 async function readSurvey(path: string): Promise<MemberSurvey> {
   try {

@@ -36,13 +36,17 @@ function clientsOf({ clients, takesClients }: Site): string | undefined {
   return `${grouped(clients)}${takesClients === false ? ", leaving" : ""}`;
 }
 
+function ifHere({ state }: Group, count: number): string | undefined {
+  return state === "elsewhere" ? undefined : grouped(Math.max(0, count));
+}
+
 const groupColumns: readonly Column<Group>[] = [
   { head: "GROUP", cell: (row) => row.group, isRight: true },
   { head: "OF", cell: (row) => (row.group === 0 ? "roster" : row.database) },
   { head: "LEADER", cell: (row) => (row.leader === 0 ? "NONE" : row.leader), isRight: true },
   { head: "HERE", cell: (row) => row.state },
-  { head: "APPLIED", cell: (row) => grouped(row.applied), isRight: true },
-  { head: "BEHIND", cell: (row) => grouped(Math.max(0, row.commit - row.applied)), isRight: true },
+  { head: "APPLIED", cell: (row) => ifHere(row, row.applied), isRight: true },
+  { head: "BEHIND", cell: (row) => ifHere(row, row.commit - row.applied), isRight: true },
   { head: "VOTERS", cell: (row) => row.voters.join(" ") },
   { head: "JOINING", cell: (row) => row.learners.join(" ") || undefined },
 ];
@@ -51,7 +55,7 @@ const status = askCommand({
   name: "status",
   summary: "sites of the cluster, who answers, and how its shards stand",
   watches: true,
-  options: [{ flags: "--wait <seconds>", doc: "until all active nodes vote in every group" }],
+  options: [{ flags: "--wait <seconds>", doc: "until every shard stands where it shall" }],
   examples: ["cluster status", "cluster status --watch 2"],
   show: async ({ admin, options, io }) => {
     const waitS = options.whole("wait", "--wait", [1, 86_400]) ?? 0;
@@ -68,25 +72,25 @@ const status = askCommand({
 
 const askAgainMs = 500;
 
-/** Nobody comes or goes, and every active site has a vote in every group. */
-function isSettled({ sites, groups, hasMajority }: View): boolean {
+/** Nobody comes or goes, and just those vote in each group that shall. */
+function isSettled({ sites, groups, hasMajority, placement, replicas, isMoving }: View): boolean {
   const staying = sites.filter(({ state }) => state !== "left");
   const voters = staying.map(({ node }) => node).join();
   const isStill = staying.every(({ state }) => state === "active");
-  return (
-    isStill &&
-    hasMajority &&
-    groups.every((group) => group.learners.length === 0 && group.voters.join() === voters)
-  );
+  const stands = ({ learners, voters: are, placed }: Group): boolean => {
+    const isSpread = placement === "spread" && are.length === replicas;
+    return learners.length === 0 && are.join() === (isSpread ? placed?.join() : voters);
+  };
+  return isStill && hasMajority && isMoving !== true && groups.every(stands);
 }
 
 function statusText(view: View): string {
-  const { name, node, version, replicas, hasMajority, sites, groups } = view;
+  const { name, node, version, replicas, placement, hasMajority, sites, groups } = view;
   const facts = factsOf([
     ["cluster", name],
     ["asked", `node ${node}`],
     ["version", version],
-    ["replicas", replicas],
+    ["replicas", placement === "spread" ? `${replicas}, spread` : replicas],
     ["majority", hasMajority ? "yes" : "NO: what has no leader acks nothing"],
   ]);
   return `${facts}\n${tableOf(sites, siteColumns)}\n${tableOf(groups, groupColumns)}`;
@@ -238,13 +242,24 @@ const replicas = askCommand({
   name: "replicas",
   summary: "how many replicas shards need: no node goes while fewer would be left",
   arguments: [{ name: "[count]", doc: "1, 3, 5 or 7" }],
-  examples: ["cluster replicas 3", "cluster replicas 3 -o json"],
+  options: [
+    {
+      flags: "--placement <how>",
+      doc: "spread: shards of messages lie on so many nodes only; everywhere: on all",
+    },
+  ],
+  examples: ["cluster replicas 3", "cluster replicas 3 --placement spread"],
   show: async (input) => {
     const text = argument(input, 0, "the count");
     if (!/^[1-7]$/.test(text))
       throw cliErrors.usage({ reason: `the count is 1 to 7, got "${text}"` });
     const count = Number(text);
-    const value = await input.admin.setReplicas({ body: { count } });
+    const placement = input.options.text("placement");
+    if (placement !== undefined && placement !== "spread" && placement !== "everywhere") {
+      throw cliErrors.usage({ reason: `--placement is spread or everywhere, got "${placement}"` });
+    }
+    const body = placement === undefined ? { count } : ({ count, placement } as const);
+    const value = await input.admin.setReplicas({ body });
     return { value, table: () => `shards need ${count} replicas\n` };
   },
 });

@@ -4,6 +4,7 @@
 import type { AdminClient, Task } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import { isCodedError } from "../../base/errors.ts";
+import { parseSize } from "../../node/config/units.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
 import { bytes, type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
 import type { Command, CommandFamily, Io } from "../command.ts";
@@ -82,6 +83,25 @@ const steer = (verb: "pause" | "resume" | "cancel", summary: string): Command =>
     },
   });
 
+const throttle = askCommand({
+  name: "throttle",
+  summary: "how fast each shard of a move of the cluster is copied",
+  arguments: [{ name: "[task]", doc: "its id" }],
+  options: [{ flags: "--rate <size>", doc: "a second, such as 8MiB; 0: as cluster.copyRate says" }],
+  examples: ["tasks throttle move-1 --rate 8MiB", "tasks throttle move-1 --rate 0"],
+  show: async (input) => {
+    const task = argument(input, 0, "the task");
+    const rate = input.options.needed("rate", "--rate");
+    const bytesPerSecond = parseSize(rate);
+    if (bytesPerSecond === undefined) {
+      throw cliErrors.usage({ reason: `--rate is a size such as 8MiB, got "${rate}"` });
+    }
+    const value = await input.admin.throttleTask({ params: { task }, body: { bytesPerSecond } });
+    const told = bytesPerSecond === 0 ? "as configured" : `at ${bytes(bytesPerSecond)}/s at most`;
+    return { value, table: () => `${value.id}: each shard is copied ${told}\n` };
+  },
+});
+
 const forget = askCommand({
   name: "forget",
   summary: "forget a task that has ended, with the file of an export",
@@ -96,13 +116,14 @@ const forget = askCommand({
 
 export const tasks: CommandFamily = {
   name: "tasks",
-  summary: "long work: list, show, pause, resume, cancel, forget",
+  summary: "long work: list, show, pause, resume, throttle, cancel, forget",
   commands: [
     list,
     show,
     steer("pause", "pause a task between two steps"),
     steer("resume", "go on with a paused task"),
-    steer("cancel", "end a task; what it did stays, but for an export"),
+    throttle,
+    steer("cancel", "end a task; what it did stays, but for an export and a move"),
     forget,
   ],
   hasDefault: true,

@@ -188,7 +188,8 @@ export class ForwardQueue {
     const { answerMs, waitMs } = this.#settings;
     // A leader that says "not now" is not slow, and has to be asked again.
     const isWhole = verdicts.length >= this.#sent;
-    if (first === this.#first && !isWhole) this.#patience = Math.min(this.#patience, patience.usual);
+    if (first === this.#first && !isWhole)
+      this.#patience = Math.min(this.#patience, patience.usual);
     const neededMs = isWhole ? Math.min(2 * (nowMs - this.#firstSentMs), waitMs / 2) : 0;
     for (const [at, verdict] of verdicts.entries()) {
       // Those before were answered already; nothing is answered that was not sent.

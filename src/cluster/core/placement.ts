@@ -7,6 +7,7 @@
 
 import { hash32 } from "../../base/index.ts";
 import type { Configuration, MembershipChange, NodeId } from "../../raft/index.ts";
+import type { Standing } from "./board-codec.ts";
 import type { Site } from "./roster.ts";
 
 /** The sites that a shard belongs to, sorted: at most `replicas` of them. */
@@ -65,6 +66,25 @@ export function nextStep(view: ShardView): PlacementStep | undefined {
 function canGo({ configuration, caughtUp }: ShardView, node: NodeId): boolean {
   const stay = configuration.voters.filter((voter) => voter !== node);
   return 2 * stay.filter((voter) => caughtUp.has(voter)).length > stay.length;
+}
+
+/** Just those that are wanted vote, and nobody is on the way in. */
+export function isSettled({ voters, learners }: Configuration, wanted: readonly NodeId[]): boolean {
+  return learners.length === 0 && voters.join() === wanted.join();
+}
+
+/**
+ * Whether a replica may give up what it holds, on this word of a leader: its group has gone on without
+ * it for certain, and it has acknowledged nothing since.
+ */
+export function isSpare(
+  own: { readonly id: NodeId; readonly lastTerm: number; readonly lastIndex: number },
+  { configuration, configurationIndex, commit, term }: Standing,
+  wanted: readonly NodeId[],
+): boolean {
+  const named = [...configuration.voters, ...configuration.learners, ...wanted];
+  if (named.includes(own.id) || configurationIndex > commit) return false;
+  return own.lastTerm < term || (own.lastTerm === term && own.lastIndex <= commit);
 }
 
 /** Of the shards that a node leads, as it sees them, and of what all lead. */

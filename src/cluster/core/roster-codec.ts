@@ -2,9 +2,26 @@
 // other about it (docs/formats/raft.md). One roster has one encoding, so equal bytes are equal state.
 
 import { ByteReader, ByteWriter, isCodedError, type ListenAddress } from "../../base/index.ts";
-import type { NewSite, Roster, RosterAnswer, RosterCommand, Site, SiteState } from "./roster.ts";
-import { placementsMax, replicasMax, sitesMax } from "./roster.ts";
-import type { Spoken } from "./versions.ts";
+import { movesMax } from "./moves.ts";
+import type {
+  Move,
+  NewSite,
+  Roster,
+  RosterAnswer,
+  RosterCommand,
+  Site,
+  SiteState,
+} from "./roster.ts";
+import {
+  emptyRoster,
+  moveCauses,
+  moveStates,
+  moveVerbs,
+  placementsMax,
+  replicasMax,
+  sitesMax,
+} from "./roster.ts";
+import { type Spoken, versionOf } from "./versions.ts";
 
 /** Of the layout of commands, and of the group's entries and snapshots as Raft sees them. */
 export const rosterVersion = 1;
@@ -12,8 +29,10 @@ export const rosterVersion = 1;
 const kinds: readonly RosterCommand["kind"][] = [
   ...(["found", "join", "moved", "replicas", "place", "unplace"] as const),
   ...(["activate", "evacuate", "stay", "leave", "forget", "raise"] as const),
+  ...(["spread", "steer"] as const),
 ];
 const states: readonly SiteState[] = ["joining", "active", "evacuating", "left"];
+const spreads: readonly Roster["spread"][] = ["never", "on", "off"];
 
 export function encodeCommand(command: RosterCommand): Buffer {
   const first = command.kind === "found" ? command.version : rosterVersion;
@@ -35,6 +54,12 @@ export function encodeCommand(command: RosterCommand): Buffer {
       break;
     case "replicas":
       writer.varint(command.count);
+      break;
+    case "spread":
+      writer.varint(command.count).u8(Number(command.isSpread));
+      break;
+    case "steer":
+      writer.varint(command.move).u8(moveVerbs.indexOf(command.verb)).varint(command.value);
       break;
     case "place":
       writeNumbers(writer.varint(command.shard), command.nodes);
@@ -58,7 +83,8 @@ export function decodeCommand(bytes: Uint8Array): RosterCommand | undefined {
 }
 
 /** The whole state, in the order of numbers. */
-export function encodeRoster({ cluster, version, replicas, sites, placements }: Roster): Buffer {
+export function encodeRoster(roster: Roster): Buffer {
+  const { cluster, version, replicas, sites, placements, spread, moves } = roster;
   const writer = new ByteWriter(1_024)
     .u8(Math.max(version, rosterVersion))
     .string(cluster)
@@ -72,6 +98,9 @@ export function encodeRoster({ cluster, version, replicas, sites, placements }: 
   for (const [shard, nodes] of [...placements].sort(([one], [other]) => one - other)) {
     writeNumbers(writer.varint(shard), nodes);
   }
+  if (version < versionOf.placement) return writer.finish();
+  writer.u8(spreads.indexOf(spread)).varint(moves.length);
+  for (const move of moves) writeMove(writer, move);
   return writer.finish();
 }
 
@@ -97,7 +126,12 @@ export function decodeRoster(bytes: Uint8Array): Roster | undefined {
     });
     const byNode = new Map(sites.map((site) => [site.node, site]));
     const version = cluster === "" ? 0 : first;
-    return { cluster, version, replicas, sites: byNode, placements: new Map(placements) };
+    const facts = { cluster, version, replicas, sites: byNode, placements: new Map(placements) };
+    if (version < versionOf.placement) return { ...emptyRoster, ...facts };
+    const spread = spreads[reader.u8()];
+    return (
+      spread && { ...facts, spread, moves: readList(reader, movesMax, () => readMove(reader)) }
+    );
   });
 }
 
@@ -189,6 +223,12 @@ function readCommand(
       };
     case "replicas":
       return { kind, count: reader.varint() };
+    case "spread":
+      return { kind, count: reader.varint(), isSpread: reader.u8() === 1 };
+    case "steer": {
+      const [move, verb] = [reader.varint(), moveVerbs[reader.u8()]];
+      return verb && { kind, move, verb, value: reader.varint() };
+    }
     case "place": {
       const shard = reader.varint();
       return { kind, shard, nodes: readList(reader, sitesMax, () => reader.varint()) };
@@ -198,6 +238,30 @@ function readCommand(
     default:
       return { kind, node: reader.varint() };
   }
+}
+
+function writeMove(writer: ByteWriter, move: Move): void {
+  const { number, cause, node, state, startedMs, endedMs, before } = move;
+  writer.varint(number).u8(moveCauses.indexOf(cause)).varint(node).u8(moveStates.indexOf(state));
+  writeNumbers(
+    writer.varint(startedMs).varint(endedMs).varint(move.bytesPerSecondMax),
+    move.shards,
+  );
+  writer.varint(before.replicas).u8(Number(before.isSpread)).string(before.zone);
+}
+
+function readMove(reader: ByteReader): Move {
+  return {
+    number: reader.varint(),
+    cause: moveCauses[reader.u8()] ?? "forget",
+    node: reader.varint(),
+    state: moveStates[reader.u8()] ?? "done",
+    startedMs: reader.varint(),
+    endedMs: reader.varint(),
+    bytesPerSecondMax: reader.varint(),
+    shards: readList(reader, placementsMax, () => reader.varint()),
+    before: { replicas: reader.varint(), isSpread: reader.u8() === 1, zone: reader.string() },
+  };
 }
 
 function writeSite(writer: ByteWriter, { siteId, diskId, name, address, zone }: NewSite): void {
@@ -227,7 +291,7 @@ function readId(reader: ByteReader): string {
   return reader.raw(16).toString("hex");
 }
 
-function writeNumbers(writer: ByteWriter, numbers: readonly number[]): void {
+export function writeNumbers(writer: ByteWriter, numbers: readonly number[]): void {
   writer.varint(numbers.length);
   for (const number of numbers) writer.varint(number);
 }

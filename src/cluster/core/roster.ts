@@ -5,73 +5,12 @@
 // fewer sites to place on than replicas that are asked for; a shard is placed on sites that are there.
 // A command that was carried out already is answered as it was then: whoever does not know repeats it.
 
-import type { ListenAddress } from "../../base/index.ts";
-import type { NodeId, Uuid } from "../../raft/index.ts";
+import type { NodeId } from "../../raft/index.ts";
+import { movesAfter, opposite, steered } from "./moves.ts";
+import type { NewSite, Roster, RosterCommand, Site, SteerMove } from "./roster-state.ts";
+import { versionOf } from "./versions.ts";
 
-/**
- * - `joining`: taken in, and holds nothing yet.
- * - `active`: shards are placed on it.
- * - `evacuating`: shards move away from it.
- * - `left`: nothing of it is taken any more. For ever.
- */
-export type SiteState = "joining" | "active" | "evacuating" | "left";
-
-export type Site = {
-  readonly node: NodeId;
-  readonly siteId: Uuid;
-  readonly diskId: Uuid;
-  readonly name: string;
-  readonly address: ListenAddress;
-  /** 0: first members have it from their configurations; grows with each address told since. */
-  readonly addressNumber: number;
-  /** Replicas of a shard go to different zones where there are several; "" is one as well. */
-  readonly zone: string;
-  readonly state: SiteState;
-};
-
-export type Roster = {
-  /** Its name; "" before it is founded. */
-  readonly cluster: string;
-  /** What nodes may write and say to each other; it only grows. 0 before it is founded. */
-  readonly version: number;
-  /** Replicas that each shard needs. */
-  readonly replicas: number;
-  readonly sites: ReadonlyMap<NodeId, Site>;
-  /** Which nodes shall hold a shard, sorted. */
-  readonly placements: ReadonlyMap<number, readonly NodeId[]>;
-};
-
-export const emptyRoster: Roster = {
-  cluster: "",
-  version: 0,
-  replicas: 0,
-  sites: new Map(),
-  placements: new Map(),
-};
-
-export type NewSite = Omit<Site, "node" | "state" | "addressNumber">;
-
-export type RosterCommand =
-  | {
-      readonly kind: "found";
-      readonly cluster: string;
-      readonly version: number;
-      readonly replicas: number;
-      readonly sites: ReadonlyArray<NewSite & Pick<Site, "node">>;
-    }
-  | { readonly kind: "join"; readonly site: NewSite }
-  | { readonly kind: "activate" | "evacuate" | "stay" | "leave" | "forget"; readonly node: NodeId }
-  | {
-      readonly kind: "moved";
-      readonly node: NodeId;
-      readonly address: ListenAddress;
-      readonly zone: string;
-    }
-  /** `nodes` have said that they speak it. */
-  | { readonly kind: "raise"; readonly version: number; readonly nodes: readonly NodeId[] }
-  | { readonly kind: "replicas"; readonly count: number }
-  | { readonly kind: "place"; readonly shard: number; readonly nodes: readonly NodeId[] }
-  | { readonly kind: "unplace"; readonly shard: number };
+export * from "./roster-state.ts";
 
 /** What was wrong, in a sentence with the way out. */
 export type RosterAnswer =
@@ -86,7 +25,31 @@ export const placementsMax = 65_536;
 /** Of a Raft group. */
 export const replicasMax = 7;
 
-export function applyCommand(roster: Roster, command: RosterCommand): RosterStep {
+export function applyCommand(before: Roster, command: RosterCommand): RosterStep {
+  const keepsMoves = before.version >= versionOf.placement;
+  if (!keepsMoves && (command.kind === "steer" || command.kind === "spread")) {
+    return refused(before, `that takes version ${versionOf.placement} of a cluster: upgrade first`);
+  }
+  if (command.kind === "steer") return steer(before, command);
+  const { roster, answer } = carryOut(before, command);
+  if (!keepsMoves || roster === before) return { roster, answer };
+  return { roster: { ...roster, moves: movesAfter(before, roster, command) }, answer };
+}
+
+function steer(roster: Roster, command: SteerMove): RosterStep {
+  const move = roster.moves.find(({ number }) => number === command.move);
+  if (move === undefined) return refused(roster, `there is no move ${command.move}`);
+  const next = steered(move, command);
+  if (typeof next === "string") return refused(roster, next);
+  const after = { ...roster, moves: roster.moves.map((each) => (each === move ? next : each)) };
+  if (command.verb !== "cancel" || next === move) return done(after);
+  const back = opposite(move, roster);
+  if (typeof back === "string") return refused(roster, back);
+  const step = applyCommand(after, back);
+  return step.answer.ok ? step : { roster, answer: step.answer };
+}
+
+function carryOut(roster: Roster, command: Exclude<RosterCommand, SteerMove>): RosterStep {
   if (command.kind === "found") return found(roster, command);
   if (roster.cluster === "") return refused(roster, "the cluster is not founded yet: ask again");
   switch (command.kind) {
@@ -97,7 +60,9 @@ export function applyCommand(roster: Roster, command: RosterCommand): RosterStep
     case "raise":
       return raise(roster, command);
     case "replicas":
-      return setReplicas(roster, command.count);
+      return setReplicas(roster, command.count, roster.spread === "on");
+    case "spread":
+      return setReplicas(roster, command.count, command.isSpread);
     case "place":
       return place(roster, command.shard, command.nodes);
     case "unplace":
@@ -151,7 +116,7 @@ function join(roster: Roster, wanted: NewSite): RosterStep {
   }
   const present = [...sites.values()].filter(({ state }) => state !== "left").length;
   if (present >= replicasMax) {
-    const reason = `a node holds all shards, so a cluster has ${replicasMax} sites at most`;
+    const reason = `a node holds all shards of maps, so a cluster has ${replicasMax} sites at most`;
     return refused(roster, `${reason}: let another one go first`);
   }
   if (sites.size >= sitesMax) {
@@ -193,9 +158,15 @@ function raise(roster: Roster, { version, nodes }: RosterCommand & { kind: "rais
   return done({ ...roster, version });
 }
 
-function setReplicas(roster: Roster, count: number): RosterStep {
+function setReplicas(roster: Roster, count: number, isSpread: boolean): RosterStep {
   const fault = replicasFault(count, placeable(roster).length);
-  return fault === undefined ? done({ ...roster, replicas: count }) : refused(roster, fault);
+  if (fault !== undefined) return refused(roster, fault);
+  if (isSpread && count === 1) {
+    const reason = "shards that are spread have 3 replicas or more, or any disk takes some along";
+    return refused(roster, `${reason}: ask for more, or for the placement everywhere`);
+  }
+  const unspread = roster.spread === "never" ? "never" : "off";
+  return done({ ...roster, replicas: count, spread: isSpread ? "on" : unspread });
 }
 
 function place(roster: Roster, shard: number, nodes: readonly NodeId[]): RosterStep {

@@ -11,9 +11,11 @@ export const versionOf = {
   changingDatabases: 2,
   /** Wills of sessions in memory are stored, and outlive their node. */
   keptWills: 3,
+  /** Moves are kept in the roster, and shards of messages may lie on some of the sites only. */
+  placement: 4,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.keptWills };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.placement };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

@@ -1,9 +1,11 @@
 // The cluster as its members' HTTP interface sees it.
 
 import type { ClusterPort, ClusterView, JoinedCluster } from "../../admin/index.ts";
-import { formatAddress, type ListenAddress } from "../../base/index.ts";
+import { type Clock, formatAddress, type ListenAddress } from "../../base/index.ts";
 import {
   type ClusterNode,
+  clusterErrors,
+  isUnderWay,
   kindMixed,
   membersOf,
   type NodeKind,
@@ -15,21 +17,24 @@ import {
 import { parseHostPort } from "../config/cluster-rules.ts";
 import { nodeErrors } from "../errors.ts";
 import type { ClientPlace } from "./client-places.ts";
+import { movesPort } from "./move-tasks.ts";
 import { NodeReports } from "./node-reports.ts";
 
 type Shown = {
   readonly kind: NodeKind;
+  readonly clock: Clock;
   readonly clients: (() => Promise<ReadonlyMap<number, ClientPlace>>) | undefined;
 };
 
 /** Of a site that does not say what it speaks. */
 const unsaid = { min: versionOf.first, max: versionOf.first };
 
-export function clusterPort(member: ClusterNode, { kind, clients }: Shown): ClusterPort {
+export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown): ClusterPort {
   const { roster, node } = member;
   return {
     // The channel of a node without clients does not begin.
     reports: clients && new NodeReports(member),
+    moves: movesPort(member, clock),
     look: async () => {
       const [view, places] = await Promise.all([look(member), clients?.()]);
       return { ...view, sites: view.sites.map((site) => ({ ...site, ...shown(places, site) })) };
@@ -52,10 +57,24 @@ export function clusterPort(member: ClusterNode, { kind, clients }: Shown): Clus
       await roster.change({ kind: "moved", node, address: to, zone: zone ?? known });
     },
     upgrade: () => raiseVersion(roster),
-    setReplicas: async (count) => {
-      await roster.change({ kind: "replicas", count });
-    },
+    setReplicas: (count, placement) => setReplicas(member, count, placement),
   };
+}
+
+/** @throws CLUSTER_VERSION_LOW: an older release could not read the command. */
+async function setReplicas(
+  { roster }: ClusterNode,
+  count: number,
+  placement: ClusterView["placement"],
+): Promise<void> {
+  if (placement !== undefined) await roster.catchUp();
+  const [{ version }, needed] = [roster.roster, versionOf.placement];
+  const isSpread = placement === "spread";
+  if (version < needed && isSpread) {
+    throw clusterErrors.versionLow({ what: "shards are spread", needed, version });
+  }
+  const isPlain = placement === undefined || version < needed;
+  await roster.change(isPlain ? { kind: "replicas", count } : { kind: "spread", count, isSpread });
 }
 
 function shown(places: ReadonlyMap<number, ClientPlace> | undefined, { node }: { node: number }) {
@@ -72,11 +91,11 @@ function addressOf(text: string): ListenAddress {
 }
 
 async function look(member: ClusterNode): Promise<ClusterView> {
-  const { roster, host, store, identity, node } = member;
+  const { roster, host, board, store, identity, node } = member;
   const heard = new Map((await roster.heard()).map((each) => [each.node, each.aheadMs]));
   const spoken = await roster.spoken([node, ...heard.keys()]);
-  const { cluster, version, replicas, sites } = roster.roster;
-  const status = host.status();
+  const { cluster, version, replicas, sites, spread, placements } = roster.roster;
+  const status = board.views();
   const databases = new Map(
     store.operator.shards().map(({ number, database }) => [number, database]),
   );
@@ -86,6 +105,8 @@ async function look(member: ClusterNode): Promise<ClusterView> {
     node,
     version,
     replicas,
+    placement: spread === "on" ? "spread" : "everywhere",
+    isMoving: roster.roster.moves.some(isUnderWay),
     hasMajority: status.every(({ leader }) => leader !== 0),
     sites: [...sites.values()].map((site) => {
       const aheadMs = heard.get(site.node);
@@ -103,17 +124,22 @@ async function look(member: ClusterNode): Promise<ClusterView> {
       };
     }),
     groups: status
-      .map(({ group, leader, state, applied, commit, configuration }) => {
+      .map(({ group, leader, commit, configuration }) => {
+        const own = host.group(group)?.status();
+        const isMember = [...configuration.voters, ...configuration.learners].includes(node);
+        const isHere = own !== undefined && (isMember || !board.isElsewhere(group));
+        const placed = placements.get(group);
         const database = group === rosterGroup ? undefined : databases.get(group);
         return {
           group,
           ...(database === undefined ? {} : { database }),
           leader,
-          state,
-          applied,
+          state: isHere ? own.state : ("elsewhere" as const),
+          applied: isHere ? own.applied : 0,
           commit,
           voters: [...configuration.voters],
           learners: [...configuration.learners],
+          ...(placed === undefined ? {} : { placed: [...placed] }),
         };
       })
       .sort((one, other) => one.group - other.group),

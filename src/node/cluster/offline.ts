@@ -111,12 +111,17 @@ export async function joinCluster(
   }
 }
 
+/** `shards`: only these, of a cluster that goes on. */
+type Recovering = Partial<Components> & { readonly shards?: readonly number[] | undefined };
+
 /** What a stopped member holds. @throws NODE_DATA_DIR_*, CLUSTER_NOT_MEMBER. */
 export function surveyMember(
   settings: Settings,
-  given: Partial<Components> = {},
+  { shards, ...given }: Recovering = {},
 ): Promise<MemberSurvey> {
-  return withMember(settings, given, surveyDirectory);
+  return withMember(settings, given, (place, components) =>
+    surveyDirectory({ ...place, shards }, components),
+  );
 }
 
 /**
@@ -126,10 +131,10 @@ export function surveyMember(
 export function recoverMember(
   settings: Settings,
   typed: string,
-  given: Partial<Components> = {},
+  { shards, ...given }: Recovering = {},
 ): Promise<MemberSurvey> {
   return withMember(settings, given, (place, components) =>
-    recoverDirectory(place, typed, components),
+    recoverDirectory({ ...place, shards }, typed, components),
   );
 }
 

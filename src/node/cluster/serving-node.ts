@@ -51,7 +51,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       nodes: sessionNodes(opened),
       createAcross: (of) => new Across(of),
       createGroups: (of, nodes) => new ClusterGroups(of, nodes),
-      isStuck: () => opened.host.status().some(({ leader }) => leader === 0),
+      isStuck: () => opened.board.views().some(({ leader }) => leader === 0),
     });
   };
   const clients = async () => places?.look() ?? new Map<number, ClientPlace>();

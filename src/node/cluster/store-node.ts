@@ -15,7 +15,6 @@ import type { AppendRequest } from "../../store/index.ts";
 import type { Assemble, AssembleContext, NodeParts, StoreMember } from "../assemble.ts";
 import { codedError, lastCheckpoint, syncBoundsMs } from "../assembly.ts";
 import { parseService } from "../config/cluster-rules.ts";
-import type { Settings } from "../config/keys.ts";
 import { closeAfterFailure } from "../failed-start.ts";
 import type { ClientPlace } from "./client-places.ts";
 import { clusterPort } from "./member-port.ts";
@@ -83,7 +82,7 @@ export async function openMember(
   const { store, log } = member;
   closer.defer(() => (isFailed ? undefined : lastCheckpoint(store, clock, logger)));
   closer.defer(() => (isFailed || isAlone(member) ? undefined : member.controller.drain(drainMs)));
-  const parts = { log, store, syncTimes, member: memberOf(member, settings, clients) };
+  const parts = { log, store, syncTimes, member: memberOf(member, context, clients) };
   return { member, parts };
 }
 
@@ -110,13 +109,18 @@ export function isAlone({ roster, node }: ClusterNode): boolean {
   );
 }
 
-function memberOf(member: ClusterNode, settings: Settings, clients: Above["clients"]): StoreMember {
+function memberOf(
+  member: ClusterNode,
+  context: AssembleContext,
+  clients: Above["clients"],
+): StoreMember {
+  const { settings, components } = context;
   const { node: name } = settings.cluster;
-  const { node, roster, host, store, logs, channel } = member;
+  const { node, roster, host, board, store, logs, channel } = member;
   return {
     name,
     label: `${name} (node ${node}) of the cluster ${roster.roster.cluster}`,
-    port: clusterPort(member, { kind: kindOf(settings), clients }),
+    port: clusterPort(member, { kind: kindOf(settings), clock: components.clock, clients }),
     channel,
     host,
     append: (request: AppendRequest) =>
@@ -125,7 +129,7 @@ function memberOf(member: ClusterNode, settings: Settings, clients: Above["clien
           error === undefined ? resolve() : reject(error),
         );
       }),
-    leaderless: () => host.status().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
+    leaderless: () => board.views().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
     underReplicated: () =>
       Object.entries(settings.databases)
         .filter(([, { replicationFactor }]) => replicationFactor > roster.roster.replicas)

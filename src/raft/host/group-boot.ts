@@ -70,6 +70,9 @@ export async function bootGroup(
       gapAbove(log.gapsOf(group), base.index) ??
       lossWithoutTrace(found, log, entries.at(-1)?.index ?? base.index);
   }
+  // Cleared: the record that made its log void would keep the shared one for ever.
+  const isVoid = found.removed && base.index === 0 && entries.length === 0;
+  if (isVoid && damage === undefined) log.forget(group);
   const meta = damage === undefined ? found : await markRepairing(metas, found);
   const lastIndex = entries.at(-1)?.index ?? base.index;
   const applied = Math.max(base.index, Math.min(machine.durableIndex, lastIndex));

@@ -126,6 +126,10 @@ export class Group {
     return this.#failure === undefined && !this.#isRemoved;
   }
 
+  get isInstalling(): boolean {
+    return this.#installing.isTaken;
+  }
+
   get role(): RaftStatus["role"] {
     return this.#raft.role;
   }

@@ -6,6 +6,7 @@
 // Leaves to the owner: the log, the transport, the machines, and who should be in which group.
 
 import {
+  assertPresent,
   type Cancel,
   type Clock,
   type Disk,
@@ -17,6 +18,7 @@ import type { WriteAheadLog } from "../../log/index.ts";
 import { encodeMessage } from "../codec.ts";
 import type { Configuration, Message, NodeId } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
+import { clearReplica } from "./clearing.ts";
 import { createHostCounters, type HostCounters } from "./counters.ts";
 import { createDiskSnapshots } from "./disk-snapshots.ts";
 import { encodeNote, type FrameKind, type Letter } from "./frames.ts";
@@ -256,6 +258,22 @@ export class RaftHost {
     if (meta === undefined) return;
     await this.#metas.saved({ ...meta, dropped: true });
     this.#components.log.forget(group);
+  }
+
+  /**
+   * Closes the replica here and gives up what it holds, but for term and vote; it may be opened again,
+   * and taken in as a learner. REQUIRES: it is open, not `isInstalling`, and its group has let it go.
+   */
+  async clearGroup(group: number, epoch: number): Promise<void> {
+    this.#checkOpen();
+    const open = assertPresent(this.#groups.get(group), "a group that is cleared is open");
+    this.#groups.delete(group);
+    await open.drop(raftErrors.groupDropped({ group }));
+    // What it has written is durable, and whatever followed from that is on its way.
+    await this.#components.log.prove();
+    this.#checkOpen();
+    const found = assertPresent(this.#metas.get(group), "an open group has term and vote");
+    await clearReplica(this.#groupHost, found, epoch);
   }
 
   isDropped(group: number): boolean {

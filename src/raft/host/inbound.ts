@@ -91,8 +91,8 @@ export class Inbound {
         this.#onNotice(decodeNotice(frame.body));
         break;
       case "note":
-        this.#forGroup(frame, decodeNote(frame.body), (group, { node, data }) => {
-          if (this.#owns(frame, node)) group.machine.told?.(node, data);
+        this.#forGroup(frame, decodeNote(frame.body), (group, { node, data, incarnation }) => {
+          if (this.#owns(frame, node)) group.machine.told?.(node, data, incarnation);
           else this.#counters.lettersMisaddressed++;
         });
         break;

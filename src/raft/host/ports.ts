@@ -49,7 +49,7 @@ export interface StateMachine {
   /** This node leads the group in `term`; with undefined, it leads no more. */
   led?(term: number | undefined): void;
   /** The machine of another member says something, by `RaftHost.tell`; checked no further. */
-  told?(from: number, data: Uint8Array): void;
+  told?(from: number, data: Uint8Array, incarnation: number): void;
   /** The group has ended on this node: nothing more comes. Once. */
   ended?(reason: Error): void;
 }

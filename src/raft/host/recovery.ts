@@ -14,7 +14,7 @@ import { createConfiguration, isVoter } from "../core/membership.ts";
 import type { CommandEntry, Configuration, NodeId } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { createDiskSnapshots } from "./disk-snapshots.ts";
-import { bootGroup, type GroupBoot, type GroupStores, readPieces } from "./group-boot.ts";
+import { bootGroup, emptySnapshot, type GroupBoot, type GroupStores, readPieces } from "./group-boot.ts";
 import { metaPath, readIdentity } from "./identity.ts";
 import { MetaFile } from "./meta-file.ts";
 import { defaultHostSettings, type StateMachine } from "./ports.ts";
@@ -135,6 +135,25 @@ export function forceRecovery(
     await appendSoleVoter(stores.log, { report, index, term });
     const after = await bootGroup(group, stores, createReader());
     return reportOf(after, siteId, undefined);
+  });
+}
+
+/** It has never had an entry, or was cleared: nothing of the group is here. */
+export function isBlankReplica({ lastIndex, configuration }: ReplicaReport): boolean {
+  return lastIndex === 0 && configuration.voters.length === 0;
+}
+
+/**
+ * Begins the group anew, empty, with this replica as its only voter. Can be repeated when it was cut
+ * off. REQUIRES: `isBlankReplica`; `epoch` is above that of every other replica.
+ */
+export function forceBeginning(place: RecoveryPlace, group: number, epoch: number): Promise<void> {
+  return withStores(place, async (stores) => {
+    const { meta } = await bootGroup(group, stores, createReader());
+    const hardState = { term: 0, vote: 0, commit: 0 };
+    await stores.metas.saved({ ...meta, epoch, hardState, repairing: false, removed: false });
+    const alone = { ...emptySnapshot, configuration: createConfiguration([meta.node]) };
+    await stores.snapshots.write({ group, epoch, meta: alone, machineVersion: 0 }, []);
   });
 }
 

@@ -9,9 +9,16 @@ import type { ByteReader } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
 import { beginCopy, type CopyPlace, readCopy, removeCopy, writeCopy } from "../copy-file.ts";
 import { storeErrors } from "../errors.ts";
-import { type CheckpointRecord, checkpointKey, decodeCheckpoint } from "../shard-store.ts";
+import {
+  type CheckpointRecord,
+  checkpointKey,
+  decodeCheckpoint,
+  encodeCheckpoint,
+  firstCheckpoint,
+} from "../shard-store.ts";
 import type { SlabName } from "../slab/slab-name.ts";
 import type { SlabProofs } from "../slab/slab-parts.ts";
+import type { CopySource } from "./copy-source.ts";
 
 export type StagedState = {
   /** Of the shard store, as they will be: all but the checkpoint's. Asked for before `leave`. */
@@ -44,6 +51,17 @@ export type StagingNote = {
   /** Checkpoint of what is being copied. */
   readonly index: number;
   readonly slabs: readonly StagedSlab[];
+};
+
+const hasNone = () => Promise.reject(storeErrors.copyGone({ what: "anything but a checkpoint" }));
+
+/** The state of a shard that has never had an entry: who adopts it gives up all that it holds. */
+export const noCopy: CopySource = {
+  id: "nobody",
+  facts: async () => [[checkpointKey, encodeCheckpoint(firstCheckpoint)]],
+  slab: hasNone,
+  map: hasNone,
+  hash: hasNone,
 };
 
 const noteName = "staged";

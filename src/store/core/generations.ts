@@ -215,6 +215,12 @@ export function totalOf(generation: Generation): Amount {
   return { ttvs, sizeBytes };
 }
 
+export function amountOfShard(generations: readonly Generation[]): Amount {
+  const totals = generations.map(totalOf);
+  const sum = (of: keyof Amount): number => totals.reduce((all, each) => all + each[of], 0);
+  return { ttvs: sum("ttvs"), sizeBytes: sum("sizeBytes") };
+}
+
 function tableFault(rows: readonly Generation[], nextNumber: number): string | undefined {
   for (const [index, row] of rows.entries()) {
     const next = rows[index + 1];

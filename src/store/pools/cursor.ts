@@ -7,7 +7,7 @@
 // window to window instead, and finds the blocks of all streams at once. Generations follow each
 // other.
 
-import type { DeliverableTtv, MissedReport, TtvRun } from "../api.ts";
+import type { MissedReport, TtvRun } from "../api.ts";
 import type { PlannedStream } from "../core/lts.ts";
 import type { MissingWant } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
@@ -19,7 +19,7 @@ import { BatchRun } from "./batch-run.ts";
 import type { FilterUse } from "./filter-use.ts";
 import { Merge } from "./merge.ts";
 import type { ReadAhead } from "./read-ahead.ts";
-import type { BatchRef, BatchWindow, ShardSource, SlabSource } from "./source.ts";
+import type { BatchRef, BatchWindow, CursorItem, ShardSource, SlabSource } from "./source.ts";
 import { type BatchOrigin, StoredTtv } from "./stored-ttv.ts";
 
 type Wanted = {
@@ -57,9 +57,6 @@ export type CursorParts = {
 
 /** TTVs in one run. */
 const runTtvsMax = 1024;
-
-/** Valid until it is consumed. */
-export type CursorItem = { readonly ttv: DeliverableTtv; readonly matches: readonly unknown[] };
 
 export class ShardCursor {
   readonly #source: ShardSource;

@@ -4,11 +4,12 @@
 // is what makes hand-over to the tail exact: the last stretch is read in one synchronous step.
 
 import type { TopicFilter } from "../../topic/index.ts";
-import type { MissedReport, ShardNumber } from "../api.ts";
+import type { DeliverableTtv, MissedReport, ShardNumber, TtvRun } from "../api.ts";
 import type { PlannedStream } from "../core/lts.ts";
 import type { MissingWant } from "../core/missing.ts";
 import type { BlockRow } from "../layout/index-row.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
+import type { FilterUse } from "./filter-use.ts";
 
 /** A batch by its extent: in memory with its view, on disk with its index row. */
 export type BatchRef =
@@ -41,12 +42,32 @@ export interface SlabSource {
   read(stream: number, row: BlockRow): TtvBatch | Promise<TtvBatch>;
 }
 
+/** Times above `afterUs` up to `untilUs`, which is applied. */
+export type Span = { readonly afterUs: number; readonly untilUs: number };
+
+/** Valid until it is consumed. */
+export type CursorItem = { readonly ttv: DeliverableTtv; readonly matches: readonly unknown[] };
+
+/** What a reader that is behind goes through: see `ShardCursor`. */
+export interface ReaderCursor {
+  readonly untilUs: number;
+  /** `later`: its reader is woken when there is more to say. */
+  peek(): CursorItem | "end" | "later" | Promise<void>;
+  peekRun(): TtvRun | undefined;
+  consume(count?: number): void;
+  takeMissed(): MissedReport | undefined;
+  relax(): void;
+  close(): void;
+}
+
 export interface ShardSource {
   readonly number: ShardNumber;
   readonly ordinal: number;
   readonly appliedUs: number;
   /** Everything up to here has been offered to readers at the tail. */
   readonly dispatchedUs: number;
+  /** In the place of a cursor over slabs, where these are at other nodes. */
+  pageCursor?(uses: readonly FilterUse[], span: Span, wake: () => void): ReaderCursor | undefined;
   /** The slab that holds the first TTVs after a position, opened when needed. */
   slabAfter(positionUs: number): SlabSource | undefined | Promise<SlabSource | undefined>;
   /**

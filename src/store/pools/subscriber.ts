@@ -22,7 +22,7 @@ import type { StoreIdentity } from "../identity.ts";
 import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
-import type { ShardSource } from "./source.ts";
+import type { ReaderCursor, ShardSource } from "./source.ts";
 import type { TailRun } from "./tail-run.ts";
 
 /** What subscribers share: the pools' view of the store. */
@@ -86,7 +86,7 @@ type Reader = {
   readonly source: ShardSource;
   positionUs: number;
   mode: "tail" | "behind";
-  cursor: ShardCursor | undefined;
+  cursor: ReaderCursor | undefined;
   /** Since when its subscriber has no room for its next TTV. */
   blockedMs: number | undefined;
   /** So many are offered one by one before a run is looked for again: the last one was declined. */
@@ -104,7 +104,7 @@ function letGo(reader: Reader): void {
   reader.cursor = undefined;
 }
 
-type Step = "blocked" | "tail" | "more" | Promise<void>;
+type Step = "blocked" | "idle" | "more" | Promise<void>;
 
 export class SubscriberState implements Subscriber, UseOwner {
   readonly #parts: PoolParts;
@@ -204,7 +204,7 @@ export class SubscriberState implements Subscriber, UseOwner {
       reader.mode = "behind";
       this.#parts.counters.fallBehinds++;
     }
-    reader.cursor = undefined;
+    letGo(reader);
     this.wake();
   }
 
@@ -351,7 +351,7 @@ export class SubscriberState implements Subscriber, UseOwner {
       }
       const step = this.#advance(reader);
       if (step === "blocked") return this.#relax();
-      if (step === "tail") {
+      if (step === "idle") {
         idle++;
         continue;
       }
@@ -365,10 +365,11 @@ export class SubscriberState implements Subscriber, UseOwner {
     for (let taken = 0; taken < sliceTtvs; ) {
       reader.cursor ??= this.#nextCursor(reader);
       const cursor = reader.cursor;
-      if (cursor === undefined) return "tail";
+      if (cursor === undefined) return "idle";
       const item = cursor.peek();
       this.#tellMissed(cursor.takeMissed());
       if (item instanceof Promise) return item;
+      if (item === "later") return "idle";
       if (item === "end") {
         reader.positionUs = Math.max(reader.positionUs, cursor.untilUs);
         letGo(reader);
@@ -395,7 +396,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   }
 
   /** How many were taken together; 0: the next one is to be offered by itself. */
-  #offerRun(reader: Reader, cursor: ShardCursor, matches: readonly unknown[]): number {
+  #offerRun(reader: Reader, cursor: ReaderCursor, matches: readonly unknown[]): number {
     if (this.#port.offerRun === undefined) return 0;
     const run = cursor.peekRun();
     if (run === undefined) return 0;
@@ -417,7 +418,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   }
 
   /** Up to what is applied now, or to what is missing next; undefined = the tail is reached. */
-  #nextCursor(reader: Reader): ShardCursor | undefined {
+  #nextCursor(reader: Reader): ReaderCursor | undefined {
     const { source } = reader;
     for (;;) {
       const missed = this.#missedBy(reader);
@@ -437,7 +438,9 @@ export class SubscriberState implements Subscriber, UseOwner {
       }
       const untilUs = Math.min(source.appliedUs, missed?.fromUs ?? Number.POSITIVE_INFINITY);
       const span = { afterUs: this.#wantedAfter(reader), untilUs };
-      return new ShardCursor(source, [...this.#uses.values()], span, this.#parts);
+      const uses = [...this.#uses.values()];
+      const paged = source.pageCursor?.(uses, span, () => this.wake());
+      return paged ?? new ShardCursor(source, uses, span, this.#parts);
     }
   }
 

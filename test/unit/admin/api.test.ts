@@ -52,6 +52,7 @@ const good: Readonly<Record<OperationName, { path: string; body?: unknown }>> = 
   startTask: { path: "/tasks", body: { kind: "verify" } },
   removeTask: { path: "/tasks/verify-1" },
   steerTask: { path: "/tasks/verify-1/pause" },
+  throttleTask: { path: "/tasks/move-1/rate", body: { bytesPerSecond: 0 } },
   listTraces: { path: "/traces" },
   startTrace: { path: "/traces", body: { clientId: "a", minutes: 1 } },
   readTrace: { path: "/traces/00000000/lines?limit=5" },

@@ -1,0 +1,77 @@
+// The moves of the roster as tasks of the operator's surface: the same at every node
+// (docs/decisions/106-moves.md).
+
+import { adminErrors, type MovesPort, type Task } from "../../admin/index.ts";
+import type { Clock } from "../../base/index.ts";
+import { type ClusterNode, isSettled, isUnderWay, type Move } from "../../cluster/index.ts";
+
+type Member = Pick<ClusterNode, "roster" | "board">;
+
+export function movesPort(member: Member, clock: Clock): MovesPort {
+  const { roster } = member;
+  const nowMs = (): number => Math.floor(clock.wallUs() / 1_000);
+  const find = (id: string): Move => {
+    const move = roster.roster.moves.find((each) => idOf(each) === id);
+    if (move === undefined) throw adminErrors.thingMissing({ thing: "task", name: id });
+    return move;
+  };
+  const steer: MovesPort["steer"] = async (id, verb, bytesPerSecond = 0) => {
+    await roster.catchUp();
+    const value = verb === "throttle" ? bytesPerSecond : nowMs();
+    await roster.change({ kind: "steer", move: find(id).number, verb, value });
+    await roster.catchUp();
+    return taskOf(find(id), member, nowMs());
+  };
+  return {
+    list: () => roster.roster.moves.map((move) => taskOf(move, member, nowMs())).toReversed(),
+    get: (id) => taskOf(find(id), member, nowMs()),
+    steer,
+  };
+}
+
+function idOf({ number }: Move): string {
+  return `move-${number}`;
+}
+
+function taskOf(move: Move, member: Member, nowMs: number): Task {
+  const { cause, node, state, shards, bytesPerSecondMax } = move;
+  const left = isUnderWay(move) ? shards.filter((shard) => !stands(shard, member)) : [];
+  const done = state === "cancelled" ? 0 : shards.length - left.length;
+  const startedMs = move.startedMs || nowMs;
+  const perMs = state === "running" && nowMs > startedMs ? done / (nowMs - startedMs) : 0;
+  const about = node === 0 ? cause : `${cause} of node ${node}`;
+  return {
+    id: idOf(move),
+    kind: "move",
+    state,
+    options: {
+      cause,
+      ...(node > 0 && { node }),
+      ...(bytesPerSecondMax > 0 && { bytesPerSecondMax }),
+    },
+    phase: `${about}: ${state === "running" ? phaseOf(move, left, member) : state}`,
+    startedMs,
+    endedMs: isUnderWay(move) ? undefined : move.endedMs || startedMs,
+    done,
+    total: shards.length,
+    unit: "shards",
+    ratePerS: Math.round(perMs * 10_000) / 10,
+    etaMs: perMs > 0 ? Math.round(left.length / perMs) : undefined,
+    report: { shards: [...shards], left },
+  };
+}
+
+function stands(shard: number, { roster, board }: Member): boolean {
+  const [view, wanted] = [board.viewOf(shard), roster.roster.placements.get(shard)];
+  return wanted === undefined || (view !== undefined && isSettled(view.configuration, wanted));
+}
+
+/** What one of its shards is at. */
+function phaseOf({ startedMs }: Move, left: readonly number[], { board }: Member): string {
+  if (startedMs === 0) return "placing";
+  for (const shard of left) {
+    const [learner] = board.viewOf(shard)?.configuration.learners ?? [];
+    if (learner !== undefined) return `node ${learner} gets shard ${shard}`;
+  }
+  return left.length === 0 ? "ending" : `changing the voters of shard ${left[0]}`;
+}

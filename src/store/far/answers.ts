@@ -1,0 +1,82 @@
+// What a replica of a log shard answers a node that has none.
+//
+// Keeps: nothing is answered before the time of the question is applied here, so an answer is never
+// older than what its asker knows; nor from a replica that was cleared meanwhile.
+
+import type { Store } from "../api.ts";
+import { amountOfShard } from "../core/generations.ts";
+import { storeErrors } from "../errors.ts";
+import { readPage } from "./pages.ts";
+import type { PlacedLog } from "./placed-log.ts";
+import { encodeNumbers, encodePage, encodeSummary, type Page, type Question } from "./questions.ts";
+
+/** A replica that is further behind leaves it to another. */
+const behindMsMax = 1_000;
+/** A question for news is answered then without any: its asker may be gone. */
+const idleMs = 2_000;
+
+/** @throws STORE_REPLICA_UNREACHED, and what reading fails with. */
+export async function answerQuestion(
+  placed: PlacedLog,
+  question: Question,
+  subscribe: Store["subscribe"],
+): Promise<Uint8Array> {
+  const { log, number: shard } = placed;
+  const check = (): void => {
+    if (log.appliedUs >= question.atUs && log.shard.failure === undefined) return;
+    throw storeErrors.replicaUnreached({ shard });
+  };
+  await placed.appliedWithin(question.atUs, behindMsMax);
+  check();
+  const answer = await answerOf(placed, question, subscribe);
+  check();
+  return answer;
+}
+
+async function answerOf(
+  placed: PlacedLog,
+  question: Question,
+  subscribe: Store["subscribe"],
+): Promise<Uint8Array> {
+  const { log, number: shard } = placed;
+  const { atUs } = question;
+  switch (question.kind) {
+    case "barrier":
+      await log.shard.barrier();
+      return encodeNumbers([placed.appliedUs]);
+    case "follow":
+      return encodePage(shard, await newsOf(placed, question));
+    case "page":
+      return encodePage(shard, await readPage(subscribe, shard, question));
+    case "fetch": {
+      const ref = { shard, ...question.ref, timeUs: atUs };
+      const ttv = await log.fetch(ref);
+      const ttvs = ttv === undefined ? [] : [{ ...ttv, ref }];
+      return encodePage(shard, { ttvs, throughUs: atUs, missed: [], isWhole: true });
+    }
+    case "taken": {
+      const ids = await log.evidence.taken(question.publisher, question.incarnation);
+      return encodeNumbers([...ids].map(([id, isRouted]) => 2 * id + Number(isRouted)));
+    }
+    case "result": {
+      const timeUs = log.writerResult(question.stamp);
+      return encodeNumbers(timeUs === undefined ? [] : [timeUs]);
+    }
+    case "facts":
+      return encodeSummary({ ...amountOfShard(log.generations.readable), holds: log.holds.list });
+    case "unreleased":
+      return encodeNumbers([(await log.evidence.unreleased()).length]);
+  }
+}
+
+async function newsOf(
+  placed: PlacedLog,
+  { atUs, wantsTtvs }: Question & { kind: "follow" },
+): Promise<Page> {
+  if (wantsTtvs) placed.keepRecent();
+  await placed.appliedWithin(atUs + 1, idleMs);
+  const throughUs = placed.log.dispatchedUs;
+  const recent = wantsTtvs ? placed.keepRecent() : undefined;
+  if (recent !== undefined && recent.afterUs <= atUs) return recent.page(atUs, throughUs);
+  return { ttvs: [], throughUs, missed: [], isWhole: false };
+}

@@ -1,0 +1,247 @@
+// Shards of messages on three of five nodes, step by step (docs/decisions/105-placement.md), and moves
+// as tasks (docs/decisions/106-moves.md).
+
+import { expect, test } from "vitest";
+import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
+import { defaultLogSettings } from "../../src/log/index.ts";
+import { movesPort } from "../../src/node/cluster/move-tasks.ts";
+import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { nodeOf } from "../support/cluster-three.ts";
+import { SpreadFive } from "../support/spread-five.ts";
+import { Reader } from "../support/store-calls.ts";
+
+async function spread(seed: string) {
+  const five = await (await new SpreadFive(seed).start()).spread();
+  const [leader, second] = five.holders() as [ClusterMachine, ClusterMachine];
+  const [far, other] = five.strangers() as [ClusterMachine, ClusterMachine];
+  return { five, leader, second, far, other };
+}
+
+async function readAll(five: SpreadFive, machine: ClusterMachine): Promise<Reader> {
+  const { store } = nodeOf(machine);
+  await five.complete(Promise.all(store.logShards.map((shard) => store.barrier(shard))));
+  const reader = new Reader(store, ["#"], new Map());
+  await five.until(() => reader.subscriber.atTail);
+  return reader;
+}
+
+/** Of its shards of messages, in all stores. */
+function storedBytes({ kv }: ClusterMachine): number {
+  const rows = kv.paths.filter((path) => path.includes("/messages/")).flatMap((at) => kv.peek(at));
+  return rows.reduce((sum, [, value]) => sum + value.length, 0);
+}
+
+async function fill(five: SpreadFive, count: number): Promise<void> {
+  for (let at = 0; at < count; at++) await five.append(five.machines[0]!, `${at}`.padEnd(8_000));
+  await five.complete(Promise.all(five.open.map(({ store }) => store.rotate())));
+}
+
+test("a replica that is moved away gives its room back, and its node reads all it had", async () => {
+  const five = await new SpreadFive("room").start();
+  await fill(five, 40);
+  await five.until(() => five.machines.every((each) => storedBytes(each) > 320_000));
+  await five.spread();
+  expect(five.holders().map((each) => storedBytes(each) > 320_000)).toEqual([true, true, true]);
+  expect(five.strangers().map((each) => storedBytes(each) < 1_000)).toEqual([true, true]);
+  const [far] = five.strangers() as [ClusterMachine];
+  far.end("power");
+  await five.start();
+  const { store, log } = nodeOf(far);
+  const { refs, values } = await readAll(five, far);
+  expect(values.map(Number)).toEqual([...Array(40).keys()]);
+  const [body] = await five.complete(store.fetch([refs[7]!]));
+  expect(Number(body?.frame.toString())).toBe(7);
+  expect(log.range(five.shard)).toBeUndefined();
+  expect(store.operator.shards("messages")).toMatchObject([{ isElsewhere: true, ttvs: 0 }]);
+});
+
+test("a message crosses to a node once, however many read it there", async () => {
+  const { five, leader, far } = await spread("one copy");
+  const readers = [await readAll(five, far)];
+  const { store, logs } = nodeOf(far);
+  for (let count = 0; count < 20; count++) readers.push(new Reader(store, ["t/+"], store.tail()));
+  await five.clock.advance(3_000);
+  const before = logs.counters.replicaBytesTaken;
+  for (let count = 0; count < 10; count++) await five.append(leader, "x".repeat(10_000));
+  await five.until(() => readers.every(({ received }) => received.length === 10));
+  expect(logs.counters.replicaBytesTaken - before).toBeLessThan(105_000);
+});
+
+test("a reader goes on at another replica, without a gap or a duplicate, when its own dies", async () => {
+  const { five, leader, second, far } = await spread("fail-over");
+  const reader = await readAll(five, far);
+  await five.append(far, "1");
+  const heal = five.world.network.silence(leader.name, far.name);
+  await five.append(second, "2");
+  leader.end("power");
+  heal();
+  await five.append(second, "3");
+  await five.append(far, "4");
+  await five.until(() => reader.subscriber.atTail);
+  expect(reader.values).toEqual(["1", "2", "3", "4"]);
+});
+
+test("evidence and results of writers count at nodes without a replica", async () => {
+  const { five, far, other } = await spread("repeats");
+  const evidence = { incarnation: 5, ownerEpoch: 5, packetId: 9 };
+  const [{ store }, { store: later }] = [nodeOf(far), nodeOf(other)];
+  await five.complete(store.evidence.open("p", evidence));
+  await five.append(far, "once", { evidence });
+  const claim = { incarnation: 5, ownerEpoch: 6 };
+  await five.complete(later.evidence.open("p", claim));
+  expect(later.evidence.list("p", claim)).toEqual([9]);
+  const writer = { name: "w", epoch: await five.complete(store.openWriter("w", "p")), sequence: 1 };
+  const first = await five.append(far, "stamped", { writer });
+  expect(await five.append(other, "stamped", { writer })).toEqual(first);
+  expect((await readAll(five, far)).values).toEqual(["once", "stamped"]);
+});
+
+test("a reader without a replica is told once of what was dropped, and holds count there", async () => {
+  const { five, leader, far } = await spread("dropped");
+  const { operator } = nodeOf(far).store;
+  for (const value of ["1", "2"]) await five.append(leader, value);
+  await five.complete(operator.rotate());
+  await five.append(leader, "3");
+  expect(await five.complete(operator.hold("kept"))).toMatchObject({ name: "kept" });
+  expect(await five.complete(operator.dropUntil(Number.MAX_SAFE_INTEGER))).toBe(0);
+  await five.complete(operator.releaseHold("kept"));
+  expect(await five.complete(operator.dropUntil(Number.MAX_SAFE_INTEGER))).toBe(1);
+  const { values, missedReports } = await readAll(five, far);
+  expect(values).toEqual(["3"]);
+  expect(missedReports).toMatchObject([{ count: 2, reason: "expired" }]);
+});
+
+test("a database that is made later is spread, and a hold stops its drop at a node without it", async () => {
+  const { five, leader } = await spread("later");
+  const { operator } = nodeOf(leader).store;
+  const made = { name: "m", shards: 1, topics: ["t/#"] };
+  const [shard] = (await five.complete(operator.createDatabase(made))).shards as [number];
+  await five.append(leader, "routed");
+  await five.until(() => five.holders(shard).length === 3);
+  await five.settle();
+  const [far] = five.strangers(shard) as [ClusterMachine];
+  expect((await readAll(five, far)).values).toEqual(["routed"]);
+  await five.complete(operator.hold("kept", { database: "m" }));
+  const drop = () => five.complete(nodeOf(far).store.operator.dropDatabase("m"));
+  await expect(drop()).rejects.toMatchObject({ code: "STORE_DATABASE_NEEDED" });
+  await five.complete(operator.releaseHold("kept", "m"));
+  await drop();
+  await five.until(() => five.open.every(({ board }) => board.viewOf(shard) === undefined));
+});
+
+test.each([1, 2, 3, 4, 5, 6])("a power cut at write %i of a clearing leaves a node that goes on", async (at) => {
+  const five = await new SpreadFive(`cut ${at}`).start();
+  await fill(five, 3);
+  await five.order({ kind: "spread", count: 3, isSpread: true });
+  await five.until(() => five.strangers().length === 2);
+  const [far] = five.strangers() as [ClusterMachine];
+  const { host } = nodeOf(far);
+  far.disk.inject({ on: "fdatasync", delayMs: 10, times: 1_000 });
+  await five.clock.runUntil(() => host.group(five.shard) === undefined);
+  await five.clock.advance(10 * at + 5);
+  far.end("power");
+  await five.start();
+  await five.settle();
+  await five.order({ kind: "spread", count: 3, isSpread: false });
+  await five.settle();
+  const hash = ({ store }: typeof five.any) => five.complete(store.operator.logicalHash(five.shard));
+  expect((await readAll(five, far)).values.length).toBe(3);
+  expect(await hash(nodeOf(far))).toBe(await hash(nodeOf(five.holders()[0]!)));
+});
+
+// ---------------------------------------------------------------- moves
+
+/** An evacuation that is paused before it has placed anything. */
+async function pausedEvacuation(seed: string, count = 0) {
+  const { five, leader, second, far } = await spread(seed);
+  if (count > 0) await fill(five, count);
+  const moves = (at = far) => movesPort(nodeOf(at), five.clock);
+  const { node } = nodeOf(second);
+  const { roster } = nodeOf(far);
+  const pause = { kind: "steer", move: 2, verb: "pause", value: 0 } as const;
+  await five.complete(Promise.all([roster.change({ kind: "evacuate", node }), roster.change(pause)]));
+  await five.clock.advance(5_000);
+  const voters = () => nodeOf(leader).board.viewOf(five.shard)?.configuration.voters;
+  return { five, moves, node, voters, leader };
+}
+
+test("a move that is paused begins no replica, outlives all processes, and goes on when it is resumed", async () => {
+  const { five, moves, node, voters, leader } = await pausedEvacuation("paused");
+  for (const machine of five.machines) machine.end("power");
+  await five.start();
+  await five.clock.advance(5_000);
+  expect(voters()).toContain(node);
+  const options = { cause: "evacuate", node };
+  const task = { id: "move-2", kind: "move", state: "paused", options, done: 0, total: 4 };
+  expect(moves().list()).toMatchObject([task, { id: "move-1", state: "done" }]);
+  await five.complete(moves(leader).steer("move-2", "resume"));
+  await five.until(() => moves().get("move-2").state === "done");
+  expect(voters()).not.toContain(node);
+  expect(moves().get("move-2")).toMatchObject({ done: 4, total: 4 });
+});
+
+test("an evacuation that is cancelled is taken back: the node stays, with its shards", async () => {
+  const { five, moves, node, voters } = await pausedEvacuation("cancelled");
+  expect(await five.complete(moves().steer("move-2", "cancel"))).toMatchObject({ state: "cancelled" });
+  await five.until(() => moves().list()[0]?.state === "done");
+  expect(five.any.roster.roster.sites.get(node)?.state).toBe("active");
+  expect(voters()).toContain(node);
+});
+
+test("a move that is throttled copies no faster", async () => {
+  const { five, moves } = await pausedEvacuation("throttled", 80);
+  await five.complete(moves().steer("move-2", "throttle", 65_536));
+  await five.complete(moves().steer("move-2", "resume"));
+  await five.clock.advance(7_000);
+  expect(moves().get("move-2").phase).toMatch(/^evacuate of node \d: node \d gets shard 3$/);
+  await five.until(() => moves().get("move-2").state === "done");
+});
+
+// ---------------------------------------------------------------- a majority is lost
+
+async function recover(five: SpreadFive, machine: ClusterMachine, shards?: number[]) {
+  const { clock, world } = five;
+  machine.end("kill");
+  const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
+  const settings = { dir: "data", cluster: "sim", log, shards };
+  const parts = { disk: machine.disk.attach(), clock, random: world.random, logger: machine.logger };
+  const { confirmation } = await five.complete(surveyMember(settings, parts));
+  await five.complete(recoverMember(settings, confirmation, parts));
+  return confirmation;
+}
+
+function lose(five: SpreadFive, lost: readonly ClusterMachine[]): number[] {
+  return lost.map((machine) => {
+    const { node } = nodeOf(machine);
+    machine.end("power");
+    five.machines.splice(five.machines.indexOf(machine), 1);
+    return node;
+  });
+}
+
+test("a shard that has lost two of its three replicas for good goes on with the third", async () => {
+  const { five, far } = await spread("shard lost");
+  const { shard } = five;
+  await five.append(far, "before");
+  const reader = await readAll(five, far);
+  await five.clock.advance(1_000);
+  const [last, ...lost] = five.holders() as [ClusterMachine, ClusterMachine];
+  const nodes = lose(five, lost);
+  expect(await recover(five, last, [shard])).toMatch(/^recover shards 3 of sim from node/);
+  await five.start();
+  for (const node of nodes) await five.order({ kind: "forget", node });
+  await five.settle();
+  await five.append(far, "after");
+  expect(reader.values).toEqual(["before", "after"]);
+  expect(five.any.board.viewOf(shard)?.configuration.voters.length).toBe(3);
+});
+
+test("a survivor without a shard goes on alone only on words that say it begins empty", async () => {
+  const { five, far } = await spread("all lost");
+  await five.append(far, "lost");
+  lose(five, five.machines.filter((each) => each !== far));
+  expect(await recover(five, far)).toMatch(/ as epoch 2, shards 3 empty$/);
+  await five.start();
+  await five.append(far, "anew");
+  expect((await readAll(five, far)).values).toEqual(["anew"]);
+});
