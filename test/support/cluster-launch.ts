@@ -38,6 +38,10 @@ export class LaunchedMember {
     return /fs_\S+/.exec(this.#told)?.[0] ?? this.#key;
   }
 
+  get url(): string {
+    return `http://127.0.0.1:${this.#adminPort}`;
+  }
+
   ready(): Promise<void> {
     return this.until(() => this.#adminPort !== undefined);
   }
@@ -45,7 +49,7 @@ export class LaunchedMember {
   /** Of the HTTP API; what is refused throws its status and sentence. */
   // biome-ignore lint/suspicious/noExplicitAny: answers are looked into by tests.
   async call(method: string, path: string, body?: object): Promise<any> {
-    const response = await fetch(`http://127.0.0.1:${this.#adminPort}/api/v1${path}`, {
+    const response = await fetch(`${this.url}/api/v1${path}`, {
       method,
       headers: { authorization: `Bearer ${this.key}`, "content-type": "application/json" },
       ...(body === undefined ? {} : { body: JSON.stringify(body) }),

@@ -1,4 +1,6 @@
 import { describe, expect, test } from "vitest";
+import { isHeldBack } from "../../../src/cluster/core/moves.ts";
+import { isSpare } from "../../../src/cluster/core/placement.ts";
 import {
   applyCommand,
   emptyRoster,
@@ -7,6 +9,7 @@ import {
   type RosterAnswer,
   type RosterCommand,
   type Site,
+  type SteerMove,
 } from "../../../src/cluster/core/roster.ts";
 import {
   decodeCommand,
@@ -225,5 +228,61 @@ describe("the bytes of the roster", () => {
     const clock = { kind: "clock", id: 11, wallUs: 12 } as const;
     expect(decodeRosterNote(encodeRosterNote(clock))).toEqual(clock);
     expect(decodeRosterNote(Buffer.from("no note"))).toBeUndefined();
+  });
+});
+
+describe("moves", () => {
+  const current = { ...four, version: 4, placements: new Map([[7, [1, 2, 3]]]) };
+  const spread: RosterCommand = { kind: "spread", count: 3, isSpread: true };
+  const steer = (move: number, verb: SteerMove["verb"], value = 5): RosterCommand => {
+    return { kind: "steer", move, verb, value };
+  };
+  const place: RosterCommand = { kind: "place", shard: 7, nodes: [1, 2, 4] };
+
+  test("none is kept, and nothing is spread, below version 4", () => {
+    expect(run([{ kind: "evacuate", node: 4 }], four).roster.moves).toEqual([]);
+    expect(run([spread], four).told).toContain("takes version 4");
+  });
+
+  test("a command that sends no shard anywhere, or is repeated, makes none", () => {
+    const commands: RosterCommand[] = [{ kind: "replicas", count: 1 }, spread, spread];
+    expect(run(commands, current).roster.moves).toMatchObject([{ number: 1, cause: "replicas" }]);
+  });
+
+  test("shards are not spread with one replica", () => {
+    expect(run([spread, { kind: "replicas", count: 1 }], current).told).toContain("3 replicas or more");
+  });
+
+  test("a shard is held back only while every move that placed it is paused", () => {
+    const paused = run([spread, place, steer(1, "begin"), steer(1, "pause")], current).roster;
+    expect(isHeldBack(paused, 7)).toBe(true);
+    expect(isHeldBack(run([{ kind: "forget", node: 3 }, place], paused).roster, 7)).toBe(false);
+  });
+
+  test("a cancel is the opposite command, and is refused where there is none", () => {
+    const { roster } = run([spread, steer(1, "cancel"), steer(1, "cancel")], current);
+    expect(roster).toMatchObject({ spread: "off", moves: [{ state: "cancelled" }, { number: 2 }] });
+    const forgotten = run([{ kind: "forget", node: 4 }, steer(1, "cancel")], current);
+    expect(forgotten.told).toContain("never comes back");
+    expect(forgotten.roster.moves).toMatchObject([{ state: "running" }]);
+  });
+
+  test("they come back from their bytes, as their commands do", () => {
+    const commands = [spread, place, steer(1, "begin"), steer(1, "throttle", 2 ** 33)];
+    const { roster } = run(commands, current);
+    expect(decodeRoster(encodeRoster(roster))).toEqual(roster);
+    expect(commands.map(encodeCommand).map(decodeCommand)).toEqual(commands);
+  });
+
+  test("a replica is spare only behind a committed change, with nothing later in its log", () => {
+    const configuration = { voters: [1, 2, 4], learners: [] };
+    const word = { group: 7, epoch: 1, term: 3, commit: 10, configurationIndex: 9, configuration };
+    const own = { id: 3, lastTerm: 3, lastIndex: 10 };
+    expect(isSpare(own, word, [1, 2, 4])).toBe(true);
+    expect(isSpare({ ...own, lastTerm: 2, lastIndex: 50 }, word, [1, 2, 4])).toBe(true);
+    expect(isSpare(own, { ...word, configurationIndex: 11 }, [1, 2, 4])).toBe(false);
+    expect(isSpare({ ...own, lastIndex: 11 }, word, [1, 2, 4])).toBe(false);
+    expect(isSpare({ ...own, lastTerm: 4 }, word, [1, 2, 4])).toBe(false);
+    expect(isSpare(own, word, [1, 2, 3])).toBe(false);
   });
 });
