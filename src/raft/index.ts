@@ -31,8 +31,8 @@ export * from "./host/ports.ts";
 export {
   forceBeginning,
   forceRecovery,
-  isBlankReplica,
   formatReplicas,
+  isBlankReplica,
   type RankedReplica,
   type RecoveryPlace,
   type ReplicaReport,

@@ -31,7 +31,14 @@ test("a node without a replica has no files of it, and serves it when its leader
     const seeds = names.map((name, at) => `${name}=127.0.0.1:${base + at}`);
     const databases = { messages: { shards: 1 }, state: { shards: 1 } };
     const start = (name: string, at: number) => {
-      const keys = { name: "plant", storeOnly: true, node: name, expect: 4, seeds, port: base + at };
+      const keys = {
+        name: "plant",
+        storeOnly: true,
+        node: name,
+        expect: 4,
+        seeds,
+        port: base + at,
+      };
       return spawnNode(folder, name, keys, "", { databases });
     };
     const nodes = await Promise.all(names.map(start));

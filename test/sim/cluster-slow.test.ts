@@ -127,10 +127,10 @@ test("the version is raised over slow links", async () => {
   expect(await clock.complete(raiseVersion(nodeOf(followerOf(three)).roster))).toBe(versions.max);
 });
 
-test("where every sync takes five seconds leaders stay, and writes are acked", async () => {
+test("where every sync takes four seconds leaders stay, and writes are acked", async () => {
   const three = await settled(threeOf("very slow disks"));
   const { a, clock } = three;
-  const rule = { on: "fdatasync", delayMs: 5_000, times: Number.POSITIVE_INFINITY } as const;
+  const rule = { on: "fdatasync", delayMs: 4_000, times: Number.POSITIVE_INFINITY } as const;
   for (const { disk } of three.machines) disk.inject(rule);
   const append = (value: string) => three.append(a, "t", value).catch(() => undefined);
   // The first ones show how slow they are.

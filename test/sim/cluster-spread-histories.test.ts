@@ -10,7 +10,8 @@ const many = Number(process.env.FLAGSTONE_SIM_SEEDS ?? 0);
 
 async function eachSeed(usual: number, run: (seed: number) => Promise<unknown>): Promise<void> {
   const count = many > 0 ? many : isLong ? 200 : usual;
-  const seeds = one === undefined ? Array.from({ length: count }, (_, at) => at + 1) : [Number(one)];
+  const seeds =
+    one === undefined ? Array.from({ length: count }, (_, at) => at + 1) : [Number(one)];
   for (const seed of seeds) {
     await run(seed).catch((error: Error) => {
       const command = `FLAGSTONE_SIM_SEED=${seed} npx vitest run --project sim spread-histories`;

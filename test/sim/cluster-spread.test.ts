@@ -1,14 +1,14 @@
 // Shards of messages on three of five nodes, step by step (docs/decisions/105-placement.md), and moves
 // as tasks (docs/decisions/106-moves.md).
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { movesPort } from "../../src/node/cluster/move-tasks.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
 import { nodeOf } from "../support/cluster-three.ts";
 import { SpreadFive } from "../support/spread-five.ts";
-import { Reader } from "../support/store-calls.ts";
+import { appendRequest, Reader } from "../support/store-calls.ts";
 
 async function spread(seed: string) {
   const five = await (await new SpreadFive(seed).start()).spread();
@@ -129,24 +129,96 @@ test("a database that is made later is spread, and a hold stops its drop at a no
   await five.until(() => five.open.every(({ board }) => board.viewOf(shard) === undefined));
 });
 
-test.each([1, 2, 3, 4, 5, 6])("a power cut at write %i of a clearing leaves a node that goes on", async (at) => {
-  const five = await new SpreadFive(`cut ${at}`).start();
-  await fill(five, 3);
-  await five.order({ kind: "spread", count: 3, isSpread: true });
-  await five.until(() => five.strangers().length === 2);
-  const [far] = five.strangers() as [ClusterMachine];
-  const { host } = nodeOf(far);
-  far.disk.inject({ on: "fdatasync", delayMs: 10, times: 1_000 });
-  await five.clock.runUntil(() => host.group(five.shard) === undefined);
-  await five.clock.advance(10 * at + 5);
-  far.end("power");
-  await five.start();
-  await five.settle();
+test.each([1, 2, 3, 4, 5, 6])(
+  "a power cut at write %i of a clearing leaves a node that goes on",
+  async (at) => {
+    const five = await new SpreadFive(`cut ${at}`).start();
+    await fill(five, 3);
+    await five.order({ kind: "spread", count: 3, isSpread: true });
+    await five.until(() => five.strangers().length === 2);
+    const [far] = five.strangers() as [ClusterMachine];
+    const { host } = nodeOf(far);
+    far.disk.inject({ on: "fdatasync", delayMs: 10, times: 1_000 });
+    await five.clock.runUntil(() => host.group(five.shard) === undefined);
+    await five.clock.advance(10 * at + 5);
+    far.end("power");
+    await five.start();
+    await five.settle();
+    await five.order({ kind: "spread", count: 3, isSpread: false });
+    await five.settle();
+    const hash = ({ store }: typeof five.any) =>
+      five.complete(store.operator.logicalHash(five.shard));
+    expect((await readAll(five, far)).values.length).toBe(3);
+    expect(await hash(nodeOf(far))).toBe(await hash(nodeOf(five.holders()[0]!)));
+  },
+);
+
+test("a replica that returns gets its vote only when its repair has ended", async () => {
+  const { five, leader, far } = await spread("returns");
+  const { host, node } = nodeOf(far);
+  const stuck = vi.spyOn(host.group(five.shard)!, "snapshotAt").mockReturnValue(false);
   await five.order({ kind: "spread", count: 3, isSpread: false });
+  await five.clock.advance(10_000);
+  const members = () => nodeOf(leader).board.viewOf(five.shard)?.configuration;
+  expect(members()?.learners).toEqual([node]);
+  stuck.mockRestore();
   await five.settle();
-  const hash = ({ store }: typeof five.any) => five.complete(store.operator.logicalHash(five.shard));
-  expect((await readAll(five, far)).values.length).toBe(3);
-  expect(await hash(nodeOf(far))).toBe(await hash(nodeOf(five.holders()[0]!)));
+  expect(members()?.voters.length).toBe(5);
+});
+
+test("a reader that was behind reaches the tail while messages keep coming", async () => {
+  const { five, leader, far } = await spread("hand-over");
+  await five.append(leader, "old");
+  await five.clock.advance(11_000);
+  const { store } = nodeOf(far);
+  const reader = new Reader(store, ["#"], new Map(), { room: 0 });
+  five.world.delayMs.fill(20);
+  for (let count = 0; count < 300; count++) {
+    nodeOf(leader).store.append(appendRequest("t/1", `${count}`), () => undefined);
+    if (count === 100) reader.room = 1_000;
+    if (count === 100) reader.subscriber.wake();
+    await five.clock.advance(5);
+  }
+  expect(store.counters.realtimeTtvs).toBeGreaterThan(100);
+  await five.until(() => reader.values.length === 301);
+});
+
+test("retention by bytes counts the shards that lie at other nodes", async () => {
+  const five = await (await new SpreadFive("bytes", 4).start()).spread();
+  const { store } = five.any;
+  const publishers = Array.from({ length: 40 }, (_, at) => `p${at}`);
+  for (const shard of store.logShards) {
+    const publisher = publishers.find((each) => store.shardOf("t/1", each) === shard)!;
+    await five.append(five.machines[0]!, "x".repeat(10_000), { publisher });
+  }
+  await five.complete(store.rotate());
+  const holdsAll = ({ store }: typeof five.any) => store.placedLogs.every((log) => !log.summary);
+  expect(five.open.filter(holdsAll)).toEqual([]);
+  await five.complete(store.operator.alterDatabase("messages", { retention: { bytes: 35_000 } }));
+  await five.until(() => five.open.some(({ store }) => store.counters.generationsExpired > 0));
+});
+
+test("messages are refused at all nodes when two are full, which may be most of a shard", async () => {
+  const { five, leader, second, far } = await spread("full");
+  const shortage = { space: "low", freeBytes: 1, full: [] } as const;
+  for (const each of [leader, second]) {
+    vi.spyOn(nodeOf(each).store.room, "shortage", "get").mockReturnValue(shortage);
+  }
+  await five.clock.advance(1_000);
+  await expect(five.append(far, "no")).rejects.toMatchObject({ code: "STORE_VOLUME_LOW" });
+});
+
+test("a shard follows the zones of its sites, and leaders are even over those that hold any", async () => {
+  const five = await (await new SpreadFive("zones", 5).start()).spread();
+  for (const { node, address } of five.any.roster.roster.sites.values()) {
+    if (node > 3) await five.order({ kind: "moved", node, address, zone: `rack ${node}` });
+  }
+  await five.settle();
+  const { board, store } = five.any;
+  const voters = store.logShards.map((shard) => board.viewOf(shard)?.configuration.voters);
+  expect(voters).toEqual(Array(5).fill([expect.any(Number), 4, 5]));
+  const leads = (node: number) => board.views().filter(({ leader }) => leader === node).length;
+  await five.until(() => [1, 2, 3, 4, 5].every((node) => leads(node) === 1 || leads(node) === 2));
 });
 
 // ---------------------------------------------------------------- moves
@@ -159,7 +231,9 @@ async function pausedEvacuation(seed: string, count = 0) {
   const { node } = nodeOf(second);
   const { roster } = nodeOf(far);
   const pause = { kind: "steer", move: 2, verb: "pause", value: 0 } as const;
-  await five.complete(Promise.all([roster.change({ kind: "evacuate", node }), roster.change(pause)]));
+  await five.complete(
+    Promise.all([roster.change({ kind: "evacuate", node }), roster.change(pause)]),
+  );
   await five.clock.advance(5_000);
   const voters = () => nodeOf(leader).board.viewOf(five.shard)?.configuration.voters;
   return { five, moves, node, voters, leader };
@@ -182,7 +256,9 @@ test("a move that is paused begins no replica, outlives all processes, and goes 
 
 test("an evacuation that is cancelled is taken back: the node stays, with its shards", async () => {
   const { five, moves, node, voters } = await pausedEvacuation("cancelled");
-  expect(await five.complete(moves().steer("move-2", "cancel"))).toMatchObject({ state: "cancelled" });
+  expect(await five.complete(moves().steer("move-2", "cancel"))).toMatchObject({
+    state: "cancelled",
+  });
   await five.until(() => moves().list()[0]?.state === "done");
   expect(five.any.roster.roster.sites.get(node)?.state).toBe("active");
   expect(voters()).toContain(node);
@@ -204,7 +280,12 @@ async function recover(five: SpreadFive, machine: ClusterMachine, shards?: numbe
   machine.end("kill");
   const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
   const settings = { dir: "data", cluster: "sim", log, shards };
-  const parts = { disk: machine.disk.attach(), clock, random: world.random, logger: machine.logger };
+  const parts = {
+    disk: machine.disk.attach(),
+    clock,
+    random: world.random,
+    logger: machine.logger,
+  };
   const { confirmation } = await five.complete(surveyMember(settings, parts));
   await five.complete(recoverMember(settings, confirmation, parts));
   return confirmation;
@@ -239,7 +320,10 @@ test("a shard that has lost two of its three replicas for good goes on with the 
 test("a survivor without a shard goes on alone only on words that say it begins empty", async () => {
   const { five, far } = await spread("all lost");
   await five.append(far, "lost");
-  lose(five, five.machines.filter((each) => each !== far));
+  lose(
+    five,
+    five.machines.filter((each) => each !== far),
+  );
   expect(await recover(five, far)).toMatch(/ as epoch 2, shards 3 empty$/);
   await five.start();
   await five.append(far, "anew");

@@ -1,6 +1,6 @@
 // A cluster on paper: three sites of which the third does not answer.
 
-import type { ClusterPort } from "../../src/admin/index.ts";
+import type { ClusterPort, MovesPort, Task } from "../../src/admin/index.ts";
 
 type Note = <T>(name: string, answer: (...args: never[]) => T) => (...args: never[]) => T;
 
@@ -8,7 +8,12 @@ const site = { zone: "", state: "active" as const, leads: 1 };
 
 export function paperCluster(note: Note): ClusterPort {
   const done = async (): Promise<void> => undefined;
+  const move = {
+    ...{ id: "move-1", kind: "move", state: "running", phase: "join of node 4: placing" },
+    ...{ done: 0, total: 1, unit: "shards", ratePerS: 0, startedMs: 0, options: {} },
+  } as Task;
   return {
+    moves: { list: () => [], get: () => move, steer: note("cluster.moves", async () => move) as MovesPort["steer"] },
     look: async () => ({
       ...{ name: "plant", clusterId: "ab".repeat(16), node: 1, replicas: 3, hasMajority: true },
       version: 2,

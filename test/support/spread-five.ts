@@ -40,7 +40,9 @@ export class SpreadFive {
   async start(): Promise<this> {
     for (const each of this.machines) if (!each.isUp) each.start();
     await this.until(() => this.open.length === this.machines.length);
-    await this.until(() => this.open.every(({ roster }) => roster.roster.placements.has(this.shard)));
+    await this.until(() =>
+      this.open.every(({ roster }) => roster.roster.placements.has(this.shard)),
+    );
     return this;
   }
 

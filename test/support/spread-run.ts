@@ -111,7 +111,11 @@ export class SpreadRun {
   }
 
   #read(machine: ClusterMachine, room: number): void {
-    const reading = this.#readings.get(machine) ?? { node: undefined, reader: undefined, before: [] };
+    const reading = this.#readings.get(machine) ?? {
+      node: undefined,
+      reader: undefined,
+      before: [],
+    };
     this.#readings.set(machine, reading);
     const { node } = machine;
     if (node !== undefined && reading.node !== node) {
@@ -170,7 +174,9 @@ export class SpreadRun {
     await five.until(() => readings.every(({ reader }) => reader?.subscriber.atTail));
     for (const shard of five.any.store.logShards) await this.#judgeShard(shard);
     const { before, reader } = readings[0]!;
-    const times = new Map([...before, ...reader!.received].map((each) => [each.value, each.timeUs]));
+    const times = new Map(
+      [...before, ...reader!.received].map((each) => [each.value, each.timeUs]),
+    );
     for (const [value, timeUs] of this.#acked) {
       if (times.get(value) !== timeUs) throw new Error(`${value} was acked, and is lost`);
     }

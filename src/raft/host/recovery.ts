@@ -14,7 +14,13 @@ import { createConfiguration, isVoter } from "../core/membership.ts";
 import type { CommandEntry, Configuration, NodeId } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { createDiskSnapshots } from "./disk-snapshots.ts";
-import { bootGroup, emptySnapshot, type GroupBoot, type GroupStores, readPieces } from "./group-boot.ts";
+import {
+  bootGroup,
+  emptySnapshot,
+  type GroupBoot,
+  type GroupStores,
+  readPieces,
+} from "./group-boot.ts";
 import { metaPath, readIdentity } from "./identity.ts";
 import { MetaFile } from "./meta-file.ts";
 import { defaultHostSettings, type StateMachine } from "./ports.ts";

@@ -61,6 +61,16 @@ test("a copy gets on where a page takes 25 s: a try that was given up makes the 
   expect(tries).toEqual([false, false, true]);
 });
 
+test("nothing more is taken of a replica that was cleared since its first answer", async () => {
+  let [lastId, incarnation] = [0, 1];
+  const source: RemoteCopy = new RemoteCopy({
+    ...{ clock: new SimClock(), settings: defaultCopySettings, node: 2, nextId: () => ++lastId },
+    send: (id) => source.receive(id, { kind: "rows", rows: [], isEnd: true }, incarnation++),
+  });
+  await source.facts();
+  await expect(source.map(undefined)).rejects.toMatchObject({ code: "STORE_COPY_GONE" });
+});
+
 test("a question that is lost is asked again", async () => {
   const { questions, tookMs } = await linkOf(1, (question) => question === 5)(10);
   expect(questions).toBe(11);

@@ -205,6 +205,7 @@ describe("the bytes of the roster", () => {
       ...{ node: 4, state: "evacuating", addressNumber: 5 },
     };
     const roster: Roster = {
+      ...emptyRoster,
       version: 1,
       ...{ cluster: "c", replicas: 1, placements: new Map([[7, [4]]]) },
       sites: new Map([[4, going]]),
@@ -250,7 +251,9 @@ describe("moves", () => {
   });
 
   test("shards are not spread with one replica", () => {
-    expect(run([spread, { kind: "replicas", count: 1 }], current).told).toContain("3 replicas or more");
+    expect(run([spread, { kind: "replicas", count: 1 }], current).told).toContain(
+      "3 replicas or more",
+    );
   });
 
   test("a shard is held back only while every move that placed it is paused", () => {
