@@ -1,7 +1,8 @@
 // Another replica as a source of copies: questions to it, one at a time, and its answers.
 //
 // Keeps: a question is asked again, under its number, until its answer came or the other is silent for
-// too long, which is the longer the slower it has been; an answer to anything else is dropped; no more bytes a second than the limit.
+// too long, which is the longer the slower it has been; an answer to anything else is dropped; no more
+// bytes a second than the limit.
 
 import { type Cancel, type Clock, sleep } from "../base/index.ts";
 import type { CopyPage, CopySource, SlabStoreName } from "../store/index.ts";

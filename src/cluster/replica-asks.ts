@@ -1,4 +1,4 @@
-// Questions of a node without a replica of a shard to one that has one, and, at that one, their answers.
+// Questions of a node without a replica of a shard to one that has one, and their answers there.
 //
 // Keeps: a question goes to one replica, once: the leader first, and after each failure the next. Who
 // works on an answer says so, so that only silence ends a wait; a wait that was in vain doubles the

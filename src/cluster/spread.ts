@@ -75,7 +75,10 @@ export class Spread implements Whereabouts {
     await new Promise<void>((resolve) => {
       clock.schedule(firstReachMsMax, resolve);
       // One that is not reached is told by the node's readiness.
-      void Promise.allSettled(away.map(({ log }) => log.shard.barrier())).then(() => resolve());
+      const reached = away.map((placed) =>
+        placed.log.shard.barrier()?.then(() => placed.refresh()),
+      );
+      void Promise.allSettled(reached).then(() => resolve());
     });
   }
 

@@ -117,6 +117,17 @@ export class SharedCatalogue {
     await this.#settled();
   }
 
+  /** Of a log shard. It may not be known here yet; of one that is dropped nothing is waited for. */
+  async shardBarrier(number: ShardNumber): Promise<void> {
+    const find = () => this.#parts.databases.logs.find((each) => each.number === number);
+    if (find() === undefined) await this.barrier();
+    try {
+      await find()?.shard.barrier();
+    } catch (error) {
+      if (find() !== undefined) throw error;
+    }
+  }
+
   async create(spec: DatabaseSpec): Promise<OpenDatabase> {
     const { databases, replicas } = this.#parts;
     await this.#beforeChange();

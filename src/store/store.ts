@@ -425,7 +425,7 @@ export class LocalStore implements Store {
     const { list } = this.#databases;
     const map = list.flatMap(({ mapFronts }) => mapFronts).find((each) => each.number === number);
     if (map !== undefined) return map.barrier();
-    if (this.#shared !== undefined) return this.#sharedBarrier(this.#shared, number);
+    if (this.#shared !== undefined) return this.#shared.shardBarrier(number);
     const log = list.flatMap(({ logs }) => logs).find((each) => each.number === number);
     if (log === undefined) throw storeErrors.shardMissing({ shard: number });
     return log.shard.barrier();
@@ -433,17 +433,6 @@ export class LocalStore implements Store {
 
   catalogueBarrier(): Promise<void> | undefined {
     return this.#shared?.barrier();
-  }
-
-  /** The shard may not be known here yet; of one that is dropped nothing is to be waited for. */
-  async #sharedBarrier(shared: SharedCatalogue, number: ShardNumber): Promise<void> {
-    const find = () => this.#databases.logs.find((each) => each.number === number);
-    if (find() === undefined) await shared.barrier();
-    try {
-      await find()?.shard.barrier();
-    } catch (error) {
-      if (find() !== undefined) throw error;
-    }
   }
 
   onceWritable(listener: () => void, topic?: string): Cancel {

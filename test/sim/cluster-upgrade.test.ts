@@ -139,7 +139,11 @@ test("a release that is too new is refused until the cluster is raised", async (
 
 test("a site that does not speak the version is not taken in", async () => {
   const three = await allNew("join");
-  const port = clusterPort(nodeOf(three.b), { kind: "store", clock: three.clock, clients: undefined });
+  const port = clusterPort(nodeOf(three.b), {
+    kind: "store",
+    clock: three.clock,
+    clients: undefined,
+  });
   const ids = { siteId: "1".repeat(32), diskId: "2".repeat(32) };
   const join = (speaks: typeof far) =>
     three.clock.complete(port.join({ ...ids, name: "d", address: "d:7400", zone: "", speaks }));

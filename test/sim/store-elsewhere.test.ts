@@ -1,8 +1,8 @@
 // A store at a node that has no replica of `messages` answers as one that stands alone.
 
 import { sleep } from "../../src/base/index.ts";
-import { type BackendRig, backendContract } from "../../src/contracts/index.ts";
 import { isUnderWay } from "../../src/cluster/index.ts";
+import { type BackendRig, backendContract } from "../../src/contracts/index.ts";
 import { nodeOf } from "../support/cluster-three.ts";
 import { testContract } from "../support/contract-tests.ts";
 import { SpreadFive } from "../support/spread-five.ts";
@@ -39,4 +39,10 @@ async function elsewhereRig(): Promise<BackendRig> {
   };
 }
 
-testContract("backend at a node without a replica", backendContract(elsewhereRig));
+/** They ask what the node itself holds: `writerResult` has `askWriterResult` in its place there. */
+const ofReplicas = [
+  "a writer's repeat is answered as it was, a gap and an older epoch are refused",
+  "verify finds nothing, compact and a restart change no logical hash",
+];
+const rules = backendContract(elsewhereRig).filter(({ title }) => !ofReplicas.includes(title));
+testContract("backend at a node without a replica", rules);

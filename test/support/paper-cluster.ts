@@ -13,7 +13,11 @@ export function paperCluster(note: Note): ClusterPort {
     ...{ done: 0, total: 1, unit: "shards", ratePerS: 0, startedMs: 0, options: {} },
   } as Task;
   return {
-    moves: { list: () => [], get: () => move, steer: note("cluster.moves", async () => move) as MovesPort["steer"] },
+    moves: {
+      list: () => [],
+      get: () => move,
+      steer: note("cluster.moves", async () => move) as MovesPort["steer"],
+    },
     look: async () => ({
       ...{ name: "plant", clusterId: "ab".repeat(16), node: 1, replicas: 3, hasMajority: true },
       version: 2,

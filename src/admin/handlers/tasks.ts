@@ -1,4 +1,4 @@
-// Tasks: those of this node, and on a cluster its moves, which are of all nodes and an admin's to steer.
+// Tasks: those of this node, and on a cluster its moves, which are of all nodes and for admins.
 
 import { parseTopicFilter } from "../../topic/index.ts";
 import { listOfNodes } from "../all-nodes.ts";

@@ -4,7 +4,6 @@
 import type { AdminClient, Task } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import { isCodedError } from "../../base/errors.ts";
-import { parseSize } from "../../node/config/units.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
 import { bytes, type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
 import type { Command, CommandFamily, Io } from "../command.ts";
@@ -87,15 +86,12 @@ const throttle = askCommand({
   name: "throttle",
   summary: "how fast each shard of a move of the cluster is copied",
   arguments: [{ name: "[task]", doc: "its id" }],
-  options: [{ flags: "--rate <size>", doc: "a second, such as 8MiB; 0: as cluster.copyRate says" }],
-  examples: ["tasks throttle move-1 --rate 8MiB", "tasks throttle move-1 --rate 0"],
+  options: [{ flags: "--rate <MiB>", doc: "a second; 0: as cluster.copyRate says" }],
+  examples: ["tasks throttle move-1 --rate 8", "tasks throttle move-1 --rate 0"],
   show: async (input) => {
     const task = argument(input, 0, "the task");
-    const rate = input.options.needed("rate", "--rate");
-    const bytesPerSecond = parseSize(rate);
-    if (bytesPerSecond === undefined) {
-      throw cliErrors.usage({ reason: `--rate is a size such as 8MiB, got "${rate}"` });
-    }
+    input.options.needed("rate", "--rate");
+    const bytesPerSecond = (input.options.whole("rate", "--rate", [0, 1_000_000]) ?? 0) * 2 ** 20;
     const value = await input.admin.throttleTask({ params: { task }, body: { bytesPerSecond } });
     const told = bytesPerSecond === 0 ? "as configured" : `at ${bytes(bytesPerSecond)}/s at most`;
     return { value, table: () => `${value.id}: each shard is copied ${told}\n` };

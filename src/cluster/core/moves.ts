@@ -1,5 +1,5 @@
-// Moves: what the roster keeps of each command that sends shards to other sites, so that an operator can
-// watch and steer it at any node (docs/decisions/106-moves.md).
+// Moves: what the roster keeps of each command that sends shards to other sites, so that an operator
+// can watch and steer it at any node (docs/decisions/106-moves.md).
 //
 // Keeps: a move only names and holds back what placements say; none of it is needed for shards to get
 // there. One that is cancelled is taken back by the opposite command, which is a move of its own.
@@ -45,8 +45,14 @@ export function movesAfter(before: Roster, after: Roster, command: RosterCommand
   const node = "node" in command ? command.node : 0;
   const { replicas, spread } = before;
   const move: Move = {
-    ...{ number: (moves.at(-1)?.number ?? 0) + 1, cause, node, state: "running" },
-    ...{ startedMs: 0, endedMs: 0, bytesPerSecondMax: 0, shards: [] },
+    number: (moves.at(-1)?.number ?? 0) + 1,
+    cause,
+    node,
+    state: "running",
+    startedMs: 0,
+    endedMs: 0,
+    bytesPerSecondMax: 0,
+    shards: [],
     before: { replicas, isSpread: spread === "on", zone: before.sites.get(node)?.zone ?? "" },
   };
   const kept = moves.map((each) => overtaken(each, move));

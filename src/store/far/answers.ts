@@ -6,9 +6,19 @@
 import type { Store } from "../api.ts";
 import { amountOfShard } from "../core/generations.ts";
 import { storeErrors } from "../errors.ts";
+import type { LogShard } from "../log-shard.ts";
 import { readPage } from "./pages.ts";
-import type { PlacedLog } from "./placed-log.ts";
 import { encodeNumbers, encodePage, encodeSummary, type Page, type Question } from "./questions.ts";
+import type { RecentTtvs } from "./recent.ts";
+
+/** See `PlacedLog`. */
+export interface Answering {
+  readonly log: LogShard;
+  readonly number: number;
+  readonly appliedUs: number;
+  keepRecent(): RecentTtvs;
+  appliedWithin(timeUs: number, waitMs: number): Promise<void> | undefined;
+}
 
 /** A replica that is further behind leaves it to another. */
 const behindMsMax = 1_000;
@@ -17,7 +27,7 @@ const idleMs = 2_000;
 
 /** @throws STORE_REPLICA_UNREACHED, and what reading fails with. */
 export async function answerQuestion(
-  placed: PlacedLog,
+  placed: Answering,
   question: Question,
   subscribe: Store["subscribe"],
 ): Promise<Uint8Array> {
@@ -34,7 +44,7 @@ export async function answerQuestion(
 }
 
 async function answerOf(
-  placed: PlacedLog,
+  placed: Answering,
   question: Question,
   subscribe: Store["subscribe"],
 ): Promise<Uint8Array> {
@@ -70,7 +80,7 @@ async function answerOf(
 }
 
 async function newsOf(
-  placed: PlacedLog,
+  placed: Answering,
   { atUs, wantsTtvs }: Question & { kind: "follow" },
 ): Promise<Page> {
   if (wantsTtvs) placed.keepRecent();

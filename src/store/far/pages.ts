@@ -4,7 +4,7 @@
 // Keeps: a page goes as far as that subscriber got; what was missed is a page of its own, so that a
 // reader is told of it in the step in which it passes it, once.
 
-import type { DeliverableTtv, MissedReport, ShardNumber, Store } from "../api.ts";
+import type { DeliverableTtv, MissedReport, ShardNumber, Store, Subscriber } from "../api.ts";
 import { sparseTtvsMax } from "../sparse/batch.ts";
 import { type Page, pageBytesMax, type Question } from "./questions.ts";
 import { keptTtv } from "./recent.ts";
@@ -19,14 +19,13 @@ export function readPage(
   const missed: MissedReport[] = [];
   let sizeBytes = 0;
   let isOver = false;
-  return new Promise((resolve) => {
+  let subscriber: Subscriber | undefined;
+  const page = new Promise<Page>((resolve) => {
     const end = (reachedUs: number): false => {
       if (isOver) return false;
       isOver = true;
       const throughUs = Math.min(reachedUs, Math.max(atUs, missed[0]?.toUs ?? 0));
       resolve({ ttvs, missed, throughUs, isWhole: true });
-      // Not within a call of its own.
-      queueMicrotask(() => subscriber.close());
       return false;
     };
     const offer = (ttv: DeliverableTtv): boolean => {
@@ -46,7 +45,7 @@ export function readPage(
       else if (first === undefined && report.fromUs >= atUs) end(atUs);
       else missed[0] = first === undefined ? report : joined(first, report);
     };
-    const subscriber = subscribe({
+    subscriber = subscribe({
       filters: filters.map(({ filter, startUs }) => {
         return { filter, start: new Map([[shard, startUs]]), durable: false, context: undefined };
       }),
@@ -59,6 +58,7 @@ export function readPage(
       },
     });
   });
+  return page.finally(() => subscriber?.close());
 }
 
 /** Two without a TTV between them. */

@@ -1,5 +1,5 @@
-// The last TTVs of a shard, in memory: a replica gives them to the nodes that follow it, and such a node
-// to its readers that are a little behind, who so reach the tail however fast it moves.
+// The last TTVs of a shard, in memory: a replica gives them to the nodes that follow it, and such a
+// node to its readers that are a little behind, who so reach the tail however fast it is.
 //
 // Keeps: it has every TTV above `afterUs` that was dispatched. At the brim the oldest go.
 

@@ -13,7 +13,14 @@ const bytesOf = (hex: string): Buffer => Buffer.from(hex.replaceAll(" ", ""), "h
 
 test("how a group stands has these bytes, and no part of them reads", () => {
   const configuration = { voters: [1, 2], learners: [4] };
-  const standing = { group: 7, epoch: 1, term: 2, commit: 300, configurationIndex: 9, configuration };
+  const standing = {
+    group: 7,
+    epoch: 1,
+    term: 2,
+    commit: 300,
+    configurationIndex: 9,
+    configuration,
+  };
   const note = { led: [standing], ready: [[8, 5] as const] };
   const bytes = bytesOf("08 01 07 01 02 ac02 09 02 01 02 01 04 01 08 05");
   expect(encodeBoardNote(note)).toEqual(bytes);
