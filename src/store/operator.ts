@@ -149,8 +149,9 @@ export class Operator implements StoreOperator {
 
   async dropUntil(untilUs: number, options: DropOptions = {}): Promise<number> {
     this.#refuseMap(options.database);
-    const { logFronts: logs } = this.#database(options.database ?? defaultDatabase);
-    const dropped = await Promise.all(logs.map((log) => log.dropUntil(untilUs, options)));
+    const open = this.#database(options.database ?? defaultDatabase);
+    const dropped = await Promise.all(open.logFronts.map((log) => log.dropUntil(untilUs, options)));
+    if (options.force === true) await refreshHolds(open);
     return dropped.reduce((sum, count) => sum + count, 0);
   }
 
