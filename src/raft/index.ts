@@ -29,8 +29,10 @@ export { createMemorySnapshots } from "./host/memory-snapshots.ts";
 export { type MemoryFaults, MemoryNetwork, noFaults } from "./host/memory-transport.ts";
 export * from "./host/ports.ts";
 export {
+  forceBeginning,
   forceRecovery,
   formatReplicas,
+  isBlankReplica,
   type RankedReplica,
   type RecoveryPlace,
   type ReplicaReport,

@@ -82,6 +82,22 @@ const steer = (verb: "pause" | "resume" | "cancel", summary: string): Command =>
     },
   });
 
+const throttle = askCommand({
+  name: "throttle",
+  summary: "how fast each shard of a move of the cluster is copied",
+  arguments: [{ name: "[task]", doc: "its id" }],
+  options: [{ flags: "--rate <MiB>", doc: "a second; 0: as cluster.copyRate says" }],
+  examples: ["tasks throttle move-1 --rate 8", "tasks throttle move-1 --rate 0"],
+  show: async (input) => {
+    const task = argument(input, 0, "the task");
+    input.options.needed("rate", "--rate");
+    const bytesPerSecond = (input.options.whole("rate", "--rate", [0, 1_000_000]) ?? 0) * 2 ** 20;
+    const value = await input.admin.throttleTask({ params: { task }, body: { bytesPerSecond } });
+    const told = bytesPerSecond === 0 ? "as configured" : `at ${bytes(bytesPerSecond)}/s at most`;
+    return { value, table: () => `${value.id}: each shard is copied ${told}\n` };
+  },
+});
+
 const forget = askCommand({
   name: "forget",
   summary: "forget a task that has ended, with the file of an export",
@@ -96,13 +112,14 @@ const forget = askCommand({
 
 export const tasks: CommandFamily = {
   name: "tasks",
-  summary: "long work: list, show, pause, resume, cancel, forget",
+  summary: "long work: list, show, pause, resume, throttle, cancel, forget",
   commands: [
     list,
     show,
     steer("pause", "pause a task between two steps"),
     steer("resume", "go on with a paused task"),
-    steer("cancel", "end a task; what it did stays, but for an export"),
+    throttle,
+    steer("cancel", "end a task; what it did stays, but for an export and a move"),
     forget,
   ],
   hasDefault: true,
