@@ -46,6 +46,8 @@ export type DispatchParts = {
   readonly renew: () => void;
 };
 
+/** Room for a run is judged by its stored bytes, to which each identifier adds up to five a message. */
+const runIdentifiersMax = 8;
 /** Stands for each message of a run. */
 const anyMessage = { publisher: "", qos: 1, retain: false } as const;
 
@@ -194,7 +196,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
     if (run.qos !== 1 || run.retain || matches.some(({ noLocal }) => noLocal)) return 0;
     const choice = chooseDelivery(anyMessage, matches, clientId);
-    if (choice?.qos !== 1) return 0;
+    if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
     const { shard } = run.ref;
     const lastUs = run.timeUs(run.count - 1);
     const dup = reservation.inDoubt(shard, run.timeUs(0));

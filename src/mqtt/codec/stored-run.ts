@@ -15,7 +15,7 @@ export interface FrameRun {
   readonly frameBytesMax: number;
   /** By frame, and the end of the last one. */
   readonly starts: Uint32Array;
-  /** By frame: where its packet id is, at QoS 1. */
+  /** By frame: behind its topic, where its packet id is at QoS 1. */
   readonly idOffsets: Uint32Array;
 }
 

@@ -24,6 +24,8 @@ const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 
 /** Topics whose matches are remembered; all are forgotten when one more comes. */
 const knownTopicsMax = 10_000;
+/** A place keeps its list beyond the bounds of the trie, also one that is out of date. */
+const placedEntriesMax = 8;
 const none: readonly never[] = [];
 /** Rows of a checkpoint that are made in one turn, some 300 us of work: messages go on meanwhile. */
 export const rowsPerStepMax = 100;
@@ -214,11 +216,13 @@ export class InterestTable<Use> implements InterestFace {
 
   /** The first half of `match`, without a look-up while the filters stay the same. */
   entriesAt(topic: string, place: Place): ReadonlyArray<FilterEntry<Use>> {
-    if (place.matchesVersion !== this.#trie.version) {
-      place.matches = this.#entriesOf(topic);
-      place.matchesVersion = this.#trie.version;
-    }
-    return place.matches as ReadonlyArray<FilterEntry<Use>>;
+    const { version } = this.#trie;
+    if (place.matchesVersion === version) return place.matches as ReadonlyArray<FilterEntry<Use>>;
+    const entries = this.#entriesOf(topic);
+    if (entries.length > placedEntriesMax) return entries;
+    place.matches = entries;
+    place.matchesVersion = version;
+    return entries;
   }
 
   /** The second half: enough for the last one of several that match the same. */

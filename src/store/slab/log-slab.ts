@@ -43,7 +43,7 @@ const batchBlocksMax = 32;
  * pool cost more than encoding a block does.
  */
 const gatherMs = 100;
-const gatherBytes = 512 * 1024;
+const gatherBytesMax = 512 * 1024;
 const corruptRow = "STORE_ROW_CORRUPT";
 /** Rows of a slab without windows that are sorted in memory: some 200 MB. */
 const sortedRowsMax = 2_000_000;
@@ -355,7 +355,7 @@ export class LogSlab implements SlabSource {
 
   #isDue(): boolean {
     if (this.#cancelGather === undefined) return true;
-    return this.#queuedBytes >= gatherBytes || this.#queue.length >= batchBlocksMax;
+    return this.#queuedBytes >= gatherBytesMax || this.#queue.length >= batchBlocksMax;
   }
 
   #gather(): void {

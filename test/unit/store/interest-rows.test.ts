@@ -3,6 +3,7 @@
 import { describe, expect, test } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
 import type { KvBatch } from "../../../src/kv/index.ts";
+import { WordTable } from "../../../src/store/core/place.ts";
 import { InterestTable } from "../../../src/store/pools/interest.ts";
 import type { ShardStore } from "../../../src/store/shard-store.ts";
 
@@ -207,4 +208,15 @@ describe("what has expired does not wait", () => {
     expect([waits(table, 19, 999), waits(table, 20, 0)]).toEqual([true, false]);
     expect(table.mayWait("b", 1, { afterUs: 0, nowUs: 0 })).toBeUndefined();
   });
+});
+
+test("a place keeps the filters of its topic until they change, and never a long list", () => {
+  const table = createTable();
+  const place = new WordTable(10).place(1, [], true);
+  const topic = "a/b/c/d/e/f/g/h/i";
+  for (let levels = 1; levels <= 9; levels++) {
+    table.add(`${topic.slice(0, 2 * levels - 1)}/#`, nowhere);
+    expect(table.entriesAt(topic, place)).toHaveLength(levels);
+    expect(place.matches).toHaveLength(Math.min(levels, 8));
+  }
 });
