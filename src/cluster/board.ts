@@ -2,9 +2,10 @@
 // again (docs/decisions/105-placement.md).
 //
 // Keeps: of a word and the replica here the later one counts; a leader that has fallen silent is none.
+// A later epoch is not believed while the one here has a leader: a recovery by mistake clears nothing.
 // Nothing is said in a cluster that has never spread its shards: each node there sees all for itself.
 
-import type { Cancel, Clock } from "../base/index.ts";
+import type { Cancel, Clock, Logger } from "../base/index.ts";
 import type { GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import { decodeBoardNote, encodeBoardNote, type Standing } from "./core/board-codec.ts";
 import { type RosterMachine, rosterGroup } from "./roster-machine.ts";
@@ -14,6 +15,7 @@ export type BoardParts = {
   readonly host: RaftHost;
   readonly machine: RosterMachine;
   readonly clock: Clock;
+  readonly logger: Logger;
 };
 
 export type GroupView = Standing & { readonly leader: NodeId };
@@ -24,6 +26,8 @@ type Word = GroupView & { readonly atMs: number };
 const sayMs = 250;
 /** Outlasts a connection that is made anew. */
 const holdsMs = 3_000;
+/** An epoch without a leader for so long may have ended. Outlasts elections, and a start. */
+const leaderlessMs = 10_000;
 
 export class Board {
   /** Runs four times a second, once shards have been spread. */
@@ -31,10 +35,15 @@ export class Board {
   readonly #parts: BoardParts;
   readonly #words = new Map<number, Word>();
   readonly #ready = new Map<NodeId, ReadonlyMap<number, number>>();
+  /** By group: when the epoch of the replica here was last known to have a leader. */
+  readonly #ledAtMs = new Map<number, number>();
+  readonly #disputed = new Set<number>();
+  readonly #startedMs: number;
   #cancel: Cancel | undefined;
 
   constructor(parts: BoardParts) {
     this.#parts = parts;
+    this.#startedMs = parts.clock.elapsedMs();
     parts.machine.onBoard = (from, bytes) => this.#hear(from, bytes);
     this.#plan();
   }
@@ -88,6 +97,8 @@ export class Board {
   /** Its database was dropped. */
   forget(group: number): void {
     this.#words.delete(group);
+    this.#ledAtMs.delete(group);
+    this.#disputed.delete(group);
   }
 
   close(): void {
@@ -99,9 +110,19 @@ export class Board {
     this.#cancel = this.#parts.clock.schedule(sayMs, () => {
       this.#plan();
       if (!this.isInUse) return;
+      this.#noteLeaders();
       this.#say();
       this.onTick?.();
     });
+  }
+
+  /** A replica without a vote never finds out that its leader has gone. */
+  #noteLeaders(): void {
+    const { node, host, clock } = this.#parts;
+    for (const { group, state, leader, configuration } of host.status()) {
+      const isLed = state === "up" && leader !== 0 && configuration.voters.includes(node);
+      if (isLed) this.#ledAtMs.set(group, clock.elapsedMs());
+    }
   }
 
   #say(): void {
@@ -133,8 +154,22 @@ export class Board {
       const known = this.#words.get(group);
       if (host.group(group) === undefined && known === undefined) continue;
       if (known !== undefined && (known.epoch - epoch || known.term - term) > 0) continue;
+      if (known?.epoch !== epoch && this.#disputes(standing, from)) continue;
+      if (epoch === host.group(group)?.epoch) this.#ledAtMs.set(group, clock.elapsedMs());
       this.#words.set(group, { ...standing, leader: from, atMs: clock.elapsedMs() });
     }
+  }
+
+  /** The word is of a later epoch, and the one here goes on. Its leader says so, once. */
+  #disputes({ group, epoch }: Standing, from: NodeId): boolean {
+    const { host, clock, logger } = this.#parts;
+    const own = host.group(group);
+    if (own === undefined || epoch <= own.epoch) return false;
+    if (own.role === "leader" && !this.#disputed.has(group)) {
+      this.#disputed.add(group);
+      logger.error("cluster.recovery_disputed", { shard: group, epoch, node: from });
+    }
+    return clock.elapsedMs() - (this.#ledAtMs.get(group) ?? this.#startedMs) < leaderlessMs;
   }
 }
 

@@ -216,7 +216,7 @@ async function openInto(
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
   const isGone = (shard: number): boolean => replicas?.isGone(shard) === true;
-  const board = new Board({ node, host, machine, clock });
+  const board = new Board({ node, host, machine, clock, logger });
   closer.defer(() => board.close());
   const spread = new Spread({ node, host, board, logs, machine, clock, logger });
   const shards = { isGone, isLog: (shard: number) => spread.isLog(shard), board };

@@ -1,8 +1,9 @@
 // Questions of a node without a replica of a shard to one that has one, and their answers there.
 //
-// Keeps: a question goes to one replica, once: the leader first, and after each failure the next. Who
-// works on an answer says so, so that only silence ends a wait; a wait that was in vain doubles the
-// next of its kind. What is asked and answered is the store's, and the same at every replica.
+// Keeps: a question goes to one replica, once: the leader first, after each failure the next, and
+// after a while the leader again. Who works on an answer says so, so that only silence ends a wait; a
+// wait that was in vain doubles the next of its kind. What is asked and answered is the store's, and
+// the same at every replica.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
 import type { NodeId } from "../raft/index.ts";
@@ -42,13 +43,15 @@ const silentMsMin = 1_500;
 const silentMsMax = 24_000;
 /** Questions of others that are worked on here; more are refused, and go to the next replica. */
 const answeringMax = 8_192;
+/** So long another replica stands in for the leader: it may lag, and acks wait for what it has applied. */
+const standInMs = 5_000;
 const nothing = new Uint8Array(0);
 
 export class ReplicaAsks {
   readonly #parts: ReplicaAsksParts;
   readonly #open = new Map<number, Open>();
-  /** By shard: how many replicas were passed over since this leader is known. */
-  readonly #passed = new Map<number, { readonly leader: NodeId; count: number }>();
+  /** By shard: how many replicas were passed over since this leader is known, and when the last. */
+  readonly #passed = new Map<number, { readonly leader: NodeId; count: number; atMs: number }>();
   readonly #silentMs = new Map<string, number>();
   #answering = 0;
   #lastId: number;
@@ -88,6 +91,8 @@ export class ReplicaAsks {
     if (note.kind === "working") return;
     this.#open.delete(note.id);
     this.#parts.counters.replicaBytesTaken += bytes.length;
+    // Only behind an answer: slow failures must get round to every replica.
+    if (nowMs - (this.#passed.get(shard)?.atMs ?? nowMs) >= standInMs) this.#passed.delete(shard);
     open.resolve(note.body);
   }
 
@@ -119,7 +124,8 @@ export class ReplicaAsks {
     const { leader = 0, configuration } = board.viewOf(shard) ?? {};
     const nodes = new Set([leader, ...(configuration?.voters ?? []), ...placed(shard)]);
     const others = [...nodes].filter((each) => each !== 0 && each !== node);
-    if (this.#passed.get(shard)?.leader !== leader) this.#passed.set(shard, { leader, count: 0 });
+    if (this.#passed.get(shard)?.leader !== leader)
+      this.#passed.set(shard, { leader, count: 0, atMs: 0 });
     return others[(this.#passed.get(shard)?.count ?? 0) % others.length] ?? 0;
   }
 
@@ -130,7 +136,10 @@ export class ReplicaAsks {
     this.#open.delete(id);
     const isChosen = this.#choose(shard) === to;
     const passed = this.#passed.get(shard);
-    if (isChosen && passed !== undefined) passed.count++;
+    if (isChosen && passed !== undefined) {
+      passed.count++;
+      passed.atMs = this.#parts.clock.elapsedMs();
+    }
     this.#parts.counters.replicaQuestionsFailed++;
     open.reject(storeErrors.replicaUnreached({ shard }));
   }

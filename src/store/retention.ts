@@ -44,6 +44,8 @@ export class RetentionKeeper {
   readonly #busy = new Set<LogShard>();
   /** Monotonic time of the last drop by age; at first of the start. */
   readonly #droppedAtMs = new Map<LogShard, number>();
+  /** Databases whose shards at other nodes are being asked for their sizes. */
+  readonly #asking = new Set<string>();
   readonly #startedMs: number;
   #cancel: Cancel | undefined;
   #closed = false;
@@ -101,11 +103,36 @@ export class RetentionKeeper {
   }
 
   /** One generation at a look: the oldest of all shards. */
-  #dropOverBytes({ logs, placed, retention }: RetainedDatabase): void {
-    if (retention.bytes === 0) return;
+  #dropOverBytes(database: RetainedDatabase): void {
+    const excess = this.#excessOf(database, []);
+    if (excess === undefined || this.#asking.has(database.name)) return;
+    const far = database.placed?.filter(({ summary }) => summary !== undefined) ?? [];
+    if (far.length === 0) this.#expire(excess.log, excess.generation, "bytes");
+    else void this.#dropByFreshSizes(database.name, far);
+  }
+
+  /** Other leaders may have dropped the excess since it was told. Who does not say counts as empty. */
+  async #dropByFreshSizes(name: string, far: readonly PlacedLog[]): Promise<void> {
+    this.#asking.add(name);
+    const asked = await Promise.allSettled(far.map((each) => each.refresh()));
+    this.#asking.delete(name);
+    if (this.#closed) return;
+    const silent = far.filter((_, at) => asked[at]?.status === "rejected");
+    const database = this.#parts.databases().find((each) => each.name === name);
+    const excess = database && this.#excessOf(database, silent);
+    if (excess !== undefined) this.#expire(excess.log, excess.generation, "bytes");
+  }
+
+  /** What is to go next, where the database is over its bytes without `uncounted`. */
+  #excessOf(
+    { logs, placed, retention }: RetainedDatabase,
+    uncounted: readonly PlacedLog[],
+  ): { log: LogShard; generation: Generation } | undefined {
+    if (retention.bytes === 0) return undefined;
     let sizeBytes = 0;
     let oldest: { log: LogShard; generation: Generation } | undefined;
     for (const [at, log] of logs.entries()) {
+      if (uncounted.some((each) => each.log === log)) continue;
       sizeBytes += (placed?.[at]?.summary ?? amountOfShard(log.generations.readable)).sizeBytes;
       const generation = this.#isResting(log) ? undefined : droppable(log);
       if (generation === undefined) continue;
@@ -114,8 +141,7 @@ export class RetentionKeeper {
         oldest = { log, generation };
       }
     }
-    if (sizeBytes <= retention.bytes || oldest === undefined) return;
-    this.#expire(oldest.log, oldest.generation, "bytes");
+    return sizeBytes > retention.bytes ? oldest : undefined;
   }
 
   #expire(log: LogShard, generation: Generation, by: "age" | "bytes"): void {

@@ -81,6 +81,41 @@ test("a reader goes on at another replica, without a gap or a duplicate, when it
   expect(reader.values).toEqual(["1", "2", "3", "4"]);
 });
 
+test("a note holds the largest message with its names, and one that no frame holds is logged", async () => {
+  const { five, leader, far } = await spread("large");
+  const tell = (sizeBytes: number) =>
+    nodeOf(leader).host.tell(five.shard, nodeOf(far).node, Buffer.alloc(sizeBytes));
+  expect([tell(2 ** 23 + 2 ** 18), tell(2 ** 24)]).toEqual([true, false]);
+  expect(leader.events.filter(({ event }) => event === "raft.note_too_large").length).toBe(1);
+});
+
+test("a reader that declines a followed message and is woken in the same step gets it", async () => {
+  const { five, leader, far } = await spread("woken");
+  const [slow, waker] = [await readAll(five, far), await readAll(five, far)];
+  await five.clock.advance(3_000);
+  slow.room = 0;
+  waker.onOffer = () => {
+    slow.room = 10;
+    slow.subscriber.wake();
+  };
+  await five.append(leader, "1");
+  await five.clock.advance(500);
+  expect([waker.values, slow.values]).toEqual([["1"], ["1"]]);
+});
+
+test("a node that has turned to a follower goes back to the leader, so a lagging one holds up no ack", async () => {
+  const { five, leader, far } = await spread("back");
+  const [placed] = nodeOf(leader).store.placedLogs;
+  const refusing = vi.spyOn(placed!, "answer").mockResolvedValue(undefined as never);
+  await five.clock.advance(3_000);
+  refusing.mockRestore();
+  await five.clock.advance(8_000);
+  const followers = five.holders().slice(1);
+  const asked = followers.map((each) => vi.spyOn(nodeOf(each).store.placedLogs[0]!, "answer"));
+  await five.append(far, "1");
+  expect(asked.flatMap(({ mock }) => mock.calls)).toEqual([]);
+});
+
 test("evidence and results of writers count at nodes without a replica", async () => {
   const { five, far, other } = await spread("repeats");
   const evidence = { incarnation: 5, ownerEpoch: 5, packetId: 9 };
@@ -183,7 +218,7 @@ test("a reader that was behind reaches the tail while messages keep coming", asy
   await five.until(() => reader.values.length === 301);
 });
 
-test("retention by bytes counts the shards that lie at other nodes", async () => {
+test("retention by bytes counts the shards that lie at other nodes, and drops an excess once", async () => {
   const five = await (await new SpreadFive("bytes", 4).start()).spread();
   const { store } = five.any;
   const publishers = Array.from({ length: 40 }, (_, at) => `p${at}`);
@@ -196,6 +231,8 @@ test("retention by bytes counts the shards that lie at other nodes", async () =>
   expect(five.open.filter(holdsAll)).toEqual([]);
   await five.complete(store.operator.alterDatabase("messages", { retention: { bytes: 35_000 } }));
   await five.until(() => five.open.some(({ store }) => store.counters.generationsExpired > 0));
+  await five.clock.advance(6_000);
+  expect(five.open.reduce((sum, { store }) => sum + store.counters.generationsExpired, 0)).toBe(1);
 });
 
 test("messages are refused at all nodes when two are full, which may be most of a shard", async () => {
@@ -315,6 +352,41 @@ test("a shard that has lost two of its three replicas for good goes on with the 
   await five.append(far, "after");
   expect(reader.values).toEqual(["before", "after"]);
   expect(five.any.board.viewOf(shard)?.configuration.voters.length).toBe(3);
+});
+
+test("a node that has followed a tail which a recovery lost reads the rest before anybody writes", async () => {
+  const { five, far } = await spread("tail lost");
+  const { shard } = five;
+  await five.append(far, "kept");
+  await five.clock.advance(1_000);
+  const [leader, second, last] = five.holders() as [ClusterMachine, ClusterMachine, ClusterMachine];
+  last.end("kill");
+  await five.append(far, "lost");
+  lose(five, [leader, second]);
+  await recover(five, last, [shard]);
+  await five.start();
+  await five.clock.advance(12_000);
+  const reader = new Reader(nodeOf(far).store, ["#"], new Map());
+  await five.until(() => reader.subscriber.atTail);
+  expect(reader.values).toEqual(["kept"]);
+});
+
+test("the recovery of a stale replica clears none of a shard that has a leader", async () => {
+  const five = await new SpreadFive("stale").start();
+  await five.order({ kind: "spread", count: 3, isSpread: true });
+  await five.until(() => five.strangers().length === 2);
+  const [stale, far] = five.strangers() as [ClusterMachine, ClusterMachine];
+  const { shard } = five;
+  stale.end("kill");
+  await five.settle();
+  await five.append(far, "acked");
+  await recover(five, stale, [shard]);
+  await five.start();
+  await five.clock.advance(12_000);
+  expect(five.holders().map((each) => nodeOf(each).host.group(shard)?.epoch)).toEqual([1, 1, 1]);
+  expect((await readAll(five, far)).values).toEqual(["acked"]);
+  const events = five.machines.flatMap((each) => each.events.map(({ event }) => event));
+  expect(events).toContain("cluster.recovery_disputed");
 });
 
 test("a survivor without a shard goes on alone only on words that say it begins empty", async () => {

@@ -28,7 +28,7 @@ import { type Identity, metaPath, readIdentity, type Uuid } from "./identity.ts"
 import { Inbound } from "./inbound.ts";
 import { type Member, MemberTable } from "./members.ts";
 import { MetaFile } from "./meta-file.ts";
-import { Outbox } from "./outbox.ts";
+import { Outbox, reservedBytes } from "./outbox.ts";
 import type { HostSettings, SnapshotStore, StateMachine, Transport } from "./ports.ts";
 import { SnapshotTransfers } from "./transfers.ts";
 import { WritePace } from "./write-pace.ts";
@@ -298,7 +298,11 @@ export class RaftHost {
    */
   tell(group: number, to: NodeId, data: Uint8Array): boolean {
     const open = this.#groups.get(group);
-    if (open === undefined || data.length > this.#settings.frameBytesMax / 2) return false;
+    if (open === undefined) return false;
+    if (data.length > this.#settings.frameBytesMax - reservedBytes) {
+      this.#components.logger.error("raft.note_too_large", { group, to, sizeBytes: data.length });
+      return false;
+    }
     const { epoch, incarnation, node } = open;
     return this.#sendTo(to, "note", encodeNote({ group, epoch, incarnation, node, data }));
   }

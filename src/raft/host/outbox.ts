@@ -6,8 +6,8 @@
 import { encodeFrame, encodeLetters, type FrameKind, type Letter, letterBytes } from "./frames.ts";
 import type { Identity, Uuid } from "./identity.ts";
 
-/** Room for the head of a frame and the count in it. */
-const reservedBytes = 1024;
+/** Room for the head of a frame, and the count or address in it. */
+export const reservedBytes = 1024;
 
 export class Outbox {
   readonly #identity: Identity;

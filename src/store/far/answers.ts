@@ -1,7 +1,8 @@
 // What a replica of a log shard answers a node that has none.
 //
 // Keeps: nothing is answered before the time of the question is applied here, so an answer is never
-// older than what its asker knows; nor from a replica that was cleared meanwhile.
+// older than what its asker knows, but for what a recovery has lost; nor from a replica that was
+// cleared meanwhile.
 
 import type { Store } from "../api.ts";
 import { amountOfShard } from "../core/generations.ts";
@@ -32,15 +33,27 @@ export async function answerQuestion(
   subscribe: Store["subscribe"],
 ): Promise<Uint8Array> {
   const { log, number: shard } = placed;
+  let neededUs = question.atUs;
   const check = (): void => {
-    if (log.appliedUs >= question.atUs && log.shard.failure === undefined) return;
+    if (log.appliedUs >= neededUs && log.shard.failure === undefined) return;
     throw storeErrors.replicaUnreached({ shard });
   };
-  await placed.appliedWithin(question.atUs, behindMsMax);
+  await placed.appliedWithin(neededUs, behindMsMax);
+  if (log.appliedUs < neededUs && (await leadsWithAll(placed, neededUs))) {
+    neededUs = Math.min(neededUs, log.appliedUs);
+  }
   check();
   const answer = await answerOf(placed, question, subscribe);
   check();
   return answer;
+}
+
+/** It has applied all that is committed: a later time that somebody knows was lost by a recovery. */
+async function leadsWithAll(placed: Answering, atUs: number): Promise<boolean> {
+  const { shard } = placed.log;
+  if (shard.refusal !== undefined) return false;
+  const confirmed = Promise.resolve(shard.barrier()).then(() => true);
+  return (await Promise.race([confirmed, placed.appliedWithin(atUs, behindMsMax)])) === true;
 }
 
 async function answerOf(

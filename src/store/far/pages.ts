@@ -6,7 +6,7 @@
 
 import type { DeliverableTtv, MissedReport, ShardNumber, Store, Subscriber } from "../api.ts";
 import { sparseTtvsMax } from "../sparse/batch.ts";
-import { type Page, pageBytesMax, type Question } from "./questions.ts";
+import { type Page, pageBytesMax, pageBytesOf, type Question } from "./questions.ts";
 import { keptTtv } from "./recent.ts";
 
 /** `subscribe`: to this shard alone. REQUIRES: `atUs` is applied. @throws TOPIC codes. */
@@ -32,7 +32,7 @@ export function readPage(
       if (isOver) return false;
       // Of a database that was made meanwhile.
       if (ttv.ref.shard !== shard) return true;
-      sizeBytes += ttv.frame.length + ttv.topic.length;
+      sizeBytes += pageBytesOf(ttv);
       const isFull = ttvs.length >= sparseTtvsMax || (ttvs.length > 0 && sizeBytes > pageBytesMax);
       if (isFull || missed.length > 0 || ttv.timeUs > atUs) return end(ttv.timeUs - 1);
       ttvs.push(keptTtv(ttv));

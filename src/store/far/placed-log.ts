@@ -14,9 +14,9 @@ import { storeErrors } from "../errors.ts";
 import type { LogShard } from "../log-shard.ts";
 import type { FilterUse } from "../pools/filter-use.ts";
 import type { ReaderCursor, ShardSource, Span } from "../pools/source.ts";
-import { WorkSlots } from "../work-slots.ts";
 import { answerQuestion } from "./answers.ts";
 import { PageCursor } from "./page-cursor.ts";
+import { PageQueue } from "./page-queue.ts";
 import {
   decodeNumbers,
   decodePage,
@@ -53,8 +53,6 @@ export type PlacedLogParts = {
 const retryMs = 100;
 /** As long as a write is waited for. */
 const insistMsMax = 15_000;
-/** Pages on their way to this node; further readers wait their turn. */
-const pagesMax = 8;
 /** Recent TTVs are kept so long, and for so long behind the last who has asked. */
 const recentMs = 10_000;
 const summaryMs = 5_000;
@@ -67,7 +65,7 @@ export class PlacedLog implements ShardSource {
   followedCount = 0;
   readonly #parts: PlacedLogParts;
   readonly #waits = new AppliedWaits();
-  readonly #pages = new WorkSlots(pagesMax);
+  readonly #pages = new PageQueue();
   readonly #held = new Set<PageCursor>();
   /** Questions that wait for a time, by what ends their wait; one wait for news serves all. */
   readonly #asking = new Map<() => void, number>();
@@ -77,6 +75,8 @@ export class PlacedLog implements ShardSource {
   #summary: ShardSummary = { ttvs: 0, sizeBytes: 0, holds: [] };
   #summaryAtMs = Number.NEGATIVE_INFINITY;
   #isFollowing = false;
+  /** Of the last TTV that came from a replica: it is applied while it is offered, as one here is. */
+  #takenUs = 0;
 
   constructor(log: LogShard, parts: PlacedLogParts) {
     this.log = log;
@@ -86,7 +86,7 @@ export class PlacedLog implements ShardSource {
   }
 
   get appliedUs(): number {
-    return Math.max(this.log.appliedUs, this.log.dispatchedUs);
+    return Math.max(this.log.appliedUs, this.log.dispatchedUs, this.#takenUs);
   }
 
   get dispatchedUs(): number {
@@ -104,7 +104,7 @@ export class PlacedLog implements ShardSource {
 
   /** The replica here has all that is applied. */
   get #isCurrent(): boolean {
-    return this.log.appliedUs >= this.log.dispatchedUs;
+    return this.log.appliedUs >= this.appliedUs;
   }
 
   /** A few times a second, in a cluster that spreads its shards. */
@@ -113,10 +113,12 @@ export class PlacedLog implements ShardSource {
     const nowMs = clock.elapsedMs();
     this.#recent?.dropUntil(clock.wallUs() - 1_000 * recentMs);
     if (nowMs - this.#recentAtMs > recentMs) this.forgetRecent();
+    this.#pages.dropClosed();
     if (!whereabouts.isElsewhere(this.number)) return;
     this.#follow();
     // Until one is answered the last one stands.
-    if (nowMs - this.#summaryAtMs >= summaryMs) this.#askSummary().catch(() => undefined);
+    if (nowMs - this.#summaryAtMs < summaryMs) return;
+    this.#askSummary().catch((error: unknown) => this.#noteFailure(error));
   }
 
   // -------------------------------------------------------------- reading
@@ -134,7 +136,7 @@ export class PlacedLog implements ShardSource {
       startUs: use.startUs(this.number),
     }));
     const question = { kind: "page", afterUs, atUs: span.untilUs, filters } as const;
-    void this.#pages.run(() => this.#fill(cursor, question)).then(wake);
+    this.#pages.add({ cursor, fill: () => this.#fill(cursor, question), wake });
     return cursor;
   }
 
@@ -257,6 +259,7 @@ export class PlacedLog implements ShardSource {
     this.followedCount += ttvs.length;
     this.keepRecent();
     for (const ttv of ttvs) {
+      this.#takenUs = ttv.timeUs;
       live.addWhole(ttv);
       live.dispatch(ttv.timeUs);
     }
@@ -302,12 +305,17 @@ export class PlacedLog implements ShardSource {
   /** Behind a pause; false where this node or the shard has ended. */
   async #mayGoOn(error: unknown): Promise<boolean> {
     if (isCodedError(error, "STORE_CLOSED") || this.log.shard.failure !== undefined) return false;
-    if (!isCodedError(error, "STORE_REPLICA_UNREACHED")) {
-      const fields = { shard: this.number, reason: toError(error).message };
-      this.#parts.logger.error("store.replica_misread", fields);
-    }
+    this.#noteFailure(error);
     await sleep(this.#parts.clock, retryMs);
     return true;
+  }
+
+  /** Questions that reach nobody are counted by who carries them. */
+  #noteFailure(error: unknown): void {
+    if (isCodedError(error, "STORE_CLOSED") || isCodedError(error, "STORE_REPLICA_UNREACHED"))
+      return;
+    const fields = { shard: this.number, reason: toError(error).message };
+    this.#parts.logger.error("store.replica_misread", fields);
   }
 
   // -------------------------------------------------------------- for those that have no replica

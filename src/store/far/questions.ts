@@ -45,6 +45,11 @@ export type ShardSummary = {
 /** Of the TTVs of a page; one may go over it. Heartbeats wait behind it. */
 export const pageBytesMax = 256 * 1024;
 
+/** What counts towards `pageBytesMax`. */
+export function pageBytesOf({ frame, topic, publisher }: DeliverableTtv): number {
+  return frame.length + topic.length + publisher.length;
+}
+
 const kinds: readonly Question["kind"][] = [
   ...(["barrier", "follow", "page", "fetch"] as const),
   ...(["taken", "result", "facts", "unreleased"] as const),

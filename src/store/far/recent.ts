@@ -5,7 +5,7 @@
 
 import type { DeliverableTtv } from "../api.ts";
 import { sparseTtvsMax } from "../sparse/batch.ts";
-import { type Page, pageBytesMax } from "./questions.ts";
+import { type Page, pageBytesMax, pageBytesOf } from "./questions.ts";
 
 /** Sixteen pages: a node that follows may be so many answers behind. */
 const recentBytesMax = 4 * 1024 * 1024;
@@ -47,7 +47,7 @@ export class RecentTtvs {
     for (let at = this.#indexAfter(afterUs), sizeBytes = 0; ; at++) {
       const ttv = this.#ttvs[at];
       if (ttv === undefined || ttv.timeUs > untilUs) break;
-      sizeBytes += ttv.frame.length + ttv.topic.length;
+      sizeBytes += pageBytesOf(ttv);
       if (ttvs.length >= sparseTtvsMax || (ttvs.length > 0 && sizeBytes > pageBytesMax)) {
         throughUs = ttv.timeUs - 1;
         break;
@@ -84,6 +84,6 @@ export function keptTtv(ttv: DeliverableTtv): DeliverableTtv {
   return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame, ref };
 }
 
-function sizeOf({ frame, topic }: DeliverableTtv): number {
-  return frame.length + topic.length + ttvOverheadBytes;
+function sizeOf(ttv: DeliverableTtv): number {
+  return pageBytesOf(ttv) + ttvOverheadBytes;
 }

@@ -1,0 +1,24 @@
+// Pages of shards that lie at other nodes: their size, and who waits for one.
+
+import { expect, test, vi } from "vitest";
+import type { DeliverableTtv } from "../../../src/store/api.ts";
+import { PageQueue } from "../../../src/store/far/page-queue.ts";
+import { RecentTtvs } from "../../../src/store/far/recent.ts";
+
+test("the names of publishers count towards the size of a page", () => {
+  const recent = new RecentTtvs(0);
+  const ttv = { topic: "t", publisher: "p".repeat(60_000), frame: Buffer.alloc(1) };
+  for (let timeUs = 1; timeUs <= 10; timeUs++) recent.add({ ...ttv, timeUs } as DeliverableTtv);
+  expect(recent.page(0, 10).ttvs.length).toBe(4);
+});
+
+test("closed cursors leave the queue while no page comes, and their readers are woken once", () => {
+  const queue = new PageQueue();
+  const [fill, wake] = [vi.fn(() => new Promise<void>(() => undefined)), vi.fn()];
+  const cursors = Array.from({ length: 20 }, () => ({ isClosed: false }));
+  for (const cursor of cursors) queue.add({ cursor, fill, wake });
+  for (const cursor of cursors.slice(10)) cursor.isClosed = true;
+  queue.dropClosed();
+  queue.dropClosed();
+  expect([fill.mock.calls.length, wake.mock.calls.length]).toEqual([8, 10]);
+});
