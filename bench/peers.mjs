@@ -5,6 +5,7 @@
 //   --cores pinned,free   broker on one core and load on the other, both free, or both
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
 //   --save NAME           keeps the lines, a table and a plot under this name in bench/results
+//   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
 //   --smoke               every scenario once and small, on one start: shows that the bench works
 //
 // Brokers take turns run by run. A line holds the median run, all rates, and what that run cost. A
@@ -22,6 +23,7 @@ import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./su
 import { conditions, has, loadNow, settle } from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
+import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
 
 const { values } = parseArgs({
   options: {
@@ -32,6 +34,7 @@ const { values } = parseArgs({
     cores: { type: "string", default: "pinned,free" },
     dir: { type: "string", default: "bench-data" },
     save: { type: "string" },
+    perf: { type: "boolean", default: false },
     smoke: { type: "boolean", default: false },
   },
 });
@@ -67,19 +70,29 @@ function chosen() {
   );
 }
 
-/** One measured call, with what the disk and the log did meanwhile. */
-async function call(scenario, broker, core, name, count) {
-  const args = [...scenario.args, scenario.countFlag ?? "-n", String(count)];
+function argsOf(scenario, count) {
+  return [...scenario.args, scenario.countFlag ?? "-n", String(count)];
+}
+
+/** One call, with what the disk and the log did meanwhile. */
+async function measuredCall(scenario, broker, core, name, count) {
   const disk = diskCounters(broker.data);
   const syncs = await logSyncs(broker);
-  const result = await runLoad(args, { broker, core, name });
+  const result = await runLoad(argsOf(scenario, count), { broker, core, name });
   const syncsAfter = await logSyncs(broker);
   const work = diskWork(disk, diskCounters(broker.data));
   return { ...result, ...work, syncs: syncs === undefined ? undefined : syncsAfter - syncs };
 }
 
+/** The same under perf, which slows it down: only the profile counts. */
+async function profiledCall(scenario, broker, core, name, count) {
+  const file = join(values.dir, "perf.data");
+  await runLoad(argsOf(scenario, count), { broker, core, name, within: recording(file) });
+  return profileOf(broker, file);
+}
+
 /** A scenario and the one that belongs behind it, once. Results by scenario name. */
-async function runOnce(scenario, broker, core, count) {
+async function runOnce(scenario, broker, core, count, call = measuredCall) {
   runNumber++;
   const name = `r${runNumber}`;
   if (!isSmoke) await settle();
@@ -107,7 +120,7 @@ async function countFor(scenario, broker, core) {
   return Math.min(countMax, Math.max(countMin, Math.round(rate * seconds)));
 }
 
-function report(scenario, broker, place, found) {
+function report(scenario, broker, place, found, profile) {
   const middle = median(found, scenario.rate);
   const faults = faultsOf(found);
   if (Object.keys(faults).length > 0) isWrong = true;
@@ -132,7 +145,13 @@ function report(scenario, broker, place, found) {
     ackUs: latencyOf(middle.ack_us),
     ...faults,
     loadAverage: loadNow(),
+    profile,
   });
+}
+
+/** Builds of Flagstone are. */
+function isProfiled({ metricsPort }) {
+  return values.perf && metricsPort !== undefined;
 }
 
 async function measure(scenario, running, place, core) {
@@ -144,12 +163,16 @@ async function measure(scenario, running, place, core) {
       found.get(broker).push(await runOnce(scenario, broker, core, counts.get(broker)));
     }
   }
+  const profiles = new Map();
+  for (const broker of running.filter(isProfiled)) {
+    profiles.set(broker, await runOnce(scenario, broker, core, counts.get(broker), profiledCall));
+  }
   for (const name of [scenario.name, scenario.next]) {
     const part = peerScenarios.find((one) => one.name === name);
     if (part === undefined) continue;
     for (const broker of running) {
       const own = found.get(broker).map((one) => one[name]);
-      report(part, broker, place, own);
+      report(part, broker, place, own, profiles.get(broker)?.[name]);
     }
   }
 }
@@ -158,13 +181,15 @@ async function measure(scenario, running, place, core) {
 async function measureOnFresh(scenarios, brokers, place) {
   const cores = place === "pinned" ? { broker: 0, load: 1 } : {};
   const dir = join(values.dir, scenarios[0].name);
+  const nodeArgs = values.perf ? perfNodeArgs : [];
   const running = [];
   try {
     for (const broker of brokers)
-      running.push(await startBroker(broker, { dir, core: cores.broker }));
+      running.push(await startBroker(broker, { dir, core: cores.broker, nodeArgs }));
     for (const scenario of scenarios) await measure(scenario, running, place, cores.load);
   } finally {
     for (const broker of running) await broker.stop();
+    for (const broker of running.filter(isProfiled)) forgetNames(broker);
     rmSync(dir, { recursive: true, force: true });
   }
 }
@@ -177,6 +202,7 @@ function save(name) {
   writeFileSync(at("svg"), peersPlot(lines));
 }
 
+if (values.perf && !has("perf")) throw new Error("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
 const names = values.brokers.split(",");
 if (!isSmoke) installPeers(names);

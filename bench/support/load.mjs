@@ -17,15 +17,15 @@ export function buildLoad() {
 
 /**
  * One run against a broker. `%RUN` in `args` stands for `name`: client ids and topics never meet those
- * of another run on the same broker. Resolves with mqttload's result.
+ * of another run on the same broker. `within`: a command that runs it. Resolves with mqttload's result.
  */
-export async function runLoad(args, { broker, core, name, timeoutS = 60 }) {
+export async function runLoad(args, { broker, core, name, timeoutS = 60, within = [] }) {
   const all = [
     ...args.map((arg) => arg.replace("%RUN", name)),
     ...["-p", String(broker.port), "--pid", String(broker.pid)],
     ...["-i", name, "-T", String(timeoutS)],
   ];
-  const [command, ...rest] = pinned(core, [program, ...all]);
+  const [command, ...rest] = pinned(core, [...within, program, ...all]);
   const child = spawn(command, rest, { stdio: ["ignore", "pipe", "inherit"] });
   let text = "";
   child.stdout.setEncoding("utf8").on("data", (part) => {
