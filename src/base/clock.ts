@@ -54,20 +54,19 @@ export function createWall(
 
 function scheduleTimer(delayMs: number, task: () => void): Cancel {
   const dueMs = performance.now() + delayMs;
-  let timer: NodeJS.Timeout;
-  const arm = (restMs: number): void => {
-    timer = setTimeout(ring, Math.min(restMs, timerDelayMsMax));
-    timer.unref();
-  };
   // Node's timers count whole milliseconds and come up to one too early; whoever looks at the clock
   // then would find nothing due.
   const ring = (): void => {
     const restMs = dueMs - performance.now();
-    if (restMs > 0) arm(Math.ceil(restMs));
+    if (restMs > 0) timer = startTimer(restMs, ring);
     else task();
   };
-  arm(Math.max(0, Math.ceil(delayMs)));
+  let timer = startTimer(delayMs, ring);
   return () => clearTimeout(timer);
+}
+
+function startTimer(delayMs: number, ring: () => void): NodeJS.Timeout {
+  return setTimeout(ring, Math.min(Math.max(0, Math.ceil(delayMs)), timerDelayMsMax)).unref();
 }
 
 /** Resolves after `delayMs` of the given clock. */

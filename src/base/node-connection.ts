@@ -12,7 +12,6 @@ import {
   networkErrors,
   type PeerCertificate,
 } from "./network.ts";
-import { eventReads, type SocketReads } from "./node-reads.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
@@ -20,19 +19,12 @@ export class NodeConnection implements ByteConnection {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
   readonly #socket: net.Socket;
-  readonly #reads: SocketReads;
   #handlers: ConnectionHandlers | undefined;
   #isClosing = false;
   #awaitsDrain = false;
   #error: Error | undefined;
 
-  constructor(
-    socket: net.Socket,
-    remote: string,
-    certificate?: PeerCertificate,
-    reads = eventReads(socket),
-  ) {
-    this.#reads = reads;
+  constructor(socket: net.Socket, remote: string, certificate?: PeerCertificate) {
     this.#socket = socket;
     this.remote = remote;
     this.certificate = certificate;
@@ -42,7 +34,7 @@ export class NodeConnection implements ByteConnection {
   serve(handlers: ConnectionHandlers): void {
     this.#handlers = handlers;
     const socket = this.#socket;
-    this.#reads.start((bytes) => {
+    socket.on("data", (bytes: Buffer) => {
       if (!socket.destroyed) handlers.onData(bytes);
     });
     socket.on("error", (error) => {
@@ -65,11 +57,11 @@ export class NodeConnection implements ByteConnection {
   }
 
   pause(): void {
-    this.#reads.pause();
+    this.#socket.pause();
   }
 
   resume(): void {
-    this.#reads.resume();
+    this.#socket.resume();
   }
 
   end(): void {

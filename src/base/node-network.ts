@@ -27,8 +27,8 @@ import {
   remoteOf,
   StagedConnection,
 } from "./node-connection.ts";
+import { acceptHandles } from "./node-handles.ts";
 import { ProxyDoor } from "./node-proxy.ts";
-import { type SocketReads, shareReadBuffer } from "./node-reads.ts";
 import type { TlsDoor } from "./node-tls.ts";
 import type { WebSocketDoor } from "./node-websocket.ts";
 
@@ -75,11 +75,7 @@ function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
     server.once("error", reject);
     server.listen({ ...address, backlog: waitingAcceptsMax }, () => {
       server.off("error", reject);
-      if (door.isPlain) {
-        shareReadBuffer(server, (socket, reads) => {
-          door.openPlain(socket.setNoDelay().setKeepAlive(true, probeAfterMs), reads);
-        });
-      }
+      if (door.isPlain) acceptHandles(server, probeAfterMs, door.accept);
       resolve(new NodeListener(server, door));
     });
   });
@@ -98,14 +94,14 @@ async function openDoor(accept: Accept, options: ListenOptions): Promise<Door> {
 
 /** The way of a socket from its accept to its connection. */
 class Door {
-  readonly #accept: Accept;
+  readonly accept: Accept;
   readonly #refused: (remote: string, reason: string) => void;
   readonly #proxy: ProxyDoor | undefined;
   readonly #tls: TlsDoor | undefined;
   readonly #webSocket: WebSocketDoor | undefined;
 
   constructor(accept: Accept, { proxy, refused = () => undefined }: ListenOptions, inner: Inner) {
-    this.#accept = accept;
+    this.accept = accept;
     this.#refused = refused;
     this.#proxy =
       proxy && new ProxyDoor(proxy, (socket, reason) => refused(remoteOf(socket), reason));
@@ -120,11 +116,6 @@ class Door {
   /** Nothing stands between the socket and MQTT. */
   get isPlain(): boolean {
     return this.#proxy === undefined && this.#tls === undefined && this.#webSocket === undefined;
-  }
-
-  openPlain(socket: net.Socket, reads: SocketReads): void {
-    const connection = new NodeConnection(socket, remoteOf(socket), undefined, reads);
-    connection.serve(this.#accept(connection));
   }
 
   open(socket: net.Socket): void {
@@ -149,11 +140,11 @@ class Door {
   #enter(socket: net.Socket, remote: string, told: PeerCertificate | undefined): void {
     if (this.#tls === undefined && this.#webSocket === undefined) {
       const connection = new NodeConnection(socket, remote, told);
-      connection.serve(this.#accept(connection));
+      connection.serve(this.accept(connection));
       return;
     }
     const staged = new StagedConnection(socket, remote);
-    staged.serve(this.#accept(staged));
+    staged.serve(this.accept(staged));
     if (socket.destroyed) return;
     if (this.#tls === undefined) {
       this.#enterWebSocket(socket, staged, told);

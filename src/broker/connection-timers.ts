@@ -9,7 +9,7 @@ import type { ServerConnection } from "../mqtt/index.ts";
 export class ConnectionTimers {
   readonly #clock: Clock;
   readonly #core: ServerConnection;
-  readonly #waits = new Set<Cancel>();
+  #waits: Set<Cancel> | undefined;
   #isStopped = false;
   #alarm: { readonly atMs: number; readonly cancel: Cancel } | undefined;
 
@@ -40,9 +40,10 @@ export class ConnectionTimers {
   after(waitMs: number, task: () => void): void {
     if (this.#isStopped) return;
     const cancel = this.#clock.schedule(waitMs, () => {
-      this.#waits.delete(cancel);
+      this.#waits?.delete(cancel);
       task();
     });
+    this.#waits ??= new Set();
     this.#waits.add(cancel);
   }
 
@@ -50,7 +51,7 @@ export class ConnectionTimers {
     this.#isStopped = true;
     this.#alarm?.cancel();
     this.#alarm = undefined;
-    for (const cancel of this.#waits) cancel();
-    this.#waits.clear();
+    for (const cancel of this.#waits ?? []) cancel();
+    this.#waits = undefined;
   }
 }

@@ -19,6 +19,7 @@ import {
   type UnsubscribeRequest,
 } from "../mqtt/index.ts";
 import type { ConnectRequest, DetachCause, Session } from "../session/index.ts";
+import { AcceptedClient, type Opened } from "./accepted-client.ts";
 import type { Client } from "./access.ts";
 import type { ClientView } from "./clients.ts";
 import {
@@ -40,14 +41,12 @@ import {
 import type { Ticket } from "./limits/admission.ts";
 import { deviceProfileOf } from "./limits/devices.ts";
 import type { ListenerTerms } from "./listener-terms.ts";
-import { Login, type LoginOutcome } from "./login.ts";
+import { Login, type LoginOutcome, type LoginOwner } from "./login.ts";
 import { type AnsweredClient, PublishAnswers } from "./publish-answers.ts";
-import { PublishQueue } from "./publish-queue.ts";
-import { createMemoryInbox, openDurableInbox, type Qos2Inbox } from "./qos2-inbox.ts";
+import { openDurableInbox } from "./qos2-inbox.ts";
 import { Reading, type ReadingOwner } from "./reading.ts";
 import { connectReason } from "./refusals.ts";
 import { ClientLink } from "./session-link.ts";
-import { SubscribePath } from "./subscribe-path.ts";
 import { type AckPacket, ConnectionTap } from "./tap.ts";
 import { waitFor } from "./waiting.ts";
 import { ConnectionOutput } from "./write-path.ts";
@@ -58,28 +57,16 @@ export interface ConnectionOwner {
   closed(connection: ClientConnection): void;
 }
 
-type Opened = {
-  readonly session: Session;
-  readonly sessionPresent: boolean;
-  readonly inbox: Qos2Inbox;
-};
-
-/** Of an accepted client. */
-type Accepted = {
-  readonly session: Session;
-  readonly queue: PublishQueue;
-  /** Before the queue, where there are hooks. */
-  readonly publishes: Pick<PublishQueue, "publish" | "end" | "blocked">;
-  readonly subscribes: Pick<SubscribePath, "subscribe" | "unsubscribe" | "blocked">;
-  /** As sent: 3, 4 or 5. */
-  readonly protocol: number;
-  readonly connectedAtMs: number;
-};
-
 const nobody: Client = { clientId: "", user: undefined };
 
 export class ClientConnection
-  implements ConnectionHandlers, ServerEvents, AnsweredClient, HookedConnection, ReadingOwner
+  implements
+    ConnectionHandlers,
+    ServerEvents,
+    AnsweredClient,
+    HookedConnection,
+    LoginOwner,
+    ReadingOwner
 {
   client: Client = nobody;
   readonly remote: string;
@@ -94,7 +81,7 @@ export class ClientConnection
   readonly #terms: ListenerTerms;
   readonly #ticket: Ticket;
   readonly #tap: ConnectionTap;
-  #accepted: Accepted | undefined;
+  #accepted: AcceptedClient | undefined;
   #login: Login | undefined;
   #hooks: ClientHooks | undefined;
   /** PUBLISHes since the last charge to the rates. */
@@ -142,10 +129,7 @@ export class ClientConnection
   }
 
   get isBlocked(): boolean {
-    const accepted = this.#accepted;
-    if (accepted === undefined) return false;
-    const { queue, publishes, subscribes } = accepted;
-    return queue.blocked || publishes.blocked || subscribes.blocked;
+    return this.#accepted?.isBlocked ?? false;
   }
 
   get isDurable(): boolean {
@@ -187,7 +171,7 @@ export class ClientConnection
     return {
       ...this.#names(),
       user: this.client.user,
-      protocol: accepted.protocol,
+      protocol: this.#core.connectPacket.level,
       connectedMs: Math.round(this.#nowMs() - accepted.connectedAtMs),
       keepAliveS: this.#core.keepAliveS,
       isDurable: accepted.session.durable,
@@ -204,7 +188,7 @@ export class ClientConnection
 
   read(bytes: Buffer): number {
     const readBytes = bytes.length - (this.#core.receive(bytes, this.#nowMs())?.length ?? 0);
-    this.#accepted?.queue.flush();
+    this.#accepted?.flush();
     this.#reading.charge(this.#published, readBytes);
     this.#published = 0;
     return readBytes;
@@ -247,14 +231,7 @@ export class ClientConnection
     const login = new Login(
       { auth, service: rights.service, clock, timers, waitMs, reservedUser },
       { clientId, userName, password, certificate, remote: this.remote, listener },
-      {
-        answer: (reasonCode, data) => this.#core.sendAuth(reasonCode, authData(data)),
-        decided: (outcome) => this.#loggedIn(packet, outcome),
-        known: (client) => {
-          this.client = client;
-        },
-        ended: (why, reasonCode) => this.#loginEnded(why, reasonCode),
-      },
+      this,
     );
     this.#login = login;
     if (flapping.isSlowed(clientId, this.#nowMs())) {
@@ -264,8 +241,13 @@ export class ClientConnection
     }
   }
 
-  #loggedIn(packet: ConnectPacket, outcome: LoginOutcome): void {
+  answerAuth(reasonCode: ReasonCode, data: Buffer | undefined): void {
+    this.#core.sendAuth(reasonCode, authData(data));
+  }
+
+  loginDecided(outcome: LoginOutcome): void {
     if (this.#core.state !== "deciding") return;
+    const packet = this.#core.connectPacket;
     const { settings, rights, clock, log } = this.#parts;
     if (outcome.kind === "refused") {
       const { reasonCode, why } = outcome;
@@ -290,7 +272,7 @@ export class ClientConnection
   }
 
   async #openSession(request: ConnectRequest): Promise<Opened> {
-    const { core, output, parts } = { core: this.#core, output: this.#output, parts: this.#parts };
+    const [core, output, parts] = [this.#core, this.#output, this.#parts];
     const { rights, clock, counters, sessions, path, settings } = parts;
     const device = deviceProfileOf(settings.devices, this.client.clientId);
     const paced = (waitMs: number) => this.#pace(waitMs);
@@ -314,7 +296,7 @@ export class ClientConnection
     const { claim, clientId } = session;
     // What this client has published before is fanned out before what it publishes now (4.6.0-6).
     await path.idleOf(clientId);
-    if (claim === undefined) return { session, sessionPresent, inbox: createMemoryInbox() };
+    if (claim === undefined) return { session, sessionPresent, inbox: undefined };
     try {
       const inbox = await openDurableInbox(path.store, session, claim);
       return { session, sessionPresent, inbox };
@@ -335,45 +317,10 @@ export class ClientConnection
       this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
       return;
     }
-    const { session, sessionPresent, inbox } = opened;
-    const { path, rights, clock, counters, log, sys, settings, peers } = this.#parts;
-    const hooks = this.#hooks;
-    const queue = new PublishQueue(this.answers, {
-      path,
-      clock,
-      counters,
-      settings,
-      inbox,
-      published: hooks?.published,
-    });
-    const subscribes = new SubscribePath({
-      rights,
-      clock,
-      counters,
-      log,
-      sys,
-      settings,
-      peers,
-      subscribed: hooks?.subscribed,
-      core: this.#core,
-      session,
-      owner: this,
-      tap: this.#tap,
-      blockedChanged: () => this.#reading.update(),
-    });
-    const { protocol } = request;
-    const connectedAtMs = this.#nowMs();
-    const gates = hooks?.accept({ session, queue, subscribes });
-    this.#accepted = {
-      session,
-      queue,
-      publishes: queue,
-      subscribes,
-      protocol,
-      connectedAtMs,
-      ...gates,
-    };
-    counters.clientsConnected++;
+    const { session, sessionPresent } = opened;
+    const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
+    this.#accepted = new AcceptedClient(this.#parts, own, opened);
+    this.#parts.counters.clientsConnected++;
     this.#tap.connected(sessionPresent, session.durable);
     this.#ticket.decided();
     this.#transport.admitted?.();
@@ -383,7 +330,7 @@ export class ClientConnection
     };
     const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());
     if (unread !== undefined) this.#reading.putBack(unread);
-    queue.flush();
+    this.#accepted.flush();
     // What was pipelined behind CONNECT may have ended it already.
     if (this.hasEnded()) return;
     session.open();
@@ -406,7 +353,7 @@ export class ClientConnection
   }
 
   #letGo({ session, inbox }: Opened, cause: DetachCause): void {
-    inbox.close();
+    inbox?.close();
     this.#detach(session, cause);
   }
 
@@ -429,15 +376,12 @@ export class ClientConnection
       this.#accepted?.publishes.publish(publish, token);
       return;
     }
-    this.#accepted?.queue.flush();
+    this.#accepted?.flush();
     if (!this.#accepted?.queue.ackRepeat(publish, token)) this.answers.denied(token, topic);
   }
 
   takesRuns(qos: 0 | 1): boolean {
-    const accepted = this.#accepted;
-    // Before hooks each publish is asked about by itself.
-    if (accepted === undefined || accepted.publishes !== accepted.queue) return false;
-    if (!accepted.queue.takesRuns || this.#tap.isWatched) return false;
+    if (this.#accepted?.takesRuns !== true || this.#tap.isWatched) return false;
     return qos > 0 || !this.#parts.isSheddingQos0();
   }
 
@@ -484,14 +428,14 @@ export class ClientConnection
   onSubscribe(request: SubscribeRequest): void {
     this.#tap.subscribe(request);
     this.#reading.spendFilters(request.filters.length);
-    this.#accepted?.queue.flush();
+    this.#accepted?.flush();
     this.#accepted?.subscribes.subscribe(request);
   }
 
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
     this.#reading.spendFilters(request.filters.length);
-    this.#accepted?.queue.flush();
+    this.#accepted?.flush();
     this.#accepted?.subscribes.unsubscribe(request);
   }
 
@@ -515,7 +459,7 @@ export class ClientConnection
     return this.#login?.recheck() ?? false;
   }
 
-  #loginEnded(why: string, reasonCode: ReasonCode): void {
+  loginEnded(why: string, reasonCode: ReasonCode): void {
     const { counters, log } = this.#parts;
     counters.clientsLoginEnded++;
     log.warn("broker.login_ended", { ...this.#names(), why });
@@ -550,7 +494,7 @@ export class ClientConnection
     this.#ticket.decided();
     const accepted = this.#accepted;
     if (accepted === undefined) return;
-    accepted.publishes.end();
+    accepted.end();
     this.#hooks?.closed(end.cause);
     const kind = this.#leaves;
     const cause = kind === undefined ? detachCauseOf(end, settings.sessionExpiryMaxS) : { kind };

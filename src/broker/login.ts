@@ -48,14 +48,14 @@ export type LoginParts = {
 };
 
 export interface LoginOwner {
+  /** Who it is, with its rights: set before it is let in, and whenever they may be others. */
+  client: Client;
   /** AUTH: 0x18 asks for more, 0x00 ends a re-authentication well. */
-  answer(reasonCode: ReasonCode, data: Buffer | undefined): void;
+  answerAuth(reasonCode: ReasonCode, data: Buffer | undefined): void;
   /** Of CONNECT, once. */
-  decided(outcome: LoginOutcome): void;
-  /** Who it is, with its rights: before it is let in, and whenever they may be others. */
-  known(client: Client): void;
+  loginDecided(outcome: LoginOutcome): void;
   /** A client that was let in is to go. */
-  ended(why: string, reasonCode: ReasonCode): void;
+  loginEnded(why: string, reasonCode: ReasonCode): void;
 }
 
 /** What timers can wait at once. */
@@ -132,7 +132,7 @@ export class Login {
       () => exchange.step(data),
       (step: ExchangeStep) => {
         if (step.kind === "continue") {
-          this.#owner.answer(reason.continueAuthentication, step.data);
+          this.#owner.answerAuth(reason.continueAuthentication, step.data);
         } else if (step.kind === "done") {
           this.#finish({ kind: "in", identity: step.identity, data: step.data });
         } else {
@@ -208,7 +208,7 @@ export class Login {
     } else {
       this.#keep(outcome.identity);
       this.#tell();
-      this.#owner.answer(reason.success, outcome.data);
+      this.#owner.answerAuth(reason.success, outcome.data);
     }
   }
 
@@ -248,13 +248,13 @@ export class Login {
       this.#keep(outcome.identity);
       this.#tell();
     }
-    this.#owner.decided(outcome);
+    this.#owner.loginDecided(outcome);
   }
 
   #tell(): void {
     if (this.#identity === undefined || this.#isClosed) return;
     const { user, grants } = this.#identity;
-    this.#owner.known({ clientId: this.#request.clientId, user, grants, served: this.#served });
+    this.#owner.client = { clientId: this.#request.clientId, user, grants, served: this.#served };
   }
 
   /**
@@ -293,6 +293,6 @@ export class Login {
 
   #leave(why: string, reasonCode: ReasonCode = reason.notAuthorized): void {
     this.#identity = undefined;
-    this.#owner.ended(why, reasonCode);
+    this.#owner.loginEnded(why, reasonCode);
   }
 }

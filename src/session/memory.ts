@@ -1,52 +1,22 @@
-// An expiry-0 session: everything in memory, served by direct fan-out, gone with its connection.
-//
-// Messages at QoS 1 and 2 that find no free slot wait in a bounded queue. At the brim the session
-// ends with 0x97: a message must not vanish without a word, and a session that ends with its
-// connection can say so only that way. QoS 0 never waits and never ends a connection.
+// An expiry-0 session: everything in memory, gone with its connection. What it needs to be sent
+// messages (memory-receiver.ts) is made with its first subscription: many clients only publish.
 
-import { Queue } from "../base/index.ts";
-import type { Ttv } from "../store/index.ts";
 import type {
   DetachCause,
-  LiveTarget,
-  MessageRun,
   Session,
   SessionLink,
   SubscribeResult,
   Subscription,
   Will,
 } from "./api.ts";
-import { reachStates } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
-import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
-import { keepMessage } from "./core/kept-message.ts";
-import type { Outbound } from "./core/outbound.ts";
-import { PacketIds } from "./core/packet-ids.ts";
-import type { InFlightSource } from "./core/records.ts";
-import { asksRetained } from "./durable-subscriptions.ts";
-import { sessionErrors } from "./errors.ts";
-import { FilterBudget, filterLimits } from "./filter-budget.ts";
-import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
-import { Pump } from "./pump.ts";
-import type { RetainedJobs } from "./retained-jobs.ts";
-import { createJobs, createOutbound } from "./sending.ts";
+import { MemoryReceiver } from "./memory-receiver.ts";
 
 export type DetachMemory = (session: MemorySession, cause: DetachCause) => Promise<void>;
 
-const quotaExceeded = 0x97;
-
-/** Nothing is read again: the message is gone with the session. */
-const nowhere: InFlightSource = {
-  kind: "log",
-  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
-};
-
-type Waiting = { readonly message: Ttv; readonly choice: Choice };
-
-export class MemorySession implements Session, LiveTarget {
+export class MemorySession implements Session {
   readonly clientId: string;
   readonly durable = false;
-  readonly takes = "all";
   readonly claim = undefined;
   readonly user: string | undefined;
   readonly will: Will | undefined;
@@ -55,14 +25,7 @@ export class MemorySession implements Session, LiveTarget {
   readonly #context: SessionContext;
   readonly #link: SessionLink;
   readonly #detach: DetachMemory;
-  readonly #outbound: Outbound;
-  readonly #jobs: RetainedJobs;
-  readonly #shared: SharedMember;
-  readonly #pumps: Pump;
-  readonly #subscriptions = new Map<string, Subscription>();
-  #waiting = new Queue<Waiting>();
-  #waitingBytes = 0;
-  #turn: "live" | "retained" = "live";
+  #receiver: MemoryReceiver | undefined;
   #stopped = false;
 
   constructor(
@@ -77,121 +40,51 @@ export class MemorySession implements Session, LiveTarget {
     this.will = client.will;
     this.#link = link;
     this.#detach = detach;
-    const host = {
-      link,
-      durable: false,
-      isStopped: () => this.#stopped,
-      changed: () => undefined,
-    };
-    this.#outbound = createOutbound(context, host, new PacketIds());
-    this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
-    this.#shared = new SharedMember({
-      clientId: this.clientId,
-      durable: false,
-      link,
-      outbound: this.#outbound,
-      sessionEpoch: 0,
-      mayTake: () => !this.#stopped && this.#waiting.size === 0,
-      ownWaits: () => this.#jobs.ready,
-      took: () => undefined,
-      pump: () => this.#pump(),
-    });
-    this.#jobs = createJobs(context, host, {
-      subscription: (filter) => this.#subscriptions.get(filter),
-      send: (message, subscription) => this.#retained(message, subscription),
-      ready: () => this.#pump(),
-    });
   }
 
-  /** Nothing is owed from before; messages need subscriptions, which come later. */
+  /** Nothing is owed from before; a SUBSCRIBE may have come with CONNECT. */
   open(): void {
-    this.#pump();
+    this.drained();
   }
 
   subscriptions(): Iterable<Subscription> {
-    return this.#subscriptions.values();
+    return this.#receiver?.subscriptions() ?? [];
   }
 
   get subscriptionCount(): number {
-    return this.#subscriptions.size;
+    return this.#receiver?.subscriptionCount ?? 0;
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    const { settings, counters } = this.#context;
-    const budget = new FilterBudget(filterLimits(settings), this.#subscriptions.keys());
-    const results = subscriptions.map((subscription) => {
-      const { filter } = subscription;
-      const isNew = !this.#subscriptions.has(filter);
-      if (isNew && !budget.take(filter)) {
-        counters.subscriptionsRefused++;
-        return { subscription, reasonCode: quotaExceeded, isNew: false };
-      }
-      this.#subscriptions.set(filter, subscription);
-      if (!this.#stopped) this.#listen(subscription);
-      if (asksRetained(subscription, isNew)) this.#jobs.create(filter);
-      return { subscription, reasonCode: subscription.qos, isNew };
-    });
-    return this.#retainedReached(results);
-  }
-
-  /** What was retained before, at whatever node, is read behind the SUBACK. */
-  async #retainedReached(results: readonly SubscribeResult[]): Promise<readonly SubscribeResult[]> {
-    const { store, clock } = this.#context;
-    if (store.isShared && !this.#jobs.isIdle) {
-      await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
-    }
-    const { groups } = this.#context;
-    if (groups.seated !== undefined) {
-      await Promise.all(results.map(({ subscription }) => groups.seated?.(subscription.filter)));
-    }
-    return results;
-  }
-
-  #throwIfStopped(): void {
-    if (this.#stopped) throw sessionErrors.stopped({ clientId: JSON.stringify(this.clientId) });
+    return this.#receiving().subscribe(subscriptions);
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
-    const existed = filters.map((filter) => {
-      if (!this.#subscriptions.delete(filter)) return false;
-      if (sharedTopicFilter(filter) === undefined) this.#context.live.remove(this, filter);
-      else this.#shared.leave(filter);
-      this.#jobs.remove(filter);
-      return true;
-    });
-    return Promise.resolve(existed);
-  }
-
-  #listen(subscription: Subscription): void {
-    const { filter } = subscription;
-    if (sharedTopicFilter(filter) === undefined) this.#context.live.set(this, subscription);
-    else this.#shared.join(this.#context.groups.group(filter), subscription);
+    return this.#receiving().unsubscribe(filters);
   }
 
   sendRetained(results: readonly SubscribeResult[]): void {
-    for (const { subscription } of results) this.#jobs.activate(subscription.filter);
+    this.#receiver?.sendRetained(results);
   }
 
   puback(packetId: number, _reasonCode: number): number | undefined {
-    return this.#acked(this.#outbound.puback(packetId));
+    return this.#receiving().puback(packetId);
   }
 
   pubacks(packetIds: Uint16Array, count: number): number | undefined {
-    const fault = this.#outbound.pubacks(packetIds, count);
-    this.#pump();
-    return fault;
+    return this.#receiving().pubacks(packetIds, count);
   }
 
   pubrec(packetId: number, reasonCode: number): number | undefined {
-    return this.#acked(this.#outbound.pubrec(packetId, reasonCode));
+    return this.#receiving().pubrec(packetId, reasonCode);
   }
 
   pubcomp(packetId: number, _reasonCode: number): number | undefined {
-    return this.#acked(this.#outbound.pubcomp(packetId));
+    return this.#receiving().pubcomp(packetId);
   }
 
   drained(): void {
-    this.#pump();
+    this.#receiver?.drained();
   }
 
   detach(cause: DetachCause): Promise<void> {
@@ -200,118 +93,17 @@ export class MemorySession implements Session, LiveTarget {
 
   /** Idempotent. */
   stop(): void {
-    if (this.#stopped) return;
     this.#stopped = true;
-    this.#jobs.stop();
-    this.#waiting = new Queue();
-    this.#context.live.removeAll(this);
-    this.#shared.stop();
+    this.#receiver?.stop();
   }
 
   endLink(reasonCode: number): void {
     this.#link.end(reasonCode);
   }
 
-  deliver(message: Ttv, subscriptions: readonly Subscription[], _stored: boolean): void {
-    if (this.#stopped) return;
-    const choice = chooseDelivery(message, subscriptions, this.clientId);
-    if (choice === undefined) return;
-    if (choice.qos === 0) {
-      if (this.#send(message, choice) === "taken") this.#jobs.noteLive(message);
-      else this.#context.counters.qos0Dropped++;
-      return;
-    }
-    this.#jobs.noteLive(message);
-    const mayGo = this.#waiting.size === 0 && !(this.#turn === "retained" && this.#jobs.ready);
-    if (mayGo && this.#send(message, choice) === "taken") {
-      if (this.#jobs.ready) this.#turn = "retained";
-      return;
-    }
-    this.#wait(message, choice);
-  }
-
-  deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
-    if (this.#stopped) return run.count;
-    const choice = chooseDelivery(run, subscriptions, this.clientId);
-    if (choice === undefined) return run.count;
-    if (choice.qos !== run.qos || choice.identifiers.length > 0) return 0;
-    // QoS 0 overtakes what waits, also when it comes one by one.
-    if (run.qos > 0 && (this.#waiting.size > 0 || this.#jobs.ready)) return 0;
-    return this.#outbound.dispatchRun(run);
-  }
-
-  #wait(message: Ttv, choice: Choice): void {
-    const { settings, counters, logger } = this.#context;
-    const bytes = this.#waitingBytes + message.frame.length;
-    const isFull =
-      this.#waiting.size >= settings.memoryQueueMax ||
-      (this.#waiting.size > 0 && bytes > settings.memoryQueueBytesMax);
-    if (isFull) {
-      counters.memoryQueueFull++;
-      logger.warn("session.memory_queue_full", {
-        clientId: this.clientId,
-        messages: this.#waiting.size,
-        bytes: this.#waitingBytes,
-      });
-      this.stop();
-      this.#link.end(quotaExceeded);
-      return;
-    }
-    this.#waitingBytes = bytes;
-    this.#waiting.push({ message: keepMessage(message), choice });
-  }
-
-  #send(message: Ttv, choice: Choice): "taken" | "wait" {
-    return this.#outbound.dispatch({ message, choice, source: nowhere, dup: false });
-  }
-
-  #retained(message: Ttv, subscription: Subscription): "taken" | "wait" {
-    if (subscription.noLocal && message.publisher === this.clientId) return "taken";
-    return this.#send(message, chooseRetained(message, subscription));
-  }
-
-  #acked(fault: number | undefined): number | undefined {
-    if (fault === undefined) this.#pump();
-    return fault;
-  }
-
-  #pump(): void {
-    if (this.#stopped) return;
-    this.#pumps.run();
-    this.#shared.freed();
-  }
-
-  #pumpOnce(): void {
-    if (this.#stopped) return;
-    this.#outbound.pump(this.#context.clock.wallUs());
-    if (!this.#outbound.blocked) this.#sendByTurns();
-  }
-
-  /** Waiting messages and retained ones in turn, while there are slots. */
-  #sendByTurns(): void {
-    for (;;) {
-      const retainedNext =
-        this.#jobs.ready && (this.#turn === "retained" || this.#waiting.size === 0);
-      if (retainedNext) {
-        if (!this.#jobs.sendOne()) break;
-        this.#turn = "live";
-        continue;
-      }
-      const next = this.#waiting.first;
-      if (next === undefined) break;
-      if (!this.#sendWaiting(next)) break;
-      this.#waiting.shift();
-      if (this.#jobs.ready) this.#turn = "retained";
-    }
-  }
-
-  #sendWaiting({ message, choice }: Waiting): boolean {
-    if (isExpired(message, this.#context.clock.wallUs())) {
-      this.#context.counters.expiredDropped++;
-    } else if (this.#send(message, choice) === "wait") {
-      return false;
-    }
-    this.#waitingBytes -= message.frame.length;
-    return true;
+  #receiving(): MemoryReceiver {
+    this.#receiver ??= new MemoryReceiver(this.#context, this.clientId, this.#link);
+    if (this.#stopped) this.#receiver.stop();
+    return this.#receiver;
   }
 }

@@ -5,6 +5,7 @@
 export function addressKey(remote: string): string | undefined {
   const colon = remote.lastIndexOf(":");
   if (colon < 0) return undefined;
+  if (!remote.startsWith("[") && remote.indexOf(":") === colon) return remote.slice(0, colon);
   const host = remote.slice(0, colon).replace(/^\[|\]$/g, "");
   const mapped = /^::ffff:(\d+\.\d+\.\d+\.\d+)$/i.exec(host)?.[1];
   if (mapped !== undefined) return mapped;

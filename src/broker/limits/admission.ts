@@ -49,6 +49,7 @@ class Address {
 }
 
 const ratesMax = 100_000;
+const unlimited = new Traffic([], []);
 
 export class Admission {
   readonly #settings: AdmissionSettings;
@@ -167,7 +168,8 @@ export class Admission {
     const { messagesPerS, bytesPerS } = limits;
     const messages = [createRate(messagesPerS, nowMs), address?.messages, this.#messages];
     const bytes = [createRate(bytesPerS, nowMs), address?.bytes, this.#bytes];
-    return { traffic: new Traffic(messages, bytes), decided, closed };
+    const traffic = new Traffic(messages, bytes);
+    return { traffic: traffic.isLimited ? traffic : unlimited, decided, closed };
   }
 
   #addressOf(key: string, nowMs: number): Address {

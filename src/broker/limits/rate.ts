@@ -51,16 +51,14 @@ export function createRate(perS: number, nowMs: number): Rate | undefined {
 
 /** What a client's traffic is charged to: its own rates, its address's, the broker's. */
 export class Traffic {
+  readonly isLimited: boolean;
   readonly #messages: readonly Rate[];
   readonly #bytes: readonly Rate[];
 
   constructor(messages: ReadonlyArray<Rate | undefined>, bytes: ReadonlyArray<Rate | undefined>) {
     this.#messages = messages.filter((rate) => rate !== undefined);
     this.#bytes = bytes.filter((rate) => rate !== undefined);
-  }
-
-  get isLimited(): boolean {
-    return this.#messages.length + this.#bytes.length > 0;
+    this.isLimited = this.#messages.length + this.#bytes.length > 0;
   }
 
   /** How long the client is not to be read. */

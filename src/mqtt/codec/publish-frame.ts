@@ -108,11 +108,13 @@ export function decodePropertiesAt(frame: Buffer, offset: number, length: number
   return decodeProperties(reader, packetTypes.publish, Number.POSITIVE_INFINITY);
 }
 
+const noBytes = Buffer.alloc(0);
+
 /** Reads the PUBLISHes of one connection. Remembers the last topic: publishers repeat theirs. */
 export class PublishReader {
   readonly #context: DecodeContext;
   readonly #packetIdMin: 0 | 1;
-  #topicBytes: Buffer = Buffer.alloc(0);
+  #topicBytes: Buffer = noBytes;
   #topicLength = 0;
   #topic = "";
 

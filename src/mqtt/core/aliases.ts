@@ -37,7 +37,7 @@ export type AliasUse = { readonly alias: number; readonly sendTopic: boolean };
  */
 export class OutboundAliases {
   readonly #aliasMax: number;
-  readonly #uses = new Map<string, AliasUse>();
+  #uses: Map<string, AliasUse> | undefined;
 
   /** `aliasMax` is the lower of the client's maximum and our own cap; 0 for none. */
   constructor(aliasMax: number) {
@@ -50,6 +50,7 @@ export class OutboundAliases {
 
   /** How to send `topic`; undefined: without an alias. A new alias counts after `confirm`. */
   find(topic: string): AliasUse | undefined {
+    this.#uses ??= new Map();
     const known = this.#uses.get(topic);
     if (known !== undefined) return known;
     if (this.#uses.size >= this.#aliasMax) return undefined;
@@ -58,6 +59,6 @@ export class OutboundAliases {
 
   /** The packet that sets the alias was written. */
   confirm(topic: string, use: AliasUse): void {
-    if (use.sendTopic) this.#uses.set(topic, { alias: use.alias, sendTopic: false });
+    if (use.sendTopic) this.#uses?.set(topic, { alias: use.alias, sendTopic: false });
   }
 }

@@ -5,7 +5,7 @@
 export class ReceiveQuota {
   readonly #receiveMaximum: number;
   #qos1Count = 0;
-  readonly #qos2Ids = new Set<number>();
+  #qos2Ids: Set<number> | undefined;
   /** Released by the client, PUBCOMP not sent yet. Its id may come again, against the rules. */
   #releasingCount = 0;
 
@@ -14,7 +14,7 @@ export class ReceiveQuota {
   }
 
   get used(): number {
-    return this.#qos1Count + this.#qos2Ids.size + this.#releasingCount;
+    return this.#qos1Count + (this.#qos2Ids?.size ?? 0) + this.#releasingCount;
   }
 
   get receiveMaximum(): number {
@@ -28,10 +28,10 @@ export class ReceiveQuota {
 
   /** Counts a message; false when it is one too many. */
   take(qos: 1 | 2, packetId: number): boolean {
-    if (qos === 2 && this.#qos2Ids.has(packetId)) return true;
+    if (qos === 2 && this.#qos2Ids?.has(packetId)) return true;
     if (this.used >= this.#receiveMaximum) return false;
     if (qos === 1) this.#qos1Count++;
-    else this.#qos2Ids.add(packetId);
+    else this.#qos2Ids = (this.#qos2Ids ?? new Set<number>()).add(packetId);
     return true;
   }
 
@@ -49,12 +49,12 @@ export class ReceiveQuota {
 
   /** A PUBREC refused it. */
   releaseQos2(packetId: number): void {
-    this.#qos2Ids.delete(packetId);
+    this.#qos2Ids?.delete(packetId);
   }
 
   /** PUBREL has come: true when its PUBCOMP will free a slot, which it does not for unknown ids. */
   beginRelease(packetId: number): boolean {
-    const isCounted = this.#qos2Ids.delete(packetId);
+    const isCounted = this.#qos2Ids?.delete(packetId) ?? false;
     if (isCounted) this.#releasingCount++;
     return isCounted;
   }

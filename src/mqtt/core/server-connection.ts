@@ -12,7 +12,7 @@
 import { assert, type CodedError, isCodedError } from "../../base/index.ts";
 import { decodePacket, firstByteFault } from "../codec/decode.ts";
 import type { DecodeContext } from "../codec/decode-context.ts";
-import { PacketFramer } from "../codec/framer.ts";
+import { type FrameSink, PacketFramer } from "../codec/framer.ts";
 import type { OutputBuffer } from "../codec/output.ts";
 import {
   type AuthPacket,
@@ -72,7 +72,7 @@ const noLimits = {
   problemInformation: true,
 } as const;
 
-export class ServerConnection implements PlainOwner {
+export class ServerConnection implements FrameSink, PlainOwner {
   readonly #settings: ServerConnectionSettings;
   readonly #events: ServerEvents;
   readonly #sender: PacketSender;
@@ -83,7 +83,8 @@ export class ServerConnection implements PlainOwner {
   readonly #auth = new AuthExchange();
   readonly #held: HeldBytes;
   #context: DecodeContext;
-  #intake: PublishIntake;
+  /** Made for the first PUBLISH that is read by itself. */
+  #intake: PublishIntake | undefined;
   #state: ConnectionState = "opening";
   #connect: ConnectPacket | undefined;
   #nowMs: number;
@@ -111,22 +112,11 @@ export class ServerConnection implements PlainOwner {
       (first, packetId, code, properties) => this.#sendAck(first, packetId, code, properties),
       (packetIds, count) => this.#sendPubacks(packetIds, count, reason.success),
     );
-    this.#intake = new PublishIntake(settings, this.#context, this.#acks.quota);
     this.#held = new HeldBytes(settings.heldBytesMax);
     this.#nowMs = nowMs;
     this.#handshakeDeadlineMs = nowMs + settings.connectTimeoutMs;
-    this.#framer = new PacketFramer(
-      Math.min(settings.preAuthPacketBytesMax, settings.maxPacketSize),
-      {
-        onMany: (bytes, offset) =>
-          this.#state === "connected"
-            ? this.#plain.take(bytes, offset, this.#framer.sizeBytesMax)
-            : offset,
-        onFrame: (bytes, start, bodyStart, end) => this.onFrame(bytes, start, bodyStart, end),
-        onHeader: (firstByte) => this.#headerFault(firstByte),
-        onFault: (error) => this.#fail(error),
-      },
-    );
+    const sizeBytesMax = Math.min(settings.preAuthPacketBytesMax, settings.maxPacketSize);
+    this.#framer = new PacketFramer(sizeBytesMax, this);
   }
 
   get state(): ConnectionState {
@@ -357,14 +347,21 @@ export class ServerConnection implements PlainOwner {
     if (this.#state !== "ended") this.#fail(protocolError(what));
   }
 
-  // --- packets --------------------------------------------------------------------------------
+  // --- packets: of `FrameSink` and `PlainOwner` -----------------------------------------------
 
-  #headerFault(firstByte: number): CodedError | undefined {
+  onMany(bytes: Buffer, offset: number): number {
+    if (this.#state !== "connected") return offset;
+    return this.#plain.take(bytes, offset, this.#framer.sizeBytesMax);
+  }
+
+  onFault(error: CodedError): void {
+    this.#fail(error);
+  }
+
+  onHeader(firstByte: number): CodedError | undefined {
     if (this.#state === "opening" && firstByte >>> 4 !== packetTypes.connect) return notConnect();
     return firstByteFault(firstByte, this.#context);
   }
-
-  // --- of `PlainOwner`
 
   get context(): DecodeContext {
     return this.#context;
@@ -401,6 +398,7 @@ export class ServerConnection implements PlainOwner {
   }
 
   #onPublish(bytes: Buffer, start: number, bodyStart: number, end: number): void {
+    this.#intake ??= new PublishIntake(this.#settings, this.#context, this.#acks.quota);
     let publish: InboundPublish;
     try {
       publish = this.#intake.read(bytes, start, bodyStart, end);
@@ -428,7 +426,6 @@ export class ServerConnection implements PlainOwner {
   #onConnect(packet: ConnectPacket): void {
     this.#connect = packet;
     this.#context = decodeContextOf(this.#settings, packet);
-    this.#intake = new PublishIntake(this.#settings, this.#context, this.#acks.quota);
     this.#sender.setLimits(peerLimitsOf(packet, this.#settings));
     this.#handshakeDeadlineMs = undefined;
     this.#state = "deciding";

@@ -1,0 +1,223 @@
+// Plain connections on the handles that Node's sockets are made of, without those sockets: two streams
+// and an emitter cost more to make than all else of a connection, and a buffer for each read
+// (docs/decisions/054-connections.md). All connections of a listener are read into one buffer.
+//
+// This is the one file that touches what Node does not document. Where the runtime does not look as
+// expected a server is left alone: its sockets come by events, to node-connection.ts.
+
+import type net from "node:net";
+import { getSystemErrorName } from "node:util";
+import {
+  type ByteConnection,
+  type ConnectionHandlers,
+  formatAddress,
+  networkErrors,
+} from "./network.ts";
+import type { Accept } from "./node-connection.ts";
+
+/** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
+type Request = { oncomplete: (errno: number) => void; bytes?: Uint8Array };
+
+/** Those of Unix sockets lack the last three. */
+type Handle = {
+  onread: () => void;
+  useUserBuffer(buffer: Buffer): void;
+  readStart(): number;
+  readStop(): number;
+  writeBuffer(request: Request, bytes: Uint8Array): number;
+  shutdown(request: Request): number;
+  close(closed: () => void): void;
+  getpeername?(into: { address?: string; port?: number }): number;
+  setNoDelay?(isOn: boolean): number;
+  setKeepAlive?(isOn: boolean, afterS: number): number;
+};
+
+type ServerHandle = Handle & { onconnection?: (errno: number, handle: Handle) => void };
+
+/** Node's own module of streams. The last read and write leave their results in its state. */
+type Streams = {
+  readonly WriteWrap: new () => Request;
+  readonly ShutdownWrap: new () => Request;
+  readonly streamBaseState: Int32Array;
+  readonly kReadBytesOrError: number;
+  readonly kLastWriteWasAsync: number;
+};
+
+/** Of the connections of a listener. */
+type Shared = {
+  readonly streams: Streams;
+  readonly readBuffer: Buffer;
+  /** A write that the system takes whole leaves its request unused. */
+  request: Request;
+};
+
+/** What libuv reads at once; more is no faster. */
+const readBytes = 64 * 1024;
+const handleCalls = ["useUserBuffer", "readStart", "readStop", "writeBuffer", "shutdown"] as const;
+
+/**
+ * From now on connections of a listening server come to `accept` in place of its `connection` event,
+ * with Nagle's algorithm off and probes after `probeAfterMs` of silence. False: the runtime has no such
+ * handles, and nothing has changed.
+ */
+export function acceptHandles(server: net.Server, probeAfterMs: number, accept: Accept): boolean {
+  const listening = (server as { _handle?: ServerHandle | null })._handle;
+  const ownWay = listening?.onconnection;
+  if (!listening || typeof ownWay !== "function") return false;
+  const streams = findStreams();
+  if (!streams || handleCalls.some((name) => typeof listening[name] !== "function")) return false;
+  const readBuffer = Buffer.allocUnsafeSlow(readBytes);
+  const shared = { streams, readBuffer, request: new streams.WriteWrap() };
+  const setOptions = (handle: Handle): void => {
+    handle.setNoDelay?.(true);
+    handle.setKeepAlive?.(true, probeAfterMs / 1000);
+  };
+  // Five calls of the system less for each connection.
+  const areInherited = process.platform === "linux";
+  if (areInherited) setOptions(listening);
+  listening.onconnection = (errno, handle) => {
+    if (errno !== 0) return ownWay.call(listening, errno, handle);
+    if (!areInherited) setOptions(handle);
+    const connection = new HandleConnection(handle, shared);
+    connection.serve(accept(connection));
+  };
+  return true;
+}
+
+function findStreams(): Streams | undefined {
+  // Whoever asks for warnings of what may be deprecated one day shall get none from here.
+  const flags = [...process.execArgv, process.env.NODE_OPTIONS].join(" ");
+  if (flags.includes("--pending-deprecation") || process.env.NODE_PENDING_DEPRECATION) return;
+  try {
+    const found = (process as unknown as { binding(name: string): Streams }).binding("stream_wrap");
+    const isAsExpected =
+      [found.WriteWrap, found.ShutdownWrap].every((made) => typeof made === "function") &&
+      [found.kReadBytesOrError, found.kLastWriteWasAsync].every(
+        (index) => typeof found.streamBaseState[index] === "number",
+      );
+    return isAsExpected ? found : undefined;
+  } catch {
+    // Another runtime, or Node's model of permissions.
+    return undefined;
+  }
+}
+
+/**
+ * Behaves as a socket does. A paused one is read once more, so that a peer that just leaves is noticed.
+ * When the peer has ended, what is queued is still sent.
+ */
+class HandleConnection implements ByteConnection {
+  readonly remote: string;
+  unsentBytes = 0;
+  readonly #handle: Handle;
+  readonly #shared: Shared;
+  #handlers: ConnectionHandlers | undefined;
+  #state: "open" | "ended" | "ended by peer" | "closed" = "open";
+  #isPaused = false;
+  /** Came during a pause; nothing more is read until it is handed on. */
+  #held: Buffer | undefined;
+
+  constructor(handle: Handle, shared: Shared) {
+    this.#handle = handle;
+    this.#shared = shared;
+    this.remote = remoteOf(handle);
+  }
+
+  serve(handlers: ConnectionHandlers): void {
+    this.#handlers = handlers;
+    if (this.#state === "closed") return;
+    this.#handle.onread = () => this.#read();
+    this.#handle.useUserBuffer(this.#shared.readBuffer);
+    this.#closeOn(this.#handle.readStart());
+  }
+
+  write(bytes: Uint8Array): void {
+    if (this.#state !== "open" || bytes.length === 0) return;
+    const { streams, request } = this.#shared;
+    const errno = this.#handle.writeBuffer(request, bytes);
+    if (errno === 0 && streams.streamBaseState[streams.kLastWriteWasAsync] === 0) return;
+    this.#shared.request = new streams.WriteWrap();
+    if (errno === 0) this.#awaitWritten(request, bytes);
+    else this.#closeOn(errno);
+  }
+
+  pause(): void {
+    this.#isPaused = true;
+  }
+
+  resume(): void {
+    this.#isPaused = false;
+    if (this.#held !== undefined) queueMicrotask(() => this.#handOn());
+  }
+
+  end(): void {
+    if (this.#state !== "open") return;
+    this.#state = "ended";
+    const request = new this.#shared.streams.ShutdownWrap();
+    // It fails where the peer has gone, which the next read or write tells.
+    request.oncomplete = () => undefined;
+    this.#handle.shutdown(request);
+  }
+
+  destroy(): void {
+    this.#close(undefined);
+  }
+
+  #read(): void {
+    const { streams, readBuffer } = this.#shared;
+    const result = streams.streamBaseState[streams.kReadBytesOrError] as number;
+    if (result === 0 || this.#state === "closed") return;
+    if (result < 0) return this.#readsEnded(result);
+    const bytes = readBuffer.subarray(0, result);
+    if (!this.#isPaused) return this.#handlers?.onData(bytes);
+    this.#held = Buffer.from(bytes);
+    this.#handle.readStop();
+  }
+
+  #handOn(): void {
+    const held = this.#held;
+    if (held === undefined || this.#isPaused) return;
+    this.#held = undefined;
+    this.#closeOn(this.#handle.readStart());
+    if (this.#state !== "closed") this.#handlers?.onData(held);
+  }
+
+  #readsEnded(errno: number): void {
+    if (getSystemErrorName(errno) !== "EOF") this.#closeOn(errno);
+    else if (this.unsentBytes === 0) this.#close(undefined);
+    else this.#state = "ended by peer";
+  }
+
+  #awaitWritten(request: Request, bytes: Uint8Array): void {
+    this.unsentBytes += bytes.length;
+    // Nothing else keeps them from the garbage collector.
+    request.bytes = bytes;
+    request.oncomplete = (errno) => {
+      this.#closeOn(errno);
+      if (this.#state === "closed") return;
+      this.unsentBytes -= bytes.length;
+      if (this.unsentBytes > 0) return;
+      if (this.#state === "ended by peer") this.#close(undefined);
+      else this.#handlers?.onDrain();
+    };
+  }
+
+  #closeOn(errno: number): void {
+    if (errno === 0 || this.#state === "closed") return;
+    this.#close(networkErrors.failed({ address: this.remote, errno: getSystemErrorName(errno) }));
+  }
+
+  #close(error: Error | undefined): void {
+    if (this.#state === "closed") return;
+    this.#state = "closed";
+    this.#held = undefined;
+    this.#handle.close(() => this.#handlers?.onClose(error));
+  }
+}
+
+function remoteOf(handle: Handle): string {
+  const peer: { address?: string; port?: number } = {};
+  handle.getpeername?.(peer);
+  const { address: host, port } = peer;
+  return host === undefined || port === undefined ? "unix" : formatAddress({ host, port });
+}

@@ -1,0 +1,121 @@
+// A client whose CONNECT was accepted: its session, and the ways of its publishes and subscriptions.
+// Each way is made when it is first taken, since most clients take one of them only; where there are
+// hooks both are made at once, and gates stand before them.
+
+import type { ServerConnection } from "../mqtt/index.ts";
+import type { Session } from "../session/index.ts";
+import type { ConnectionParts } from "./connection-parts.ts";
+import type { ClientHooks } from "./hooks/client-hooks.ts";
+import type { AnsweredClient, PublishAnswers } from "./publish-answers.ts";
+import { PublishQueue } from "./publish-queue.ts";
+import { createMemoryInbox, type Qos2Inbox } from "./qos2-inbox.ts";
+import { SubscribePath } from "./subscribe-path.ts";
+import type { ConnectionTap } from "./tap.ts";
+
+export type Opened = {
+  readonly session: Session;
+  readonly sessionPresent: boolean;
+  /** Of a durable session. */
+  readonly inbox: Qos2Inbox | undefined;
+};
+
+export type AcceptedParts = {
+  readonly connection: AnsweredClient & { readonly answers: PublishAnswers };
+  readonly core: ServerConnection;
+  readonly tap: ConnectionTap;
+  readonly hooks: ClientHooks | undefined;
+};
+
+type Publishes = Pick<PublishQueue, "publish" | "end" | "blocked">;
+type Subscribes = Pick<SubscribePath, "subscribe" | "unsubscribe" | "blocked">;
+
+export class AcceptedClient {
+  readonly session: Session;
+  readonly connectedAtMs: number;
+  readonly #shared: ConnectionParts;
+  readonly #parts: AcceptedParts;
+  readonly #inbox: Qos2Inbox | undefined;
+  #queue: PublishQueue | undefined;
+  #publishGate: Publishes | undefined;
+  #subscribes: Subscribes | undefined;
+
+  constructor(shared: ConnectionParts, parts: AcceptedParts, { session, inbox }: Opened) {
+    this.session = session;
+    this.connectedAtMs = shared.clock.elapsedMs();
+    this.#shared = shared;
+    this.#parts = parts;
+    this.#inbox = inbox;
+    if (parts.hooks === undefined) return;
+    const served = { session, queue: this.queue, subscribes: this.#createSubscribePath() };
+    const gates = parts.hooks.accept(served);
+    this.#publishGate = gates.publishes;
+    this.#subscribes = gates.subscribes;
+  }
+
+  /** REQUIRES: its connection has not ended. */
+  get queue(): PublishQueue {
+    this.#queue ??= this.#createQueue();
+    return this.#queue;
+  }
+
+  /** The queue, or what stands before it. */
+  get publishes(): Publishes {
+    return this.#publishGate ?? this.queue;
+  }
+
+  get subscribes(): Subscribes {
+    this.#subscribes ??= this.#createSubscribePath();
+    return this.#subscribes;
+  }
+
+  /** Before hooks each publish is asked about by itself. */
+  get takesRuns(): boolean {
+    return this.#publishGate === undefined && this.queue.takesRuns;
+  }
+
+  /** What it has sent is more than may be under way. */
+  get isBlocked(): boolean {
+    return (
+      (this.#queue?.blocked || this.#publishGate?.blocked || this.#subscribes?.blocked) ?? false
+    );
+  }
+
+  /** See `PublishQueue.flush`. */
+  flush(): void {
+    this.#queue?.flush();
+  }
+
+  /** Its connection has ended. */
+  end(): void {
+    if (this.#queue === undefined) this.#inbox?.close();
+    else this.publishes.end();
+  }
+
+  #createQueue(): PublishQueue {
+    const { path, clock, counters, settings } = this.#shared;
+    const { connection, hooks } = this.#parts;
+    const inbox = this.#inbox ?? createMemoryInbox();
+    const parts = { path, clock, counters, settings, inbox, published: hooks?.published };
+    return new PublishQueue(connection.answers, parts);
+  }
+
+  #createSubscribePath(): SubscribePath {
+    const { rights, clock, counters, log, sys, settings, peers } = this.#shared;
+    const { connection, core, tap, hooks } = this.#parts;
+    return new SubscribePath({
+      rights,
+      clock,
+      counters,
+      log,
+      sys,
+      settings,
+      peers,
+      subscribed: hooks?.subscribed,
+      core,
+      session: this.session,
+      owner: connection,
+      tap,
+      blockedChanged: () => connection.blockedChanged(),
+    });
+  }
+}
