@@ -108,7 +108,7 @@ export class ByteWriter {
   u64(value: number): this {
     if (!isUint53(value)) outOfRange("u64", value);
     this.u32(Math.floor(value / UINT32));
-    return this.u32(value % UINT32);
+    return this.u32(value >>> 0);
   }
 
   varint(value: number): this {
@@ -116,7 +116,8 @@ export class ByteWriter {
     this.#reserve(8);
     let rest = value;
     while (rest >= 0x80) {
-      this.#buffer[this.#length++] = (rest % 0x80) | 0x80;
+      // The low bits of any whole number; a remainder of a large one is a call.
+      this.#buffer[this.#length++] = (rest & 0x7f) | 0x80;
       rest = Math.floor(rest / 0x80);
     }
     this.#buffer[this.#length++] = rest;

@@ -1,11 +1,12 @@
 // Plain connections on the handles that Node's sockets are made of, without those sockets: two streams
 // and an emitter cost more to make than all else of a connection, and a buffer for each read
-// (docs/decisions/054-connections.md). All connections of a listener are read into one buffer.
+// (docs/decisions/057-connections.md). All connections of a listener are read into one buffer.
 //
 // This is the one file that touches what Node does not document. Where the runtime does not look as
 // expected a server is left alone: its sockets come by events, to node-connection.ts.
 
 import type net from "node:net";
+import { performance } from "node:perf_hooks";
 import { getSystemErrorName } from "node:util";
 import {
   type ByteConnection,
@@ -53,6 +54,9 @@ type Shared = {
 
 /** What libuv reads at once; more is no faster. */
 const readBytes = 64 * 1024;
+/** Served together; half of those that one address may have before their login. */
+const crowdMax = 32;
+const crowdWaitMsMax = 2;
 const handleCalls = ["useUserBuffer", "readStart", "readStop", "writeBuffer", "shutdown"] as const;
 
 /**
@@ -75,13 +79,31 @@ export function acceptHandles(server: net.Server, probeAfterMs: number, accept: 
   // Five calls of the system less for each connection.
   const areInherited = process.platform === "linux";
   if (areInherited) setOptions(listening);
-  listening.onconnection = (errno, handle) => {
-    if (errno !== 0) return ownWay.call(listening, errno, handle);
+  const arrived = gathering((handle) => {
     if (!areInherited) setOptions(handle);
     const connection = new HandleConnection(handle, shared);
     connection.serve(accept(connection));
-  };
+  });
+  listening.onconnection = (errno, handle) =>
+    errno === 0 ? arrived(handle) : ownWay.call(listening, errno, handle);
   return true;
+}
+
+/**
+ * libuv accepts one connection in a turn of its loop. Served so, each of a crowd would have a flush of
+ * the log to itself: they wait for each other as long as every turn brings one more.
+ */
+function gathering(serve: (handle: Handle) => void): (handle: Handle) => void {
+  const handles: Handle[] = [];
+  const look = (countBefore: number, untilMs: number): void => {
+    const { length } = handles;
+    const mayWait = length > countBefore && length < crowdMax && performance.now() < untilMs;
+    if (mayWait) setImmediate(look, length, untilMs);
+    else for (const handle of handles.splice(0)) serve(handle);
+  };
+  return (handle) => {
+    if (handles.push(handle) === 1) setImmediate(look, 0, performance.now() + crowdWaitMsMax);
+  };
 }
 
 function findStreams(): Streams | undefined {

@@ -10,6 +10,8 @@ import { InboundQos2, type ReasonCode, reason } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
 import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
 
+type Released = (error: CodedError | undefined, reasonCode: ReasonCode) => void;
+
 export interface Qos2Inbox {
   take(packetId: number): "new" | "repeat";
   /** Whether the id is taken beyond this connection. */
@@ -18,10 +20,7 @@ export interface Qos2Inbox {
   /** The message was refused: its id is free. */
   forget(packetId: number): void;
   /** PUBREL; `done` when it is durable, with what PUBCOMP says. */
-  release(
-    packetId: number,
-    done: (error: CodedError | undefined, reasonCode: ReasonCode) => void,
-  ): void;
+  release(packetId: number, done: Released): void;
   close(): void;
 }
 
@@ -48,31 +47,57 @@ export async function openDurableInbox(
   const { evidence } = store;
   const publisher = session.clientId;
   await evidence.open(publisher, claim);
-  let taken: Set<number>;
   try {
-    taken = new Set(evidence.list(publisher, claim));
+    const inbox = new DurableInbox(evidence, publisher, claim);
     await session.confirm?.();
+    return inbox;
   } catch (error) {
     evidence.close(publisher, claim);
     throw error;
   }
-  return {
-    take: (packetId) => {
-      if (taken.has(packetId)) return "repeat";
-      taken.add(packetId);
-      return "new";
-    },
-    isKept: (packetId) => taken.has(packetId),
-    evidenceOf: (packetId) => ({ packetId, ...claim }),
-    forget: (packetId) => {
-      taken.delete(packetId);
-    },
-    release: (packetId, done) => {
-      taken.delete(packetId);
-      evidence.release(publisher, claim, packetId, (error, known) => {
-        done(error, known ? reason.success : reason.packetIdentifierNotFound);
-      });
-    },
-    close: () => evidence.close(publisher, claim),
-  };
+}
+
+class DurableInbox implements Qos2Inbox {
+  readonly #evidence: Store["evidence"];
+  readonly #publisher: string;
+  readonly #claim: PublisherClaim;
+  readonly #taken: Set<number>;
+
+  /** REQUIRES: the evidence is open. */
+  constructor(evidence: Store["evidence"], publisher: string, claim: PublisherClaim) {
+    this.#evidence = evidence;
+    this.#publisher = publisher;
+    this.#claim = claim;
+    this.#taken = new Set(evidence.list(publisher, claim));
+  }
+
+  take(packetId: number): "new" | "repeat" {
+    if (this.#taken.has(packetId)) return "repeat";
+    this.#taken.add(packetId);
+    return "new";
+  }
+
+  isKept(packetId: number): boolean {
+    return this.#taken.has(packetId);
+  }
+
+  evidenceOf(packetId: number): AppendRequest["evidence"] {
+    const { incarnation, ownerEpoch } = this.#claim;
+    return { packetId, incarnation, ownerEpoch };
+  }
+
+  forget(packetId: number): void {
+    this.#taken.delete(packetId);
+  }
+
+  release(packetId: number, done: Released): void {
+    this.#taken.delete(packetId);
+    this.#evidence.release(this.#publisher, this.#claim, packetId, (error, known) => {
+      done(error, known ? reason.success : reason.packetIdentifierNotFound);
+    });
+  }
+
+  close(): void {
+    this.#evidence.close(this.#publisher, this.#claim);
+  }
 }

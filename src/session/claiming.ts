@@ -17,7 +17,7 @@ import {
 } from "./core/records.ts";
 import { type Horizon, Reservation } from "./core/reservation.ts";
 import { type DetachDurable, DurableSession } from "./durable.ts";
-import { sessionKeys } from "./keys.ts";
+import { type SessionKeys, sessionKeys } from "./keys.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
 import { deleteKey, guarded, guardsOf, type StoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
@@ -55,11 +55,11 @@ export class Claiming {
     const claim = this.#claimRecord(request, 0);
     const cursor = context.store.tail();
     const reservation = this.#createReservation(link, undefined);
-    const ids = reservation.renewal(this.#horizon(), cursor);
+    const ids = reservation.renewal(this.#horizon(cursor), cursor);
     const writes: MapWrite[] = [
       { key: keys.cursor, value: encodeCursor({ positions: cursor, dropped: 0 }) },
       { key: keys.ids, value: encodeIds(ids) },
-      ...this.#ownerWrites(request),
+      ...this.#ownerWrites(request, keys),
       { key: keys.claim, value: encodeClaim(claim) },
     ];
     const guards = [{ key: keys.claim, timeUs: undefined }];
@@ -98,14 +98,14 @@ export class Claiming {
     await context.groups.resolve(request.clientId, stored.inFlight);
     const claim = this.#claimRecord(request, stored.incarnation);
     const reservation = this.#createReservation(link, stored);
-    const ids = reservation.renewal(this.#horizon(), stored.cursor);
+    const ids = reservation.renewal(this.#horizon(context.store.tail()), stored.cursor);
     const fire =
       willToFire === undefined ? undefined : wills.mark(stored.claim, stored.epoch, willToFire);
     const writes: MapWrite[] = [
       { key: keys.ids, value: encodeIds(ids) },
       ...(stored.closed === undefined ? [] : [deleteKey(keys.due(stored.closed.dueUs))]),
       ...(fire === undefined ? [] : [fire.write]),
-      ...this.#ownerWrites(request),
+      ...this.#ownerWrites(request, keys),
       // Last: a write that is cut in parts (a huge will) takes effect with what it is guarded by.
       { key: keys.claim, value: encodeClaim(claim) },
       deleteKey(keys.closed),
@@ -192,9 +192,7 @@ export class Claiming {
     return { clientId, user, owner, protocol, expiryS, incarnation, bootUs, removing: false };
   }
 
-  #ownerWrites(request: ConnectRequest): MapWrite[] {
-    const { clientId, user, will } = request;
-    const keys = sessionKeys(clientId);
+  #ownerWrites({ clientId, user, will }: ConnectRequest, keys: SessionKeys): MapWrite[] {
     const { owner } = this.#parts.context;
     const bootUs = this.#parts.timeline.startedUs;
     return [
@@ -203,9 +201,8 @@ export class Claiming {
     ];
   }
 
-  #horizon(): Horizon {
-    const { store, clock } = this.#parts.context;
-    return { tail: store.tail(), wallUs: clock.wallUs() };
+  #horizon(tail: Horizon["tail"]): Horizon {
+    return { tail, wallUs: this.#parts.context.clock.wallUs() };
   }
 
   #createReservation(link: SessionLink, stored: StoredSession | undefined): Reservation {

@@ -155,10 +155,11 @@ export class Closing {
         value: encodeDue({ clientId, user, incarnation, ...session.closedState }),
       },
       deleteKey(keys.live),
-      ...(waits ? [] : [deleteKey(keys.will)]),
+      ...(waits || session.will === undefined ? [] : [deleteKey(keys.will)]),
       ...(fire === undefined ? [] : [fire.write]),
     ]);
     context.table.closed(clientId, session.closedState);
+    if (!waits && session.isBare) context.table.leftBare(clientId);
     armed(clientId, nextUs);
     if (fire !== undefined) await wills.publish(fire.marked);
   }

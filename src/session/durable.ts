@@ -172,6 +172,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return { cursor: new Map(positions), inFlight: this.#outbound.inFlightCount, dropped };
   }
 
+  /** It has no job and nothing in flight, nor the record of one. REQUIRES: its last state is written. */
+  get isBare(): boolean {
+    return this.#jobs.isIdle && this.#outbound.table.isEmpty;
+  }
+
   /** Passes over what was not sent yet. Resolves when that is durable. */
   skipBacklog(): Promise<void> {
     if (this.#stopped) return Promise.reject(this.#stoppedError());

@@ -18,6 +18,7 @@ import { escapeLevel } from "../store/index.ts";
 
 /** Longer texts are hashed: a client id and a filter together stay far below a key's 64 KiB. */
 const levelBytesMax = 1024;
+const utf8BytesMax = 3;
 
 /** Longest topic of a retained message: with its prefix it is still a key. */
 export const retainedTopicBytesMax = 65_000;
@@ -38,7 +39,8 @@ export const groupStartSuffix = "/start";
 /** Foreign text as one level of a key; different texts give different levels. */
 export function keyLevel(text: string): string {
   const escaped = escapeLevel(text);
-  if (Buffer.byteLength(escaped) <= levelBytesMax) return escaped;
+  const isShort = escaped.length * utf8BytesMax <= levelBytesMax;
+  if (isShort || Buffer.byteLength(escaped) <= levelBytesMax) return escaped;
   // "%~" cannot come out of the escaping above.
   return `%~${createHash("sha256").update(text).digest("hex")}`;
 }
@@ -52,49 +54,70 @@ export function numberLevel(value: number): string {
   return value.toString(16).padStart(16, "0");
 }
 
-export type SessionKeys = {
+/** Those that are seldom asked for are made when they are. */
+export class SessionKeys {
   readonly prefix: string;
   readonly claim: string;
   readonly closed: string;
   readonly cursor: string;
   readonly ids: string;
-  readonly will: string;
   readonly outPrefix: string;
-  readonly jobPrefix: string;
-  readonly subPrefix: string;
-  readonly live: string;
-  out(sendNumber: number): string;
-  job(filter: string): string;
-  sub(filter: string): string;
-  due(dueUs: number): string;
-  readonly firePrefix: string;
-  fire(epoch: number): string;
-};
+  readonly #client: string;
+
+  constructor(clientId: string) {
+    this.#client = keyLevel(clientId);
+    this.prefix = `${sessionPrefix}${this.#client}/`;
+    const { cursor, outPrefix } = stateKeys(this.prefix);
+    this.claim = `${this.prefix}claim`;
+    this.closed = `${this.prefix}closed`;
+    this.cursor = cursor;
+    this.ids = `${this.prefix}ids`;
+    this.outPrefix = outPrefix;
+  }
+
+  get will(): string {
+    return `${this.prefix}will`;
+  }
+
+  get jobPrefix(): string {
+    return `${this.prefix}job/`;
+  }
+
+  get subPrefix(): string {
+    return `${subscriptionPrefix}${this.#client}/`;
+  }
+
+  get live(): string {
+    return livePrefix + this.#client;
+  }
+
+  get firePrefix(): string {
+    return `${firePrefix}${this.#client}/`;
+  }
+
+  out(sendNumber: number): string {
+    return this.outPrefix + numberLevel(sendNumber);
+  }
+
+  job(filter: string): string {
+    return this.jobPrefix + keyLevel(filter);
+  }
+
+  sub(filter: string): string {
+    return this.subPrefix + keyLevel(filter);
+  }
+
+  due(dueUs: number): string {
+    return `${duePrefix}${numberLevel(dueUs)}/${this.#client}`;
+  }
+
+  fire(epoch: number): string {
+    return this.firePrefix + numberLevel(epoch);
+  }
+}
 
 export function sessionKeys(clientId: string): SessionKeys {
-  const client = keyLevel(clientId);
-  const prefix = `${sessionPrefix}${client}/`;
-  const { cursor, outPrefix } = stateKeys(prefix);
-  const jobPrefix = `${prefix}job/`;
-  const subPrefix = `${subscriptionPrefix}${client}/`;
-  return {
-    prefix,
-    claim: `${prefix}claim`,
-    closed: `${prefix}closed`,
-    cursor,
-    ids: `${prefix}ids`,
-    will: `${prefix}will`,
-    outPrefix,
-    jobPrefix,
-    subPrefix,
-    live: `${livePrefix}${client}`,
-    out: (sendNumber) => outPrefix + numberLevel(sendNumber),
-    job: (filter) => jobPrefix + keyLevel(filter),
-    sub: (filter) => subPrefix + keyLevel(filter),
-    due: (dueUs) => `${duePrefix}${numberLevel(dueUs)}/${client}`,
-    firePrefix: `${firePrefix}${client}/`,
-    fire: (epoch) => `${firePrefix}${client}/${numberLevel(epoch)}`,
-  };
+  return new SessionKeys(clientId);
 }
 
 /** The `prefix` of a session's keys alone, for who looks at very many. */

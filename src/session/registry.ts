@@ -36,6 +36,7 @@ import { SessionTable } from "./inspect/table.ts";
 import { KeptWills } from "./kept-wills.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
 import { LeftWills } from "./left-wills.ts";
+import { SessionLookUp } from "./look-up.ts";
 import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
 import { RetainedStore } from "./retained.ts";
@@ -82,6 +83,8 @@ type Before = {
   readonly takenOver: boolean;
 };
 
+const nothingBefore: Before = { active: undefined, stored: undefined, takenOver: false };
+
 /** By itself a node has nobody to wait for. */
 const alone: Cleared = { isReleased: false, hasQuorum: true };
 
@@ -101,6 +104,7 @@ export class SessionRegistry implements Sessions {
   readonly #leftWills: LeftWills;
   readonly #groups: NodeGroups;
   readonly #rows: StoredRows;
+  readonly #lookUp: SessionLookUp;
   readonly #closing: Closing;
   readonly #claiming: Claiming;
   /** Undefined at a node by itself. */
@@ -155,6 +159,7 @@ export class SessionRegistry implements Sessions {
       },
     });
     this.sharedGroups = groups;
+    this.#lookUp = new SessionLookUp(this.#context);
     this.#wills = new WillFirer(this.#context, this.#turnstile);
     const willParts = { context: this.#context, turnstile: this.#turnstile, wills: this.#wills };
     this.#keptWills = new KeptWills({
@@ -263,6 +268,7 @@ export class SessionRegistry implements Sessions {
       return read();
     } catch (error) {
       if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+      this.#lookUp.doubt();
       return undefined;
     }
   }
@@ -329,6 +335,15 @@ export class SessionRegistry implements Sessions {
     const active = this.#active.get(clientId);
     if (active !== undefined) this.#checkUser(request, active.user);
     await this.#wills.finishPending(clientId);
+    if (active === undefined && this.#lookUp.isAbsent(clientId)) {
+      try {
+        return await this.#attach(request, link, nothingBefore);
+      } catch (error) {
+        // Damage has taken the row that the table knew it by.
+        if (!isCodedError(error, "STORE_GUARD_FAILED")) throw error;
+        this.#lookUp.doubt();
+      }
+    }
     if (active === undefined) {
       return this.#attach(request, link, await this.#before(request, cleared));
     }
@@ -456,11 +471,10 @@ export class SessionRegistry implements Sessions {
 
   /** The stored session, after what has fallen due for it. */
   async #readCurrent(clientId: string): Promise<StoredSession | undefined> {
-    const shard = this.#context.store.state(clientId);
-    const stored = await readStoredSession(shard, clientId);
+    const stored = await this.#lookUp.read(clientId);
     if (stored === undefined || !this.#closing.isExpired(stored)) return stored;
     await this.#closing.settle(stored);
-    return readStoredSession(shard, clientId);
+    return this.#lookUp.read(clientId);
   }
 
   #checkUser(request: ConnectRequest, owner: string | undefined): void {

@@ -113,12 +113,40 @@ export async function readStoredSession(
   const keys = sessionKeys(clientId);
   // Most clients have none: one key, which is remembered as absent, costs far less than a listing.
   if ((await shard.get(keys.claim)) === undefined) return undefined;
-  const entries = await listAll(shard, keys.prefix);
+  const [entries, subEntries] = await Promise.all([
+    listAll(shard, keys.prefix),
+    listAll(shard, keys.subPrefix),
+  ]);
+  return sessionIn(keys, entries, subEntries);
+}
+
+/** The same by keys alone. REQUIRES: it has these filters, no will, no job and nothing in flight. */
+export async function readBareSession(
+  shard: MapShard,
+  clientId: string,
+  filters: Iterable<string>,
+): Promise<StoredSession | undefined> {
+  const keys = sessionKeys(clientId);
+  const own = [keys.claim, keys.closed, keys.cursor, keys.ids];
+  const subs = [...filters].map((filter) => keys.sub(filter)).sort();
+  const found = await Promise.all([...own, ...subs].map((key) => shard.get(key)));
+  const subEntries = found.splice(own.length);
+  return sessionIn(keys, found.filter(isThere), subEntries.filter(isThere));
+}
+
+function isThere(entry: MapEntry | undefined): entry is MapEntry {
+  return entry !== undefined;
+}
+
+function sessionIn(
+  keys: SessionKeys,
+  entries: readonly MapEntry[],
+  subEntries: readonly MapEntry[],
+): StoredSession | undefined {
   const byKey = new Map(entries.map((entry) => [entry.key, entry]));
   const claimEntry = byKey.get(keys.claim);
   if (claimEntry === undefined) return undefined;
   const claim = decodeClaim(claimEntry.value);
-  const subEntries = await listAll(shard, keys.subPrefix);
   const read = <T>(key: string, decode: (bytes: Uint8Array) => T): T | undefined => {
     const entry = byKey.get(key);
     return entry === undefined ? undefined : decode(entry.value);
@@ -181,7 +209,7 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
     const part = many.splice(0, deletesMax);
     await writer.write(() => ({ writes: part.map(deleteKey), guards }));
   }
-  const dues = [...(closed === undefined ? [] : [closed.dueUs]), 0].map(keys.due);
+  const dues = [...(closed === undefined ? [] : [closed.dueUs]), 0].map((us) => keys.due(us));
   // What it is guarded by goes last, should it have to be cut in parts.
   const rest = [...many, ...dues, ...single].map(deleteKey);
   const timeUs = await writer.write(() => ({ writes: [...lastWrites, ...rest], guards }));

@@ -9,7 +9,7 @@ import { type Logger, toError } from "../base/index.ts";
 import { builtInDatabases } from "./catalog.ts";
 import { type Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
-import type { TakenId } from "./evidence.ts";
+import type { TakenId } from "./evidence-rows.ts";
 import type { EvidenceRouter } from "./evidence-router.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { DatabaseDropOptions, OwedReaders } from "./operator-api.ts";

@@ -78,6 +78,8 @@ export class Databases {
   readonly routes = new Routes();
   readonly #parts: DatabasesParts;
   readonly #open = new Map<string, OpenDatabase>();
+  /** Of those, once somebody has asked. */
+  #logs: readonly LogShard[] | undefined;
   /** Ordinals of log shards, given before filters are counted. */
   readonly #ordinals = new Map<ShardNumber, number>();
   readonly #removals = new Map<string, Promise<void>>();
@@ -100,7 +102,8 @@ export class Databases {
   }
 
   get logs(): readonly LogShard[] {
-    return this.list.flatMap(({ logs }) => logs);
+    this.#logs ??= this.list.flatMap(({ logs }) => logs);
+    return this.#logs;
   }
 
   /** @throws STORE_DATABASE_NOT_FOUND. */
@@ -187,6 +190,7 @@ export class Databases {
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
     this.#open.set(record.name, database);
+    this.#logs = undefined;
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
     entered?.(database);
     return database;
@@ -325,6 +329,7 @@ export class Databases {
     const { name } = database.record;
     this.routes.remove(name);
     this.#open.delete(name);
+    this.#logs = undefined;
     this.#parts.onClosing(database);
     for (const { shard } of database.shards) {
       this.#parts.checkpointer.unwatch(shard);

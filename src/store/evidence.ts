@@ -2,18 +2,18 @@
 //
 // Two views are kept apart. The *decided* view (`owners`) includes what is proposed and not yet
 // durable; it exists while a publisher is connected or something of it is on its way, and decides
-// new or repeat. The *applied* view is what changed since the last checkpoint (`dirty`) over the
-// rows of the shard store.
+// new or repeat. The *applied* view is in evidence-rows.ts.
 // Evidence of a message whose body belongs to another database is *routed*: it is here first and
 // goes last, and the entry of the body over there has evidence of its own.
 // Of a replicated shard, owners are claims of the log: whoever leads next refuses those before them.
 // Evidence has no time limit and is never evicted: it ends with its release or its incarnation.
 
-import { assertPresent, type ByteReader, ByteWriter, CodedError } from "../base/index.ts";
+import { assertPresent, type ByteReader, type ByteWriter, CodedError } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import type { PublisherClaim } from "./api.ts";
 import { storeErrors } from "./errors.ts";
-import { rowPrefix, type ShardStore } from "./shard-store.ts";
+import { claimId, EvidenceRows, ownerName, type RowOwner, type TakenId } from "./evidence-rows.ts";
+import type { ShardStore } from "./shard-store.ts";
 
 export type EvidenceItem = {
   readonly publisher: string;
@@ -24,16 +24,11 @@ export type EvidenceItem = {
   readonly routed?: boolean;
 };
 
-export type TakenId = Pick<EvidenceItem, "publisher" | "incarnation" | "packetId">;
-
 /** Told when the taking or release of an id is durable, or why it never will be. */
 type Waiter = (error: CodedError | undefined) => void;
 
 /** Proposed: somebody may wait for it. Applied: durable. */
 type Taking = { applied: boolean; readonly routed: boolean; waiters: Waiter[] };
-
-/** A number is the owner epoch of a claim. */
-type Mark = "taken" | "routed" | "released" | number;
 
 type Owner = {
   readonly incarnation: number;
@@ -47,41 +42,64 @@ type Owner = {
   proposed: number;
 };
 
-/** By owner (latin1 of the rows' prefix), then by packet id. */
-type DirtyRows = Map<string, Map<number, Mark>>;
-
 export type Decision = "new" | "repeat_applied" | "repeat_pending";
 
 export type ReleaseDecision = "new" | "pending" | "unknown";
 
-/** Values of rows. */
-const taken = Buffer.from([1]);
-const routed = Buffer.from([2]);
-/** Before the owner epoch of a claim, in the row of an id that no packet has. */
-const claimMark = 3;
-const claimId = 0;
+/** What is proposed and not applied, by id, oldest first: an id may be released before it is durable. */
+class OnTheWay<T> {
+  readonly #byOwner = new Map<string, Map<number, T[]>>();
+
+  add(id: TakenId, one: T): void {
+    const name = ownerName(id);
+    let ids = this.#byOwner.get(name);
+    if (ids === undefined) {
+      ids = new Map();
+      this.#byOwner.set(name, ids);
+    }
+    const before = ids.get(id.packetId);
+    if (before === undefined) ids.set(id.packetId, [one]);
+    else before.push(one);
+  }
+
+  newest(id: TakenId): T | undefined {
+    return this.#byOwner.get(ownerName(id))?.get(id.packetId)?.at(-1);
+  }
+
+  /** Undefined for what is replayed. */
+  takeOldest(id: TakenId): T | undefined {
+    const name = ownerName(id);
+    const ids = this.#byOwner.get(name);
+    const all = ids?.get(id.packetId);
+    if (ids === undefined || all === undefined) return undefined;
+    if (all.length > 1) return all.shift();
+    if (ids.size > 1) ids.delete(id.packetId);
+    else this.#byOwner.delete(name);
+    return all[0];
+  }
+
+  takeAll(): T[] {
+    const all = [...this.#byOwner.values()].flatMap((ids) => [...ids.values()].flat(1) as T[]);
+    this.#byOwner.clear();
+    return all;
+  }
+}
 
 export class EvidenceTable {
-  readonly #store: ShardStore;
+  readonly #rows: EvidenceRows;
   readonly #owners = new Map<string, Owner>();
-  /** Takings on their way, by row name, oldest first: an id may be released before it is durable. */
-  readonly #takings = new Map<string, Taking[]>();
-  /** Releases on their way, by row name, oldest first, with those who repeated them. */
-  readonly #releases = new Map<string, Waiter[][]>();
-  /** What the next checkpoint writes. */
-  #dirty: DirtyRows = new Map();
-  #flushing: DirtyRows | undefined;
-  /** Checkpoints that went into the store: whoever scans it meanwhile scans again. */
-  #committedCount = 0;
+  readonly #takings = new OnTheWay<Taking>();
+  /** Those who repeated them. */
+  readonly #releases = new OnTheWay<Waiter[]>();
 
   constructor(store: ShardStore) {
-    this.#store = store;
+    this.#rows = new EvidenceRows(store);
   }
 
   /** Loads the taken ids of an incarnation. Must have resolved before `decide`. */
   async open(publisher: string, claim: PublisherClaim): Promise<void> {
     if (this.#reopen(publisher, claim)) return;
-    const { ids, claimUs } = await this.#load(publisher, claim.incarnation);
+    const { ids, claimUs } = await this.#rows.load({ publisher, incarnation: claim.incarnation });
     // Somebody else may have opened it meanwhile, and decided since.
     if (this.#reopen(publisher, claim)) return;
     if (claim.ownerEpoch < claimUs) throw storeErrors.ownerFenced({ publisher });
@@ -89,8 +107,9 @@ export class EvidenceTable {
   }
 
   #enter(publisher: string, claim: PublisherClaim, ids: Map<number, boolean>, claimUs: number) {
+    const { incarnation, ownerEpoch } = claim;
     const claimed = claimUs > 0;
-    const owner: Owner = { ids: new Map(), claimed, opens: 1, proposed: 0, ...claim };
+    const owner: Owner = { incarnation, ownerEpoch, ids: new Map(), claimed, opens: 1, proposed: 0 };
     for (const [id, isRouted] of ids) {
       owner.ids.set(id, { applied: true, routed: isRouted, waiters: [] });
     }
@@ -102,7 +121,7 @@ export class EvidenceTable {
    * incarnation is open; else to be closed.
    */
   async visit({ publisher, incarnation }: RowOwner): Promise<boolean> {
-    const { ids, claimUs } = await this.#load(publisher, incarnation);
+    const { ids, claimUs } = await this.#rows.load({ publisher, incarnation });
     const known = this.#owners.get(publisher);
     if (known === undefined)
       this.#enter(publisher, { incarnation, ownerEpoch: claimUs }, ids, claimUs);
@@ -117,23 +136,8 @@ export class EvidenceTable {
   }
 
   /** All ids that are taken and not released, as far as that is applied. */
-  async unreleased(): Promise<TakenId[]> {
-    const names = new Set<string>();
-    for (let count = -1; count !== this.#committedCount; ) {
-      count = this.#committedCount;
-      names.clear();
-      const prefix = Buffer.from([rowPrefix.evidence]);
-      await this.#store.scan(prefix, (key) => names.add(key.toString("latin1")));
-    }
-    for (const rows of [this.#flushing, this.#dirty]) {
-      for (const [owner, ids] of rows ?? []) {
-        for (const [packetId, mark] of ids) {
-          if (mark === "released") names.delete(rowName(owner, packetId));
-          else names.add(rowName(owner, packetId));
-        }
-      }
-    }
-    return [...names].map(parseRowName).filter(({ packetId }) => packetId !== claimId);
+  unreleased(): Promise<TakenId[]> {
+    return this.#rows.unreleased();
   }
 
   close(publisher: string, claim: PublisherClaim | TakenId): void {
@@ -162,10 +166,7 @@ export class EvidenceTable {
     const taking: Taking = { applied: false, routed: item.routed === true, waiters: [] };
     owner.ids.set(item.packetId, taking);
     owner.proposed++;
-    const name = itemName(item);
-    const takings = this.#takings.get(name);
-    if (takings === undefined) this.#takings.set(name, [taking]);
-    else takings.push(taking);
+    this.#takings.add(item, taking);
     return "new";
   }
 
@@ -175,15 +176,12 @@ export class EvidenceTable {
    */
   decideRelease(item: EvidenceItem, onDurable: Waiter): ReleaseDecision {
     const owner = this.#owner(item.publisher, item);
-    const name = itemName(item);
-    const releases = this.#releases.get(name);
     if (owner.ids.delete(item.packetId)) {
       owner.proposed++;
-      if (releases === undefined) this.#releases.set(name, [[]]);
-      else releases.push([]);
+      this.#releases.add(item, []);
       return "new";
     }
-    const last = releases?.at(-1);
+    const last = this.#releases.newest(item);
     if (last === undefined) return "unknown";
     last.push(onDurable);
     return "pending";
@@ -207,13 +205,13 @@ export class EvidenceTable {
   }
 
   applyClaimed(item: EvidenceItem): void {
-    this.#mark(item, claimId, item.ownerEpoch);
+    this.#rows.mark(item, claimId, item.ownerEpoch);
     this.#countDown(item);
   }
 
   /** What is applied, by packet id: whether it is routed. */
   async taken(publisher: string, incarnation: number): Promise<ReadonlyMap<number, boolean>> {
-    return (await this.#load(publisher, incarnation)).ids;
+    return (await this.#rows.load({ publisher, incarnation })).ids;
   }
 
   /** Whether this id is taken, and its body belongs to another database. */
@@ -229,7 +227,7 @@ export class EvidenceTable {
 
   /** Ids to be removed with an incarnation that has ended; from now on it has to be opened again. */
   async decideEnd(publisher: string, incarnation: number): Promise<number[]> {
-    const { ids, claimUs } = await this.#load(publisher, incarnation);
+    const { ids, claimUs } = await this.#rows.load({ publisher, incarnation });
     const ended = new Set(ids.keys());
     const owner = this.#owners.get(publisher);
     const isOpen = owner?.incarnation === incarnation;
@@ -241,7 +239,7 @@ export class EvidenceTable {
   }
 
   applyTaken(item: EvidenceItem): void {
-    this.#mark(item, item.packetId, item.routed === true ? "routed" : "taken");
+    this.#rows.mark(item, item.packetId, item.routed === true ? "routed" : "taken");
     this.#settle(item, undefined);
   }
 
@@ -251,7 +249,7 @@ export class EvidenceTable {
   }
 
   applyReleased(item: EvidenceItem): void {
-    this.#mark(item, item.packetId, "released");
+    this.#rows.mark(item, item.packetId, "released");
     this.#settleRelease(item, undefined);
   }
 
@@ -262,85 +260,25 @@ export class EvidenceTable {
   /** `ids` are those of `decideEnd`. */
   applyEnded(publisher: string, incarnation: number, ids: readonly number[]): void {
     for (const packetId of ids) {
-      this.#mark({ publisher, incarnation }, packetId, "released");
+      this.#rows.mark({ publisher, incarnation }, packetId, "released");
     }
   }
 
   /** Forgets what is decided: whoever has a publisher open has to open it again. */
   depose(reason: CodedError): void {
-    const waiting = [...this.#takings.values()].flat().flatMap(({ waiters }) => waiters);
-    waiting.push(...[...this.#releases.values()].flat(2));
+    const waiting = this.#takings.takeAll().flatMap(({ waiters }) => waiters);
+    waiting.push(...this.#releases.takeAll().flat());
     this.#owners.clear();
-    this.#takings.clear();
-    this.#releases.clear();
     for (const waiter of waiting) waiter(reason);
   }
 
   /** Takes the rows that changed since the last capture; give them to `finish`. */
   capture(): (batch: KvBatch) => void {
-    this.#flushing = this.#dirty;
-    this.#dirty = new Map();
-    const rows = this.#flushing;
-    return (batch) => {
-      for (const [owner, ids] of rows) {
-        for (const [packetId, mark] of ids) {
-          const key = Buffer.from(rowName(owner, packetId), "latin1");
-          if (mark === "released") batch.delete(key);
-          else if (typeof mark === "number") batch.put(key, encodeClaim(mark));
-          else batch.put(key, mark === "routed" ? routed : taken);
-        }
-      }
-    };
+    return this.#rows.capture();
   }
 
   finish(committed: boolean): void {
-    const rows = assertPresent(this.#flushing, "finish without capture");
-    this.#flushing = undefined;
-    if (committed) {
-      this.#committedCount++;
-      return;
-    }
-    // Newer changes win over what could not be written.
-    for (const [owner, ids] of this.#dirty) {
-      rows.set(owner, new Map([...(rows.get(owner) ?? []), ...ids]));
-    }
-    this.#dirty = rows;
-  }
-
-  /** By packet id: whether it is routed; and the owner epoch of the claim, 0 for none. */
-  async #load(
-    publisher: string,
-    incarnation: number,
-  ): Promise<{ ids: Map<number, boolean>; claimUs: number }> {
-    const prefix = rowPrefixOf(publisher, incarnation);
-    const ids = new Map<number, boolean>();
-    let claimUs = 0;
-    for (let count = -1; count !== this.#committedCount; ) {
-      count = this.#committedCount;
-      ids.clear();
-      claimUs = 0;
-      await this.#store.scan(prefix, (key, value) => {
-        const id = key.readUInt16BE(key.length - 2);
-        if (id === claimId) claimUs = Number(value.readBigUInt64BE(1));
-        else ids.set(id, value.equals(routed));
-      });
-    }
-    const owner = prefix.toString("latin1");
-    for (const rows of [this.#flushing, this.#dirty]) {
-      for (const [packetId, mark] of rows?.get(owner) ?? []) {
-        if (packetId === claimId) claimUs = typeof mark === "number" ? mark : 0;
-        else if (mark === "released") ids.delete(packetId);
-        else ids.set(packetId, mark === "routed");
-      }
-    }
-    return { ids, claimUs };
-  }
-
-  #mark(owner: RowOwner, packetId: number, mark: Mark): void {
-    const name = rowPrefixOf(owner.publisher, owner.incarnation).toString("latin1");
-    const ids = this.#dirty.get(name);
-    if (ids === undefined) this.#dirty.set(name, new Map([[packetId, mark]]));
-    else ids.set(packetId, mark);
+    this.#rows.finish(committed);
   }
 
   /** True when the owner is known: one more connection has it open. */
@@ -367,22 +305,16 @@ export class EvidenceTable {
   }
 
   #settle(item: EvidenceItem, error: CodedError | undefined): void {
-    const name = itemName(item);
-    const takings = this.#takings.get(name);
-    const taking = takings?.shift();
-    if (takings === undefined || taking === undefined) return; // replayed
-    if (takings.length === 0) this.#takings.delete(name);
+    const taking = this.#takings.takeOldest(item);
+    if (taking === undefined) return;
     taking.applied = error === undefined;
-    for (const waiter of taking.waiters.splice(0)) waiter(error);
+    if (taking.waiters.length > 0) for (const waiter of taking.waiters.splice(0)) waiter(error);
     this.#countDown(item);
   }
 
   #settleRelease(item: EvidenceItem, error: CodedError | undefined): void {
-    const name = itemName(item);
-    const releases = this.#releases.get(name);
-    const waiters = releases?.shift();
-    if (releases === undefined || waiters === undefined) return; // replayed
-    if (releases.length === 0) this.#releases.delete(name);
+    const waiters = this.#releases.takeOldest(item);
+    if (waiters === undefined) return;
     for (const waiter of waiters) waiter(error);
     this.#countDown(item);
   }
@@ -422,39 +354,4 @@ export function readEvidence(reader: ByteReader): EvidenceItem {
 export function asCodedError(error: unknown): CodedError {
   if (error instanceof CodedError) return error;
   throw error;
-}
-
-function encodeClaim(ownerEpoch: number): Buffer {
-  return new ByteWriter(9).u8(claimMark).u64(ownerEpoch).finish();
-}
-
-/** `e` | publisher | 0 | incarnation u64. Client ids hold no U+0000, so prefixes are unambiguous. */
-function rowPrefixOf(publisher: string, incarnation: number): Buffer {
-  const name = Buffer.from(publisher, "utf8");
-  const key = Buffer.alloc(1 + name.length + 1 + 8);
-  key[0] = rowPrefix.evidence;
-  name.copy(key, 1);
-  key.writeBigUInt64BE(BigInt(incarnation), name.length + 2);
-  return key;
-}
-
-type RowOwner = Pick<EvidenceItem, "publisher" | "incarnation">;
-
-function itemName(item: EvidenceItem): string {
-  return rowName(rowPrefixOf(item.publisher, item.incarnation).toString("latin1"), item.packetId);
-}
-
-function rowName(owner: string, packetId: number): string {
-  return owner + String.fromCharCode(packetId >>> 8, packetId & 0xff);
-}
-
-function parseRowName(name: string): TakenId {
-  const key = Buffer.from(name, "latin1");
-  const idAt = key.length - 2;
-  const incarnationAt = idAt - 8;
-  return {
-    publisher: key.toString("utf8", 1, incarnationAt - 1),
-    incarnation: Number(key.readBigUInt64BE(incarnationAt)),
-    packetId: key.readUInt16BE(idAt),
-  };
 }

@@ -117,6 +117,7 @@ export class ShardOpener {
       const makeSlab = (opened: DurableKv): MapSlab =>
         new MapSlab(
           opened,
+          this.#mendParts.clock,
           (deltaBytes) => member.rowsChanged(deltaBytes),
           new MapCopier({ dir, ...this.#mendParts }, this.#parts.mapCopySizes),
         );

@@ -440,7 +440,8 @@ export class LocalStore implements Store {
   }
 
   tail(): Map<ShardNumber, number> {
-    const tail = new Map(this.#databases.logs.map((log) => [log.number, log.appliedUs]));
+    const tail = new Map<ShardNumber, number>();
+    for (const log of this.#databases.logs) tail.set(log.number, log.appliedUs);
     return this.#identity?.mark(tail) ?? tail;
   }
 

@@ -60,6 +60,11 @@ export class InFlightTable {
   readonly #awaiting = new Set<InFlight>();
   #nextSendNumber = 1;
 
+  /** No record is there, or none that is to stay. */
+  get isEmpty(): boolean {
+    return this.#byId.size + this.#awaiting.size === 0;
+  }
+
   get size(): number {
     return this.#byId.size;
   }

@@ -18,25 +18,45 @@ export interface Interest {
   settled(filter: string): Promise<void> | undefined;
 }
 
-export function interestOf(
-  parts: { readonly store: { readonly interest: InterestFace }; readonly groups: Groups },
-  clientId: string,
-): Interest {
-  const { groups, store } = parts;
-  const isShared = (filter: string): boolean => sharedTopicFilter(filter) !== undefined;
-  return {
-    hold: (filter, start) => {
-      if (!isShared(filter)) store.interest.add(filter, start);
-    },
-    release: (filter) => {
-      if (!isShared(filter)) store.interest.remove(filter);
-    },
-    join: (filter, start) => {
-      if (isShared(filter)) groups.addInterest(clientId, filter, start);
-    },
-    leave: (filter) => {
-      if (isShared(filter)) groups.removeInterest(clientId, filter);
-    },
-    settled: (filter) => (isShared(filter) ? groups.created(filter) : undefined),
-  };
+type InterestParts = {
+  readonly store: { readonly interest: InterestFace };
+  readonly groups: Groups;
+};
+
+export function interestOf(parts: InterestParts, clientId: string): Interest {
+  return new ClientInterest(parts, clientId);
+}
+
+class ClientInterest implements Interest {
+  readonly #parts: InterestParts;
+  readonly #clientId: string;
+
+  constructor(parts: InterestParts, clientId: string) {
+    this.#parts = parts;
+    this.#clientId = clientId;
+  }
+
+  hold(filter: string, start: Positions): void {
+    if (!isShared(filter)) this.#parts.store.interest.add(filter, start);
+  }
+
+  release(filter: string): void {
+    if (!isShared(filter)) this.#parts.store.interest.remove(filter);
+  }
+
+  join(filter: string, start: Positions): void {
+    if (isShared(filter)) this.#parts.groups.addInterest(this.#clientId, filter, start);
+  }
+
+  leave(filter: string): void {
+    if (isShared(filter)) this.#parts.groups.removeInterest(this.#clientId, filter);
+  }
+
+  settled(filter: string): Promise<void> | undefined {
+    return isShared(filter) ? this.#parts.groups.created(filter) : undefined;
+  }
+}
+
+function isShared(filter: string): boolean {
+  return sharedTopicFilter(filter) !== undefined;
 }

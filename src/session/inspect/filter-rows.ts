@@ -42,8 +42,8 @@ export class FilterRows {
       return;
     }
     if (this.size < exactMax) {
-      this.#filters = [...this.#filters, filter];
-      this.#rows = [...this.#rows, row];
+      this.#filters = this.#filters.concat(filter);
+      this.#rows = this.#rows.concat(row);
       return;
     }
     this.#filters.push(filter);

@@ -39,6 +39,8 @@ export type TableEntry = {
   connected: ConnectedState | undefined;
   /** Undefined behind an end without notice, until somebody reads it. */
   closed: ClosedState | undefined;
+  /** It was closed here, and has left no will, no job and nothing in flight. */
+  isBare: boolean;
   /** Whose connection its client has, at another node of a cluster. */
   elsewhere: Owner | undefined;
   /** Its rows, where they are followed: nobody else removes it then. */
@@ -203,9 +205,16 @@ export class SessionTable {
     const entry = this.get(clientId);
     if (entry === undefined) return;
     entry.connected = undefined;
+    entry.isBare = false;
     // Claimed by another node since.
     entry.closed = entry.elsewhere === undefined ? state : undefined;
     if (entry.closed === undefined) this.#unknown.add(entry);
+  }
+
+  /** Behind `closed`: see `TableEntry.isBare`. */
+  leftBare(clientId: string): void {
+    const entry = this.get(clientId);
+    if (entry !== undefined) entry.isBare = true;
   }
 
   removed(clientId: string): void {
@@ -262,6 +271,7 @@ function blank(): TableEntry {
     shard: 0,
     connected: undefined,
     closed: undefined,
+    isBare: false,
     elsewhere: undefined,
     isLive: false,
     dueUs: undefined,

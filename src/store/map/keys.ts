@@ -9,12 +9,14 @@ import { storeErrors } from "../errors.ts";
 export const mapKeyBytesMax = 65_536 + 256;
 
 const utf8BytesMax = 3;
+const slash = 0x2f;
 const separator = "\0";
 /** Greater than the separator and smaller than any character a level may begin with. */
 const afterSeparator = "\x01";
 
 /** Foreign text as one level without "/", U+0000 or wildcards; "%" marks what was replaced. */
 export function escapeLevel(text: string): string {
+  if (!/[%/+#\0]/.test(text)) return text;
   return text.replace(
     /[%/+#\0]/g,
     (char) => `%${char.charCodeAt(0).toString(16).padStart(2, "0")}`,
@@ -39,7 +41,9 @@ export function mapKeyError(key: string): CodedError | undefined {
 
 /** REQUIRES: `mapKeyError` had nothing to say, or the key is only looked for. */
 export function encodeMapKey(key: string): Buffer {
-  return Buffer.from(key.replaceAll("/", separator), "utf8");
+  const bytes = Buffer.from(key, "utf8");
+  for (let at = 0; at < bytes.length; at++) if (bytes[at] === slash) bytes[at] = 0;
+  return bytes;
 }
 
 export function decodeMapKey(bytes: Buffer): string {

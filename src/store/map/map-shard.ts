@@ -51,13 +51,10 @@ import {
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
-import { encodeWrites, malformedError, readRecords, writesBytesMax } from "./map-writes.ts";
+import { CookedWrites, malformedError, mapItemKind, readRecords, writesBytesMax } from "./map-writes.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
 import type { Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
-
-/** All but the first are of replicas alone. */
-export const mapItemKind = { write: 1, stamped: 2, openWriter: 3 } as const;
 
 export const mapCounterHelp = {
   keysWritten: "keys put or deleted",
@@ -88,7 +85,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   /** Of the nodes that ask for writes. */
   #writers = new WriterTable();
   readonly #stamping = new Stamping(mapItemKind.stamped);
-  #recent = new RecentWrites(0);
+  /** Kept from the first transaction on, and where other nodes may ask for one. */
+  #recent: RecentWrites | undefined;
   readonly #proposed = new Map<string, Version>();
   readonly #queue = new Queue<Decision>();
   readonly #transactions = new TransactionRunner({
@@ -135,7 +133,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   /** Replay is over: transactions read from now on, and are judged by writes from now on. */
   claim(): void {
-    this.#recent = new RecentWrites(this.appliedUs);
+    this.#recent = this.#replica && new RecentWrites(this.appliedUs);
   }
 
   get number(): number {
@@ -172,7 +170,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   async get(key: string): Promise<MapEntry | undefined> {
-    const version = await this.#read((slab) => slab.get(key));
+    const version = this.#slab.peek(key) ?? (await this.#read((slab) => slab.get(key)));
     return version.value === undefined
       ? undefined
       : { key, timeUs: version.timeUs, value: version.value };
@@ -238,7 +236,16 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   transact<T>(body: (tx: MapTransaction) => Promise<T>): Promise<{ timeUs: number; value: T }> {
+    this.#recent ??= this.#proposedWrites();
     return this.#transactions.run(body);
+  }
+
+  /** All that can overtake what is read from now on. */
+  #proposedWrites(): RecentWrites {
+    const recent = new RecentWrites(this.appliedUs);
+    const writes = [...this.#proposed].map(([key, { timeUs }]) => putRecord(key, timeUs));
+    for (const write of writes.sort((a, b) => a.timeUs - b.timeUs)) recent.record(write);
+    return recent;
   }
 
   watch(prefix: string, watcher: MapWatcher): Cancel {
@@ -357,13 +364,10 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       try {
         // What was known may be forgotten again while others are loaded: pushed out of the cache, or
         // deleted and written.
-        for (let isComplete = false; !isComplete; ) {
-          isComplete = true;
-          for (const key of decision.needs) {
-            if ((this.#peek(key) ?? loaded.get(key)) !== undefined) continue;
-            isComplete = false;
-            loaded.set(key, await this.#read((slab) => slab.load(key)));
-          }
+        const isUnknown = (key: string) => (this.#peek(key) ?? loaded.get(key)) === undefined;
+        const load = async (key: string) => loaded.set(key, await this.#read((slab) => slab.load(key)));
+        while (decision.needs.some(isUnknown)) {
+          await Promise.all(decision.needs.filter(isUnknown).map(load));
         }
         this.#queue.shift();
         this.shard.callSafely(() => this.#decide(decision, loaded));
@@ -432,25 +436,19 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   #propose({ writes, done }: Pick<Decision, "writes" | "done">): void {
     const reign = this.#reign;
-    const item: Item = {
-      kind: mapItemKind.write,
-      sizeBytes: writesBytesMax(writes),
-      encode: (writer) => encodeWrites(writer, writes),
-      done: (error) => {
-        // Nothing more will be applied: whoever waits for it goes on, and meets the failure.
-        if (this.shard.failure !== undefined) this.dispatch(Number.MAX_SAFE_INTEGER);
-        done(error, error === undefined ? timeUs : 0);
-      },
-    };
+    const item = new CookedWrites(writes, (error) => {
+      // Nothing more will be applied: whoever waits for it goes on, and meets the failure.
+      if (this.shard.failure !== undefined) this.dispatch(Number.MAX_SAFE_INTEGER);
+      done(error, error === undefined ? timeUs : 0);
+    });
     const timeUs = this.shard.cook(this.#stamping.wrap(item));
     // Deposed within it, by an entry that was refused: it never happens.
     if (reign !== this.#reign) return;
     this.#proposedUs = timeUs;
-    for (const { key, value } of writes) {
-      const bytes = value === undefined ? undefined : Buffer.from(value);
-      this.#proposed.set(key, { timeUs, value: bytes });
-      this.room.proposed(key, value);
-      this.#recent.record(putRecord(key, timeUs));
+    for (const { key, version } of item.rows) {
+      this.#proposed.set(key, version);
+      this.room.proposed(key, version.value);
+      this.#recent?.record(putRecord(key, timeUs));
     }
     // Proposed at once: a store append of the same turn must come behind it in the log.
     this.shard.flush();
@@ -468,6 +466,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   #checkTransaction(commit: Commit, newest: Newest): CodedError | undefined {
+    this.#recent ??= this.#proposedWrites();
     if (this.#recent.check(readRecords(commit), commit.readUs) !== undefined) {
       return storeErrors.txConflict({ attempts: commit.attempt });
     }
@@ -490,12 +489,22 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       const key = body.string();
       // Copied: the entry's bytes go back to the log when it has been applied.
       const value = body.u8() === 0 ? undefined : Buffer.from(body.bytes());
-      this.#slab.set(key, { timeUs, value });
-      this.room.applied(key, value);
-      this.#watches.applied(key, value);
-      if (this.#proposed.get(key)?.timeUs === timeUs) this.#proposed.delete(key);
-      this.counters.keysWritten++;
+      this.#applyRow(key, { timeUs, value });
     }
+  }
+
+  applyCooked(item: Item): boolean {
+    if (!(item instanceof CookedWrites)) return false;
+    for (const { key, version } of item.rows) this.#applyRow(key, version);
+    return true;
+  }
+
+  #applyRow(key: string, version: Version): void {
+    this.#slab.set(key, version);
+    this.room.applied(key, version.value);
+    this.#watches.applied(key, version.value);
+    if (this.#proposed.get(key)?.timeUs === version.timeUs) this.#proposed.delete(key);
+    this.counters.keysWritten++;
   }
 
   dispatch(timeUs: number): void {
@@ -556,7 +565,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   capture(): CheckpointImage {
-    this.#recent.forgetThrough(this.appliedUs);
+    this.#recent?.forgetThrough(this.appliedUs);
     let proof: Uint8Array | undefined;
     const addWriters = this.#writers.capture();
     const { uncopiedBytes } = this.room;

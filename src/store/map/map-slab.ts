@@ -1,10 +1,11 @@
 // The slab of a map shard: one key-value store, the writes it has not taken yet (`overlay`) and a
 // bounded cache of versions, also of keys that were looked for and are absent.
 //
-// Applied writes go to the overlay at once and to the store in batches; after a crash the log
-// brings back what the store lost. A key is answered by overlay, then cache, then store.
+// Applied writes go to the overlay at once and to the store in batches, for which they wait a moment:
+// many rows are replaced or deleted by then. After a crash the log brings back what the store lost.
+// A key is answered by overlay, then cache, then store.
 
-import { createLru, isCodedError, type Lru, toError } from "../../base/index.ts";
+import { type Cancel, type Clock, createLru, isCodedError, type Lru, toError } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry } from "../api.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
@@ -23,9 +24,16 @@ const absentBytesMax = 256 * 1024;
 const versionOverheadBytes = 128;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
+/** Writes wait so long for others, or until they are so many. */
+const gatherMs = 50;
+const gatherBytesMax = 512 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
+
+/** A small value is kept as latin1: a buffer is larger than it, and holds 8 KiB that it was cut from. */
+type Cached = { readonly timeUs: number; readonly value: Buffer | string | undefined };
+const textBytesMax = 512;
 
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
@@ -34,12 +42,15 @@ type MapMatch = { entries: MapEntry[]; nextAfterKey: string | undefined; keysRea
 
 export class MapSlab {
   readonly #kv: DurableKv;
+  readonly #clock: Clock;
   readonly #onMemory: (deltaBytes: number) => void;
   readonly #copier: MapCopier | undefined;
   readonly #overlay = new Map<string, Version>();
-  readonly #cache: Lru<Version> = createLru(cacheBytesMax, bytesOf);
+  readonly #cache: Lru<Cached> = createLru(cacheBytesMax, bytesOf);
   readonly #absent: Lru<Version> = createLru(absentBytesMax, bytesOf);
   readonly #loads = new Map<string, Load>();
+  #overlayBytes = 0;
+  #gathering: Cancel | undefined;
   #writing: Promise<void> | undefined;
   #closed = false;
   /** A failure that no waiting mends: what it holds is in the log, nothing more is taken. */
@@ -49,10 +60,12 @@ export class MapSlab {
   /** `onMemory`: bytes of the overlay changed by this much. `copier`: keeps a copy of the rows. */
   constructor(
     kv: DurableKv,
+    clock: Clock,
     onMemory: (deltaBytes: number) => void = () => undefined,
     copier?: MapCopier,
   ) {
     this.#kv = kv;
+    this.#clock = clock;
     this.#onMemory = onMemory;
     this.#copier = copier;
   }
@@ -67,17 +80,15 @@ export class MapSlab {
     const beforeBytes = before === undefined ? 0 : bytesOf(before, key);
     this.#overlay.set(key, version);
     this.#copier?.changed(key);
-    this.#onMemory(bytesOf(version, key) - beforeBytes);
-    this.#cache.delete(key);
-    this.#absent.delete(key);
+    this.#count(bytesOf(version, key) - beforeBytes);
     const load = this.#loads.get(key);
     if (load !== undefined) load.overtaken = true;
-    this.#kick();
+    this.#gather();
   }
 
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
-    return this.#overlay.get(key) ?? this.#cache.get(key) ?? this.#absent.get(key);
+    return this.#overlay.get(key) ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
   }
 
   /** The applied version. Of an empty store it is not worth a place in the cache. */
@@ -101,7 +112,7 @@ export class MapSlab {
     prefix: string,
     options: { afterKey?: string; countMax: number },
   ): Promise<MapEntry[]> {
-    await this.#settled();
+    await this.#settled(prefix);
     if (this.#kv.isEmpty) return [];
     return this.#kv.steady(() => this.#list(prefix, options));
   }
@@ -133,7 +144,7 @@ export class MapSlab {
     filter: string,
     options: { afterKey?: string; countMax: number },
   ): Promise<MapMatch> {
-    await this.#settled();
+    await this.#settled(prefix);
     return this.#kv.steady(() => this.#match(prefix, filter, options));
   }
 
@@ -196,10 +207,11 @@ export class MapSlab {
   /** What is not written yet stays in the log. */
   async close(): Promise<void> {
     this.#closed = true;
+    this.#gathering?.();
     await this.#kv.close();
     await this.#writing;
-    for (const [key, version] of this.#overlay) this.#onMemory(-bytesOf(version, key));
-    this.#overlay.clear();
+    for (const [key, version] of this.#overlay) this.#count(-bytesOf(version, key));
+    for (const known of [this.#overlay, this.#cache, this.#absent]) known.clear();
   }
 
   async #read(key: string, load: Load): Promise<Version> {
@@ -213,7 +225,8 @@ export class MapSlab {
       if (newer !== undefined) return newer;
       if (load.overtaken) continue;
       const version: Version = row === undefined ? absent : decodeMapValue(row);
-      (row === undefined ? this.#absent : this.#cache).set(key, version);
+      if (row === undefined) this.#absent.set(key, version);
+      else this.#cache.set(key, toCached(version));
       return version;
     }
   }
@@ -231,44 +244,57 @@ export class MapSlab {
     if (!this.#closed) this.#onFailure(error);
   }
 
-  #kick(): void {
-    if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
-    this.#writing = this.#drainAll();
+  #count(deltaBytes: number): void {
+    this.#overlayBytes += deltaBytes;
+    this.#onMemory(deltaBytes);
   }
 
-  async #drainAll(): Promise<void> {
+  #gather(): void {
+    if (this.#overlayBytes >= gatherBytesMax) return this.#kick();
+    if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
+    this.#gathering ??= this.#clock.schedule(gatherMs, () => this.#kick());
+  }
+
+  #kick(): void {
+    this.#gathering?.();
+    this.#gathering = undefined;
+    if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
+    this.#writing = this.#write();
+  }
+
+  async #write(): Promise<void> {
     // Begins after the current turn's applies, so that they share a batch.
     await Promise.resolve();
     try {
-      await this.#drain();
+      await this.#writeBatch();
     } catch (error) {
       this.#fail(toError(error));
     }
     this.#writing = undefined;
-    if (this.#overlay.size > 0) this.#kick();
+    if (this.#overlay.size > 0) this.#gather();
   }
 
-  async #drain(): Promise<void> {
-    while (this.#overlay.size > 0) {
-      const taken: Array<[string, Version]> = [];
-      for (const entry of this.#overlay) {
-        taken.push(entry);
-        if (taken.length >= batchKeysMax) break;
-      }
-      await this.#kv.write((batch) => addVersions(batch, taken));
-      for (const [key, version] of taken) {
-        if (this.#overlay.get(key) !== version) continue;
-        this.#overlay.delete(key);
-        this.#onMemory(-bytesOf(version, key));
-        // A key that was deleted is seldom asked for again: what has ended costs no memory.
-        if (version.value !== undefined) this.#cache.set(key, version);
-      }
+  async #writeBatch(): Promise<void> {
+    const taken: Array<[string, Version]> = [];
+    for (const entry of this.#overlay) if (taken.push(entry) >= batchKeysMax) break;
+    await this.#kv.write((batch) => addVersions(batch, taken));
+    for (const [key, version] of taken) {
+      if (this.#overlay.get(key) !== version) continue;
+      this.#overlay.delete(key);
+      this.#count(-bytesOf(version, key));
+      this.#absent.delete(key);
+      // A key that was deleted is seldom asked for again: what has ended costs no memory.
+      if (version.value === undefined) this.#cache.delete(key);
+      else this.#cache.set(key, toCached(version));
     }
   }
 
-  /** Everything in the overlay now has reached the store. */
-  async #settled(): Promise<void> {
-    const waitingFor = new Map(this.#overlay);
+  /** Everything with this prefix that is in the overlay now has reached the store. */
+  async #settled(prefix = ""): Promise<void> {
+    const waitingFor: Array<[string, Version]> = [];
+    this.#overlay.forEach((version, key) => {
+      if (key.startsWith(prefix)) waitingFor.push([key, version]);
+    });
     for (const [key, version] of waitingFor) {
       while (this.#overlay.get(key) === version) {
         if (this.#closed) throw storeErrors.closed();
@@ -282,7 +308,18 @@ export class MapSlab {
 
 const absent: Version = { timeUs: 0, value: undefined };
 
-function bytesOf(version: Version, key: string): number {
+function toCached(version: Version): Cached {
+  const { timeUs, value } = version;
+  if (value === undefined || value.length > textBytesMax) return version;
+  return { timeUs, value: value.toString("latin1") };
+}
+
+function fromCached(cached: Cached | undefined): Version | undefined {
+  if (typeof cached?.value !== "string") return cached as Version | undefined;
+  return { timeUs: cached.timeUs, value: Buffer.from(cached.value, "latin1") };
+}
+
+function bytesOf(version: Cached, key: string): number {
   return versionOverheadBytes + key.length + (version.value?.length ?? 0);
 }
 

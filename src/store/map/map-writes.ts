@@ -5,8 +5,13 @@ import { parseTopicFilter } from "../../topic/index.ts";
 import type { MapWrite } from "../api.ts";
 import { invalid } from "../arguments.ts";
 import type { ReadRecord } from "../core/conflicts.ts";
+import type { Item } from "../machine.ts";
 import { mapKeyError } from "./keys.ts";
 import type { Commit } from "./transaction.ts";
+import type { Version } from "./value.ts";
+
+/** All but the first are of replicas alone. */
+export const mapItemKind = { write: 1, stamped: 2, openWriter: 3 } as const;
 
 /** Keys are longer than topics: only their wildcards matter here. */
 const branchLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
@@ -51,5 +56,29 @@ export function encodeWrites(writer: ByteWriter, writes: readonly MapWrite[]): v
     writer.string(key);
     if (value === undefined) writer.u8(0);
     else writer.u8(1).bytes(value);
+  }
+}
+
+/** Writes between their decision and their `done`. What is applied is what was encoded, undecoded. */
+export class CookedWrites implements Item {
+  readonly kind = mapItemKind.write;
+  readonly sizeBytes: number;
+  readonly done: Item["done"];
+  /** Once it is encoded. Values are copies: those of the caller are the caller's. */
+  rows: ReadonlyArray<{ readonly key: string; readonly version: Version }> = [];
+  readonly #writes: readonly MapWrite[];
+
+  constructor(writes: readonly MapWrite[], done: Item["done"]) {
+    this.#writes = writes;
+    this.sizeBytes = writesBytesMax(writes);
+    this.done = done;
+  }
+
+  encode(writer: ByteWriter, timeUs: number): void {
+    encodeWrites(writer, this.#writes);
+    this.rows = this.#writes.map(({ key, value }) => ({
+      key,
+      version: { timeUs, value: value && Buffer.from(value) },
+    }));
   }
 }

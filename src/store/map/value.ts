@@ -1,6 +1,6 @@
 // Value of a key in a `map` slab: format version u8 | commit time u64 | bytes.
 
-import { ByteReader, ByteWriter } from "../../base/index.ts";
+import { ByteReader } from "../../base/index.ts";
 import { storeErrors } from "../errors.ts";
 
 const formatVersion = 1;
@@ -10,8 +10,12 @@ const headerBytes = 9;
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
 export function encodeMapValue(timeUs: number, value: Uint8Array): Buffer {
-  const writer = new ByteWriter(headerBytes + value.length);
-  return writer.u8(formatVersion).u64(timeUs).raw(value).finish();
+  const bytes = Buffer.allocUnsafe(headerBytes + value.length);
+  bytes[0] = formatVersion;
+  bytes.writeUInt32BE(Math.floor(timeUs / 2 ** 32), 1);
+  bytes.writeUInt32BE(timeUs >>> 0, 5);
+  bytes.set(value, headerBytes);
+  return bytes;
 }
 
 export function decodeMapValue(bytes: Buffer): Version {

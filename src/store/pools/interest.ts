@@ -197,6 +197,7 @@ export class InterestTable<Use> implements InterestFace {
 
   removeUse(entry: FilterEntry<Use>, use: Use): void {
     entry.uses?.delete(use);
+    if (entry.uses?.size === 0) entry.uses = undefined;
     this.#release(entry);
   }
 

@@ -43,6 +43,8 @@ describe("taking", () => {
 
   test("two connections that open at once share what is decided", async () => {
     const { kv, table } = await bench();
+    // It has had a row: each opening reads the store.
+    table.applyReleased(item(9));
     const first = table.open("p", claim);
     const second = table.open("p", { ...claim, ownerEpoch: 5 });
     await kv.run(first);

@@ -1,0 +1,45 @@
+// The stored session of a client that connects, read with as little of the disk as will do.
+//
+// At a node by itself the table has every durable session, and knows which of them have left no more
+// than their few fixed rows: of most clients nothing is read, or those rows by their keys. It is
+// believed until damage shows; from then on, and on a cluster, rows are listed
+// (docs/decisions/057-connections.md).
+
+import type { SessionContext } from "./context.ts";
+import { filtersIn } from "./inspect/table.ts";
+import { readBareSession, readStoredSession, type StoredSession } from "./stored-session.ts";
+
+export class SessionLookUp {
+  readonly #context: SessionContext;
+  #isDoubted = false;
+
+  constructor(context: SessionContext) {
+    this.#context = context;
+  }
+
+  /** Nothing has to be read to know that this client has no durable session. */
+  isAbsent(clientId: string): boolean {
+    return this.#isTableWhole && this.#context.table.get(clientId) === undefined;
+  }
+
+  /** The store has, or may have, a session that the table lacks. */
+  doubt(): void {
+    this.#isDoubted = true;
+  }
+
+  /** REQUIRES: the client's turn at the turnstile. */
+  read(clientId: string): Promise<StoredSession | undefined> {
+    const { store, table } = this.#context;
+    const shard = store.state(clientId);
+    const entry = table.get(clientId);
+    if (!this.#isTableWhole || entry?.isBare !== true) return readStoredSession(shard, clientId);
+    // Whoever reads is about to write.
+    entry.isBare = false;
+    return readBareSession(shard, clientId, filtersIn(entry));
+  }
+
+  get #isTableWhole(): boolean {
+    const { owner, counters } = this.#context;
+    return owner === undefined && !this.#isDoubted && counters.recordsCorrupt === 0;
+  }
+}
