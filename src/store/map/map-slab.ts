@@ -47,7 +47,7 @@ export class MapSlab {
   readonly #copier: MapCopier | undefined;
   readonly #overlay = new Map<string, Version>();
   readonly #cache: Lru<Cached> = createLru(cacheBytesMax, bytesOf);
-  readonly #absent: Lru<Version> = createLru(absentBytesMax, bytesOf);
+  readonly #absent = createLru<Version>(absentBytesMax, bytesOf);
   readonly #loads = new Map<string, Load>();
   #overlayBytes = 0;
   #gathering: Cancel | undefined;
