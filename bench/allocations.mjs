@@ -35,6 +35,8 @@ const scenarios = [
   },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
   { name: "replay", of: "store", fan: 3, bytesMax: 2000 },
+  // By connection, from its accept to its close.
+  { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 20_000 },
 ];
 
 /** Adds up what lies between the end of a collection and the begin of the next. */
@@ -75,7 +77,7 @@ function tell(name, bytesMax, { bytes, result }) {
   process.stdout.write(`${JSON.stringify({ ...line, ...faults })}\n`);
 }
 
-async function measure({ name, args, next, fan = 1, bytesMax }) {
+async function measure({ name, args, next, countFlag = "-n", fan = 1, bytesMax }) {
   const trace = new HeapTrace();
   const broker = await startBroker(brokerOf("flagstone"), {
     dir: values.dir,
@@ -85,8 +87,8 @@ async function measure({ name, args, next, fan = 1, bytesMax }) {
   try {
     const count = String(Math.ceil(messages / fan));
     const warm = String(Math.ceil(messages / fan / 4));
-    await runLoad([...args, "-n", warm], { broker, name: "warm" });
-    const run = (given) => () => runLoad([...given, "-n", count], { broker, name: "run" });
+    await runLoad([...args, countFlag, warm], { broker, name: "warm" });
+    const run = (given) => () => runLoad([...given, countFlag, count], { broker, name: "run" });
     tell(name, bytesMax, await measured(trace, run(args)));
     if (next === undefined) return;
     const behind = scenarios.find(({ of }) => of === name);

@@ -116,11 +116,13 @@ export class Reading {
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers, clock, counters } = this.#parts;
     const isBehind = this.#isTooFast || this.#owner.isBlocked;
-    const nowMs = clock.elapsedMs();
-    if (isBehind) core.pauseKeepAlive(nowMs);
-    else core.resumeKeepAlive(nowMs);
-    // Also where it stays paused: who does not read its answers is timed again.
-    if (this.#isBehind && !isBehind) timers.watch();
+    if (isBehind) {
+      core.pauseKeepAlive(clock.elapsedMs());
+    } else if (this.#isBehind) {
+      core.resumeKeepAlive(clock.elapsedMs());
+      // Also where it stays paused: who does not read its answers is timed again.
+      timers.watch();
+    }
     this.#isBehind = isBehind;
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;

@@ -53,7 +53,7 @@ export class ConnectionOutput {
   readonly #bytesMax: number;
   readonly #onRoom: () => void;
   /** Chunks that the network has not taken yet. */
-  #lent: Buffer[] = [];
+  #lent: Buffer[] | undefined;
   #refused = false;
 
   /** `onRoom`: half of `bytesMax` is free again after `admits` or `isOver` said no. */
@@ -103,7 +103,7 @@ export class ConnectionOutput {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
     });
-    this.#lent = [];
+    this.#lent = undefined;
     this.#transport.end();
   }
 
@@ -111,13 +111,16 @@ export class ConnectionOutput {
     this.buffer.drain((bytes, chunk) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
+      if (this.#transport.unsentBytes === 0) return this.#turn.pool.release(chunk);
+      this.#lent ??= [];
       this.#lent.push(chunk);
     });
     if (this.#transport.unsentBytes === 0) this.#reclaim();
   }
 
   #reclaim(): void {
+    if (this.#lent === undefined) return;
     for (const chunk of this.#lent) this.#turn.pool.release(chunk);
-    this.#lent.length = 0;
+    this.#lent = undefined;
   }
 }

@@ -46,6 +46,11 @@ export class MemoryReceiver implements LiveTarget {
   #waitingBytes = 0;
   #turn: "live" | "retained" = "live";
   #stopped = false;
+  /**
+   * False: nothing waits, and no job or group wants a slot. With many connections each part that is
+   * asked is a miss of the processor's cache.
+   */
+  #mayHaveMore = false;
 
   constructor(context: SessionContext, clientId: string, link: SessionLink) {
     this.#context = context;
@@ -100,6 +105,7 @@ export class MemoryReceiver implements LiveTarget {
       if (asksRetained(subscription, isNew)) this.#jobs.create(filter);
       return { subscription, reasonCode: subscription.qos, isNew };
     });
+    this.#mayHaveMore = true;
     return this.#retainedReached(results);
   }
 
@@ -133,6 +139,7 @@ export class MemoryReceiver implements LiveTarget {
 
   #listen(subscription: Subscription): void {
     const { filter } = subscription;
+    this.#mayHaveMore = true;
     if (sharedTopicFilter(filter) === undefined) this.#context.live.set(this, subscription);
     else this.#shared.join(this.#context.groups.group(filter), subscription);
   }
@@ -197,7 +204,7 @@ export class MemoryReceiver implements LiveTarget {
     if (choice === undefined) return run.count;
     if (choice.qos !== run.qos || choice.identifiers.length > 0) return 0;
     // QoS 0 overtakes what waits, also when it comes one by one.
-    if (run.qos > 0 && (this.#waiting.size > 0 || this.#jobs.ready)) return 0;
+    if (run.qos > 0 && this.#mayHaveMore && (this.#waiting.size > 0 || this.#jobs.ready)) return 0;
     return this.#outbound.dispatchRun(run);
   }
 
@@ -219,11 +226,14 @@ export class MemoryReceiver implements LiveTarget {
       return;
     }
     this.#waitingBytes = bytes;
+    this.#mayHaveMore = true;
     this.#waiting.push({ message: keepMessage(message), choice });
   }
 
   #send(message: Ttv, choice: Choice): "taken" | "wait" {
-    return this.#outbound.dispatch({ message, choice, source: nowhere, dup: false });
+    const outcome = this.#outbound.dispatch({ message, choice, source: nowhere, dup: false });
+    this.#mayHaveMore ||= this.#outbound.blocked;
+    return outcome;
   }
 
   #retained(message: Ttv, subscription: Subscription): "taken" | "wait" {
@@ -237,9 +247,11 @@ export class MemoryReceiver implements LiveTarget {
   }
 
   #pump(): void {
-    if (this.#stopped) return;
+    if (this.#stopped || !this.#mayHaveMore) return;
     this.#pumps.run();
     this.#shared.freed();
+    const isWaiting = this.#waiting.size > 0 || this.#outbound.blocked;
+    this.#mayHaveMore = isWaiting || !this.#jobs.isIdle || this.#shared.hasGroups;
   }
 
   #pumpOnce(): void {

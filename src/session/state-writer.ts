@@ -128,8 +128,12 @@ export class StateWriter {
       this.#writeAlone(batch[0] as Built, then);
       return;
     }
-    const writes = batch.flatMap(({ built }) => built.writes);
-    const guards = batch.flatMap(({ built }) => built.guards);
+    const writes: MapWrite[] = [];
+    const guards: MapGuard[] = [];
+    for (const { built } of batch) {
+      for (const write of built.writes) writes.push(write);
+      for (const guard of built.guards) guards.push(guard);
+    }
     this.#write(writes, guards, (error, timeUs) => {
       if (isCodedError(error, "STORE_GUARD_FAILED")) {
         this.#writeOneByOne(batch, 0, then);

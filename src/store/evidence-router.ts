@@ -10,7 +10,7 @@
 
 import { type CodedError, isCodedError } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
-import type { EvidenceItem } from "./evidence.ts";
+import { type EvidenceItem, itemOf } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
 
 export type EvidenceRouterParts = {
@@ -81,7 +81,8 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   readonly release: EvidenceFace["release"] = (publisher, claim, packetId, done) => {
-    const item = { publisher, ...claim, packetId };
+    const { incarnation, ownerEpoch } = claim;
+    const item = { publisher, incarnation, ownerEpoch, packetId };
     const away = this.#parts.others(publisher).filter((log) => log.isTaken(item));
     const next = (): void => {
       const log = away.shift();
@@ -153,7 +154,7 @@ export class EvidenceRouter implements EvidenceFace {
   appendHome(request: AppendRequest, done: AppendDone): void {
     const { publisher, evidence, keep } = request;
     const home = this.#parts.home(publisher);
-    if (!keep || evidence === undefined || !home.isRouted({ publisher, ...evidence })) {
+    if (!keep || evidence === undefined || !home.isRouted(itemOf(publisher, evidence))) {
       home.append(request, done);
       return;
     }

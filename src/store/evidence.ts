@@ -337,6 +337,12 @@ function sortedIds(ids: Iterable<number>): number[] {
   return [...ids].sort((a, b) => a - b);
 }
 
+/** Spelled out: each message at QoS 2 takes several, and a spread costs five times as much. */
+export function itemOf(publisher: string, evidence: Omit<EvidenceItem, "publisher">): EvidenceItem {
+  const { incarnation, ownerEpoch, packetId, routed = false } = evidence;
+  return { publisher, incarnation, ownerEpoch, packetId, routed };
+}
+
 export function writeEvidence(writer: ByteWriter, item: EvidenceItem): void {
   writer.string(item.publisher).u64(item.incarnation).u64(item.ownerEpoch).u16(item.packetId);
 }

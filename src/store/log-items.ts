@@ -7,7 +7,7 @@ import type { ByteReader, ByteWriter } from "../base/index.ts";
 import type { AppendRequest, WriterStamp } from "./api.ts";
 import { readLtsRecords, writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
-import { type EvidenceItem, readEvidence, writeEvidence } from "./evidence.ts";
+import { type EvidenceItem, itemOf, readEvidence, writeEvidence } from "./evidence.ts";
 import type { Ttv } from "./types.ts";
 import { readStamp, writeStamp } from "./writers.ts";
 
@@ -94,7 +94,7 @@ export function writeAppend(writer: ByteWriter, cooked: AppendParts): void {
       (request.keep ? hasBody : 0) |
       (evidence?.routed === true ? isRouted : 0),
   );
-  if (evidence !== undefined) writeEvidence(writer, { publisher, ...evidence });
+  if (evidence !== undefined) writeEvidence(writer, itemOf(publisher, evidence));
   if (request.writer !== undefined) writeStamp(writer, request.writer);
   if (learned.length > 0) writeLtsRecords(writer, learned);
   if (!request.keep) return;

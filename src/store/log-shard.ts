@@ -44,7 +44,7 @@ import type { LtsRecord } from "./core/lts-trie.ts";
 import { countMissed, type MissingStretch, type MissingWant } from "./core/missing.ts";
 import { toPublicTtv } from "./deliverable.ts";
 import { storeErrors } from "./errors.ts";
-import { asCodedError, type EvidenceItem, type EvidenceTable, writeEvidence } from "./evidence.ts";
+import { asCodedError, type EvidenceItem, type EvidenceTable, itemOf, writeEvidence } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
 import { type HoldTable, writeHold } from "./holds.ts";
 import { LiveOffers } from "./live-offers.ts";
@@ -372,7 +372,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #isRepeat(request: AppendRequest, done: AppendDone): boolean {
     const { evidence, publisher, writer } = request;
     if (evidence !== undefined) {
-      const decision = this.evidence.decide({ publisher, ...evidence }, (error) =>
+      const decision = this.evidence.decide(itemOf(publisher, evidence), (error) =>
         this.#answer(done, error, { kind: "repeat" }),
       );
       if (decision === "new") return false;
@@ -403,7 +403,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   /** Nothing of this append will be applied: whoever repeated it waits no longer. */
   #refuse({ publisher, evidence, writer }: AppendRequest, error: CodedError): void {
-    if (evidence !== undefined) this.evidence.refuseTaken({ publisher, ...evidence }, error);
+    if (evidence !== undefined) this.evidence.refuseTaken(itemOf(publisher, evidence), error);
     if (writer !== undefined) this.writers.refuse(writer, error);
   }
 
@@ -430,7 +430,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     // Cooked with what was learned then, and it has been learned anew since.
     if (slab !== undefined && slab.lts !== item.lts) return false;
     const { evidence, publisher, writer } = request;
-    if (evidence !== undefined) this.evidence.applyTaken({ publisher, ...evidence });
+    if (evidence !== undefined) this.evidence.applyTaken(itemOf(publisher, evidence));
     if (writer !== undefined) this.writers.applyResult(writer, timeUs);
     if (place === undefined) return true;
     if (slab === undefined) {

@@ -37,12 +37,15 @@ export class ChunkPool {
   }
 }
 
+type Filled = { readonly chunk: Buffer; readonly length: number };
+
 const nothing = Buffer.alloc(0);
+const none: readonly Filled[] = [];
 
 export class OutputBuffer {
   readonly #pool: ChunkPool;
   readonly #onDirty: () => void;
-  #full: Array<{ readonly chunk: Buffer; readonly length: number }> = [];
+  #full: readonly Filled[] = none;
   #fullBytes = 0;
   #chunk: Buffer = nothing;
   #length = 0;
@@ -89,7 +92,7 @@ export class OutputBuffer {
     const full = this.#full;
     const chunk = this.#chunk;
     const length = this.#length;
-    this.#full = [];
+    this.#full = none;
     this.#fullBytes = 0;
     this.#chunk = nothing;
     this.#length = 0;
@@ -112,7 +115,7 @@ export class OutputBuffer {
       this.#pool.release(old);
       return;
     }
-    this.#full.push({ chunk: old, length });
+    this.#full = [...this.#full, { chunk: old, length }];
     this.#fullBytes += length;
     this.#chunk = this.#pool.acquire(Math.max(sizeBytes, chunkBytesMax));
     this.#length = 0;

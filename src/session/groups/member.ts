@@ -103,6 +103,10 @@ export class SharedMember implements Member {
     return this.#host.link.receiveMaximum;
   }
 
+  get hasGroups(): boolean {
+    return this.#groups.size > 0;
+  }
+
   get hasRoom(): boolean {
     return !this.#isBusy && this.#host.outbound.admits(0);
   }

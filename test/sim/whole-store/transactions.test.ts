@@ -30,6 +30,12 @@ async function increment(shard: MapShard, key: string): Promise<void> {
 }
 
 describe("transactions", () => {
+  test("the first transaction of a shard is overtaken by a write that was under way before it", async () => {
+    const { m, shard } = await boot();
+    await m.clock.complete(Promise.all([write(shard, "n", "10"), increment(shard, "n")]));
+    expect((await m.clock.complete(shard.get("n")))?.value.toString()).toBe("11");
+  });
+
   test("a hundred racing increments add a hundred", async () => {
     const { m, shard } = await boot();
     const all = Array.from({ length: 100 }, () => increment(shard, "n"));

@@ -132,6 +132,26 @@ test("a reset under a write that waits is told once, as an error", async () => {
   expect([heard.closes.length, heard.drains]).toEqual([1, 0]);
 });
 
+test("connections that come in a crowd are served together, 32 at a time", async () => {
+  await listening();
+  const crowds: number[] = [];
+  let count = 0;
+  server.on("handle", (connection: ByteConnection) => {
+    made.push(connection);
+    if (count++ > 0) return;
+    queueMicrotask(() => {
+      crowds.push(count);
+      count = 0;
+    });
+  });
+  // However busy this machine is.
+  const now = vi.spyOn(performance, "now").mockReturnValue(0);
+  for (let left = 40; left > 0; left--) connect();
+  await vi.waitUntil(() => made.length === 80, 10_000);
+  now.mockRestore();
+  expect(crowds).toEqual([32, 8]);
+});
+
 test("the system probes a connection that is silent", async () => {
   await listening();
   const { connection } = await dial();

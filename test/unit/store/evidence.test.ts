@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import type { CodedError } from "../../../src/base/index.ts";
 import { storeErrors } from "../../../src/store/errors.ts";
 import { type EvidenceItem, EvidenceTable } from "../../../src/store/evidence.ts";
@@ -19,6 +19,18 @@ async function bench() {
 }
 
 describe("taking", () => {
+  test("the store is asked once who has rows, and then for those alone", async () => {
+    const { kv, store, table } = await bench();
+    table.applyTaken(item(1));
+    await kv.save(store, table);
+    const scans = vi.spyOn(store, "scan");
+    const next = new EvidenceTable(store);
+    for (let n = 0; n < 20; n++) await kv.run(next.open(`other ${n}`, claim));
+    expect(scans).toHaveBeenCalledTimes(1);
+    await kv.run(next.open("p", claim));
+    expect(next.list("p", claim)).toEqual([1]);
+  });
+
   test("an id is new once; its repeats wait until the first is durable", async () => {
     const { table, open } = await bench();
     await open();

@@ -1,0 +1,76 @@
+// Resident memory by idle connection and by session that is away: `npm run bench -- memory`.
+//
+//   --connections 15000   --sessions 100000   --dir bench-data
+//
+// Connections are counted from a broker that has served some before, so that its young generation has
+// its full size. Sessions, each with a filter of its own, are counted behind a restart: what their making
+// has left in caches, which are bounded, is not theirs. Garbage that is not collected yet counts.
+
+import { mkdirSync, rmSync } from "node:fs";
+import { parseArgs } from "node:util";
+import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { buildLoad, faultsOf, runLoad } from "./support/load.mjs";
+
+const { values } = parseArgs({
+  options: {
+    connections: { type: "string", default: "15000" },
+    sessions: { type: "string", default: "100000" },
+    dir: { type: "string", default: "bench-data" },
+  },
+});
+/** Made by one call: each is a connection for a moment. */
+const sessionsEach = 5000;
+let runNumber = 0;
+
+/** Resident bytes of the broker while so many are connected. */
+async function rssWith(broker, count, args = []) {
+  runNumber++;
+  const all = ["connect", "-S", String(count), ...args];
+  const result = await runLoad(all, { broker, name: `r${runNumber}` });
+  if (Object.keys(faultsOf([result])).length > 0) process.exitCode = 1;
+  return result.broker_rss_kb * 1024;
+}
+
+async function withBroker(use) {
+  const broker = await startBroker(brokerOf("flagstone"), { dir: values.dir });
+  try {
+    return await use(broker);
+  } finally {
+    await broker.stop();
+  }
+}
+
+function tell(scenario, count, { before, after }, bytesAsked) {
+  const figures = { bytesEach: Math.round((after - before) / count), bytesAsked };
+  const rssMib = Math.round(after / 2 ** 20);
+  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib })}\n`);
+}
+
+async function idleConnections(count) {
+  await withBroker(async (broker) => {
+    await rssWith(broker, 1000);
+    const before = await rssWith(broker, 1000);
+    tell("idle connections", count, { before, after: await rssWith(broker, 1000 + count) }, 12_000);
+  });
+}
+
+async function sessionsAway(count) {
+  const before = await withBroker(async (broker) => {
+    const empty = await rssWith(broker, 1);
+    for (let left = count; left > 0; left -= sessionsEach) {
+      await rssWith(broker, Math.min(left, sessionsEach), ["-c", "0", "-f", "%RUN/%i"]);
+    }
+    return empty;
+  });
+  const after = await withBroker((broker) => rssWith(broker, 1));
+  tell("sessions that are away", count, { before, after }, 300);
+}
+
+buildLoad();
+mkdirSync(values.dir, { recursive: true });
+try {
+  await idleConnections(Number(values.connections));
+  await sessionsAway(Number(values.sessions));
+} finally {
+  rmSync(values.dir, { recursive: true, force: true });
+}

@@ -1,0 +1,102 @@
+// What is read of the store when a client connects.
+
+import { expect, test } from "vitest";
+import type { Will } from "../../../src/session/index.ts";
+import { World } from "../../support/session-world.ts";
+
+/** Keys that are asked for and prefixes that are listed from now on, of sessions. */
+function noteReads(world: World) {
+  const reads = { keys: [] as string[], prefixes: [] as string[] };
+  for (const shard of world.store.stateShards) {
+    const { get, list } = shard;
+    shard.get = (key) => {
+      reads.keys.push(key);
+      return get.call(shard, key);
+    };
+    shard.list = (prefix, options) => {
+      reads.prefixes.push(prefix);
+      return list.call(shard, prefix, options);
+    };
+  }
+  return reads;
+}
+
+async function overwrite(world: World, key: string, value: Buffer | undefined): Promise<void> {
+  world.store.state("s").write([{ key, value }], [], () => undefined);
+  await world.advance(100);
+}
+
+test("nothing is read for a client that has no durable session", async () => {
+  const world = await World.start();
+  const reads = noteReads(world);
+  await world.client("clean").connect({ expiryS: 0 });
+  await world.client("new").connect();
+  expect(reads).toEqual({ keys: [], prefixes: [] });
+});
+
+test("a session that left with nothing under way is read by its keys, with all its filters", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  await s.subscribe("b", { qos: 0 });
+  await s.subscribe("$share/g/c");
+  await s.disconnect();
+  await world.publish("p", "a", "m");
+  const reads = noteReads(world);
+  await s.connect();
+  await world.advance(100);
+  expect(reads.prefixes).toEqual([]);
+  const filters = [...s.session!.subscriptions()].map(({ filter }) => filter);
+  expect([s.sessionPresent, filters]).toEqual([true, ["$share/g/c", "a", "b"]]);
+  expect(s.take().at(-1)).toMatch(/ a m$/);
+});
+
+test("a session that left with a message in flight is listed, though it was bare before", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  await s.disconnect();
+  await s.connect();
+  s.autoAck = false;
+  await world.publish("p", "a", "m");
+  await s.disconnect();
+  s.take();
+  await s.connect();
+  await world.advance(100);
+  expect(s.take().at(-1)).toMatch(/dup.* a m$/);
+});
+
+test("a session whose will waits is listed", async () => {
+  const world = await World.start();
+  const content = { version: 5, frame: Buffer.from("bye"), expiryOffset: 0 } as const;
+  const will: Will = {
+    topic: "w",
+    qos: 1,
+    retain: false,
+    delayS: 60,
+    messageExpiryS: undefined,
+    ...content,
+  };
+  const s = await world.client("s").connect({ will });
+  await s.drop();
+  const reads = noteReads(world);
+  await s.connect();
+  expect(reads.prefixes).toContain("session/s/");
+});
+
+test("a session is resumed that damage has taken out of the table", async () => {
+  const world = await World.start();
+  await world.client("s").connect();
+  await overwrite(world, "live/s", undefined);
+  await world.crash();
+  expect((await world.client("s").connect()).sessionPresent).toBe(true);
+});
+
+test("behind a start that met a damaged row every client is looked for", async () => {
+  const world = await World.start();
+  await world.client("s").connect();
+  await overwrite(world, "live/s", Buffer.from([1, 255, 255]));
+  await world.crash();
+  await world.client("s").connect({ clean: true, expiryS: 0 });
+  expect(world.store.state("s").keys()).toEqual([]);
+});

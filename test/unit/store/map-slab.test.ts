@@ -1,0 +1,52 @@
+import { expect, test, vi } from "vitest";
+import { MapSlab } from "../../../src/store/map/map-slab.ts";
+import { KvBench } from "../../support/store-parts.ts";
+
+async function rig() {
+  const bench = new KvBench();
+  const kv = await bench.openKv();
+  const slab = new MapSlab(kv, bench.clock);
+  let timeUs = 0;
+  const set = (key: string, value?: Buffer): void => slab.set(key, { timeUs: ++timeUs, value });
+  return { bench, slab, set, writes: vi.spyOn(kv, "write") };
+}
+
+const value = Buffer.from([0, 0x80, 0xff]);
+
+test("rows of many turns share a batch, which nobody has to ask for", async () => {
+  const { bench, set, writes } = await rig();
+  for (let turn = 0; turn < 20; turn++) {
+    set(`k/${turn}`, value);
+    await bench.clock.advance(1);
+  }
+  await bench.clock.advance(100);
+  expect(writes).toHaveBeenCalledTimes(1);
+});
+
+test("many bytes do not wait", async () => {
+  const { bench, set, writes } = await rig();
+  set("k", Buffer.alloc(1024 * 1024));
+  await bench.clock.advance(1);
+  expect(writes).toHaveBeenCalledTimes(1);
+});
+
+test("a listing waits for the rows under its prefix, and for no others", async () => {
+  const { bench, slab, set, writes } = await rig();
+  set("a/1", value);
+  expect(await bench.run(slab.list("b/", { countMax: 9 }))).toEqual([]);
+  expect(writes).not.toHaveBeenCalled();
+  expect(await bench.run(slab.list("a/", { countMax: 9 }))).toMatchObject([{ key: "a/1", value }]);
+});
+
+test("the cache has what was written last, byte for byte", async () => {
+  const { bench, slab, set } = await rig();
+  await bench.run(slab.load("k"));
+  for (const next of [value, Buffer.alloc(4096, 0xfe), Buffer.alloc(0)]) {
+    set("k", next);
+    await bench.run(slab.sync());
+    expect(slab.peek("k")?.value).toEqual(next);
+  }
+  set("k");
+  await bench.run(slab.sync());
+  expect(slab.peek("k")).toBeUndefined();
+});
