@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import type { CodedError } from "../../../src/base/index.ts";
+import { type CodedError, sleep } from "../../../src/base/index.ts";
 import { storeErrors } from "../../../src/store/errors.ts";
 import { type EvidenceItem, EvidenceTable } from "../../../src/store/evidence.ts";
 import { KvBench } from "../../support/store-parts.ts";
@@ -54,9 +54,14 @@ describe("taking", () => {
   });
 
   test("two connections that open at once share what is decided", async () => {
-    const { kv, table } = await bench();
-    // It has had a row: each opening reads the store.
+    const { kv, store, table } = await bench();
+    // It has had a row, so each opening reads the store; the second takes longer.
     table.applyReleased(item(9));
+    await kv.run(table.open("other", claim));
+    const scan = store.scan.bind(store);
+    vi.spyOn(store, "scan")
+      .mockImplementationOnce(scan)
+      .mockImplementationOnce((...asked) => sleep(kv.clock, 1000).then(() => scan(...asked)));
     const first = table.open("p", claim);
     const second = table.open("p", { ...claim, ownerEpoch: 5 });
     await kv.run(first);
