@@ -76,7 +76,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly #detach: DetachDurable;
   readonly #context: SessionContext;
   readonly #checkpointer: Checkpointer;
-  readonly #stored: StoredSession;
+  /** All else that was read is let go. */
+  readonly #stored: Pick<StoredSession, "keys" | "claim" | "epoch" | "incarnation">;
   readonly #link: SessionLink;
   readonly #reservation: Reservation;
   readonly #outbound: Outbound;
@@ -96,7 +97,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   ) {
     const { stored } = claimed;
     this.#context = context;
-    this.#stored = stored;
+    const { keys, claim, epoch, incarnation } = stored;
+    this.#stored = { keys, claim, epoch, incarnation };
     this.#link = link;
     this.#detach = detach;
     this.clientId = stored.claim.clientId;
@@ -149,8 +151,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     };
     const from = { positions: stored.cursor, dropped: stored.dropped };
     this.#dispatch = new Dispatch(context, parts, from);
-    this.#subscriptions = this.#createSubscriptions();
-    this.#restore();
+    this.#subscriptions = this.#createSubscriptions(stored.subscriptions);
+    this.#restore(stored);
   }
 
   get epoch(): number {
@@ -373,7 +375,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   // -------------------------------------------------------------- making the parts
 
-  #createSubscriptions(): DurableSubscriptions {
+  #createSubscriptions(records: readonly SubscriptionRecord[]): DurableSubscriptions {
     const { store, clock, settings, counters, live } = this.#context;
     return new DurableSubscriptions(
       {
@@ -403,7 +405,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
           live.remove(this, filter);
         },
       },
-      this.#stored.subscriptions,
+      records,
     );
   }
 
@@ -412,10 +414,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#dispatch.setFilter(readerOf(record));
   }
 
-  #restore(): void {
-    const exact = this.#stored.ids?.exact ?? false;
-    for (const job of this.#stored.jobs) this.#jobs.restore(job);
-    for (const { sendNumber, record } of this.#stored.inFlight) {
+  #restore({ ids, jobs, inFlight }: StoredSession): void {
+    const exact = ids?.exact ?? false;
+    for (const job of jobs) this.#jobs.restore(job);
+    for (const { sendNumber, record } of inFlight) {
       this.#outbound.restore(entryOf(sendNumber, record, exact));
       const { source } = record;
       if (source.kind === "retained") {
