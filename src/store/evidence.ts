@@ -109,7 +109,14 @@ export class EvidenceTable {
   #enter(publisher: string, claim: PublisherClaim, ids: Map<number, boolean>, claimUs: number) {
     const { incarnation, ownerEpoch } = claim;
     const claimed = claimUs > 0;
-    const owner: Owner = { incarnation, ownerEpoch, ids: new Map(), claimed, opens: 1, proposed: 0 };
+    const owner: Owner = {
+      incarnation,
+      ownerEpoch,
+      ids: new Map(),
+      claimed,
+      opens: 1,
+      proposed: 0,
+    };
     for (const [id, isRouted] of ids) {
       owner.ids.set(id, { applied: true, routed: isRouted, waiters: [] });
     }

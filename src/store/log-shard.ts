@@ -44,7 +44,13 @@ import type { LtsRecord } from "./core/lts-trie.ts";
 import { countMissed, type MissingStretch, type MissingWant } from "./core/missing.ts";
 import { toPublicTtv } from "./deliverable.ts";
 import { storeErrors } from "./errors.ts";
-import { asCodedError, type EvidenceItem, type EvidenceTable, itemOf, writeEvidence } from "./evidence.ts";
+import {
+  asCodedError,
+  type EvidenceItem,
+  type EvidenceTable,
+  itemOf,
+  writeEvidence,
+} from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
 import { type HoldTable, writeHold } from "./holds.ts";
 import { LiveOffers } from "./live-offers.ts";

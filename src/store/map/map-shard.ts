@@ -51,7 +51,13 @@ import {
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
-import { CookedWrites, malformedError, mapItemKind, readRecords, writesBytesMax } from "./map-writes.ts";
+import {
+  CookedWrites,
+  malformedError,
+  mapItemKind,
+  readRecords,
+  writesBytesMax,
+} from "./map-writes.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
 import type { Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
@@ -365,7 +371,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
         // What was known may be forgotten again while others are loaded: pushed out of the cache, or
         // deleted and written.
         const isUnknown = (key: string) => (this.#peek(key) ?? loaded.get(key)) === undefined;
-        const load = async (key: string) => loaded.set(key, await this.#read((slab) => slab.load(key)));
+        const load = async (key: string) =>
+          loaded.set(key, await this.#read((slab) => slab.load(key)));
         while (decision.needs.some(isUnknown)) {
           await Promise.all(decision.needs.filter(isUnknown).map(load));
         }

@@ -5,7 +5,14 @@
 // many rows are replaced or deleted by then. After a crash the log brings back what the store lost.
 // A key is answered by overlay, then cache, then store.
 
-import { type Cancel, type Clock, createLru, isCodedError, type Lru, toError } from "../../base/index.ts";
+import {
+  type Cancel,
+  type Clock,
+  createLru,
+  isCodedError,
+  type Lru,
+  toError,
+} from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry } from "../api.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
