@@ -174,7 +174,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return { cursor: new Map(positions), inFlight: this.#outbound.inFlightCount, dropped };
   }
 
-  /** It has no job and nothing in flight, nor the record of one. REQUIRES: its last state is written. */
+  /** No job, nothing in flight, and no record of either. REQUIRES: its last state is written. */
   get isBare(): boolean {
     return this.#jobs.isIdle && this.#outbound.table.isEmpty;
   }

@@ -1,4 +1,4 @@
-// The rows of QoS 2 evidence: what was applied since the last checkpoint, over what the shard store has.
+// The rows of QoS 2 evidence: what was applied since the last checkpoint, over the shard store.
 //
 // Most publishers never have a row, and each of them is opened when it connects. So a bit is kept for
 // the hash of every owner that has or had one: where it is not set, the store is not asked.
@@ -153,8 +153,8 @@ export class EvidenceRows {
 let lastNamed = { publisher: "", incarnation: -1, name: "" };
 
 /**
- * What its rows begin with, as latin1: `e` | publisher | 0 | incarnation u64. Client ids hold no U+0000,
- * so no name begins with another.
+ * What its rows begin with, as latin1: `e` | publisher | 0 | incarnation u64. Client ids hold no
+ * U+0000, so no name begins with another.
  */
 export function ownerName({ publisher, incarnation }: RowOwner): string {
   if (lastNamed.incarnation !== incarnation || lastNamed.publisher !== publisher) {

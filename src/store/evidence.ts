@@ -46,7 +46,7 @@ export type Decision = "new" | "repeat_applied" | "repeat_pending";
 
 export type ReleaseDecision = "new" | "pending" | "unknown";
 
-/** What is proposed and not applied, by id, oldest first: an id may be released before it is durable. */
+/** Proposed and not applied, by id, oldest first: an id may be released before it is durable. */
 class OnTheWay<T> {
   readonly #byOwner = new Map<string, Map<number, T[]>>();
 

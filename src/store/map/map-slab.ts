@@ -38,7 +38,7 @@ const gatherBytesMax = 512 * 1024;
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
 
-/** A small value is kept as latin1: a buffer is larger than it, and holds 8 KiB that it was cut from. */
+/** A small value is kept as latin1: a buffer is larger, and holds the 8 KiB it was cut from. */
 type Cached = { readonly timeUs: number; readonly value: Buffer | string | undefined };
 const textBytesMax = 512;
 
