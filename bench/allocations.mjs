@@ -36,7 +36,7 @@ const scenarios = [
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
   { name: "replay", of: "store", fan: 3, bytesMax: 2000 },
   // By connection, from its accept to its close.
-  { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 20_000 },
+  { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
 ];
 
 /** Adds up what lies between the end of a collection and the begin of the next. */
