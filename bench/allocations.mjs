@@ -34,7 +34,7 @@ const scenarios = [
     bytesMax: 200,
   },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
-  { name: "replay", of: "store", fan: 3, bytesMax: 2000 },
+  { name: "replay", of: "store", fan: 3, bytesMax: 200 },
   // By connection, from its accept to its close.
   { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
 ];
@@ -88,6 +88,7 @@ async function measure({ name, args, next, countFlag = "-n", fan = 1, bytesMax }
     const count = String(Math.ceil(messages / fan));
     const warm = String(Math.ceil(messages / fan / 4));
     await runLoad([...args, countFlag, warm], { broker, name: "warm" });
+    if (next !== undefined) await runLoad([...next, countFlag, warm], { broker, name: "warm" });
     const run = (given) => () => runLoad([...given, countFlag, count], { broker, name: "run" });
     tell(name, bytesMax, await measured(trace, run(args)));
     if (next === undefined) return;

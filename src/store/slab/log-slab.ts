@@ -43,7 +43,7 @@ const batchBlocksMax = 32;
  * pool cost more than encoding a block does.
  */
 const gatherMs = 100;
-const gatherBytes = 512 * 1024;
+const gatherBytesMax = 512 * 1024;
 const corruptRow = "STORE_ROW_CORRUPT";
 /** Rows of a slab without windows that are sorted in memory: some 200 MB. */
 const sortedRowsMax = 2_000_000;
@@ -350,12 +350,12 @@ export class LogSlab implements SlabSource {
     });
     this.#queuedBytes += block.framesBytes;
     this.#parts.phase("slab.sealed");
-    if (this.#isDue) this.#kick();
+    if (this.#isDue()) this.#kick();
   }
 
-  get #isDue(): boolean {
+  #isDue(): boolean {
     if (this.#cancelGather === undefined) return true;
-    return this.#queuedBytes >= gatherBytes || this.#queue.length >= batchBlocksMax;
+    return this.#queuedBytes >= gatherBytesMax || this.#queue.length >= batchBlocksMax;
   }
 
   #gather(): void {
@@ -381,7 +381,7 @@ export class LogSlab implements SlabSource {
       })
       .finally(() => {
         this.#writing = undefined;
-        if (this.#isDue) this.#kick();
+        if (this.#isDue()) this.#kick();
       });
   }
 
