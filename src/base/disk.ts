@@ -143,7 +143,8 @@ export async function replaceFile(disk: Disk, path: string, bytes: Uint8Array): 
 }
 
 export function joinPath(...parts: string[]): string {
-  return parts.join("/").replace(/\/{2,}/g, "/");
+  const path = parts.join("/");
+  return path.includes("//") ? path.replace(/\/{2,}/g, "/") : path;
 }
 
 export function parentDir(path: string): string {

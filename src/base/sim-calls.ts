@@ -31,7 +31,16 @@ export type SimCallsOptions<Operation extends string> = {
   readonly injected: (operation: Operation, path: string, errno: SimErrno) => Error;
 };
 
-type AnyCall<Operation extends string> = SimCall<Operation, unknown>;
+/** A call under way. Calls come in many shapes: each is looked at once, and this has one. */
+type Pending<Operation extends string> = {
+  readonly operation: Operation;
+  readonly path: string;
+  readonly effect: () => unknown;
+  readonly cut: (() => void) | undefined;
+  readonly damage: (() => void) | undefined;
+  readonly done: (error: Error | undefined, value?: never) => void;
+  cancel: Cancel | undefined;
+};
 
 /** Cheaper than `queueMicrotask`, which makes an async resource for each task. */
 const settled = Promise.resolve();
@@ -39,7 +48,7 @@ const settled = Promise.resolve();
 export class SimCalls<Operation extends string> {
   readonly #options: SimCallsOptions<Operation>;
   readonly #faults = new SimFaults<Operation>();
-  readonly #pending = new Map<AnyCall<Operation>, Cancel>();
+  readonly #pending = new Set<Pending<Operation>>();
   #generation = 0;
   /** Calls that an injected fault hit. */
   faultCount = 0;
@@ -55,15 +64,13 @@ export class SimCalls<Operation extends string> {
 
   /** Calls of a dead process are taken and never complete. */
   start<T>(generation: number, call: SimCall<Operation, T>): void {
-    if (generation !== this.#generation) return;
-    this.#begin(call as AnyCall<Operation>);
+    if (generation === this.#generation) this.#begin(call, call.done);
   }
 
   promise<T>(generation: number, call: Omit<SimCall<Operation, T>, "done">): Promise<T> {
     return new Promise((resolve, reject) => {
-      const done = (error: Error | undefined, value?: T): void =>
-        error === undefined ? resolve(value as T) : reject(error);
-      this.start<T>(generation, { done, ...call });
+      if (generation !== this.#generation) return;
+      this.#begin(call, (error, value) => (error === undefined ? resolve(value as T) : reject(error)));
     });
   }
 
@@ -72,8 +79,8 @@ export class SimCalls<Operation extends string> {
     this.#generation++;
     const caught = [...this.#pending];
     this.#pending.clear();
-    for (const [call, cancel] of caught) {
-      cancel();
+    for (const call of caught) {
+      call.cancel?.();
       call.cut?.();
     }
   }
@@ -88,32 +95,32 @@ export class SimCalls<Operation extends string> {
     for (const resume of this.#faults.clear()) resume();
   }
 
-  #begin(call: AnyCall<Operation>): void {
-    const fault = this.#faults.match(call.operation, call.path);
+  #begin(
+    { operation, path, effect, cut, damage }: Omit<SimCall<Operation, unknown>, "done">,
+    done: Pending<Operation>["done"],
+  ): void {
+    const call = { operation, path, effect, cut, damage, done, cancel: undefined };
+    this.#pending.add(call);
+    const fault = this.#faults.match(operation, path);
     if (fault !== undefined) this.faultCount++;
     if (fault?.hangs !== true) {
       this.#schedule(call, fault);
       return;
     }
-    this.#pending.set(call, () => undefined);
     this.#faults.hang(() => {
       if (this.#pending.has(call)) this.#schedule(call, fault);
     });
   }
 
-  #schedule(call: AnyCall<Operation>, fault: FaultRule<Operation> | undefined): void {
+  #schedule(call: Pending<Operation>, fault: FaultRule<Operation> | undefined): void {
     const delayMs = this.#options.delayMs(call.operation) + (fault?.delayMs ?? 0);
     const run = (): void => this.#finish(call, fault?.fails);
-    if (delayMs > 0) {
-      this.#pending.set(call, this.#options.clock.schedule(delayMs, run));
-      return;
-    }
-    this.#pending.set(call, () => undefined);
-    if (this.#options.isAtOnce?.(call.operation) === true) void settled.then(run);
+    if (delayMs > 0) call.cancel = this.#options.clock.schedule(delayMs, run);
+    else if (this.#options.isAtOnce?.(call.operation) === true) void settled.then(run);
     else this.#options.clock.soon(run);
   }
 
-  #finish(call: AnyCall<Operation>, fails: SimErrno | undefined): void {
+  #finish(call: Pending<Operation>, fails: SimErrno | undefined): void {
     if (!this.#pending.delete(call)) return;
     if (fails !== undefined) {
       call.damage?.();
@@ -127,6 +134,6 @@ export class SimCalls<Operation extends string> {
       call.done(toError(error));
       return;
     }
-    call.done(undefined, value);
+    call.done(undefined, value as never);
   }
 }

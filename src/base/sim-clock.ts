@@ -8,8 +8,7 @@
 
 import type { Cancel, Clock } from "./clock.ts";
 import type { Random } from "./random.ts";
-
-type Task = { readonly dueMs: number; readonly order: number; readonly run: () => void };
+import { type SimTask, SimTasks } from "./sim-tasks.ts";
 
 /** 2026-01-01T00:00:00Z, a start that is not zero, so that "unset" shows. */
 const defaultWallUs = 1_767_225_600_000_000;
@@ -21,8 +20,7 @@ export class SimClock implements Clock {
   #wallOffsetUs: number;
   #order = 0;
   readonly #random: Random | undefined;
-  /** The next one last: most of what is planned is due soon, and few entries move for it. */
-  readonly #tasks: Task[] = [];
+  readonly #tasks = new SimTasks();
   /** The next step of each run that is under way, and the immediates that are there to take one. */
   readonly #steps: Array<() => void> = [];
   #immediateCount = 0;
@@ -41,20 +39,18 @@ export class SimClock implements Clock {
     return this.#nowMs;
   }
 
-  schedule(delayMs: number, task: () => void): Cancel {
+  /** `owner`: the process whose end takes the task along. */
+  schedule(delayMs: number, task: () => void, owner?: SimProcessClock): Cancel {
     const tieBreak = this.#random === undefined ? 0 : this.#random.below(1 << 20) * 2 ** 32;
-    const entry: Task = {
-      dueMs: this.#nowMs + Math.max(0, delayMs),
-      order: tieBreak + this.#order++,
-      run: task,
-    };
-    this.#tasks.splice(placeOf(this.#tasks, entry), 0, entry);
-    return () => this.#cancel(entry);
+    const dueMs = this.#nowMs + Math.max(0, delayMs);
+    const entry = { dueMs, order: tieBreak + this.#order++, run: task, owner, index: 0 };
+    this.#tasks.add(entry);
+    // It leaves at once: a simulation must not run on to the moment of a dead timer.
+    return () => this.#tasks.remove(entry);
   }
 
-  soon(task: () => void): void {
-    const entry = { dueMs: this.#nowMs, order: this.#order++, run: task };
-    this.#tasks.splice(placeOf(this.#tasks, entry), 0, entry);
+  soon(task: () => void, owner?: SimProcessClock): void {
+    this.#tasks.add({ dueMs: this.#nowMs, order: this.#order++, run: task, owner, index: 0 });
   }
 
   /** The clock of one simulated process: what it has planned dies with it. */
@@ -68,18 +64,18 @@ export class SimClock implements Clock {
   }
 
   get pendingCount(): number {
-    return this.#tasks.length;
+    return this.#tasks.count;
   }
 
-  /** Drops every task: what a process that was killed had planned. */
-  clear(): void {
-    this.#tasks.length = 0;
+  /** Drops every task, or those of one process: what it had planned when it was killed. */
+  clear(owner?: SimProcessClock): void {
+    this.#tasks.removeAll((task) => owner === undefined || task.owner === owner);
   }
 
   /** Runs all tasks due within `durationMs`, then stands at that moment. */
   async advance(durationMs: number): Promise<void> {
     const endMs = this.#nowMs + durationMs;
-    await this.#run(() => (this.#tasks.at(-1)?.dueMs ?? Number.POSITIVE_INFINITY) > endMs);
+    await this.#run(() => (this.#tasks.next?.dueMs ?? Number.POSITIVE_INFINITY) > endMs);
     this.#nowMs = endMs;
   }
 
@@ -91,7 +87,7 @@ export class SimClock implements Clock {
     const endMs = this.#nowMs + withinMs;
     await this.#run(() => {
       if (done()) return true;
-      const next = this.#tasks.at(-1);
+      const next = this.#tasks.next;
       if (next === undefined) throw new Error("simulation stands still: no task is left");
       if (next.dueMs > endMs) throw new Error(`not done within ${withinMs} ms of virtual time`);
       return false;
@@ -138,22 +134,16 @@ export class SimClock implements Clock {
   };
 
   #step(): void {
-    const task = this.#tasks.pop() as Task;
+    const task = this.#tasks.next as SimTask;
+    this.#tasks.remove(task);
     this.#nowMs = Math.max(this.#nowMs, task.dueMs);
     task.run();
-  }
-
-  // Cancelled tasks leave at once: a simulation must not run on to the moment of a dead timer.
-  #cancel(entry: Task): void {
-    const at = placeOf(this.#tasks, entry);
-    if (this.#tasks[at] === entry) this.#tasks.splice(at, 1);
   }
 }
 
 /** After `kill` nothing it had planned runs, and nothing more can be planned. */
 export class SimProcessClock implements Clock {
   readonly #clock: SimClock;
-  readonly #planned = new Set<Cancel>();
   #isDead = false;
 
   constructor(clock: SimClock) {
@@ -169,29 +159,16 @@ export class SimProcessClock implements Clock {
   }
 
   schedule(delayMs: number, task: () => void): Cancel {
-    if (this.#isDead) return () => undefined;
-    const cancel = this.#clock.schedule(delayMs, () => {
-      this.#planned.delete(cancel);
-      task();
-    });
-    this.#planned.add(cancel);
-    return () => {
-      this.#planned.delete(cancel);
-      cancel();
-    };
+    return this.#isDead ? () => undefined : this.#clock.schedule(delayMs, task, this);
   }
 
   soon(task: () => void): void {
-    if (this.#isDead) return;
-    this.#clock.soon(() => {
-      if (!this.#isDead) task();
-    });
+    if (!this.#isDead) this.#clock.soon(task, this);
   }
 
   kill(): void {
     this.#isDead = true;
-    for (const cancel of this.#planned) cancel();
-    this.#planned.clear();
+    this.#clock.clear(this);
   }
 }
 
@@ -200,20 +177,4 @@ export function settle(): Promise<void> {
   return new Promise((resolve) => {
     setImmediate(resolve);
   });
-}
-
-/** Where the entry is or belongs, the latest first; no two are equal. */
-function placeOf(tasks: readonly Task[], entry: Task): number {
-  let low = 0;
-  let high = tasks.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    const other = tasks[middle] as Task;
-    if (other.dueMs > entry.dueMs || (other.dueMs === entry.dueMs && other.order > entry.order)) {
-      low = middle + 1;
-    } else {
-      high = middle;
-    }
-  }
-  return low;
 }

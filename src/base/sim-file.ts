@@ -11,14 +11,17 @@ export const sectorBytes = 512;
 /** Unit in which space is taken from the volume; a hole takes none. */
 export const blockBytes = 4096;
 
-/** The old version of every sector behind the end of a file. Versions are never changed in place. */
-const zeroSector = Buffer.alloc(sectorBytes);
+/** Sectors from `first` on as they once were. Never changed in place. */
+type Version = { readonly first: number; readonly bytes: Buffer };
+
+/** The old version of every sector behind the end of a file. */
+const zeros: Version = { first: 0, bytes: Buffer.alloc(sectorBytes) };
 
 /**
  * Older versions of the sectors written since one sync began, as they were before it; the lowest
  * layer holds what is surely on the medium. Sizes seen in the same time bound the size after a cut.
  */
-type Layer = { readonly before: Map<number, Buffer>; sizeMin: number; sizeMax: number };
+type Layer = { readonly before: Map<number, Version>; sizeMin: number; sizeMax: number };
 
 /** A sync under way: what it will have made durable once it finishes. */
 export type SyncTicket = { readonly layer: Layer; readonly sizeBytes: number };
@@ -30,7 +33,7 @@ export class SimFile {
   #durableSizeBytes = 0;
   #layers: Layer[] = [newLayer(0)];
   // Sectors of a failed sync: the kernel believes them clean, so that no later sync writes them.
-  readonly #lost = new Map<number, Buffer>();
+  readonly #lost = new Map<number, Version>();
   readonly #blocks = new Set<number>();
 
   get sizeBytes(): number {
@@ -113,7 +116,7 @@ export class SimFile {
     }
     for (const [sector, versions] of versionsIn(failed)) {
       if (random.chance(0.5)) continue;
-      const oldest = versions[0] as Buffer;
+      const oldest = versions[0] as Version;
       const later = this.#layers.find((layer) => layer.before.has(sector));
       if (later === undefined) this.#lost.set(sector, oldest);
       else later.before.set(sector, oldest);
@@ -142,10 +145,10 @@ export class SimFile {
     let lastDirty = -1;
     for (const sector of dirty.keys()) lastDirty = Math.max(lastDirty, sector);
     for (const [sector, versions] of dirty) {
-      const current = this.#sector(sector);
+      const all = [...versions.map((version) => bytesOf(version, sector)), this.#sector(sector)];
       const chance = sector === lastDirty ? tornLastChance : tornChance;
-      const left = survivor([...versions, current], mode, random, chance);
-      if (![...versions, current].some((version) => version.equals(left))) torn++;
+      const left = survivor(all, mode, random, chance);
+      if (!all.includes(left) && !all.some((version) => version.equals(left))) torn++;
       this.#cache.set(left, sector * sectorBytes);
     }
     this.#sizeBytes = this.#survivingSize(mode, random);
@@ -162,9 +165,9 @@ export class SimFile {
     for (const versions of [this.#lost, ...this.#layers.map((layer) => layer.before)]) {
       const version = versions.get(sector);
       if (version === undefined) continue;
-      const rotten = Buffer.from(version);
+      const rotten = Buffer.from(bytesOf(version, sector));
       rotten[inSector] = change(rotten[inSector] as number);
-      versions.set(sector, rotten);
+      versions.set(sector, { first: sector, bytes: rotten });
     }
   }
 
@@ -178,18 +181,22 @@ export class SimFile {
   }
 
   #sector(sector: number): Buffer {
-    return Buffer.from(this.#cache.subarray(sector * sectorBytes, (sector + 1) * sectorBytes));
+    return this.#cache.subarray(sector * sectorBytes, (sector + 1) * sectorBytes);
   }
 
   /** Keeps the versions that the coming change of [from, end) makes old. */
   #touch(from: number, end: number): void {
     const { before } = this.#top();
     const last = Math.floor((end - 1) / sectorBytes);
-    for (let sector = Math.floor(from / sectorBytes); sector <= last; sector++) {
+    const first = Math.floor(from / sectorBytes);
+    const endWithin = Math.min(last + 1, Math.ceil(this.#sizeBytes / sectorBytes));
+    // One copy for all of them: a buffer for each sector costs more than all else of a write.
+    const bytes = Buffer.from(this.#cache.subarray(first * sectorBytes, endWithin * sectorBytes));
+    const old = { first, bytes };
+    for (let sector = first; sector <= last; sector++) {
       if (before.has(sector)) continue;
       const lost = this.#lost.get(sector);
-      const isBeyond = sector * sectorBytes >= this.#sizeBytes;
-      before.set(sector, lost ?? (isBeyond ? zeroSector : this.#sector(sector)));
+      before.set(sector, lost ?? (sector < endWithin ? old : zeros));
       if (lost !== undefined) this.#lost.delete(sector);
     }
   }
@@ -210,7 +217,7 @@ export class SimFile {
   }
 
   /** Old versions of every sector that is not durable as it stands, oldest first. */
-  #dirty(): Map<number, Buffer[]> {
+  #dirty(): Map<number, Version[]> {
     const versions = versionsIn(this.#layers);
     for (const [sector, oldest] of this.#lost) versions.set(sector, [oldest]);
     return versions;
@@ -234,12 +241,18 @@ export class SimFile {
   }
 }
 
+function bytesOf(version: Version, sector: number): Buffer {
+  if (version === zeros) return zeros.bytes;
+  const from = (sector - version.first) * sectorBytes;
+  return version.bytes.subarray(from, from + sectorBytes);
+}
+
 function newLayer(sizeBytes: number): Layer {
   return { before: new Map(), sizeMin: sizeBytes, sizeMax: sizeBytes };
 }
 
-function versionsIn(layers: readonly Layer[]): Map<number, Buffer[]> {
-  const all = new Map<number, Buffer[]>();
+function versionsIn(layers: readonly Layer[]): Map<number, Version[]> {
+  const all = new Map<number, Version[]>();
   for (const layer of layers) {
     for (const [sector, version] of layer.before) {
       const versions = all.get(sector);

@@ -31,13 +31,19 @@ export type NamesTicket = { readonly dir: SimDir; readonly covered: ReadonlySet<
 export class SimNames {
   readonly root = new SimDir();
   #journal: NameOperation[] = [];
+  /** Folders by the paths that have led to them, until one is moved or taken away. */
+  readonly #folders = new Map<string, SimDir>();
+  /** Until any name changes. */
+  #files: Set<SimFile> | undefined;
 
   find(path: string): SimNode | undefined {
-    let node: SimNode | undefined = this.root;
-    for (const name of splitPath(path)) {
-      if (node === undefined || node.kind !== "dir") return undefined;
-      node = node.names.get(name);
-    }
+    const known = this.#folders.get(path);
+    if (known !== undefined) return known;
+    const [folder, name] = splitLast(path);
+    if (name === undefined) return this.root;
+    const dir = this.find(folder);
+    const node = dir?.kind === "dir" ? dir.names.get(name) : undefined;
+    if (node?.kind === "dir") this.#folders.set(path, node);
     return node;
   }
 
@@ -58,7 +64,8 @@ export class SimNames {
   }
 
   /** The files that have a name, once each. */
-  files(): Set<SimFile> {
+  files(): ReadonlySet<SimFile> {
+    if (this.#files !== undefined) return this.#files;
     const found = new Set<SimFile>();
     const visit = (dir: SimDir): void => {
       for (const node of dir.names.values()) {
@@ -67,6 +74,7 @@ export class SimNames {
       }
     };
     visit(this.root);
+    this.#files = found;
     return found;
   }
 
@@ -103,15 +111,14 @@ export class SimNames {
     if (replaced === node) return;
     if (replaced !== undefined) refuseMixedKinds(node, replaced, to);
     this.#change([
-      { ...source, node: undefined },
-      { ...target, node },
+      { dir: source.dir, name: source.name, node: undefined },
+      { dir: target.dir, name: target.name, node },
     ]);
   }
 
   remove(path: string): void {
-    const parts = splitPath(path);
-    const name = parts.pop();
-    const dir = this.find(parts.join("/"));
+    const [folder, name] = splitLast(path);
+    const dir = this.find(folder);
     if (name === undefined || dir?.kind !== "dir") return;
     const node = dir.names.get(name);
     if (node === undefined) return;
@@ -154,19 +161,22 @@ export class SimNames {
       else lost.push(...operation);
     }
     this.#journal = [];
+    this.#folders.clear();
+    this.#files = undefined;
     revert(this.root);
   }
 
   #place(path: string, operation: string): { dir: SimDir; name: string } {
-    const parts = splitPath(path);
-    const name = parts.pop();
+    const [folder, name] = splitLast(path);
     if (name === undefined) throw simError(operation, path, "EBUSY");
-    return { dir: this.dir(parts.join("/"), operation), name };
+    return { dir: this.dir(folder, operation), name };
   }
 
   #change(operation: NameOperation): void {
     this.#journal.push(operation);
+    this.#files = undefined;
     for (const { dir, name, node } of operation) {
+      if (dir.names.get(name)?.kind === "dir") this.#folders.clear();
       if (node === undefined) dir.names.delete(name);
       else dir.names.set(name, node);
     }
@@ -189,9 +199,16 @@ export class SimNames {
 }
 
 function splitPath(path: string): string[] {
-  const parts = path.split("/");
-  const isPlain = !parts.includes("") && !parts.includes(".");
-  return isPlain ? parts : parts.filter((part) => part !== "" && part !== ".");
+  return path.split("/").filter((part) => part !== "" && part !== ".");
+}
+
+/** The root has no name. */
+function splitLast(path: string): [folder: string, name: string | undefined] {
+  const at = path.lastIndexOf("/");
+  const folder = path.slice(0, Math.max(0, at));
+  const name = path.slice(at + 1);
+  if (name !== "" && name !== ".") return [folder, name];
+  return at < 0 ? ["", undefined] : splitLast(folder);
 }
 
 function touches(operation: NameOperation, dir: SimDir, name?: string): boolean {

@@ -148,7 +148,7 @@ class SimDiskFile implements DiskFile {
   readonly #mode: OpenMode;
   #underWay = 0;
   #isClosed = false;
-  readonly #idle: Array<() => void> = [];
+  #onIdle: (() => void) | undefined;
 
   constructor(machine: Machine, file: SimFile, path: string, mode: OpenMode) {
     this.#machine = machine;
@@ -218,7 +218,10 @@ class SimDiskFile implements DiskFile {
     if (this.#isClosed) return;
     this.#isClosed = true;
     if (!this.#machine.isAlive()) await new Promise(() => undefined);
-    if (this.#underWay > 0) await new Promise<void>((resolve) => this.#idle.push(resolve));
+    if (this.#underWay === 0) return;
+    await new Promise<void>((resolve) => {
+      this.#onIdle = resolve;
+    });
   }
 
   #call<T>(operation: SimDiskOperation, effect: () => T, cut?: () => void): Promise<T> {
@@ -234,21 +237,22 @@ class SimDiskFile implements DiskFile {
     const done: Call<T>["done"] = (error, value) => {
       this.#underWay--;
       call.done(error, value);
-      if (this.#underWay === 0) for (const resolve of this.#idle.splice(0)) resolve();
+      if (this.#underWay === 0) this.#onIdle?.();
     };
+    const { operation, path, cut, damage } = call;
     if (!isClosed) {
-      this.#machine.start({ ...call, done });
+      this.#machine.start({ operation, path, effect: call.effect, cut, damage, done });
       return;
     }
     const effect = (): T => {
-      throw simError(call.operation, this.path, "EBADF");
+      throw simError(operation, path, "EBADF");
     };
-    this.#machine.start({ operation: call.operation, path: this.path, effect, done });
+    this.#machine.start({ operation, path, effect, done });
   }
 
   #writeFitting(bytes: Uint8Array, position: number): void {
     const fits = this.#file.fitting(position, bytes.length, this.#machine.freeBytes);
-    this.#file.write(bytes.subarray(0, fits), position);
+    this.#file.write(fits < bytes.length ? bytes.subarray(0, fits) : bytes, position);
     if (fits > 0 && fits < bytes.length) this.#machine.counters.shortWrites++;
     if (fits < bytes.length) throw diskErrors.full({ path: this.path, errno: "ENOSPC" });
   }

@@ -64,7 +64,7 @@ export class SortedWalk {
     while (entries.length < countMax && sizeBytes < cursorBytes) {
       const entry = this.#isReverse ? this.#stepBack() : this.#stepOn();
       if (entry === undefined) break;
-      entries.push([Buffer.from(entry[0]), Buffer.from(entry[1])]);
+      entries.push([copyOf(entry[0]), copyOf(entry[1])]);
       sizeBytes += entry[0].length + entry[1].length;
     }
     return entries;
@@ -104,4 +104,11 @@ export class SortedWalk {
     if (gte !== undefined && compareKeys(key, gte) < 0) return false;
     return lt === undefined || compareKeys(key, lt) < 0;
   }
+}
+
+/** As `Buffer.from`, which first asks what it was given, at more cost than a short copy. */
+export function copyOf(bytes: Uint8Array): Buffer {
+  const copy = Buffer.allocUnsafe(bytes.length);
+  copy.set(bytes);
+  return copy;
 }

@@ -7,7 +7,7 @@
 import { assert, type SimCalls } from "../base/index.ts";
 import { type Kv, type KvBatch, type KvCursor, type KvRange, kvErrors } from "./kv.ts";
 import { applyAll, type LevelBatch, type LevelModel, type LevelOperation } from "./level-model.ts";
-import { MemoryCursor, SortedWalk } from "./memory-cursor.ts";
+import { copyOf, MemoryCursor, SortedWalk } from "./memory-cursor.ts";
 import { boundsOf } from "./range.ts";
 import type { SortedMap } from "./sorted-map.ts";
 import { WriteQueue } from "./writes.ts";
@@ -65,11 +65,11 @@ export class MemoryKv implements Kv {
   }
 
   get(key: Uint8Array): Promise<Buffer | undefined> {
-    return this.#read(() => copyOf(this.#store.visible.get(key)));
+    return this.#read(() => this.#valueOf(key));
   }
 
   getMany(keys: readonly Uint8Array[]): Promise<Array<Buffer | undefined>> {
-    return this.#read(() => keys.map((key) => copyOf(this.#store.visible.get(key))));
+    return this.#read(() => keys.map((key) => this.#valueOf(key)));
   }
 
   batch(): KvBatch {
@@ -182,6 +182,11 @@ export class MemoryKv implements Kv {
     });
   }
 
+  #valueOf(key: Uint8Array): Buffer | undefined {
+    const value = this.#store.visible.get(key);
+    return value === undefined ? undefined : copyOf(value);
+  }
+
   #flushed(): Promise<void> {
     return new Promise((resolve) => this.#store.whenFlushed.push(resolve));
   }
@@ -226,11 +231,11 @@ class MemoryBatch implements KvBatch {
   }
 
   put(key: Uint8Array, value: Uint8Array): this {
-    return this.#add({ key: Buffer.from(key), value: Buffer.from(value) });
+    return this.#add({ key: copyOf(key), value: copyOf(value) });
   }
 
   delete(key: Uint8Array): this {
-    return this.#add({ key: Buffer.from(key), value: undefined });
+    return this.#add({ key: copyOf(key), value: undefined });
   }
 
   write(options: { readonly sync?: boolean } = {}): Promise<void> {
@@ -243,13 +248,9 @@ class MemoryBatch implements KvBatch {
   #add(operation: LevelOperation): this {
     assert(!this.#isUsed, "a batch is written once");
     this.#operations.push(operation);
-    this.sizeBytes += sizeOf([operation]);
+    this.sizeBytes += operation.key.length + (operation.value?.length ?? 0);
     return this;
   }
-}
-
-function copyOf(value: Buffer | undefined): Buffer | undefined {
-  return value === undefined ? undefined : Buffer.from(value);
 }
 
 function sizeOf(operations: readonly LevelOperation[]): number {

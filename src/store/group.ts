@@ -97,6 +97,8 @@ export class Group {
   ofMajority: RoomRefusals | undefined;
   readonly #parts: GroupParts;
   #state: QuotaState = "open";
+  /** Made once: each publish asks. */
+  #exceeded: CodedError | undefined;
   #measuredBytes = 0;
   #sinceBytes = 0;
   #rowsBytes = 0;
@@ -250,6 +252,7 @@ export class Group {
 
   get quotaRefusal(): CodedError | undefined {
     if (this.#state !== "full") return undefined;
-    return storeErrors.quotaExceeded({ group: this.name, quotaBytes: this.quotaBytes });
+    this.#exceeded ??= storeErrors.quotaExceeded({ group: this.name, quotaBytes: this.quotaBytes });
+    return this.#exceeded;
   }
 }

@@ -24,6 +24,9 @@ type Waiter = {
   gate: WriteGate;
 };
 
+/** The disk, or a limit of bytes. */
+type Brim = "full" | number;
+
 const resumeShare = 7 / 8;
 /** How often a closed gate looks whether it may open. */
 const lookIntervalMs = 5;
@@ -32,6 +35,7 @@ export class WriteGate {
   readonly #parts: WriteGateParts;
   #memoryBytes = 0;
   #closedBy: CodedError | undefined;
+  #last: { readonly brim: Brim; readonly error: CodedError } | undefined;
   readonly #waiting = new Set<Waiter>();
   #cancel: Cancel | undefined;
   #relieving = false;
@@ -99,14 +103,23 @@ export class WriteGate {
   #look(share: number): CodedError | undefined {
     const { settings, log } = this.#parts;
     if (log.failure !== undefined) return storeErrors.failed({ reason: log.failure.message });
-    if (log.full) return storeErrors.full();
+    if (log.full) return this.#errorOf("full");
     if (this.#memoryBytes > settings.writeBufferBytesMax * share) {
-      return storeErrors.bufferFull({ limitBytes: settings.writeBufferBytesMax });
+      return this.#errorOf(settings.writeBufferBytesMax);
     }
     if (log.pendingBytes > settings.pendingBytesMax * share) {
-      return storeErrors.bufferFull({ limitBytes: settings.pendingBytesMax });
+      return this.#errorOf(settings.pendingBytesMax);
     }
     return this.#parts.more?.();
+  }
+
+  /** A closed gate is asked by each publish, and an error with its stack costs more than one. */
+  #errorOf(brim: Brim): CodedError {
+    if (this.#last?.brim !== brim) {
+      const error = brim === "full" ? storeErrors.full() : storeErrors.bufferFull({ limitBytes: brim });
+      this.#last = { brim, error };
+    }
+    return this.#last.error;
   }
 
   #arm(): void {

@@ -20,6 +20,20 @@ export function nameOf(value: string): string {
   return value.slice(0, value.indexOf("|"));
 }
 
+/** Few topics, asked for again and again. */
+function matcherOf(filter: string): (topic: string) => boolean {
+  const parsed = parseTopicFilter(filter);
+  const known = new Map<string, boolean>();
+  return (topic) => {
+    let isMatch = known.get(topic);
+    if (isMatch === undefined) {
+      isMatch = matches(parsed, splitTopic(topic));
+      known.set(topic, isMatch);
+    }
+    return isMatch;
+  };
+}
+
 export class TtvModel {
   readonly #byShard = new Map<number, Map<number, Truth>>();
   /** By shard: everything up to here may have been dropped. */
@@ -65,9 +79,9 @@ export class TtvModel {
 
   /** Nothing that matched a filter may be later than what the store says of it. */
   checkLastMatch(filter: string, shard: number, lastMatchUs: number): void {
-    const parsed = parseTopicFilter(filter);
+    const wants = matcherOf(filter);
     for (const [timeUs, { topic, name, isLost }] of this.of(shard)) {
-      if (isLost || timeUs <= lastMatchUs || !matches(parsed, splitTopic(topic))) continue;
+      if (isLost || timeUs <= lastMatchUs || !wants(topic)) continue;
       throw new Error(`${filter}: last match ${lastMatchUs}, but ${name} came at ${timeUs}`);
     }
   }
@@ -76,7 +90,7 @@ export class TtvModel {
 /** A filter of a reader, from the positions at which it was added to those at which it went. */
 type Use = {
   readonly filter: string;
-  readonly parsed: ReturnType<typeof parseTopicFilter>;
+  readonly wants: (topic: string) => boolean;
   readonly context: string;
   readonly start: Positions;
   readonly from: Positions;
@@ -205,8 +219,8 @@ export class ReaderModel {
       if (timeUs <= (this.#begin.get(shard) ?? 0) || timeUs > positionUs) continue;
       const wanted = this.#contextsFor(shard, timeUs, truth.topic);
       const each = byTime.get(timeUs);
-      const had = [...(each?.filters ?? [])].sort();
-      if (had.join() === wanted.join()) continue;
+      const had = each?.filters ?? [];
+      if (had.length === wanted.length && wanted.every((one) => had.includes(one))) continue;
       const isDropped = timeUs <= model.droppedUntil(shard);
       const isDamaged = truth.isLost === true || model.hasRotted(shard, timeUs);
       const mayMiss = isDamaged || isDropped;
@@ -240,9 +254,8 @@ export class ReaderModel {
 
   /** By a filter that it still has. */
   #isWantedNow(shard: number, timeUs: number, topic: string): boolean {
-    const words = splitTopic(topic);
-    return this.#uses.some(({ parsed, start, until }) => {
-      return until === undefined && timeUs > (start.get(shard) ?? 0) && matches(parsed, words);
+    return this.#uses.some(({ wants, start, until }) => {
+      return until === undefined && timeUs > (start.get(shard) ?? 0) && wants(topic);
     });
   }
 
@@ -269,18 +282,17 @@ export class ReaderModel {
 
   #contextsFor(shard: number, timeUs: number, topic: string): string[] {
     const found: string[] = [];
-    const words = splitTopic(topic);
     for (const use of this.#uses) {
+      if (!use.wants(topic)) continue;
       if (timeUs <= (use.start.get(shard) ?? 0) || timeUs <= (use.from.get(shard) ?? 0)) continue;
       if (use.until !== undefined && timeUs > (use.until.get(shard) ?? 0)) continue;
-      if (matches(use.parsed, words)) found.push(use.context);
+      found.push(use.context);
     }
-    return found.sort();
+    return found;
   }
 
   #noteUse(filter: string, context: string, start: Positions, from: Positions): void {
-    const parsed = parseTopicFilter(filter);
-    this.#uses.push({ filter, parsed, context, start, from, until: undefined });
+    this.#uses.push({ filter, wants: matcherOf(filter), context, start, from, until: undefined });
   }
 
   #endUse(filter: string, at: Positions): void {
