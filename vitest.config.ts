@@ -30,10 +30,17 @@ const fromBuild = {
 const isRun = process.argv.includes("run");
 const plugins = isRun && isBuilt() ? [fromBuild] : [];
 
-// Each history drops a whole world. Every full collection takes the compiled code of its closures
-// along, and threads that help to collect only compete for the cores: together a tenth of the time.
-const roomyHeap = [
+// Tests run much code for a short while, and the optimizing compiler took a third of their CPU: it
+// begins later and tries less. Each history drops a whole world, and threads that help to collect it
+// only compete for the cores.
+const execArgv = [
+  "--interrupt-budget=400000",
+  "--max-inlined-bytecode-size=100",
+  "--max-inlined-bytecode-size-cumulative=200",
+  "--no-turbo-escape",
+  "--no-turbo-loop-peeling",
   "--initial-old-space-size=384",
+  "--heap-growing-percent=200",
   "--min-semi-space-size=48",
   "--max-semi-space-size=48",
   "--single-threaded-gc",
@@ -41,7 +48,7 @@ const roomyHeap = [
 
 // One project a suite; `npm test` runs the quick ones, .ci/run the rest. Files share the modules of
 // their worker, which the quick suites spent a third of their time on: nothing in src/ is global.
-const project = (name: string, timeoutMs: number, execArgv: string[] = []) => ({
+const project = (name: string, timeoutMs: number) => ({
   plugins,
   test: {
     name,
@@ -65,7 +72,7 @@ export default defineConfig({
       project("conformance", 120_000),
       project("tidy", 60_000),
       // Simulations bound their virtual time themselves; in CI they wait for a core.
-      project("sim", 2_400_000, roomyHeap),
+      project("sim", 2_400_000),
       project("crash", 900_000),
       project("integration", 600_000),
     ],

@@ -70,7 +70,9 @@ export class SimCalls<Operation extends string> {
   promise<T>(generation: number, call: Omit<SimCall<Operation, T>, "done">): Promise<T> {
     return new Promise((resolve, reject) => {
       if (generation !== this.#generation) return;
-      this.#begin(call, (error, value) => (error === undefined ? resolve(value as T) : reject(error)));
+      this.#begin(call, (error, value) =>
+        error === undefined ? resolve(value as T) : reject(error),
+      );
     });
   }
 

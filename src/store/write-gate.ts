@@ -116,7 +116,8 @@ export class WriteGate {
   /** A closed gate is asked by each publish, and an error with its stack costs more than one. */
   #errorOf(brim: Brim): CodedError {
     if (this.#last?.brim !== brim) {
-      const error = brim === "full" ? storeErrors.full() : storeErrors.bufferFull({ limitBytes: brim });
+      const error =
+        brim === "full" ? storeErrors.full() : storeErrors.bufferFull({ limitBytes: brim });
       this.#last = { brim, error };
     }
     return this.#last.error;

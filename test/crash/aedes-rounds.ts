@@ -9,6 +9,7 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import mqtt from "mqtt";
 import type { SeededRandom } from "../../src/base/index.ts";
+import { shortLived } from "../support/broker-process.ts";
 
 export type RoundsResult = {
   readonly acked: number;
@@ -40,7 +41,7 @@ const quietMs = 3000;
 type Host = { readonly child: ChildProcess; readonly url: string };
 
 async function start({ host, cwd }: RoundsOptions): Promise<Host> {
-  const child = spawn(process.execPath, [host, "data", "0"], {
+  const child = spawn(process.execPath, [...shortLived, host, "data", "0"], {
     ...{ cwd, stdio: ["ignore", "pipe", "inherit"] },
   });
   const [line] = (await once(createInterface(child.stdout as never), "line")) as [string];

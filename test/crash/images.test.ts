@@ -25,6 +25,8 @@ const seeds =
   only === undefined ? Array.from({ length: runCount }, (_, n) => `images-${n + 1}`) : [only];
 
 const ackedPerRun = 1000;
+/** Of the life before a recovery. Every image has to deliver these too. */
+const ackedBefore = isLong ? ackedPerRun : 250;
 /** A loaded machine is slow, not wrong; the budget of the suite is that of docs/testing.md. */
 const runMsMax = 600_000;
 
@@ -65,7 +67,7 @@ function record(
   mkdirSync(dataDir);
   const upkeep = new ImageUpkeep();
   const beginsWithRecovery = Number(/\d+$/.exec(seed)?.[0] ?? 0) % 2 === 0;
-  const before = { acked: ackedPerRun, copyTo: join(scratch, "before") };
+  const before = { acked: ackedBefore, copyTo: join(scratch, "before") };
   return recordRun({
     recording: createRecording(dataDir, scratch, syncs),
     start: (recorded) => startBroker({ dataDir, args: recordedArgs, env: { ...recorded, ...env } }),

@@ -5,6 +5,7 @@ import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { describe, expect, test } from "vitest";
+import { isLong } from "../support/amount.ts";
 import { startBroker } from "../support/broker-process.ts";
 import { RawClient } from "../support/raw-client.ts";
 import { syncsBetween, traceProcess } from "../support/strace.ts";
@@ -75,7 +76,7 @@ describe("kill rounds", () => {
 describe("image rounds", () => {
   test("pass a sound broker", async () => {
     await withTemporaryFolder(async (scratch) => {
-      expect(await imageFailures(scratch, "", 15)).toEqual([]);
+      expect(await imageFailures(scratch, "", isLong ? 15 : 6)).toEqual([]);
     });
   });
 

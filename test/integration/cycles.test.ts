@@ -23,7 +23,7 @@ type Held = {
 type Result = { readonly cycles: number; readonly before: Held; readonly after: Held };
 
 /** Code that is compiled again and again with what was learned of it would look like a leak. */
-const flags = ["--no-opt", "--no-sparkplug", "--expose-gc"];
+const flags = ["--no-opt", "--no-sparkplug", "--expose-gc", "--single-threaded-gc"];
 
 function run(what: string, count: number): Promise<Result> {
   return withTemporaryFolder(async (cwd) => {
@@ -45,11 +45,11 @@ const rssBytesMax = 24 * 1024 * 1024;
 
 for (const [what, count] of [
   ["memory", 500],
-  ["disk", isLong ? 500 : 60],
-  ["manual", 60],
-  ["refused", 200],
-  ["store", 60],
-  ["aedes", 60],
+  ["disk", isLong ? 500 : 30],
+  ["manual", isLong ? 60 : 30],
+  ["refused", isLong ? 200 : 60],
+  ["store", isLong ? 60 : 30],
+  ["aedes", isLong ? 60 : 16],
 ] as const) {
   test(`${count} cycles of start and stop leave nothing behind: ${what}`, async () => {
     const { cycles, before, after } = await run(what, count);

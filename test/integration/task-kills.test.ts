@@ -1,10 +1,11 @@
 // Verifying, compacting, packing anew and dropping over the sudden end of their node: what was noted goes on, no
 // shard is visited again, and every message is there. An export has a test of its own.
 
-import { readFile } from "node:fs/promises";
+import { cp, mkdtemp, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { expect, test } from "vitest";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import {
   connect,
   leaveSessions,
@@ -48,7 +49,7 @@ async function fill(at: Operated): Promise<void> {
   for (const times of [1, 2]) {
     process.kill(broker.pid, "SIGUSR2");
     const rotated = () => broker.stderr().split("node.test_rotated").length - 1;
-    await expect.poll(rotated, { timeout: 60_000 }).toBe(times);
+    await vi.waitFor(() => expect(rotated()).toBe(times), { timeout: 60_000 });
   }
   await sleep(1100);
 }
@@ -83,15 +84,29 @@ async function lastingIn({ run }: Operated): Promise<number[]> {
 }
 
 const lasting = Array.from({ length: count / 2 }, (_, index) => 2 * index);
-const signals = { FLAGSTONE_TEST_SIGNALS: "1" };
+
+let filled: Operated;
+beforeAll(async () => {
+  const folder = await mkdtemp(join(tmpdir(), "flagstone-test-"));
+  filled = await startOperated({ folder, args, env: { FLAGSTONE_TEST_SIGNALS: "1" } });
+  await fill(filled);
+  await filled.broker.stop();
+});
+afterAll(async () => {
+  await filled.broker.kill();
+  await rm(filled.folder, { recursive: true });
+});
+
+/** On a copy of what was filled. */
+async function startFilled(folder: string, env = {}): Promise<Operated> {
+  await cp(filled.dataDir, join(folder, "data"), { recursive: true });
+  return await startOperated({ folder, args, env, key: filled.key });
+}
 
 test("verify and compact whose node is killed go on behind the shards that are done", () =>
   withTemporaryFolder(async (folder) => {
-    let at = await startOperated({ folder, args, env: signals });
+    let at = await startFilled(folder);
     try {
-      await fill(at);
-      await at.broker.stop();
-      at = await startOperated({ folder, args, key: at.key });
       for (const kind of ["verify", "compact"] as const) {
         const { report: whole } = await ended(at, await begun(at, kind));
         let isKilled = false;
@@ -119,12 +134,8 @@ test("verify and compact whose node is killed go on behind the shards that are d
 
 test("a repack whose node is killed within a slab goes on with it and loses no message", () =>
   withTemporaryFolder(async (folder) => {
-    let at = await startOperated({ folder, args, env: signals });
+    let at = await startFilled(folder, { FLAGSTONE_TEST_KILL: "repack.begun:9" });
     try {
-      await fill(at);
-      await at.broker.stop();
-      const env = { FLAGSTONE_TEST_KILL: "repack.begun:9" };
-      at = await startOperated({ folder, args, env, key: at.key });
       const id = await begun(at, "repack");
       expect((await at.broker.exited).signal).toBe("SIGKILL");
       const noted = await notedIn(at, id);
@@ -144,9 +155,8 @@ test("a repack whose node is killed within a slab goes on with it and loses no m
 
 test("a drop whose node is killed goes on until no message is left", () =>
   withTemporaryFolder(async (folder) => {
-    let at = await startOperated({ folder, args, env: signals });
+    let at = await startFilled(folder);
     try {
-      await fill(at);
       const body = { kind: "drop", database, untilUs: Date.now() * 1000, force: true } as const;
       const { id } = await at.admin.startTask({ body });
       const dropped = async () => Number((await notedIn(at, id)).report?.generations ?? 0);

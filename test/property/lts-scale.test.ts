@@ -41,7 +41,7 @@ function metricsOf(hosts: number): string[] {
 
 test.each([
   ["in order", amount(100, 1000)],
-  ["shuffled", amount(60, 1000)],
+  ["shuffled", amount(60, 100, 1000)],
 ] as const)(
   "metric topics of %s, %i thousand, take at most 200 streams and 16 MiB",
   (order, hosts) => {

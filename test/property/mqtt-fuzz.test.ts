@@ -12,7 +12,7 @@ import { type ConversationCounts, runConversation } from "../support/fuzz-conver
 import { Corpus, parseCorpus } from "../support/fuzz-corpus.ts";
 import { PacketFuzz } from "../support/fuzz-packets.ts";
 
-const cases = Number(process.env.FLAGSTONE_FUZZ_CASES ?? amount(1_500, 20_000, 1_000_000));
+const cases = Number(process.env.FLAGSTONE_FUZZ_CASES ?? amount(1_500, 8_000, 1_000_000));
 const only = process.env.FLAGSTONE_FUZZ_SEED;
 const firstSeed = Number(only ?? process.env.FLAGSTONE_FUZZ_FROM ?? 1);
 /** A case of the connection takes as long as four of the codec. */

@@ -16,6 +16,7 @@ test("R25: 70,000 messages to one client wrap its ids; nothing is sent again, no
   const batch = 1000;
   let received = 0;
   let lastId = 0;
+  const wrong: number[] = [];
   for (let round = 0; round < 70; round++) {
     const ids = Array.from({ length: batch }, (_, index) => index + 1);
     p.say(...ids.map((id) => publishing("t", `${round}`, { id })));
@@ -25,12 +26,13 @@ test("R25: 70,000 messages to one client wrap its ids; nothing is sent again, no
     for (const packet of s.packets.splice(0)) {
       if (packet.type !== "publish") continue;
       received++;
-      expect([packet.dup, packet.packetId]).toEqual([false, (lastId % 65_535) + 1]);
+      if (packet.dup || packet.packetId !== (lastId % 65_535) + 1) wrong.push(received);
       lastId = packet.packetId;
     }
     s.take();
     p.packets.length = 0;
   }
+  expect(wrong, "with DUP, or not the next id").toEqual([]);
   expect(received).toBe(70_000);
   await world.advance(2000);
   s.disconnect();

@@ -15,9 +15,9 @@ test("R23: one id stays unacked while the others wrap", async () => {
   expect(s.take().at(-1)).toBe("publish 1 q1 t held");
   let taken = 0;
   let last = 1;
+  const wrong: string[] = [];
   s.onPublish = (_message, { packetId }) => {
-    expect(packetId).not.toBe(1);
-    expect(packetId).toBe(last === 65_535 ? 2 : last + 1);
+    if (packetId !== (last === 65_535 ? 2 : last + 1)) wrong.push(`${packetId} after ${last}`);
     last = packetId;
     taken++;
   };
@@ -29,6 +29,7 @@ test("R23: one id stays unacked while the others wrap", async () => {
     s.take();
     prune(world);
   }
+  expect(wrong).toEqual([]);
   expect(taken).toBe(66_000);
   expect(s.connected).toBe(true);
 });

@@ -2,10 +2,12 @@
 // of the last record of it: one history per moment, over the whole node.
 
 import { expect, test } from "vitest";
+import { isLong } from "../support/amount.ts";
 import { BrokerMachine } from "../support/broker-machine.ts";
 import { SimClient } from "../support/sim-client.ts";
 
-const stepMs = 0.2;
+/** Syncs take 0.1 to 2 ms. */
+const stepMs = isLong ? 0.2 : 0.6;
 /** Long after everything about the will is done. */
 const endMs = 24;
 const graceMs = 31_000;

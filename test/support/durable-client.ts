@@ -128,6 +128,7 @@ export class DurableClient {
     client.on("connect", () => {
       this.connection++;
       this.#isLeaving = false;
+      gatherWrites(client.stream);
     });
     client.on("packetsend", (packet) => {
       if (packet.cmd !== "publish") return;
@@ -157,6 +158,14 @@ export class DurableClient {
     });
     return client;
   }
+}
+
+/** The answers to what has come at once leave at once: MQTT.js makes a system call for each. */
+function gatherWrites(stream: MqttClient["stream"]): void {
+  stream.prependListener("data", () => {
+    stream.cork();
+    setImmediate(() => stream.uncork());
+  });
 }
 
 /**

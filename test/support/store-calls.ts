@@ -50,6 +50,14 @@ export type Received = {
   ref: TtvRef;
 };
 
+type ReaderOptions = {
+  readonly room?: number;
+  readonly start?: Positions;
+  readonly starts?: ReadonlyMap<string, Positions>;
+  /** So much of each value is kept. Default: all. */
+  readonly headBytes?: number;
+};
+
 /** A subscriber with a window that keeps what it got. */
 export class Reader implements SubscriberPort<string> {
   readonly received: Received[] = [];
@@ -59,13 +67,15 @@ export class Reader implements SubscriberPort<string> {
   subscriber: Subscriber<string>;
   /** Called when it has taken something. */
   onOffer: () => void = () => undefined;
+  readonly #headBytes: number | undefined;
 
   constructor(
     store: Store,
     filters: readonly string[],
     positions: Positions,
-    options: { room?: number; start?: Positions; starts?: ReadonlyMap<string, Positions> } = {},
+    options: ReaderOptions = {},
   ) {
+    this.#headBytes = options.headBytes;
     this.room = options.room ?? 1_000_000;
     const start = options.start ?? new Map<number, number>();
     const startOf = (filter: string): Positions => options.starts?.get(filter) ?? start;
@@ -84,7 +94,7 @@ export class Reader implements SubscriberPort<string> {
     this.room--;
     const { topic, timeUs } = ttv;
     this.refs.push(ttv.ref);
-    const value = ttv.frame.toString();
+    const value = ttv.frame.toString("utf8", 0, this.#headBytes);
     this.received.push({
       topic,
       value,

@@ -15,6 +15,9 @@ export type Truth = {
   isLost?: boolean;
 };
 
+/** With the bar behind it. */
+const nameBytesMax = 64;
+
 /** Name of the append in a value; what follows is padding. */
 export function nameOf(value: string): string {
   return value.slice(0, value.indexOf("|"));
@@ -141,7 +144,7 @@ export class ReaderModel {
     for (const [shard, tailUs] of this.#begin) {
       this.#begin.set(shard, Math.min(tailUs, positions.get(shard) ?? 0));
     }
-    this.reader = new Reader(store, filters, positions, { start, room });
+    this.reader = new Reader(store, filters, positions, { start, room, headBytes: nameBytesMax });
     for (const filter of filters) this.#noteUse(filter, filter, start, this.#begin);
   }
 

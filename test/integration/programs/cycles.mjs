@@ -8,9 +8,12 @@ import { openPersistence } from "flagstone/aedes";
 import { openLocalStore } from "flagstone/store";
 import mqtt from "mqtt";
 
+/** Its cache is 65,536 buffers that every collection would walk. */
+const clientOptions = { protocolVersion: 5, reconnectPeriod: 0, writeCache: false };
+
 /** A client, a loop, a message, a value: what a program does with a broker. */
 async function use(broker) {
-  const client = await mqtt.connectAsync(broker.url, { protocolVersion: 5, reconnectPeriod: 0 });
+  const client = await mqtt.connectAsync(broker.url, clientOptions);
   const messages = await broker.subscribe("a/#", { name: "reader" });
   await client.publishAsync("a/b", "text", { qos: 1, retain: true });
   await messages.next();

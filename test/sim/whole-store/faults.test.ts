@@ -278,6 +278,20 @@ test("a gate calls whoever waits once, and not those who went away", async () =>
   expect(told).toEqual(["first", "second"]);
 });
 
+test("a closed gate makes one error for each reason, not for each who asks", () => {
+  const log = { failure: undefined, full: true, pendingBytes: 2_000 };
+  const settings = { writeBufferBytesMax: 1_000, pendingBytesMax: 1_000 };
+  const parts = { settings, log: log as unknown as WriteAheadLog, relieve: () => undefined };
+  const gate = new WriteGate({ ...parts, clock: new SimClock() });
+  const { refusal } = gate;
+  expect(gate.refusal).toBe(refusal);
+  log.full = false;
+  expect([refusal?.code, gate.refusal?.code]).toEqual([
+    "STORE_DISK_FULL",
+    "STORE_WRITE_BUFFER_FULL",
+  ]);
+});
+
 test("everybody hears of a log that fails between two entries of one turn", () => {
   let handlers: ShardLogHandlers | undefined;
   let failed = false;

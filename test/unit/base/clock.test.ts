@@ -169,6 +169,20 @@ describe("simulated clock", () => {
     expect([clock.elapsedMs(), events.join()]).toEqual([1, "stays"]);
   });
 
+  test("tasks run by due time and then as planned, whichever are cancelled", async () => {
+    const clock = new SimClock();
+    const random = new SeededRandom(1);
+    const ran: number[] = [];
+    const tasks = Array.from({ length: 500 }, (_, number) => {
+      const dueMs = random.below(100);
+      return { number, dueMs, cancel: clock.schedule(dueMs, () => ran.push(number)) };
+    });
+    for (const { number, cancel } of tasks) if (number % 3 === 0) cancel();
+    await clock.advance(100);
+    const left = tasks.filter(({ number }) => number % 3 !== 0).sort((a, b) => a.dueMs - b.dueMs);
+    expect(ran).toEqual(left.map(({ number }) => number));
+  });
+
   test("runUntil stops at the moment it holds, or says what is wrong", async () => {
     const clock = new SimClock();
     let count = 0;

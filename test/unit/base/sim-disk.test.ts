@@ -23,6 +23,21 @@ diskContract("simulated disk", async () => {
 });
 
 describe("power loss", () => {
+  test("a folder is found where its last rename has put it, or the cut has put it back", async () => {
+    const places = new Set<string>();
+    for (let seed = 0; seed < 10; seed++) {
+      const { clock, disk } = machine(seed);
+      const found = () => clock.complete(Promise.all([disk.exists("a/x"), disk.exists("b/x")]));
+      await clock.complete(disk.makeDir("a/x"));
+      expect(await found()).toEqual([true, false]);
+      await clock.complete(disk.rename("a", "b"));
+      expect(await found()).toEqual([false, true]);
+      disk.crash();
+      places.add(`${await found()}`);
+    }
+    expect(places).toEqual(new Set(["true,false", "false,true"]));
+  });
+
   test("synced bytes survive, whatever was written over other sectors", async () => {
     for (let seed = 0; seed < 50; seed++) {
       const { clock, disk } = machine(seed);

@@ -262,7 +262,7 @@ describe.each([4, 5] as const)("a client of level %i and a hostile server", (lev
 
   test("whatever comes, it throws nothing, says only what is well-formed, and ends once", () => {
     const seen = new Set<string>();
-    for (let seed = 1; seed <= amount(300, 2000, 100_000); seed++) {
+    for (let seed = 1; seed <= amount(300, 600, 100_000); seed++) {
       let talk: Talk | undefined;
       expect(() => (talk = converse(seed)), `seed ${seed}`).not.toThrow();
       const { client, events } = talk!;

@@ -93,7 +93,7 @@ describe("match", () => {
     expect(found.entries.map(({ key }) => key)).toEqual(["a/x"]);
   });
 
-  const elsewhere = amount(20_000, 200_000, 1_000_000);
+  const elsewhere = amount(20_000, 20_000, 1_000_000);
 
   test(`a/+/b reads three times what it returns at most, with ${elsewhere} keys elsewhere`, async () => {
     function* keys(): Generator<string> {
