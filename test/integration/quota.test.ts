@@ -72,13 +72,11 @@ test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} M
   });
   const publisher = await client("publisher", 5, true);
   const total = (passage.throughMib * mib) / passage.payloadBytes;
-  // Quotas count physical bytes: what LevelDB can compress would pass as a twentieth. It sees a
-  // repeat within 64 KiB only.
-  const payloads = Array.from({ length: 101 }, () => randomBytes(passage.payloadBytes));
   let highest = 0;
   for (let sent = 0; sent < total; ) {
     const batch = Array.from({ length: 32 }, (_, n) => {
-      const payload = payloads[(sent + n) % payloads.length]!;
+      // Quotas count physical bytes: what LevelDB can compress would pass as a twentieth.
+      const payload = randomBytes(passage.payloadBytes);
       return publisher.publishAsync(`bulk/${(sent + n) % 16}`, payload, { qos: 1 });
     });
     // A refusal (0x97) rejects.
