@@ -6,6 +6,7 @@
 // Leaves to the owner: the log, the transport, the machines, and who should be in which group.
 
 import {
+  assertPresent,
   type Cancel,
   type Clock,
   type Disk,
@@ -17,6 +18,7 @@ import type { WriteAheadLog } from "../../log/index.ts";
 import { encodeMessage } from "../codec.ts";
 import type { Configuration, Message, NodeId } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
+import { clearReplica } from "./clearing.ts";
 import { createHostCounters, type HostCounters } from "./counters.ts";
 import { createDiskSnapshots } from "./disk-snapshots.ts";
 import { encodeNote, type FrameKind, type Letter } from "./frames.ts";
@@ -29,6 +31,7 @@ import { MetaFile } from "./meta-file.ts";
 import { Outbox } from "./outbox.ts";
 import type { HostSettings, SnapshotStore, StateMachine, Transport } from "./ports.ts";
 import { SnapshotTransfers } from "./transfers.ts";
+import { WritePace } from "./write-pace.ts";
 
 export type HostComponents = {
   readonly disk: Disk;
@@ -257,6 +260,22 @@ export class RaftHost {
     this.#components.log.forget(group);
   }
 
+  /**
+   * Closes the replica here and gives up what it holds, but for term and vote; it may be opened again,
+   * and taken in as a learner. REQUIRES: it is open, not `isInstalling`, and its group has let it go.
+   */
+  async clearGroup(group: number, epoch: number): Promise<void> {
+    this.#checkOpen();
+    const open = assertPresent(this.#groups.get(group), "a group that is cleared is open");
+    this.#groups.delete(group);
+    await open.drop(raftErrors.groupDropped({ group }));
+    // What it has written is durable, and whatever followed from that is on its way.
+    await this.#components.log.prove();
+    this.#checkOpen();
+    const found = assertPresent(this.#metas.get(group), "an open group has term and vote");
+    await clearReplica(this.#groupHost, found, epoch);
+  }
+
   isDropped(group: number): boolean {
     return this.#metas.get(group)?.dropped === true;
   }
@@ -358,6 +377,7 @@ export class RaftHost {
       metas: this.#metas,
       metaPath: metaPath(dir),
       snapshots: this.#snapshots,
+      writePace: new WritePace(),
       nowMs: () => clock.elapsedMs(),
       send: (group, message) => this.#send(group, message),
       offer: (group, message) => this.#transfers.offer(group, message),

@@ -7,7 +7,7 @@
 // window to window instead, and finds the blocks of all streams at once. Generations follow each
 // other.
 
-import type { DeliverableTtv, MissedReport, TtvRun } from "../api.ts";
+import type { MissedReport, TtvRun } from "../api.ts";
 import type { MissingWant } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
 import { type BlockRow, metAtUs } from "../layout/index-row.ts";
@@ -27,7 +27,7 @@ import {
 } from "./head.ts";
 import { Merge } from "./merge.ts";
 import type { ReadAhead } from "./read-ahead.ts";
-import type { BatchRef, BatchWindow, ShardSource, SlabSource } from "./source.ts";
+import type { BatchRef, BatchWindow, CursorItem, ShardSource, SlabSource } from "./source.ts";
 import { StoredTtv } from "./stored-ttv.ts";
 
 export type CursorParts = {
@@ -41,9 +41,6 @@ export type CursorParts = {
 /** Blocks read ahead together, which is one trip to the disk: of one stream, and of all. */
 const headBlocksAheadMax = 8;
 const cursorBlocksAheadMax = 32;
-
-/** Valid until it is consumed. */
-export type CursorItem = { readonly ttv: DeliverableTtv; readonly matches: readonly unknown[] };
 
 export class ShardCursor {
   readonly #source: ShardSource;
