@@ -33,7 +33,7 @@ const plugins = isRun && isBuilt() ? [fromBuild] : [];
 // Tests run much code for a short while, and the optimizing compiler took a third of their CPU: it
 // begins later and tries less. Each history drops a whole world, and threads that help to collect it
 // only compete for the cores.
-const execArgv = [
+const v8Flags = [
   "--interrupt-budget=400000",
   "--max-inlined-bytecode-size=100",
   "--max-inlined-bytecode-size-cumulative=200",
@@ -45,6 +45,8 @@ const execArgv = [
   "--max-semi-space-size=48",
   "--single-threaded-gc",
 ];
+// A later Node does not start with a flag that its V8 has dropped.
+const execArgv = process.versions.node.startsWith("20.") ? v8Flags : [];
 
 // One project a suite; `npm test` runs the quick ones, .ci/run the rest. Files share the modules of
 // their worker, which the quick suites spent a third of their time on: nothing in src/ is global.

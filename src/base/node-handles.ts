@@ -80,6 +80,7 @@ export function acceptHandles(server: net.Server, probeAfterMs: number, accept: 
   const areInherited = process.platform === "linux";
   if (areInherited) setOptions(listening);
   const arrived = gathering((handle) => {
+    if (!server.listening) return handle.close(() => undefined);
     if (!areInherited) setOptions(handle);
     const connection = new HandleConnection(handle, shared);
     connection.serve(accept(connection));
@@ -148,7 +149,8 @@ class HandleConnection implements ByteConnection {
   serve(handlers: ConnectionHandlers): void {
     this.#handlers = handlers;
     if (this.#state === "closed") return;
-    this.#handle.onread = () => this.#read();
+    // What it returned would be the next buffer.
+    this.#handle.onread = () => void this.#read();
     this.#handle.useUserBuffer(this.#shared.readBuffer);
     this.#closeOn(this.#handle.readStart());
   }

@@ -86,7 +86,6 @@ export class MapSlab {
     const before = this.#overlay.get(key);
     const beforeBytes = before === undefined ? 0 : bytesOf(before, key);
     this.#overlay.set(key, version);
-    this.#copier?.changed(key);
     this.#count(bytesOf(version, key) - beforeBytes);
     const load = this.#loads.get(key);
     if (load !== undefined) load.overtaken = true;
@@ -286,6 +285,8 @@ export class MapSlab {
     for (const entry of this.#overlay) if (taken.push(entry) >= batchKeysMax) break;
     await this.#kv.write((batch) => addVersions(batch, taken));
     for (const [key, version] of taken) {
+      // Not before: a copy reads the store.
+      this.#copier?.changed(key);
       if (this.#overlay.get(key) !== version) continue;
       this.#overlay.delete(key);
       this.#count(-bytesOf(version, key));

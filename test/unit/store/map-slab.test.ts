@@ -50,3 +50,14 @@ test("the cache has what was written last, byte for byte", async () => {
   await bench.run(slab.sync());
   expect(slab.peek("k")).toBeUndefined();
 });
+
+test("a row that still waits while a copy is made is among the changes of the next one", async () => {
+  const bench = new KvBench();
+  const changed = new Set<string>();
+  const copier = { changed: (key: string) => changed.add(key), write: () => changed.clear() };
+  const slab = new MapSlab(await bench.openKv(), bench.clock, undefined, copier as never);
+  slab.set("k", { timeUs: 1, value });
+  await slab.copy({ index: 1, timeUs: 0 });
+  await bench.run(slab.sync());
+  expect([...changed]).toEqual(["k"]);
+});
