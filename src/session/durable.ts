@@ -80,7 +80,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly #detach: DetachDurable;
   readonly #context: SessionContext;
   readonly #checkpointer: Checkpointer;
-  readonly #stored: StoredSession;
+  /** All else that was read is let go. */
+  readonly #stored: Pick<StoredSession, "keys" | "claim" | "epoch" | "incarnation">;
   readonly #link: SessionLink;
   readonly #reservation: Reservation;
   readonly #outbound: Outbound;
@@ -102,7 +103,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   ) {
     const { stored } = claimed;
     this.#context = context;
-    this.#stored = stored;
+    const { keys, claim, epoch, incarnation } = stored;
+    this.#stored = { keys, claim, epoch, incarnation };
     this.#link = link;
     this.#detach = detach;
     this.clientId = stored.claim.clientId;
@@ -155,8 +157,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     };
     const from = { positions: stored.cursor, dropped: stored.dropped };
     this.#dispatch = new Dispatch(context, parts, from);
-    this.#subscriptions = this.#createSubscriptions();
-    this.#restore();
+    this.#subscriptions = this.#createSubscriptions(stored.subscriptions);
+    this.#restore(stored);
   }
 
   get epoch(): number {
@@ -176,6 +178,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   get closedState(): ClosedState {
     const { positions, dropped } = this.#dispatch.cursor;
     return { cursor: new Map(positions), inFlight: this.#outbound.inFlightCount, dropped };
+  }
+
+  /** No job, nothing in flight, and no record of either. REQUIRES: its last state is written. */
+  get isBare(): boolean {
+    return this.#jobs.isIdle && this.#outbound.table.isEmpty;
   }
 
   /** Passes over what was not sent yet. Resolves when that is durable. */
@@ -399,7 +406,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   // -------------------------------------------------------------- making the parts
 
-  #createSubscriptions(): DurableSubscriptions {
+  #createSubscriptions(records: readonly SubscriptionRecord[]): DurableSubscriptions {
     const { store, clock, settings, counters, live } = this.#context;
     return new DurableSubscriptions(
       {
@@ -429,7 +436,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
           live.remove(this, filter);
         },
       },
-      this.#stored.subscriptions,
+      records,
     );
   }
 
@@ -438,10 +445,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#dispatch.setFilter(readerOf(record));
   }
 
-  #restore(): void {
-    const exact = this.#stored.ids?.exact ?? false;
-    for (const job of this.#stored.jobs) this.#jobs.restore(job);
-    for (const { sendNumber, record } of this.#stored.inFlight) {
+  #restore({ ids, jobs, inFlight }: StoredSession): void {
+    const exact = ids?.exact ?? false;
+    for (const job of jobs) this.#jobs.restore(job);
+    for (const { sendNumber, record } of inFlight) {
       this.#outbound.restore(entryOf(sendNumber, record, exact));
       const { source } = record;
       if (source.kind === "retained") {

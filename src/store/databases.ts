@@ -86,6 +86,8 @@ export class Databases {
   readonly routes = new Routes();
   readonly #parts: DatabasesParts;
   readonly #open = new Map<string, OpenDatabase>();
+  /** Of those, once somebody has asked. */
+  #sources: OpenDatabase["sources"] | undefined;
   /** Ordinals of log shards, given before filters are counted. */
   readonly #ordinals = new Map<ShardNumber, number>();
   readonly #removals = new Map<string, Promise<void>>();
@@ -112,7 +114,8 @@ export class Databases {
   }
 
   get sources(): OpenDatabase["sources"] {
-    return this.list.flatMap(({ sources }) => sources);
+    this.#sources ??= this.list.flatMap(({ sources }) => sources);
+    return this.#sources;
   }
 
   /** @throws STORE_DATABASE_NOT_FOUND. */
@@ -204,6 +207,7 @@ export class Databases {
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
     this.#open.set(record.name, database);
+    this.#sources = undefined;
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
     entered?.(database);
     return database;
@@ -346,6 +350,7 @@ export class Databases {
     const { name } = database.record;
     this.routes.remove(name);
     this.#open.delete(name);
+    this.#sources = undefined;
     this.#parts.onClosing(database);
     for (const { shard } of database.shards) {
       this.#parts.checkpointer.unwatch(shard);

@@ -447,7 +447,8 @@ export class LocalStore implements Store {
   }
 
   tail(): Map<ShardNumber, number> {
-    const tail = new Map(this.#databases.sources.map((log) => [log.number, log.appliedUs]));
+    const tail = new Map<ShardNumber, number>();
+    for (const log of this.#databases.sources) tail.set(log.number, log.appliedUs);
     return this.#identity?.mark(tail) ?? tail;
   }
 
