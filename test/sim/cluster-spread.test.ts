@@ -229,6 +229,11 @@ test("retention by bytes counts the shards that lie at other nodes, and drops an
   await five.complete(store.rotate());
   const holdsAll = ({ store }: typeof five.any) => store.placedLogs.every((log) => !log.summary);
   expect(five.open.filter(holdsAll)).toEqual([]);
+  await five.clock.advance(6_000);
+  // From here on nobody is told sizes unasked.
+  for (const placed of five.open.flatMap(({ store }) => store.placedLogs)) {
+    vi.spyOn(placed, "tick").mockReturnValue();
+  }
   await five.complete(store.operator.alterDatabase("messages", { retention: { bytes: 35_000 } }));
   await five.until(() => five.open.some(({ store }) => store.counters.generationsExpired > 0));
   await five.clock.advance(6_000);
