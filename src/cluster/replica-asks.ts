@@ -43,7 +43,7 @@ const silentMsMin = 1_500;
 const silentMsMax = 24_000;
 /** Questions of others that are worked on here; more are refused, and go to the next replica. */
 const answeringMax = 8_192;
-/** So long another replica stands in for the leader: it may lag, and acks wait for what it has applied. */
+/** So long another stands in for the leader: it may lag, and acks wait for what it has applied. */
 const standInMs = 5_000;
 const nothing = new Uint8Array(0);
 
