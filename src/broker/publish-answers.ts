@@ -89,7 +89,7 @@ export class PublishAnswers implements PublishOwner {
     else this.#notTaken(token, topic, publishReason(error));
   }
 
-  repeatFailed(topic: string, error: CodedError): void {
+  leaveOpen(topic: string, error: CodedError): void {
     // Without a token nothing is answered: the client says it again when it is back.
     this.refuse(0, topic, error);
     this.#parts.core.disconnect(publishReason(error));

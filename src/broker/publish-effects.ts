@@ -73,7 +73,7 @@ export class PublishEffects {
   }
 
   /** `isEnded`: nobody is there to hear of it. */
-  refused({ message, token, packetId, error, isRepeat }: Publish, isEnded: boolean): void {
+  refused({ message, token, packetId, error, isRepeat, plan }: Publish, isEnded: boolean): void {
     const { counters, inbox } = this.#parts;
     if (message.qos === 0) {
       counters.qos0Unstored++;
@@ -85,7 +85,8 @@ export class PublishEffects {
       return;
     }
     counters.publishesRefused++;
-    if (isRepeat) this.#owner.repeatFailed(message.topic, error as CodedError);
+    const mayBeTaken = error?.code === "STORE_FATE_UNKNOWN" && plan?.append?.evidence !== undefined;
+    if (isRepeat || mayBeTaken) this.#owner.leaveOpen(message.topic, error as CodedError);
     else this.#owner.refuse(token, message.topic, error as CodedError);
   }
 

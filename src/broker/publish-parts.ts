@@ -20,8 +20,8 @@ export interface PublishOwner {
   ackRow(first: AckToken, count: number): void;
   /** A message at QoS 1 or 2 will not be taken. */
   refuse(token: AckToken, topic: string, error: CodedError): void;
-  /** A repeat cannot be answered now. A refusal would free an id whose evidence stays. */
-  repeatFailed(topic: string, error: CodedError): void;
+  /** It cannot be answered now: a refusal would free an id whose evidence stays, or may yet come. */
+  leaveOpen(topic: string, error: CodedError): void;
   /** A PUBREL cannot be made durable. */
   releaseFailed(error: CodedError): void;
   /** `blocked` may have changed. */

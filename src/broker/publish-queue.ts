@@ -25,7 +25,7 @@ import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
 import type { PublishPlan } from "./publish-plan.ts";
 import { type Publish, type Release, writes } from "./publish-step.ts";
-import { mayPass } from "./refusals.ts";
+import { isUnheard, mayPass } from "./refusals.ts";
 import { isOnItsWay, isStored, type Step, StepLine } from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
 import { StoredBatch } from "./stored-batch.ts";
@@ -299,10 +299,6 @@ export class PublishQueue implements StoreWaitOwner {
         step.plan = decided;
         step.isDecided = true;
         this.#steps.move(step, "behind");
-      } else if (error.code === "BROKER_NO_QUORUM") {
-        // Its time is over: whoever asks was told after the whole wait.
-        step.error = error;
-        this.#steps.move(step, "refused");
       } else {
         this.#fail(step, error);
       }
@@ -429,7 +425,7 @@ export class PublishQueue implements StoreWaitOwner {
     // It stays in the line as long as this drain goes on: it is not to be held with another.
     this.#steps.move(step, "refused");
     this.#effects.refused(step, this.#isEnded);
-    if (this.#isEnded || step.error?.code === "BROKER_NO_QUORUM") this.#refuseBehind(step);
+    if (this.#isEnded || isUnheard(step.error)) this.#refuseBehind(step);
     return true;
   }
 

@@ -26,10 +26,17 @@ export function connectReason(error: unknown): ReasonCode {
   return reason.serverUnavailable;
 }
 
+/** It has waited for a majority as long as a publish may. */
+export function isUnheard(error: CodedError | undefined): boolean {
+  return error?.code === "BROKER_NO_QUORUM" || error?.code === "STORE_FATE_UNKNOWN";
+}
+
 /**
  * Trying the same later may help: the message is held back instead of refused. A limit passes when it
  * is the store's own (disk, quota), which then refuses everything; the others are the message's.
+ * What may yet be stored is not tried again: it would be there twice.
  */
 export function mayPass(error: CodedError, isStoreRefusing: boolean): boolean {
+  if (isUnheard(error)) return false;
   return error.kind === "retry" || (error.kind === "limit" && isStoreRefusing);
 }

@@ -44,6 +44,7 @@ import {
   storeSettingsDefault,
 } from "../store/index.ts";
 import { Controller } from "./controller.ts";
+import { defaultForwardSettings } from "./core/forward-queue.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
 import { type Roster, type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
@@ -81,6 +82,8 @@ export type ClusterNodeSettings = {
   readonly keep?: KeepSettings | undefined;
   /** How this node copies what the log no longer has. */
   readonly copies?: CopySettings | undefined;
+  /** How long a write waits for its leader's answer; then its fate is unknown. Default 15 s. */
+  readonly writeWaitMs?: number;
   readonly log: LogSettings;
   readonly store: Partial<Omit<StoreSettings, "dir" | "quarantineDir">>;
 };
@@ -217,7 +220,7 @@ async function openInto(
   await makeFolder(disk, joinPath(dir, "db"));
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
-  const forwarder = createForwarder({ node, start, logs }, components);
+  const forwarder = createForwarder(settings, { node, start, logs }, components);
   replicas = new ShardGroups({ host, logs, roster, forwarder, clock });
   const store = closer.own(
     await openStore(
@@ -435,6 +438,7 @@ function createTransport(
 }
 
 function createForwarder(
+  { writeWaitMs: waitMs = defaultForwardSettings.waitMs }: ClusterNodeSettings,
   opened: { readonly node: number; readonly start: string; readonly logs: RaftLogs },
   { clock, logger }: ClusterNodeComponents,
 ): Forwarder {
@@ -445,6 +449,7 @@ function createForwarder(
     logger,
     counters: logs.counters,
     name: `node ${node}.${start}`,
+    settings: { ...defaultForwardSettings, waitMs },
   });
   logs.onTold = (shard, from, bytes) => forwarder.receive(shard, from, bytes);
   return forwarder;

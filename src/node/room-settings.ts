@@ -173,6 +173,13 @@ const denySubscribeCodes = {
   unspecified: reason.unspecifiedError,
 };
 
+/** An election: with less, each change of leaders would end in refusals. */
+const majorityWaitMsMin = 4_000;
+
+export function publishWaitMsOf({ mqtt, cluster }: Pick<Settings, "mqtt" | "cluster">): number {
+  return Math.max(mqtt.publishWaitMs, cluster.name === "" ? 0 : majorityWaitMsMin);
+}
+
 export function brokerSettings({ mqtt, protection, devices, cluster }: Settings): BrokerSettings {
   return {
     ...brokerSettingsDefault,
@@ -199,7 +206,7 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
     serverReference: mqtt.serverReference,
     denySubscribeCode: denySubscribeCodes[mqtt.denySubscribeCode],
     sessionExpiryMaxS: Math.floor(mqtt.sessionExpiryMsMax / 1000),
-    publishWaitMs: mqtt.publishWaitMs,
+    publishWaitMs: publishWaitMsOf({ mqtt, cluster }),
     hookTimeoutMs: mqtt.hookTimeoutMs,
     subscribeWaitMs: mqtt.subscribeWaitMs,
     connectWaitMs: mqtt.connectWaitMs,

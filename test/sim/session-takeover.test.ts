@@ -46,3 +46,12 @@ test("a session in memory ends when its client id connects to another node", asy
   expect(reasonsOf(one)).toEqual([0x8e]);
   expect(reasonsOf(two)).toEqual([]);
 });
+
+test("two clients that take one client id from each other at two nodes are reported", async () => {
+  const { machines } = await start("collision", { protection: { flappingTakeovers: 2 } });
+  const [first, second] = machines as [MqttMachine, MqttMachine];
+  for (const machine of [first, second, first, second]) await SimClient.connect(machine, "twin");
+  const reports = second.events.filter(({ event }) => event === "broker.client_flapping");
+  expect(reports).toMatchObject([{ level: "warn", fields: { clientId: "twin" } }]);
+  expect(second.parts?.broker?.counters.clientsFlapping).toBe(1);
+});

@@ -12,7 +12,13 @@ import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
 import { parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
-import { dataPaths, logSettings, roomBytesOf, storeSettings } from "../room-settings.ts";
+import {
+  dataPaths,
+  logSettings,
+  publishWaitMsOf,
+  roomBytesOf,
+  storeSettings,
+} from "../room-settings.ts";
 import { readSecurityFile } from "../security/files.ts";
 
 export function memberSettings(
@@ -35,6 +41,7 @@ export function memberSettings(
     keep: { ...defaultKeepSettings, keepMs: settings.log.keepTimeMs },
     copies: { ...defaultCopySettings, bytesPerSecondMax: settings.cluster.copyRateBytes },
     raft: { ...defaultHostSettings, logBytesMax },
+    writeWaitMs: publishWaitMsOf(settings),
     kind: kindOf(settings),
     log: logSettings(settings, space),
     store,

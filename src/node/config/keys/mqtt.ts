@@ -114,7 +114,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   publishWait: duration({
-    doc: "How long a message that cannot be stored is held back before it is refused.",
+    doc: "How long a message that cannot be stored is held back before it is refused; on a cluster 4 s at least.",
     reload: "restart",
     fallback: "15s",
     min: 0,
