@@ -196,7 +196,7 @@ export class Controller {
     for (const { leader } of host.status()) counts.set(leader, (counts.get(leader) ?? 0) + 1);
     const views = this.#led()
       .filter(({ transferTo }) => transferTo === 0)
-      .map((status): LeadView => ({ shard: status.group, ...this.#viewOf(status) }));
+      .map((status): LeadView => this.#leadViewOf(status));
     const move = nextHandOver(own, views, counts, drains);
     if (move === undefined) return;
     try {
@@ -205,6 +205,14 @@ export class Controller {
     } catch (error) {
       if (!isCodedError(error)) throw error; // led by another meanwhile
     }
+  }
+
+  /** A node that has just died leads least, and a shard takes no write while its heir is waited for. */
+  #leadViewOf(status: GroupStatus): LeadView {
+    const { wanted, caughtUp } = this.#viewOf(status);
+    const group = this.#parts.host.group(status.group);
+    const heirs = [...caughtUp].filter((node) => group?.isAnswering(node));
+    return { shard: status.group, wanted, caughtUp: new Set(heirs) };
   }
 
   #awaitsHeir(own: NodeId): boolean {

@@ -85,6 +85,18 @@ export class Raft {
     return campaign(this.#state);
   }
 
+  /**
+   * The host has a sign that waiting is in vain: of the fixed part of the election timeout a quarter is
+   * left, or two heartbeats. The drawn part stays, and a word of a leader begins all of it anew.
+   */
+  hasten(): void {
+    const state = this.#state;
+    if (state.role === "leader") return;
+    const { electionTicks, heartbeatTicks } = state.settings;
+    const leftTicks = Math.max(Math.ceil(electionTicks / 4), 2 * heartbeatTicks);
+    state.electionElapsed = Math.max(state.electionElapsed, electionTicks - leftTicks);
+  }
+
   /** Appends commands, all or none; returns the position of the last. */
   propose(commands: readonly Command[]): Proposed | Refused {
     return propose(this.#state, commands);

@@ -68,6 +68,8 @@ export class Group {
   readonly #watch: WriteWatch;
   readonly #run: MachineRun;
   readonly #incarnations = new Map<NodeId, number>();
+  /** When each member last answered a heartbeat from here. */
+  readonly #answeredMs = new Map<NodeId, number>();
   readonly #record: ReplicaRecord;
   readonly #flights = new Flights();
   readonly #snapshots: OwnSnapshots;
@@ -192,6 +194,13 @@ export class Group {
     this.#requests.transfer(to);
   }
 
+  /** Whether the member has answered this leader within the last two heartbeats. */
+  isAnswering(node: NodeId): boolean {
+    const { raft, tickMs } = this.#host.settings;
+    const answeredMs = this.#answeredMs.get(node) ?? Number.NEGATIVE_INFINITY;
+    return this.#host.nowMs() - answeredMs <= 2 * raft.heartbeatTicks * tickMs;
+  }
+
   /** Stands for election now. */
   campaign(): void {
     this.#requests.campaign();
@@ -242,6 +251,10 @@ export class Group {
     if (!this.isOfThisLife(message.from, sender.incarnation)) return;
     // A leader that writes to us has taken us in again.
     if (message.type === "append" || message.type === "heartbeat") this.#noteTakenIn();
+    if (message.type === "heartbeat-resp") this.#answeredMs.set(message.from, this.#host.nowMs());
+    // The vote is split: where the third of three is away, neither gets another.
+    const isRival = message.type === "vote" && message.term === this.#raft.term;
+    if (isRival && this.role === "candidate") this.#raft.hasten();
     this.#step(message);
   }
 
@@ -289,9 +302,11 @@ export class Group {
     if (this.#snapshots.cutKept(logBytes) === "needs_snapshot") this.#autoSnapshot("all");
   }
 
-  /** What was sent to the node may be lost. */
+  /** What was sent to the node may be lost; and it may have died. */
   noteUnreachable(node: NodeId): void {
-    if (this.isUp) this.#raft.noteUnreachable(node);
+    if (!this.isUp) return;
+    this.#raft.noteUnreachable(node);
+    if (node === this.leader) this.#raft.hasten();
   }
 
   noteSnapshotProgress(node: NodeId): void {

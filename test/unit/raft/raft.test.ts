@@ -480,3 +480,17 @@ test("time alone takes no peer from the pipeline: only a snapshot is waited for 
   finish(raft);
   expect(raft.status().peers.map(({ state }) => state)).toEqual(["replicate", "replicate"]);
 });
+
+test.each([
+  { heartbeatTicks: 1, passed: 0, left: 5 },
+  { heartbeatTicks: 4, passed: 0, left: 8 },
+  { heartbeatTicks: 1, passed: 18, left: 2 },
+])("a hastened node stands after a quarter of an election or two heartbeats: %j", (given) => {
+  const timers = { electionTicks: 20, heartbeatTicks: given.heartbeatTicks };
+  const raft = new Raft(1, { ...settings, ...timers }, { below: () => 0 }, boot([1, 2, 3]));
+  for (let tick = 0; tick < given.passed; tick++) raft.tick();
+  raft.hasten();
+  let ticks = 0;
+  for (; raft.role === "follower"; ticks++) raft.tick();
+  expect(ticks).toBe(given.left);
+});
