@@ -1,4 +1,4 @@
-// A replicated store of real processes on TCP, under kill -9, SIGSTOP and cuts: what was acked is on
+// A replicated store of real processes on TCP, under the faults of siege.ts: what was acked is on
 // every replica, once and in order, and the replicas hold the same. The closing lines say what ran.
 
 import { rmSync } from "node:fs";
@@ -8,104 +8,45 @@ import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { readIdentity } from "../../src/raft/index.ts";
 import { isLong } from "../support/amount.ts";
 import { ClusterProcesses, shardGroups } from "../support/cluster-processes.ts";
-import { ProxyLinks } from "../support/raft-links.ts";
-import { type KvNode, sleep, slowdownNow } from "../support/raft-processes.ts";
-import { cutOff, kill, pause, type Strike } from "../support/strikes.ts";
+import { NamespaceLinks, ProxyLinks } from "../support/raft-links.ts";
+import type { KvNode } from "../support/raft-processes.ts";
+import { faultsEach, gapsOf, grounds, Siege, seed } from "../support/siege.ts";
+import { SmallVolume } from "../support/strikes.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
-const seed = process.env.FLAGSTONE_SEED ?? "1";
-const faultsMin = Number(process.env.FLAGSTONE_FAULTS ?? (isLong ? 250 : 14));
 const publishers = ["p1", "p2", "p3", "p4"];
-/** With an election of 1 to 2 s. */
-const stallMsMax = 8_000;
-/** The limit leaves room for a machine that is this busy, and grows on one that is busier. */
-const slowdownMax = 2;
 
-const killAll: Strike<ClusterProcesses> = async ({ nodes }) => {
-  await Promise.all(nodes.map((node) => node.stop("SIGKILL")));
-  for (const node of nodes) node.start();
-  return undefined;
-};
-
-const strikes: ReadonlyArray<readonly [string, Strike<ClusterProcesses>]> = [
-  ["kill -9", kill],
-  ["kill -9", kill],
-  ["SIGSTOP", pause],
-  ["kill -9", kill],
-  ["cut", cutOff(true)],
-  ["one-way cut", cutOff(false)],
-  ["kill -9 of all", killAll],
-];
-
-/** Strikes the leader of a shard more often than not. */
-async function besiege(cluster: ClusterProcesses, random: SeededRandom): Promise<string> {
-  let isOver = false;
-  const sending = publishers.map((name) => cluster.publish(name, () => isOver));
-  const endMs = performance.now() + 240_000;
-  while (cluster.acked.length < 50 && performance.now() < endMs) await sleep(50);
-  expect(cluster.acked.length, cluster.told()).toBeGreaterThan(0);
-  const counts = new Map<string, number>();
-  const slowdowns: number[] = [];
-  /** Times at which all were down together: no fail-over is quicker than their start. */
-  const outages: Array<readonly [fromMs: number, toMs: number]> = [];
-  for (let fault = 0; fault < faultsMin; fault++) {
-    const [name, strike] = strikes[fault % strikes.length] as (typeof strikes)[number];
-    const leader = await cluster.leader(random.pick(shardGroups));
-    const isAimed = leader !== undefined && strike !== killAll && random.chance(0.7);
-    const victim = isAimed ? leader : random.pick(cluster.nodes);
-    const beginMs = performance.now();
-    await strike(cluster, victim, random);
-    const full = `${name}${isAimed ? " of a leader" : ""}`;
-    counts.set(full, (counts.get(full) ?? 0) + 1);
-    slowdowns.push(slowdownNow());
-    await cluster.until("whole", () => cluster.isWhole());
-    // The first acks behind it may have waited for a leader that is gone.
-    await cluster.pace.swell(random.between(500, 2_500));
-    if (strike === killAll) outages.push([beginMs, performance.now() + stallMsMax]);
-  }
-  isOver = true;
-  await Promise.all(sending);
-  await cluster.settle();
-  expect(await cluster.faults()).toEqual([]);
-  slowdowns.sort((one, other) => one - other);
-  const slowdown = slowdowns[Math.floor(slowdowns.length / 2)] ?? 1;
-  const stallsMs = stallsOf(cluster.ackMs, outages);
-  const longestMs = stallsMs[Math.floor(stallsMs.length / 100)] ?? 0;
-  expect(longestMs).toBeLessThan(stallMsMax * Math.max(1, slowdown / slowdownMax));
-  const told = [...counts].map(([name, times]) => `${times} ${name}`).join(", ");
-  const acks = `${cluster.acked.length} appends acked, ${cluster.unanswered} of unknown fate`;
-  const stalls = `${stallsMs.length} stalls, longest ${(longestMs / 1000).toFixed(1)} s`;
-  return `${acks}, ${stalls}; ${told}; ${slowdown.toFixed(1)} times slowed down`;
-}
-
-/** Times without an ack that are worth a word, longest first. */
-function stallsOf(
-  moments: readonly number[],
-  outages: ReadonlyArray<readonly [fromMs: number, toMs: number]>,
-): number[] {
-  const sorted = [...moments].sort((one, other) => one - other);
-  const gaps = sorted.flatMap((moment, place) => {
-    const before = sorted[place - 1] ?? moment;
-    const isOutage = outages.some(([fromMs, toMs]) => before < toMs && moment > fromMs);
-    return isOutage ? [] : [moment - before];
-  });
-  return gaps.filter((gapMs) => gapMs > 500).sort((one, other) => other - one);
-}
-
-test("three processes lose no acked append under kills, stops and cuts, and hold the same", () =>
-  withTemporaryFolder(async (folder) => {
-    const cluster = await ClusterProcesses.start(folder, 3);
-    try {
-      const told = await besiege(cluster, new SeededRandom(`cluster ${seed}`));
-      console.log(`3 processes behind proxies, seed ${seed}: ${told}`);
-    } finally {
-      await cluster.close();
-    }
-  }));
+test.concurrent.each(grounds)(
+  "three processes %s lose no acked append, and hold the same",
+  (ground) =>
+    withTemporaryFolder(async (folder) => {
+      const spaces = ground === "behind proxies" ? undefined : NamespaceLinks.open();
+      const size = isLong ? "256m" : "48m";
+      using volume = spaces === undefined ? SmallVolume.mount(join(folder, "n1"), size) : undefined;
+      await using cluster = await ClusterProcesses.start(folder, 3, spaces);
+      const siege = new Siege();
+      let isOver = false;
+      const sending = publishers.map((name) => cluster.publish(name, () => isOver));
+      try {
+        await cluster.served();
+        await siege.run(cluster, new SeededRandom(`cluster ${ground} ${seed}`), volume);
+      } finally {
+        isOver = true;
+      }
+      await Promise.all(sending);
+      await cluster.settle();
+      expect(await cluster.faults()).toEqual([]);
+      const { p99Ms, limitMs, told } = siege.failovers(gapsOf(cluster.acks));
+      const acks = `${cluster.acked.length} appends acked, ${cluster.unanswered} of unknown fate`;
+      console.log(`a store of 3 processes, seed ${seed}: ${siege}; ${acks}; stalls: ${told}`);
+      expect(siege.faults).toHaveLength(faultsEach);
+      expect(p99Ms).toBeLessThanOrEqual(limitMs);
+    }),
+);
 
 const groups = [0, ...shardGroups];
 
-test("a site that joins takes the place of a dead one while publishers go on, and leaders are even", () =>
+test.concurrent("a site that joins takes the place of a dead one while publishers go on, and leaders are even", () =>
   withTemporaryFolder(async (folder) => {
     const cluster = await ClusterProcesses.start(folder, 3);
     const [first, , third] = cluster.nodes as [KvNode, KvNode, KvNode];
@@ -155,7 +96,7 @@ test("a site that joins takes the place of a dead one while publishers go on, an
     }
   }));
 
-test("a local directory grows to three members under kills and publishers, and nothing is lost", () =>
+test.concurrent("a local directory grows to three members under kills and publishers, and nothing is lost", () =>
   withTemporaryFolder(async (folder) => {
     const random = new SeededRandom(`grow ${seed}`);
     const links = await ProxyLinks.open(folder, 3);
@@ -179,11 +120,8 @@ test("a local directory grows to three members under kills and publishers, and n
       for (const number of [2, 3]) {
         await cluster.join(number, first, clusterId);
         await killSome(4);
-        const voters = cluster.nodes.map(({ node }) => node).join();
-        await cluster.until(`voted by ${voters}`, async () =>
-          (await cluster.voters(groups)).every((each) => each === voters),
-        );
-        await cluster.until("whole", () => cluster.isWhole());
+        await cluster.untilAllVote();
+        await cluster.whole();
       }
       isOver = true;
       await Promise.all(sending);
@@ -197,7 +135,7 @@ test("a local directory grows to three members under kills and publishers, and n
     }
   }));
 
-test("a node that cannot be the member it says is refused in a sentence, and the others go on", () =>
+test.concurrent("a node that cannot be the member it says is refused in a sentence, and the others go on", () =>
   withTemporaryFolder(async (folder) => {
     const cluster = await ClusterProcesses.start(folder, 3);
     const [first, , third] = cluster.nodes as [KvNode, KvNode, KvNode];

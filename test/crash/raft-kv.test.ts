@@ -3,7 +3,7 @@
 // what ran.
 
 import { spawnSync } from "node:child_process";
-import { closeSync, mkdirSync, openSync, rmSync, statfsSync, writeSync } from "node:fs";
+import { statfsSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
@@ -11,8 +11,17 @@ import { SeededRandom } from "../../src/base/index.ts";
 import { findAnomaly } from "../../src/raft/index.ts";
 import { isLong } from "../support/amount.ts";
 import { NamespaceLinks } from "../support/raft-links.ts";
-import { KvCluster, type KvNode, sleep, slowdownNow } from "../support/raft-processes.ts";
-import { cutOff, kill, pause, type Strike } from "../support/strikes.ts";
+import { KvCluster, type KvNode, slowdownNow } from "../support/raft-processes.ts";
+import {
+  cutOff,
+  cutOneWay,
+  impair,
+  kill,
+  type Named,
+  pause,
+  SmallVolume,
+  unplug,
+} from "../support/strikes.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const seed = process.env.FLAGSTONE_SEED ?? "1";
@@ -53,25 +62,13 @@ function judge(cluster: KvCluster): void {
   expect(cluster.acks.length).toBeGreaterThan(20);
 }
 
-const strikes: ReadonlyArray<readonly [string, Strike<KvCluster>]> = [
+const strikes: ReadonlyArray<Named<KvCluster>> = [
   ["kill -9", kill],
   ["kill -9", kill],
   ["SIGSTOP", pause],
-  ["cut", cutOff(true)],
-  ["one-way cut", cutOff(false)],
+  ["cut", cutOff],
+  ["one-way cut", cutOneWay],
 ];
-
-/** Writes until the volume takes no more. */
-function fillVolume(path: string): void {
-  const file = openSync(path, "w");
-  try {
-    for (;;) writeSync(file, Buffer.alloc(16 * 1024));
-  } catch (error) {
-    expect((error as NodeJS.ErrnoException).code).toBe("ENOSPC");
-  } finally {
-    closeSync(file);
-  }
-}
 
 function usedBytes(volume: string): number {
   const { bsize, blocks, bfree } = statfsSync(volume);
@@ -114,7 +111,7 @@ async function besiege(
 }
 
 for (const size of [3, 5]) {
-  test(`a store of ${size} processes stays linearizable under kills, stops and cuts`, () =>
+  test.concurrent(`a store of ${size} processes stays linearizable under kills, stops and cuts`, () =>
     withTemporaryFolder(async (folder) => {
       const cluster = await KvCluster.start(folder, size);
       try {
@@ -126,32 +123,19 @@ for (const size of [3, 5]) {
     }));
 }
 
-test("a store stays linearizable on networks that drop packets without a word", () =>
+test.concurrent("a store stays linearizable on networks that drop packets without a word", () =>
   withTemporaryFolder(async (folder) => {
-    const links = NamespaceLinks.open(3);
+    const links = NamespaceLinks.open();
     if (links === undefined) {
       console.log("network namespaces: not run, since they need root and ip");
       return;
     }
-    const unplug: Strike<KvCluster> = async (_cluster, victim, random) => {
-      links.unplug(victim.node);
-      await sleep(random.between(500, 4_000));
-      links.mend();
-      return undefined;
-    };
-    const impair: Strike<KvCluster> = async (cluster, victim, random) => {
-      const done = links.impair(victim.node);
-      links.impair(random.pick(cluster.nodes).node);
-      await sleep(random.between(1_000, 4_000));
-      links.mend();
-      return done;
-    };
     const own: typeof strikes = [
-      ["unplugged", unplug],
+      ["unplugged", unplug(links)],
       ["kill -9", kill],
-      ["cut", cutOff(true)],
-      ["one-way cut", cutOff(false)],
-      ["impaired", impair],
+      ["cut", cutOff],
+      ["one-way cut", cutOneWay],
+      ["impaired", impair(links)],
     ];
     const cluster = await KvCluster.start(folder, 3, { links });
     try {
@@ -198,10 +182,8 @@ test("a store that lost its majority for good goes on from the replica that the 
 test("a store goes on, and comes back to its size, when the volume of one is full", () =>
   withTemporaryFolder(async (folder) => {
     const small = join(folder, "small");
-    mkdirSync(small);
-    const isMounted =
-      process.getuid?.() === 0 &&
-      spawnSync("mount", ["-t", "tmpfs", "-o", "size=6m", "tmpfs", small]).status === 0;
+    using volume = SmallVolume.mount(small, "6m");
+    const isMounted = volume !== undefined;
     const dirOf = (node: number): string => join(node === 1 ? small : folder, `n${node}`);
     const cluster = await KvCluster.start(folder, 3, { dirOf });
     try {
@@ -211,13 +193,12 @@ test("a store goes on, and comes back to its size, when the volume of one is ful
       const clients = ["a", "b"].map((key) => cluster.client(key, () => isOver, padding));
       await cluster.untilAcked(300);
       // Somebody else takes what is left of the volume, until the log has met its end.
-      const ballast = join(small, "ballast");
-      if (isMounted) fillVolume(ballast);
+      volume?.fill();
       const isFull = (): boolean => !isMounted || node.timesTold("log.disk_full") > 0;
       await cluster.untilAcked(100, isFull);
       const fullBytes = usedBytes(small);
       const timesFull = node.timesTold("log.disk_full");
-      rmSync(ballast, { force: true });
+      volume?.free();
       await cluster.untilAcked(200);
       isOver = true;
       await Promise.all(clients);
@@ -236,6 +217,5 @@ test("a store goes on, and comes back to its size, when the volume of one is ful
       console.log(`${cluster.acks.length} writes of 20 kB acknowledged, ${where}`);
     } finally {
       await cluster.close();
-      if (isMounted) spawnSync("umount", [small]);
     }
   }));

@@ -4,12 +4,14 @@
 import type { IConnectPacket, IPublishPacket } from "mqtt-packet";
 import type { SeededRandom } from "../../src/base/index.ts";
 import { type DeliveryOracle, formatPayload, type MessageName, parsePayload } from "./oracle.ts";
+import type { Pace } from "./pace.ts";
 import { sleep } from "./raft-processes.ts";
 import type { Packet } from "./raw-client.ts";
 import { grantedOf, WanderingClient, type World } from "./wandering-client.ts";
 
 export type Life = World & {
   readonly oracle: DeliveryOracle;
+  readonly pace: Pace;
   /** When each ack came, and for which publisher. */
   readonly acks: Array<{ readonly atMs: number; readonly publisher: string }>;
   /** Nobody begins anything new. */
@@ -26,6 +28,7 @@ type UnderWay = {
   readonly id: number;
   readonly message: MessageName;
   readonly isRetained: boolean;
+  readonly begunMs: number;
   isReceived: boolean;
   sinceMs: number;
 };
@@ -39,6 +42,8 @@ export class Writer extends WanderingClient {
   readonly isIdle: boolean;
   acked = 0;
   refused = 0;
+  /** When the last message that was acked had begun. */
+  servedMs = 0;
   readonly ackedMessages: MessageName[] = [];
   /** By topic: the highest number. */
   readonly lastAcked = new Map<string, number>();
@@ -72,8 +77,9 @@ export class Writer extends WanderingClient {
   protected override async turn(): Promise<void> {
     const { random } = this;
     if (this.#underWay.length < windowMax) this.#begin();
-    if (random.chance(0.004)) await this.moveTo(this.anyNode());
+    if (random.chance(0.01)) await this.moveTo(this.anyNode());
     await sleep(random.between(10, 60));
+    await this.life.pace.rest();
   }
 
   protected override welcomed(): void {
@@ -97,6 +103,7 @@ export class Writer extends WanderingClient {
       }
       const { message } = found;
       this.acked++;
+      this.servedMs = found.begunMs;
       this.ackedMessages.push(message);
       const last = this.lastAcked.get(message.topic) ?? 0;
       this.lastAcked.set(message.topic, Math.max(last, message.sequence));
@@ -125,7 +132,8 @@ export class Writer extends WanderingClient {
     const message = life.oracle.nextMessage(clientId, topic);
     if (asked !== undefined) this.#told.set(message, asked.told);
     while (this.#underWay.some(({ id }) => id === this.#nextId)) this.#stepId();
-    const each = { id: this.#nextId, message, isRetained, isReceived: false, sinceMs: 0 };
+    const times = { begunMs: performance.now(), sinceMs: 0 };
+    const each = { id: this.#nextId, message, isRetained, isReceived: false, ...times };
     this.#stepId();
     this.#underWay.push(each);
     this.#send(each, false);
@@ -182,7 +190,8 @@ export class Reader extends WanderingClient {
   protected override async turn(): Promise<void> {
     const { random } = this;
     await sleep(50);
-    if (this.life.isCalm || !random.chance(0.02)) return;
+    await this.life.pace.rest();
+    if (this.life.isCalm || !random.chance(0.03)) return;
     if (random.chance(0.4)) this.leave();
     await this.moveTo(this.anyNode());
   }
@@ -288,6 +297,7 @@ export class Churner extends WanderingClient {
     if (this.#phase === "wait" && this.#got.has(this.#name())) this.#phase = "idle";
     if (random.chance(0.02)) await this.moveTo(this.anyNode());
     await sleep(random.between(20, 60));
+    await this.life.pace.rest();
   }
 
   protected override welcomed(): void {

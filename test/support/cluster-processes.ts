@@ -5,7 +5,13 @@ import { spawn } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { nodeDisk, silentLogger, systemClock, systemRandom } from "../../src/base/index.ts";
+import {
+  nodeDisk,
+  type SeededRandom,
+  silentLogger,
+  systemClock,
+  systemRandom,
+} from "../../src/base/index.ts";
 import {
   becomeFirstReplica,
   becomeMember,
@@ -14,12 +20,16 @@ import {
   type Site,
 } from "../../src/cluster/index.ts";
 import { createClassicDriver } from "../../src/kv/index.ts";
-import { defaultLogSettings, type Member } from "../../src/raft/index.ts";
+import { defaultLogSettings, type Member, readIdentity } from "../../src/raft/index.ts";
 import { openLocalStore } from "../../src/store/index.ts";
+import { isLong } from "./amount.ts";
+import { shortLived } from "./broker-process.ts";
 import { Pace } from "./pace.ts";
 import { type Links, ProxyLinks } from "./raft-links.ts";
 import { KvNode, sleep } from "./raft-processes.ts";
+import type { Besieged } from "./siege.ts";
 import { append, appendRequest } from "./store-calls.ts";
+import type { Struck } from "./strikes.ts";
 
 const program = fileURLToPath(new URL("../crash/programs/cluster-node.mjs", import.meta.url));
 
@@ -54,13 +64,19 @@ const storeSettings = {
 const burst = 8;
 /** Longer than a node waits for a leader. */
 const patienceMs = 20_000;
+/** Then a publisher goes on at the next node. */
+const silenceMs = 2_000;
+/** Half of a real node's 2 to 4 s, but in the long suite. */
+const electionTicks = isLong ? 20 : 10;
 
-export class ClusterProcesses {
+export class ClusterProcesses implements Besieged {
   readonly nodes: KvNode[] = [];
   readonly links: Links;
   readonly acked: Acked[] = [];
-  /** When each ack came. */
-  readonly ackMs: number[] = [];
+  /** When each burst was acked. */
+  readonly acks: Array<{ readonly atMs: number; readonly publisher: string }> = [];
+  /** By publisher: when the last burst that was acked had begun. */
+  readonly #servedMs = new Map<string, number>();
   unanswered = 0;
   readonly pace = new Pace();
   readonly #folder: string;
@@ -134,6 +150,10 @@ export class ClusterProcesses {
     this.links.close();
   }
 
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
   /** The node that leads the group, as far as one of them knows. */
   async leader(group: number): Promise<KvNode | undefined> {
     for (const node of this.nodes) {
@@ -143,26 +163,65 @@ export class ClusterProcesses {
     return undefined;
   }
 
+  anyLeader(random: SeededRandom): Promise<Struck | undefined> {
+    return this.leader(random.pick(shardGroups));
+  }
+
+  whole(): Promise<void> {
+    return this.until("whole", () => this.isWhole());
+  }
+
+  served(): Promise<void> {
+    const sinceMs = performance.now();
+    return this.until("served", async () => Math.min(...this.#servedMs.values()) > sinceMs);
+  }
+
+  async replace(old: Struck): Promise<void> {
+    const by = this.nodes.find((node) => node !== old) as KvNode;
+    const { clusterId } = await readIdentity(nodeDisk, join(this.dirOf(by.node), "raft"));
+    const heir = await this.join((await this.roster(by)).sites.length + 1, by, clusterId);
+    const stateOf = async ({ node }: Struck) =>
+      (await this.roster(by)).sites.find((site) => site.node === node)?.state;
+    await this.until("joined", async () => (await stateOf(heir)) === "active");
+    const answer = await this.change(by, { kind: "evacuate", node: old.node });
+    if (typeof answer === "string") throw new Error(answer);
+    await this.until("left", async () => (await stateOf(old)) === "left");
+    await old.stop("SIGKILL");
+    this.nodes.splice(this.nodes.indexOf(old as KvNode), 1);
+    await this.untilAllVote();
+  }
+
+  untilAllVote(): Promise<void> {
+    const voters = this.nodes.map(({ node }) => node).join();
+    return this.until(`voted by ${voters}`, async () =>
+      (await this.voters([0, ...shardGroups])).every((each) => each === voters),
+    );
+  }
+
   /** Publishes in bursts, at one node until that does not answer, until told to stop. */
   async publish(publisher: string, isOver: () => boolean): Promise<void> {
     let place = Number(publisher.replace(/\D/g, ""));
+    this.#servedMs.set(publisher, 0);
     for (let number = 0; !isOver(); ) {
+      const beginMs = performance.now();
       const node = this.nodes[place % this.nodes.length] as KvNode;
       const sent = Array.from({ length: burst }, async () => {
         const value = `${publisher}.${++number}`;
         const topic = `t/${number % 5}/${publisher}`;
         const request = { op: "append", topic, publisher, value };
-        const answer = await node.ask(request, patienceMs);
+        const answer = await node.ask(request, silenceMs);
         if (typeof answer?.value !== "number") {
           if (answer?.error !== "NOT_SENT") this.unanswered++;
           return false;
         }
         this.acked.push({ value, timeUs: answer.value });
-        this.ackMs.push(performance.now());
         return true;
       });
-      if ((await Promise.all(sent)).every((isAcked) => isAcked)) await this.pace.rest();
-      else {
+      if ((await Promise.all(sent)).every((isAcked) => isAcked)) {
+        this.acks.push({ atMs: performance.now(), publisher });
+        this.#servedMs.set(publisher, beginMs);
+        await this.pace.rest();
+      } else {
         place++;
         await sleep(20);
       }
@@ -323,11 +382,11 @@ export class ClusterProcesses {
       founding: members && { cluster: "test", members },
       listen: links.listen(number),
       clientPath: join(this.#folder, `clients${number}`),
-      electionTicks: 10,
+      electionTicks,
     };
     const path = join(this.#folder, `options${number}.json`);
     writeFileSync(path, JSON.stringify(options));
-    const command = [...links.command(number), process.execPath, program, path];
+    const command = [...links.command(number), process.execPath, ...shortLived, program, path];
     const node = new KvNode(number, options.clientPath, command);
     this.nodes.push(node);
     return node;

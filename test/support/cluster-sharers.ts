@@ -54,7 +54,7 @@ class Sharer extends Reader {
 
   protected override async turn(): Promise<void> {
     const { random } = this;
-    if (this.life.isCalm || !this.isSubscribed || !random.chance(0.01)) return super.turn();
+    if (this.life.isCalm || !this.isSubscribed || !random.chance(0.02)) return super.turn();
     this.#share.leavings++;
     if (this.#kind === "fickle") {
       this.say({ cmd: "unsubscribe", messageId: 2, unsubscriptions: [...this.filters] });

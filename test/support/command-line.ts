@@ -12,6 +12,8 @@ export type CommandResult = {
 
 export type CommandOptions = {
   readonly env?: Readonly<Record<string, string>>;
+  /** Default: that of this project. */
+  readonly launcher?: string;
   readonly input?: string;
   readonly cwd?: string;
   /** Default 20 s; killed then. */
@@ -22,7 +24,7 @@ export function runFlagstone(
   args: readonly string[],
   options: CommandOptions = {},
 ): Promise<CommandResult> {
-  const child = spawn(process.execPath, [launcherPath(), ...args], {
+  const child = spawn(process.execPath, [options.launcher ?? launcherPath(), ...args], {
     cwd: options.cwd,
     env: { ...process.env, ...options.env },
     stdio: "pipe",

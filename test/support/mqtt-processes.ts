@@ -1,45 +1,65 @@
 // Real processes of a cluster that serves MQTT, by the launcher, whose links to each other go through
-// byte-level proxies.
+// byte-level proxies, or a switch between network namespaces.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createAdminClient } from "../../src/admin/client.ts";
 import { formatAddress } from "../../src/base/index.ts";
-import { launcherPath } from "./broker-process.ts";
-import { ProxyLinks } from "./raft-links.ts";
+import { launcherPath, shortLived } from "./broker-process.ts";
+import { runFlagstone } from "./command-line.ts";
+import { type Links, ProxyLinks } from "./raft-links.ts";
 import { sleep } from "./raft-processes.ts";
 import type { Struck } from "./strikes.ts";
 
 /** Far more than anything takes on a machine of its own. */
 const waitMsMax = 180_000;
 const askMs = 2_000;
+const lookMs = 200;
 const toldCharsMax = 60_000;
 
-type GroupView = { readonly group: number; readonly leader: number; readonly applied: number };
+type GroupView = {
+  readonly group: number;
+  readonly leader: number;
+  readonly voters: readonly number[];
+  readonly learners: readonly number[];
+};
 
 export type ClusterLook = {
   readonly hasMajority: boolean;
-  readonly sites: ReadonlyArray<{ readonly answers: boolean }>;
+  readonly sites: ReadonlyArray<{
+    readonly node: number;
+    readonly state: string;
+    readonly answers: boolean;
+  }>;
   readonly groups: readonly GroupView[];
 };
 
 export class ServingProcess implements Struck {
   readonly node: number;
+  /** Where clients and operators reach it. */
+  readonly host: string;
+  /** Of the release that it runs from its next start on. */
+  launcher = launcherPath();
   readonly #config: string;
-  readonly #events = new Map<string, number>();
+  readonly #before: readonly string[];
   #child: ChildProcess | undefined;
   /** What the running process has said so far; what all said is in `told`. */
   #said = "";
-  #key = "";
+  #ports: { readonly mqtt: number; readonly admin: number } | undefined;
+  /** Printed at the first start of its directory. */
+  key = "";
   /** The end of it. */
   told = "";
   /** Ends that nobody asked for. */
   readonly crashes: string[] = [];
   #isAsked = false;
 
-  constructor(node: number, config: string) {
+  /** `before`: what it is started with, before the program. */
+  constructor(node: number, host: string, config: string, before: readonly string[]) {
     this.node = node;
+    this.host = host;
+    this.#before = before;
     this.#config = config;
   }
 
@@ -49,26 +69,28 @@ export class ServingProcess implements Struck {
 
   /** Of its MQTT listener, since it is ready. */
   get mqttPort(): number | undefined {
-    const port = this.isUp ? /^ready mqtt=\S+:(\d+) /m.exec(this.#said)?.[1] : undefined;
-    return port === undefined ? undefined : Number(port);
+    return this.isUp ? this.#ports?.mqtt : undefined;
   }
 
   start(): void {
     if (this.isUp) return;
-    const argv = [launcherPath(), "start", "--config", this.#config];
+    const program = [process.execPath, ...shortLived, this.launcher];
+    const [file = "", ...argv] = [...this.#before, ...program, "start", "--config", this.#config];
     const env = { ...process.env, NO_COLOR: "1" };
-    const child = spawn(process.execPath, argv, { stdio: ["ignore", "pipe", "pipe"], env });
+    const child = spawn(file, argv, { stdio: ["ignore", "pipe", "pipe"], env });
     this.#child = child;
     this.#said = "";
+    this.#ports = undefined;
     this.#isAsked = false;
     const take = (bytes: Buffer): void => {
       const text = bytes.toString();
       this.#said = (this.#said + text).slice(-toldCharsMax);
       this.told = (this.told + text).slice(-toldCharsMax);
-      this.#key ||= /fs_\S+/.exec(this.#said)?.[0] ?? "";
-      for (const [event] of text.matchAll(/\b[a-z]+\.[a-z_]+\b/g)) {
-        this.#events.set(event, this.timesTold(event) + 1);
-      }
+      if (this.#ports !== undefined) return;
+      const ready = /^ready mqtt=\S+:(\d+) admin=\S+:(\d+) /m.exec(this.#said);
+      if (ready === null) return;
+      this.#ports = { mqtt: Number(ready[1]), admin: Number(ready[2]) };
+      this.key ||= /fs_\S+/.exec(this.#said)?.[0] ?? "";
     };
     child.stdout.on("data", take);
     child.stderr.on("data", take);
@@ -76,11 +98,6 @@ export class ServingProcess implements Struck {
       if (this.#child === child) this.#child = undefined;
       if (!this.#isAsked) this.crashes.push(`exit ${code ?? signal}: ${this.#said.slice(-3_000)}`);
     });
-  }
-
-  /** How often it has logged the event, over all its lives. */
-  timesTold(event: string): number {
-    return this.#events.get(event) ?? 0;
   }
 
   async stop(signal: NodeJS.Signals): Promise<void> {
@@ -96,22 +113,37 @@ export class ServingProcess implements Struck {
     this.#child?.kill(signal);
   }
 
-  get #adminPort(): string | undefined {
-    return /^ready mqtt=\S+ admin=\S+:(\d+) /m.exec(this.#said)?.[1];
+  /** Resolves with what the command prints; it has this node's configuration. */
+  async command(...words: string[]): Promise<string> {
+    const options = { launcher: this.launcher, withinMs: waitMsMax };
+    const { code, stdout, stderr } = await runFlagstone(
+      [...words, "--config", this.#config],
+      options,
+    );
+    if (code !== 0) throw new Error(`${words.join(" ")}: exit ${code}: ${stderr}`);
+    return stdout;
+  }
+
+  /** Its empty directory becomes that of a member. */
+  async join(by: ServingProcess): Promise<void> {
+    await this.command("cluster", "join", "--url", by.#url, "--key", by.key);
+  }
+
+  get #url(): string {
+    return `http://${this.host}:${this.#ports?.admin}`;
   }
 
   /** REQUIRES: it is ready. */
   get admin() {
-    return createAdminClient({ url: `http://127.0.0.1:${this.#adminPort}`, key: this.#key });
+    return createAdminClient({ url: this.#url, key: this.key });
   }
 
   /** How the cluster looks from here; undefined: it does not say. */
   async look(): Promise<ClusterLook | undefined> {
-    const port = this.#adminPort;
-    if (port === undefined || !this.isUp) return undefined;
+    if (this.mqttPort === undefined) return undefined;
     try {
-      const response = await fetch(`http://127.0.0.1:${port}/api/v1/cluster`, {
-        headers: { authorization: `Bearer ${this.#key}` },
+      const response = await fetch(`${this.#url}/api/v1/cluster`, {
+        headers: { authorization: `Bearer ${this.key}` },
         signal: AbortSignal.timeout(askMs),
       });
       return response.ok ? ((await response.json()) as ClusterLook) : undefined;
@@ -122,54 +154,88 @@ export class ServingProcess implements Struck {
   }
 }
 
-export type MqttProcessesOptions = {
-  readonly count?: number;
-  readonly config?: object;
-  readonly dirOf?: (node: number) => string;
-};
+/** Clusters of this process so far: each has loopback addresses of its own. */
+let clusters = 0;
+
+/** For three first members; those that come later are reached directly. */
+export function openProxies(folder: string): Promise<ProxyLinks> {
+  // Addresses that no outgoing connection of this machine takes its ports from.
+  const [net, port] = [77 + (clusters++ % 100), 10_000 + (process.pid % 20_000)];
+  return ProxyLinks.open(folder, 3, (node) => ({ host: `127.0.${net}.${node}`, port }));
+}
 
 export class MqttProcesses {
-  readonly nodes: readonly ServingProcess[];
-  readonly links: ProxyLinks;
+  readonly nodes: ServingProcess[] = [];
+  /** Those that were replaced. */
+  readonly gone: ServingProcess[] = [];
+  readonly links: Links;
+  readonly #folder: string;
+  readonly #config: object;
 
-  private constructor(nodes: readonly ServingProcess[], links: ProxyLinks) {
-    this.nodes = nodes;
+  /** It has no nodes yet. Those of node 1 are the data in `n1` of the folder, and so on. */
+  constructor(folder: string, links: Links, config: object) {
+    this.#folder = folder;
     this.links = links;
+    this.#config = config;
   }
 
-  /** Nothing runs yet. */
-  static async prepare(
-    folder: string,
-    {
-      count = 3,
-      config = {},
-      dirOf = (node) => join(folder, `n${node}`),
-    }: MqttProcessesOptions = {},
-  ): Promise<MqttProcesses> {
-    // Addresses that no outgoing connection of this machine takes its ports from.
-    const port = 10_000 + (process.pid % 20_000);
-    const listen = (node: number) => ({ host: `127.0.77.${node}`, port });
-    const links = await ProxyLinks.open(folder, count, listen);
-    const numbers = Array.from({ length: count }, (_, place) => place + 1);
-    const nodes = numbers.map((node) => {
+  /** Three first members; nothing runs yet. */
+  static async prepare(folder: string, config: object, links?: Links): Promise<MqttProcesses> {
+    const cluster = new MqttProcesses(folder, links ?? (await openProxies(folder)), config);
+    const numbers = [1, 2, 3];
+    for (const node of numbers) {
       const seedOf = (other: number): string =>
-        `n${other}=${formatAddress(links.address(node, other))}`;
-      const cluster = {
-        ...{ name: "plant", node: `n${node}`, expect: count, seeds: numbers.map(seedOf) },
-        ...{ ...listen(node), trustNetwork: true },
-      };
-      const settings = {
-        data: { dir: dirOf(node), ballast: "0" },
-        listeners: { tcp: { port: 0 } },
-        admin: { port: 0 },
-        ...{ ...config, cluster },
-      };
-      mkdirSync(dirOf(node), { recursive: true });
-      const path = join(folder, `n${node}.yaml`);
-      writeFileSync(path, JSON.stringify(settings));
-      return new ServingProcess(node, path);
+        `n${other}=${formatAddress(cluster.links.address(node, other))}`;
+      cluster.add({ expect: numbers.length, seeds: numbers.map(seedOf) });
+    }
+    return cluster;
+  }
+
+  /** A node of the next number, not started; `more` are further keys of `cluster`. */
+  add(more: object = {}): ServingProcess {
+    const node = this.nodes.length + this.gone.length + 1;
+    const listen = this.links.listen(node);
+    const before = this.links.command(node);
+    const host = before.length > 0 && "host" in listen ? listen.host : "127.0.0.1";
+    const dir = join(this.#folder, `n${node}`);
+    const settings = {
+      data: { dir, ballast: "0" },
+      listeners: { tcp: { host, port: 0 } },
+      admin: { host, port: 0 },
+      ...this.#config,
+      cluster: { name: "plant", node: `n${node}`, ...listen, trustNetwork: true, ...more },
+    };
+    mkdirSync(dir, { recursive: true });
+    const path = `${dir}.yaml`;
+    writeFileSync(path, JSON.stringify(settings));
+    const added = new ServingProcess(node, host, path, before);
+    this.nodes.push(added);
+    return added;
+  }
+
+  /** A new node joins; this one is evacuated while that is still being filled, and then stopped. */
+  async replace(old: Struck): Promise<void> {
+    const by = this.nodes.find((node) => node !== old) as ServingProcess;
+    const heir = this.add();
+    await heir.join(by);
+    heir.start();
+    const stateOf = async ({ node }: Struck) =>
+      (await by.look())?.sites.find((site) => site.node === node)?.state;
+    await this.until("joined", async () => (await stateOf(heir)) === "active");
+    await by.admin.steerSite({ params: { node: old.node, verb: "evacuate" } });
+    await this.until("left", async () => (await stateOf(old)) === "left");
+    await old.stop("SIGTERM");
+    const place = this.nodes.indexOf(old as ServingProcess);
+    this.gone.push(...this.nodes.splice(place, 1));
+    await this.untilAllVote();
+  }
+
+  untilAllVote(): Promise<void> {
+    const voters = this.nodes.map(({ node }) => node).join();
+    return this.until(`voted by ${voters}`, async () => {
+      const look = await this.nodes[0]?.look();
+      return look?.groups.every((group) => group.voters.join() === voters) === true;
     });
-    return new MqttProcesses(nodes, links);
   }
 
   /** Starts those that are down, and waits until all serve. */
@@ -184,7 +250,9 @@ export class MqttProcesses {
     if (this.nodes.some(({ mqttPort }) => mqttPort === undefined)) return false;
     const looks = await Promise.all(this.nodes.map((node) => node.look()));
     const leaders = looks.map((look) => {
-      const isWell = look?.hasMajority === true && look.sites.every(({ answers }) => answers);
+      const isWell =
+        look?.hasMajority === true &&
+        look.sites.every(({ answers, state }) => answers || state === "left");
       return isWell ? look.groups.map(({ group, leader }) => `${group}:${leader}`).join() : "";
     });
     return leaders[0] !== "" && leaders.every((each) => each === leaders[0]);
@@ -196,7 +264,9 @@ export class MqttProcesses {
   ): Promise<ServingProcess | undefined> {
     for (const node of this.nodes) {
       const groups = (await node.look())?.groups ?? [];
-      if (groups.length > 0) return this.nodes.find((each) => each.node === pick(groups).leader);
+      if (groups.length === 0) continue;
+      const { leader } = pick(groups);
+      return this.nodes.find((each) => each.node === leader);
     }
     return undefined;
   }
@@ -215,7 +285,7 @@ export class MqttProcesses {
         const groups = looks.map((look) => JSON.stringify(look?.groups)).join("\n");
         throw new Error(`not ${what}: ${more()}\n${groups}\n${this.told()}`);
       }
-      await sleep(100);
+      await sleep(lookMs);
     }
   }
 
@@ -233,5 +303,9 @@ export class MqttProcesses {
       await node.stop("SIGKILL");
     }
     this.links.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
   }
 }

@@ -1,31 +1,33 @@
 // How fast clients go under faults. A fault must meet writes that are under way, so they go flat out
-// around its moment; while the test waits for elections and time-outs a trickle shows as much. In the
-// long suite they never rest.
+// around its moment; while the test waits for elections and time-outs a trickle shows as much.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { isLong } from "./amount.ts";
 
-const restMs = 100;
+const restMs = 200;
 /** All have woken by then. */
-const beforeMs = 250;
-/** The victim is chosen in it, and then falls behind. */
-const behindMs = 350;
+const beforeMs = 220;
+/** The victim falls behind. */
+const behindMs = 130;
 
 export class Pace {
-  /** Flat out until the first `swell`. */
-  #fullUntilMs = Number.POSITIVE_INFINITY;
+  #fullUntilMs = 0;
 
   /** For a client, between two requests that were answered. */
   async rest(): Promise<void> {
-    if (!isLong && performance.now() > this.#fullUntilMs) await sleep(restMs);
+    if (performance.now() > this.#fullUntilMs) await sleep(restMs);
   }
 
-  /** Waits so long for the next fault, and ends at full load. */
+  /** Flat out until the next `swell`. */
+  hurry(): void {
+    this.#fullUntilMs = Number.POSITIVE_INFINITY;
+  }
+
+  /** Waits so long for the next fault, or until all have woken, and ends at full load. */
   async swell(ms: number): Promise<void> {
     this.#fullUntilMs = 0;
     await sleep(Math.max(0, ms - beforeMs));
-    this.#fullUntilMs = Number.POSITIVE_INFINITY;
-    await sleep(Math.min(ms, beforeMs));
+    this.hurry();
+    await sleep(beforeMs);
     this.#fullUntilMs = performance.now() + behindMs;
   }
 }

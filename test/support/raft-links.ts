@@ -29,12 +29,13 @@ class LinkProxy {
   #server: Server | undefined;
 
   async open(target: ListenAddress): Promise<void> {
-    this.#server = createServer((from) => {
+    // As the nodes have it: else each small frame waits 40 ms for an ack of TCP.
+    this.#server = createServer({ noDelay: true }, (from) => {
       if (this.#isCut) {
         from.destroy();
         return;
       }
-      const to = connect(target);
+      const to = connect({ ...target, noDelay: true });
       const pair = [from, to] as const;
       this.#pairs.add(pair);
       for (const socket of [from, to]) {
@@ -146,99 +147,122 @@ export class ProxyLinks implements Links {
   }
 }
 
+/** Of 10.77.0.0/16: one for each of the clusters that run on this machine at a time. */
+const subnetsMax = 256;
+
 /**
  * Each node in a namespace of its own. A cut drops packets without a word: no end of a connection
- * is seen by either side, as when a switch dies.
+ * is seen by either side, as when a switch dies. This process is at the same switch, behind no cut.
  */
 export class NamespaceLinks implements Links {
-  readonly #name = `fs${process.pid}`;
-  readonly #nodes: readonly number[];
+  readonly #subnet: number;
+  readonly #nodes = new Set<number>();
+  /** What `mend` has to run: a program, and its words. */
+  readonly #mends = new Set<string>();
 
   /** Undefined without root or without namespaces. */
-  static open(count: number): NamespaceLinks | undefined {
+  static open(): NamespaceLinks | undefined {
     if (process.getuid?.() !== 0 || spawnSync("ip", ["netns", "list"]).status !== 0)
       return undefined;
-    const links = new NamespaceLinks(count);
-    try {
-      links.#create();
-      return links;
-    } catch {
-      links.close();
-      return undefined;
+    for (let tries = 0; tries < subnetsMax; tries++) {
+      const links = new NamespaceLinks((process.pid + tries) % subnetsMax);
+      // Who makes the switch has the subnet.
+      if (spawnSync("ip", ["netns", "add", links.#space(0)]).status !== 0) continue;
+      try {
+        links.#createSwitch();
+        return links;
+      } catch {
+        links.close();
+        return undefined;
+      }
     }
+    return undefined;
   }
 
-  private constructor(count: number) {
-    this.#nodes = Array.from({ length: count }, (_, place) => place + 1);
+  private constructor(subnet: number) {
+    this.#subnet = subnet;
   }
 
   listen(node: number): ListenAddress {
-    return { host: `10.77.0.${node}`, port: 7000 };
+    return { host: this.#host(node), port: 7000 };
   }
 
   address(_from: number, to: number): ListenAddress {
     return this.listen(to);
   }
 
+  /** Makes its namespace, the first time. */
   command(node: number): readonly string[] {
+    if (!this.#nodes.has(node)) this.#createNode(node);
     return ["ip", "netns", "exec", this.#space(node)];
   }
 
   cut(from: number, to: number): void {
-    if (from !== to)
-      this.#run("-n", this.#space(from), "route", "add", "blackhole", `10.77.0.${to}/32`);
+    if (from === to) return;
+    run(`ip -n ${this.#space(from)} route replace blackhole ${this.#host(to)}/32`);
+    this.#mends.add(`ip -n ${this.#space(from)} route flush type blackhole`);
   }
 
   /** Packets of the node are late, lost, doubled and out of order; or only few fit, without netem. */
   impair(node: number): "lossy links" | "slow links" | "no impairment" {
-    const words = ["-n", this.#space(node), "qdisc", "replace", "dev", "eth0", "root"];
-    const lossy = "netem delay 40ms 30ms loss 5% duplicate 2% reorder 10%".split(" ");
-    if (spawnSync("tc", [...words, ...lossy]).status === 0) return "lossy links";
-    const slow = "tbf rate 100kbit burst 4kb latency 500ms".split(" ");
-    return spawnSync("tc", [...words, ...slow]).status === 0 ? "slow links" : "no impairment";
+    const takes = (rule: string): boolean => {
+      const words = `-n ${this.#space(node)} qdisc replace dev eth0 root ${rule}`;
+      if (spawnSync("tc", words.split(" ")).status !== 0) return false;
+      this.#mends.add(`tc -n ${this.#space(node)} qdisc del dev eth0 root`);
+      return true;
+    };
+    if (takes("netem delay 40ms 30ms loss 5% duplicate 2% reorder 10%")) return "lossy links";
+    return takes("tbf rate 100kbit burst 4kb latency 500ms") ? "slow links" : "no impairment";
   }
 
   /** The node's network card loses its link. */
   unplug(node: number): void {
-    this.#run("-n", this.#space(0), "link", "set", `port${node}`, "down");
+    run(`ip -n ${this.#space(0)} link set port${node} down`);
+    this.#mends.add(`ip -n ${this.#space(0)} link set port${node} up`);
   }
 
   mend(): void {
-    for (const node of this.#nodes) {
-      this.#run("-n", this.#space(node), "route", "flush", "type", "blackhole");
-      this.#run("-n", this.#space(0), "link", "set", `port${node}`, "up");
-      // Fails when there is nothing to take away.
-      spawnSync("tc", ["-n", this.#space(node), "qdisc", "del", "dev", "eth0", "root"]);
-    }
+    for (const line of this.#mends) run(line);
+    this.#mends.clear();
   }
 
   close(): void {
-    for (const node of [0, ...this.#nodes]) spawnSync("ip", ["netns", "del", this.#space(node)]);
+    // First, and at once: a namespace goes in the background, and its number is free before that.
+    spawnSync("ip", ["link", "del", this.#space(0)]);
+    for (const node of [...this.#nodes, 0]) spawnSync("ip", ["netns", "del", this.#space(node)]);
   }
 
-  // Number 0 is the switch.
+  // Number 0 is the switch, and the card of this process at it.
   #space(node: number): string {
-    return `${this.#name}-${node}`;
+    return `fstest${this.#subnet}-${node}`;
   }
 
-  #create(): void {
+  #host(node: number): string {
+    return `10.77.${this.#subnet}.${node}`;
+  }
+
+  #createSwitch(): void {
     const hub = this.#space(0);
-    this.#run("netns", "add", hub);
-    this.#run("-n", hub, "link", "add", "switch", "type", "bridge");
-    this.#run("-n", hub, "link", "set", "switch", "up");
-    for (const node of this.#nodes) {
-      const own = this.#space(node);
-      this.#run("netns", "add", own);
-      const pair = ["link", "add", `port${node}`, "type", "veth", "peer", "name", "eth0"];
-      this.#run("-n", hub, ...pair, "netns", own);
-      this.#run("-n", hub, "link", "set", `port${node}`, "master", "switch", "up");
-      this.#run("-n", own, "addr", "add", `10.77.0.${node}/24`, "dev", "eth0");
-      for (const card of ["lo", "eth0"]) this.#run("-n", own, "link", "set", card, "up");
-    }
+    run(`ip -n ${hub} link add switch up type bridge`);
+    run(`ip link add ${hub} type veth peer name port0 netns ${hub}`);
+    run(`ip -n ${hub} link set port0 master switch up`);
+    run(`ip addr add ${this.#host(254)}/24 dev ${hub}`);
+    run(`ip link set ${hub} up`);
   }
 
-  #run(...words: string[]): void {
-    const { status, stderr } = spawnSync("ip", words, { encoding: "utf8" });
-    if (status !== 0) throw new Error(`ip ${words.join(" ")}: ${stderr}`);
+  #createNode(node: number): void {
+    const [hub, own] = [this.#space(0), this.#space(node)];
+    this.#nodes.add(node);
+    run(`ip netns add ${own}`);
+    run(`ip -n ${hub} link add port${node} type veth peer name eth0 netns ${own}`);
+    run(`ip -n ${hub} link set port${node} master switch up`);
+    run(`ip -n ${own} addr add ${this.#host(node)}/24 dev eth0`);
+    for (const card of ["lo", "eth0"]) run(`ip -n ${own} link set ${card} up`);
   }
+}
+
+function run(line: string): void {
+  const [program = "", ...words] = line.split(" ");
+  const { status, stderr } = spawnSync(program, words, { encoding: "utf8" });
+  if (status !== 0) throw new Error(`${line}: ${stderr}`);
 }

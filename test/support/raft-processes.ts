@@ -63,6 +63,7 @@ export class KvNode {
   }
 
   start(): void {
+    if (this.isUp) return;
     const [file = process.execPath, ...words] = this.#command;
     const child = spawn(file, words, { stdio: "pipe" });
     this.#child = child;
@@ -160,6 +161,7 @@ export class KvCluster {
 
   private constructor(links: Links) {
     this.links = links;
+    this.pace.hurry();
   }
 
   static async start(

@@ -9,9 +9,10 @@ import type { SeededRandom } from "../../src/base/index.ts";
 import type { ServingProcess } from "./mqtt-processes.ts";
 import { sleep } from "./raft-processes.ts";
 import { type Packet, RawClient } from "./raw-client.ts";
+import type { Span } from "./siege.ts";
 
 /** Silence of a node that is asked something is the end of it for this client. */
-const patienceMs = 3_000;
+const patienceMsMin = 3_000;
 const pingMs = 1_000;
 const sessionS = 3_600;
 
@@ -20,7 +21,9 @@ export type World = {
   /** What must not be. */
   readonly faults: string[];
   /** Client by client: from the last sign of a connection to the next that is accepted. */
-  readonly awayMs: Array<{ readonly atMs: number; readonly ms: number }>;
+  readonly aways: Span[];
+  /** When a connection was accepted that had begun while one at another node was open. */
+  readonly takeoversMs: number[];
   isOver: boolean;
 };
 
@@ -30,12 +33,14 @@ export abstract class WanderingClient {
   readonly random: SeededRandom;
   /** Counts connections that were accepted. */
   connection = 0;
-  takeovers = 0;
   refusals = 0;
   /** The node of the last connection. */
   at: ServingProcess | undefined;
   protected line: RawClient | undefined;
   #lostMs: number | undefined;
+  #tried: ServingProcess | undefined;
+  /** Nodes that were silent, one after the other. */
+  #silences = 0;
   #heardMs = 0;
   #isHeld = false;
 
@@ -49,17 +54,17 @@ export abstract class WanderingClient {
     return this.line !== undefined && !this.line.isClosed;
   }
 
-  /** Until the world is over and it has nothing left to do. */
+  /** Until the world is over. */
   async live(): Promise<void> {
     let pingedMs = performance.now();
-    while (!this.world.isOver || this.isBusy()) {
+    while (!this.world.isOver) {
       if (this.#isHeld) {
         await sleep(20);
         continue;
       }
       if (!this.isIn) {
         this.#lost();
-        if (!(await this.moveTo(this.anyNode()))) await sleep(50);
+        if (!(await this.moveTo(this.#nextNode()))) await sleep(50);
         continue;
       }
       const nowMs = performance.now();
@@ -67,7 +72,9 @@ export abstract class WanderingClient {
         this.line?.send("c000");
         pingedMs = nowMs;
       }
+      const patienceMs = this.#patienceMs;
       if (nowMs - this.#heardMs > patienceMs + pingMs || this.isKeptWaiting(patienceMs)) {
+        this.#silences++;
         this.leave();
         continue;
       }
@@ -97,11 +104,13 @@ export abstract class WanderingClient {
 
   /** Connects to another node while the old connection is open: the broker is to end that. */
   async moveTo(node: ServingProcess): Promise<boolean> {
+    this.#tried = node;
     const port = node.mqttPort;
     if (port === undefined) return false;
+    const isTakeover = this.isIn && node !== this.at;
     let client: RawClient | undefined;
     try {
-      client = await within(patienceMs, RawClient.open(port));
+      client = await within(this.#patienceMs, RawClient.open(port, 5, node.host));
       const connack = await this.#connect(client);
       if (connack.reasonCode !== 0) {
         this.refusals++;
@@ -112,6 +121,7 @@ export abstract class WanderingClient {
         this.world.faults.push(`${this.clientId} at node ${node.node}: its session is gone`);
       }
     } catch {
+      if (client?.isClosed === false) this.#silences++;
       client?.drop();
       return false;
     }
@@ -120,18 +130,18 @@ export abstract class WanderingClient {
     this.line = client;
     this.at = node;
     this.connection++;
+    if (isTakeover) this.world.takeoversMs.push(performance.now());
     this.#heardMs = performance.now();
     if (this.#lostMs !== undefined) {
-      this.world.awayMs.push({ atMs: this.#lostMs, ms: this.#heardMs - this.#lostMs });
+      this.world.aways.push({ fromMs: this.#lostMs, toMs: this.#heardMs });
       this.#lostMs = undefined;
     }
     client.handle(({ packet }) => {
       if (this.line !== taken || packet === undefined) return;
       this.#heardMs = performance.now();
-      if (packet.cmd === "disconnect") {
-        if (packet.reasonCode === 0x8e) this.takeovers++;
-        this.leave();
-      } else this.got(packet);
+      if (packet.cmd !== "pingresp") this.#silences = 0;
+      if (packet.cmd === "disconnect") this.leave();
+      else this.got(packet);
     });
     this.welcomed();
     return true;
@@ -157,6 +167,18 @@ export abstract class WanderingClient {
   protected abstract welcomed(): void;
   protected abstract got(packet: MqttPacket): void;
 
+  /** More when all nodes were silent: on a machine that slow it would else never be served. */
+  get #patienceMs(): number {
+    return patienceMsMin * (1 + Math.floor(this.#silences / this.world.nodes.length));
+  }
+
+  /** As client libraries go through their list of servers. */
+  #nextNode(): ServingProcess {
+    const { nodes } = this.world;
+    if (this.#tried === undefined) return this.random.pick(nodes);
+    return nodes[(nodes.indexOf(this.#tried) + 1) % nodes.length] as ServingProcess;
+  }
+
   #lost(): void {
     this.#lostMs ??= performance.now();
   }
@@ -168,7 +190,7 @@ export abstract class WanderingClient {
       properties: { sessionExpiryInterval: this.isDurable ? sessionS : 0, receiveMaximum: 50 },
       ...this.connectPacket(),
     } as IConnectPacket);
-    return client.expect("connack", patienceMs);
+    return client.expect("connack", this.#patienceMs);
   }
 }
 

@@ -127,4 +127,10 @@ async function answer({ op, ...request }) {
   return (await answers[op](request)) ?? "done";
 }
 
+process.once("SIGTERM", async () => {
+  await controller.drain(5_000);
+  await node.close();
+  process.exit(0);
+});
+
 serve(clientPath, answer, nameOf);

@@ -37,7 +37,7 @@ let ended: Promise<void>;
 beforeAll(async () => {
   await new Promise<void>((ready, fail) => {
     ended = withTemporaryFolder(async (folder) => {
-      cluster = await MqttProcesses.prepare(folder, { config });
+      cluster = await MqttProcesses.prepare(folder, config);
       [n1, n2, n3] = cluster.nodes as [ServingProcess, ServingProcess, ServingProcess];
       await cluster.start();
       ready();
@@ -416,43 +416,4 @@ test("R106: each subscription is routed from each node after many were made, end
     receivers.push(receiver);
   }
   await audit("r106/audit", receivers);
-});
-
-test("R107: nodes are restarted one after the other under load, and nothing is lost, doubled or out of order", async () => {
-  const receiver = new Receiver();
-  receiver.attach(await subscribed(n1, "r107", "r107", 2));
-  let sent = 0;
-  let isOver = false;
-  const publishing = (async (): Promise<void> => {
-    while (!isOver) {
-      sent++;
-      for (let at = sent, isFirst = true; ; at++, isFirst = false) {
-        const node = nodes()[at % 3] as ServingProcess;
-        try {
-          const client = await joined(node, "r107 p");
-          const id = (sent % 5) + 1;
-          client.send(publish5("r107", `${sent}`, { qos: 2, id, dup: !isFirst }));
-          await client.expect("pubrec", 5_000);
-          client.send(pubrel(id));
-          await client.expect("pubcomp", 5_000);
-          await client.close();
-          break;
-        } catch {
-          // Its node has gone: again at the next one.
-        }
-      }
-    }
-  })();
-  for (const node of nodes()) {
-    await node.stop("SIGTERM");
-    if (receiver.client.isClosed) receiver.attach(await joined(nextOf(node), "r107"));
-    node.start();
-    await cluster.start();
-  }
-  isOver = true;
-  await publishing;
-  if (receiver.client.isClosed) receiver.attach(await joined(n2, "r107"));
-  await receiver.until(sent, waitMs);
-  expect(receiver.texts("r107")).toEqual(numbers(1, sent));
-  expect(receiver.arrivals.filter(({ isRepeat }) => !isRepeat)).toHaveLength(sent);
 });
