@@ -483,16 +483,16 @@ export class ClientConnection
 
   onSubscribe(request: SubscribeRequest): void {
     this.#tap.subscribe(request);
-    this.#reading.spendFilters(request.filters.length);
     this.#accepted?.queue.flush();
     this.#accepted?.subscribes.subscribe(request);
+    this.#reading.spendFilters(request.filters.length);
   }
 
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
-    this.#reading.spendFilters(request.filters.length);
     this.#accepted?.queue.flush();
     this.#accepted?.subscribes.unsubscribe(request);
+    this.#reading.spendFilters(request.filters.length);
   }
 
   onAuth(packet: AuthPacket): void {

@@ -73,8 +73,9 @@ export class Reading {
     if (retain) this.#cost += retainedCost;
   }
 
+  /** Where they have blocked the client, the portion ends with them. */
   spendFilters(count: number): void {
-    this.#cost += count * filterCost;
+    this.#cost += this.#owner.isBlocked ? costMax : count * filterCost;
   }
 
   /** The next bytes of the transport, valid during the call. */

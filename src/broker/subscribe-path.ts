@@ -2,9 +2,10 @@
 // the change durable, or as a failure when that takes too long. Neither waits behind acks.
 //
 // What a client was told has failed is taken back when it succeeds later. Retained messages follow
-// the SUBACK.
+// the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
+// its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
 
-import type { Clock } from "../base/index.ts";
+import type { Cancel, Clock } from "../base/index.ts";
 import {
   noProperties,
   type Properties,
@@ -48,6 +49,8 @@ export type SubscribePathParts = {
 };
 
 const failureMin = 0x80;
+/** Many times what a change takes where all is well; no PINGREQ shall wait for an election. */
+const holdMsMax = 1_000;
 
 type RequestedFilter = SubscribeRequest["filters"][number];
 
@@ -58,14 +61,16 @@ export class SubscribePath {
   /** Subscribed by a request that was answered as a failure. */
   readonly #unwanted = new Set<string>();
   #underWay = 0;
+  /** While what the client says next waits. */
+  #cancelHold: Cancel | undefined;
 
   constructor(parts: SubscribePathParts) {
     this.#parts = parts;
   }
 
-  /** Too many are under way: the client must not be read. */
+  /** Too many are under way, or one that nothing shall overtake: the client must not be read. */
   get blocked(): boolean {
-    return this.#underWay >= this.#parts.settings.subscribesMax;
+    return this.#cancelHold !== undefined || this.#underWay >= this.#parts.settings.subscribesMax;
   }
 
   /** `refused`: what was decided before, by filter. */
@@ -194,13 +199,25 @@ export class SubscribePath {
   }
 
   #begin(): void {
+    const { peers, session, clock, blockedChanged } = this.#parts;
     this.#underWay++;
-    if (this.blocked) this.#parts.blockedChanged();
+    if (peers !== undefined && session.durable) {
+      this.#cancelHold ??= clock.schedule(holdMsMax, () => {
+        this.#endHold();
+        blockedChanged();
+      });
+    }
+    if (this.blocked) blockedChanged();
+  }
+
+  #endHold(): void {
+    this.#cancelHold?.();
+    this.#cancelHold = undefined;
   }
 
   #end(): void {
     const wasBlocked = this.blocked;
-    this.#underWay--;
+    if (--this.#underWay === 0) this.#endHold();
     if (wasBlocked) this.#parts.blockedChanged();
   }
 
