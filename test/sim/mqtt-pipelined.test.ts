@@ -23,7 +23,9 @@ test("a SUBSCRIBE with DISCONNECT right behind it counts", async () => {
   client.say(goodbye);
   await cluster.clock.advance(500);
   const writer = await SimClient.connect(machine, "writer");
-  expect(await writer.ask(publishPacket("t", "kept", 1), "puback")).toMatchObject({ reasonCode: 0 });
+  expect(await writer.ask(publishPacket("t", "kept", 1), "puback")).toMatchObject({
+    reasonCode: 0,
+  });
 });
 
 test("a client gets what it publishes right behind its SUBSCRIBE", async () => {
