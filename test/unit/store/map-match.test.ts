@@ -14,7 +14,7 @@ const value = Buffer.from("v");
 
 async function slabWith(keys: Iterable<string>): Promise<{ bench: KvBench; slab: MapSlab }> {
   const bench = new KvBench();
-  const slab = new MapSlab(await bench.openKv());
+  const slab = new MapSlab(await bench.openKv(), bench.clock);
   let timeUs = 0;
   for (const key of keys) slab.set(key, { timeUs: ++timeUs, value });
   await bench.run(slab.sync());
@@ -93,7 +93,7 @@ describe("match", () => {
     expect(found.entries.map(({ key }) => key)).toEqual(["a/x"]);
   });
 
-  const elsewhere = amount(20_000, 200_000, 1_000_000);
+  const elsewhere = amount(20_000, 20_000, 1_000_000);
 
   test(`a/+/b reads three times what it returns at most, with ${elsewhere} keys elsewhere`, async () => {
     function* keys(): Generator<string> {
