@@ -1,6 +1,6 @@
-// What `raft:sim` and `raft:hosts` share: ranges of seeds over threads, and tallies of ranges that
-// can be kept as lines of JSON and summed, so that a million seeds can be run in pieces, on several
-// machines, and be interrupted. Only whole pieces are ever printed.
+// What `raft:sim`, `raft:hosts` and `cluster:sim` share: ranges of seeds over threads, and tallies of
+// ranges that can be kept as lines of JSON and summed, so that a million seeds can be run in pieces, on
+// several machines, and be interrupted. Only whole pieces are ever printed.
 
 import { readFileSync } from "node:fs";
 import { parentPort, Worker } from "node:worker_threads";
@@ -41,9 +41,10 @@ export function parseWords(words, { numbers, texts = {}, switches, usage }) {
 
 /**
  * The whole of a run, or the sum of earlier ones: prints what is asked for, and ends the process.
- * `help` has the states to be reached by `coverageSeedsMin` seeds; `report` tells of a failure.
+ * `help` has the states to be reached by `coverageSeedsMin` seeds, but for the `rare` ones; `report`
+ * tells of a failure.
  */
-export async function runSeeds(script, options, { help, coverageSeedsMin, report }) {
+export async function runSeeds(script, options, { help, rare = [], coverageSeedsMin, report }) {
   const tallies = options.sum ? readTallies(options.sum) : [];
   if (!options.sum) {
     for await (const tally of runPieces(script, options)) {
@@ -59,7 +60,7 @@ export async function runSeeds(script, options, { help, coverageSeedsMin, report
     }
   }
   for (const failure of total.failures.slice(0, failuresShownMax)) await report(total, failure);
-  const missing = missingStates(total, help, coverageSeedsMin);
+  const missing = missingStates(total, help, coverageSeedsMin).filter((n) => !rare.includes(n));
   for (const name of missing) console.log(`never reached: ${name} (${help[name]})`);
   console.log(formatTally(total, missing));
   process.exit(total.failed > 0 || missing.length > 0 ? 1 : 0);
@@ -170,7 +171,7 @@ function formatTally(tally, missing) {
   );
 }
 
-function addCounts(total, counts) {
+export function addCounts(total, counts) {
   for (const [name, count] of Object.entries(counts)) total[name] = (total[name] ?? 0) + count;
 }
 

@@ -33,8 +33,9 @@ export class SimConnection implements ByteConnection {
   /** Not yet taken by the system: the caller's memory. */
   readonly #queue: Uint8Array[] = [];
   #unsentBytes = 0;
-  /** Taken by the system, not yet with the peer. */
-  #inFlight = Buffer.alloc(0);
+  /** Taken by the system, not yet with the peer: memory of its own. */
+  #inFlight: Buffer[] = [];
+  #inFlightBytes = 0;
   #isDelivering = false;
   #isPaused = false;
   /** `end` was called, or the peer's end arrived: nothing more is taken. */
@@ -91,7 +92,7 @@ export class SimConnection implements ByteConnection {
   destroy(): void {
     if (this.#isClosed) return;
     const peer = this.#peer;
-    const sentOnly = this.#inFlight;
+    const sentOnly = this.#takeOut(this.#inFlightBytes);
     this.#close(undefined);
     if (peer === undefined || peer.#isClosed) return;
     // The system still sends what it took, or it resets: both happen with real sockets.
@@ -122,7 +123,8 @@ export class SimConnection implements ByteConnection {
     this.#isClosed = true;
     this.#queue.length = 0;
     this.#unsentBytes = 0;
-    this.#inFlight = Buffer.alloc(0);
+    this.#inFlight = [];
+    this.#inFlightBytes = 0;
     this.#left?.();
     this.#wire.later(() => {
       const handlers = this.#handlers;
@@ -133,20 +135,30 @@ export class SimConnection implements ByteConnection {
 
   /** Moves bytes from the caller's memory into the system's buffers. */
   #takeIn(): void {
-    while (this.#inFlight.length < this.#wire.windowBytes) {
+    while (this.#inFlightBytes < this.#wire.windowBytes) {
       const bytes = this.#queue.shift();
       if (bytes === undefined) return;
-      const room = this.#wire.windowBytes - this.#inFlight.length;
+      const room = this.#wire.windowBytes - this.#inFlightBytes;
       if (bytes.length > room) this.#queue.unshift(bytes.subarray(room));
-      const taken = bytes.subarray(0, room);
-      this.#inFlight = Buffer.concat([this.#inFlight, taken]);
+      const taken = Buffer.from(bytes.length > room ? bytes.subarray(0, room) : bytes);
+      this.#inFlight.push(taken);
+      this.#inFlightBytes += taken.length;
       this.#unsentBytes -= taken.length;
     }
   }
 
+  /** The first bytes of the system's buffers, which leave them. */
+  #takeOut(size: number): Buffer {
+    const pieces = this.#inFlight;
+    const all = pieces.length === 1 ? (pieces[0] as Buffer) : Buffer.concat(pieces);
+    this.#inFlightBytes -= size;
+    this.#inFlight = size === all.length ? [] : [all.subarray(size)];
+    return size === all.length ? all : all.subarray(0, size);
+  }
+
   #deliver(): void {
     if (this.#isDelivering || this.#isClosed) return;
-    if (this.#inFlight.length === 0 && !this.#isEnding) return;
+    if (this.#inFlightBytes === 0 && !this.#isEnding) return;
     this.#isDelivering = true;
     this.#wire.later(this.#step);
   }
@@ -159,15 +171,14 @@ export class SimConnection implements ByteConnection {
     }
     this.#isDelivering = false;
     if (this.#isClosed || peer === undefined || peer.#isClosed || peer.#isPaused) return;
-    if (this.#inFlight.length > 0) this.#deliverChunk(peer);
+    if (this.#inFlightBytes > 0) this.#deliverChunk(peer);
     else if (this.#isEnding) this.#deliverEnd(peer);
   };
 
   #deliverChunk(peer: SimConnection): void {
     const { random, cuts } = this.#wire;
-    const size = cuts() ? random.between(1, this.#inFlight.length) : this.#inFlight.length;
-    const chunk = Buffer.from(this.#inFlight.subarray(0, size));
-    this.#inFlight = this.#inFlight.subarray(size);
+    const size = cuts() ? random.between(1, this.#inFlightBytes) : this.#inFlightBytes;
+    const chunk = this.#takeOut(size);
     const wasAbove = this.#unsentBytes > 0;
     this.#takeIn();
     this.#deliver();
@@ -196,7 +207,7 @@ export class SimConnection implements ByteConnection {
         peer.cut("ECONNRESET");
         return;
       }
-      if (rest.length > 0) peer.#handlers?.onData(Buffer.from(rest));
+      if (rest.length > 0) peer.#handlers?.onData(rest);
       peer.#close(undefined);
     });
   }

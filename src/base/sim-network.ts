@@ -236,7 +236,7 @@ export class SimNetwork {
   }
 
   #isSilent(from: string, to: string): boolean {
-    return this.#silent.has(`${from}>${to}`);
+    return this.#silent.size > 0 && this.#silent.has(`${from}>${to}`);
   }
 
   #unpark(): void {

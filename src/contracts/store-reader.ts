@@ -96,6 +96,7 @@ export class StoreReader implements SubscriberPort<string> {
   }
 
   #look(): void {
+    if (this.#waiting.length === 0) return;
     // A subscriber is at its tail only when the call that tells of the last TTV is over.
     void Promise.resolve().then(() => {
       const done = this.#waiting.filter(({ isDone }) => isDone());

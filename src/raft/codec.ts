@@ -57,11 +57,19 @@ export type EntryPayload = {
 };
 
 export function encodeMessage(message: Message): Buffer {
-  const writer = new ByteWriter().u8(raftCodecVersion);
+  const writer = new ByteWriter(roomFor(message)).u8(raftCodecVersion);
   writer.u8(typeCodes.indexOf(message.type));
   writer.varint(message.from).varint(message.to).varint(message.term);
   writeFields(writer, message);
   return seal(writer);
+}
+
+/** Mostly enough, so that the writer does not grow and copy. */
+function roomFor(message: Message): number {
+  let bytes = 48;
+  if (message.type !== "append") return bytes;
+  for (const entry of message.entries) bytes += 16 + ("data" in entry ? entry.data.length : 0);
+  return bytes;
 }
 
 /** REQUIRES: nothing. Throws RAFT_MESSAGE_CORRUPT or RAFT_VERSION_UNKNOWN. */

@@ -1,21 +1,18 @@
-// The store on three and five simulated nodes (docs/testing.md, "Replicas of the store"). The first half
-// of the seeds; the second is in `store-replicas-2.test.ts`.
+// The store on three and five simulated nodes (docs/testing.md, "Replicas of the store"). The 2,000
+// seeds of CI are played by `scripts/cluster-sim.mjs`.
 
 import { expect, test } from "vitest";
-import { createReplicasCoverage } from "../support/replicas-coverage.ts";
-import { runReplicas, runReplicasShare } from "../support/replicas-seeds.ts";
+import { amount } from "../support/amount.ts";
+import { playWell } from "../support/cluster-histories.ts";
 
 test("replicas lose no ack, store nothing twice, and hold the same at the same position", async () => {
-  await runReplicasShare(0);
+  for (let seed = 1; seed <= amount(1, 1, 10_000); seed++) await playWell("replicas", seed, "rich");
 });
 
 test("one seed gives one history", async () => {
-  const coverage = createReplicasCoverage();
-  for (const seed of [1, 5, 7]) {
-    expect(await runReplicas(seed, coverage)).toBe(await runReplicas(seed, coverage));
+  for (const seed of [1, 5]) {
+    expect(await playWell("replicas", seed, "light")).toBe(
+      await playWell("replicas", seed, "light"),
+    );
   }
-});
-
-test("a replica whose group ends in entries of its own is repaired without another write", async () => {
-  await runReplicas(477, createReplicasCoverage());
 });

@@ -14,6 +14,9 @@ export const faultNames = [
 ];
 export type FaultName = (typeof faultNames)[number];
 
+/** They take a process or a link away; every seed has one of them at least. */
+const blows: readonly FaultName[] = ["kill", "power", "cut", "oneWay"];
+
 export type FaultHost = {
   readonly world: ReplicaWorld;
   readonly random: SeededRandom;
@@ -33,20 +36,28 @@ const roomy = 2 ** 40;
 export class ReplicaFaults {
   readonly #host: FaultHost;
   readonly #names: readonly FaultName[];
+  readonly #blow: FaultName;
   readonly #undo = new Set<Cancel>();
 
   constructor(host: FaultHost) {
     this.#host = host;
     const { random } = host;
-    this.#names = faultNames.filter(() => random.chance(0.65));
+    this.#blow = random.pick(blows);
+    this.#names = faultNames.filter((name) => name === this.#blow || random.chance(0.65));
   }
 
-  /** Resolves with what it did, for the story of a failure; undefined: nothing. */
-  disturb(): string | undefined {
-    const { random } = this.#host;
-    if (this.#names.length === 0) return undefined;
-    const machine = random.pick(this.#host.machines());
-    const name = random.pick(this.#names);
+  /** Returns what it did, for the story of a failure. */
+  disturb(): string {
+    return this.#befall(this.#host.random.pick(this.#names));
+  }
+
+  /** The same, with a fault that takes a process or a link away. */
+  strike(): string {
+    return this.#befall(this.#blow);
+  }
+
+  #befall(name: FaultName): string {
+    const machine = this.#host.random.pick(this.#host.machines());
     this.#apply(name, machine);
     return `${name} at node ${machine.node}`;
   }

@@ -5,6 +5,7 @@
 // it has; a packet id is taken once for all owners, and an older owner stores nothing any more.
 
 import type { SeededRandom } from "../../src/base/index.ts";
+import type { StoreReader } from "../../src/contracts/store-reader.ts";
 import type { AppendOutcome, LocalStore, MapShard } from "../../src/store/index.ts";
 import type { ReplicasCoverage } from "./replicas-coverage.ts";
 import { appendRequest } from "./store-calls.ts";
@@ -19,6 +20,9 @@ export type ReplicaClients = {
   /** Acked; the time of a repeat is not known. */
   readonly acked: (value: string, timeUs: number | undefined) => void;
 };
+
+/** The time is not known of what was answered as a repeat. */
+export type Acked = { readonly value: string; readonly timeUs: number | undefined };
 
 export const stateGroup = 2;
 export const messagesGroup = 3;
@@ -160,6 +164,26 @@ export async function publishOnce(clients: ReplicaClients, client: number): Prom
       if (isTaken) coverage.releases++;
     });
     await clients.pause(random.between(2, 30));
+  }
+}
+
+/** A reader gets each TTV once, in the order of commit times. */
+export function judgeOrder({ received, values }: StoreReader): void {
+  const times = received.map(({ timeUs }) => timeUs);
+  const isOrdered = times.every((timeUs, at) => at === 0 || timeUs > (times[at - 1] as number));
+  if (!isOrdered) throw new Error("a reader got TTVs out of order");
+  if (new Set(values).size !== values.length) throw new Error("a reader got a value twice");
+}
+
+/** Who has read everything got each ack at its commit time, unless it was dropped. */
+export function judgeAcked({ received }: StoreReader, acked: Acked[], droppedUs: number): void {
+  const times = new Map(received.map(({ value, timeUs }) => [value, timeUs]));
+  for (const { value, timeUs } of acked) {
+    const foundUs = times.get(value);
+    if (foundUs !== undefined && (timeUs ?? foundUs) === foundUs) continue;
+    // A repeat is of something older.
+    if (foundUs === undefined && (timeUs ?? 1) <= droppedUs) continue;
+    throw new Error(`${value}, acked at ${timeUs}, is ${foundUs ?? "lost"}`);
   }
 }
 

@@ -49,6 +49,11 @@ export type ReplicasCoverage = Record<keyof typeof replicasCoverageHelp, number>
 
 export const createReplicasCoverage = (): ReplicasCoverage => createCounters(replicasCoverageHelp);
 
+/** Processes that were ended and nodes that were cut off. */
+export function blowsOf({ kills, powerCuts, cuts }: ReplicasCoverage): number {
+  return kills + powerCuts + cuts;
+}
+
 /** What clients have done and know of. */
 export function operationsOf(coverage: ReplicasCoverage): number {
   const { acks, forwardsAcked, keysAcked, transactionsAcked, rangesAcked } = coverage;

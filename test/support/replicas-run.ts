@@ -16,7 +16,10 @@ import {
   type ReplicaWorld,
 } from "./replica-machine.ts";
 import {
+  type Acked,
   flag,
+  judgeAcked,
+  judgeOrder,
   judgeTransfers,
   messagesGroup,
   publishOnce,
@@ -25,12 +28,12 @@ import {
   transfer,
   writeKeys,
 } from "./replicas-clients.ts";
-import { operationsOf, type ReplicasCoverage } from "./replicas-coverage.ts";
+import { blowsOf, operationsOf, type ReplicasCoverage } from "./replicas-coverage.ts";
 import { appendRequest } from "./store-calls.ts";
 
-/** Until so many operations are acked; faults come from the first steps on. */
+/** Until so many operations are acked, and so many blows struck; faults come from the first ack on. */
 const operationsMin = 500;
-const calmSteps = 15;
+const blowsMin = 2;
 const stepMs = 10;
 const disturbedSteps = 600;
 const stepsMax = 3_000;
@@ -50,8 +53,11 @@ const settings = {
   checkpoint: { bytesMax: 8 * 1024, ageMsMax: 400 },
 } as const;
 
-/** The time is not known of what was answered as a repeat. */
-type Acked = { readonly value: string; readonly timeUs: number | undefined };
+export type ReplicasShape = {
+  readonly nodes: number;
+  /** Appends without a stamp that leave at once. They share entries: the more, the shorter a history. */
+  readonly burstMax: number;
+};
 
 export class ReplicasRun {
   readonly #world: ReplicaWorld;
@@ -63,6 +69,7 @@ export class ReplicasRun {
   /** Their hosts are not there yet. */
   readonly #booting = new Set<ReplicaMachine>();
   readonly #coverage: ReplicasCoverage;
+  readonly #shape: ReplicasShape;
   readonly #random;
   readonly #acked: Acked[] = [];
   readonly #keys = new Map<string, string>();
@@ -74,14 +81,16 @@ export class ReplicasRun {
   #fault: Error | undefined;
   #clients = 0;
 
-  constructor(seed: number, coverage: ReplicasCoverage, size: number) {
-    const nodes = Array.from({ length: size }, (_, at) => at + 1);
+  /** `coverage` is of this history alone. */
+  constructor(seed: number, coverage: ReplicasCoverage, shape: ReplicasShape) {
+    const nodes = Array.from({ length: shape.nodes }, (_, at) => at + 1);
     this.#world = createReplicaWorld(`replicas ${seed}`, nodes, hasty);
     this.#world.keep = { keepMs: 300, keepBytesMax: 8 * 1024 };
     this.#world.copies = { answerMs: 20, patienceMs: 200, bytesPerSecondMax: 1024 * 1024 };
     this.#world.forwarding = { ...defaultForwardSettings, answerMs: 60, waitMs: 500 };
     this.#machines = nodes.map((node) => new ReplicaMachine(node, this.#world));
-    this.#lastNode = size;
+    this.#lastNode = shape.nodes;
+    this.#shape = shape;
     this.#coverage = coverage;
     this.#random = this.#world.random.split("run");
     this.#faults = new ReplicaFaults({
@@ -119,13 +128,15 @@ export class ReplicasRun {
       this.#client(publishOnce(this.#clientParts, client));
     }
     for (let sender = 1; sender <= 3; sender++) this.#client(this.#forward(sender));
-    const before = operationsOf(this.#coverage);
-    const done = (): number => operationsOf(this.#coverage) - before;
-    for (let step = 0; done() < operationsMin; step++) {
+    const done = (): number => operationsOf(this.#coverage);
+    const blows = (): number => blowsOf(this.#coverage);
+    for (let step = 0; done() < operationsMin || blows() < blowsMin; step++) {
       if (step > stepsMax) throw new Error(`only ${done()} operations were acked`);
-      if (step > calmSteps && step < disturbedSteps && this.#random.chance(0.1)) {
-        const what = this.#faults.disturb();
-        if (what !== undefined) this.#note(what);
+      // Where chance brings none: the first by a third of the operations, the second by two thirds.
+      const due = Math.min(blowsMin, Math.floor((done() * (blowsMin + 1)) / operationsMin));
+      if (blows() < due) this.#note(this.#faults.strike());
+      if (done() > 0 && step < disturbedSteps && this.#random.chance(0.1)) {
+        this.#note(this.#faults.disturb());
       }
       await clock.advance(stepMs);
       this.#check();
@@ -230,7 +241,7 @@ export class ReplicasRun {
     for (;;) {
       try {
         const telling = Promise.resolve(machine.process?.host.admit([member])).then(() => true);
-        if (await Promise.race([telling, this.#pause(200)])) return;
+        if (await this.#within(200, telling)) return;
       } catch (error) {
         if (!isFull(error)) throw error;
       }
@@ -255,7 +266,7 @@ export class ReplicasRun {
         const changing = group.changeMembership(change).catch((error: unknown) => {
           if (!isCodedError(error)) throw error; // another change is under way, or another leads
         });
-        await Promise.race([changing, this.#pause(200)]);
+        await this.#within(200, changing);
       }
       await this.#pause(10);
     }
@@ -277,18 +288,8 @@ export class ReplicasRun {
     this.#coverage.repairs += process.host.counters.groupsRepaired;
     const reader = this.#readers.get(process);
     if (reader === undefined) return;
-    this.#checkReader(reader);
+    judgeOrder(reader);
     this.#coverage.foreignRead += reader.received.length;
-  }
-
-  /** A reader gets each TTV once, in the order of commit times. */
-  #checkReader(reader: StoreReader): void {
-    const times = reader.received.map(({ timeUs }) => timeUs);
-    const isOrdered = times.every((timeUs, at) => at === 0 || timeUs > (times[at - 1] as number));
-    if (!isOrdered) throw new Error("a reader got TTVs out of order");
-    if (new Set(reader.values).size !== reader.values.length) {
-      throw new Error("a reader got a value twice");
-    }
   }
 
   // ---------------------------------------------------------------- upkeep
@@ -370,24 +371,26 @@ export class ReplicasRun {
   async #forward(sender: number): Promise<void> {
     const publisher = `f${sender}`;
     const open = new Set<Promise<void>>();
-    for (let number = 1; !this.#isHealing; number++) {
+    for (let number = 0; !this.#isHealing; ) {
       const sinks = this.#machines.flatMap(({ process }) => process?.store ?? []);
       const store = sinks[sender % sinks.length];
-      const value = `${publisher}.${number}`;
       if (store !== undefined) {
-        const sent = this.#send(store, value, publisher);
+        const burst = { length: this.#random.between(1, this.#shape.burstMax) };
+        const sent = Array.from(burst, () => this.#send(store, publisher, ++number));
         // A process that ends tells nobody.
-        const heard = Promise.race([sent, this.#pause(givenUpMs)]).then(() => {
+        const heard = this.#within(givenUpMs, Promise.all(sent)).then(() => {
           open.delete(heard);
         });
         open.add(heard);
       }
-      await this.#pause(this.#random.between(1, open.size > 30 ? 60 : 20));
+      await this.#pause(this.#random.between(1, 20));
+      while (open.size * this.#shape.burstMax > 30) await Promise.race(open);
     }
     await Promise.all(open);
   }
 
-  #send(store: LocalStore, value: string, publisher: string): Promise<void> {
+  #send(store: LocalStore, publisher: string, number: number): Promise<void> {
+    const value = `${publisher}.${number}`;
     const request = appendRequest(`t/${this.#random.below(5)}`, value, { publisher });
     return new Promise((resolve) => {
       store.append(request, (error, outcome) => {
@@ -450,10 +453,8 @@ export class ReplicasRun {
       const store = process?.store;
       if (store !== undefined) {
         try {
-          const done = await Promise.race([
-            attempt(store).then((value) => ({ value })),
-            this.#pause(patienceMs),
-          ]);
+          const attempting = attempt(store).then((value) => ({ value }));
+          const done = await this.#within(patienceMs, attempting);
           if (done !== undefined) {
             const isAway = process?.host.group(group)?.role !== "leader";
             if (isAway) this.#coverage.doneAway++;
@@ -474,6 +475,14 @@ export class ReplicasRun {
     });
   }
 
+  /** Undefined when the time is up first. */
+  #within<T>(ms: number, work: Promise<T>): Promise<T | undefined> {
+    return new Promise((resolve, reject) => {
+      const cancel = this.#world.clock.schedule(ms, () => resolve(undefined));
+      work.then(resolve, reject).then(cancel);
+    });
+  }
+
   // ---------------------------------------------------------------- the end
 
   #check(): void {
@@ -491,14 +500,14 @@ export class ReplicasRun {
     this.#faults.calm();
     const endMs = clock.elapsedMs() + healingMs;
     // What its owner has given up may still be on its way to a leader: rest is half a second without it.
-    for (let before = ""; before !== this.#applied(); ) {
-      before = this.#applied();
-      await clock.advance(restMs);
-      while (this.#clients > 0 || !this.#areEqual(0)) {
-        this.#check();
-        if (clock.elapsedMs() > endMs) throw new Error("not everybody was answered");
-        await clock.advance(stepMs);
-      }
+    let rest = { applied: "", sinceMs: clock.elapsedMs() };
+    while (clock.elapsedMs() - rest.sinceMs < restMs) {
+      this.#check();
+      if (clock.elapsedMs() > endMs) throw new Error("not everybody was answered");
+      await clock.advance(5 * stepMs);
+      const applied = this.#applied();
+      const isAtRest = applied === rest.applied && this.#clients === 0 && this.#areEqual(0);
+      if (!isAtRest) rest = { applied, sinceMs: clock.elapsedMs() };
     }
     this.#check();
   }
@@ -550,8 +559,8 @@ export class ReplicasRun {
       this.#count(process as ReplicaProcess);
       const reader = new StoreReader(store, ["#"]);
       await clock.complete(reader.atTail());
-      this.#checkReader(reader);
-      this.#judgeReader(reader);
+      judgeOrder(reader);
+      judgeAcked(reader, this.#acked, this.#droppedUs);
       const entries = await clock.complete(store.state("owner").list("", { countMax: 10_000 }));
       const found = new Map(entries.map(({ key, value }) => [key, value.toString()]));
       judgeTransfers(found);
@@ -570,17 +579,6 @@ export class ReplicasRun {
       throw new Error(`node ${at + 1} holds ${each.join()}, node 1 ${first?.join()}`);
     }
     return `${hashes[0]?.join()} ${this.#acked.length} ${clock.elapsedMs()}`;
-  }
-
-  #judgeReader({ received }: StoreReader): void {
-    const times = new Map(received.map(({ value, timeUs }) => [value, timeUs]));
-    for (const { value, timeUs } of this.#acked) {
-      const foundUs = times.get(value);
-      if (foundUs !== undefined && (timeUs ?? foundUs) === foundUs) continue;
-      // A repeat is of something older.
-      if (foundUs === undefined && (timeUs ?? 1) <= this.#droppedUs) continue;
-      throw new Error(`${value}, acked at ${timeUs}, is ${times.get(value) ?? "lost"}`);
-    }
   }
 
   #note(text: string): void {

@@ -5,31 +5,34 @@
 // carries DUP when it comes again; an id is not given to another message before its exchange is over;
 // a session that was acked is there at the next connection; a will goes out once.
 
-import type { SeededRandom } from "../../src/base/index.ts";
+import { createCounters, type SeededRandom } from "../../src/base/index.ts";
 import type { ConnectPacket, Packet } from "../../src/mqtt/index.ts";
 import { MqttCluster, type MqttMachine } from "./mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "./sim-client.ts";
 
-export type TakeoverCoverage = Record<
-  | "takeovers"
-  | "unanswered"
-  | "fenced"
-  | "kills"
-  | "powerCuts"
-  | "partitions"
-  | "delivered"
-  | "repeated"
-  | "refused"
-  | "wills",
-  number
->;
+export const takeoverCoverageHelp = {
+  acked: "messages whose PUBREC came",
+  takeovers: "connections that were ended with 0x8E",
+  unanswered: "former owners that were asked, and did not answer",
+  fenced: "former owners whose write was refused",
+  kills: "processes killed",
+  powerCuts: "machines that lost their power",
+  partitions: "nodes cut off from the others",
+  delivered: "messages that readers got",
+  repeated: "of these, such as they had got before",
+  refused: "CONNECTs that were refused",
+  wills: "wills that readers got",
+};
 
-export function createTakeoverCoverage(): TakeoverCoverage {
-  return {
-    ...{ takeovers: 0, unanswered: 0, fenced: 0, kills: 0, powerCuts: 0, partitions: 0 },
-    ...{ delivered: 0, repeated: 0, refused: 0, wills: 0 },
-  };
-}
+export type TakeoverCoverage = Record<keyof typeof takeoverCoverageHelp, number>;
+
+export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(takeoverCoverageHelp);
+
+/**
+ * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
+ * and goes in waves: a burst of messages, and in the middle of it somebody moves or a node is struck.
+ */
+export type TakeoverWeight = "rich" | "light";
 
 const stepMs = 25;
 /** A history goes on until so many messages are acked, and somebody was taken over. */
@@ -37,7 +40,7 @@ const messagesMin = 200;
 const strikesMax = 3;
 const stepsMax = 4_000;
 /** Of writers: few, so that they come again soon. */
-const packetIds = 8;
+const packetIdsMin = 8;
 /** A client that hears nothing tries another node. */
 const patienceMs = 4_000;
 const settleMs = 240_000;
@@ -243,6 +246,7 @@ export class Writer extends Wanderer {
   next(): void {
     while (this.isIn && !this.isDone && this.#open.size < this.windowMax) {
       const text = `${this.clientId} ${++this.#sent}`;
+      const packetIds = Math.max(packetIdsMin, this.windowMax + 1);
       let packetId = (this.#sent % packetIds) + 1;
       while (this.#open.has(packetId)) packetId = (packetId % packetIds) + 1;
       this.#open.set(packetId, { text, isReleased: false });
@@ -260,13 +264,15 @@ export class Writer extends Wanderer {
     const open = this.#open.get(packetId);
     if (open === undefined) return;
     if (packet.type === "pubcomp") {
+      if (!open.isReleased) throw new Error(`${open.text} is completed before its PUBREL`);
       this.#open.delete(packetId);
       return;
     }
     if (reasonCode >= 0x80) throw new Error(`${open.text} is refused: ${reasonCode}`);
     this.run.acked.add(open.text);
     open.isReleased = true;
-    this.#release(packetId);
+    // By its former connection: the PUBREL goes behind CONNACK, and once.
+    if (this.isIn) this.#release(packetId);
   }
 
   #publish(packetId: number, dup: boolean): void {
@@ -305,6 +311,7 @@ export class TakeoverRun {
   readonly acked = new Set<string>();
   readonly #cluster: MqttCluster;
   readonly #random: SeededRandom;
+  readonly #isRich: boolean;
   readonly #readers: Reader[];
   readonly #writers: Writer[];
   readonly #mortals: Mortal[];
@@ -312,21 +319,26 @@ export class TakeoverRun {
   #strikes: number;
   #repairs: Array<{ atMs: number; repair: () => void }> = [];
 
-  constructor(seed: number | string, coverage: TakeoverCoverage) {
+  /** `coverage` is of this history alone. */
+  constructor(seed: number | string, coverage: TakeoverCoverage, weight: TakeoverWeight) {
+    const isRich = weight === "rich";
     this.coverage = coverage;
+    this.#isRich = isRich;
+    const shards = isRich ? 2 : 1;
     this.#cluster = new MqttCluster(`takeovers ${seed}`, {
       mqtt: { restartGrace: "1s" },
+      databases: { messages: { shards }, state: { shards } },
+      ...(!isRich && { log: { segmentBytes: "64KiB", spareSegmentsMax: 1 } }),
     });
-    this.#random = this.#cluster.random.split("history");
-    this.#readers = [
-      new Reader(this, "one", 1),
-      new Reader(this, "two", 2),
-      new Reader(this, "too", 2),
-    ];
-    this.#strikes = this.#random.between(1, strikesMax);
-    const window = (): number => this.#random.between(1, packetIds - 1);
+    const random = this.#cluster.random.split("history");
+    this.#random = random;
+    this.#readers = [new Reader(this, "one", 1), new Reader(this, "two", 2)];
+    this.#mortals = [new Mortal(this, "m1")];
+    if (isRich) this.#readers.push(new Reader(this, "too", 2));
+    if (isRich) this.#mortals.push(new Mortal(this, "m2"));
+    this.#strikes = isRich ? random.between(1, strikesMax) : 1;
+    const window = (): number => (isRich ? random.between(1, 7) : random.between(16, 32));
     this.#writers = [new Writer(this, "w1", window()), new Writer(this, "w2", window())];
-    this.#mortals = [new Mortal(this, "m1"), new Mortal(this, "m2")];
   }
 
   get #all(): Wanderer[] {
@@ -339,26 +351,23 @@ export class TakeoverRun {
     try {
       await this.#cluster.start();
       await this.#until(() => this.#readers.every(({ isSubscribed }) => isSubscribed));
-      const { takeovers } = this.coverage;
       const isEnough = (): boolean =>
-        this.#strikes === 0 &&
-        this.acked.size >= messagesMin &&
-        this.coverage.takeovers > takeovers;
+        this.#strikes === 0 && this.acked.size >= messagesMin && this.coverage.takeovers > 0;
       for (let step = 0; !isEnough(); step++) {
         if (step > stepsMax) throw new Error(`it takes too long: ${this.#state()}`);
-        await this.#act();
-        await this.#advance();
+        await (this.#isRich ? this.#step() : this.#wave());
       }
       await this.#settle();
       this.#check();
-      return `${clock.elapsedMs()} ${this.acked.size} ${JSON.stringify(this.coverage)}`;
+      this.coverage.acked = this.acked.size;
+      return `${clock.elapsedMs()} ${JSON.stringify(this.coverage)}`;
     } finally {
       this.#cluster.end();
     }
   }
 
-  async #advance(): Promise<void> {
-    await this.#cluster.clock.advance(stepMs);
+  async #advance(ms = stepMs): Promise<void> {
+    await this.#cluster.clock.advance(ms);
     for (const one of this.#all) one.poll();
     const nowMs = this.#cluster.clock.elapsedMs();
     const due = this.#repairs.filter(({ atMs }) => atMs <= nowMs);
@@ -369,7 +378,7 @@ export class TakeoverRun {
     }
   }
 
-  async #act(): Promise<void> {
+  async #step(): Promise<void> {
     const random = this.#random;
     for (const one of this.#all) {
       if (one.isAway && random.chance(0.3)) await one.connect(this.#anyMachine(), true);
@@ -377,7 +386,42 @@ export class TakeoverRun {
     }
     for (const mortal of this.#mortals) if (random.chance(0.01)) mortal.leave();
     for (const writer of this.#writers) if (random.chance(0.4)) writer.next();
-    if (this.#strikes > 0 && random.chance(0.03)) this.#strike();
+    if (this.#strikes > 0 && random.chance(0.03)) {
+      await this.#intoTheMiddle();
+      this.#strike();
+    }
+    await this.#advance();
+  }
+
+  async #wave(): Promise<void> {
+    const random = this.#random;
+    const { clock } = this.#cluster;
+    for (const writer of this.#writers) writer.next();
+    await this.#intoTheMiddle();
+    // The more is acked, the likelier: never behind the last messages.
+    const strikes = this.#strikes > 0 && random.below(messagesMin / 2) < this.acked.size + 20;
+    if (strikes) this.#strike();
+    if (!strikes || random.chance(0.5)) await this.#move(random.pick(this.#all));
+    const endMs = clock.elapsedMs() + random.between(200, patienceMs);
+    do {
+      await this.#advance();
+      for (const one of this.#all) {
+        if (one.isAway && random.chance(0.3)) await one.connect(this.#anyMachine(), true);
+      }
+    } while (clock.elapsedMs() < endMs && !this.#writers.every(({ isIdle }) => isIdle));
+  }
+
+  /** Up to any moment of what has just begun: an exchange takes some syncs of a few milliseconds. */
+  async #intoTheMiddle(): Promise<void> {
+    if (this.#random.chance(0.4)) await this.#advance();
+    await this.#cluster.clock.advance(this.#random.below(12_000) / 1_000);
+  }
+
+  /** To another node; until somebody was taken over, without leaving the old one. */
+  #move(one: Wanderer): Promise<void> {
+    const others = this.#cluster.machines.filter((machine) => machine !== one.machine);
+    const drops = this.coverage.takeovers > 0 && this.#random.chance(0.5);
+    return one.connect(this.#random.pick(others), drops);
   }
 
   #anyMachine(): MqttMachine {
@@ -395,13 +439,7 @@ export class TakeoverRun {
     const kind = random.pick(["kill", "power", "cut"] as const);
     if (kind === "cut") {
       this.coverage.partitions++;
-      const { network, machines } = this.#cluster;
-      const silenced = machines.flatMap(({ name }) =>
-        name === machine.name
-          ? []
-          : [network.silence(name, machine.name), network.silence(machine.name, name)],
-      );
-      this.#repairs.push({ atMs, repair: () => silenced.forEach((cancel) => void cancel()) });
+      this.#repairs.push({ atMs, repair: this.#cluster.cut(machine) });
       return;
     }
     if (kind === "kill") this.coverage.kills++;
@@ -454,7 +492,7 @@ export class TakeoverRun {
       }
     }
     // Nothing more comes.
-    for (let step = 0; step < 100; step++) await this.#advance();
+    for (let step = 0; step < 25; step++) await this.#advance(4 * stepMs);
     for (const machine of this.#cluster.machines) this.#count(machine);
   }
 

@@ -42,15 +42,13 @@ export class FrameCutter {
 
   #take(size: number): Buffer {
     const all = this.#joined();
-    const rest = all.subarray(size);
-    this.#held = rest.length > 0 ? [rest] : [];
-    this.#heldBytes = rest.length;
-    return all.subarray(0, size);
+    this.#heldBytes -= size;
+    this.#held = size === all.length ? [] : [all.subarray(size)];
+    return size === all.length ? all : all.subarray(0, size);
   }
 
   #joined(): Buffer {
-    const all = this.#held.length === 1 ? (this.#held[0] as Buffer) : Buffer.concat(this.#held);
-    this.#held = [all];
-    return all;
+    if (this.#held.length > 1) this.#held = [Buffer.concat(this.#held)];
+    return this.#held[0] as Buffer;
   }
 }

@@ -7,12 +7,13 @@
 // parsed; what does not fit is answered with a reason to count, never thrown.
 
 import { ByteReader, ByteWriter, crc32, isCodedError } from "../../base/index.ts";
-import { type Identity, readUuid, type Uuid, uuidBytes } from "./identity.ts";
+import { type Identity, type Uuid, uuidBytes } from "./identity.ts";
 
 export const frameVersion = 1;
 const magic = 0xf752;
 const headBytes = 4 + 2 + 1 + 1 + 3 * uuidBytes;
 const crcBytes = 4;
+const uuidDigits = 2 * uuidBytes;
 /** What a frame costs beside its body. */
 export const frameOverheadBytes = headBytes + crcBytes;
 
@@ -53,14 +54,23 @@ export type FrameCheck = {
   readonly knows: (siteId: Uuid, diskId: Uuid, kind: FrameKind) => boolean;
 };
 
+/** Cluster, site and disk, as they stand in the head of each frame of a sender. */
+export function encodeSender({ clusterId, siteId, diskId }: Identity): Buffer {
+  return Buffer.from(clusterId + siteId + diskId, "hex");
+}
+
 export function encodeFrame(identity: Identity, kind: FrameKind, body: Uint8Array): Buffer {
+  return encodeFrameOf(encodeSender(identity), kind, body);
+}
+
+/** For who sends many: `sender` is of `encodeSender`. */
+export function encodeFrameOf(sender: Buffer, kind: FrameKind, body: Uint8Array): Buffer {
   const bytes = Buffer.allocUnsafe(frameOverheadBytes + body.length);
   bytes.writeUInt32BE(bytes.length - 4, 0);
   bytes.writeUInt16BE(magic, 4);
   bytes[6] = frameVersion;
   bytes[7] = frameKinds[kind];
-  const ids = identity.clusterId + identity.siteId + identity.diskId;
-  bytes.write(ids, 8, "hex");
+  bytes.set(sender, 8);
   bytes.set(body, headBytes);
   bytes.writeUInt32BE(crc32(bytes.subarray(4, bytes.length - crcBytes)), bytes.length - crcBytes);
   return bytes;
@@ -72,11 +82,12 @@ export function openFrame(bytes: Buffer, check: FrameCheck): Frame | FrameRefusa
   if (bytes.readUInt32BE(0) !== bytes.length - 4) return "length";
   if (bytes.readUInt16BE(4) !== magic) return "magic";
   if (bytes[6] !== frameVersion) return "version";
-  const reader = new ByteReader(bytes, 8);
-  if (readUuid(reader) !== check.clusterId) return "cluster";
+  const ids = bytes.toString("hex", 8, headBytes);
+  if (!ids.startsWith(check.clusterId)) return "cluster";
   const kind = kindNames[bytes[7] as number];
   if (kind === undefined) return "kind";
-  const [siteId, diskId] = [readUuid(reader), readUuid(reader)];
+  const siteId = ids.slice(uuidDigits, 2 * uuidDigits);
+  const diskId = ids.slice(2 * uuidDigits);
   if (!check.knows(siteId, diskId, kind)) return "sender";
   const end = bytes.length - crcBytes;
   if (crc32(bytes.subarray(4, end)) !== bytes.readUInt32BE(end)) return "crc";
@@ -234,8 +245,7 @@ function writeAddress(writer: ByteWriter, address: GroupAddress): ByteWriter {
 }
 
 function readAddress(reader: ByteReader): GroupAddress {
-  const [group, epoch, incarnation] = [reader.varint(), reader.varint(), reader.varint()];
-  return { group, epoch, incarnation };
+  return { group: reader.varint(), epoch: reader.varint(), incarnation: reader.varint() };
 }
 
 function read<T>(body: Buffer, parse: (reader: ByteReader) => T | undefined): T | undefined {

@@ -112,6 +112,8 @@ export class RaftHost {
   #paced: Array<() => void> = [];
   #proposedBytes = 0;
   #isTurnPlanned = false;
+  /** What is woken or sent now is seen to by the turn under way. */
+  #isTurning = false;
   #cancelTick: Cancel | undefined;
   #lastTickMs = 0;
   /** Ticks for which followers listen after a stall. */
@@ -446,7 +448,7 @@ export class RaftHost {
   }
 
   #planTurn(): void {
-    if (this.#isTurnPlanned) return;
+    if (this.#isTurnPlanned || this.#isTurning) return;
     this.#isTurnPlanned = true;
     this.#components.clock.soon(() => {
       this.#isTurnPlanned = false;
@@ -457,10 +459,12 @@ export class RaftHost {
   #turn(): void {
     if (this.#failure !== undefined || this.#closing !== undefined) return;
     // What a group does may wake it again: bounded by what the core has to do.
+    this.#isTurning = true;
     for (const group of this.#awake) {
       this.#awake.delete(group);
       group.turn();
     }
+    this.#isTurning = false;
     this.#outbox.flush();
   }
 

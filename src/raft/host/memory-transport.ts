@@ -107,7 +107,8 @@ export class MemoryNetwork {
     this.#clock.schedule(delayMs, () => {
       // What was on its way to an earlier process does not reach a later one.
       if (target === undefined || this.#attached.get(to) !== target) return;
-      if (!this.#cuts.has(`${from}>${to}`)) target.events.onFrame(frame);
+      const isCut = this.#cuts.size > 0 && this.#cuts.has(`${from}>${to}`);
+      if (!isCut) target.events.onFrame(frame);
     });
   }
 }
