@@ -2,8 +2,12 @@
 // seeds of CI are played by `scripts/cluster-sim.mjs`.
 
 import { expect, test } from "vitest";
+import { segmentHeaderBytes } from "../../src/log/format.ts";
 import { amount } from "../support/amount.ts";
 import { playWell } from "../support/cluster-histories.ts";
+import type { ReplicaMachine } from "../support/replica-machine.ts";
+import { ReplicaThree } from "../support/replica-three.ts";
+import { messagesGroup } from "../support/replicas-clients.ts";
 
 test("replicas lose no ack, store nothing twice, and hold the same at the same position", async () => {
   for (let seed = 1; seed <= amount(1, 1, 10_000); seed++) await playWell("replicas", seed, "rich");
@@ -15,4 +19,26 @@ test("one seed gives one history", async () => {
       await playWell("replicas", seed, "light"),
     );
   }
+});
+
+test("a replica whose group ends in entries of its own is repaired without another write", async () => {
+  const three = new ReplicaThree("own entries");
+  const { world, follower, machines } = three;
+  const { clock } = world;
+  const groupAt = ({ process }: ReplicaMachine) => process?.host.group(messagesGroup);
+  await clock.complete(three.open({ shards: 1, stateShards: 1 }));
+  await clock.advance(2_000);
+  const leader = machines.map(groupAt).find((group) => group?.role === "leader")!;
+  await clock.complete(leader.changeMembership({ op: "learner", node: 4 }));
+  await clock.advance(2_000);
+  follower.end("power");
+  // Most of its flushes; the last ones prove that these were synced.
+  follower.disk.garble("data/log/00000001.wal", segmentHeaderBytes, 800);
+  await clock.complete(three.boot(follower));
+  expect(follower.events).toContainEqual({
+    event: "raft.repair_begun",
+    fields: expect.objectContaining({ group: messagesGroup }),
+  });
+  await clock.runUntil(() => groupAt(follower)?.status().state === "up", 10_000);
+  three.close();
 });

@@ -183,11 +183,15 @@ export class ReplicaFaults {
     if (machine.process === undefined || !areWhole()) return;
     stop(machine, "power", random.between(60, 400));
     void machine.disk.list("data/log").then((entries) => {
-      const path = `data/log/${random.pick(entries).name}`;
-      const written = machine.disk.peek(path).findLastIndex((byte) => byte !== 0) + 1;
-      if (written === 0) return;
+      const files = entries.filter(({ name }) => !name.endsWith(".free"));
+      if (files.length === 0) return;
+      const path = `data/log/${random.pick(files).name}`;
+      // Most of a segment is zeros that nobody reads.
+      const bytes = machine.disk.peek(path);
+      const written = [...bytes.keys()].filter((at) => bytes[at] !== 0);
+      if (written.length === 0) return;
       coverage.rots++;
-      machine.disk.flipBit(path, random.below(8 * written));
+      machine.disk.flipBit(path, 8 * random.pick(written) + random.below(8));
     });
   }
 }

@@ -146,6 +146,8 @@ export abstract class Wanderer {
       if (this.#hasSession && !packet.sessionPresent) {
         throw new Error(`${this.clientId} at ${this.machine?.name}: no session`);
       }
+      // It came late, and the client has gone on: the next connection has yet to be answered.
+      if (line === this.#former) return;
       this.#hasSession = this.isDurable;
       this.isIn = true;
       this.#dropFormer();

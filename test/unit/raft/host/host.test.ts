@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import {
   encodeFrame,
   encodeLetters,
@@ -136,6 +136,20 @@ test("all groups' messages to a peer share one frame a tick", async () => {
   expect(heartbeats).toBe(10 * groups.length * 2);
   // Ten ticks, at most three senders to two peers each.
   expect(frames).toBeLessThanOrEqual(10 * 6);
+  await cluster.close();
+});
+
+test("what a turn sends and wakes is seen to by that turn, and plans no other", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  await cluster.leader();
+  await cluster.clock.advance(2_000);
+  const soon = vi.spyOn(cluster.clock, "soon");
+  let frames = 0;
+  cluster.network.tap = () => void frames++;
+  await cluster.clock.advance(1_000);
+  // One for each frame that arrives; a tick has its own.
+  expect(soon.mock.calls.length).toBeLessThanOrEqual(frames);
   await cluster.close();
 });
 
