@@ -30,7 +30,7 @@ export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(tak
 
 /**
  * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
- * and goes in waves: a burst of messages, and in the middle of it somebody moves or a node is struck.
+ * and goes in waves: a burst of messages, and in the middle of it somebody moves, or loses its node.
  */
 export type TakeoverWeight = "rich" | "light";
 
@@ -402,8 +402,9 @@ export class TakeoverRun {
     await this.#intoTheMiddle();
     // The more is acked, the likelier: never behind the last messages.
     const strikes = this.#strikes > 0 && random.below(messagesMin / 2) < this.acked.size + 20;
-    if (strikes) this.#strike();
-    if (!strikes || random.chance(0.5)) await this.#move(random.pick(this.#all));
+    const one = random.pick(this.#all);
+    if (strikes) this.#strike(one.machine);
+    if (!strikes || random.chance(0.5)) await this.#move(one);
     const endMs = clock.elapsedMs() + random.between(200, patienceMs);
     do {
       await this.#advance();
@@ -431,11 +432,9 @@ export class TakeoverRun {
   }
 
   /** One node at a time: the others are a majority. */
-  #strike(): void {
+  #strike(machine = this.#anyMachine()): void {
     const random = this.#random;
-    if (this.#repairs.length > 0) return;
-    const machine = this.#anyMachine();
-    if (machine.node === undefined) return;
+    if (this.#repairs.length > 0 || machine.node === undefined) return;
     this.#strikes--;
     const atMs = this.#cluster.clock.elapsedMs() + random.between(300, 4_000);
     const kind = random.pick(["kill", "power", "cut"] as const);
