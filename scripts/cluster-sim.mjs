@@ -68,6 +68,7 @@ async function bundle() {
   // As deep as src/node: version.ts finds package.json from there.
   const dir = join(root, ".cache", `cluster-sim-${process.pid}`);
   process.on("exit", () => rmSync(dir, { recursive: true, force: true }));
+  for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
   await build({
     input: join(root, "test/support/cluster-histories.ts"),
     platform: "node",

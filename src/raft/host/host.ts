@@ -112,7 +112,7 @@ export class RaftHost {
   #paced: Array<() => void> = [];
   #proposedBytes = 0;
   #isTurnPlanned = false;
-  /** What is woken or sent now is seen to by the turn under way. */
+  /** What is woken or sent now is seen to by the turn or tick under way. */
   #isTurning = false;
   #cancelTick: Cancel | undefined;
   #lastTickMs = 0;
@@ -426,6 +426,7 @@ export class RaftHost {
     }
     const isAfterStall = this.#graceTicks > 0;
     if (isAfterStall) this.#graceTicks--;
+    this.#isTurning = true;
     for (const group of this.#groups.values()) group.tick(isAfterStall);
     this.#shortenLog();
     this.#transfers.tick();
