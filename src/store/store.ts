@@ -260,10 +260,10 @@ export class LocalStore implements Store {
         return;
       } catch (error) {
         if (this.#components.shardLogs === undefined || this.#failure !== undefined) throw error;
-        if (!isCodedError(error) || !["retry", "conflict"].includes(error.kind)) throw error;
-        await new Promise<void>((resolve) => {
-          this.#components.clock.schedule(leaderWaitMs, resolve);
-        });
+        const isPassing = isCodedError(error) && ["retry", "conflict"].includes(error.kind);
+        // Another node was faster: the next round finds its record.
+        if (!isPassing && !isCodedError(error, "STORE_DATABASE_EXISTS")) throw error;
+        await sleep(this.#components.clock, leaderWaitMs);
       }
     }
   }
