@@ -1,13 +1,16 @@
 // The store on three and five simulated nodes (docs/testing.md, "Replicas of the store"). The 2,000
 // seeds of CI are played by `scripts/cluster-sim.mjs`.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { segmentHeaderBytes } from "../../src/log/format.ts";
+import { MapShard } from "../../src/store/map/map-shard.ts";
 import { amount } from "../support/amount.ts";
 import { playWell } from "../support/cluster-histories.ts";
-import type { ReplicaMachine } from "../support/replica-machine.ts";
+import { createReplicaWorld, ReplicaMachine } from "../support/replica-machine.ts";
 import { ReplicaThree } from "../support/replica-three.ts";
 import { messagesGroup } from "../support/replicas-clients.ts";
+
+const shards = { shards: 1, stateShards: 1 };
 
 test("replicas lose no ack, store nothing twice, and hold the same at the same position", async () => {
   for (let seed = 1; seed <= amount(1, 1, 10_000); seed++) await playWell("replicas", seed, "rich");
@@ -26,7 +29,7 @@ test("a replica whose group ends in entries of its own is repaired without anoth
   const { world, follower, machines } = three;
   const { clock } = world;
   const groupAt = ({ process }: ReplicaMachine) => process?.host.group(messagesGroup);
-  await clock.complete(three.open({ shards: 1, stateShards: 1 }));
+  await clock.complete(three.open(shards));
   await clock.advance(2_000);
   const leader = machines.map(groupAt).find((group) => group?.role === "leader")!;
   await clock.complete(leader.changeMembership({ op: "learner", node: 4 }));
@@ -41,4 +44,18 @@ test("a replica whose group ends in entries of its own is repaired without anoth
   });
   await clock.runUntil(() => groupAt(follower)?.status().state === "up", 10_000);
   three.close();
+});
+
+test("a replica starts although another made its databases just behind its look at the catalogue", async () => {
+  const world = createReplicaWorld("made meanwhile", [1]);
+  const machine = new ReplicaMachine(1, world);
+  const start = async () => machine.open(await machine.boot([machine.member]), shards);
+  await world.clock.complete(machine.format().then(start));
+  machine.end("kill");
+  // For removals, for the database, and for their number.
+  const list = vi.spyOn(MapShard.prototype, "list");
+  for (let look = 0; look < 3; look++) list.mockResolvedValueOnce([]);
+  const store = await world.clock.complete(start()).finally(() => list.mockRestore());
+  expect(store.operator.shards()).toHaveLength(3);
+  machine.end("kill");
 });
