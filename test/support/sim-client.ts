@@ -23,6 +23,7 @@ export class SimClient {
   readonly received: Packet[] = [];
   /** It answers no message. */
   isMute = false;
+  onPacket: ((packet: Packet) => void) | undefined;
   readonly #machine: Dialled;
   readonly #transport: ByteConnection;
 
@@ -121,6 +122,7 @@ export class SimClient {
 
   #got(packet: Packet): void {
     this.received.push(packet);
+    this.onPacket?.(packet);
     if (packet.type !== "publish" || packet.qos === 0 || this.isMute) return;
     const { packetId } = packet;
     const type = packet.qos === 1 ? "puback" : "pubrec";

@@ -46,9 +46,6 @@ const patienceMs = 4_000;
 const settleMs = 240_000;
 const takenOver = 0x8e;
 
-/** What a client has of one connection. */
-type Line = { readonly client: SimClient; taken: number };
-
 /** What clients write down for a history. */
 export type Notes = Pick<TakeoverRun, "coverage" | "acked">;
 
@@ -59,9 +56,11 @@ export abstract class Wanderer {
   machine: MqttMachine | undefined;
   isIn = false;
   isDurable = true;
-  #line: Line | undefined;
+  #line: SimClient | undefined;
   /** Still open when the next one was begun: the broker is to end it. */
-  #former: Line | undefined;
+  #former: SimClient | undefined;
+  /** Of all its connections, in the order of arrival: either may be the later owner. */
+  readonly #inbox: Array<{ readonly packet: Packet; readonly line: SimClient }> = [];
   #sinceMs = 0;
   /** It has been told of its session. */
   #hasSession = false;
@@ -87,16 +86,20 @@ export abstract class Wanderer {
     this.#sinceMs = machine.clock.elapsedMs();
     this.machine = machine;
     try {
-      const client = await SimClient.begin(machine, this.clientId, this.packet());
-      this.#line = { client, taken: 0 };
+      const line = await SimClient.begin(machine, this.clientId, this.packet());
+      line.onPacket = (packet) => void this.#inbox.push({ packet, line });
+      this.#line = line;
     } catch {
       // Nobody listens there any more.
     }
   }
 
   poll(): void {
-    if (this.#former !== undefined) this.#takeAll(this.#former);
-    if (this.#line !== undefined) this.#takeAll(this.#line);
+    for (const { packet, line } of this.#inbox.splice(0)) {
+      if (line === this.#line || line === this.#former) this.#take(packet, line);
+      // It has answered all that it received before it left: that has come.
+      else if (packet.type === "publish") this.got(packet, line);
+    }
     const { machine } = this;
     if (this.#line === undefined || machine === undefined) return;
     const isLate = !this.isIn && machine.clock.elapsedMs() - this.#sinceMs > patienceMs;
@@ -105,39 +108,21 @@ export abstract class Wanderer {
 
   leave(): void {
     this.#dropFormer();
-    const line = this.#line;
+    this.#line?.drop();
     this.#line = undefined;
     this.isIn = false;
-    if (line !== undefined) this.#drop(line);
   }
 
   say(packet: Packet): void {
-    this.#line?.client.say(packet);
+    this.#line?.say(packet);
   }
 
   #dropFormer(): void {
-    const former = this.#former;
+    this.#former?.drop();
     this.#former = undefined;
-    if (former !== undefined) this.#drop(former);
   }
 
-  /** It has answered all that it received: that has come. */
-  #drop(line: Line): void {
-    line.client.drop();
-    for (; line.taken < line.client.received.length; line.taken++) {
-      const packet = line.client.received[line.taken] as Packet;
-      if (packet.type === "publish") this.got(packet, line.client);
-    }
-  }
-
-  #takeAll(line: Line): void {
-    for (; line.taken < line.client.received.length; line.taken++) {
-      if (line !== this.#line && line !== this.#former) return;
-      this.#take(line.client.received[line.taken] as Packet, line);
-    }
-  }
-
-  #take(packet: Packet, line: Line): void {
+  #take(packet: Packet, line: SimClient): void {
     if (packet.type === "connack") {
       if (packet.reasonCode !== 0) {
         this.run.coverage.refused++;
@@ -160,7 +145,7 @@ export abstract class Wanderer {
       else this.leave();
       return;
     }
-    this.got(packet, line.client);
+    this.got(packet, line);
   }
 
   protected packet(): Partial<ConnectPacket> {
