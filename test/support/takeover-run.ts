@@ -31,8 +31,9 @@ export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(tak
 /**
  * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
  * and goes in waves: a burst of messages, and in the middle of it somebody moves, or loses its node.
+ * A spread one is rich, on five nodes of which three hold each shard.
  */
-export type TakeoverWeight = "rich" | "light";
+export type TakeoverWeight = "rich" | "light" | "spread";
 
 const stepMs = 25;
 /** A history goes on until so many messages are acked, and somebody was taken over. */
@@ -308,15 +309,17 @@ export class TakeoverRun {
 
   /** `coverage` is of this history alone. */
   constructor(seed: number | string, coverage: TakeoverCoverage, weight: TakeoverWeight) {
-    const isRich = weight === "rich";
+    const isRich = weight !== "light";
     this.coverage = coverage;
     this.#isRich = isRich;
     const shards = isRich ? 2 : 1;
-    this.#cluster = new MqttCluster(`takeovers ${seed}`, {
+    const names = weight === "spread" ? ["a", "b", "c", "d", "e"] : undefined;
+    const config = {
       mqtt: { restartGrace: "1s" },
       databases: { messages: { shards }, state: { shards } },
       ...(!isRich && { log: { segmentBytes: "64KiB", spareSegmentsMax: 1 } }),
-    });
+    };
+    this.#cluster = new MqttCluster(`takeovers ${seed}`, config, names);
     const random = this.#cluster.random.split("history");
     this.#random = random;
     this.#readers = [new Reader(this, "one", 1), new Reader(this, "two", 2)];
@@ -338,6 +341,9 @@ export class TakeoverRun {
     try {
       await this.#cluster.start();
       await this.#until(() => this.#readers.every(({ isSubscribed }) => isSubscribed));
+      // Shards leave their nodes while the history goes on.
+      const [first, , , fourth] = this.#cluster.machines;
+      if (fourth) await clock.complete(first!.parts!.member!.port.setReplicas(3, "spread"));
       const isEnough = (): boolean =>
         this.#strikes === 0 && this.acked.size >= messagesMin && this.coverage.takeovers > 0;
       for (let step = 0; !isEnough(); step++) {

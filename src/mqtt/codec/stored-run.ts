@@ -15,9 +15,19 @@ export interface FrameRun {
   readonly frameBytesMax: number;
   /** By frame, and the end of the last one. */
   readonly starts: Uint32Array;
-  /** By frame: where its packet id is, at QoS 1. */
+  /** By frame: behind its topic, where its packet id is at QoS 1. */
   readonly idOffsets: Uint32Array;
 }
+
+/** How a run goes to one receiver. */
+export type RunOptions = {
+  /** By frame, at QoS 1. */
+  readonly packetIds: Uint16Array;
+  /** Never at QoS 0. */
+  readonly dup: boolean;
+  /** Of the subscriptions that match; MQTT 5 only. */
+  readonly subscriptionIds: readonly number[];
+};
 
 const plainQos1 = 0x32;
 const nothing = Buffer.alloc(0);

@@ -5,7 +5,8 @@
 import type { Positions } from "../../store/index.ts";
 import type { SessionLink, Subscription } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
-import type { Outbound, Outgoing } from "../core/outbound.ts";
+import type { Outbound } from "../core/outbound.ts";
+import type { Outgoing } from "../core/outlet.ts";
 import type { InFlightRecord } from "../core/records.ts";
 import type { Candidate } from "./strategy.ts";
 
@@ -101,6 +102,10 @@ export class SharedMember implements Member {
 
   get windowMax(): number {
     return this.#host.link.receiveMaximum;
+  }
+
+  get hasGroups(): boolean {
+    return this.#groups.size > 0;
   }
 
   get hasRoom(): boolean {
