@@ -5,31 +5,35 @@
 // carries DUP when it comes again; an id is not given to another message before its exchange is over;
 // a session that was acked is there at the next connection; a will goes out once.
 
-import type { SeededRandom } from "../../src/base/index.ts";
+import { createCounters, type SeededRandom } from "../../src/base/index.ts";
 import type { ConnectPacket, Packet } from "../../src/mqtt/index.ts";
 import { MqttCluster, type MqttMachine } from "./mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "./sim-client.ts";
 
-export type TakeoverCoverage = Record<
-  | "takeovers"
-  | "unanswered"
-  | "fenced"
-  | "kills"
-  | "powerCuts"
-  | "partitions"
-  | "delivered"
-  | "repeated"
-  | "refused"
-  | "wills",
-  number
->;
+export const takeoverCoverageHelp = {
+  acked: "messages whose PUBREC came",
+  takeovers: "connections that were ended with 0x8E",
+  unanswered: "former owners that were asked, and did not answer",
+  fenced: "former owners whose write was refused",
+  kills: "processes killed",
+  powerCuts: "machines that lost their power",
+  partitions: "nodes cut off from the others",
+  delivered: "messages that readers got",
+  repeated: "of these, such as they had got before",
+  refused: "CONNECTs that were refused",
+  wills: "wills that readers got",
+};
 
-export function createTakeoverCoverage(): TakeoverCoverage {
-  return {
-    ...{ takeovers: 0, unanswered: 0, fenced: 0, kills: 0, powerCuts: 0, partitions: 0 },
-    ...{ delivered: 0, repeated: 0, refused: 0, wills: 0 },
-  };
-}
+export type TakeoverCoverage = Record<keyof typeof takeoverCoverageHelp, number>;
+
+export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(takeoverCoverageHelp);
+
+/**
+ * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
+ * and goes in waves: a burst of messages, and in the middle of it somebody moves, or loses its node.
+ * A spread one is rich, on five nodes of which three hold each shard.
+ */
+export type TakeoverWeight = "rich" | "light" | "spread";
 
 const stepMs = 25;
 /** A history goes on until so many messages are acked, and somebody was taken over. */
@@ -37,14 +41,11 @@ const messagesMin = 200;
 const strikesMax = 3;
 const stepsMax = 4_000;
 /** Of writers: few, so that they come again soon. */
-const packetIds = 8;
+const packetIdsMin = 8;
 /** A client that hears nothing tries another node. */
 const patienceMs = 4_000;
 const settleMs = 240_000;
 const takenOver = 0x8e;
-
-/** What a client has of one connection. */
-type Line = { readonly client: SimClient; taken: number };
 
 /** What clients write down for a history. */
 export type Notes = Pick<TakeoverRun, "coverage" | "acked">;
@@ -56,9 +57,11 @@ export abstract class Wanderer {
   machine: MqttMachine | undefined;
   isIn = false;
   isDurable = true;
-  #line: Line | undefined;
+  #line: SimClient | undefined;
   /** Still open when the next one was begun: the broker is to end it. */
-  #former: Line | undefined;
+  #former: SimClient | undefined;
+  /** Of all its connections, in the order of arrival: either may be the later owner. */
+  readonly #inbox: Array<{ readonly packet: Packet; readonly line: SimClient }> = [];
   #sinceMs = 0;
   /** It has been told of its session. */
   #hasSession = false;
@@ -84,16 +87,20 @@ export abstract class Wanderer {
     this.#sinceMs = machine.clock.elapsedMs();
     this.machine = machine;
     try {
-      const client = await SimClient.begin(machine, this.clientId, this.packet());
-      this.#line = { client, taken: 0 };
+      const line = await SimClient.begin(machine, this.clientId, this.packet());
+      line.onPacket = (packet) => void this.#inbox.push({ packet, line });
+      this.#line = line;
     } catch {
       // Nobody listens there any more.
     }
   }
 
   poll(): void {
-    if (this.#former !== undefined) this.#takeAll(this.#former);
-    if (this.#line !== undefined) this.#takeAll(this.#line);
+    for (const { packet, line } of this.#inbox.splice(0)) {
+      if (line === this.#line || line === this.#former) this.#take(packet, line);
+      // It has answered all that it received before it left: that has come.
+      else if (packet.type === "publish") this.got(packet, line);
+    }
     const { machine } = this;
     if (this.#line === undefined || machine === undefined) return;
     const isLate = !this.isIn && machine.clock.elapsedMs() - this.#sinceMs > patienceMs;
@@ -102,39 +109,21 @@ export abstract class Wanderer {
 
   leave(): void {
     this.#dropFormer();
-    const line = this.#line;
+    this.#line?.drop();
     this.#line = undefined;
     this.isIn = false;
-    if (line !== undefined) this.#drop(line);
   }
 
   say(packet: Packet): void {
-    this.#line?.client.say(packet);
+    this.#line?.say(packet);
   }
 
   #dropFormer(): void {
-    const former = this.#former;
+    this.#former?.drop();
     this.#former = undefined;
-    if (former !== undefined) this.#drop(former);
   }
 
-  /** It has answered all that it received: that has come. */
-  #drop(line: Line): void {
-    line.client.drop();
-    for (; line.taken < line.client.received.length; line.taken++) {
-      const packet = line.client.received[line.taken] as Packet;
-      if (packet.type === "publish") this.got(packet, line.client);
-    }
-  }
-
-  #takeAll(line: Line): void {
-    for (; line.taken < line.client.received.length; line.taken++) {
-      if (line !== this.#line && line !== this.#former) return;
-      this.#take(line.client.received[line.taken] as Packet, line);
-    }
-  }
-
-  #take(packet: Packet, line: Line): void {
+  #take(packet: Packet, line: SimClient): void {
     if (packet.type === "connack") {
       if (packet.reasonCode !== 0) {
         this.run.coverage.refused++;
@@ -143,6 +132,8 @@ export abstract class Wanderer {
       if (this.#hasSession && !packet.sessionPresent) {
         throw new Error(`${this.clientId} at ${this.machine?.name}: no session`);
       }
+      // It came late, and the client has gone on: the next connection has yet to be answered.
+      if (line === this.#former) return;
       this.#hasSession = this.isDurable;
       this.isIn = true;
       this.#dropFormer();
@@ -155,7 +146,7 @@ export abstract class Wanderer {
       else this.leave();
       return;
     }
-    this.got(packet, line.client);
+    this.got(packet, line);
   }
 
   protected packet(): Partial<ConnectPacket> {
@@ -243,6 +234,7 @@ export class Writer extends Wanderer {
   next(): void {
     while (this.isIn && !this.isDone && this.#open.size < this.windowMax) {
       const text = `${this.clientId} ${++this.#sent}`;
+      const packetIds = Math.max(packetIdsMin, this.windowMax + 1);
       let packetId = (this.#sent % packetIds) + 1;
       while (this.#open.has(packetId)) packetId = (packetId % packetIds) + 1;
       this.#open.set(packetId, { text, isReleased: false });
@@ -260,13 +252,15 @@ export class Writer extends Wanderer {
     const open = this.#open.get(packetId);
     if (open === undefined) return;
     if (packet.type === "pubcomp") {
+      if (!open.isReleased) throw new Error(`${open.text} is completed before its PUBREL`);
       this.#open.delete(packetId);
       return;
     }
     if (reasonCode >= 0x80) throw new Error(`${open.text} is refused: ${reasonCode}`);
     this.run.acked.add(open.text);
     open.isReleased = true;
-    this.#release(packetId);
+    // By its former connection: the PUBREL goes behind CONNACK, and once.
+    if (this.isIn) this.#release(packetId);
   }
 
   #publish(packetId: number, dup: boolean): void {
@@ -305,6 +299,7 @@ export class TakeoverRun {
   readonly acked = new Set<string>();
   readonly #cluster: MqttCluster;
   readonly #random: SeededRandom;
+  readonly #isRich: boolean;
   readonly #readers: Reader[];
   readonly #writers: Writer[];
   readonly #mortals: Mortal[];
@@ -312,20 +307,28 @@ export class TakeoverRun {
   #strikes: number;
   #repairs: Array<{ atMs: number; repair: () => void }> = [];
 
-  constructor(seed: number | string, coverage: TakeoverCoverage, placement?: "spread") {
+  /** `coverage` is of this history alone. */
+  constructor(seed: number | string, coverage: TakeoverCoverage, weight: TakeoverWeight) {
+    const isRich = weight !== "light";
     this.coverage = coverage;
-    const names = placement === "spread" ? ["a", "b", "c", "d", "e"] : undefined;
-    this.#cluster = new MqttCluster(`takeovers ${seed}`, { mqtt: { restartGrace: "1s" } }, names);
-    this.#random = this.#cluster.random.split("history");
-    this.#readers = [
-      new Reader(this, "one", 1),
-      new Reader(this, "two", 2),
-      new Reader(this, "too", 2),
-    ];
-    this.#strikes = this.#random.between(1, strikesMax);
-    const window = (): number => this.#random.between(1, packetIds - 1);
+    this.#isRich = isRich;
+    const shards = isRich ? 2 : 1;
+    const names = weight === "spread" ? ["a", "b", "c", "d", "e"] : undefined;
+    const config = {
+      mqtt: { restartGrace: "1s" },
+      databases: { messages: { shards }, state: { shards } },
+      ...(!isRich && { log: { segmentBytes: "64KiB", spareSegmentsMax: 1 } }),
+    };
+    this.#cluster = new MqttCluster(`takeovers ${seed}`, config, names);
+    const random = this.#cluster.random.split("history");
+    this.#random = random;
+    this.#readers = [new Reader(this, "one", 1), new Reader(this, "two", 2)];
+    this.#mortals = [new Mortal(this, "m1")];
+    if (isRich) this.#readers.push(new Reader(this, "too", 2));
+    if (isRich) this.#mortals.push(new Mortal(this, "m2"));
+    this.#strikes = isRich ? random.between(1, strikesMax) : 1;
+    const window = (): number => (isRich ? random.between(1, 7) : random.between(16, 32));
     this.#writers = [new Writer(this, "w1", window()), new Writer(this, "w2", window())];
-    this.#mortals = [new Mortal(this, "m1"), new Mortal(this, "m2")];
   }
 
   get #all(): Wanderer[] {
@@ -341,26 +344,23 @@ export class TakeoverRun {
       // Shards leave their nodes while the history goes on.
       const [first, , , fourth] = this.#cluster.machines;
       if (fourth) await clock.complete(first!.parts!.member!.port.setReplicas(3, "spread"));
-      const { takeovers } = this.coverage;
       const isEnough = (): boolean =>
-        this.#strikes === 0 &&
-        this.acked.size >= messagesMin &&
-        this.coverage.takeovers > takeovers;
+        this.#strikes === 0 && this.acked.size >= messagesMin && this.coverage.takeovers > 0;
       for (let step = 0; !isEnough(); step++) {
         if (step > stepsMax) throw new Error(`it takes too long: ${this.#state()}`);
-        await this.#act();
-        await this.#advance();
+        await (this.#isRich ? this.#step() : this.#wave());
       }
       await this.#settle();
       this.#check();
-      return `${clock.elapsedMs()} ${this.acked.size} ${JSON.stringify(this.coverage)}`;
+      this.coverage.acked = this.acked.size;
+      return `${clock.elapsedMs()} ${JSON.stringify(this.coverage)}`;
     } finally {
       this.#cluster.end();
     }
   }
 
-  async #advance(): Promise<void> {
-    await this.#cluster.clock.advance(stepMs);
+  async #advance(ms = stepMs): Promise<void> {
+    await this.#cluster.clock.advance(ms);
     for (const one of this.#all) one.poll();
     const nowMs = this.#cluster.clock.elapsedMs();
     const due = this.#repairs.filter(({ atMs }) => atMs <= nowMs);
@@ -371,7 +371,7 @@ export class TakeoverRun {
     }
   }
 
-  async #act(): Promise<void> {
+  async #step(): Promise<void> {
     const random = this.#random;
     for (const one of this.#all) {
       if (one.isAway && random.chance(0.3)) await one.connect(this.#anyMachine(), true);
@@ -379,7 +379,43 @@ export class TakeoverRun {
     }
     for (const mortal of this.#mortals) if (random.chance(0.01)) mortal.leave();
     for (const writer of this.#writers) if (random.chance(0.4)) writer.next();
-    if (this.#strikes > 0 && random.chance(0.03)) this.#strike();
+    if (this.#strikes > 0 && random.chance(0.03)) {
+      await this.#intoTheMiddle();
+      this.#strike();
+    }
+    await this.#advance();
+  }
+
+  async #wave(): Promise<void> {
+    const random = this.#random;
+    const { clock } = this.#cluster;
+    for (const writer of this.#writers) writer.next();
+    await this.#intoTheMiddle();
+    // The more is acked, the likelier: never behind the last messages.
+    const strikes = this.#strikes > 0 && random.below(messagesMin / 2) < this.acked.size + 20;
+    const one = random.pick(this.#all);
+    if (strikes) this.#strike(one.machine);
+    if (!strikes || random.chance(0.5)) await this.#move(one);
+    const endMs = clock.elapsedMs() + random.between(200, patienceMs);
+    do {
+      await this.#advance();
+      for (const one of this.#all) {
+        if (one.isAway && random.chance(0.3)) await one.connect(this.#anyMachine(), true);
+      }
+    } while (clock.elapsedMs() < endMs && !this.#writers.every(({ isIdle }) => isIdle));
+  }
+
+  /** Up to any moment of what has just begun: an exchange takes some syncs of a few milliseconds. */
+  async #intoTheMiddle(): Promise<void> {
+    if (this.#random.chance(0.4)) await this.#advance();
+    await this.#cluster.clock.advance(this.#random.below(12_000) / 1_000);
+  }
+
+  /** To another node; until somebody was taken over, without leaving the old one. */
+  #move(one: Wanderer): Promise<void> {
+    const others = this.#cluster.machines.filter((machine) => machine !== one.machine);
+    const drops = this.coverage.takeovers > 0 && this.#random.chance(0.5);
+    return one.connect(this.#random.pick(others), drops);
   }
 
   #anyMachine(): MqttMachine {
@@ -387,23 +423,15 @@ export class TakeoverRun {
   }
 
   /** One node at a time: the others are a majority. */
-  #strike(): void {
+  #strike(machine = this.#anyMachine()): void {
     const random = this.#random;
-    if (this.#repairs.length > 0) return;
-    const machine = this.#anyMachine();
-    if (machine.node === undefined) return;
+    if (this.#repairs.length > 0 || machine.node === undefined) return;
     this.#strikes--;
     const atMs = this.#cluster.clock.elapsedMs() + random.between(300, 4_000);
     const kind = random.pick(["kill", "power", "cut"] as const);
     if (kind === "cut") {
       this.coverage.partitions++;
-      const { network, machines } = this.#cluster;
-      const silenced = machines.flatMap(({ name }) =>
-        name === machine.name
-          ? []
-          : [network.silence(name, machine.name), network.silence(machine.name, name)],
-      );
-      this.#repairs.push({ atMs, repair: () => silenced.forEach((cancel) => void cancel()) });
+      this.#repairs.push({ atMs, repair: this.#cluster.cut(machine) });
       return;
     }
     if (kind === "kill") this.coverage.kills++;
@@ -456,7 +484,7 @@ export class TakeoverRun {
       }
     }
     // Nothing more comes.
-    for (let step = 0; step < 100; step++) await this.#advance();
+    for (let step = 0; step < 25; step++) await this.#advance(4 * stepMs);
     for (const machine of this.#cluster.machines) this.#count(machine);
   }
 
