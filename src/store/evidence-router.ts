@@ -22,7 +22,7 @@ export type EvidenceRouterParts = {
   readonly barrier?: (() => Promise<void>) | undefined;
 };
 
-/** An append that waits for those before it, or for its evidence. */
+/** An append or a release that waits for those before it, or for its evidence. */
 type Step = { isReady: boolean; run: () => void };
 
 type Target = Pick<LogFront, "append">;
@@ -82,7 +82,15 @@ export class EvidenceRouter implements EvidenceFace {
 
   readonly release: EvidenceFace["release"] = (publisher, claim, packetId, done) => {
     const { incarnation, ownerEpoch } = claim;
-    const item = { publisher, incarnation, ownerEpoch, packetId };
+    const run = (): void => this.#release({ publisher, incarnation, ownerEpoch, packetId }, done);
+    // A repeat of its message may wait there: overtaken, it would be a new one.
+    const queue = this.#queues.get(publisher);
+    if (queue === undefined) run();
+    else queue.push({ isReady: true, run });
+  };
+
+  #release(item: EvidenceItem, done: Parameters<EvidenceFace["release"]>[3]): void {
+    const { publisher } = item;
     const away = this.#parts.others(publisher).filter((log) => log.isTaken(item));
     const next = (): void => {
       const log = away.shift();
@@ -97,7 +105,7 @@ export class EvidenceRouter implements EvidenceFace {
       });
     };
     next();
-  };
+  }
 
   /**
    * A database was made: whoever is open is open in it too. Publishers come and go meanwhile.

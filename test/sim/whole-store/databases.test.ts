@@ -390,6 +390,19 @@ describe("QoS 2 over databases", () => {
     expect([reader.values, late.values]).toEqual([["once"], ["once"]]);
   });
 
+  test("a release does not overtake a repeat that waits behind another message", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.complete(store.operator.createDatabase(metrics));
+    await m.clock.complete(store.evidence.open("p", claim));
+    await m.clock.complete(publish(store, "metrics/1", 1, "first"));
+    const other = publish(store, "metrics/1", 2, "second");
+    const repeat = publish(store, "metrics/1", 1, "first");
+    expect(await release(m, store, 1)).toBe(true);
+    await m.clock.complete(Promise.all([other, repeat]));
+    expect(await ttvs(m, store, "metrics")).toBe(2);
+  });
+
   test("what a publisher sends next to the same database does not overtake it", async () => {
     const m = machine();
     const { store } = await m.boot();
