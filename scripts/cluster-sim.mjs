@@ -3,7 +3,7 @@
 // npm run cluster:sim -- replicas|takeovers --sum FILE...
 // Plays K histories of simulated clusters from seed S on (docs/testing.md). `--json` prints a tally a
 // portion as a line, and `--sum` adds such lines up. Exit codes: 0 all well, 1 a promise was broken, a
-// hash differed or (over 1,000 seeds) a coverage counter is zero, 2 usage.
+// hash differed or (from 500 seeds on) a coverage counter is zero, 2 usage.
 
 import { rmSync } from "node:fs";
 import { availableParallelism } from "node:os";
@@ -15,7 +15,7 @@ import { addCounts, parseWords, runSeeds, runSlice } from "./raft-seeds.mjs";
 import { root } from "./set-up.mjs";
 
 /** Fewer seeds need not reach every state. */
-const coverageSeedsMin = 1000;
+const coverageSeedsMin = 500;
 /** Each history drops a whole world: in a roomy heap most of it dies young. */
 const heapFlags = [
   "--initial-old-space-size=384",

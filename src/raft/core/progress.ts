@@ -2,7 +2,8 @@
 //
 // States: `probe` (one append at a time, to find where the logs agree), `replicate` (pipelined up
 // to the window), `snapshot` (nothing but a wait, with a time limit, for a snapshot to arrive).
-// Keeps: match < next; match never falls; the window counts what was sent and not answered.
+// Keeps: match < next; match falls only when the peer refuses a probe of it; the window counts what
+// was sent and not answered.
 
 import { assert } from "../../base/index.ts";
 import type { NodeId } from "./types.ts";
@@ -116,6 +117,9 @@ export function noteRejected(progress: Progress, prevIndex: number, tryIndex: nu
     return true;
   }
   if (prevIndex !== progress.next - 1) return false;
+  // Rot of a last flush looks like a torn write: the peer has lost what it acknowledged, and does not
+  // know. The same probe again would be refused again, at once and for ever.
+  if (prevIndex <= progress.match) progress.match = 0;
   becomeProbe(progress, Math.min(prevIndex, tryIndex + 1));
   return true;
 }

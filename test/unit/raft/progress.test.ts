@@ -100,16 +100,27 @@ describe("what a leader knows of a peer", () => {
     expect([peer.state, peer.next]).toEqual(["probe", 10]);
   });
 
-  test("a probe steps back to what the peer named, never below what it acknowledged", () => {
+  test("a probe steps back to what the peer named, not below what it acknowledged and still has", () => {
     const peer = createProgress(2, 20);
     expect(noteRejected(peer, 18, 5)).toBe(false);
     expect(noteRejected(peer, 19, 5)).toBe(true);
     expect(peer.next).toBe(6);
     expect(noteRejected(peer, 5, 9)).toBe(true);
     expect(peer.next).toBe(5);
-    peer.match = 4;
+    peer.match = 3;
     expect(noteRejected(peer, 4, 0)).toBe(true);
-    expect(peer.next).toBe(5);
+    expect(peer.next).toBe(4);
+  });
+
+  test("a peer that has lost what it acknowledged is not sent the same probe for ever", () => {
+    const peer = replicating(53);
+    noteSent(peer, 60, 1);
+    noteRejected(peer, 60, 52);
+    expect([peer.state, peer.next]).toEqual(["probe", 54]);
+    noteRejected(peer, 53, 52);
+    expect([peer.match, peer.next]).toEqual([0, 53]);
+    noteAccepted(peer, 60, 0);
+    expect([peer.state, peer.match]).toEqual(["replicate", 60]);
   });
 
   test("a peer that waits for a snapshot leaves that state only when our log reaches it", () => {
