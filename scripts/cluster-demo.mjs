@@ -160,8 +160,10 @@ function publish(number) {
     while (!isOver) {
       const began = performance.now();
       const value = ++publisher.sent;
-      await publisher.client.publishAsync(topic, String(value), { qos: 2 }).catch(() => undefined);
-      publisher.acked.push(value);
+      await publisher.client.publishAsync(topic, String(value), { qos: 2 }).then(
+        () => publisher.acked.push(value),
+        (error) => console.log(`message ${value} of ${topic} was refused: ${error.message}`),
+      );
       await sleep(Math.max(0, 1000 / Number(values.rate) - (performance.now() - began)));
     }
   };
@@ -238,14 +240,16 @@ async function main() {
   }
   isOver = true;
   for (const node of nodes) node.start();
-  const lateMs = performance.now() + 60_000;
   const all = Promise.all(publishers.map(({ done }) => done));
   await Promise.race([all, sleep(60_000)]);
+  const lateMs = performance.now() + 60_000;
   while (missing() > 0 && performance.now() < lateMs) await sleep(200);
   console.log(line("lost"));
   for (const { client } of [...publishers, ...subscribers]) client.end(true);
   for (const node of nodes) await node.ended("SIGKILL");
-  rmSync(dir, { recursive: true, force: true });
+  if (missing() === 0) rmSync(dir, { recursive: true, force: true });
+  else
+    console.log(`what had not come after a minute counts as lost; the nodes' data stay in ${dir}`);
   process.exit(missing() + sum("doubled") + sum("reordered") === 0 ? 0 : 1);
 }
 

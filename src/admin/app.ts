@@ -223,15 +223,17 @@ class Api {
     const { host } = this.#parts;
     const state = host.state();
     const checks = state === "ready" ? await host.checks() : [];
-    const isReady = state === "ready" && checks.every((check) => check.state !== "failed");
+    const failed = checks.filter((check) => check.state === "failed").map(({ name }) => name);
+    const isReady = state === "ready" && failed.length === 0;
+    const reason = state === "ready" ? failed.join(", ") : state;
     const status = isReady ? 200 : 503;
     if (context.req.query("verbose") === undefined) {
-      return context.text(isReady ? "ok\n" : `not ready: ${state}\n`, status);
+      return context.text(isReady ? "ok\n" : `not ready: ${reason}\n`, status);
     }
     const lines = checks.map((check) => `[${check.state}] ${check.name}: ${check.message}\n`);
     const progress = state === "starting" ? `${host.progress()}\n` : "";
     return context.text(
-      `${isReady ? "ready" : `not ready: ${state}`}\n${progress}${lines.join("")}`,
+      `${isReady ? "ready" : `not ready: ${reason}`}\n${progress}${lines.join("")}`,
       status,
     );
   }
