@@ -353,8 +353,6 @@ describe("what is open without a key", () => {
     const { ask, node } = await adminWorld();
     expect(await ask("/readyz", { key: null })).toMatchObject({ status: 200, text: "ok\n" });
     expect((await ask("/readyz?verbose", { key: null })).text).toBe("ready\n[ok] log: fine\n");
-    node.host.checks = async () => [{ name: "quorum", state: "failed", message: "alone" }];
-    expect((await ask("/readyz", { key: null })).text).toBe("not ready: quorum\n");
     node.state.node = "draining";
     expect((await ask("/readyz", { key: null })).status).toBe(503);
     node.state.node = "starting";

@@ -136,3 +136,9 @@ test("thresholds of databases are bounded, by first level and by depth", async (
   expect(await put({ rootThresholds: { a: [] } })).toEqual([400, 400]);
   expect(calls.length).toBe(before);
 });
+
+test("a probe of a node that is not ready is told which checks have failed", async () => {
+  const { ask, node } = await adminWorld();
+  node.host.checks = async () => [{ name: "quorum", state: "failed", message: "alone" }];
+  expect((await ask("/readyz", { key: null })).text).toBe("not ready: quorum\n");
+});
