@@ -307,7 +307,6 @@ export class TakeoverRun {
   #strikes: number;
   #repairs: Array<{ atMs: number; repair: () => void }> = [];
 
-  /** `coverage` is of this history alone. */
   constructor(seed: number | string, coverage: TakeoverCoverage, weight: TakeoverWeight) {
     const isRich = weight !== "light";
     this.coverage = coverage;
@@ -344,15 +343,18 @@ export class TakeoverRun {
       // Shards leave their nodes while the history goes on.
       const [first, , , fourth] = this.#cluster.machines;
       if (fourth) await clock.complete(first!.parts!.member!.port.setReplicas(3, "spread"));
+      const { takeovers } = this.coverage;
       const isEnough = (): boolean =>
-        this.#strikes === 0 && this.acked.size >= messagesMin && this.coverage.takeovers > 0;
+        this.#strikes === 0 &&
+        this.acked.size >= messagesMin &&
+        this.coverage.takeovers > takeovers;
       for (let step = 0; !isEnough(); step++) {
         if (step > stepsMax) throw new Error(`it takes too long: ${this.#state()}`);
         await (this.#isRich ? this.#step() : this.#wave());
       }
       await this.#settle();
       this.#check();
-      this.coverage.acked = this.acked.size;
+      this.coverage.acked += this.acked.size;
       return `${clock.elapsedMs()} ${JSON.stringify(this.coverage)}`;
     } finally {
       this.#cluster.end();
