@@ -15,7 +15,7 @@ import {
   deleteKey,
   guarded,
   guardsOf,
-  readStoredSession,
+  readSessionOf,
   removeStoredSession,
   type StoredSession,
 } from "./stored-session.ts";
@@ -51,7 +51,8 @@ export class Closing {
     const expiryS = (cause.kind === "moved" ? undefined : cause.expiryS) ?? session.expiryS;
     if (expiryS === 0) {
       await this.commit(session);
-      const stored = await readStoredSession(this.#shard(session.clientId), session.clientId);
+      const { clientId, epoch } = session;
+      const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
       if (stored !== undefined) await this.remove(stored, isLost);
       return;
     }

@@ -47,7 +47,7 @@ import { StoredRows } from "./stored-rows.ts";
 import {
   eachEntry,
   eraseStoredSession,
-  readStoredSession,
+  readSessionOf,
   type StoredSession,
 } from "./stored-session.ts";
 import { Timeline } from "./timeline.ts";
@@ -86,7 +86,7 @@ type Before = {
 const nothingBefore: Before = { active: undefined, stored: undefined, takenOver: false };
 
 /** By itself a node has nobody to wait for. */
-const alone: Cleared = { isReleased: false, hasQuorum: true };
+const alone: Cleared = { releasedBy: [], hasQuorum: true };
 
 const sessionTakenOver = 0x8e;
 
@@ -362,13 +362,14 @@ export class SessionRegistry implements Sessions {
   async #before(request: ConnectRequest, cleared: Cleared): Promise<Before> {
     const active = undefined;
     const stored = await this.#readOrErase(request);
-    if (stored === undefined) return { active, stored, takenOver: cleared.isReleased };
+    const isReleased = cleared.releasedBy.length > 0;
+    if (stored === undefined) return { active, stored, takenOver: isReleased };
     this.#checkUser(request, stored.claim.user);
     if (this.#across === undefined) return { active, stored, takenOver: false };
     const wasOpen = stored.closed === undefined && this.#across.isAlive(stored.claim.owner);
     return {
       active,
-      takenOver: wasOpen || cleared.isReleased,
+      takenOver: wasOpen || isReleased,
       stored: await this.#across.secured(stored, cleared),
     };
   }
@@ -380,25 +381,29 @@ export class SessionRegistry implements Sessions {
   ): Promise<ConnectOutcome> {
     active.stop();
     this.#phase("takeover.stopped");
-    if (active.durable) await this.#lastCommit(active);
+    const epoch = active.durable ? await this.#lastCommit(active) : undefined;
     this.#phase("takeover.committed");
-    const shard = this.#context.store.state(request.clientId);
-    const stored = active.durable ? await readStoredSession(shard, request.clientId) : undefined;
+    const { clientId } = request;
+    const shard = this.#context.store.state(clientId);
+    const stored = epoch === undefined ? undefined : await readSessionOf(shard, clientId, epoch);
     this.counters.sessionsTakenOver++;
     return this.#attach(request, link, { active, stored, takenOver: true });
   }
 
-  /** Without the answer of the old owner the claim goes ahead, and what it writes later is refused. */
-  async #lastCommit(active: DurableSession): Promise<void> {
+  /**
+   * Without the answer of the old owner the claim goes ahead, and what it writes later is refused.
+   * Resolves with the epoch under which nothing is written any more.
+   */
+  async #lastCommit(active: DurableSession): Promise<number> {
     const { clock, settings, logger } = this.#context;
     const commit = this.#closing.commit(active);
-    if (await settlesWithin(clock, settings.takeoverWaitMs, commit)) return;
+    if (await settlesWithin(clock, settings.takeoverWaitMs, commit)) return active.epoch;
     this.counters.takeoversUnanswered++;
     const { clientId, keys, epoch } = active;
     logger.warn("session.takeover_unanswered", { clientId });
     active.abandoned = true;
     commit.catch(() => undefined); // refused by the fence, as it should be
-    await this.#claiming.fence({ keys, epoch, claim: active.claimRecord });
+    return this.#claiming.fence({ keys, epoch, claim: active.claimRecord });
   }
 
   /** Makes the new session; then the old connection ends and the old will goes its way. */

@@ -4,7 +4,15 @@
 // as being removed before the first of them goes, so that a crash in between is finished later and
 // never leaves half a session.
 
-import type { MapEntry, MapGuard, MapShard, MapWrite, Positions, Store } from "../store/index.ts";
+import {
+  type MapEntry,
+  type MapGuard,
+  type MapShard,
+  type MapWrite,
+  type Positions,
+  type Store,
+  storeErrors,
+} from "../store/index.ts";
 import type { Will } from "./api.ts";
 import type { CollectedChanges } from "./core/in-flight.ts";
 import {
@@ -113,11 +121,24 @@ export async function readStoredSession(
   const keys = sessionKeys(clientId);
   // Most clients have none: one key, which is remembered as absent, costs far less than a listing.
   if ((await shard.get(keys.claim)) === undefined) return undefined;
-  const [entries, subEntries] = await Promise.all([
-    listAll(shard, keys.prefix),
-    listAll(shard, keys.subPrefix),
-  ]);
-  return sessionIn(keys, entries, subEntries);
+  // In this order: of an owner that is found to have stopped, all subscriptions are there.
+  const entries = await listAll(shard, keys.prefix);
+  return sessionIn(keys, entries, await listAll(shard, keys.subPrefix));
+}
+
+/**
+ * The same for whoever has stopped, or fenced, the owner of this epoch. Reading takes its time, and what
+ * is found of a later owner is not its last word.
+ * @throws STORE_GUARD_FAILED when another node has claimed the session since.
+ */
+export async function readSessionOf(
+  shard: MapShard,
+  clientId: string,
+  epoch: number,
+): Promise<StoredSession | undefined> {
+  const stored = await readStoredSession(shard, clientId);
+  if (stored === undefined || stored.epoch === epoch) return stored;
+  throw storeErrors.guardFailed({ key: stored.keys.claim });
 }
 
 /** The same by keys alone. REQUIRES: it has these filters, no will, no job and nothing in flight. */

@@ -5,7 +5,7 @@
 //   const nodes = await SessionNodesWorld.start(2);
 //   const one = nodes.node(1).client("s");
 
-import { type CodedError, type SimClock, silentLogger } from "../../src/base/index.ts";
+import { type CodedError, type SimClock, silentLogger, sleep } from "../../src/base/index.ts";
 import { Across } from "../../src/session/across/across.ts";
 import {
   createSessions,
@@ -95,6 +95,8 @@ export class SessionNode implements SessionNodes {
   isMute = false;
   /** How long a write of these keys is on its way. */
   delayMsOf: (keys: readonly string[]) => number = () => 0;
+  /** How long a listing waits before it reads. */
+  listMs = 0;
   /** Its replicas of the logs have got so far, until a barrier brings them up to now. */
   logsUs: number | undefined;
   #boots = 0;
@@ -167,10 +169,10 @@ export class SessionNode implements SessionNodes {
     return this.clock.advance(ms);
   }
 
-  /** At QoS 1, as somebody who is connected here. */
-  async publish(topic: string, text: string): Promise<void> {
+  /** As somebody who is connected here. */
+  async publish(topic: string, text: string, qos: 1 | 2 = 1): Promise<void> {
     const { store, clock } = this.world;
-    const shape = { topic, publisher: "p", form: "raw" as const, qos: 1 as const, retain: false };
+    const shape = { topic, publisher: "p", form: "raw" as const, qos, retain: false };
     const rest = { expiryUs: 0, expiryOffset: 0, keep: true, evidence: undefined };
     const frame = Buffer.from(text);
     const stored = new Promise<void>((resolve) => {
@@ -304,7 +306,10 @@ export class SessionNode implements SessionNodes {
         return read().appliedUs;
       },
       get: (key) => read().get(key),
-      list: (prefix, options) => read().list(prefix, options),
+      list: (prefix, options) =>
+        this.listMs === 0
+          ? read().list(prefix, options)
+          : sleep(this.clock, this.listMs).then(() => read().list(prefix, options)),
       match: (prefix, filter, options) => read().match(prefix, filter, options),
       transact: (body) => shard.transact(body),
       watch: (prefix, watcher) =>

@@ -3,7 +3,7 @@
 // Keeps
 // - A CONNECT reads what every node has been acked, after whoever used its client id elsewhere has
 //   stopped and written its state, or did not answer in time. Who did not answer is fenced before its
-//   state is read: what it writes afterwards is refused.
+//   state is read: what it writes afterwards is refused. What is read of a later owner is not used.
 // - A session that has left its connection for another node is closed, as a lost one, unless somebody
 //   claims it in a while: no session waits for its end for ever.
 // - A session here that another node has claimed ends its connection with 0x8E: at its next write,
@@ -34,7 +34,7 @@ import type { KeptWills } from "../kept-wills.ts";
 import { fenceKey, sessionKeys } from "../keys.ts";
 import type { MemorySession } from "../memory.ts";
 import type { SessionNodes } from "../nodes.ts";
-import { readStoredSession, type StoredSession } from "../stored-session.ts";
+import { readSessionOf, readStoredSession, type StoredSession } from "../stored-session.ts";
 import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { Turnstile } from "../turnstile.ts";
@@ -75,8 +75,8 @@ const unclaimedMsMax = 20_000;
 
 /** What is known of the session before that a CONNECT meets. */
 export type Cleared = {
-  /** Its owner has stopped, and all of its state is written. */
-  readonly isReleased: boolean;
+  /** Nodes at which an owner has stopped, and has written all of its state. */
+  readonly releasedBy: readonly number[];
   /** Without one only a session in memory is let in. */
   readonly hasQuorum: boolean;
 };
@@ -155,7 +155,7 @@ export class Across {
         try {
           const outcome = await connect(cleared);
           const session = attached.get(clientId);
-          const taken = { ...outcome, tookOver: cleared.isReleased };
+          const taken = { ...outcome, tookOver: cleared.releasedBy.length > 0 };
           if (session === undefined) return taken;
           session.arrivedUs = coming.arrivedUs;
           if (session.durable) await this.#checkClaim(session);
@@ -181,11 +181,15 @@ export class Across {
   /**
    * Makes sure of a session that is read as having a connection: its owner has stopped, or whatever it
    * writes is refused. Returns it as it stands then.
+   * @throws STORE_GUARD_FAILED when another node has claimed it meanwhile.
    */
   async secured(
     stored: StoredSession,
-    { isReleased }: Cleared,
+    { releasedBy }: Cleared,
   ): Promise<StoredSession | undefined> {
+    // Another owner may have come since the release: only a last write is exact.
+    const isReleased =
+      stored.ids?.exact === true && releasedBy.some((node) => node === stored.claim.owner?.node);
     if (stored.closed !== undefined || stored.claim.removing || isReleased) return stored;
     const { context, claiming } = this.#parts;
     const { clientId } = stored.claim;
@@ -196,7 +200,7 @@ export class Across {
     const fenced = await claiming.fence({ keys, epoch, claim: { ...claim, incarnation, owner } });
     this.#closeUnlessClaimed(clientId, fenced);
     await this.#fencePuts(clientId);
-    return readStoredSession(context.store.state(clientId), clientId);
+    return readSessionOf(context.store.state(clientId), clientId, fenced);
   }
 
   /** Retained messages that the former owner has under way are put no more, in whatever shard. */
@@ -257,7 +261,7 @@ export class Across {
     const users = await this.#presence.users(coming);
     if (coming.isOvertaken) throw this.#overtaken(clientId);
     let failure = await known;
-    let isReleased = false;
+    let releasedBy: number[] = [];
     if (users.length > 0) {
       const { arrivedUs } = coming;
       const release = { clientId, arrivedUs, user };
@@ -269,7 +273,7 @@ export class Across {
         context.counters.usersRefused++;
         throw sessionErrors.userMismatch({ clientId: JSON.stringify(clientId) });
       }
-      isReleased = answers.includes(releasedAs.released);
+      releasedBy = users.filter((_, at) => answers[at] === releasedAs.released);
       failure = await shard.barrier()?.then(
         () => undefined,
         (error: unknown) => error,
@@ -278,7 +282,7 @@ export class Across {
     if (coming.isOvertaken) throw this.#overtaken(clientId);
     // Without a quorum a session in memory is let in where nothing is known of another one.
     if (failure !== undefined && !(await this.#isInMemory(request))) throw failure;
-    return { isReleased, hasQuorum: failure === undefined };
+    return { releasedBy, hasQuorum: failure === undefined };
   }
 
   async #isInMemory({ clientId, expiryS }: ConnectRequest): Promise<boolean> {

@@ -287,8 +287,13 @@ export class MapSlab {
     for (const [key, version] of taken) {
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
-      if (this.#overlay.get(key) !== version) continue;
+      const newest = this.#overlay.get(key);
       this.#overlay.delete(key);
+      if (newest !== version) {
+        // To the end of the line: rows that are set all the time hold up no others.
+        if (newest !== undefined) this.#overlay.set(key, newest);
+        continue;
+      }
       this.#count(-bytesOf(version, key));
       this.#absent.delete(key);
       // A key that was deleted is seldom asked for again: what has ended costs no memory.
@@ -297,20 +302,24 @@ export class MapSlab {
     }
   }
 
-  /** Everything with this prefix that is in the overlay now has reached the store. */
+  /** Of every row with this prefix the store has the version of now, or a later one. */
   async #settled(prefix = ""): Promise<void> {
-    const waitingFor: Array<[string, Version]> = [];
-    this.#overlay.forEach((version, key) => {
-      if (key.startsWith(prefix)) waitingFor.push([key, version]);
-    });
-    for (const [key, version] of waitingFor) {
-      while (this.#overlay.get(key) === version) {
-        if (this.#closed) throw storeErrors.closed();
-        if (this.#failure !== undefined) throw this.#failure;
-        this.#kick();
-        await this.#writing;
-      }
+    if (!this.#hasUnwritten(prefix)) return;
+    // That batch may have taken its rows earlier. Those behind it go through the line once.
+    if (this.#writing !== undefined) await this.#writing;
+    for (let left = this.#overlay.size; left > 0; left -= batchKeysMax) {
+      if (!this.#hasUnwritten(prefix)) break;
+      this.#kick();
+      await this.#writing;
+      if (this.#closed || this.#failure !== undefined) break;
     }
+    if (this.#closed) throw storeErrors.closed();
+    if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  #hasUnwritten(prefix: string): boolean {
+    for (const key of this.#overlay.keys()) if (key.startsWith(prefix)) return true;
+    return false;
   }
 }
 

@@ -38,6 +38,34 @@ test("a listing waits for the rows under its prefix, and for no others", async (
   expect(await bench.run(slab.list("a/", { countMax: 9 }))).toMatchObject([{ key: "a/1", value }]);
 });
 
+test("a listing has a row that is set again while it waits", async () => {
+  const { bench, slab, set, writes } = await rig();
+  set("other", Buffer.alloc(1024 * 1024));
+  await bench.clock.runUntil(() => writes.mock.calls.length === 1);
+  set("a/1", value);
+  const listed = slab.list("a/", { countMax: 9 });
+  set("a/1", value);
+  expect(await bench.run(listed)).toMatchObject([{ key: "a/1", value }]);
+});
+
+test("a listing does not wait for ever behind rows that are set all the time", async () => {
+  const { bench, slab, set } = await rig();
+  const setAll = (): void => {
+    for (let row = 0; row < 5_000; row++) set(`hot/${row}`, value);
+  };
+  setAll();
+  set("a/1", value);
+  let listed: unknown;
+  void slab.list("a/", { countMax: 9 }).then((entries) => {
+    listed = entries;
+  });
+  await bench.clock.runUntil(() => {
+    setAll();
+    return listed !== undefined;
+  }, 1_000);
+  expect(listed).toMatchObject([{ key: "a/1", value }]);
+});
+
 test("the cache has what was written last, byte for byte", async () => {
   const { bench, slab, set } = await rig();
   await bench.run(slab.load("k"));
