@@ -45,7 +45,7 @@ async function main() {
     usage,
   });
   const { weight } = options;
-  if (![undefined, "rich", "light"].includes(weight)) usage(`unknown weight ${weight}`);
+  if (![undefined, "rich", "light", "slow"].includes(weight)) usage(`unknown weight ${weight}`);
   const histories = await bundle();
   const { kinds, play } = await import(histories);
   const { help, rare } = kinds[name];

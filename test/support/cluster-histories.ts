@@ -11,7 +11,8 @@ import {
 import { ReplicasRun } from "./replicas-run.ts";
 import { createTakeoverCoverage, TakeoverRun, takeoverCoverageHelp } from "./takeover-run.ts";
 
-export type Weight = "rich" | "light";
+/** Only takeovers are slow. */
+export type Weight = "rich" | "light" | "slow";
 
 /** It resolves with what tells it from others, or throws what was broken. */
 type History = { readonly coverage: Record<string, number>; run(): Promise<string> };

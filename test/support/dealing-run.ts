@@ -12,7 +12,17 @@ import { MqttCluster, type MqttMachine } from "./mqtt-cluster.ts";
 import { type SimClient, subscribePacket } from "./sim-client.ts";
 import { createTakeoverCoverage, type Notes, Wanderer, Writer } from "./takeover-run.ts";
 
-const strikes = ["kill", "power", "stop", "cut", "half cut", "reset", "move", "doubt"] as const;
+const strikes = [
+  "kill",
+  "power",
+  "stop",
+  "cut",
+  "half cut",
+  "reset",
+  "move",
+  "doubt",
+  "crawl",
+] as const;
 const strategies = ["round_robin", "least_inflight", "sticky", "hash_client", "hash_topic"];
 const settleMs = 120_000;
 
@@ -168,6 +178,7 @@ export class DealingRun implements Notes {
         for (const spy of spies) spy.mockRestore();
       };
     }
+    if (kind === "crawl") return this.#crawl(machine);
     if (kind === "cut") return cluster.cut(machine);
     if (kind === "half cut") return cluster.cut(machine, [other(machine)]);
     if (kind === "move") for (const { name } of this.#groups) cluster.moveLeader(name, machine);
@@ -179,6 +190,22 @@ export class DealingRun implements Notes {
       return () => victim.begin();
     }
     return () => undefined;
+  }
+
+  /** Members try the slow node, give up, and are served elsewhere while it still reads and claims. */
+  async #crawl(machine: MqttMachine): Promise<() => void> {
+    const random = this.#random;
+    const repair = machine.crawl(random.between(200, 2_500), random.pick([0, 0, 50, 500]));
+    const others = this.#cluster.machines.filter((other) => other !== machine);
+    const some = this.#members.filter((member) => member !== this.#settler && random.chance(0.6));
+    for (const member of some) await member.connect(machine, random.chance(0.5));
+    await this.#step(random.below(1_000));
+    for (const member of some) await member.connect(random.pick(others), true);
+    for (let left = random.between(10, 50); left > 0; left--) {
+      for (const writer of this.#writers) if (random.chance(0.3)) writer.next();
+      await this.#step(200);
+    }
+    return repair;
   }
 
   /** Now and then a round or a write of state fails, before or after it has had its effect. */

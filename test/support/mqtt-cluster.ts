@@ -238,6 +238,18 @@ export class MqttMachine {
     }
   }
 
+  /** Calls of its key-value stores and syncs of its disk take longer, until the result is called. */
+  crawl(callMs: number, syncMs: number): () => void {
+    const slow = { delayMs: callMs, times: Number.POSITIVE_INFINITY };
+    const rules = [
+      ...(["read", "write", "sync"] as const).map((on) => this.kv.inject({ on, ...slow })),
+      this.disk.inject({ on: "fdatasync", ...slow, delayMs: syncMs }),
+    ];
+    return () => {
+      for (const cancel of rules) cancel();
+    };
+  }
+
   /** SIGTERM; resolves when the process has ended. */
   async stop(): Promise<void> {
     const { node } = this;

@@ -18,6 +18,7 @@ export const takeoverCoverageHelp = {
   kills: "processes killed",
   powerCuts: "machines that lost their power",
   partitions: "nodes cut off from the others",
+  crawls: "times that a node was slowed down",
   delivered: "messages that readers got",
   repeated: "of these, such as they had got before",
   refused: "CONNECTs that were refused",
@@ -31,9 +32,10 @@ export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(tak
 /**
  * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
  * and goes in waves: a burst of messages, and in the middle of it somebody moves, or loses its node.
- * A spread one is rich, on five nodes of which three hold each shard.
+ * A spread one is rich, on five nodes of which three hold each shard. A slow one is rich, on nodes that
+ * crawl and links that stand still: clients give CONNECTs up that go on behind them.
  */
-export type TakeoverWeight = "rich" | "light" | "spread";
+export type TakeoverWeight = "rich" | "light" | "spread" | "slow";
 
 const stepMs = 25;
 /** A history goes on until so many messages are acked, and somebody was taken over. */
@@ -300,6 +302,9 @@ export class TakeoverRun {
   readonly #cluster: MqttCluster;
   readonly #random: SeededRandom;
   readonly #isRich: boolean;
+  readonly #isSlow: boolean;
+  /** Nodes that crawl, and links that stand still: until when. */
+  #lags: Array<{ atMs: number; repair: () => void }> = [];
   readonly #readers: Reader[];
   readonly #writers: Writer[];
   readonly #mortals: Mortal[];
@@ -311,6 +316,7 @@ export class TakeoverRun {
     const isRich = weight !== "light";
     this.coverage = coverage;
     this.#isRich = isRich;
+    this.#isSlow = weight === "slow";
     const shards = isRich ? 2 : 1;
     const names = weight === "spread" ? ["a", "b", "c", "d", "e"] : undefined;
     const config = {
@@ -381,11 +387,41 @@ export class TakeoverRun {
     }
     for (const mortal of this.#mortals) if (random.chance(0.01)) mortal.leave();
     for (const writer of this.#writers) if (random.chance(0.4)) writer.next();
+    if (this.#isSlow) await this.#lag();
     if (this.#strikes > 0 && random.chance(0.03)) {
       await this.#intoTheMiddle();
       this.#strike();
     }
     await this.#advance();
+  }
+
+  async #lag(): Promise<void> {
+    const random = this.#random;
+    const cluster = this.#cluster;
+    const nowMs = cluster.clock.elapsedMs();
+    for (const { atMs, repair } of this.#lags) if (atMs <= nowMs) repair();
+    this.#lags = this.#lags.filter(({ atMs }) => atMs > nowMs);
+    if (this.#lags.length < 2 && random.chance(0.1)) {
+      const machine = this.#anyMachine();
+      const crawls = random.chance(0.6);
+      if (crawls) this.coverage.crawls++;
+      const repair = crawls
+        ? machine.crawl(random.between(20, 2_500), random.pick([0, 0, 50, 500]))
+        : cluster.cut(machine, [this.#anyMachine()]);
+      this.#lags.push({ atMs: nowMs + random.between(1_000, crawls ? 12_000 : 3_000), repair });
+      if (crawls) await this.#tryAndGiveUp(machine);
+    }
+    await this.#advance(random.below(4 * stepMs));
+  }
+
+  /** Some come to this node, and go on to another before it has answered. */
+  async #tryAndGiveUp(machine: MqttMachine): Promise<void> {
+    const random = this.#random;
+    const some = this.#all.filter(() => random.chance(0.5));
+    for (const one of some) await one.connect(machine, random.chance(0.5));
+    await this.#advance(random.below(1_000));
+    const others = this.#cluster.machines.filter((other) => other !== machine);
+    for (const one of some) await one.connect(random.pick(others), true);
   }
 
   async #wave(): Promise<void> {
@@ -464,7 +500,7 @@ export class TakeoverRun {
 
   /** All nodes run and reach each other, everybody is in, and what was acked has come. */
   async #settle(): Promise<void> {
-    for (const { repair } of this.#repairs.splice(0)) repair();
+    for (const { repair } of [...this.#repairs.splice(0), ...this.#lags]) repair();
     for (const writer of this.#writers) writer.isDone = true;
     await this.#cluster.settled();
     await this.#until(
