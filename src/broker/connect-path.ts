@@ -55,9 +55,10 @@ export function cappedExpiryS(askedS: number, expiryMaxS: number): number {
 
 export function connectRequestOf(
   packet: ConnectPacket,
-  client: Client,
+  connection: { readonly client: Client; hasEnded(): boolean },
   expiryMaxS: number,
 ): ConnectRequest {
+  const { client } = connection;
   return {
     clientId: client.clientId,
     user: client.user,
@@ -65,6 +66,7 @@ export function connectRequestOf(
     expiryS: cappedExpiryS(askedExpiryS(packet), expiryMaxS),
     protocol: packet.level,
     will: packet.will === undefined ? undefined : willOf(packet.will),
+    isGivenUp: () => connection.hasEnded(),
   };
 }
 

@@ -261,7 +261,7 @@ export class ClientConnection
       this.#core.refuseConnect(fault);
       return;
     }
-    const request = connectRequestOf(packet, this.client, settings.sessionExpiryMaxS);
+    const request = connectRequestOf(packet, this, settings.sessionExpiryMaxS);
     waitFor(clock, settings.connectWaitMs, this.#openSession(request), {
       value: (opened) => this.#accept(packet, request, opened, outcome),
       error: (error) => this.#unavailable(error),

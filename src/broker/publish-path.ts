@@ -160,13 +160,13 @@ export class PublishPath implements WillPublisher {
   /**
    * Makes the retained put durable, then asks whether a message that nobody wants here is wanted. The
    * plan that comes back has `append` left to be recorded. In this order: a subscription that is made
-   * meanwhile gets either the retained message or the stored one.
+   * meanwhile gets either the retained message or the stored one. `put`: of what is no session's.
    */
   decide(
     message: Message,
     plan: PublishPlan,
     done: (error: CodedError | undefined, plan: PublishPlan) => void,
-    put: "put" | "putOwned" = "putOwned",
+    put?: Retained["put"],
   ): void {
     const { topic, qos } = message;
     const ask = (): void => {
@@ -184,10 +184,13 @@ export class PublishPath implements WillPublisher {
       });
     };
     if (plan.retained === undefined) return ask();
-    this.#parts.retained()[put](message, plan.retained === "clear", (error) => {
+    const onPut = (error: CodedError | undefined): void => {
       if (error === undefined) ask();
       else done(error, plan);
-    });
+    };
+    const isEmpty = plan.retained === "clear";
+    if (put === undefined) this.#parts.retained().putOwned(message, isEmpty, onPut);
+    else put(message, isEmpty, onPut);
   }
 
   /** Writes what the plan says. `done` when all of it is durable, or with the first error. */
@@ -199,7 +202,9 @@ export class PublishPath implements WillPublisher {
     }
     const parts = new Parts((retained ? 1 : 0) + (append ? 1 : 0), done);
     if (retained !== undefined) {
-      this.#parts.retained().put(message, retained === "clear", (error) => parts.finish(error));
+      this.#parts
+        .retained()
+        .putOwned(message, retained === "clear", (error) => parts.finish(error));
       // Refused before it was written: then the message is not stored either.
       if (parts.error !== undefined && append !== undefined) {
         parts.finish(undefined);
@@ -329,6 +334,7 @@ export class PublishPath implements WillPublisher {
     clientId: string,
     user: string | undefined,
     stamp: WriterStamp | undefined,
+    isOwed?: () => Promise<boolean>,
   ): Promise<void> {
     const { counters, log, store, rights } = this.#parts;
     await this.idleOf(clientId);
@@ -345,7 +351,7 @@ export class PublishPath implements WillPublisher {
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });
     }
     const allowed = await this.#hooked(will, Object.freeze({ clientId, user, remote: "" }));
-    await this.#publishWhole(allowed, clientId, stamp);
+    await this.#publishWhole(allowed, clientId, stamp, isOwed);
   }
 
   /** A will is asked for when it is published: hooks of today decide. */
@@ -382,7 +388,12 @@ export class PublishPath implements WillPublisher {
     await this.#publishWhole(message, "", undefined);
   }
 
-  async #publishWhole(will: Will, clientId: string, stamp: WriterStamp | undefined): Promise<void> {
+  async #publishWhole(
+    will: Will,
+    clientId: string,
+    stamp: WriterStamp | undefined,
+    isOwed?: () => Promise<boolean>,
+  ): Promise<void> {
     const { topic, qos, retain } = will;
     const { version, frame, expiryOffset } = will;
     const message = this.messageOf(will, { bytes: frame, version, expiryOffset }, clientId);
@@ -395,8 +406,12 @@ export class PublishPath implements WillPublisher {
     }
     const refusal = plan === undecided ? undefined : this.refusalOf(topic, plan);
     if (refusal !== undefined) throw refusal;
+    // Nobody's session: a will comes when that is over.
+    const retained = this.#parts.retained();
+    const put: Retained["put"] = (...all) =>
+      isOwed === undefined ? retained.put(...all) : retained.putIf(isOwed, ...all);
     await new Promise<void>((resolve, reject) => {
-      this.#recordWhole(message, plan, (error, decided) => {
+      this.#recordWhole(message, plan, put, (error, decided) => {
         if (error !== undefined) {
           reject(error);
           return;
@@ -412,9 +427,12 @@ export class PublishPath implements WillPublisher {
   #recordWhole(
     message: Message,
     plan: PublishPlan,
+    put: Retained["put"],
     done: (error: CodedError | undefined, plan: PublishPlan) => void,
   ): void {
-    if (!this.mustDecide(message, plan)) {
+    // Where other nodes put too, also at QoS 0.
+    const isGuarded = this.isShared && plan.retained !== undefined;
+    if (!isGuarded && !this.mustDecide(message, plan)) {
       this.record(message, plan, (error) => done(error, plan));
       return;
     }
@@ -423,8 +441,7 @@ export class PublishPath implements WillPublisher {
       if (error !== undefined || append === undefined) done(error, rest);
       else this.append(message, append, (failure) => done(failure, rest));
     };
-    // Nobody's session: a will comes when that is over.
-    this.decide(message, plan, decided, "put");
+    this.decide(message, plan, decided, put);
   }
 
   /**

@@ -24,7 +24,7 @@ type Owner = {
   claim: PublisherClaim;
   opens: number;
   /** Taken, asked for included; whether they are routed. */
-  readonly ids: Map<number, boolean>;
+  ids: Map<number, boolean>;
 };
 
 export type LogFrontParts = {
@@ -102,9 +102,10 @@ export class ForwardedLog implements LogFront {
     const taken = await this.#parts.replica.takenIds(publisher, incarnation);
     const known = this.#owners.get(publisher);
     if (known?.claim.incarnation === incarnation) {
-      // It goes on: what is under way here is known here alone.
       known.opens++;
-      if (ownerEpoch > known.claim.ownerEpoch) known.claim = claim;
+      // The same owner goes on: what is under way here is known here alone. Before a later one others
+      // may have been, at other nodes.
+      if (ownerEpoch > known.claim.ownerEpoch) Object.assign(known, { claim, ids: new Map(taken) });
       return;
     }
     this.#owners.set(publisher, { claim, opens: 1, ids: new Map(taken) });

@@ -109,13 +109,14 @@ export interface WillPublisher {
    * rejection of kind `invalid` drops the will for good; after any other it is tried again. Called
    * before `connect` resolves too: it must not wait for that connection. With a `stamp` the will is
    * appended under it, whether somebody durable wants it or not; nothing is done when that was done
-   * before.
+   * before. `isOwed`, where another node may publish it too: see `Retained.putIf`.
    */
   publishWill(
     will: Will,
     clientId: string,
     user: string | undefined,
     stamp: WriterStamp | undefined,
+    isOwed?: () => Promise<boolean>,
   ): Promise<void>;
   /** Resolves when what earlier connections of this client have published is finished. */
   idleOf?(clientId: string): Promise<void>;
@@ -157,6 +158,8 @@ export type ConnectRequest = {
   /** Protocol level as sent: 3, 4 or 5. */
   readonly protocol: number;
   readonly will: Will | undefined;
+  /** Nobody waits for the answer any more. On a cluster it then takes no session from a later one. */
+  readonly isGivenUp?: () => boolean;
 };
 
 /** How a connection ended, as far as the session's state depends on it. */
@@ -264,6 +267,16 @@ export interface Retained {
    * node, whatever happened to this put on its way.
    */
   putOwned(message: Ttv, isEmpty: boolean, done: (error: CodedError | undefined) => void): void;
+  /**
+   * The same, for a will that another node may publish too: if it is still owed, and never in the
+   * place of what is put after that was asked, however late it lands.
+   */
+  putIf(
+    isOwed: () => Promise<boolean>,
+    message: Ttv,
+    isEmpty: boolean,
+    done: (error: CodedError | undefined) => void,
+  ): void;
   get(topic: string): Promise<Ttv | undefined>;
   /** Pages through matching retained messages, expired ones left out. */
   page(

@@ -150,7 +150,6 @@ export class Closing {
     const { nextUs } = deadlines(closedUs, expiryS, waits ? will.delayS : undefined);
     const { incarnation } = session.claim;
     await this.#commitWith(session, () => [
-      { key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) },
       {
         key: keys.due(nextUs),
         value: encodeDue({ clientId, user, incarnation, ...session.closedState }),
@@ -158,6 +157,8 @@ export class Closing {
       deleteKey(keys.live),
       ...(waits || session.will === undefined ? [] : [deleteKey(keys.will)]),
       ...(fire === undefined ? [] : [fire.write]),
+      // Last: what it is guarded by.
+      { key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) },
     ]);
     context.table.closed(clientId, session.closedState);
     if (!waits && session.isBare) context.table.leftBare(clientId);
@@ -209,6 +210,11 @@ export class Closing {
         await this.#commitOnce(session, more);
         return;
       } catch (error) {
+        if (attempt > 1 && isCodedError(error, "STORE_GUARD_FAILED")) {
+          // Under the same claim it is the close of an attempt whose fate was not known.
+          const claim = await this.#shard(session.clientId).get(session.keys.claim);
+          if (claim?.timeUs === session.epoch) return;
+        }
         if (attempt >= attemptsMax || isFinal(error)) throw error;
         counters.writesFailed++;
         logger.warn("session.close_failed", { clientId: session.clientId, attempt, error });
@@ -226,7 +232,11 @@ export class Closing {
           if (session.abandoned) return undefined;
           const exact = session.collectExact();
           settle = exact.settle;
-          return guarded(session.keys, session.epoch, [...exact.writes, ...more()]);
+          const { keys, epoch } = session;
+          const writes = [...exact.writes, ...more()];
+          if (this.#options.context.owner === undefined) return guarded(keys, epoch, writes);
+          // Never twice: a will that another node has published since would be marked again.
+          return { writes, guards: guardsOf({ keys, epoch, closedAtUs: undefined }) };
         },
         done: (error) => {
           settle?.(error);

@@ -86,7 +86,7 @@ type Before = {
 const nothingBefore: Before = { active: undefined, stored: undefined, takenOver: false };
 
 /** By itself a node has nobody to wait for. */
-const alone: Cleared = { releasedBy: [], hasQuorum: true };
+const alone: Cleared = { releasedBy: [], hasQuorum: true, throwIfGivenUp: () => undefined };
 
 const sessionTakenOver = 0x8e;
 
@@ -345,7 +345,9 @@ export class SessionRegistry implements Sessions {
       }
     }
     if (active === undefined) {
-      return this.#attach(request, link, await this.#before(request, cleared));
+      const before = await this.#before(request, cleared);
+      cleared.throwIfGivenUp();
+      return this.#attach(request, link, before);
     }
     try {
       return await this.#takeOver(request, link, active);
@@ -353,7 +355,8 @@ export class SessionRegistry implements Sessions {
       // The old session has stopped already: its connection must not go on without one.
       if (this.#active.get(clientId) === active) this.#active.delete(clientId);
       active.endLink(sessionTakenOver);
-      if (!active.durable) await this.#keptWills.end(active, "publish");
+      if (active.durable) this.#table.closed(clientId, undefined);
+      else await this.#keptWills.end(active, "publish");
       throw error;
     }
   }
@@ -366,6 +369,7 @@ export class SessionRegistry implements Sessions {
     if (stored === undefined) return { active, stored, takenOver: isReleased };
     this.#checkUser(request, stored.claim.user);
     if (this.#across === undefined) return { active, stored, takenOver: false };
+    cleared.throwIfGivenUp();
     const wasOpen = stored.closed === undefined && this.#across.isAlive(stored.claim.owner);
     return {
       active,
@@ -495,7 +499,7 @@ export class SessionRegistry implements Sessions {
     return this.#turnstile.run(session.clientId, async () => {
       if (this.#active.get(session.clientId) !== session) return;
       if (session.isFenced) return this.#dropped(session);
-      await this.#finishPublishes(session.clientId, cause);
+      await this.#finishPublishes(session, cause);
       if (session.isFenced) return this.#dropped(session);
       try {
         const across = cause.kind === "moved" ? this.#across : undefined;
@@ -512,14 +516,8 @@ export class SessionRegistry implements Sessions {
     });
   };
 
-  /**
-   * On a cluster a session is not closed while something that its client has published is under way:
-   * that could come behind what the client publishes at the node where it goes on. Until then another
-   * node asks for the session, or fences it.
-   */
-  async #finishPublishes(clientId: string, { kind }: DetachCause): Promise<void> {
-    if (this.#across !== undefined && kind !== "shutdown")
-      await this.#context.wills.idleOf?.(clientId);
+  async #finishPublishes({ clientId, durable }: Attached, { kind }: DetachCause): Promise<void> {
+    if (kind !== "shutdown") await this.#across?.finishPublishes(clientId, durable);
   }
 
   /** Another node has its client now. */
@@ -533,7 +531,7 @@ export class SessionRegistry implements Sessions {
     session.stop();
     return this.#turnstile.run(session.clientId, async () => {
       if (this.#active.get(session.clientId) !== session) return;
-      await this.#finishPublishes(session.clientId, cause);
+      await this.#finishPublishes(session, cause);
       if (this.#active.get(session.clientId) !== session) return;
       const isLost = cause.kind === "lost" || cause.kind === "moved";
       // Still attached: a node that its client comes to meanwhile asks for it, and so waits.

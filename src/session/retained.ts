@@ -14,7 +14,7 @@
 // whichever node.
 
 import { type CodedError, createLru, isCodedError, type Lru, toError } from "../base/index.ts";
-import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
+import type { MapEntry, MapGuard, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
 import { hasWildcard } from "../topic/index.ts";
 import type { Retained } from "./api.ts";
 import { isExpired } from "./core/choose.ts";
@@ -71,6 +71,14 @@ function pageBytes({ page }: KeptPage, name: string): number {
   return bytes;
 }
 
+function writeTo(
+  shard: MapShard,
+  writes: readonly MapWrite[],
+  guards: readonly MapGuard[],
+): Promise<CodedError | undefined> {
+  return new Promise((resolve) => shard.write(writes, guards, resolve, "admitted"));
+}
+
 export class RetainedStore implements Retained {
   readonly #store: Store;
   readonly #nowUs: () => number;
@@ -84,6 +92,8 @@ export class RetainedStore implements Retained {
   readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
   /** The last put of those that have met a fence, by shard and client: others wait for it. */
   readonly #fenced = new Map<string, Promise<void>>();
+  /** By client: shards to which a put of unknown fate may be on its way. */
+  readonly #doubts = createLru<ReadonlySet<MapShard>>(fencesMax, () => 1);
 
   constructor(store: Store, options: RetainedOptions) {
     this.#store = store;
@@ -123,11 +133,46 @@ export class RetainedStore implements Retained {
       [write],
       [guard],
       (error) => {
+        this.#noteDoubt(clientId, shard, error);
         if (error?.code !== "STORE_GUARD_FAILED") return done(error);
         this.#putFenced(name, { shard, clientId, write }, done);
       },
       "admitted",
     );
+  }
+
+  putIf(isOwed: () => Promise<boolean>, message: Ttv, isEmpty: boolean, done: Done): void {
+    const write = this.#writeOf(message, isEmpty, done);
+    if (write === undefined) return;
+    const shard = this.#store.state(message.topic);
+    const put = async (): Promise<CodedError | undefined> => {
+      await shard.barrier();
+      const guard = { key: write.key, timeUs: (await shard.get(write.key))?.timeUs };
+      if (!(await isOwed())) return undefined;
+      const error = await writeTo(shard, [write], [guard]);
+      // What was put since has taken its place.
+      return error?.code === "STORE_GUARD_FAILED" ? undefined : error;
+    };
+    put().then(done, (error: unknown) => {
+      if (!isCodedError(error)) throw toError(error);
+      done(error as CodedError);
+    });
+  }
+
+  /** Resolves when no put of this client whose fate was not known is on its way any more. */
+  async landed(clientId: string, isStopped: () => boolean): Promise<void> {
+    for (const shard of this.#doubts.get(clientId) ?? []) {
+      // Writes of a node keep their order, and each waits as long as a publish does.
+      for (let isBehind = false; !isBehind && !isStopped(); ) {
+        isBehind = (await writeTo(shard, [], []))?.code !== "STORE_FATE_UNKNOWN";
+      }
+    }
+    this.#doubts.delete(clientId);
+  }
+
+  #noteDoubt(clientId: string, shard: MapShard, error: CodedError | undefined): void {
+    if (error?.code !== "STORE_FATE_UNKNOWN") return;
+    this.#doubts.set(clientId, new Set(this.#doubts.get(clientId)).add(shard));
   }
 
   /** In the order of the calls. */
@@ -157,9 +202,8 @@ export class RetainedStore implements Retained {
       if (!(await this.#owns(clientId))) {
         throw sessionErrors.putFenced({ clientId: JSON.stringify(clientId) });
       }
-      const error = await new Promise<CodedError | undefined>((resolve) => {
-        shard.write([write], [{ key, timeUs }], resolve, "admitted");
-      });
+      const error = await writeTo(shard, [write], [{ key, timeUs }]);
+      this.#noteDoubt(clientId, shard, error);
       const isMet = error?.code === "STORE_GUARD_FAILED" && attempt < fenceAttemptsMax;
       if (error !== undefined && !isMet) throw error;
       if (error !== undefined) continue;

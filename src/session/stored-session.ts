@@ -121,9 +121,20 @@ export async function readStoredSession(
   const keys = sessionKeys(clientId);
   // Most clients have none: one key, which is remembered as absent, costs far less than a listing.
   if ((await shard.get(keys.claim)) === undefined) return undefined;
-  // In this order: of an owner that is found to have stopped, all subscriptions are there.
-  const entries = await listAll(shard, keys.prefix);
-  return sessionIn(keys, entries, await listAll(shard, keys.subPrefix));
+  for (let knownUs = shard.appliedUs; ; ) {
+    const [entries, subEntries] = await listRows(shard, keys);
+    const stored = sessionIn(keys, entries, subEntries);
+    if (stored === undefined || (stored.closed === undefined && !stored.ids?.exact)) return stored;
+    // Its owner's last word. Said while the rows were listed, it may be there without all before it.
+    const marks = entries.filter(({ key }) => [keys.claim, keys.closed, keys.ids].includes(key));
+    const saidUs = Math.max(...marks.map(({ timeUs }) => timeUs));
+    if (saidUs <= knownUs) return stored;
+    knownUs = saidUs;
+  }
+}
+
+function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapEntry[]]> {
+  return Promise.all([listAll(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
 }
 
 /**
@@ -214,15 +225,20 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
   const { store, interest, writer, session, lastWrites, isShared } = removal;
   const { clientId, removing } = session.claim;
   const { keys, closed } = session;
-  // The will goes with the last ones: until then it may have to be published.
-  const single = new Set([keys.claim, keys.closed, keys.live, keys.will]);
-  const many = session.allKeys.filter((key) => !single.has(key));
+  let { allKeys } = session;
   let guards = guardsOf(session);
   const mark = async (): Promise<void> => {
     const timeUs = await markRemoving(removal);
     guards = [{ key: keys.claim, timeUs }];
   };
   if (isShared && !removing) await mark();
+  // Until the mark its owner may have gone on, at another node.
+  if (isShared && closed === undefined) {
+    allKeys = (await listRows(writer.shard, keys)).flat().map(({ key }) => key);
+  }
+  // The will goes with the last ones: until then it may have to be published.
+  const single = new Set([keys.claim, keys.closed, keys.live, keys.will]);
+  const many = allKeys.filter((key) => !single.has(key));
   if (isShared) await removal.groups.release?.(clientId);
   await store.evidence.end(clientId, session.incarnation);
   if (!isShared && many.length > deletesMax) await mark();
@@ -320,8 +336,12 @@ export function deleteKey(key: string): MapWrite {
   return { key, value: undefined };
 }
 
-/** Of whoever has no connection to it: neither an owner has come nor another end since it was read. */
-export function guardsOf({ keys, epoch, closedAtUs }: StoredSession): MapGuard[] {
+/** Of whoever has no connection to it, or ends it: neither an owner has come nor another end since it was read. */
+export function guardsOf({
+  keys,
+  epoch,
+  closedAtUs,
+}: Pick<StoredSession, "keys" | "epoch" | "closedAtUs">): MapGuard[] {
   return [
     { key: keys.claim, timeUs: epoch },
     { key: keys.closed, timeUs: closedAtUs },

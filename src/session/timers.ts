@@ -42,6 +42,9 @@ const timerMsMax = 2 ** 31 - 1;
 const duePageMin = 8;
 const duePageMax = 256;
 
+/** A connection that has ended without notice, and the commit time of the row that names it. */
+type Lost = { readonly clientId: string; readonly liveUs: number };
+
 export class SessionTimers {
   readonly #options: TimerOptions;
   readonly #armed = new Map<MapShard, Armed>();
@@ -234,8 +237,9 @@ export class SessionTimers {
       const record = this.#readLive(entry);
       const lostUs = record === undefined || this.#stopped ? undefined : lostSince(record);
       if (record === undefined || lostUs === undefined) return;
+      const lost = { clientId: record.clientId, liveUs: entry.timeUs };
       await lanes.run(() =>
-        this.#settleLive(shard, record, lostUs).catch((error: unknown) => {
+        this.#settleLive(shard, lost, lostUs).catch((error: unknown) => {
           failure = error;
         }),
       );
@@ -256,7 +260,7 @@ export class SessionTimers {
   }
 
   /** One session that cannot be settled holds up no other: its client may still come back. */
-  async #settleLive(shard: MapShard, record: LiveRecord, lostUs: number): Promise<void> {
+  async #settleLive(shard: MapShard, record: Lost, lostUs: number): Promise<void> {
     const { clientId } = record;
     try {
       await this.#settleLiveNow(shard, record, lostUs);
@@ -269,7 +273,7 @@ export class SessionTimers {
     }
   }
 
-  #settleLiveNow(shard: MapShard, { clientId, owner }: LiveRecord, lostUs: number): Promise<void> {
+  #settleLiveNow(shard: MapShard, { clientId, liveUs }: Lost, lostUs: number): Promise<void> {
     const { turnstile, closing, isConnected } = this.#options;
     return turnstile.run(clientId, async () => {
       if (this.#stopped || isConnected(clientId)) return;
@@ -277,8 +281,8 @@ export class SessionTimers {
       if (stored === undefined) return;
       // Closed since: it has its deadline.
       if (stored.closed !== undefined && stored.closed.dueUs !== 0) return;
-      // Claimed since.
-      if (stored.claim.owner?.start !== owner?.start) return;
+      // Claimed since, if by the same node, which is back.
+      if ((await shard.get(stored.keys.live))?.timeUs !== liveUs) return;
       await closing.settle(stored, lostUs);
     });
   }

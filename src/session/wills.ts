@@ -134,12 +134,14 @@ export class WillFirer {
 
   /** REQUIRES: the client's turn. Never rejects. */
   async publish(marked: MarkedWill): Promise<void> {
-    const { wills, counters } = this.#context;
+    const { wills, counters, owner } = this.#context;
     const { will, clientId, user } = marked.record;
     marked.attempts++;
     try {
       if (!(await this.#isLeft(marked))) return;
-      await wills.publishWill(will, clientId, user, await this.#stampOf(marked));
+      const stamp = await this.#stampOf(marked);
+      const isOwed = owner && stamp && (() => this.#isMarked(clientId, stamp.name));
+      await wills.publishWill(will, clientId, user, stamp, isOwed);
       counters.willsPublished++;
     } catch (error) {
       if (!isFinal(error, marked)) {
@@ -191,6 +193,12 @@ export class WillFirer {
     record.writerEpoch = writerEpoch === marked.fencedEpoch ? 0 : writerEpoch;
     if (record.writerEpoch === 0) marked.takenUs = await this.#rewrite(marked, entry.timeUs);
     return true;
+  }
+
+  async #isMarked(clientId: string, key: string): Promise<boolean> {
+    const shard = this.#context.store.state(clientId);
+    await shard.barrier();
+    return (await shard.get(key)) !== undefined;
   }
 
   /** The writer is opened once and its epoch is durable in the mark before anything is appended. */

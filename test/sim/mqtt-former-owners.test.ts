@@ -68,3 +68,17 @@ test("a session whose takeover at its own node has failed expires", async () => 
   expect(again.received[0]).toMatchObject({ reasonCode: 0x88 });
   await until(() => sessionsAt(there).counts().durable === 0);
 });
+
+test("a node knows which ids were released elsewhere while a former owner was still open", async () => {
+  const { clock } = cluster;
+  const one = await SimClient.connect(here, "one");
+  const { evidence } = here.parts!.store;
+  vi.spyOn(evidence, "close").mockImplementationOnce(() => undefined);
+  await one.ask(publishPacket("t", "first", 2, { packetId: 5 }), "pubrec");
+  const two = await SimClient.connect(there, "one");
+  await two.ask({ type: "pubrel", packetId: 5, reasonCode: 0, properties: {} }, "pubcomp");
+  const three = await SimClient.connect(here, "one");
+  await three.ask(publishPacket("t", "second", 2, { packetId: 5, retain: true }), "pubrec");
+  const retained = await clock.complete(sessionsAt(here).retained.get("t"));
+  expect(Buffer.from(retained?.frame ?? []).toString()).toContain("second");
+});

@@ -1,6 +1,8 @@
 // A retained message that a node could not store when its publisher went to another one.
 
-import { afterEach, expect, test } from "vitest";
+import { afterEach, expect, test, vi } from "vitest";
+import type { MapWrite } from "../../src/store/index.ts";
+import { storeError } from "../support/fake-store.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -77,3 +79,72 @@ test("nor when its session was closed there first", async () => {
     }
   }
 });
+
+/**
+ * From its first retained put on, what it writes to the shard of this topic waits in line until the
+ * result is called; after `fateMs` the fate of each is said to be unknown.
+ */
+function holdUpPuts({ parts, clock }: MqttMachine, topic: string, fateMs: number): () => void {
+  const shard = parts!.store.state(topic);
+  const write = shard.write.bind(shard);
+  const line: Array<() => void> = [];
+  const isPut = ({ key }: MapWrite): boolean => key.endsWith(`/${topic}`);
+  const spy = vi.spyOn(shard, "write").mockImplementation((writes, guards, done, admission) => {
+    if (line.length === 0 && !writes.some(isPut)) return write(writes, guards, done, admission);
+    let told: typeof done | undefined = done;
+    const tell: typeof done = (...outcome) => {
+      const once = told;
+      told = undefined;
+      once?.(...outcome);
+    };
+    line.push(() => write(writes, guards, tell, admission));
+    clock.schedule(fateMs, () => tell(storeError("STORE_FATE_UNKNOWN", "retry"), 0));
+  });
+  return () => {
+    spy.mockRestore();
+    expect(line).not.toEqual([]);
+    for (const go of line) go();
+  };
+}
+
+/** A client id whose session is in another shard than the retained message. */
+function apartFrom({ parts }: MqttMachine, topic: string): string {
+  const { store } = parts!;
+  return [..."abcdefgh"].find((id) => store.state(id) !== store.state(topic))!;
+}
+
+test.each([0, 1] as const)("nor when it was given up as of unknown fate: QoS %i", async (qos) => {
+  cluster = new MqttCluster("late retained of unknown fate");
+  await cluster.start();
+  const [first, second] = cluster.machines as [MqttMachine, MqttMachine];
+  const writer = apartFrom(first, "t");
+  const one = await SimClient.connect(first, writer);
+  const letGo = holdUpPuts(first, "t", 4_000);
+  one.say(publishPacket("t", "old", qos, { packetId: qos, retain: true }));
+  await cluster.clock.advance(5_000);
+  one.drop();
+  await cluster.clock.advance(1_000);
+  await goesOnAt(second, writer, "t");
+  letGo();
+  await cluster.clock.advance(5_000);
+  expect(await retainedAt(second, "t")).toEqual(["new"]);
+});
+
+test.each([0, 1] as const)(
+  "nor does a will that another node has published: QoS %i",
+  async (qos) => {
+    cluster = new MqttCluster("late will");
+    await cluster.start();
+    const [first, second] = cluster.machines as [MqttMachine, MqttMachine];
+    const writer = apartFrom(first, "t");
+    const will = { topic: "t", payload: Buffer.from("gone"), qos, retain: true, properties: {} };
+    const one = await SimClient.connect(first, writer, { will });
+    const letGo = holdUpPuts(first, "t", 60_000);
+    one.drop();
+    await cluster.clock.advance(1_000);
+    await goesOnAt(second, writer, "t");
+    letGo();
+    await cluster.clock.advance(5_000);
+    expect(await retainedAt(second, "t")).toEqual(["new"]);
+  },
+);

@@ -340,6 +340,7 @@ export function paperNode() {
       get: async (topic) => (topic === "x/1" ? paperTtv("x/1", "secret") : undefined),
       page: async () => ({ messages: [paperTtv("x/1", "secret")], next: undefined }),
       putOwned: () => undefined,
+      putIf: () => undefined,
       put: note("retained.put", (_message: never, _isEmpty: never, done: (e: undefined) => void) =>
         done(undefined),
       ) as never,

@@ -16,7 +16,14 @@ import {
   sessionSettingsDefault,
   type Will,
 } from "../../src/session/index.ts";
-import type { MapGuard, MapShard, MapWrite, Store, WriterStamp } from "../../src/store/index.ts";
+import type {
+  MapEntry,
+  MapGuard,
+  MapShard,
+  MapWrite,
+  Store,
+  WriterStamp,
+} from "../../src/store/index.ts";
 import { FakeRows } from "./fake-rows.ts";
 import {
   createFakeData,
@@ -95,8 +102,10 @@ export class SessionNode implements SessionNodes {
   isMute = false;
   /** How long a write of these keys is on its way. */
   delayMsOf: (keys: readonly string[]) => number = () => 0;
-  /** How long a listing waits before it reads. */
+  /** How long a listing of a session's own rows waits before it reads. */
   listMs = 0;
+  /** What it makes of them. */
+  listed = (entries: MapEntry[]): MapEntry[] => entries;
   /** Its replicas of the logs have got so far, until a barrier brings them up to now. */
   logsUs: number | undefined;
   #boots = 0;
@@ -136,7 +145,9 @@ export class SessionNode implements SessionNodes {
         error: (event) => this.logged.push(event),
       },
       live: fanOut,
-      wills: { publishWill: (...will) => this.#publishWill(isNow, ...will) },
+      wills: {
+        publishWill: (will, id, user, stamp) => this.#publishWill(isNow, will, id, user, stamp),
+      },
       nodes: this.#port(),
       createAcross: (of) => new Across(of),
     });
@@ -307,9 +318,11 @@ export class SessionNode implements SessionNodes {
       },
       get: (key) => read().get(key),
       list: (prefix, options) =>
-        this.listMs === 0
+        this.listMs === 0 || !prefix.startsWith("session/")
           ? read().list(prefix, options)
-          : sleep(this.clock, this.listMs).then(() => read().list(prefix, options)),
+          : sleep(this.clock, this.listMs).then(async () =>
+              this.listed(await read().list(prefix, options)),
+            ),
       match: (prefix, filter, options) => read().match(prefix, filter, options),
       transact: (body) => shard.transact(body),
       watch: (prefix, watcher) =>

@@ -48,6 +48,7 @@ export type ConnectOptions = {
   readonly version?: 4 | 5;
   /** Leaves CONNACK unsent: `open` is not called. */
   readonly hold?: boolean;
+  readonly isGivenUp?: () => boolean;
 };
 
 export class FanOut implements LiveSubscriptions {
@@ -319,6 +320,7 @@ export class TestClient {
       expiryS,
       protocol: version,
       will,
+      isGivenUp: options.isGivenUp ?? (() => false),
     };
     const connection = ++this.#live;
     const link = this.#createLink(connection, version, options.receiveMaximum ?? 65_535);

@@ -79,6 +79,8 @@ export type Cleared = {
   readonly releasedBy: readonly number[];
   /** Without one only a session in memory is let in. */
   readonly hasQuorum: boolean;
+  /** Asked behind what may have taken long: its client may be served elsewhere by now. */
+  throwIfGivenUp(): void;
 };
 
 export class Across {
@@ -190,9 +192,13 @@ export class Across {
     // Another owner may have come since the release: only a last write is exact.
     const isReleased =
       stored.ids?.exact === true && releasedBy.some((node) => node === stored.claim.owner?.node);
-    if (stored.closed !== undefined || stored.claim.removing || isReleased) return stored;
     const { context, claiming } = this.#parts;
     const { clientId } = stored.claim;
+    if (stored.closed !== undefined || stored.claim.removing || isReleased) {
+      // Closed by a leader, who has taken its owner for dead.
+      if (stored.claim.owner === undefined) await this.#fencePuts(clientId);
+      return stored;
+    }
     context.counters.takeoversUnanswered++;
     const { incarnation, claim, keys, epoch } = stored;
     const { owner } = context;
@@ -254,12 +260,16 @@ export class Across {
     const { context } = this.#parts;
     const { clientId, user } = request;
     const shard = context.store.state(clientId);
+    const throwIfGivenUp = (): void => {
+      if (coming.isOvertaken || request.isGivenUp?.() === true) throw this.#overtaken(clientId);
+    };
+    throwIfGivenUp();
     const known = shard.barrier()?.then(
       () => undefined,
       (error: unknown) => error,
     );
     const users = await this.#presence.users(coming);
-    if (coming.isOvertaken) throw this.#overtaken(clientId);
+    throwIfGivenUp();
     let failure = await known;
     let releasedBy: number[] = [];
     if (users.length > 0) {
@@ -279,10 +289,10 @@ export class Across {
         (error: unknown) => error,
       );
     }
-    if (coming.isOvertaken) throw this.#overtaken(clientId);
+    throwIfGivenUp();
     // Without a quorum a session in memory is let in where nothing is known of another one.
     if (failure !== undefined && !(await this.#isInMemory(request))) throw failure;
-    return { releasedBy, hasQuorum: failure === undefined };
+    return { releasedBy, hasQuorum: failure === undefined, throwIfGivenUp };
   }
 
   async #isInMemory({ clientId, expiryS }: ConnectRequest): Promise<boolean> {
@@ -324,9 +334,19 @@ export class Across {
       await this.#leave(session);
       return releasedAs.released;
     });
-    // Nothing of it may come behind what it publishes at the other node.
-    await this.#parts.context.wills.idleOf?.(clientId);
+    await this.finishPublishes(clientId, true);
     return Uint8Array.of(answer);
+  }
+
+  /**
+   * A session is not closed or released while something that its client has published is under way:
+   * that could come behind what the client publishes at the node where it goes on. Until then another
+   * node asks for the session, or fences it. One in memory does not wait for a majority.
+   */
+  async finishPublishes(clientId: string, needsQuorum: boolean): Promise<void> {
+    const { wills, retained } = this.#parts.context;
+    await wills.idleOf?.(clientId);
+    if (needsQuorum) await retained.landed(clientId, () => this.#isStopped);
   }
 
   /** Stops a session, writes its state and ends its connection. REQUIRES: the client's turn. */

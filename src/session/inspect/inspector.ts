@@ -373,10 +373,14 @@ export class Inspector implements SessionInspector {
       await attached.skipBacklog();
       return;
     }
-    if ((await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined) return;
+    const isHandedOver = async (): Promise<boolean> =>
+      (await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined;
+    if (await isHandedOver()) return;
     const { context, table } = this.#parts;
     await this.#inTurn(clientId, async (stored) => {
-      const { keys, epoch, dropped } = stored;
+      const { keys, dropped } = stored;
+      // Its client may have come to another node since.
+      if (stored.closed === undefined && (await isHandedOver())) return;
       if (context.store.isShared) await context.groups.release?.(clientId);
       const cursor = context.store.tail();
       // This replica may be behind what another node has dispatched.
@@ -395,7 +399,7 @@ export class Inspector implements SessionInspector {
         ...stored.jobs.map(({ filter }) => deleteKey(keys.job(filter))),
         ...gone.map(({ sendNumber }) => deleteKey(keys.out(sendNumber))),
       ];
-      await this.#write(clientId, () => guarded(keys, epoch, writes));
+      await this.#write(clientId, () => ({ writes, guards: guardsOf(stored) }));
       table.closed(clientId, state);
     });
   }

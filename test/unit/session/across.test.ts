@@ -121,63 +121,6 @@ describe("a takeover between nodes", () => {
   });
 });
 
-// Its client has given it up, and is served elsewhere while the slow node still reads and claims.
-describe("a CONNECT at a slow node does not go on from what a later owner has left behind", () => {
-  /** A receiver at QoS 2 over all connections of the client id: what it passes on. */
-  function receiver() {
-    const got: string[] = [];
-    const open = new Set<number>();
-    const at = (node: number) => {
-      const client = world.node(node).client("s");
-      client.autoAck = true;
-      client.onPubrel = (packetId) => open.delete(packetId);
-      client.onPublish = ({ frame }, { packetId }) => {
-        if (!open.has(packetId)) got.push(frame.toString());
-        open.add(packetId);
-      };
-      return client;
-    };
-    return { got, at };
-  }
-
-  const cases = ["is dead", "lets go", "is at that node"].flatMap((former) =>
-    [2, 4, 6, 8, 10, 12, 14, 16].map((afterS) => ({ former, afterS })),
-  );
-
-  test.each(cases)("the owner before $former; $afterS s later", async ({ former, afterS }) => {
-    const { got, at } = receiver();
-    const one = await at(former === "is at that node" ? 2 : 1).connect();
-    await one.subscribe("a", { qos: 2 });
-    if (former === "is dead") world.node(1).kill();
-    const slow = world.node(2);
-    Object.assign(slow, { isMute: true, listMs: 3_500, delayMsOf: () => 1_000 });
-    const coming = [at(2).connectLater()];
-    const sent: string[] = [];
-    for (let step = 0; step < 100; step++) {
-      if (step === 4 * afterS) coming.push(at(3).connectLater());
-      sent.push(`m${step}`);
-      await world.node(3).publish("a", `m${step}`, 2);
-      await clock.advance(240);
-    }
-    Object.assign(slow, { isMute: false, listMs: 0, delayMsOf: () => 0 });
-    await clock.complete(Promise.allSettled(coming));
-    await at(3).connect();
-    await clock.advance(1_000);
-    expect(got).toEqual(sent);
-  });
-});
-
-test("a session that ends with its connection takes no later one with it", async () => {
-  const one = await world.node(1).client("s").connect();
-  Object.assign(world.node(1), { isMute: true, listMs: 10_000 });
-  const ended = one.session?.detach({ kind: "disconnect", expiryS: 0 });
-  await clock.advance(100);
-  const two = await world.node(2).client("s").connect({ clean: true });
-  await clock.complete(Promise.allSettled([ended]));
-  expect(await ownerNode()).toBe(2);
-  expect(two.take()).toEqual([]);
-});
-
 test("what was sent at another node is sent again, also where the replica is behind", async () => {
   const one = await world.node(1).client("s").connect();
   await one.subscribe("a");
