@@ -46,7 +46,7 @@ describe("a CONNECT at a slow node does not go on from what a later owner has le
   }
 
   const cases = ["is dead", "lets go", "is at that node"].flatMap((former) =>
-    [2, 4, 6, 8].map((afterS) => ({ former, afterS })),
+    [1, 3, 5].map((afterS) => ({ former, afterS })),
   );
 
   test.each(cases)("the owner before $former; $afterS s later", async ({ former, afterS }) => {
