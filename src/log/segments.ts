@@ -9,6 +9,7 @@
 // not twice its size, a small one is made. Which segment may go is left to log.ts.
 
 import {
+  assert,
   type Cancel,
   type Counters,
   type DiskFile,
@@ -240,10 +241,11 @@ export class SegmentPool {
   }
 
   async #removeFree(): Promise<void> {
-    // It may be about to take one of them.
-    while (this.#preparing !== undefined) await this.#preparing;
-    if (this.#stopped) return;
-    for (let file = this.#free.pop(); file !== undefined; file = this.#free.pop()) {
+    for (;;) {
+      // Before each: the log goes on meanwhile, and may be opening the very file that is next here.
+      while (this.#preparing !== undefined) await this.#preparing;
+      const file = this.#stopped ? undefined : this.#free.pop();
+      if (file === undefined) return;
       try {
         await this.#removeUsed(file);
       } catch (error) {
@@ -333,7 +335,9 @@ export class SegmentPool {
   }
 
   async #putBack(spare: Spare): Promise<void> {
-    if (this.#ready === undefined && spare.sizeBytes === this.#settings.segmentBytes) {
+    // One that is being prepared would take its place, and leave it open and known to nobody.
+    const isPlaceFree = this.#ready === undefined && this.#preparing === undefined;
+    if (isPlaceFree && spare.sizeBytes === this.#settings.segmentBytes) {
       this.#ready = spare;
     } else {
       await this.#discard(spare);
@@ -348,7 +352,9 @@ export class SegmentPool {
       return;
     }
     const file = await this.#openFree(free.path);
-    this.#free.splice(this.#free.indexOf(free), 1);
+    const at = this.#free.indexOf(free);
+    assert(at >= 0, "a free segment was removed while it was opened");
+    this.#free.splice(at, 1);
     if (file === undefined) {
       this.#fileBytes -= free.sizeBytes;
       await this.#makeReady();

@@ -10,6 +10,7 @@ import { isLong } from "../support/amount.ts";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
 import { defaultFiles } from "../support/small-files.ts";
+import { type AtStage, watched } from "../support/watched.ts";
 
 const mib = 2 ** 20;
 const quotaMib = 64;
@@ -27,7 +28,7 @@ let broker: LaunchedBroker | undefined;
 
 afterEach(async () => {
   await Promise.all(open.splice(0).map((client) => client.endAsync(true)));
-  await broker?.end("kill");
+  await broker?.[Symbol.asyncDispose]();
   broker = undefined;
 });
 
@@ -150,16 +151,23 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
 });
 
 test("a flood of retained messages ends within the quota; clearing them makes room by itself", async () => {
-  const quotaBytes = 32 * mib;
   const args = [...quotaOf(32), "--set", "mqtt.publishWait=1s", "--admin-port", "0"];
   broker = await LaunchedBroker.open(args, {}, defaultFiles);
-  const { dataDir } = broker;
+  const launched = broker;
+  await watched(launched.process, (at) => floodAndClear(launched, at));
+});
+
+async function floodAndClear(launched: LaunchedBroker, at: AtStage): Promise<void> {
+  const quotaBytes = 32 * mib;
+  const { dataDir } = launched;
   const publisher = await client("publisher", 5, true);
-  const retain = (topic: string, sizeBytes: number): Promise<number | undefined> =>
-    publisher.publishAsync(topic, randomBytes(sizeBytes), { qos: 1, retain: true }).then(
+  const retain = (topic: string, sizeBytes: number): Promise<number | undefined> => {
+    at(`the ack of ${sizeBytes} bytes retained at ${topic}`);
+    return publisher.publishAsync(topic, randomBytes(sizeBytes), { qos: 1, retain: true }).then(
       () => 0,
       (error: { code?: number }) => error.code,
     );
+  };
   const codes: Array<number | undefined> = [];
   let highest = 0;
   while (!codes.includes(0x97) && codes.length < 8_000) {
@@ -171,9 +179,10 @@ test("a flood of retained messages ends within the quota; clearing them makes ro
   expect(codes.indexOf(0x97) * 16_000).toBeGreaterThan(quotaBytes / 5);
   // Store and copy of one of four shards may be there twice, while they are written anew.
   expect(highest).toBeLessThanOrEqual(quotaBytes * 1.25);
-  const operator = adminOf(broker);
+  const operator = adminOf(launched);
   await vi.waitFor(
     async () => {
+      at("the measurement behind the flood");
       const { physicalBytes = 0 } = (await operator.listGroups({})).items[0] ?? {};
       const takenBytes = await diskBytes(dataDir);
       expect(takenBytes).toBeLessThanOrEqual(quotaBytes);
@@ -186,4 +195,4 @@ test("a flood of retained messages ends within the quota; clearing them makes ro
   for (let n = 0; n < 100; n++) {
     await expect.poll(() => retain(`again/${n}`, 100_000), { timeout: 60_000 }).toBe(0);
   }
-});
+}

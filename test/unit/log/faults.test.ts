@@ -1,5 +1,6 @@
 import { describe, expect, test } from "vitest";
 import {
+  appendAll,
   appendOne,
   indexesOf,
   LogHarness,
@@ -137,6 +138,25 @@ describe("no space", () => {
     await harness.close(log);
   });
 
+  test("for a header while another segment is prepared leaves no file forgotten", async () => {
+    const harness = new LogHarness({ settings: { spareSegmentsMax: 4 } });
+    const log = await harness.open();
+    await harness.appendAll(log, recordsOf(1, 1, 200));
+    await harness.clock.advance(100);
+    const freeNames = async () => (await harness.names()).filter((name) => name.endsWith(".free"));
+    const [ready = ""] = await freeNames();
+    harness.disk.inject({ on: "write", path: ready, fails: "ENOSPC", delayMs: 1_000 });
+    harness.disk.inject({ on: "open", path: ".free", delayMs: 1_000 });
+    const appending = appendAll(log, recordsOf(1, 201, 300));
+    await harness.clock.advance(100);
+    log.release(1, 200);
+    await harness.clock.complete(appending);
+    await harness.clock.advance(100);
+    await harness.clock.complete(log.trim());
+    expect(await freeNames()).toHaveLength(1);
+    await harness.close(log);
+  });
+
   test("does not keep the log from opening, reading and closing", async () => {
     const harness = new LogHarness();
     let log = await harness.open();
@@ -259,6 +279,26 @@ describe("segments", () => {
     const again = await harness.open();
     expect(indexesOf(await harness.read(again, 1, 491))).toHaveLength(110);
     await harness.close(again);
+  });
+
+  test("are not removed by a trim when they are being opened to be the next", async () => {
+    const harness = new LogHarness({ settings: { spareSegmentsMax: 4 } });
+    const log = await harness.open();
+    await harness.appendAll(log, recordsOf(1, 1, 400));
+    log.release(1, 400);
+    await harness.clock.advance(100);
+    // The first removal ends while the log, which has begun a segment, opens the one behind it.
+    harness.disk.inject({ on: "syncDir", path: logDir, delayMs: 1_000 });
+    harness.disk.inject({ on: "open", path: logDir, delayMs: 2_000 });
+    // The second one ends when that file is open.
+    harness.disk.inject({ on: "names", path: ".free", skip: 2, delayMs: 5_000 });
+    const trimming = log.trim();
+    await harness.clock.advance(10);
+    await harness.appendAll(log, recordsOf(1, 401, 480));
+    await harness.clock.complete(trimming);
+    await harness.appendAll(log, recordsOf(1, 481, 800));
+    expect(indexesOf(await harness.read(log, 1, 401))).toHaveLength(400);
+    await harness.close(log);
   });
 
   test("are kept while a read of them is under way", async () => {
