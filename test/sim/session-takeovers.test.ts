@@ -9,6 +9,10 @@ test("clients that wander lose nothing, get nothing twice, and their wills go ou
   for (let seed = 1; seed <= amount(1, 1, 500); seed++) await playWell("takeovers", seed, "rich");
 });
 
+test("nor where nodes crawl, and go on with CONNECTs that were given up", async () => {
+  for (let seed = 1; seed <= amount(1, 1, 500); seed++) await playWell("takeovers", seed, "slow");
+});
+
 test("one seed gives one history", async () => {
   expect(await playWell("takeovers", 1, "light")).toBe(await playWell("takeovers", 1, "light"));
 });

@@ -22,7 +22,7 @@ type Kind = {
   readonly help: CounterHelp;
   /** Counters that may stay at zero. */
   readonly rare: readonly string[];
-  readonly richEvery: number;
+  weightOf(seed: number): Weight;
   create(seed: number, weight: Weight): History;
   /** What each history has so much of at least. The first are its events. */
   least(coverage: never): ReadonlyArray<readonly [what: string, has: number, min: number]>;
@@ -34,7 +34,7 @@ export const kinds = {
     // In cluster-claims.test.ts batches of a claim gone by do reach the log; a whole store hardly does
     // it. Copies of small slabs are over before they are cut off.
     rare: ["batchesRefused", "slabsKept", "slabsResumed"],
-    richEvery: 11,
+    weightOf: (seed) => (seed % 11 === 0 ? "rich" : "light"),
     create(seed, weight) {
       const coverage = createReplicasCoverage();
       const shape = { nodes: seed % 5 === 0 ? 5 : 3, burstMax: weight === "rich" ? 1 : 10 };
@@ -48,7 +48,7 @@ export const kinds = {
   takeovers: {
     help: takeoverCoverageHelp,
     rare: [],
-    richEvery: 25,
+    weightOf: (seed) => (seed % 25 !== 0 ? "light" : seed % 2 === 0 ? "slow" : "rich"),
     create: (seed, weight) => new TakeoverRun(seed, createTakeoverCoverage(), weight),
     least: (coverage: ReturnType<typeof createTakeoverCoverage>) => [
       ["messages", coverage.acked, 200],
@@ -72,7 +72,7 @@ export async function play(
   weight?: Weight,
 ): Promise<Played> {
   const kind: Kind = kinds[name];
-  const history = kind.create(seed, weight ?? (seed % kind.richEvery === 0 ? "rich" : "light"));
+  const history = kind.create(seed, weight ?? kind.weightOf(seed));
   const { coverage } = history;
   try {
     const hash = hash32(await history.run());
