@@ -40,11 +40,15 @@ export function onAppend(state: RaftState, message: AppendRequest): void {
 }
 
 export function onHeartbeat(state: RaftState, message: Heartbeat): void {
-  heardLeader(state, message.from);
-  // The leader never names more than we acknowledged; if we hold less, our disk was tampered with
-  // and committing would guess.
-  if (message.commit <= state.log.lastIndex) state.log.commitTo(message.commit);
-  const { from, round } = message;
+  const { log } = state;
+  const { from, commit, round } = message;
+  heardLeader(state, from);
+  if (commit <= log.lastIndex) log.commitTo(commit);
+  else {
+    // The leader never names more than we acknowledged: our disk has lost it, and nobody else knows.
+    const hint = { hintIndex: log.lastIndex, hintTerm: log.lastTerm };
+    answer(state, from, { rejected: true, index: commit, ...hint });
+  }
   const type = "heartbeat-resp";
   state.outbox.push({ type, from: state.id, to: from, term: state.term, round });
 }

@@ -112,7 +112,9 @@ export function noteAccepted(progress: Progress, index: number, cutIndex: number
 export function noteRejected(progress: Progress, prevIndex: number, tryIndex: number): boolean {
   if (progress.state === "snapshot") return false;
   if (progress.state === "replicate") {
-    if (prevIndex <= progress.match) return false;
+    // With nothing under way, no later refusal would tell of a peer that has lost its last entry.
+    const isLoss = prevIndex === progress.match && progress.flights.length === 0;
+    if (prevIndex <= progress.match && !isLoss) return false;
     becomeProbe(progress, progress.match + 1);
     return true;
   }

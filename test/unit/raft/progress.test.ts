@@ -123,6 +123,13 @@ describe("what a leader knows of a peer", () => {
     expect([peer.state, peer.match]).toEqual(["replicate", 60]);
   });
 
+  test("a peer that says so while nothing is written is asked, and an older refusal is not", () => {
+    const peer = replicating(53);
+    expect(noteRejected(peer, 52, 51)).toBe(false);
+    expect(noteRejected(peer, 53, 52)).toBe(true);
+    expect([peer.state, peer.match, peer.next]).toEqual(["probe", 53, 54]);
+  });
+
   test("a peer that waits for a snapshot leaves that state only when our log reaches it", () => {
     const peer = createProgress(2, 5);
     becomeSnapshot(peer, 30);

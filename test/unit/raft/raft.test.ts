@@ -429,10 +429,12 @@ describe("messages that should not be", () => {
     expect(raft.commit).toBe(0);
   });
 
-  test("a heartbeat that commits more than the log holds commits nothing", () => {
+  test("a heartbeat that commits more than the log holds commits nothing, and is refused", () => {
     const raft = new Raft(1, settings, longest, boot([1, 2]));
     raft.step({ type: "heartbeat", from: 2, to: 1, term: 1, commit: 7, round: 0 });
     expect(raft.commit).toBe(0);
+    const answers = finish(raft).flatMap((ready) => ready.messagesAfterSync);
+    expect(answers).toMatchObject([{ type: "append-resp", rejected: true, index: 7 }]);
   });
 });
 
