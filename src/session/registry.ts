@@ -508,7 +508,11 @@ export class SessionRegistry implements Sessions {
       } catch (error) {
         // Its records say "connected": the next start takes it for an end without notice.
         this.#table.closed(session.clientId, undefined);
-        this.#context.logger.error("session.close_failed", { clientId: session.clientId, error });
+        const { clientId } = session;
+        const { logger } = this.#context;
+        // Its client was faster, at another node: nothing is wrong.
+        if (isCodedError(error, "STORE_GUARD_FAILED")) logger.warn("session.fenced", { clientId });
+        else logger.error("session.close_failed", { clientId, error });
         this.#across?.closeLater(session, cause);
       } finally {
         this.#active.delete(session.clientId);
