@@ -120,6 +120,24 @@ test("a node that stops hands its leaderships over, then sends its clients to th
   for (const machine of [second, third]) expect(memberOf(machine).leaderless()).toEqual([]);
 });
 
+test.each([
+  ["15s", 1_900],
+  ["500ms", 400],
+])(
+  "with a drainTime of %s a stop spreads 20 clients at 10 a second over %i ms",
+  async (drainTime, spreadMs) => {
+    const [first] = await start("drain", { cluster: { moveRate: 10, drainTime } });
+    const sentMs: number[] = [];
+    for (let number = 0; number < 20; number++) {
+      const client = await SimClient.connect(first, `client ${number}`);
+      client.onPacket = () => sentMs.push(first.clock.elapsedMs());
+    }
+    await first.stop();
+    expect(sentMs).toHaveLength(20);
+    expect(sentMs.at(-1)! - sentMs[0]!).toBeCloseTo(spreadMs, -2);
+  },
+);
+
 test("clients of a node that is evacuated are sent away for good, at a rate, until it stays", async () => {
   const [first, second] = await start("evacuated", { cluster: { moveRate: 4 } });
   const clients: SimClient[] = [];

@@ -1,4 +1,5 @@
-// Wills of sessions in memory on a simulated cluster (docs/decisions/103-wills-that-outlive-a-node.md).
+// Wills on a simulated cluster: of sessions in memory (docs/decisions/103-wills-that-outlive-a-node.md),
+// and delayed ones of durable sessions.
 
 import { afterEach, expect, test, vi } from "vitest";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
@@ -121,3 +122,35 @@ test("a node that is stopped leaves no will behind", async () => {
   await clock.advance(200);
   expect([seen(), await rows(other)]).toEqual([[], []]);
 });
+
+test.each(["its connection", "its node"])(
+  "a client loses %s, and the leader dies: its will waits for its delay, and not for who is back elsewhere",
+  async (lost) => {
+    const { home, other, seen, clock } = await start(`delay ${lost}`);
+    const delayMs = 20_000;
+    const delayed = (machine: MqttMachine, clientId: string): Promise<SimClient> => {
+      const content = { topic: `state/${clientId}`, payload: Buffer.from("gone") };
+      const properties = { willDelayS: delayMs / 1_000 };
+      const will = { ...content, qos: 1, retain: false, properties } as const;
+      return SimClient.connect(machine, clientId, { will });
+    };
+    const at = lost === "its node" ? home : other;
+    const clients = [await delayed(at, "one"), await delayed(at, "back")];
+    const lostMs = clock.elapsedMs();
+    const until = (ms: number) => clock.advance(lostMs + ms - clock.elapsedMs());
+    if (at !== home) for (const client of clients) client.drop();
+    await until(200);
+    home.die("power");
+    await until(deadMs);
+    await delayed(cluster.machines.find((each) => each !== home && each !== at)!, "back");
+    // A node was seen last at a look, and looks are a second apart.
+    await until(delayMs - 1_100);
+    expect(seen()).toEqual([]);
+    // Silence is noticed after 2 s; the grace is part of the delay, not added to it.
+    await until(delayMs + 3_500);
+    expect(seen()).toEqual(["gone"]);
+    home.begin();
+    await clock.advance(delayMs + deadMs);
+    expect([seen(), seen("back")]).toEqual([["gone"], []]);
+  },
+);

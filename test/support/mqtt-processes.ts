@@ -114,12 +114,18 @@ export class ServingProcess implements Struck {
   }
 
   /** Resolves with what the command prints; it has this node's configuration. */
-  async command(...words: string[]): Promise<string> {
+  command(...words: string[]): Promise<string> {
+    return this.#run([...words, "--config", this.#config]);
+  }
+
+  /** The same of a command that asks this node. REQUIRES: it is ready. */
+  ask(...words: string[]): Promise<string> {
+    return this.#run([...words, "--url", this.#url, "--key", this.key]);
+  }
+
+  async #run(words: string[]): Promise<string> {
     const options = { launcher: this.launcher, withinMs: waitMsMax };
-    const { code, stdout, stderr } = await runFlagstone(
-      [...words, "--config", this.#config],
-      options,
-    );
+    const { code, stdout, stderr } = await runFlagstone(words, options);
     if (code !== 0) throw new Error(`${words.join(" ")}: exit ${code}: ${stderr}`);
     return stdout;
   }

@@ -26,6 +26,7 @@ const config = {
   mqtt: { restartGrace: "3s", publishWait: "4s" },
 };
 const noMajority = 0x88;
+const serverMoved = 0x9d;
 
 let cluster: MqttProcesses;
 let n1: ServingProcess;
@@ -110,24 +111,38 @@ async function publishOne(node: ServingProcess, topic: string, text: string, ret
 const nodes = (): ServingProcess[] => [n1, n2, n3];
 const nextOf = (node: ServingProcess): ServingProcess => (node === n1 ? n2 : node === n2 ? n3 : n1);
 
-test("R13: what a session acked before its node died is not delivered again, but for its window", async () => {
+test("R13: after its node has died a session gets again what it had not acked, and nothing else", async () => {
   const receiver = new Receiver();
+  let unacked = ["40", "99", "100"];
+  receiver.mute = ({ text }) => unacked.includes(text);
+  // A node that does not serve the session knows only what its checkpoints have stored.
+  const stored = async () => {
+    const asked = { params: { clientId: "r13" }, query: { payload: true } };
+    return (await n3.admin.peekBacklog(asked)).items.map(({ payload }) => payload);
+  };
+  const checkpointed = () => expect.poll(stored, { timeout: waitMs }).toEqual(unacked);
   receiver.attach(await subscribed(n1, "r13", "r13", 1));
   const p = await joined(n3, "r13 p");
   await publishNumbered(p, { topic: "r13", count: 100 });
   await receiver.until(100, waitMs);
+  await checkpointed();
   await n1.stop("SIGKILL");
+  unacked = ["99"];
   receiver.attach(await joined(n2, "r13"));
-  n1.start();
   await cluster.start();
+  await checkpointed();
   await n2.stop("SIGKILL");
   receiver.attach(await joined(n1, "r13"));
   await publishNumbered(p, { topic: "r13", count: 1, first: 101 });
   await receiver.until(101, waitMs);
   expect(receiver.texts("r13")).toEqual(numbers(1, 101));
   const repeats = receiver.arrivals.slice(100).filter(({ text }) => text !== "101");
-  expect(repeats.length).toBeLessThanOrEqual(100);
-  for (const { dup } of repeats) expect(dup).toBe(true);
+  expect(repeats.map(({ connection, text, dup }) => [connection, text, dup])).toEqual([
+    [2, "40", true],
+    [2, "99", true],
+    [2, "100", true],
+    [3, "99", true],
+  ]);
 });
 
 test("R21: a QoS 2 publish that goes on at another node after its own was killed is delivered once", async () => {
@@ -390,7 +405,15 @@ test("R105: no message of a backlog is lost when its node dies, nor when it dies
   expect(receiver.texts("r105")).toEqual(numbers(1, 500));
 });
 
-test("R106: each subscription is routed from each node after many were made, ended and moved", async () => {
+test("R106: each subscription is routed from each node after many were made, ended and moved, and a cut", async () => {
+  const inMemory = async (node: ServingProcess, clientId: string): Promise<RawClient> => {
+    const client = await joined(node, clientId, { clean: true });
+    client.send(subscribe5(1, [["r106/+", 1]]));
+    await client.expect("suback", waitMs);
+    return client;
+  };
+  // They stay connected throughout, and never say this filter again.
+  const open = await Promise.all(nodes().map((node) => inMemory(node, `r106 stays ${node.node}`)));
   const receivers: Receiver[] = [];
   for (let round = 0; round < (isLong ? 50 : 4); round++) {
     for (const node of nodes()) {
@@ -408,7 +431,23 @@ test("R106: each subscription is routed from each node after many were made, end
       client.send(subscribe5(3, [["r106/+", 1]]));
       await client.expect("suback", waitMs);
       await client.close();
+      await (await inMemory(node, "r106 passes")).close();
     }
+  }
+  cutOff(n3);
+  await cluster.until("cut on both sides", async () => {
+    const looks = await Promise.all(nodes().map((node) => node.look()));
+    return looks.every((look) => look?.sites.some(({ answers }) => !answers));
+  });
+  cluster.links.mend();
+  await cluster.start();
+  for (const client of open) {
+    // Its SUBACK comes when the others have heard all that its node had to tell them before.
+    client.send(subscribe5(2, [["r106 unrelated", 1]]));
+    await client.expect("suback", waitMs);
+    const receiver = new Receiver();
+    receiver.attach(client);
+    receivers.push(receiver);
   }
   for (const node of nodes()) {
     const receiver = new Receiver();
@@ -416,4 +455,21 @@ test("R106: each subscription is routed from each node after many were made, end
     receivers.push(receiver);
   }
   await audit("r106/audit", receivers);
+});
+
+test("`clients evacuate` sends the clients of a node away, and nobody is let in until `clients admit`", async () => {
+  const knock = async (): Promise<number | undefined> => {
+    const client = await RawClient.open(n2.mqttPort ?? 0);
+    client.sendPacket({ cmd: "connect", protocolId: "MQTT", protocolVersion: 5, clientId: "late" });
+    const { reasonCode } = await client.expect("connack", waitMs);
+    await client.close();
+    return reasonCode;
+  };
+  const client = await joined(n2, "evacuated");
+  const told = await n2.ask("clients", "evacuate", "--rate", "50", "--for-good");
+  expect(told).toMatch(/^[1-9]\d* clients were sent away$/m);
+  expect(await client.expect("disconnect", waitMs)).toMatchObject({ reasonCode: serverMoved });
+  expect(await knock()).toBe(serverMoved);
+  expect(await n2.ask("clients", "admit")).toBe("clients are taken again\n");
+  expect(await knock()).toBe(0);
 });
