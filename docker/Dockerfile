@@ -2,12 +2,15 @@
 #   docker build -f docker/Dockerfile -t flagstone .
 # Data lives in the volume /data; nothing else in the container is written.
 
-FROM node:20.20.2-bookworm-slim AS build
+# With the packages of development: compose.cluster.yaml runs its load in this stage.
+FROM node:20.20.2-bookworm-slim AS tools
 WORKDIR /build
 COPY package.json package-lock.json ./
 RUN npm ci --no-audit --no-fund
 COPY tsconfig.json ./
 COPY scripts ./scripts
+
+FROM tools AS build
 COPY src ./src
 RUN npm run build && npm prune --omit=dev --no-audit --no-fund
 

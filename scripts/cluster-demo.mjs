@@ -3,10 +3,12 @@
 //
 //   --data DIR        ./cluster-demo-data; removed first, and at the end
 //   --seconds N       end by itself, with exit code 1 if anything was lost, doubled or reordered
-//   --kill-every N    kill a node every N seconds, and start it again 5 s later
+//   --kill-every N    kill a node every N seconds, and start it again 5 s later, until something is typed
+//   --nodes H:P,H:P   the load alone, against nodes that somebody else runs; needs `npm ci`, no build
 //   --publishers 3 --subscribers 2 --rate 50      messages a second of each publisher
 
 import { spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import { join, resolve } from "node:path";
@@ -20,20 +22,25 @@ const { values } = parseArgs({
     data: { type: "string", default: "cluster-demo-data" },
     seconds: { type: "string" },
     "kill-every": { type: "string" },
+    nodes: { type: "string" },
     publishers: { type: "string", default: "3" },
     subscribers: { type: "string", default: "2" },
     rate: { type: "string", default: "50" },
   },
 });
-setUp();
+const hasOwnNodes = values.nodes === undefined;
+if (hasOwnNodes) setUp();
 // Not there before, in a fresh clone.
 const { default: mqtt } = await import("mqtt");
 const dir = resolve(values.data);
 const nodes = [];
+/** In client ids and topics: given nodes may have the sessions of another run. */
+const run = randomBytes(4).toString("hex");
 /** By publisher: numbers that were acked, and by subscriber what came. */
 const publishers = [];
 const subscribers = [];
 let isOver = false;
+let isByHand = false;
 
 class DemoNode {
   child;
@@ -115,15 +122,25 @@ async function form() {
   }
 }
 
+/** Where clients come in. */
+function addresses() {
+  if (hasOwnNodes) return nodes.map(({ ports }) => ({ host: "127.0.0.1", port: ports.mqtt }));
+  return values.nodes.split(",").map((text) => {
+    const [, host, port] = /^(.+):(\d+)$/.exec(text) ?? [];
+    if (host === undefined) throw new Error(`--nodes: "${text}" is not HOST:PORT`);
+    return { host, port: Number(port) };
+  });
+}
+
 /** A client with a durable session, which goes on at another node when its own is gone. */
 function connect(clientId, first) {
-  const servers = nodes.map((_, at) => {
-    const { ports } = nodes[(at + first) % nodes.length];
-    return { host: "127.0.0.1", port: ports.mqtt, protocol: "mqtt" };
-  });
+  const all = addresses();
+  const servers = all.map((_, at) => ({ ...all[(at + first) % all.length], protocol: "mqtt" }));
   const client = mqtt.connect({
     ...{ servers, clientId, clean: false, protocolVersion: 5 },
     ...{ properties: { sessionExpiryInterval: 3600 }, reconnectPeriod: 300, connectTimeout: 5000 },
+    // A node that lets nobody in, or has no majority, is a reason to try the next.
+    reconnectOnConnackError: true,
   });
   client.on("error", () => undefined);
   return client;
@@ -132,7 +149,7 @@ function connect(clientId, first) {
 async function subscribe(number) {
   const seen = new Map();
   const counts = { delivered: 0, doubled: 0, reordered: 0 };
-  const client = connect(`demo-subscriber-${number}`, number);
+  const client = connect(`demo-${run}-subscriber-${number}`, number);
   client.on("message", (topic, payload) => {
     const numbers = seen.get(topic) ?? { last: 0, all: new Set() };
     seen.set(topic, numbers);
@@ -144,14 +161,16 @@ async function subscribe(number) {
     numbers.last = Math.max(numbers.last, value);
   });
   subscribers.push({ client, seen, counts });
-  await client.subscribeAsync("demo/#", { qos: 2 });
+  // Given nodes may still be starting, and a SUBSCRIBE does not outlive an attempt that fails.
+  await new Promise((done) => client.once("connect", done));
+  await client.subscribeAsync(`demo/${run}/#`, { qos: 2 });
 }
 
 function publish(number) {
-  const topic = `demo/${number}`;
+  const topic = `demo/${run}/${number}`;
   const publisher = {
     topic,
-    client: connect(`demo-publisher-${number}`, number),
+    client: connect(`demo-${run}-publisher-${number}`, number),
     acked: [],
     sent: 0,
   };
@@ -188,7 +207,7 @@ function line(word) {
   const up = nodes.map(({ number, isUp }) => (isUp ? number : "-")).join(" ");
   const acked = publishers.reduce((all, publisher) => all + publisher.acked.length, 0);
   const texts = [
-    `up ${up}`,
+    ...(hasOwnNodes ? [`up ${up}`] : []),
     `acked ${acked}`,
     `delivered ${sum("delivered")}`,
     `${word} ${missing()}`,
@@ -205,6 +224,7 @@ async function killNow(node) {
 async function obey(text) {
   const [verb, number] = text.trim().split(/\s+/);
   const node = nodes[Number(number) - 1];
+  isByHand = true;
   if (verb === "quit") isOver = true;
   else if (node === undefined) console.log("kill N, stop N, start N (1 to 3), or quit");
   else if (verb === "kill") await killNow(node);
@@ -216,23 +236,29 @@ async function strike(everyMs) {
   for (let round = 0; !isOver; round++) {
     await sleep(everyMs);
     const node = nodes[round % nodes.length];
-    if (isOver) return;
+    if (isOver || isByHand) return;
     await killNow(node);
     await sleep(5000);
     node.start();
   }
 }
 
-async function main() {
-  await form();
-  for (let number = 1; number <= Number(values.subscribers); number++) await subscribe(number);
-  for (let number = 1; number <= Number(values.publishers); number++) publish(number);
+function takeCommands() {
   console.log("type kill N, stop N, start N, or quit");
   createInterface({ input: process.stdin }).on("line", (text) => void obey(text));
-  process.once("SIGINT", () => {
-    isOver = true;
-  });
   if (values["kill-every"] !== undefined) void strike(Number(values["kill-every"]) * 1000);
+}
+
+async function main() {
+  if (hasOwnNodes) await form();
+  for (let number = 1; number <= Number(values.subscribers); number++) await subscribe(number);
+  for (let number = 1; number <= Number(values.publishers); number++) publish(number);
+  if (hasOwnNodes) takeCommands();
+  for (const signal of ["SIGINT", "SIGTERM"]) {
+    process.once(signal, () => {
+      isOver = true;
+    });
+  }
   const endMs = performance.now() + Number(values.seconds ?? Number.POSITIVE_INFINITY) * 1000;
   while (!isOver && performance.now() < endMs) {
     await sleep(1000);
@@ -247,9 +273,9 @@ async function main() {
   console.log(line("lost"));
   for (const { client } of [...publishers, ...subscribers]) client.end(true);
   for (const node of nodes) await node.ended("SIGKILL");
-  if (missing() === 0) rmSync(dir, { recursive: true, force: true });
-  else
-    console.log(`what had not come after a minute counts as lost; the nodes' data stay in ${dir}`);
+  if (missing() > 0) console.log("what had not come after a minute counts as lost");
+  if (hasOwnNodes && missing() > 0) console.log(`the nodes' data stay in ${dir}`);
+  else if (hasOwnNodes) rmSync(dir, { recursive: true, force: true });
   process.exit(missing() + sum("doubled") + sum("reordered") === 0 ? 0 : 1);
 }
 

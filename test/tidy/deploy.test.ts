@@ -58,7 +58,7 @@ describe("the container image", () => {
     ["no health check", /HEALTHCHECK[\s\S]*?\]\n/, "", /no HEALTHCHECK/],
     ["no volume", "VOLUME /data\n", "", /no VOLUME/],
     ["an install that ignores the lock", "npm ci", "npm install", /keeps to the lock/],
-    ["a single stage", /^FROM .* AS build$/m, "# none", /one stage/],
+    ["a single stage", /^FROM .* AS \w+$/gm, "# none", /one stage/],
     ["ADD", "COPY src", "ADD src", /use COPY/],
   ];
   test.each(faults)("shows %s", (_what, from, to, said) => {
@@ -89,6 +89,22 @@ describe("the compose file", () => {
 });
 
 describe("the compose file of a cluster", () => {
+  type Service = { command: string[]; build?: { target?: string } };
+  const { load, ...nodes } = parse(composeCluster).services as Record<string, Service>;
+
+  test("points the load of the demo at each node, from a stage of the image that has it", () => {
+    const [, script = "", flag, addresses] = load!.command;
+    expect(read(script)).toContain(`//   ${flag} `);
+    const listeners = Object.entries(nodes).map(
+      ([name, { command }]) => `${name}:${command[command.indexOf("--port") + 1]}`,
+    );
+    expect(addresses).toBe(listeners.join());
+    const stages = dockerfile.split(/^FROM /m);
+    const stage = stages.find((text) => text.includes(` AS ${load!.build?.target}\n`));
+    expect(stage).toMatch(/^RUN npm ci .*^COPY scripts /ms);
+    expect(stage).not.toContain("--omit=dev");
+  });
+
   test("keeps the rules", () => {
     expect(composeFaults(composeCluster)).toEqual([]);
   });
@@ -99,8 +115,7 @@ describe("the compose file of a cluster", () => {
   });
 
   test("gives each node a command that its configuration takes, and a name of its own", () => {
-    const services = parse(composeCluster).services as Record<string, { command: string[] }>;
-    for (const [name, { command }] of Object.entries(services)) {
+    for (const [name, { command }] of Object.entries(nodes)) {
       const sets = command.filter((_, at) => command[at - 1] === "--set");
       expect(sets).toContain(`cluster.node=${name}`);
       const flags = command.slice(command.indexOf("--set"));
