@@ -109,6 +109,7 @@ export function createSessionCounters() {
       "subscriptions refused by subscriptionsMax, subscriptionBytesMax or quota",
     liveTopicsFull:
       "topics retained anew that were not remembered as sent live during a retained job",
+    retainedExpired: "retained messages deleted because their expiry had passed",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     checkpointWrites: "writes made for session state",
     checkpointKeys: "keys written by checkpoints of sessions",

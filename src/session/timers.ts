@@ -6,7 +6,8 @@
 // client counts as absent since the start (or since the stop that was recorded).
 //
 // Where several nodes share the store, whoever leads a state shard does this for it, and says which
-// connections ended without notice (across/sweeps.ts).
+// connections ended without notice (across/sweeps.ts). The sweep of expired retained messages
+// starts and stops with these timers, at every node.
 
 import { type Cancel, isCodedError } from "../base/index.ts";
 import type { MapEntry, MapShard } from "../store/index.ts";
@@ -16,6 +17,7 @@ import { decodeDue, decodeLive, type LiveRecord, neverUs } from "./core/records.
 import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
 import type { LeftWills } from "./left-wills.ts";
+import { RetainedSweep } from "./retained-sweep.ts";
 import { deleteKey, eachEntry, readStoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
 import type { Turnstile } from "./turnstile.ts";
@@ -48,12 +50,14 @@ type Lost = { readonly clientId: string; readonly liveUs: number };
 export class SessionTimers {
   readonly #options: TimerOptions;
   readonly #armed = new Map<MapShard, Armed>();
+  readonly #retained: RetainedSweep;
   #graceTimer: Cancel | undefined;
   #started = false;
   #stopped = false;
 
   constructor(options: TimerOptions) {
     this.#options = options;
+    this.#retained = new RetainedSweep(options.context);
     for (const shard of options.context.store.stateShards) {
       this.#armed.set(shard, {
         cancel: undefined,
@@ -66,6 +70,7 @@ export class SessionTimers {
 
   start(): void {
     this.#started = true;
+    this.#retained.start();
     const { context, timeline } = this.#options;
     if (context.owner !== undefined) return;
     const waitMs = Math.max(0, Math.ceil((timeline.graceEndUs - timeline.nowUs()) / 1000));
@@ -82,6 +87,7 @@ export class SessionTimers {
 
   stop(): void {
     this.#stopped = true;
+    this.#retained.stop();
     this.#graceTimer?.();
     for (const armed of this.#armed.values()) armed.cancel?.();
   }

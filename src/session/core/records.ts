@@ -425,6 +425,19 @@ export function decodeMessage(bytes: Uint8Array): Ttv {
   return decode("message", bytes, readMessage);
 }
 
+/** Of an encoded message, 0 for never; nothing is copied. */
+export function decodeMessageExpiryUs(bytes: Uint8Array): number {
+  return decode("message", bytes, (input) => {
+    input.u8();
+    input.bytes();
+    input.varint();
+    input.bytes();
+    const expiryUs = input.varint();
+    input.skip(input.remaining);
+    return expiryUs;
+  });
+}
+
 const forms: readonly TtvForm[] = ["raw", "v4", "v5"];
 
 function writeMessage(out: ByteWriter, message: Ttv): void {

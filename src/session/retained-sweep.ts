@@ -1,0 +1,125 @@
+// Deletes the rows of retained messages that have expired. Readers pass them over from the moment of
+// their expiry; this gives their room back, also where nobody asks for their topics again.
+//
+// Keeps: a delete is guarded by the commit time of the row that was read, so what was put since stays,
+// and nodes that share the store may all do this. Memory is one time a shard, the earliest expiry: a
+// shard is gone through once after a start, and then only when that time has passed.
+
+import { type Cancel, isCodedError, sleep } from "../base/index.ts";
+import type { MapEntry, MapShard } from "../store/index.ts";
+import type { SessionContext } from "./context.ts";
+import { decodeMessageExpiryUs } from "./core/records.ts";
+import { retainedPrefix } from "./keys.ts";
+
+type Parts = Pick<SessionContext, "store" | "clock" | "logger" | "settings" | "counters">;
+
+/** Between two rounds: each reads all retained messages of the shards where one has expired. */
+const restMs = 600_000;
+/** Between two pages: a thousand rows a second leave the disk to clients. */
+const pagePauseMs = 100;
+const never = Number.POSITIVE_INFINITY;
+
+export class RetainedSweep {
+  readonly #parts: Parts;
+  /** No row of the shard expires earlier; 0 where its rows are not known. */
+  readonly #duesUs = new Map<MapShard, number>();
+  readonly #watches: Cancel[] = [];
+  /** Set from when a round is planned until it has ended. */
+  #timer: Cancel | undefined;
+  #isStopped = false;
+
+  constructor(parts: Parts) {
+    this.#parts = parts;
+  }
+
+  start(): void {
+    for (const shard of this.#parts.store.stateShards) {
+      this.#note(shard, 0);
+      const watch = shard.watch(retainedPrefix, {
+        applied: (_, value) => this.#note(shard, value === undefined ? never : expiryUsOf(value)),
+        replaced: () => void this.#note(shard, 0),
+      });
+      this.#watches.push(watch);
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.();
+    for (const cancel of this.#watches) cancel();
+  }
+
+  #note(shard: MapShard, dueUs: number): void {
+    if (dueUs >= (this.#duesUs.get(shard) ?? never)) return;
+    this.#duesUs.set(shard, dueUs);
+    this.#plan();
+  }
+
+  #plan(): void {
+    if (this.#isStopped || this.#duesUs.size === 0) return;
+    this.#timer ??= this.#parts.clock.schedule(restMs, () => void this.#round());
+  }
+
+  /** Never rejects: a shard that fails is due in the next round. */
+  async #round(): Promise<void> {
+    const { clock, logger } = this.#parts;
+    for (const [shard, dueUs] of [...this.#duesUs]) {
+      if (dueUs > clock.wallUs()) continue;
+      // Before the reading: what is put meanwhile is noted anew.
+      this.#duesUs.delete(shard);
+      try {
+        await this.#sweep(shard);
+      } catch (error) {
+        this.#note(shard, 0);
+        if (!this.#isStopped) logger.warn("session.timers_failed", { error });
+      }
+    }
+    this.#timer = undefined;
+    this.#plan();
+  }
+
+  async #sweep(shard: MapShard): Promise<void> {
+    const { clock, settings } = this.#parts;
+    const countMax = settings.retainedPageMax;
+    let from: { afterKey?: string } = {};
+    while (!this.#isStopped) {
+      const page = await shard.list(retainedPrefix, { countMax, ...from });
+      const nowUs = clock.wallUs();
+      const expired: MapEntry[] = [];
+      for (const entry of page) {
+        const expiryUs = expiryUsOf(entry.value);
+        if (expiryUs <= nowUs) expired.push(entry);
+        else this.#note(shard, expiryUs);
+      }
+      if (expired.length > 0 && !this.#isStopped) await this.#delete(shard, expired);
+      const last = page.at(-1);
+      if (last === undefined || page.length < countMax) return;
+      from = { afterKey: last.key };
+      await sleep(clock, pagePauseMs);
+    }
+  }
+
+  #delete(shard: MapShard, entries: readonly MapEntry[]): Promise<void> {
+    const writes = entries.map(({ key }) => ({ key, value: undefined }));
+    const guards = entries.map(({ key, timeUs }) => ({ key, timeUs }));
+    return new Promise((resolve, reject) => {
+      shard.write(writes, guards, (error) => {
+        if (error === undefined) this.#parts.counters.retainedExpired += entries.length;
+        // One was put anew, or another node was faster: what is left goes in the next round.
+        else if (error.code === "STORE_GUARD_FAILED") this.#note(shard, 0);
+        else return reject(error);
+        resolve();
+      });
+    });
+  }
+}
+
+/** What cannot be read stays: its readers count it and tell of it. */
+function expiryUsOf(value: Buffer): number {
+  try {
+    return decodeMessageExpiryUs(value) || never;
+  } catch (error) {
+    if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+    return never;
+  }
+}
