@@ -205,6 +205,7 @@ export class SessionRegistry implements Sessions {
       closing: this.#closing,
       wills: this.#wills,
       leftWills: this.#leftWills,
+      leads: (shard) => nodes?.leads(shard.number) ?? true,
       isConnected: (clientId) => this.#active.has(clientId),
     });
     const { createAcross } = components;

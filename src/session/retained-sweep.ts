@@ -1,9 +1,10 @@
 // Deletes the rows of retained messages that have expired. Readers pass them over from the moment of
 // their expiry; this gives their room back, also where nobody asks for their topics again.
 //
-// Keeps: a delete is guarded by the commit time of the row that was read, so what was put since stays,
-// and nodes that share the store may all do this. Memory is one time a shard, the earliest expiry: a
-// shard is gone through once after a start, and then only when that time has passed.
+// Keeps: a delete is guarded by the commit time of the row that was read, so what was put since stays.
+// Where nodes share the store, whoever leads a shard does this, by its clock. Memory is one time a
+// shard, the earliest expiry: a shard is gone through once after a start, and then only when that time
+// has passed.
 
 import { type Cancel, isCodedError, sleep } from "../base/index.ts";
 import type { MapEntry, MapShard } from "../store/index.ts";
@@ -21,6 +22,7 @@ const never = Number.POSITIVE_INFINITY;
 
 export class RetainedSweep {
   readonly #parts: Parts;
+  readonly #leads: (shard: MapShard) => boolean;
   /** No row of the shard expires earlier; 0 where its rows are not known. */
   readonly #duesUs = new Map<MapShard, number>();
   readonly #watches: Cancel[] = [];
@@ -28,8 +30,9 @@ export class RetainedSweep {
   #timer: Cancel | undefined;
   #isStopped = false;
 
-  constructor(parts: Parts) {
+  constructor(parts: Parts, leads: (shard: MapShard) => boolean) {
     this.#parts = parts;
+    this.#leads = leads;
   }
 
   start(): void {
@@ -64,7 +67,7 @@ export class RetainedSweep {
   async #round(): Promise<void> {
     const { clock, logger } = this.#parts;
     for (const [shard, dueUs] of [...this.#duesUs]) {
-      if (dueUs > clock.wallUs()) continue;
+      if (dueUs > clock.wallUs() || !this.#leads(shard)) continue;
       // Before the reading: what is put meanwhile is noted anew.
       this.#duesUs.delete(shard);
       try {

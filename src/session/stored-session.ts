@@ -138,8 +138,8 @@ function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapE
 }
 
 /**
- * The same for whoever has stopped, or fenced, the owner of this epoch. Reading takes its time, and what
- * is found of a later owner is not its last word.
+ * The same for whoever has stopped, or fenced, the owner of this epoch. Reading takes its time, and
+ * what is found of a later owner is not its last word.
  * @throws STORE_GUARD_FAILED when another node has claimed the session since.
  */
 export async function readSessionOf(
@@ -336,7 +336,7 @@ export function deleteKey(key: string): MapWrite {
   return { key, value: undefined };
 }
 
-/** Of whoever has no connection to it, or ends it: neither an owner has come nor another end since it was read. */
+/** Of whoever does not serve it: neither an owner has come nor another end since it was read. */
 export function guardsOf({
   keys,
   epoch,

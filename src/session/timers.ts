@@ -7,7 +7,7 @@
 //
 // Where several nodes share the store, whoever leads a state shard does this for it, and says which
 // connections ended without notice (across/sweeps.ts). The sweep of expired retained messages
-// starts and stops with these timers, at every node.
+// starts and stops with these timers.
 
 import { type Cancel, isCodedError } from "../base/index.ts";
 import type { MapEntry, MapShard } from "../store/index.ts";
@@ -30,6 +30,7 @@ export type TimerOptions = {
   readonly closing: Closing;
   readonly wills: WillFirer;
   readonly leftWills: LeftWills;
+  readonly leads: (shard: MapShard) => boolean;
   readonly isConnected: (clientId: string) => boolean;
 };
 
@@ -57,7 +58,7 @@ export class SessionTimers {
 
   constructor(options: TimerOptions) {
     this.#options = options;
-    this.#retained = new RetainedSweep(options.context);
+    this.#retained = new RetainedSweep(options.context, options.leads);
     for (const shard of options.context.store.stateShards) {
       this.#armed.set(shard, {
         cancel: undefined,

@@ -30,8 +30,9 @@ export type TakeoverCoverage = Record<keyof typeof takeoverCoverageHelp, number>
 export const createTakeoverCoverage = (): TakeoverCoverage => createCounters(takeoverCoverageHelp);
 
 /**
- * In a rich history everybody writes and wanders all the time. A light one has fewer clients and shards,
- * and goes in waves: a burst of messages, and in the middle of it somebody moves, or loses its node.
+ * In a rich history everybody writes and wanders all the time. A light one has fewer clients and
+ * shards, and goes in waves: a burst of messages, in the middle of which somebody moves, or loses its
+ * node.
  * A spread one is rich, on five nodes of which three hold each shard. A slow one is rich, on nodes that
  * crawl and links that stand still: clients give CONNECTs up that go on behind them.
  */
