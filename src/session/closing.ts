@@ -149,15 +149,21 @@ export class Closing {
     const waits = will !== undefined && !isDueNow;
     const { nextUs } = deadlines(closedUs, expiryS, waits ? will.delayS : undefined);
     const { incarnation } = session.claim;
+    // Without an owner, as a leader closes it: who resumes it leaves fences.
+    const disowned = context.retained.owned.isInDoubt(clientId)
+      ? [{ key: keys.claim, value: encodeClaim({ ...session.claimRecord, owner: undefined }) }]
+      : [];
     await this.#commitWith(session, () => [
+      // First: a huge will cuts the write in parts.
+      ...(fire === undefined ? [] : [fire.write]),
       {
         key: keys.due(nextUs),
         value: encodeDue({ clientId, user, incarnation, ...session.closedState }),
       },
       deleteKey(keys.live),
       ...(waits || session.will === undefined ? [] : [deleteKey(keys.will)]),
-      ...(fire === undefined ? [] : [fire.write]),
       // Last: what it is guarded by.
+      ...disowned,
       { key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) },
     ]);
     context.table.closed(clientId, session.closedState);

@@ -18,7 +18,7 @@ export const sessionErrors = defineErrors({
   overtaken: {
     code: "SESSION_OVERTAKEN",
     kind: "retry",
-    message: "client {clientId} has connected to another node meanwhile",
+    message: "client {clientId} has connected to another node meanwhile, or waits no longer",
     help: "Two connections of one client id came at the same time; one of them is served. See that no two clients have the same id.",
   },
   putFenced: {

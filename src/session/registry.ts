@@ -500,7 +500,7 @@ export class SessionRegistry implements Sessions {
     return this.#turnstile.run(session.clientId, async () => {
       if (this.#active.get(session.clientId) !== session) return;
       if (session.isFenced) return this.#dropped(session);
-      await this.#finishPublishes(session, cause);
+      await this.#finishPublishes(session.clientId, cause);
       if (session.isFenced) return this.#dropped(session);
       try {
         const across = cause.kind === "moved" ? this.#across : undefined;
@@ -521,8 +521,14 @@ export class SessionRegistry implements Sessions {
     });
   };
 
-  async #finishPublishes({ clientId, durable }: Attached, { kind }: DetachCause): Promise<void> {
-    if (kind !== "shutdown") await this.#across?.finishPublishes(clientId, durable);
+  /**
+   * On a cluster a session is not closed while something that its client has published is under way:
+   * that could come behind what the client publishes at the node where it goes on. Until then another
+   * node asks for the session, or fences it.
+   */
+  async #finishPublishes(clientId: string, { kind }: DetachCause): Promise<void> {
+    if (this.#across !== undefined && kind !== "shutdown")
+      await this.#context.wills.idleOf?.(clientId);
   }
 
   /** Another node has its client now. */
@@ -536,7 +542,7 @@ export class SessionRegistry implements Sessions {
     session.stop();
     return this.#turnstile.run(session.clientId, async () => {
       if (this.#active.get(session.clientId) !== session) return;
-      await this.#finishPublishes(session, cause);
+      await this.#finishPublishes(session.clientId, cause);
       if (this.#active.get(session.clientId) !== session) return;
       const isLost = cause.kind === "lost" || cause.kind === "moved";
       // Still attached: a node that its client comes to meanwhile asks for it, and so waits.

@@ -74,7 +74,7 @@ export class RetainedSweep {
         await this.#sweep(shard);
       } catch (error) {
         this.#note(shard, 0);
-        if (!this.#isStopped) logger.warn("session.timers_failed", { error });
+        if (!this.#isStopped) logger.warn("session.timers_failed", { shard: shard.number, error });
       }
     }
     this.#timer = undefined;

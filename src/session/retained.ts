@@ -4,23 +4,22 @@
 // Reading with a filter goes shard by shard in key order; a position is "<shard index>:<topic>", so
 // a job can go on after a restart. Pages are as large as the store makes them, never unbounded.
 //
-// A client whose session goes on at another node may have a put under way at its former one, which
-// shall not take the place of what it puts afterwards. Who takes a session without the answer of its
-// owner leaves a fence in each shard first; puts of sessions are guarded by the fence that they know,
-// and who meets another one goes on only if the session is still its own.
+// On a cluster a put that lands late shall not replace a later one: for sessions see owned-puts.ts,
+// for wills `putIf`.
 //
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
 // comes back at once: pages are kept under a byte budget until something is put into their shard, by
 // whichever node.
 
 import { type CodedError, createLru, isCodedError, type Lru, toError } from "../base/index.ts";
-import type { MapEntry, MapGuard, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
+import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
 import { hasWildcard } from "../topic/index.ts";
 import type { Retained } from "./api.ts";
 import { isExpired } from "./core/choose.ts";
 import { decodeMessage, encodeMessage } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
-import { fenceKey, retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
+import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
+import { OwnedPuts, type Owns } from "./owned-puts.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -42,20 +41,12 @@ export type RetainedOptions = {
   /** Hears of each entry that is passed over. */
   readonly onCorrupt: (key: string, error: CodedError) => void;
   readonly cacheBytesMax: number;
-  /** Behind a barrier: the session of this client is served here, and by nobody else. */
-  readonly owns: (clientId: string) => Promise<boolean>;
+  readonly owns: Owns;
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
 
 type Done = (error: CodedError | undefined) => void;
-
-type Fenced = { readonly shard: MapShard; readonly clientId: string; readonly write: MapWrite };
-
-/** Fences that were met, by shard and client. */
-const fencesMax = 10_000;
-/** Each is that of another owner: a client that is fenced so often has gone on. */
-const fenceAttemptsMax = 4;
 
 /** What an entry takes beside its frame and topic, about. */
 const entryOverheadBytes = 250;
@@ -71,12 +62,23 @@ function pageBytes({ page }: KeptPage, name: string): number {
   return bytes;
 }
 
-function writeTo(
+async function putWhileOwed(
   shard: MapShard,
-  writes: readonly MapWrite[],
-  guards: readonly MapGuard[],
+  write: MapWrite,
+  isOwed: () => Promise<boolean>,
 ): Promise<CodedError | undefined> {
-  return new Promise((resolve) => shard.write(writes, guards, resolve, "admitted"));
+  const { key } = write;
+  for (;;) {
+    await shard.barrier();
+    const guard = { key, timeUs: (await shard.get(key))?.timeUs };
+    if (!(await isOwed())) return undefined;
+    const error = await new Promise<CodedError | undefined>((resolve) => {
+      shard.write([write], [guard], resolve, "admitted");
+    });
+    if (error?.code !== "STORE_GUARD_FAILED") return error;
+    // What was put since has taken its place. What has gone since may only have expired.
+    if ((await shard.get(key)) !== undefined) return undefined;
+  }
 }
 
 export class RetainedStore implements Retained {
@@ -88,18 +90,13 @@ export class RetainedStore implements Retained {
   readonly #reading = new Map<string, { revision: number; page: Promise<RetainedPage> }>();
   /** Counts what was put, as it is applied, by state shard: a page is of one count. */
   readonly #revisions = new Map<number, number>();
-  readonly #owns: RetainedOptions["owns"];
-  readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
-  /** The last put of those that have met a fence, by shard and client: others wait for it. */
-  readonly #fenced = new Map<string, Promise<void>>();
-  /** By client: shards to which a put of unknown fate may be on its way. */
-  readonly #doubts = createLru<ReadonlySet<MapShard>>(fencesMax, () => 1);
+  readonly owned: OwnedPuts;
 
   constructor(store: Store, options: RetainedOptions) {
     this.#store = store;
     this.#nowUs = options.nowUs;
     this.#onCorrupt = options.onCorrupt;
-    this.#owns = options.owns;
+    this.owned = new OwnedPuts(options.owns);
     this.#pages = createLru(options.cacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
       const changed = (): undefined => {
@@ -124,93 +121,16 @@ export class RetainedStore implements Retained {
     if (!this.#store.isShared) return this.put(message, isEmpty, done);
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    const { publisher: clientId, topic } = message;
-    const shard = this.#store.state(topic);
-    const name = `${shard.number} ${clientId}`;
-    if (this.#fenced.has(name)) return this.#putFenced(name, { shard, clientId, write }, done);
-    const guard = { key: fenceKey(clientId), timeUs: this.#fences.get(name)?.timeUs };
-    shard.write(
-      [write],
-      [guard],
-      (error) => {
-        this.#noteDoubt(clientId, shard, error);
-        if (error?.code !== "STORE_GUARD_FAILED") return done(error);
-        this.#putFenced(name, { shard, clientId, write }, done);
-      },
-      "admitted",
-    );
+    this.owned.put(this.#store.state(message.topic), message.publisher, { write, done });
   }
 
   putIf(isOwed: () => Promise<boolean>, message: Ttv, isEmpty: boolean, done: Done): void {
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    const shard = this.#store.state(message.topic);
-    const put = async (): Promise<CodedError | undefined> => {
-      await shard.barrier();
-      const guard = { key: write.key, timeUs: (await shard.get(write.key))?.timeUs };
-      if (!(await isOwed())) return undefined;
-      const error = await writeTo(shard, [write], [guard]);
-      // What was put since has taken its place.
-      return error?.code === "STORE_GUARD_FAILED" ? undefined : error;
-    };
-    put().then(done, (error: unknown) => {
+    putWhileOwed(this.#store.state(message.topic), write, isOwed).then(done, (error: unknown) => {
       if (!isCodedError(error)) throw toError(error);
       done(error as CodedError);
     });
-  }
-
-  /** Resolves when no put of this client whose fate was not known is on its way any more. */
-  async landed(clientId: string, isStopped: () => boolean): Promise<void> {
-    for (const shard of this.#doubts.get(clientId) ?? []) {
-      // Writes of a node keep their order, and each waits as long as a publish does.
-      for (let isBehind = false; !isBehind && !isStopped(); ) {
-        isBehind = (await writeTo(shard, [], []))?.code !== "STORE_FATE_UNKNOWN";
-      }
-    }
-    this.#doubts.delete(clientId);
-  }
-
-  #noteDoubt(clientId: string, shard: MapShard, error: CodedError | undefined): void {
-    if (error?.code !== "STORE_FATE_UNKNOWN") return;
-    this.#doubts.set(clientId, new Set(this.#doubts.get(clientId)).add(shard));
-  }
-
-  /** In the order of the calls. */
-  #putFenced(name: string, put: Fenced, done: Done): void {
-    const before = this.#fenced.get(name) ?? Promise.resolve();
-    const next = before
-      .then(() => this.#putBehindFence(name, put))
-      .then(
-        () => done(undefined),
-        (error: unknown) => {
-          if (!isCodedError(error)) throw toError(error);
-          done(error as CodedError);
-        },
-      )
-      .finally(() => {
-        if (this.#fenced.get(name) === next) this.#fenced.delete(name);
-      });
-    this.#fenced.set(name, next);
-  }
-
-  async #putBehindFence(name: string, { shard, clientId, write }: Fenced): Promise<void> {
-    const key = fenceKey(clientId);
-    for (let attempt = 1; ; attempt++) {
-      await shard.barrier();
-      const timeUs = (await shard.get(key))?.timeUs;
-      // In this order: who takes the session from here on leaves another fence.
-      if (!(await this.#owns(clientId))) {
-        throw sessionErrors.putFenced({ clientId: JSON.stringify(clientId) });
-      }
-      const error = await writeTo(shard, [write], [{ key, timeUs }]);
-      this.#noteDoubt(clientId, shard, error);
-      const isMet = error?.code === "STORE_GUARD_FAILED" && attempt < fenceAttemptsMax;
-      if (error !== undefined && !isMet) throw error;
-      if (error !== undefined) continue;
-      if (timeUs === undefined) this.#fences.delete(name);
-      else this.#fences.set(name, { timeUs });
-      return;
-    }
   }
 
   #writeOf(message: Ttv, isEmpty: boolean, done: Done): MapWrite | undefined {

@@ -288,7 +288,7 @@ export class SessionTimers {
       if (stored === undefined) return;
       // Closed since: it has its deadline.
       if (stored.closed !== undefined && stored.closed.dueUs !== 0) return;
-      // Claimed since, if by the same node, which is back.
+      // Claimed since, even by the same node, which is back.
       if ((await shard.get(stored.keys.live))?.timeUs !== liveUs) return;
       await closing.settle(stored, lostUs);
     });

@@ -113,7 +113,11 @@ function apartFrom({ parts }: MqttMachine, topic: string): string {
   return [..."abcdefgh"].find((id) => store.state(id) !== store.state(topic))!;
 }
 
-test.each([0, 1] as const)("nor when it was given up as of unknown fate: QoS %i", async (qos) => {
+test.each([
+  [0, "closed"],
+  [1, "closed"],
+  [1, "taken over"],
+] as const)("nor when it was given up as of unknown fate: QoS %i, %s", async (qos, how) => {
   cluster = new MqttCluster("late retained of unknown fate");
   await cluster.start();
   const [first, second] = cluster.machines as [MqttMachine, MqttMachine];
@@ -122,7 +126,7 @@ test.each([0, 1] as const)("nor when it was given up as of unknown fate: QoS %i"
   const letGo = holdUpPuts(first, "t", 4_000);
   one.say(publishPacket("t", "old", qos, { packetId: qos, retain: true }));
   await cluster.clock.advance(5_000);
-  one.drop();
+  if (how === "closed") one.drop();
   await cluster.clock.advance(1_000);
   await goesOnAt(second, writer, "t");
   letGo();

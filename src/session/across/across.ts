@@ -195,7 +195,7 @@ export class Across {
     const { context, claiming } = this.#parts;
     const { clientId } = stored.claim;
     if (stored.closed !== undefined || stored.claim.removing || isReleased) {
-      // Closed by a leader, who has taken its owner for dead.
+      // Closed by a leader who took its owner for dead, or by an owner with a put in doubt.
       if (stored.claim.owner === undefined) await this.#fencePuts(clientId);
       return stored;
     }
@@ -334,19 +334,12 @@ export class Across {
       await this.#leave(session);
       return releasedAs.released;
     });
-    await this.finishPublishes(clientId, true);
-    return Uint8Array.of(answer);
-  }
-
-  /**
-   * A session is not closed or released while something that its client has published is under way:
-   * that could come behind what the client publishes at the node where it goes on. Until then another
-   * node asks for the session, or fences it. One in memory does not wait for a majority.
-   */
-  async finishPublishes(clientId: string, needsQuorum: boolean): Promise<void> {
     const { wills, retained } = this.#parts.context;
+    // Nothing of it may come behind what it publishes at the other node.
     await wills.idleOf?.(clientId);
-    if (needsQuorum) await retained.landed(clientId, () => this.#isStopped);
+    // Who is not told of a release leaves fences.
+    const isInDoubt = answer === releasedAs.released && retained.owned.isInDoubt(clientId);
+    return Uint8Array.of(isInDoubt ? releasedAs.none : answer);
   }
 
   /** Stops a session, writes its state and ends its connection. REQUIRES: the client's turn. */
@@ -368,7 +361,9 @@ export class Across {
   async moved(session: DurableSession): Promise<void> {
     const { closing, context } = this.#parts;
     const { clientId, epoch } = session;
-    await closing.closeForNow(session);
+    // Who finds it open leaves fences.
+    if (context.retained.owned.isInDoubt(clientId)) await closing.commit(session);
+    else await closing.closeForNow(session);
     context.table.closed(clientId, session.closedState);
     this.#closeUnlessClaimed(clientId, epoch);
   }

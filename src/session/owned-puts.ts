@@ -1,0 +1,118 @@
+// Retained puts of sessions on a cluster (docs/decisions/093, 107). A client whose session goes on at
+// another node may have a put under way at its former one, which shall not take the place of what it
+// puts afterwards. Who takes a session without the word of its owner leaves a fence in each shard
+// first; puts are guarded by the fence that they know, and who meets another one goes on only if the
+// session is still its own.
+//
+// Keeps: the puts of a client to a shard are decided in the order of the calls, also behind a fence.
+
+import { type CodedError, createLru, isCodedError, toError } from "../base/index.ts";
+import type { MapShard, MapWrite } from "../store/index.ts";
+import { sessionErrors } from "./errors.ts";
+import { fenceKey } from "./keys.ts";
+
+/** Behind a barrier: the session of this client is served here, and by nobody else. */
+export type Owns = (clientId: string) => Promise<boolean>;
+
+export type OwnedPut = {
+  readonly write: MapWrite;
+  readonly done: (error: CodedError | undefined) => void;
+};
+
+/** The puts of one client to one shard that are not over. Bounded by what a client has in flight. */
+type Line = {
+  readonly name: string;
+  readonly shard: MapShard;
+  readonly clientId: string;
+  sentCount: number;
+  /** Those that have met a fence, and those that came since. */
+  readonly refused: OwnedPut[];
+  readonly held: OwnedPut[];
+  isLooking: boolean;
+};
+
+/** Fences that were met, by shard and client; one that is forgotten is met again. */
+const fencesMax = 10_000;
+
+export class OwnedPuts {
+  readonly #owns: Owns;
+  readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
+  readonly #lines = new Map<string, Line>();
+  /** Clients of puts that were given up since a shard has last decided one: as many as may wait. */
+  readonly #doubts = new Map<MapShard, Set<string>>();
+
+  constructor(owns: Owns) {
+    this.#owns = owns;
+  }
+
+  /** A put of this client may yet land: whoever serves it next has to leave fences. */
+  isInDoubt(clientId: string): boolean {
+    return [...this.#doubts.values()].some((clients) => clients.has(clientId));
+  }
+
+  put(shard: MapShard, clientId: string, put: OwnedPut): void {
+    const name = `${shard.number} ${clientId}`;
+    let line = this.#lines.get(name);
+    if (line === undefined) {
+      line = { name, shard, clientId, sentCount: 0, refused: [], held: [], isLooking: false };
+      this.#lines.set(name, line);
+    }
+    if (line.isLooking || line.refused.length > 0) line.held.push(put);
+    else this.#send(line, put);
+  }
+
+  #send(line: Line, put: OwnedPut): void {
+    const { name, shard, clientId } = line;
+    const guard = { key: fenceKey(clientId), timeUs: this.#fences.get(name)?.timeUs };
+    const told = (error: CodedError | undefined): void => {
+      // Writes of a node keep their order.
+      if (error === undefined) this.#doubts.delete(shard);
+      else if (error.code === "STORE_FATE_UNKNOWN") {
+        this.#doubts.set(shard, (this.#doubts.get(shard) ?? new Set<string>()).add(clientId));
+      }
+      if (error?.code === "STORE_GUARD_FAILED") line.refused.push(put);
+      else put.done(error);
+      line.sentCount--;
+      this.#goOn(line);
+    };
+    line.sentCount++;
+    shard.write([put.write], [guard], told, "admitted");
+  }
+
+  /** Not before all that was sent is decided: it may meet the fence too, and is older. */
+  #goOn(line: Line): void {
+    if (line.sentCount > 0 || line.isLooking) return;
+    if (line.refused.length === 0) {
+      this.#lines.delete(line.name);
+      return;
+    }
+    line.isLooking = true;
+    this.#learnFence(line).then(
+      () => this.#release(line, (put) => this.#send(line, put)),
+      (error: unknown) => {
+        if (!isCodedError(error)) throw toError(error);
+        this.#release(line, ({ done }) => done(error as CodedError));
+      },
+    );
+  }
+
+  #release(line: Line, take: (put: OwnedPut) => void): void {
+    for (const put of line.refused.splice(0)) take(put);
+    // Whoever is told may put the next one.
+    for (let put = line.held.shift(); put !== undefined; put = line.held.shift()) take(put);
+    line.isLooking = false;
+    this.#goOn(line);
+  }
+
+  /** @throws SESSION_PUT_FENCED, and what a barrier throws. */
+  async #learnFence({ name, shard, clientId }: Line): Promise<void> {
+    await shard.barrier();
+    const timeUs = (await shard.get(fenceKey(clientId)))?.timeUs;
+    // In this order: who takes the session from here on leaves another fence.
+    if (!(await this.#owns(clientId))) {
+      throw sessionErrors.putFenced({ clientId: JSON.stringify(clientId) });
+    }
+    if (timeUs === undefined) this.#fences.delete(name);
+    else this.#fences.set(name, { timeUs });
+  }
+}
