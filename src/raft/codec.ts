@@ -239,41 +239,40 @@ function readMessage(reader: ByteReader): Message {
   if (type === undefined) throw corrupt("message", "unknown type");
   const [from, to, term] = [reader.varint(), reader.varint(), reader.varint()];
   if (from === 0 || to === 0) throw corrupt("message", "sender or receiver 0");
-  const envelope = { from, to, term };
   switch (type) {
     case "vote":
     case "pre-vote": {
       const [lastIndex, lastTerm] = [reader.varint(), reader.varint()];
-      return { type, ...envelope, lastIndex, lastTerm, transfer: readFlag(reader) };
+      return { type, from, to, term, lastIndex, lastTerm, transfer: readFlag(reader) };
     }
     case "vote-resp":
     case "pre-vote-resp":
-      return { type, ...envelope, granted: readFlag(reader) };
+      return { type, from, to, term, granted: readFlag(reader) };
     case "append": {
       const [prevIndex, prevTerm, commit] = [reader.varint(), reader.varint(), reader.varint()];
       const entries = readEntries(reader, { prevIndex, prevTerm, term });
-      return { type, ...envelope, prevIndex, prevTerm, commit, entries };
+      return { type, from, to, term, prevIndex, prevTerm, commit, entries };
     }
     case "append-resp": {
       const [rejected, index] = [readFlag(reader), reader.varint()];
       const [hintIndex, hintTerm, commit] = [reader.varint(), reader.varint(), reader.varint()];
-      return { type, ...envelope, rejected, index, hintIndex, hintTerm, commit };
+      return { type, from, to, term, rejected, index, hintIndex, hintTerm, commit };
     }
     case "heartbeat": {
       const [commit, round] = [reader.varint(), reader.varint()];
-      return { type, ...envelope, commit, round };
+      return { type, from, to, term, commit, round };
     }
     case "heartbeat-resp":
-      return { type, ...envelope, round: reader.varint() };
+      return { type, from, to, term, round: reader.varint() };
     case "snapshot":
-      return { type, ...envelope, snapshot: readSnapshot(reader) };
+      return { type, from, to, term, snapshot: readSnapshot(reader) };
     case "timeout-now":
-      return { type, ...envelope };
+      return { type, from, to, term };
     case "read-index":
-      return { type, ...envelope, context: readContext(reader) };
+      return { type, from, to, term, context: readContext(reader) };
     case "read-index-resp": {
       const context = readContext(reader);
-      return { type, ...envelope, context, index: reader.varint() };
+      return { type, from, to, term, context, index: reader.varint() };
     }
   }
 }

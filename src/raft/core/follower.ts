@@ -119,7 +119,10 @@ function answer(state: RaftState, to: NodeId, fields: Answer): void {
     from: state.id,
     to,
     term: state.term,
-    ...fields,
+    rejected: fields.rejected,
+    index: fields.index,
+    hintIndex: fields.hintIndex,
+    hintTerm: fields.hintTerm,
     commit: state.log.commit,
   });
 }

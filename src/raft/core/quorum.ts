@@ -13,9 +13,15 @@ export function majorityOf(count: number): number {
 
 /** The highest value that a majority has reached, given what each voter has reached. */
 export function quorumValue(voters: readonly NodeId[], reached: (voter: NodeId) => number): number {
-  if (voters.length === 0) return 0;
-  const values = voters.map(reached).sort((left, right) => right - left);
-  return values[majorityOf(voters.length) - 1] as number;
+  // Voters are few: to count for each costs less than to sort.
+  const values = voters.map(reached);
+  let highest = 0;
+  for (const value of values) {
+    let count = 0;
+    for (const other of values) if (other >= value) count++;
+    if (count >= majorityOf(values.length)) highest = Math.max(highest, value);
+  }
+  return highest;
 }
 
 /** Outcome of an election, given the votes received so far. */

@@ -24,15 +24,16 @@ export function takeReady(state: RaftState): Ready | undefined {
   const saved = state.savedHardState;
   const promised = hardState && (hardState.term !== saved.term || hardState.vote !== saved.vote);
   const { log, incoming: snapshot } = state;
-  const entries = log.tail(log.handedToDisk + 1);
   const committed = takeCommitted(state);
   const idle =
     hardState === undefined &&
     snapshot === undefined &&
-    entries.length + committed.length === 0 &&
+    log.handedToDisk >= log.lastIndex &&
+    committed.length === 0 &&
     state.outbox.length + state.outboxAfterSync.length === 0 &&
     state.readStates.length + state.readsLost.length === 0;
   if (idle) return undefined;
+  const entries = log.tail(log.handedToDisk + 1);
   state.readyNumber++;
   if (hardState !== undefined || snapshot !== undefined || entries.length > 0) {
     const last = entries.at(-1)?.index ?? snapshot?.index ?? 0;
@@ -41,17 +42,22 @@ export function takeReady(state: RaftState): Ready | undefined {
   log.handedToDisk = log.lastIndex;
   state.savedHardState = hardState ?? state.savedHardState;
   state.incoming = undefined;
+  const { outbox: messages, outboxAfterSync: messagesAfterSync, readStates, readsLost } = state;
+  state.outbox = [];
+  state.outboxAfterSync = [];
+  state.readStates = [];
+  state.readsLost = [];
   return {
     number: state.readyNumber,
     hardState,
     mustSync: promised === true || snapshot !== undefined || entries.length > 0,
     entries,
     snapshot,
-    messages: empty(state, "outbox"),
-    messagesAfterSync: empty(state, "outboxAfterSync"),
+    messages,
+    messagesAfterSync,
     committed,
-    readStates: empty(state, "readStates"),
-    readsLost: empty(state, "readsLost"),
+    readStates,
+    readsLost,
   };
 }
 
@@ -95,12 +101,4 @@ function takeCommitted(state: RaftState): Entry[] {
   const committed = log.slice(log.handedOut + 1, log.commit, limits);
   log.handedOut += committed.length;
   return committed;
-}
-
-type ListName = "outbox" | "outboxAfterSync" | "readStates" | "readsLost";
-
-function empty<N extends ListName>(state: RaftState, name: N): RaftState[N] {
-  const list = state[name];
-  (state[name] as unknown[]) = [];
-  return list;
 }
