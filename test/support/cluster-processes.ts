@@ -66,6 +66,8 @@ const burst = 8;
 const patienceMs = 20_000;
 /** Then a publisher goes on at the next node. */
 const silenceMs = 2_000;
+/** Of replicas that move on while they are compared. */
+const comparisonsMax = 5;
 /** Half of a real node's 2 to 4 s, but in the long suite. */
 const electionTicks = isLong ? 20 : 10;
 
@@ -245,6 +247,26 @@ export class ClusterProcesses implements Besieged {
    * order, replicas that differ. REQUIRES: `settle`.
    */
   async faults(): Promise<string[]> {
+    // What a publisher has given up may still be on its way: replicas are equal at equal positions.
+    for (let attempt = 1; ; attempt++) {
+      const before = await this.#positions();
+      const faults = await this.#compare();
+      const after = await this.#positions();
+      if (new Set([...before, ...after]).size === 1) return faults;
+      if (attempt === comparisonsMax) return [`it does not come to rest: ${before}; ${after}`];
+      await this.settle();
+    }
+  }
+
+  /** By node: how far its shards are applied. */
+  async #positions(): Promise<string[]> {
+    const all = await Promise.all(this.nodes.map((node) => this.#status(node)));
+    return all.map((views) =>
+      shardGroups.map((number) => views.find(({ group }) => group === number)?.applied).join(" "),
+    );
+  }
+
+  async #compare(): Promise<string[]> {
     const faults: string[] = [];
     const hashes = new Map<number, string>();
     let first: string | undefined;

@@ -72,7 +72,8 @@ export class KvNode {
       const [event = ""] = line.split(" ");
       this.#events.set(event, this.timesTold(event) + 1);
     });
-    child.once("exit", () => {
+    child.once("exit", (code, signal) => {
+      this.stderr += `exit ${code ?? signal}\n`;
       if (this.#child === child) this.#child = undefined;
       this.#lose();
     });
