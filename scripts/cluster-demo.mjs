@@ -167,6 +167,7 @@ async function subscribe(number) {
 }
 
 function publish(number) {
+  const packetIdNotFound = 0x92;
   const topic = `demo/${run}/${number}`;
   const publisher = {
     topic,
@@ -181,7 +182,11 @@ function publish(number) {
       const value = ++publisher.sent;
       await publisher.client.publishAsync(topic, String(value), { qos: 2 }).then(
         () => publisher.acked.push(value),
-        (error) => console.log(`message ${value} of ${topic} was refused: ${error.message}`),
+        (error) => {
+          // Said in PUBCOMP, to a PUBREL that was sent again: the message was taken.
+          if (error.code === packetIdNotFound) publisher.acked.push(value);
+          else console.log(`message ${value} of ${topic} was refused: ${error.message}`);
+        },
       );
       await sleep(Math.max(0, 1000 / Number(values.rate) - (performance.now() - began)));
     }

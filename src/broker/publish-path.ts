@@ -63,7 +63,7 @@ export type PublishPathParts = {
 };
 
 /** Publishes of one client. */
-type RegisteredQueue = { idle(): Promise<void>; roomAgain?(): void };
+type RegisteredQueue = { readonly isOpen?: boolean; idle(): Promise<void>; roomAgain?(): void };
 
 /** Nothing has to be written, as far as is known here. */
 const undecided: PublishPlan = { retained: undefined, append: undefined };
@@ -337,7 +337,10 @@ export class PublishPath implements WillPublisher {
     isOwed?: () => Promise<boolean>,
   ): Promise<void> {
     const { counters, log, store, rights } = this.#parts;
-    await this.idleOf(clientId);
+    // Where a later connection was let in before the will, what that one retains waits for it.
+    const queues = [...(this.#queues.get(clientId) ?? [])];
+    const before = this.isShared ? queues.filter(({ isOpen }) => isOpen !== true) : queues;
+    await Promise.all(before.map((queue) => queue.idle()));
     // By a process that ended before it could note that. The log has the retained write before it.
     const { topic } = will;
     if (stamp !== undefined) {

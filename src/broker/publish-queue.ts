@@ -57,6 +57,11 @@ export class PublishQueue implements StoreWaitOwner {
     return this.#isBlocked;
   }
 
+  /** Its connection has not ended. */
+  get isOpen(): boolean {
+    return !this.#isEnded;
+  }
+
   /** REQUIRES: rights were checked. */
   publish(inbound: InboundPublish, token: AckToken): void {
     this.flush();

@@ -217,6 +217,15 @@ export class KeptWills {
     return hasMarked;
   }
 
+  /** Whether this client has a row of another connection than one that lasts here. */
+  async hasFormer(clientId: string): Promise<boolean> {
+    const shard = this.#parts.context.store.state(clientId);
+    const rows = await shard.list(keptWillsOf(clientId), { countMax: rowsMax });
+    return rows.some(
+      ({ key }) => !this.#byKey.has(key) || this.#byKey.get(key)?.fate !== undefined,
+    );
+  }
+
   /** Who has a row in the shard. */
   async listClients(shard: MapShard): Promise<string[]> {
     const clientIds: string[] = [];

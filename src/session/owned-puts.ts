@@ -4,15 +4,20 @@
 // first; puts are guarded by the fence that they know, and who meets another one goes on only if the
 // session is still its own.
 //
-// Keeps: the puts of a client to a shard are decided in the order of the calls, also behind a fence.
+// Keeps: the puts of a client to a shard are decided in the order of the calls, also behind a fence,
+// and behind the wills of its former connections.
 
 import { type CodedError, createLru, isCodedError, toError } from "../base/index.ts";
 import type { MapShard, MapWrite } from "../store/index.ts";
 import { sessionErrors } from "./errors.ts";
 import { fenceKey } from "./keys.ts";
 
-/** Behind a barrier: the session of this client is served here, and by nobody else. */
-export type Owns = (clientId: string) => Promise<boolean>;
+export type PutOwners = {
+  /** Behind a barrier: the session of this client is served here, and by nobody else. */
+  readonly owns: (clientId: string) => Promise<boolean>;
+  /** Resolves when wills of its former connections are out; undefined where that is known. */
+  readonly afterWills?: (clientId: string) => Promise<void> | undefined;
+};
 
 export type OwnedPut = {
   readonly write: MapWrite;
@@ -35,14 +40,14 @@ type Line = {
 const fencesMax = 10_000;
 
 export class OwnedPuts {
-  readonly #owns: Owns;
+  readonly #owners: PutOwners;
   readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
   readonly #lines = new Map<string, Line>();
   /** Clients of puts that were given up since a shard has last decided one: as many as may wait. */
   readonly #doubts = new Map<MapShard, Set<string>>();
 
-  constructor(owns: Owns) {
-    this.#owns = owns;
+  constructor(owners: PutOwners) {
+    this.#owners = owners;
   }
 
   /** A put of this client may yet land: whoever serves it next has to leave fences. */
@@ -56,6 +61,8 @@ export class OwnedPuts {
     if (line === undefined) {
       line = { name, shard, clientId, sentCount: 0, refused: [], held: [], isLooking: false };
       this.#lines.set(name, line);
+      const wills = this.#owners.afterWills?.(clientId);
+      if (wills !== undefined) this.#holdUntil(line, wills);
     }
     if (line.isLooking || line.refused.length > 0) line.held.push(put);
     else this.#send(line, put);
@@ -82,12 +89,13 @@ export class OwnedPuts {
   /** Not before all that was sent is decided: it may meet the fence too, and is older. */
   #goOn(line: Line): void {
     if (line.sentCount > 0 || line.isLooking) return;
-    if (line.refused.length === 0) {
-      this.#lines.delete(line.name);
-      return;
-    }
+    if (line.refused.length === 0) this.#lines.delete(line.name);
+    else this.#holdUntil(line, this.#learnFence(line));
+  }
+
+  #holdUntil(line: Line, look: Promise<void>): void {
     line.isLooking = true;
-    this.#learnFence(line).then(
+    look.then(
       () => this.#release(line, (put) => this.#send(line, put)),
       (error: unknown) => {
         if (!isCodedError(error)) throw toError(error);
@@ -109,7 +117,7 @@ export class OwnedPuts {
     await shard.barrier();
     const timeUs = (await shard.get(fenceKey(clientId)))?.timeUs;
     // In this order: who takes the session from here on leaves another fence.
-    if (!(await this.#owns(clientId))) {
+    if (!(await this.#owners.owns(clientId))) {
       throw sessionErrors.putFenced({ clientId: JSON.stringify(clientId) });
     }
     if (timeUs === undefined) this.#fences.delete(name);

@@ -131,6 +131,7 @@ export class SessionRegistry implements Sessions {
       },
       cacheBytesMax: settings.retainedCacheBytesMax,
       owns: (clientId) => this.#owns(clientId),
+      afterWills: (clientId) => this.#across?.afterWills(clientId),
     });
     this.retained = retained;
     this.#context = {

@@ -19,7 +19,7 @@ import { isExpired } from "./core/choose.ts";
 import { decodeMessage, encodeMessage } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
-import { OwnedPuts, type Owns } from "./owned-puts.ts";
+import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -35,13 +35,12 @@ export type RetainedPage = {
   readonly next: string | undefined;
 };
 
-export type RetainedOptions = {
+export type RetainedOptions = PutOwners & {
   /** Wall clock, for expiries. */
   readonly nowUs: () => number;
   /** Hears of each entry that is passed over. */
   readonly onCorrupt: (key: string, error: CodedError) => void;
   readonly cacheBytesMax: number;
-  readonly owns: Owns;
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
@@ -96,7 +95,7 @@ export class RetainedStore implements Retained {
     this.#store = store;
     this.#nowUs = options.nowUs;
     this.#onCorrupt = options.onCorrupt;
-    this.owned = new OwnedPuts(options.owns);
+    this.owned = new OwnedPuts(options);
     this.#pages = createLru(options.cacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
       const changed = (): undefined => {

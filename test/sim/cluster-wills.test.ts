@@ -154,3 +154,26 @@ test.each(["its connection", "its node"])(
     expect([seen(), seen("back")]).toEqual([["gone"], []]);
   },
 );
+
+test.each(["its node", "another"])(
+  "a client that is let in without a majority has the last retained word; it was at %s",
+  async (where) => {
+    const { home, other, clock } = await start(`no majority ${where}`);
+    const before = await mortal(where === "its node" ? home : other);
+    const lost = cluster.machines.filter((each) => each !== home);
+    await clock.advance(100);
+    for (const machine of lost) machine.die("kill");
+    before.drop();
+    await clock.advance(500);
+    const again = await mortal(home, "one", "gone again");
+    again.say(publishPacket("state/one", "here", 1, { retain: true }));
+    await clock.advance(2_000);
+    await cluster.start();
+    await clock.advance(2 * deadMs);
+    expect(again.received.at(-1)).toMatchObject({ type: "puback" });
+    const late = await SimClient.connect(other, "late", clean);
+    await late.ask(subscribePacket("state/one", 1), "suback");
+    await clock.advance(500);
+    expect(late.payloads("state/one")).toEqual(["here"]);
+  },
+);

@@ -226,6 +226,12 @@ export class Across {
     await Promise.all(fencing);
   }
 
+  /** What the retained puts of a client wait for; undefined where they need not. */
+  afterWills(clientId: string): Promise<void> | undefined {
+    const session = this.#parts.attached.get(clientId);
+    return session && this.#othersWills.afterFormer(session);
+  }
+
   /** Whether the process that made this claim can be asked: then its connection was taken over. */
   isAlive(owner: Owner | undefined): boolean {
     const { nodes } = this.#parts;

@@ -1,7 +1,8 @@
 // What a CONNECT at a node of a cluster does about wills that its client has left at other nodes
 // (decision 103).
 //
-// Keeps: they go out before CONNACK, unless their node answers or `takeoverWait` is over.
+// Keeps: they go out before CONNACK, unless their node answers or `takeoverWait` is over. The retained
+// messages of a client that was let in all the same wait for them: "offline" is not its last word.
 
 import { isCodedError, sleep } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
@@ -10,11 +11,13 @@ import type { Owner } from "../core/records.ts";
 import type { KeptWills } from "../kept-wills.ts";
 import { sessionKeys } from "../keys.ts";
 import type { SessionNodes } from "../nodes.ts";
+import type { Turnstile } from "../turnstile.ts";
 import type { WillFirer } from "../wills.ts";
 
 export type OthersWillsParts = {
   readonly context: SessionContext;
   readonly nodes: SessionNodes;
+  readonly turnstile: Turnstile;
   readonly wills: WillFirer;
   readonly keptWills: KeptWills;
 };
@@ -22,9 +25,13 @@ export type OthersWillsParts = {
 const aliveKind = "session.alive";
 /** Between two looks at a mark that another node is busy with: about as long as its writes take. */
 const markLookMs = 20;
+/** With a majority, a will that is not out by then cannot be published now: its client goes on. */
+const formerWaitMs = 10_000;
 
 export class OthersWills {
   readonly #parts: OthersWillsParts;
+  /** Sessions whose retained messages need not wait any more. */
+  readonly #cleared = new WeakSet<object>();
   #isStopped = false;
 
   constructor(parts: OthersWillsParts) {
@@ -49,6 +56,46 @@ export class OthersWills {
     // Its node has died too, or waits for an election: then this attempt waits with it, and may lose.
     await wills.finishPending(clientId);
     await this.#othersPublished(shard, clientId);
+  }
+
+  /**
+   * Resolves when no will of an earlier connection is owed; undefined once that is known.
+   * Rejects as a barrier does, while one is owed and there is no majority.
+   */
+  afterFormer(session: { readonly clientId: string }): Promise<void> | undefined {
+    if (this.#cleared.has(session)) return undefined;
+    return this.#awaitFormer(session.clientId).then(() => void this.#cleared.add(session));
+  }
+
+  async #awaitFormer(clientId: string): Promise<void> {
+    const { context, keptWills } = this.#parts;
+    const { clock } = context;
+    const shard = context.store.state(clientId);
+    const { firePrefix } = sessionKeys(clientId);
+    // In this order: a row is exchanged for a mark.
+    const isOwed = async (): Promise<boolean> =>
+      (await keptWills.hasFormer(clientId)) ||
+      (await shard.list(firePrefix, { countMax: 1 })).length > 0;
+    if (!(await isOwed())) return;
+    await shard.barrier();
+    this.#hasten(clientId);
+    const endMs = clock.elapsedMs() + formerWaitMs;
+    while (!this.#isStopped && (await isOwed())) {
+      if (clock.elapsedMs() >= endMs) return shard.barrier();
+      await sleep(clock, markLookMs);
+    }
+  }
+
+  /** Nobody waits for it: a close may have the client's turn, and wait for its puts. */
+  #hasten(clientId: string): void {
+    const { context, turnstile, wills } = this.#parts;
+    const fire = async (): Promise<void> => {
+      if (!this.#isStopped) await this.markLeft(clientId);
+      if (!this.#isStopped) await wills.finishPending(clientId);
+    };
+    turnstile.run(clientId, fire).catch((error: unknown) => {
+      context.logger.warn("session.will_failed", { clientId, error });
+    });
   }
 
   /** A CONNECT that fought for a mark could lose, and go on while the will is still to come. */

@@ -19,7 +19,7 @@ function rig(owns: boolean) {
   };
   const get = async () => ({ timeUs: 7 });
   const shard = { number: 1, barrier: () => undefined, get, write } as unknown as MapShard;
-  const puts = new OwnedPuts(async () => owns);
+  const puts = new OwnedPuts({ owns: async () => owns });
   const put = (key: string): void => {
     const write = { key, value: undefined };
     puts.put(shard, "c", { write, done: (error) => told.push(`${key} ${error?.code ?? "put"}`) });
