@@ -87,8 +87,9 @@ export class AcceptedClient {
 
   /** Its connection has ended. */
   end(): void {
-    if (this.#queue === undefined) this.#inbox?.close();
-    else this.publishes.end();
+    if (this.#queue === undefined) return this.#inbox?.close();
+    this.#queue.isOpen = false;
+    this.publishes.end();
   }
 
   #createQueue(): PublishQueue {

@@ -31,6 +31,8 @@ import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
 import { StoredBatch } from "./stored-batch.ts";
 
 export class PublishQueue implements StoreWaitOwner {
+  /** Its connection lasts. Hooks may hand more on behind its end, and before `end`. */
+  isOpen = true;
   readonly #owner: PublishOwner;
   readonly #parts: PublishQueueParts;
   readonly #effects: PublishEffects;
@@ -55,11 +57,6 @@ export class PublishQueue implements StoreWaitOwner {
 
   get blocked(): boolean {
     return this.#isBlocked;
-  }
-
-  /** Its connection has not ended. */
-  get isOpen(): boolean {
-    return !this.#isEnded;
   }
 
   /** REQUIRES: rights were checked. */
@@ -163,6 +160,7 @@ export class PublishQueue implements StoreWaitOwner {
 
   /** The connection has ended. */
   end(): void {
+    this.isOpen = false;
     this.flush();
     if (this.#isEnded) return;
     this.#isEnded = true;

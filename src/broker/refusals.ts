@@ -28,7 +28,10 @@ export function connectReason(error: unknown): ReasonCode {
 
 /** It has waited for a majority as long as a publish may. */
 export function isUnheard(error: CodedError | undefined): boolean {
-  return error?.code === "BROKER_NO_QUORUM" || error?.code === "STORE_FATE_UNKNOWN";
+  const code = error?.code;
+  return (
+    code === "BROKER_NO_QUORUM" || code === "STORE_FATE_UNKNOWN" || code === "SESSION_PUT_UNHEARD"
+  );
 }
 
 /**

@@ -217,9 +217,11 @@ export class Closing {
         return;
       } catch (error) {
         if (attempt > 1 && isCodedError(error, "STORE_GUARD_FAILED")) {
-          // Under the same claim it is the close of an attempt whose fate was not known.
-          const claim = await this.#shard(session.clientId).get(session.keys.claim);
-          if (claim?.timeUs === session.epoch) return;
+          // It may have met the close of an attempt whose fate was not known.
+          const { clientId, keys } = session;
+          const wanted = more().find(({ key }) => key === keys.closed)?.value;
+          const found = await this.#shard(clientId).get(keys.closed);
+          if (wanted !== undefined && found?.value.equals(wanted)) return;
         }
         if (attempt >= attemptsMax || isFinal(error)) throw error;
         counters.writesFailed++;

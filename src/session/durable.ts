@@ -165,6 +165,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return this.#stored.epoch;
   }
 
+  get isStopped(): boolean {
+    return this.#stopped;
+  }
+
   get keys(): SessionKeys {
     return this.#stored.keys;
   }

@@ -21,6 +21,12 @@ export const sessionErrors = defineErrors({
     message: "client {clientId} has connected to another node meanwhile, or waits no longer",
     help: "Two connections of one client id came at the same time; one of them is served. See that no two clients have the same id.",
   },
+  putUnheard: {
+    code: "SESSION_PUT_UNHEARD",
+    kind: "retry",
+    message: "no majority says whether client {clientId} may put a retained message here",
+    help: "It was not stored. See which nodes answer with `flagstone cluster status`; the client may publish it again.",
+  },
   putFenced: {
     code: "SESSION_PUT_FENCED",
     kind: "conflict",

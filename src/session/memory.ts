@@ -91,6 +91,10 @@ export class MemorySession implements Session {
     return this.#detach(this, cause);
   }
 
+  get isStopped(): boolean {
+    return this.#stopped;
+  }
+
   /** Idempotent. */
   stop(): void {
     this.#stopped = true;

@@ -7,12 +7,20 @@
 // Keeps: the puts of a client to a shard are decided in the order of the calls, also behind a fence,
 // and behind the wills of its former connections.
 
-import { type CodedError, createLru, isCodedError, toError } from "../base/index.ts";
+import {
+  type Clock,
+  type CodedError,
+  createLru,
+  isCodedError,
+  sleep,
+  toError,
+} from "../base/index.ts";
 import type { MapShard, MapWrite } from "../store/index.ts";
 import { sessionErrors } from "./errors.ts";
 import { fenceKey } from "./keys.ts";
 
 export type PutOwners = {
+  readonly clock: Clock;
   /** Behind a barrier: the session of this client is served here, and by nobody else. */
   readonly owns: (clientId: string) => Promise<boolean>;
   /** Resolves when wills of its former connections are out; undefined where that is known. */
@@ -38,11 +46,15 @@ type Line = {
 
 /** Fences that were met, by shard and client; one that is forgotten is met again. */
 const fencesMax = 10_000;
+/** A look that needs a majority outlasts an election; then its puts are refused for good. */
+const lookMsMax = 10_000;
+const retryMs = 100;
 
 export class OwnedPuts {
   readonly #owners: PutOwners;
   readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
   readonly #lines = new Map<string, Line>();
+  readonly #shards = new Set<MapShard>();
   /** Clients of puts that were given up since a shard has last decided one: as many as may wait. */
   readonly #doubts = new Map<MapShard, Set<string>>();
 
@@ -52,17 +64,21 @@ export class OwnedPuts {
 
   /** A put of this client may yet land: whoever serves it next has to leave fences. */
   isInDoubt(clientId: string): boolean {
-    return [...this.#doubts.values()].some((clients) => clients.has(clientId));
+    return [...this.#shards].some(
+      (shard) => this.#lines.has(nameOf(shard, clientId)) || this.#doubts.get(shard)?.has(clientId),
+    );
   }
 
   put(shard: MapShard, clientId: string, put: OwnedPut): void {
-    const name = `${shard.number} ${clientId}`;
+    const name = nameOf(shard, clientId);
     let line = this.#lines.get(name);
     if (line === undefined) {
       line = { name, shard, clientId, sentCount: 0, refused: [], held: [], isLooking: false };
       this.#lines.set(name, line);
-      const wills = this.#owners.afterWills?.(clientId);
-      if (wills !== undefined) this.#holdUntil(line, wills);
+      this.#shards.add(shard);
+      const look = () => this.#owners.afterWills?.(clientId);
+      const first = look();
+      if (first !== undefined) this.#holdUntil(line, this.#insist(clientId, look, first));
     }
     if (line.isLooking || line.refused.length > 0) line.held.push(put);
     else this.#send(line, put);
@@ -90,7 +106,32 @@ export class OwnedPuts {
   #goOn(line: Line): void {
     if (line.sentCount > 0 || line.isLooking) return;
     if (line.refused.length === 0) this.#lines.delete(line.name);
-    else this.#holdUntil(line, this.#learnFence(line));
+    else
+      this.#holdUntil(
+        line,
+        this.#insist(line.clientId, () => this.#learnFence(line)),
+      );
+  }
+
+  /** Here, and not by the publisher: what that one tries again would come behind later puts. */
+  async #insist(
+    clientId: string,
+    look: () => Promise<void> | undefined,
+    first = look(),
+  ): Promise<void> {
+    const { clock } = this.#owners;
+    const endMs = clock.elapsedMs() + lookMsMax;
+    for (let looking = first; ; looking = look()) {
+      try {
+        return await looking;
+      } catch (error) {
+        if (!isCodedError(error) || error.kind !== "retry") throw error;
+      }
+      if (clock.elapsedMs() >= endMs) {
+        throw sessionErrors.putUnheard({ clientId: JSON.stringify(clientId) });
+      }
+      await sleep(clock, retryMs);
+    }
   }
 
   #holdUntil(line: Line, look: Promise<void>): void {
@@ -123,4 +164,8 @@ export class OwnedPuts {
     if (timeUs === undefined) this.#fences.delete(name);
     else this.#fences.set(name, { timeUs });
   }
+}
+
+function nameOf(shard: MapShard, clientId: string): string {
+  return `${shard.number} ${clientId}`;
 }

@@ -124,7 +124,7 @@ export class SessionRegistry implements Sessions {
     this.#userLimit = new UserLimit(settings.sessionsPerUserMax, this.#table, this.counters);
     this.#timeline = new Timeline(clock, settings.restartGraceMs);
     const retained = new RetainedStore(store, {
-      nowUs: () => clock.wallUs(),
+      clock,
       onCorrupt: (key, error) => {
         this.counters.recordsCorrupt++;
         logger.error("session.record_corrupt", { key, error });

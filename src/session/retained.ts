@@ -36,8 +36,6 @@ export type RetainedPage = {
 };
 
 export type RetainedOptions = PutOwners & {
-  /** Wall clock, for expiries. */
-  readonly nowUs: () => number;
   /** Hears of each entry that is passed over. */
   readonly onCorrupt: (key: string, error: CodedError) => void;
   readonly cacheBytesMax: number;
@@ -93,7 +91,7 @@ export class RetainedStore implements Retained {
 
   constructor(store: Store, options: RetainedOptions) {
     this.#store = store;
-    this.#nowUs = options.nowUs;
+    this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
     this.owned = new OwnedPuts(options);
     this.#pages = createLru(options.cacheBytesMax, pageBytes);

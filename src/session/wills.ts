@@ -45,6 +45,8 @@ export class WillFirer {
   readonly #pending = new Map<string, MarkedWill[]>();
   /** Clients whose wills have a timer. One for all of them: each would try all, and multiply. */
   readonly #timed = new Set<string>();
+  /** How many wills without a mark are not over, by client id. */
+  readonly #unstored = new Map<string, number>();
   #stopped = false;
 
   constructor(context: SessionContext, turnstile: Turnstile) {
@@ -150,6 +152,7 @@ export class WillFirer {
       }
       this.#drop(clientId, error);
     }
+    if (marked.key === undefined) this.#countUnstored(clientId, -1);
     await this.#unmark(marked);
   }
 
@@ -161,7 +164,19 @@ export class WillFirer {
   }: Pick<ConnectRequest, "clientId" | "user" | "will">): Promise<void> {
     if (will === undefined) return Promise.resolve();
     const record = { clientId, user, will, writerEpoch: 0 };
+    this.#countUnstored(clientId, 1);
     return this.publish({ key: undefined, record, attempts: 0 });
+  }
+
+  /** A will of this client that no row tells of is still to go out. */
+  hasUnstored(clientId: string): boolean {
+    return this.#unstored.has(clientId);
+  }
+
+  #countUnstored(clientId: string, by: 1 | -1): void {
+    const count = (this.#unstored.get(clientId) ?? 0) + by;
+    if (count > 0) this.#unstored.set(clientId, count);
+    else this.#unstored.delete(clientId);
   }
 
   stop(): void {

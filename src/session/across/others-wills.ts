@@ -22,6 +22,8 @@ export type OthersWillsParts = {
   readonly keptWills: KeptWills;
 };
 
+type Waiting = { readonly clientId: string; readonly isStopped: boolean };
+
 const aliveKind = "session.alive";
 /** Between two looks at a mark that another node is busy with: about as long as its writes take. */
 const markLookMs = 20;
@@ -62,25 +64,28 @@ export class OthersWills {
    * Resolves when no will of an earlier connection is owed; undefined once that is known.
    * Rejects as a barrier does, while one is owed and there is no majority.
    */
-  afterFormer(session: { readonly clientId: string }): Promise<void> | undefined {
+  afterFormer(session: Waiting): Promise<void> | undefined {
     if (this.#cleared.has(session)) return undefined;
-    return this.#awaitFormer(session.clientId).then(() => void this.#cleared.add(session));
+    return this.#awaitFormer(session).then(() => void this.#cleared.add(session));
   }
 
-  async #awaitFormer(clientId: string): Promise<void> {
-    const { context, keptWills } = this.#parts;
+  /** Not beyond its connection: wills wait for what that has published. */
+  async #awaitFormer(session: Waiting): Promise<void> {
+    const { clientId } = session;
+    const { context, keptWills, wills } = this.#parts;
     const { clock } = context;
     const shard = context.store.state(clientId);
     const { firePrefix } = sessionKeys(clientId);
     // In this order: a row is exchanged for a mark.
     const isOwed = async (): Promise<boolean> =>
+      wills.hasUnstored(clientId) ||
       (await keptWills.hasFormer(clientId)) ||
       (await shard.list(firePrefix, { countMax: 1 })).length > 0;
-    if (!(await isOwed())) return;
+    if (session.isStopped || !(await isOwed())) return;
     await shard.barrier();
     this.#hasten(clientId);
     const endMs = clock.elapsedMs() + formerWaitMs;
-    while (!this.#isStopped && (await isOwed())) {
+    while (!this.#isStopped && !session.isStopped && (await isOwed())) {
       if (clock.elapsedMs() >= endMs) return shard.barrier();
       await sleep(clock, markLookMs);
     }

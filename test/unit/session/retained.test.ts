@@ -449,7 +449,7 @@ test("pages go over all shards, in any size, and leave nothing out", async () =>
 test("pages of filters that nothing matches count against the cache with the length of the filter", async () => {
   const clock = new SimClock({ random: new SeededRandom(1) });
   const retained = new RetainedStore(new FakeStore(clock, { stateShards: 1 }), {
-    nowUs: () => clock.wallUs(),
+    clock,
     onCorrupt: () => undefined,
     cacheBytesMax: 1024 * 1024,
     owns: async () => true,
