@@ -259,10 +259,12 @@ export class ReplicasRun {
         .map(({ process }) => process?.host.group(number))
         .find((each) => each?.role === "leader");
       const status = group?.status();
-      if (status !== undefined && isDone(status.configuration)) return;
+      const isMade = status !== undefined && isDone(status.configuration);
+      // A change counts from its append on, and is taken back if that leader is deposed.
+      if (isMade && status.configurationIndex <= status.commit) return;
       const peer = status?.peers.find(({ node }) => node === change.node);
       const isBehind = change.op === "promote" && (peer?.match ?? 0) < (status?.commit ?? 0) - 20;
-      if (group !== undefined && !isBehind) {
+      if (group !== undefined && !isMade && !isBehind) {
         const changing = group.changeMembership(change).catch((error: unknown) => {
           if (!isCodedError(error)) throw error; // another change is under way, or another leads
         });
