@@ -6,10 +6,11 @@
 // Shards of maps are placed on every active site; so are those of messages, unless they are spread.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
-import type { Configuration, Group, GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
+import type { Group, GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import type { Board } from "./board.ts";
 import { isHeldBack, isUnderWay } from "./core/moves.ts";
 import {
+  isRidOf,
   isSettled,
   type LeadView,
   nextHandOver,
@@ -147,7 +148,7 @@ export class Controller {
     if (unknown.size > 0) return;
     for (const move of moves.filter(isUnderWay)) await this.#follow(move);
     for (const { node, state } of client.roster.sites.values()) {
-      if (state !== "evacuating" || groups.some((group) => isIn(group, node))) continue;
+      if (state !== "evacuating" || !groups.every((group) => isRidOf(group, node))) continue;
       await client.change({ kind: "leave", node });
     }
   }
@@ -158,7 +159,7 @@ export class Controller {
     const { placements, sites } = client.roster;
     const stands = (shard: number): boolean => {
       const [view, wanted] = [board.viewOf(shard), placements.get(shard)];
-      return wanted === undefined || (view !== undefined && isSettled(view.configuration, wanted));
+      return wanted === undefined || (view !== undefined && isSettled(view, wanted));
     };
     const isLeaving = cause === "evacuate" && sites.get(node)?.state === "evacuating";
     if (startedMs > 0 && (isLeaving || !shards.every(stands))) return;
@@ -207,7 +208,7 @@ export class Controller {
     if (!board.isInUse || step.kind !== "change" || step.change.op !== "remove") return false;
     const { node } = step.change;
     if (isLog(group) || roster.roster.sites.get(node)?.state !== "evacuating") return false;
-    return board.views().some((view) => isLog(view.group) && isIn(view, node));
+    return board.views().some((view) => isLog(view.group) && !isRidOf(view, node));
   }
 
   async #take(group: Group, step: PlacementStep): Promise<void> {
@@ -288,8 +289,4 @@ export class Controller {
     // Not placed yet: it stays where it is.
     return { leader, configuration, caughtUp, wanted: placed ?? configuration.voters };
   }
-}
-
-function isIn({ configuration }: { readonly configuration: Configuration }, node: NodeId): boolean {
-  return configuration.voters.includes(node) || configuration.learners.includes(node);
 }

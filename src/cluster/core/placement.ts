@@ -68,9 +68,21 @@ function canGo({ configuration, caughtUp }: ShardView, node: NodeId): boolean {
   return 2 * stay.filter((voter) => caughtUp.has(voter)).length > stay.length;
 }
 
-/** Just those that are wanted vote, and nobody is on the way in. */
-export function isSettled({ voters, learners }: Configuration, wanted: readonly NodeId[]): boolean {
-  return learners.length === 0 && voters.join() === wanted.join();
+/** Just those that are wanted vote, for good, and nobody is on the way in. */
+export function isSettled(standing: Standing, wanted: readonly NodeId[]): boolean {
+  const { voters, learners } = standing.configuration;
+  return isFinal(standing) && learners.length === 0 && voters.join() === wanted.join();
+}
+
+/** The node is no member, and no later leader makes it one again by taking a change back. */
+export function isRidOf(standing: Standing, node: NodeId): boolean {
+  const { voters, learners } = standing.configuration;
+  return isFinal(standing) && !voters.includes(node) && !learners.includes(node);
+}
+
+/** A configuration holds from its append on, but goes with its entry until that is committed. */
+function isFinal({ configurationIndex, commit }: Standing): boolean {
+  return configurationIndex <= commit;
 }
 
 /**
@@ -79,11 +91,11 @@ export function isSettled({ voters, learners }: Configuration, wanted: readonly 
  */
 export function isSpare(
   own: { readonly id: NodeId; readonly lastTerm: number; readonly lastIndex: number },
-  { configuration, configurationIndex, commit, term }: Standing,
+  word: Standing,
   wanted: readonly NodeId[],
 ): boolean {
-  const named = [...configuration.voters, ...configuration.learners, ...wanted];
-  if (named.includes(own.id) || configurationIndex > commit) return false;
+  if (wanted.includes(own.id) || !isRidOf(word, own.id)) return false;
+  const { term, commit } = word;
   return own.lastTerm < term || (own.lastTerm === term && own.lastIndex <= commit);
 }
 

@@ -63,7 +63,7 @@ function taskOf(move: Move, member: Member, nowMs: number): Task {
 
 function stands(shard: number, { roster, board }: Member): boolean {
   const [view, wanted] = [board.viewOf(shard), roster.roster.placements.get(shard)];
-  return wanted === undefined || (view !== undefined && isSettled(view.configuration, wanted));
+  return wanted === undefined || (view !== undefined && isSettled(view, wanted));
 }
 
 /** What one of its shards is at. */

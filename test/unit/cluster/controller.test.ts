@@ -1,0 +1,48 @@
+import { expect, test } from "vitest";
+import { SimClock, silentLogger } from "../../../src/base/index.ts";
+import { Controller, type ControllerParts } from "../../../src/cluster/controller.ts";
+import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
+
+const shard = 1;
+
+/** The leader of a roster whose node 4 is evacuated. It leads no shard, and sees one without node 4. */
+function rig() {
+  const clock = new SimClock();
+  const sites = [1, 2, 3, 4].map((node) => ({
+    ...{ node, name: `n${node}`, siteId: `s${node}`, diskId: `d${node}` },
+    ...{ zone: "", address: { path: `/n${node}` } },
+  }));
+  const client = {
+    group: { role: "leader", node: 1 },
+    roster: emptyRoster,
+    async change(command: RosterCommand) {
+      const { roster, answer } = applyCommand(client.roster, command);
+      expect(answer).toMatchObject({ ok: true });
+      client.roster = roster;
+    },
+  };
+  void client.change({ kind: "found", cluster: "plant", version: 4, replicas: 3, sites });
+  void client.change({ kind: "place", shard, nodes: [1, 2, 3, 4] });
+  void client.change({ kind: "evacuate", node: 4 });
+  const view = {
+    ...{ group: shard, epoch: 1, term: 2, leader: 2, commit: 8, configurationIndex: 9 },
+    configuration: { voters: [1, 2, 3], learners: [] },
+  };
+  const controller = new Controller({
+    ...{ clock, logger: silentLogger, roster: client, host: { status: () => [] } },
+    ...{ board: { views: () => [view], viewOf: () => view }, founding: undefined },
+    ...{ isGone: () => false, isLog: () => true },
+  } as unknown as ControllerParts);
+  return { clock, client, view, controller };
+}
+
+test("an evacuated site leaves, and its move ends, only when its removal is committed", async () => {
+  const { clock, client, view, controller } = rig();
+  const told = () => [client.roster.sites.get(4)?.state, client.roster.moves.at(-1)?.endedMs !== 0];
+  await clock.advance(5_000);
+  expect(told()).toEqual(["evacuating", false]);
+  view.commit = 9;
+  await clock.advance(5_000);
+  expect(told()).toEqual(["left", true]);
+  controller.close();
+});
