@@ -9,13 +9,13 @@ import type { ReplicaMachine, ReplicaWorld } from "./replica-machine.ts";
 import type { ReplicasCoverage } from "./replicas-coverage.ts";
 
 export const faultNames = [
-  ...(["kill", "power", "cut", "oneWay", "transfer", "lossy", "rotate", "checkpoint"] as const),
-  ...(["drop", "slow", "full", "clock", "rot", "wipe", "move", "away"] as const),
+  ...(["kill", "power", "cut", "oneWay", "link", "transfer", "lossy", "rotate"] as const),
+  ...(["checkpoint", "drop", "slow", "full", "clock", "rot", "wipe", "move", "away"] as const),
 ];
 export type FaultName = (typeof faultNames)[number];
 
 /** They take a process or a link away; every seed has one of them at least. */
-const blows: readonly FaultName[] = ["kill", "power", "cut", "oneWay"];
+const blows: readonly FaultName[] = ["kill", "power", "cut", "oneWay", "link"];
 
 export type FaultHost = {
   readonly world: ReplicaWorld;
@@ -76,8 +76,11 @@ export class ReplicaFaults {
       case "away":
         return stop(machine, "power", random.between(800, 1_800));
       case "cut":
+        return this.#partition(machine);
       case "oneWay":
-        return this.#cut(machine, name === "cut");
+        return this.#cutOneWay(machine);
+      case "link":
+        return this.#cutLink(machine);
       case "transfer":
         return this.#transfer(machine);
       case "lossy":
@@ -113,16 +116,47 @@ export class ReplicaFaults {
     });
   }
 
-  #cut(machine: ReplicaMachine, both: boolean): void {
-    const { world, random, coverage, machines } = this.#host;
-    const { network } = world;
-    coverage.cuts++;
-    for (const other of machines()) {
-      if (other === machine) continue;
-      network.cut(machine.siteId, other.siteId);
-      if (both) network.cut(other.siteId, machine.siteId);
+  /** Symmetric: the machine is cut off both ways, of five or more at times together with another. */
+  #partition(machine: ReplicaMachine): void {
+    const { random, coverage } = this.#host;
+    const rest = this.#others(machine);
+    const side = [machine];
+    if (rest.length > 3 && random.chance(0.5)) {
+      coverage.splits++;
+      side.push(...rest.splice(random.below(rest.length), 1));
     }
-    this.#for(random.between(60, 1_200), () => network.mend());
+    this.#cut([side, rest], [rest, side]);
+  }
+
+  /** Nobody hears the machine, or it hears nobody. */
+  #cutOneWay(machine: ReplicaMachine): void {
+    const { random, coverage } = this.#host;
+    const isMute = random.chance(0.5);
+    coverage[isMute ? "mutes" : "deafs"]++;
+    const rest = this.#others(machine);
+    this.#cut(isMute ? [[machine], rest] : [rest, [machine]]);
+  }
+
+  /** Asymmetric: two do not reach each other, and the rest reach both. */
+  #cutLink(machine: ReplicaMachine): void {
+    const { random, coverage } = this.#host;
+    coverage.linkCuts++;
+    const [one, other] = [[machine], [random.pick(this.#others(machine))]];
+    this.#cut([one, other], [other, one]);
+  }
+
+  #cut(...ways: ReadonlyArray<readonly [from: ReplicaMachine[], to: ReplicaMachine[]]>): void {
+    const { world, random, coverage } = this.#host;
+    coverage.cuts++;
+    for (const [senders, receivers] of ways) {
+      for (const from of senders)
+        for (const to of receivers) world.network.cut(from.siteId, to.siteId);
+    }
+    this.#for(random.between(60, 1_200), () => world.network.mend());
+  }
+
+  #others(machine: ReplicaMachine): ReplicaMachine[] {
+    return this.#host.machines().filter((other) => other !== machine);
   }
 
   #transfer(to: ReplicaMachine): void {
