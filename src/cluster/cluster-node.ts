@@ -34,7 +34,9 @@ import {
   openRaftHost,
   type RaftHost,
   readIdentity,
+  renewLife,
   type StateMachine,
+  type StreamComponents,
   StreamTransport,
 } from "../raft/index.ts";
 import {
@@ -196,7 +198,8 @@ async function openInto(
   );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
-  const transport = createTransport(settings, components, { identity, life });
+  const renew = (before: Life): Promise<Life> => renewLife(disk, raftDirOf(dir), before);
+  const transport = createTransport(settings, components, { identity, life, renew });
   host = closer.own(
     await openRaftHost(
       settings.raft,
@@ -446,7 +449,7 @@ const evenMs = 10_000;
 function createTransport(
   { listen }: ClusterNodeSettings,
   { network, clock, logger }: ClusterNodeComponents,
-  parts: { readonly identity: Identity; readonly life: Life | undefined },
+  parts: Pick<StreamComponents, "identity" | "life" | "renew">,
 ): StreamTransport {
   return new StreamTransport(
     { ...defaultStreamSettings, listen },

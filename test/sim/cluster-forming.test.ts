@@ -2,6 +2,7 @@
 // differ, and nodes of two kinds (docs/decisions/095-store-nodes.md).
 
 import { expect, test } from "vitest";
+import { syncFully, writeFully } from "../../src/base/index.ts";
 import { ClusterMachine, ClusterWorld } from "../support/cluster-machine.ts";
 
 const another = "this is another cluster";
@@ -40,6 +41,38 @@ test("of nodes of two kinds the fewer are refused, and start when they are of th
   for (const machine of [a, b]) machine.start();
   await world.clock.runUntil(() => a.node !== undefined && b.failure !== undefined, limitMs);
   expect(a.failure).toBeUndefined();
+});
+
+test("a copy that was made of a running member is refused, however often and long it is started", async () => {
+  const { world, machines } = threeOf("copy");
+  const { clock } = world;
+  const c = machines[2] as ClusterMachine;
+  for (const machine of machines) machine.start();
+  await clock.runUntil(() => machines.every(({ node }) => node), limitMs);
+  // All that peers know a copy by.
+  const path = "data/raft/starts";
+  const copy = Buffer.from(c.disk.peek(path));
+  await clock.advance(11_000);
+  c.end("power");
+  const own = Buffer.from(c.disk.peek(path));
+  const startOn = async (bytes: Buffer): Promise<void> => {
+    const file = await clock.complete(c.disk.attach().open(path, "write"));
+    await clock.complete(writeFully(file, bytes, 0).then(() => syncFully(file)));
+    c.start();
+  };
+  await startOn(copy);
+  for (const runMs of [500, 500, 25_000, 2_000]) {
+    await clock.advance(runMs);
+    expect(c.node).toBeUndefined();
+    expect(JSON.stringify(c.events.splice(0))).toMatch(
+      /an older copy of a disk .*: remove that member/,
+    );
+    c.end("kill");
+    c.start();
+  }
+  c.end("kill");
+  await startOn(own);
+  await clock.runUntil(() => c.node !== undefined, limitMs);
 });
 
 test("where two answer that differ, the one that starts is refused", async () => {

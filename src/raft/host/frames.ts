@@ -94,6 +94,11 @@ export function openFrame(bytes: Buffer, check: FrameCheck): Frame | FrameRefusa
   return { kind, siteId, diskId, body: bytes.subarray(headBytes, end) };
 }
 
+/** By its head alone: nothing is checked. */
+export function isHello(frame: Buffer): boolean {
+  return frame[7] === frameKinds.hello;
+}
+
 /** Which group a part of a frame is for, and which life of the sender's log speaks. */
 export type GroupAddress = {
   readonly group: number;

@@ -2,9 +2,10 @@
 // identity of the original and has forgotten what that promised since.
 //
 // Keeps: a start is counted, and its mark drawn, durably before anything is said in it; who heard of a
-// start takes neither an earlier one of that disk nor another one of the same number. Counted in
+// start takes neither an earlier one of that disk nor another one of the same number. A start that
+// goes on is renewed under a higher number, which leaves behind the copies made of it. Counted in
 // place, so that a full volume keeps no node from starting. Peers keep what they heard in memory: a
-// copy is not seen by peers that have all started anew since.
+// copy is not seen by peers that have all started anew since (docs/decisions/073-copies-of-a-disk.md).
 
 import {
   type ByteConnection,
@@ -21,7 +22,7 @@ import { raftErrors } from "../errors.ts";
 import { drawUuid, type Uuid, uuidBytes } from "./identity.ts";
 
 export type Life = {
-  /** How often the directory was started. */
+  /** Grows by one at each start of the directory, and by far more at each renewal. */
   readonly start: number;
   /** Drawn at the start. */
   readonly mark: Uuid;
@@ -32,6 +33,8 @@ const magic = 0x464c_5253; // "FLRS"
 const version = 1;
 const markAt = 16;
 const crcAt = slotBytes - 4;
+/** No supervisor starts a copy so often that it makes up for one renewal. 53 bits last 2,000 years. */
+const renewalStarts = 1_000_000;
 
 /**
  * Counts a start of the directory. Undefined when there is no space to count the first one.
@@ -48,11 +51,7 @@ export async function beginLife(
     const file = await disk.open(path, isNew ? "create" : "write");
     try {
       const life = { start: (await readStart(file, path)) + 1, mark: drawUuid(random) };
-      // One after the other: of two slots one is always whole, whatever a power cut tears.
-      for (const at of [0, slotBytes]) {
-        await writeFully(file, encodeStart(life, at), at);
-        await syncFully(file);
-      }
+      await writeSlots(file, life);
       // A first start may have been cut off between its name and this.
       if (life.start === 1) await disk.syncDir(dir);
       return life;
@@ -62,6 +61,29 @@ export async function beginLife(
   } catch (error) {
     if (!isCodedError(error, "DISK_FULL")) throw error;
     return undefined;
+  }
+}
+
+/**
+ * The same start under a higher number, durably.
+ * @throws what the disk says; the number before holds then.
+ */
+export async function renewLife(disk: Disk, dir: string, { start, mark }: Life): Promise<Life> {
+  const life = { start: start + renewalStarts, mark };
+  const file = await disk.open(joinPath(dir, "starts"), "write");
+  try {
+    await writeSlots(file, life);
+    return life;
+  } finally {
+    await file.close();
+  }
+}
+
+// One after the other: of two slots one is always whole, whatever a power cut tears.
+async function writeSlots(file: DiskFile, life: Life): Promise<void> {
+  for (const at of [0, slotBytes]) {
+    await writeFully(file, encodeStart(life, at), at);
+    await syncFully(file);
   }
 }
 
@@ -129,14 +151,14 @@ export class Speakers {
    */
   take(site: Uuid, life: Life | undefined, connection: ByteConnection): void {
     const before = this.#speakers.get(site);
-    this.#speakers.set(site, { life: life ?? before?.life, connection });
+    this.#speakers.set(site, { life: later(life, before?.life), connection });
     before?.connection?.destroy();
   }
 
-  /** It answered when it was dialled. */
+  /** It answered when it was dialled, or has renewed its start. REQUIRES: as `take`. */
   note(site: Uuid, life: Life | undefined): void {
     const before = this.#speakers.get(site);
-    this.#speakers.set(site, { life: life ?? before?.life, connection: before?.connection });
+    this.#speakers.set(site, { life: later(life, before?.life), connection: before?.connection });
   }
 
   /** Whether a member speaks on the connection. */
@@ -155,4 +177,9 @@ export class Speakers {
   keep(sites: { has(site: Uuid): boolean }): void {
     for (const site of this.#speakers.keys()) if (!sites.has(site)) this.#speakers.delete(site);
   }
+}
+
+// Hellos on two connections may overtake each other.
+function later(one: Life | undefined, other: Life | undefined): Life | undefined {
+  return (one?.start ?? 0) > (other?.start ?? 0) ? one : other;
 }

@@ -24,9 +24,13 @@ import { type Expected, formCluster } from "./forming.ts";
 import type { Group } from "./group.ts";
 import { openRaftHost, type RaftHost } from "./host.ts";
 import { findRaftData, formatRaftDir, type Identity, readIdentity, type Uuid } from "./identity.ts";
-import { beginLife, type Life } from "./life.ts";
+import { beginLife, type Life, renewLife } from "./life.ts";
 import { defaultHostSettings, type HostSettings, type StateMachine } from "./ports.ts";
-import { defaultStreamSettings, StreamTransport } from "./stream-transport.ts";
+import {
+  defaultStreamSettings,
+  type StreamComponents,
+  StreamTransport,
+} from "./stream-transport.ts";
 import { createTlsNetwork, type PeerCertificates } from "./tls-network.ts";
 
 export type RaftNodeOptions = {
@@ -83,7 +87,8 @@ export async function startRaftNode(options: RaftNodeOptions): Promise<RaftNode>
     const { logSettings = defaultLogSettings } = options;
     const log = closer.own(await openLog(logSettings, { ...shared, onFailure }, logDir(options)));
     let host: RaftHost | undefined;
-    const transport = createTransport(options, own, { identity, life, logger });
+    const renew = (before: Life): Promise<Life> => renewLife(nodeDisk, place, before);
+    const transport = createTransport(options, own, { identity, life, renew, logger });
     const told = options.onFailure ? { onFailure: options.onFailure } : {};
     const components = { ...shared, log, transport, machineOf: options.machineOf, ...told };
     host = closer.own(await openRaftHost(settings, components, { dir: place }));
@@ -118,7 +123,7 @@ async function openIdentity(options: RaftNodeOptions, siteId: Uuid): Promise<Ide
 function createTransport(
   options: RaftNodeOptions,
   own: Expected,
-  parts: { readonly identity: Identity; readonly life: Life | undefined; readonly logger: Logger },
+  parts: Omit<StreamComponents, "network" | "clock">,
 ): StreamTransport {
   const { certificates, listen = own.address } = options;
   const network = certificates ? createTlsNetwork(certificates) : nodeNetwork;

@@ -1,7 +1,7 @@
 // Frames over byte streams: TCP, TLS, or the simulated network.
 //
 // Each host dials each of its peers and sends on that connection only; what it accepts it only reads.
-// A connection begins with a hello each way (docs/formats/raft.md).
+// A connection begins with a hello each way (docs/formats/raft.md); later ones tell of a renewed start.
 // Keeps: nothing is taken from a stranger but one small frame; a site is let in by the allow-list,
 // and under mTLS only with a certificate that names it; every frame of a connection is of the disk
 // that said hello; a member's disk speaks on one connection, its newest, and copies of it on none; a
@@ -24,7 +24,7 @@ import {
 } from "../../base/index.ts";
 import { raftErrors } from "../errors.ts";
 import { FrameCutter } from "./frame-cutter.ts";
-import { encodeFrame, openFrame } from "./frames.ts";
+import { encodeFrame, isHello, openFrame } from "./frames.ts";
 import { decodeHello, encodeHello, helloBytesMax, versionMax, versionMin } from "./hello.ts";
 import type { Identity, Uuid } from "./identity.ts";
 import { type Life, Speakers } from "./life.ts";
@@ -44,6 +44,8 @@ export type StreamSettings = {
   readonly stuckMs: number;
   /** Waits between two attempts to dial, doubled from the first up to the second. */
   readonly redialMs: readonly [first: number, last: number];
+  /** A copy of the directory is known for one when it is older than this. Two syncs each time. */
+  readonly renewMs: number;
 };
 
 export const defaultStreamSettings: Omit<StreamSettings, "listen"> = {
@@ -54,6 +56,7 @@ export const defaultStreamSettings: Omit<StreamSettings, "listen"> = {
   stuckMs: 10_000,
   // Well below an election: a peer that is back should not cost another one.
   redialMs: [100, 500],
+  renewMs: 10_000,
 };
 
 export type StreamComponents = {
@@ -63,6 +66,8 @@ export type StreamComponents = {
   readonly identity: Identity;
   /** Of this start of the directory; without one, peers cannot tell copies of it apart. */
   readonly life?: Life | undefined;
+  /** `renewLife` of the directory; without it, peers know no copy that was made during this start. */
+  readonly renew?: ((life: Life) => Promise<Life>) | undefined;
 };
 
 /** A connection of mTLS says whom the peer's certificate names. */
@@ -77,6 +82,7 @@ export const streamCounterHelp = {
   crowded: "Connections closed at the limit",
   queuesFull: "Frames not taken for a full queue",
   stuck: "Connections given up since nothing moved, or nothing was answered",
+  renewalsFailed: "Renewals of this start that the disk did not take",
 } as const;
 
 type Dial = {
@@ -105,11 +111,15 @@ export class StreamTransport implements Transport {
   readonly #speakers = new Speakers();
   #events: TransportEvents | undefined;
   #listener: Listener | undefined;
+  #life: Life | undefined;
+  #cancelRenewal: Cancel | undefined;
+  #renewing: Promise<void> | undefined;
   #isClosed = false;
 
   constructor(settings: StreamSettings, components: StreamComponents) {
     this.#settings = settings;
     this.#components = components;
+    this.#life = components.life;
   }
 
   /** @throws what the network says about the address. */
@@ -119,6 +129,7 @@ export class StreamTransport implements Transport {
     this.#listener = await network.listen(this.#settings.listen, (accepted) =>
       this.#accept(accepted),
     );
+    this.#planRenewal();
   }
 
   /** Where it listens; a port of 0 is replaced by the one that was given. */
@@ -164,7 +175,30 @@ export class StreamTransport implements Transport {
     this.#isClosed = true;
     for (const [siteId, dial] of this.#dials) this.#endDial(siteId, dial);
     for (const connection of this.#accepted) connection.destroy();
-    await this.#listener?.close();
+    this.#cancelRenewal?.();
+    await Promise.all([this.#listener?.close(), this.#renewing]);
+  }
+
+  #planRenewal(): void {
+    if (this.#isClosed) return;
+    this.#cancelRenewal = this.#components.clock.schedule(this.#settings.renewMs, () => {
+      this.#renewing = this.#renew().then(() => this.#planRenewal());
+    });
+  }
+
+  async #renew(): Promise<void> {
+    const { renew } = this.#components;
+    const welcomed = (): Dial[] => [...this.#dials.values()].filter(({ isUp }) => isUp);
+    // A copy that everybody refuses would catch up with its original by waiting.
+    if (renew === undefined || this.#life === undefined || welcomed().length === 0) return;
+    try {
+      this.#life = await renew(this.#life);
+    } catch {
+      // Nothing was promised. What is wrong with the volume, the log finds out and tells.
+      this.counters.renewalsFailed++;
+      return;
+    }
+    for (const { connection } of welcomed()) connection?.write(this.#hello(""));
   }
 
   // Heartbeats never fill the kernel's buffer, and TCP waits twice as long behind each try: left to it,
@@ -308,6 +342,7 @@ export class StreamTransport implements Transport {
         return true;
       }
       if (!senderOf(frame).equals(sender)) return false;
+      if (isHello(frame)) return this.#noteRenewal(frame);
       const dial = this.#dials.get(siteId);
       if (dial !== undefined) dial.unanswered = undefined;
       this.#events?.onFrame(frame);
@@ -330,6 +365,19 @@ export class StreamTransport implements Transport {
     };
   }
 
+  /** False ends the connection: the hello is damaged, or another start speaks by now. */
+  #noteRenewal(bytes: Buffer): boolean {
+    const { clusterId } = this.#components.identity;
+    const frame = openFrame(bytes, { clusterId, frameBytesMax: helloBytesMax, knows: () => true });
+    if (typeof frame === "string") return false;
+    const { siteId, diskId, body } = frame;
+    if (this.#dials.get(siteId)?.peer.diskId !== diskId) return true;
+    const life = decodeHello(body)?.life;
+    if (this.#speakers.refusalOf(siteId, life) !== undefined) return false;
+    this.#speakers.note(siteId, life);
+    return true;
+  }
+
   // Whoever came last may be a member: strangers that only wait give way to it.
   #makeRoom(): void {
     if (this.#accepted.size <= this.#settings.connectionsMax) return;
@@ -343,8 +391,7 @@ export class StreamTransport implements Transport {
   }
 
   #hello(refusal: string): Buffer {
-    const { identity, life } = this.#components;
-    return encodeFrame(identity, "hello", encodeHello(refusal, life));
+    return encodeFrame(this.#components.identity, "hello", encodeHello(refusal, this.#life));
   }
 
   #welcome(connection: NamedConnection, bytes: Buffer): boolean {

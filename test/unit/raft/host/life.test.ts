@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import { crc32, SeededRandom, SimClock, SimDisk, writeFully } from "../../../../src/base/index.ts";
 import { encodeStart } from "../../../../src/raft/host/life.ts";
-import { beginLife, type Life } from "../../../../src/raft/index.ts";
+import { beginLife, type Life, renewLife } from "../../../../src/raft/index.ts";
 
 const path = "raft/starts";
 
@@ -46,6 +46,24 @@ test("no start that may have said something is forgotten in a power cut at any m
     await clock.advance(afterMs);
     disk.crash();
     expect((await begin())?.start).toBeGreaterThan(said);
+  }
+});
+
+test("nor is a renewal that may have been said, which takes no space", async () => {
+  for (let afterMs = 0; afterMs < 12; afterMs += 0.25) {
+    const { clock, disk, begin } = await machine();
+    let said = (await begin()) as Life;
+    disk.setCapacity(0);
+    said = await clock.complete(renewLife(disk.attach(), "raft", said));
+    void renewLife(disk.attach(), "raft", said).then(
+      (life) => {
+        said = life;
+      },
+      () => undefined,
+    );
+    await clock.advance(afterMs);
+    disk.crash();
+    expect((await begin())?.start).toBeGreaterThan(said.start);
   }
 });
 
