@@ -127,7 +127,6 @@ async function comeBack(children) {
   await last.ask({ op: "reach", positions: wanted });
   const caughtUpMs = performance.now() - beganMs;
   const { copyBytesTaken } = await last.ask({ op: "counters" });
-  const rate = Math.round(missed / Math.max(0.001, (caughtUpMs - readyMs) / 1000));
   print({
     scenario: "comes back",
     nodes: children.length,
@@ -135,7 +134,8 @@ async function comeBack(children) {
     missed,
     readyMs: Math.round(readyMs),
     caughtUpMs: Math.round(caughtUpMs),
-    messagesPerSecondBehindReady: rate,
+    // Its start counts: it catches up before it is ready.
+    perSecond: Math.round(missed / (caughtUpMs / 1000)),
     copyBytesTaken,
   });
   const counts = await Promise.all(children.map((child) => child.ask({ op: "count" })));

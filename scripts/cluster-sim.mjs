@@ -9,20 +9,12 @@ import { rmSync } from "node:fs";
 import { availableParallelism } from "node:os";
 import { isAbsolute, join } from "node:path";
 import { pathToFileURL } from "node:url";
-import { setFlagsFromString } from "node:v8";
 import { isMainThread, workerData } from "node:worker_threads";
 import { addCounts, parseWords, runSeeds, runSlice } from "./raft-seeds.mjs";
 import { root } from "./set-up.mjs";
 
 /** Fewer seeds need not reach every state. */
 const coverageSeedsMin = 500;
-/** Each history drops a whole world: in a roomy heap most of it dies young. */
-const heapFlags = [
-  "--initial-old-space-size=384",
-  "--min-semi-space-size=48",
-  "--max-semi-space-size=48",
-  "--no-parallel-scavenge",
-];
 
 if (isMainThread) await main();
 else await runOwnSlice(workerData);
@@ -56,7 +48,6 @@ async function main() {
     const more = weight === undefined ? "" : ` --weight ${weight}`;
     console.log(`  repeat: npm run cluster:sim -- ${name} --from ${seed} --seeds 1${more}`);
   };
-  for (const flag of heapFlags) setFlagsFromString(flag);
   const kind = weight === undefined ? name : `${name} ${weight}`;
   const judged = { help, rare, coverageSeedsMin, report };
   await runSeeds(import.meta.url, { ...options, kind, name, histories }, judged);

@@ -3,6 +3,7 @@
 // several machines, and be interrupted. Only whole pieces are ever printed.
 
 import { readFileSync } from "node:fs";
+import { setFlagsFromString } from "node:v8";
 import { parentPort, Worker } from "node:worker_threads";
 
 /** What must be equal for two tallies to be of one run. */
@@ -10,6 +11,13 @@ const sameFields = ["kind", "steps", "without", "flaw", "twice"];
 /** Failures kept in a tally; all are counted. */
 const failuresKept = 20;
 const failuresShownMax = 5;
+/** Each history drops a whole world: in a roomy heap most of it dies young. */
+const heapFlags = [
+  "--initial-old-space-size=384",
+  "--min-semi-space-size=48",
+  "--max-semi-space-size=48",
+  "--no-parallel-scavenge",
+];
 
 /**
  * Reads `--name value` and `--switch`. `usage` is told what is wrong and does not return.
@@ -90,6 +98,7 @@ export async function runSlice({ seed, seeds, twice, job, jobs }, { coverage, ad
  * tally of a piece when all of it is done.
  */
 async function* runPieces(script, options) {
+  for (const flag of heapFlags) setFlagsFromString(flag);
   const end = options.seed + options.seeds;
   const size = options.portion || options.seeds;
   for (let from = options.seed; from < end; from += size) {
