@@ -94,7 +94,7 @@ async function request(
   const headers: Record<string, string> = { accept: "application/json" };
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
   if (call.body !== undefined) headers["content-type"] = "application/json";
-  const isLong = call.query?.count === "exact";
+  const isLong = call.query?.count === "exact" || name === "hashShard";
   const timeoutMs = options.timeoutMs ?? (isLong ? undefined : timeoutMsDefault);
   let response: FetchResponse;
   let text: string;

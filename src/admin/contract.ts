@@ -264,6 +264,10 @@ export const contract = {
     query: v.strictObject({ database: v.optional(name) }),
     answer: listOf(answers.shard),
   },
+  hashShard: {
+    params: v.strictObject({ shard: oneShard }),
+    answer: answers.shardHash,
+  },
   listGenerations: {
     params: v.strictObject({ shard: oneShard }),
     answer: listOf(answers.generation),
@@ -386,7 +390,10 @@ export const contract = {
   },
   moveSite: {
     params: v.strictObject({ node: oneNode }),
-    body: v.strictObject({ address: hostPort, zone: v.optional(zone) }),
+    body: v.pipe(
+      v.strictObject({ address: v.optional(hostPort), zone: v.optional(zone) }),
+      v.check((body) => (body.address ?? body.zone) !== undefined, "needs an address or a zone"),
+    ),
     answer: answers.done,
   },
   setReplicas: {

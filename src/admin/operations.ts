@@ -258,6 +258,13 @@ export const operations = {
     tag: "storage",
     summary: "Shards with position, checkpoint and size",
   },
+  hashShard: {
+    method: "get",
+    path: "/shards/{shard}/hash",
+    role: "operator",
+    tag: "storage",
+    summary: "Logical hash of a shard: equal at all replicas at one position. Reads all of it",
+  },
   listGenerations: {
     method: "get",
     path: "/shards/{shard}/generations",
@@ -485,7 +492,7 @@ export const operations = {
     path: "/cluster/sites/{node}/address",
     role: "admin",
     tag: "cluster",
-    summary: "Tell all members where a site is reached now",
+    summary: "Tell all members where a site is reached now, or in which zone it is",
     change: true,
   },
   setReplicas: {

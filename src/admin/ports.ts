@@ -128,7 +128,8 @@ export interface ClusterPort {
   look(): Promise<ClusterView>;
   join(site: JoiningSite): Promise<JoinedCluster>;
   steer(verb: "evacuate" | "stay" | "forget", node: number): Promise<void>;
-  move(node: number, address: string, zone: string | undefined): Promise<void>;
+  /** What is undefined stays as it is. */
+  move(node: number, address: string | undefined, zone: string | undefined): Promise<void>;
   /** Without `placement` that stays as it is. */
   setReplicas(count: number, placement?: ClusterView["placement"]): Promise<void>;
   /** Resolves with the version that is in force then. */

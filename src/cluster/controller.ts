@@ -18,7 +18,14 @@ import {
   type PlacementStep,
   placementOf,
 } from "./core/placement.ts";
-import { type Move, placeable, type RosterCommand, replicasMax, type Site } from "./core/roster.ts";
+import {
+  type Move,
+  placeable,
+  type Roster,
+  type RosterCommand,
+  replicasMax,
+  type Site,
+} from "./core/roster.ts";
 import type { RosterClient } from "./roster-client.ts";
 import { rosterGroup } from "./roster-machine.ts";
 
@@ -57,6 +64,20 @@ export type ControllerParts = {
   readonly board: Board;
   readonly settings?: ControllerSettings;
 };
+
+/** The sites that a group belongs to under this roster, sorted. */
+export function wantedOf(roster: Roster, group: number, isLog: ControllerParts["isLog"]): NodeId[] {
+  const count = roster.spread === "on" && isLog(group) ? roster.replicas : replicasMax;
+  return placementOf(group, sitesFor(roster, group), count);
+}
+
+/** One that joins is first told the roster, and becomes active by itself. */
+function sitesFor(roster: Roster, group: number): Site[] {
+  if (group !== rosterGroup) return placeable(roster);
+  return [...roster.sites.values()].filter(
+    ({ state }) => state === "active" || state === "joining",
+  );
+}
 
 export class Controller {
   readonly #parts: ControllerParts;
@@ -136,8 +157,7 @@ export class Controller {
     for (const { group } of known) unknown.delete(group);
     for (const { group } of groups) {
       const { roster } = client;
-      const count = roster.spread === "on" && isLog(group) ? roster.replicas : replicasMax;
-      const wanted = placementOf(group, this.#sitesFor(group), count);
+      const wanted = wantedOf(roster, group, isLog);
       const placed = roster.placements.get(group);
       if (wanted.length === 0 || placed?.join() === wanted.join()) continue;
       await client.change({ kind: "place", shard: group, nodes: wanted });
@@ -174,15 +194,6 @@ export class Controller {
     const spoken = await client.spoken(founding.sites.map(({ node }) => node));
     const version = Math.min(founding.version, ...[...spoken.values()].map(({ max }) => max));
     await client.change({ ...founding, version });
-  }
-
-  /** One that joins is first told the roster, and becomes active by itself. */
-  #sitesFor(group: number): Site[] {
-    const { roster } = this.#parts.roster;
-    if (group !== rosterGroup) return placeable(roster);
-    return [...roster.sites.values()].filter(
-      ({ state }) => state === "active" || state === "joining",
-    );
   }
 
   /** One step of each group that this node leads. */
@@ -277,6 +288,8 @@ export class Controller {
     const nowMs = this.#parts.clock.elapsedMs();
     const caughtUp = new Set<NodeId>([leader]);
     for (const { node, active, match } of peers) {
+      // However lately it was heard: it gives no majority to those that stay.
+      if (this.#parts.roster.roster.sites.get(node)?.state === "left") continue;
       const key = `${group}/${node}`;
       if (active) this.#heardMs.set(key, nowMs);
       const heardMs = this.#heardMs.get(key) ?? Number.NEGATIVE_INFINITY;

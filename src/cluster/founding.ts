@@ -2,7 +2,8 @@
 // configuration of all of them.
 //
 // Keeps: the ids of cluster and site are made once, of the names that the first members were given,
-// and stand in the directory from then on; names and addresses of the configuration may change later.
+// and stand in the directory from then on. Addresses of the list may change later; a list of other
+// names is refused as that of another cluster, and a member needs none.
 // The id of the disk is drawn, so an empty disk under an old name is somebody else.
 
 import { createHash } from "node:crypto";

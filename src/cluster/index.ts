@@ -13,7 +13,7 @@ export {
   type ForwardSettings,
 } from "./core/forward-queue.ts";
 export { defaultKeepSettings, type KeepSettings } from "./core/kept-log.ts";
-export { isUnderWay } from "./core/moves.ts";
+export { isUnderWay, opposite } from "./core/moves.ts";
 export { isSettled } from "./core/placement.ts";
 export * from "./core/roster.ts";
 export type { NodeKind } from "./core/roster-codec.ts";
@@ -43,4 +43,5 @@ export { type MemberSurvey, recoverMember, surveyMember } from "./recovery.ts";
 export { type CopySettings, defaultCopySettings } from "./remote-copy.ts";
 export { RosterClient } from "./roster-client.ts";
 export { rosterGroup } from "./roster-machine.ts";
+export { checkShrinking } from "./shrinking.ts";
 export { raiseVersion, versionRefusal } from "./upgrade.ts";

@@ -121,12 +121,18 @@ export class RosterClient {
   }
 
   /** The same of every site that answers within a second, whether they are a majority or not. */
-  async heard(): Promise<ClockOffset[]> {
+  async heard(waitMs = answerMs): Promise<ClockOffset[]> {
     const others = [...this.roster.sites.values()].filter(
       ({ node, state }) => node !== this.group.node && state !== "left",
     );
-    const answers = await Promise.all(others.map(({ node }) => this.#askTime(node, answerMs)));
+    const answers = await Promise.all(others.map(({ node }) => this.#askTime(node, waitMs)));
     return answers.filter((answer) => answer !== undefined);
+  }
+
+  /** This node, and the sites that answer within four seconds. */
+  async answering(): Promise<number[]> {
+    const heard = await this.heard(slowAnswerMs);
+    return [this.group.node, ...heard.map(({ node }) => node)];
   }
 
   /** What those nodes are, as far as they answer within four seconds and know what is asked. */

@@ -4,11 +4,17 @@
 // group; one that left is taken for nobody from the entry on that says so; nothing is applied from
 // an entry on that puts a version in force which this release does not speak.
 
-import type { ListenAddress, Logger } from "../base/index.ts";
+import type { Logger } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";
 import { isBoardNote } from "./core/board-codec.ts";
 import { isChannelNote } from "./core/channel-codec.ts";
-import { applyCommand, emptyRoster, type Roster, type RosterAnswer } from "./core/roster.ts";
+import {
+  applyCommand,
+  emptyRoster,
+  isSameAddress,
+  type Roster,
+  type RosterAnswer,
+} from "./core/roster.ts";
 import {
   decodeCommand,
   decodeRoster,
@@ -122,14 +128,10 @@ export class RosterMachine implements StateMachine {
       if (hasLeft || member?.removed) continue;
       // First members know each other's addresses from their configurations.
       const isOwn = member !== undefined && addressNumber === 0;
-      const isKnown = member !== undefined && sameAddress(member.address, address);
+      const isKnown = member !== undefined && isSameAddress(member.address, address);
       if (isOwn || isKnown) continue;
       await members.admit([{ node, siteId, diskId, name, address, removed: false }]);
     }
     this.roster = roster;
   }
-}
-
-function sameAddress(one: ListenAddress, other: ListenAddress): boolean {
-  return JSON.stringify(one) === JSON.stringify(other);
 }

@@ -34,6 +34,7 @@ test.concurrent.each(grounds)(
       await crowd.begin();
       await siege.run(crowd, random, volume, () => crowd.life.faults.length > 0);
       await crowd.end();
+      await cluster.compareReplicas();
       const { p99Ms, limitMs, told } = siege.failovers(crowd.waits());
       console.log(`MQTT at 3 processes, seed ${seed}: ${siege}; ${crowd}; fail-over: ${told}`);
       expect(siege.faults).toHaveLength(faultsEach);

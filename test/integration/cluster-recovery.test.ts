@@ -44,11 +44,19 @@ test("the last of three goes on alone with all it has, on typed words, and never
     // From here on each ack is of both others.
     await n3.kill();
     for (let at = 10; at < 30; at++) await take(n1, `of-two/${at}`);
+    const [{ number: shard }] = (await n1.call("GET", "/shards?database=messages")).items;
     await n2.kill();
     await n1.kill();
     const config = ["cluster", "recover", "--config", "n1.json.yaml"];
     const second = await flagstone(folder, ...config.with(3, "n2.json.yaml"), "-o", "json");
     writeFileSync(join(folder, "n2.survey"), second);
+    // Before its disk goes: one shard of it may go on by itself.
+    const ofShard = [...config.with(3, "n2.json.yaml"), "--shard", `${shard}`];
+    const { confirmation } = JSON.parse(await flagstone(folder, ...ofShard, "-o", "json"));
+    expect(confirmation).toContain(`recover shards ${shard} of plant from node 2 at`);
+    expect(await flagstone(folder, ...ofShard, "--confirm", confirmation)).toContain(
+      `node 2 is the only voter of shards ${shard}: start it`,
+    );
     for (const name of ["n2", "n3"]) rmSync(join(folder, name), { recursive: true });
 
     const looked = await flagstone(folder, ...config, "--with", "n2.survey");

@@ -67,5 +67,6 @@ test("R107: a cluster of the former release is upgraded node by node under load,
     await crowd.served();
     await crowd.end();
     await expectGoldenContents(third.mqttPort ?? 0);
+    await cluster.compareReplicas();
     console.log(`upgrade from ${former.commit.slice(0, 7)}: ${crowd}`);
   }));

@@ -4,18 +4,29 @@ import { expect, test, vi } from "vitest";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
-import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
+import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
 const made = { name: "m", shards: 1, topics: ["m"] };
 
+const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
+const settings = { dir: "data", cluster: "sim", log };
+
+/** Of a command at a stopped machine. */
+function partsOf({ disk, logger }: ClusterMachine, { clock, world }: ClusterThree) {
+  return { disk: disk.attach(), clock: clock.createProcess(), random: world.random, logger };
+}
+
+/** With the words that a look shows. */
+async function recover(machine: ClusterMachine, three: ClusterThree): Promise<void> {
+  const parts = partsOf(machine, three);
+  const { confirmation } = await three.clock.complete(surveyMember(settings, parts));
+  await three.clock.complete(recoverMember(settings, confirmation, parts));
+}
+
 async function recoverFirst(three: ClusterThree): Promise<void> {
-  const { a, clock, world } = three;
+  const { a } = three;
   for (const each of three.machines) each.end("kill");
-  const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
-  const settings = { dir: "data", cluster: "sim", log };
-  const parts = { disk: a.disk.attach(), clock, random: world.random, logger: a.logger };
-  const { confirmation } = await clock.complete(surveyMember(settings, parts));
-  await clock.complete(recoverMember(settings, confirmation, parts));
+  await recover(a, three);
   three.machines = [a];
   await three.start();
 }
@@ -30,7 +41,7 @@ test("a site that joins after a forced recovery gets every shard in its epoch, a
   await clock.complete(store.operator.createDatabase(made));
   await three.append(a, "m", "2 alone");
   await clock.complete(roster.change({ kind: "replicas", count: 1 }));
-  for (const node of [2, 3]) await clock.complete(roster.change({ kind: "forget", node }));
+  for (const node of [2, 3]) await clock.complete(portOf(a, clock).steer("forget", node));
 
   const d = new ClusterMachine("d", world);
   await clock.complete(d.join(() => a.node));
@@ -90,4 +101,59 @@ test("at version 1 a database of the configuration does not wait for first membe
   await recoverFirst(three);
   await three.append(three.a, "m", "alone");
   expect(await three.values(three.a)).toEqual(["alone"]);
+});
+
+test("a recovery that was cut off between two groups is finished by saying it again", async () => {
+  const three = new ClusterThree("cut off");
+  const { a, clock } = three;
+  await three.start();
+  await three.append(a, "t", "before");
+  await three.values(a);
+  for (const each of three.machines) each.end("kill");
+  const look = () => clock.complete(surveyMember(settings, partsOf(a, three)));
+  const { confirmation } = await look();
+  const parts = partsOf(a, three);
+  // The file of terms is opened for the survey, and then once for each group.
+  const [open, seen] = [parts.disk.open.bind(parts.disk), { metas: 0 }];
+  vi.spyOn(parts.disk, "open").mockImplementation((path, mode) => {
+    if (path.endsWith("raft/meta")) seen.metas++;
+    return open(path, mode);
+  });
+  void recoverMember(settings, confirmation, parts).catch(() => undefined);
+  await clock.runUntil(() => seen.metas === 4);
+  parts.clock.kill();
+  a.end("power");
+  const { replicas } = await look();
+  expect(replicas.map(({ configuration }) => configuration.voters.length)).toEqual([1, 1, 3, 3, 3]);
+  await recoverFirst(three);
+  expect(
+    nodeOf(a)
+      .host.status()
+      .map(({ epoch }) => epoch),
+  ).toEqual([2, 2, 2, 2, 2]);
+  await three.append(a, "t", "behind");
+  expect(await three.values(a)).toEqual(["before", "behind"]);
+});
+
+test("a member with a damaged replica, or with one that is half copied, does not go on alone", async () => {
+  const three = new ClusterThree("unfit");
+  const { a, clock, world } = three;
+  await three.start();
+  const d = new ClusterMachine("d", world);
+  await clock.complete(d.join(() => a.node));
+  d.start();
+  await three.until(() => {
+    const groups = d.node?.host.status() ?? [];
+    return groups.some(({ configuration }) => configuration.learners.includes(4));
+  });
+  for (const each of [...three.machines, d]) each.end("kill");
+  const refusal = (reason: RegExp) => ({
+    code: "CLUSTER_RECOVERY_REFUSED",
+    message: expect.stringMatching(reason),
+  });
+  await expect(recover(d, three)).rejects.toMatchObject(
+    refusal(/group \d was still being copied$/),
+  );
+  await clock.complete(a.disk.removeDir("data/log"));
+  await expect(recover(a, three)).rejects.toMatchObject(refusal(/group 0 is damaged$/));
 });

@@ -6,7 +6,7 @@ import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { movesPort } from "../../src/node/cluster/move-tasks.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
-import { nodeOf } from "../support/cluster-three.ts";
+import { nodeOf, portOf } from "../support/cluster-three.ts";
 import { SpreadFive } from "../support/spread-five.ts";
 import { appendRequest, Reader } from "../support/store-calls.ts";
 
@@ -352,11 +352,25 @@ test("a shard that has lost two of its three replicas for good goes on with the 
   const nodes = lose(five, lost);
   expect(await recover(five, last, [shard])).toMatch(/^recover shards 3 of sim from node/);
   await five.start();
-  for (const node of nodes) await five.order({ kind: "forget", node });
+  for (const node of nodes) await five.complete(portOf(far, five.clock).steer("forget", node));
   await five.settle();
   await five.append(far, "after");
   expect(reader.values).toEqual(["before", "after"]);
   expect(five.any.board.viewOf(shard)?.configuration.voters.length).toBe(3);
+});
+
+test("while a shard awaits its recovery the lost are forgotten, and its last replica is not", async () => {
+  const { five, far } = await spread("awaits");
+  const [last, ...lost] = five.holders() as [ClusterMachine, ClusterMachine];
+  const [node] = lose(five, lost) as [number];
+  await five.clock.advance(3_000);
+  const port = portOf(far, five.clock);
+  await five.complete(port.setReplicas(1, "everywhere"));
+  await five.complete(port.steer("forget", node));
+  await five.until(() => five.any.board.viewOf(1)?.configuration.voters.length === 4);
+  for (const verb of ["forget", "evacuate"] as const) {
+    await expect(five.complete(port.steer(verb, nodeOf(last).node))).rejects.toThrow(/majority/);
+  }
 });
 
 test("a node that has followed a tail which a recovery lost reads the rest before anybody writes", async () => {

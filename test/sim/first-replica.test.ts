@@ -25,7 +25,10 @@ test("a node of a cluster serves all that the local node had, and goes on behind
   expect(await run.heldLocally()).toEqual(before);
   expect(await run.become()).toMatchObject({ isNew: true });
   expect(await run.become()).toMatchObject({ isNew: false });
-  await expect(run.become(undefined, "n2")).rejects.toThrow("it is the member n1 of a cluster");
+  await expect(run.become(undefined, "n2")).rejects.toMatchObject({
+    code: "CLUSTER_INIT_REFUSED",
+    message: expect.stringContaining("it is the member n1 of a cluster"),
+  });
   const first = await run.heldByMember();
   expect(first.held).toEqual(before);
   expect(first.voters).toEqual(["1", "1", "1", "1", "1"]);

@@ -63,6 +63,8 @@ export class ClusterMachine {
   /** Of its configuration, at its next start. */
   kind: NodeKind | undefined;
   founding: Founding | undefined;
+  /** `cluster.node` and the port of its next start. */
+  configured: { name: string; port: number };
   /** Of the release of its next start. */
   versions = releaseVersions;
   /** Of its configuration. */
@@ -74,6 +76,7 @@ export class ClusterMachine {
 
   constructor(name: string, world: ClusterWorld) {
     this.name = name;
+    this.configured = { name, port };
     this.#world = world;
     const isFounder = world.founding.members.some((member) => member.name === name);
     this.founding = isFounder ? world.founding : undefined;
@@ -106,12 +109,12 @@ export class ClusterMachine {
     };
     openClusterNode(
       {
-        ...{ dir: "data", name: this.name, raft: this.#world.raft },
+        ...{ dir: "data", name: this.configured.name, raft: this.#world.raft },
         founding: this.founding,
         versions: this.versions,
         keep: this.#world.keep,
         ...(kind === undefined ? {} : { kind }),
-        listen: { host: this.name, port },
+        listen: { host: this.name, port: this.configured.port },
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },
         store: {
           ...{ shards: 2, stateShards: 1, databases: this.databases },

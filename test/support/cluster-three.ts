@@ -3,6 +3,7 @@
 import type { SimClock } from "../../src/base/index.ts";
 import type { ClusterNode } from "../../src/cluster/index.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
+import { clusterPort } from "../../src/node/cluster/member-port.ts";
 import { ClusterMachine, ClusterWorld } from "./cluster-machine.ts";
 import { appendRequest } from "./store-calls.ts";
 
@@ -11,6 +12,11 @@ const limitMs = 60_000;
 export function nodeOf({ node, name, failure }: ClusterMachine): ClusterNode {
   if (node === undefined) throw failure ?? new Error(`${name} is not open`);
   return node;
+}
+
+/** What an operator asks there. */
+export function portOf(machine: ClusterMachine, clock: SimClock) {
+  return clusterPort(nodeOf(machine), { kind: "store", clock, clients: undefined });
 }
 
 export class ClusterThree {

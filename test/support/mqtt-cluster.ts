@@ -132,6 +132,30 @@ export class MqttCluster {
     if (node !== undefined && leader !== to) leader?.stateGroup(key)?.transfer(node);
   }
 
+  /**
+   * Resolves with how many replicas it has compared with another one that rests at the same position.
+   * @throws where two of them differ.
+   */
+  async compareReplicas(): Promise<number> {
+    const operators = this.machines.flatMap(({ parts }) => parts?.store.operator ?? []);
+    const hashing = operators.flatMap((operator) =>
+      operator.shards().flatMap(({ number, appliedIndex, isElsewhere }) => {
+        const hashed = async () => {
+          const hash = await operator.logicalHash(number);
+          const now = operator.shards().find((each) => each.number === number);
+          const place = `shard ${number} at ${appliedIndex}`;
+          return now?.appliedIndex === appliedIndex && !now.isElsewhere ? [{ place, hash }] : [];
+        };
+        return isElsewhere ? [] : [hashed()];
+      }),
+    );
+    const all = (await this.clock.complete(Promise.all(hashing), limitMs)).flat();
+    const hashes = new Map(all.map(({ place, hash }) => [place, hash]));
+    const odd = all.find(({ place, hash }) => hashes.get(place) !== hash);
+    if (odd !== undefined) throw new Error(`the replicas of ${odd.place} differ`);
+    return all.length - hashes.size;
+  }
+
   /** Ends everything, so that nothing of it runs on. */
   end(): void {
     for (const machine of this.machines) machine.die("kill");

@@ -244,6 +244,22 @@ export class MqttProcesses {
     });
   }
 
+  /** Waits until each shard rests at one position everywhere. @throws where its replicas differ. */
+  async compareReplicas(): Promise<void> {
+    const { items } = await this.nodes[0]!.admin.listShards({ query: {} });
+    for (const { number: shard } of items) {
+      await this.until(`at rest: shard ${shard}`, async () => {
+        const asked = this.nodes.map(({ admin }) => admin.hashShard({ params: { shard } }));
+        const all = await Promise.all(asked);
+        const [first] = all;
+        if (all.some((each) => !each.hash || each.appliedIndex !== first?.appliedIndex))
+          return false;
+        if (all.every(({ hash }) => hash === first?.hash)) return true;
+        throw new Error(`the replicas of shard ${shard} differ: ${JSON.stringify(all)}`);
+      });
+    }
+  }
+
   /** Starts those that are down, and waits until all serve. */
   async start(): Promise<void> {
     for (const node of this.nodes) node.start();

@@ -3,7 +3,8 @@
 //
 // Checked: a message whose PUBREC came reaches every reader, at QoS 2 once; what a reader may have seen
 // carries DUP when it comes again; an id is not given to another message before its exchange is over;
-// a session that was acked is there at the next connection; a will goes out once.
+// a session that was acked is there at the next connection; a will goes out once; replicas at equal
+// positions have equal hashes.
 
 import { createCounters, type SeededRandom } from "../../src/base/index.ts";
 import type { ConnectPacket, Packet } from "../../src/mqtt/index.ts";
@@ -23,6 +24,7 @@ export const takeoverCoverageHelp = {
   repeated: "of these, such as they had got before",
   refused: "CONNECTs that were refused",
   wills: "wills that readers got",
+  compared: "replicas whose hash was that of another one at the same position",
 };
 
 export type TakeoverCoverage = Record<keyof typeof takeoverCoverageHelp, number>;
@@ -361,6 +363,9 @@ export class TakeoverRun {
       }
       await this.#settle();
       this.#check();
+      const compared = await this.#cluster.compareReplicas();
+      if (compared === 0) throw new Error("no two replicas rest at one position");
+      this.coverage.compared += compared;
       this.coverage.acked += this.acked.size;
       return `${clock.elapsedMs()} ${JSON.stringify(this.coverage)}`;
     } finally {

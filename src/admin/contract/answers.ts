@@ -253,6 +253,12 @@ export const shard = v.object({
   isElsewhere: v.optional(v.pipe(flag, v.description("it lies at other nodes of the cluster"))),
 });
 
+export const shardHash = v.object({
+  appliedIndex: whole,
+  /** Missing where the shard went on while it was read, or lies at other nodes. */
+  hash: v.optional(v.string()),
+});
+
 export const generation = v.object({
   shard: whole,
   number: whole,

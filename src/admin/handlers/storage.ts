@@ -15,6 +15,7 @@ export type StorageHandlers = Handlers<
   | "dropGenerations"
   | "listGroups"
   | "listShards"
+  | "hashShard"
   | "listGenerations"
   | "listStreams"
   | "explainFilter"
@@ -22,6 +23,16 @@ export type StorageHandlers = Handlers<
   | "putHold"
   | "releaseHold"
 >;
+
+/** @throws STORE_SHARD_NOT_FOUND. */
+async function hashAtRest(operator: StoreOperator, shard: number): Promise<AnswerOf<"hashShard">> {
+  const look = () => operator.shards().find(({ number }) => number === shard);
+  const before = look();
+  const hash = await operator.logicalHash(shard);
+  const { appliedIndex = 0, isElsewhere = false } = look() ?? {};
+  const isWhole = appliedIndex === before?.appliedIndex && !isElsewhere;
+  return isWhole ? { appliedIndex, hash } : { appliedIndex };
+}
 
 export function storageHandlers(running: Running): StorageHandlers {
   const operator = (): StoreOperator => running().operator;
@@ -62,6 +73,7 @@ export function storageHandlers(running: Running): StorageHandlers {
       );
     },
     listShards: ({ query: { database } }) => listOf(operator().shards(database)),
+    hashShard: ({ params: { shard } }) => hashAtRest(operator(), shard),
     listGenerations: ({ params: { shard } }) => {
       const generations = operator().generations(shard);
       return listOf(generations.map((each) => ({ ...each, heldBy: [...each.heldBy] })));

@@ -218,23 +218,26 @@ const forget = askCommand({
 
 const move = askCommand({
   name: "move",
-  summary: "tell all members where a node is reached now",
+  summary: "tell all members where a node is reached now, or in which zone it is",
   arguments: [nodeArgument],
   options: [
-    { flags: "--address <host:port>", doc: "where other members reach it" },
+    { flags: "--address <host:port>", doc: "where other members reach it; without it as before" },
     { flags: "--zone <name>", doc: "rack, room or region; without it as before" },
   ],
-  examples: [
-    "cluster move 3 --address n3.example.org:7400",
-    "cluster move 3 --address n3:7400 --zone rack2",
-  ],
+  examples: ["cluster move 3 --address n3.example.org:7400", "cluster move 3 --zone rack2"],
   show: async (input) => {
     const node = nodeOf(input);
-    const address = input.options.needed("address", "--address");
-    const zone = input.options.text("zone");
-    const body = zone === undefined ? { address } : { address, zone };
+    const [address, zone] = [input.options.text("address"), input.options.text("zone")];
+    if ((address ?? zone) === undefined) {
+      throw cliErrors.usage({ reason: "--address or --zone is missing" });
+    }
+    const body = { ...(address !== undefined && { address }), ...(zone !== undefined && { zone }) };
     const value = await input.admin.moveSite({ params: { node }, body });
-    return { value, table: () => `node ${node} is reached at ${address}\n` };
+    const told = [
+      ...(address === undefined ? [] : [`reached at ${address}`]),
+      ...(zone === undefined ? [] : [zone === "" ? "in no zone" : `in the zone ${zone}`]),
+    ];
+    return { value, table: () => `node ${node} is ${told.join(", ")}\n` };
   },
 });
 

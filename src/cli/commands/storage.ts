@@ -219,17 +219,40 @@ const shardColumns: readonly Column<ItemOf<"listShards">>[] = [
   { head: "FAILURE", cell: (row) => row.failure },
 ];
 
+type HashRow = Pick<ItemOf<"listShards">, "number" | "database"> & AnswerOf<"hashShard">;
+
+const hashColumns: readonly Column<HashRow>[] = [
+  { head: "SHARD", cell: (row) => row.number, isRight: true },
+  { head: "DATABASE", cell: (row) => row.database },
+  { head: "APPLIED", cell: (row) => grouped(row.appliedIndex), isRight: true },
+  { head: "HASH", cell: (row) => row.hash },
+];
+
 export const shards: Command = askCommand({
   name: "shards",
   summary: "shards with positions and sizes",
   watches: true,
-  options: [databaseOption],
+  options: [
+    databaseOption,
+    {
+      flags: "--hash",
+      doc: "read each whole, for a hash that replicas have alike at one position",
+    },
+  ],
   examples: ["shards", "shards --database messages -o json"],
   show: async (input) => {
     const database = input.options.text("database");
     const query = database === undefined ? {} : { database };
     const value = await input.admin.listShards({ query });
-    return { value, table: () => tableOf(value.items, shardColumns) };
+    if (!input.options.isOn("hash")) {
+      return { value, table: () => tableOf(value.items, shardColumns) };
+    }
+    const items: HashRow[] = [];
+    for (const { number, database } of value.items) {
+      const hashed = await input.admin.hashShard({ params: { shard: number } });
+      items.push({ number, database, ...hashed });
+    }
+    return { value: { items }, table: () => tableOf(items, hashColumns) };
   },
 });
 

@@ -17,7 +17,7 @@ export type Site = {
   readonly diskId: Uuid;
   readonly name: string;
   readonly address: ListenAddress;
-  /** 0: first members have it from their configurations; grows with each address told since. */
+  /** 0: first members have it from their configurations; grows with each other one told since. */
   readonly addressNumber: number;
   /** Replicas of a shard go to different zones where there are several; "" is one as well. */
   readonly zone: string;

@@ -145,8 +145,14 @@ function moved(
 ): RosterStep {
   const site = siteAt(roster, node);
   if (typeof site === "string") return refused(roster, site);
-  const addressNumber = site.addressNumber + 1;
+  // A zone alone leaves the address of a first member to `seeds`. Earlier versions count it.
+  const isSame = roster.version >= versionOf.placement && isSameAddress(address, site.address);
+  const addressNumber = site.addressNumber + (isSame ? 0 : 1);
   return done(withSite(roster, { ...site, address, addressNumber, zone }));
+}
+
+export function isSameAddress(one: Site["address"], other: Site["address"]): boolean {
+  return JSON.stringify(one) === JSON.stringify(other);
 }
 
 function raise(roster: Roster, { version, nodes }: RosterCommand & { kind: "raise" }): RosterStep {

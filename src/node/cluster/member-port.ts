@@ -4,6 +4,7 @@ import type { ClusterPort, ClusterView, JoinedCluster } from "../../admin/index.
 import { type Clock, formatAddress, type ListenAddress } from "../../base/index.ts";
 import {
   type ClusterNode,
+  checkShrinking,
   clusterErrors,
   isUnderWay,
   kindMixed,
@@ -49,16 +50,36 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
       return joined(member, site.siteId);
     },
     steer: async (verb, node) => {
+      if (verb !== "stay") await checkShrinking(member, { kind: verb, node });
       await roster.change({ kind: verb, node });
     },
-    move: async (node, address, zone) => {
-      const known = roster.roster.sites.get(node)?.zone ?? "";
-      const to = addressOf(address);
-      await roster.change({ kind: "moved", node, address: to, zone: zone ?? known });
-    },
+    move: (node, address, zone) => move(member, node, { address, zone }),
     upgrade: () => raiseVersion(roster),
     setReplicas: (count, placement) => setReplicas(member, count, placement),
   };
+}
+
+/**
+ * What is not given stays as it is.
+ * @throws CLUSTER_VERSION_LOW: there a zone alone would put the roster's address above `seeds`.
+ */
+async function move(
+  { roster }: ClusterNode,
+  node: number,
+  to: { readonly address: string | undefined; readonly zone: string | undefined },
+): Promise<void> {
+  const address = to.address === undefined ? undefined : addressOf(to.address);
+  await roster.catchUp();
+  const [{ version, sites }, needed] = [roster.roster, versionOf.placement];
+  const site = sites.get(node);
+  if (site === undefined) {
+    throw clusterErrors.refused({ reason: `there is no node ${node} in this cluster` });
+  }
+  if (address === undefined && version < needed) {
+    throw clusterErrors.versionLow({ what: "zones count", needed, version });
+  }
+  const zone = to.zone ?? site.zone;
+  await roster.change({ kind: "moved", node, address: address ?? site.address, zone });
 }
 
 /** @throws CLUSTER_VERSION_LOW: an older release could not read the command. */

@@ -3,9 +3,16 @@
 
 import { adminErrors, type MovesPort, type Task } from "../../admin/index.ts";
 import type { Clock } from "../../base/index.ts";
-import { type ClusterNode, isSettled, isUnderWay, type Move } from "../../cluster/index.ts";
+import {
+  type ClusterNode,
+  checkShrinking,
+  isSettled,
+  isUnderWay,
+  type Move,
+  opposite,
+} from "../../cluster/index.ts";
 
-type Member = Pick<ClusterNode, "roster" | "board">;
+type Member = Pick<ClusterNode, "roster" | "board" | "store">;
 
 export function movesPort(member: Member, clock: Clock): MovesPort {
   const { roster } = member;
@@ -17,6 +24,7 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
   };
   const steer: MovesPort["steer"] = async (id, verb, bytesPerSecond = 0) => {
     await roster.catchUp();
+    if (verb === "cancel") await checkCancel(member, find(id));
     const value = verb === "throttle" ? bytesPerSecond : nowMs();
     await roster.change({ kind: "steer", move: find(id).number, verb, value });
     await roster.catchUp();
@@ -27,6 +35,13 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
     get: (id) => taskOf(find(id), member, nowMs()),
     steer,
   };
+}
+
+/** What has come is taken back by an evacuation. @throws as `checkShrinking`. */
+async function checkCancel(member: Member, move: Move): Promise<void> {
+  const back = opposite(move, member.roster.roster);
+  if (!isUnderWay(move) || typeof back === "string" || back.kind !== "evacuate") return;
+  await checkShrinking(member, { kind: back.kind, node: back.node });
 }
 
 function idOf({ number }: Move): string {

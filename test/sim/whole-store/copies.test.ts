@@ -8,7 +8,7 @@ import {
   decodeCopyMessage,
   encodeCopyMessage,
 } from "../../../src/cluster/core/copy-codec.ts";
-import { defaultKeepSettings } from "../../../src/cluster/index.ts";
+import { defaultKeepSettings, type KeepSettings } from "../../../src/cluster/index.ts";
 import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import type { Group } from "../../../src/raft/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
@@ -277,17 +277,29 @@ test("a copy that lost its source goes on at the next, and keeps the slabs that 
   await rig.expectEqual();
 });
 
-test("a replica that was away for a short time finds what it lacks in the log", async () => {
+/** The others take checkpoints as it goes, and again before it returns: those cut their logs. */
+async function returnAfter(awayMs: number, keep: KeepSettings): Promise<ReplicaMachine> {
   const rig = new Rig("copies 5");
-  rig.world.keep = defaultKeepSettings;
+  rig.world.keep = keep;
   await rig.format();
   await rig.leadElsewhere();
   await rig.run(rig.node(3).stop());
   await goOn(rig);
-  await rig.world.clock.advance(20_000);
+  await rig.world.clock.advance(awayMs);
+  await rig.cut();
   await rig.run(rig.open(rig.node(3)));
   await rig.expectEqual();
-  expect(rig.node(3).process?.logs.counters.copyQuestions).toBe(0);
+  return rig.node(3);
+}
+
+test("a replica that was away for a short time finds what it lacks in the log", async () => {
+  const third = await returnAfter(20_000, defaultKeepSettings);
+  expect(third.process?.logs.counters.copyQuestions).toBe(0);
+});
+
+test("a replica that was away for longer than the log is kept copies what it lacks", async () => {
+  const third = await returnAfter(20_000, { ...defaultKeepSettings, keepMs: 15_000 });
+  expect(copiedBy(third)).toHaveLength(1);
 });
 
 test("a sealed slab that has lost a block is copied anew", async () => {

@@ -41,6 +41,7 @@ const good: Readonly<Record<OperationName, { path: string; body?: unknown }>> = 
   dropGenerations: { path: "/databases/messages/drop", body: { untilUs: 5 } },
   listGroups: { path: "/groups" },
   listShards: { path: "/shards" },
+  hashShard: { path: "/shards/1/hash" },
   listGenerations: { path: "/shards/1/generations" },
   listStreams: { path: "/shards/1/generations/1/streams" },
   explainFilter: { path: "/explain?filter=a" },

@@ -149,6 +149,13 @@ describe("the roster", () => {
       ...{ node: 2, state: "active", addressNumber: 1 },
     });
   });
+
+  test("a zone alone counts as an address only at versions whose releases counted it", () => {
+    const moved = { kind: "moved", node: 2, address: siteOf(2).address, zone: "b" } as const;
+    const numberAt = (version: number) =>
+      run([moved], { ...founded, version }).roster.sites.get(2)?.addressNumber;
+    expect([numberAt(3), numberAt(4)]).toEqual([1, 0]);
+  });
 });
 
 const commands: readonly RosterCommand[] = [

@@ -1,0 +1,107 @@
+// A member is its directory: what of its configuration may change, and what may not
+// (docs/decisions/092-roster.md).
+
+import { expect, test } from "vitest";
+import { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
+
+async function started(seed: string): Promise<ClusterThree> {
+  const three = new ClusterThree(seed);
+  await three.start();
+  return three;
+}
+
+async function restart(three: ClusterThree, machines = three.machines): Promise<void> {
+  for (const each of machines) each.end("kill");
+  await three.start();
+}
+
+/** All hear from all, and what is written there is acked. */
+async function expectWhole(three: ClusterThree, at: ClusterMachine): Promise<void> {
+  for (const each of three.machines) {
+    const answering = await three.clock.complete(nodeOf(each).roster.answering());
+    expect(answering, each.name).toHaveLength(three.machines.length);
+  }
+  await three.append(at, "t", `at ${three.clock.elapsedMs()}`);
+}
+
+async function refusalOf(three: ClusterThree, machine: ClusterMachine): Promise<unknown> {
+  machine.end("kill");
+  machine.start();
+  await three.clock.runUntil(() => (machine.node ?? machine.failure) !== undefined, 60_000);
+  return machine.failure;
+}
+
+test("a first member is found where the seeds say now, also when it was given a zone", async () => {
+  const three = await started("seeds");
+  const { a, c, clock, world } = three;
+  await clock.complete(portOf(a, clock).move(3, undefined, "rack"));
+  c.configured.port = 7500;
+  const members = world.founding.members.with(2, { name: "c", address: { host: "c", port: 7500 } });
+  for (const each of three.machines) each.founding = { cluster: "sim", members };
+  await restart(three);
+  await expectWhole(three, c);
+  expect(nodeOf(c).roster.roster.sites.get(3)?.zone).toBe("rack");
+});
+
+test("a member is found where `cluster move` says, whatever the seeds say at later starts", async () => {
+  const three = await started("move");
+  const { a, c, clock } = three;
+  c.end("kill");
+  c.configured.port = 7500;
+  await clock.complete(portOf(a, clock).move(3, "c:7500", undefined));
+  await three.start();
+  await expectWhole(three, c);
+  await restart(three);
+  await expectWhole(three, c);
+});
+
+test("a zone alone is refused at a version where it would override the seeds", async () => {
+  const three = new ClusterThree("low");
+  three.c.versions = { min: 1, max: 3 };
+  await three.start();
+  const moving = portOf(three.a, three.clock).move(3, undefined, "rack");
+  await expect(three.clock.complete(moving)).rejects.toMatchObject({ code: "CLUSTER_VERSION_LOW" });
+});
+
+test("a member goes on under another name without seeds, and the cluster keeps the first", async () => {
+  const three = await started("names");
+  const { a, c, clock, world } = three;
+  const d = new ClusterMachine("d", world);
+  await clock.complete(d.join(() => a.node));
+  three.machines.push(d);
+  await three.start();
+  for (const each of [c, d]) each.configured.name += "2";
+  const { members } = world.founding;
+  c.founding = { cluster: "sim", members: members.with(2, { ...members[2]!, name: "c2" }) };
+  expect(await refusalOf(three, c)).toMatchObject({ code: "RAFT_IDENTITY_FOREIGN" });
+  c.configured.name = "c";
+  c.founding = { cluster: "renamed", members };
+  expect(await refusalOf(three, c)).toMatchObject({ code: "RAFT_IDENTITY_FOREIGN" });
+  c.configured.name = "c2";
+  c.founding = undefined;
+  await restart(three, [c, d]);
+  await expectWhole(three, c);
+  const { sites } = nodeOf(d).roster.roster;
+  expect([c, d].map((each) => sites.get(nodeOf(each).node)?.name)).toEqual(["c", "d"]);
+});
+
+test("a member that has lost the folder of a shard whose log is cut does not start", async () => {
+  const three = new ClusterThree("state lost");
+  const { c, clock } = three;
+  three.world.keep = { keepMs: 0, keepBytesMax: 0 };
+  for (const each of three.machines) each.store = { shards: 1 };
+  await three.start();
+  for (const value of ["1", "2"]) {
+    await three.append(c, "t", value);
+    await three.values(c);
+    await clock.complete(nodeOf(c).store.checkpoint());
+    await clock.advance(500);
+  }
+  c.end("kill");
+  const folder = "data/db/messages/s0003";
+  const stores = c.kv.paths.filter((path) => path.startsWith(folder));
+  for (const path of stores) await clock.complete(c.kv.destroy(path));
+  await clock.complete(c.disk.removeDir(folder));
+  expect(await refusalOf(three, c)).toMatchObject({ code: "CLUSTER_STATE_LOST" });
+});

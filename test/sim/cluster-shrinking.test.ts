@@ -1,0 +1,118 @@
+// Sites of a simulated cluster are let go by an operator, and not below a majority
+// (docs/decisions/092-roster.md).
+
+import { expect, test } from "vitest";
+import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
+
+/** Shards need one replica: the roster itself lets all go but the last. */
+async function started(seed: string) {
+  const three = new ClusterThree(seed);
+  const { a, clock } = three;
+  await three.start();
+  const port = portOf(a, clock);
+  await clock.complete(port.setReplicas(1));
+  const steer = (...order: Parameters<typeof port.steer>) => clock.complete(port.steer(...order));
+  const untilVoters = (voters: string) =>
+    three.until(() => {
+      const views = nodeOf(a).board.views();
+      return views.every(({ configuration }) => configuration.voters.join(" ") === voters);
+    });
+  const kill = async (machine: ClusterMachine): Promise<void> => {
+    machine.end("kill");
+    await clock.advance(3_000);
+  };
+  return { three, port, steer, untilVoters, kill };
+}
+
+const refused = (message: string) => ({ code: "CLUSTER_CHANGE_REFUSED", message });
+
+test("while one of three is dead no other is let go, and both are once that one is forgotten", async () => {
+  const { three, steer, untilVoters, kill } = await started("one dead");
+  await kill(three.c);
+  const way = "start node 3 first, or forget what is lost for good";
+  await expect(steer("forget", 2)).rejects.toMatchObject(
+    refused(`without node 2 the roster has no majority of its voters (1 2 3): ${way}`),
+  );
+  await expect(steer("evacuate", 2)).rejects.toMatchObject(
+    refused(`without node 2 the roster has no majority of those that stay (1 3): ${way}`),
+  );
+  // Each is said twice: whoever does not know repeats it.
+  for (const _ of [1, 2]) await steer("forget", 3);
+  for (const _ of [1, 2]) await steer("evacuate", 2);
+  await untilVoters("1");
+  await three.append(three.a, "t", "alone");
+});
+
+test("a voter that was forgotten goes before one that is evacuated, however lately it was heard", async () => {
+  const { three, steer, untilVoters } = await started("lately");
+  three.c.end("kill");
+  await steer("forget", 3);
+  await steer("evacuate", 2);
+  await untilVoters("1");
+  await three.append(three.a, "t", "alone");
+});
+
+test("one of two is not forgotten, whether it answers or is dead", async () => {
+  const { three, steer, untilVoters, kill } = await started("two");
+  await steer("forget", 3);
+  await untilVoters("1 2");
+  await expect(steer("forget", 2)).rejects.toMatchObject(
+    refused("without node 2 the roster has no majority of its voters (1 2): evacuate it instead"),
+  );
+  await three.append(three.a, "t", "still two");
+  await kill(three.b);
+  const way = "start node 2, or see `flagstone cluster recover` if that cannot be";
+  for (const verb of ["forget", "evacuate"] as const) {
+    await expect(steer(verb, 2)).rejects.toMatchObject(
+      refused(`the roster has no majority of its voters (1 2): ${way}`),
+    );
+  }
+});
+
+test("a voter that is being evacuated is no part of the majority that a forgetting leaves", async () => {
+  const { three, steer } = await started("both");
+  await steer("evacuate", 3);
+  await expect(steer("forget", 2)).rejects.toThrow("(1 2 3): evacuate it instead");
+  await steer("stay", 3);
+  await three.append(three.a, "t", "all three");
+});
+
+test("a move is not cancelled by an evacuation that would be refused", async () => {
+  const { three, port, steer, kill } = await started("cancel");
+  const { a, clock } = three;
+  await kill(three.c);
+  await clock.complete(nodeOf(a).roster.change({ kind: "evacuate", node: 2 }));
+  await steer("stay", 2);
+  const cancel = port.moves!.steer("move-2", "cancel");
+  await expect(clock.complete(cancel)).rejects.toThrow("no majority of those that stay (1 3)");
+});
+
+test("no database is made while an evacuation does not get on, and that is said", async () => {
+  const { three, kill } = await started("stuck");
+  const { roster, store } = nodeOf(three.a);
+  await kill(three.c);
+  await three.clock.complete(roster.change({ kind: "evacuate", node: 2 }));
+  const making = store.operator.createDatabase({ name: "m", shards: 1, topics: ["m"] });
+  await expect(three.clock.complete(making)).rejects.toMatchObject({
+    code: "CLUSTER_VOTER_LEAVING",
+    details: { node: 2 },
+  });
+});
+
+test("a node that knows that it was forgotten does not start", async () => {
+  const { three } = await started("left");
+  const { clock } = three;
+  // The leader applies it before the others stop listening.
+  const gone = three.machines.find((each) => nodeOf(each).roster.group.role === "leader")!;
+  const { node, roster } = nodeOf(gone);
+  await clock.complete(roster.change({ kind: "forget", node }));
+  // How far its log is committed is not kept, its snapshot is.
+  await clock.advance(100);
+  expect(roster.group.snapshotAt(roster.group.appliedIndex)).toBe(true);
+  await clock.advance(2_000);
+  gone.end("kill");
+  gone.start();
+  await clock.runUntil(() => (gone.node ?? gone.failure) !== undefined, 60_000);
+  expect(gone.failure).toMatchObject({ code: "CLUSTER_NODE_LEFT" });
+});

@@ -1,0 +1,79 @@
+// The commands about a cluster, with a node on paper: what each asks of it, and says.
+
+import { beforeEach, expect, test, vi } from "vitest";
+import { systemClock } from "../../../src/base/index.ts";
+import { runCli } from "../../../src/cli/program.ts";
+import { type AdminWorld, adminWorld } from "../../support/admin-world.ts";
+import { createFakeIo } from "../../support/fake-io.ts";
+
+let world: AdminWorld;
+
+beforeEach(async () => {
+  world = await adminWorld();
+});
+
+async function run(line: string) {
+  const { adminKey, app, clock, node } = world;
+  const environment = { FLAGSTONE_KEY: adminKey, XDG_CONFIG_HOME: "/nowhere" };
+  const paper = createFakeIo({ environment });
+  const fetch: typeof paper.fetch = (url, init) => {
+    const headers = new Headers(init?.headers);
+    headers.set("host", "127.0.0.1:18083");
+    const request = new Request(url, { ...init, headers, signal: null });
+    return clock.complete(app.fetch(request, { remote: "127.0.0.1" }));
+  };
+  // Modules are loaded in real time.
+  const code = await runCli(line.split(" "), { ...paper, fetch, clock: systemClock });
+  const asked = node.calls.splice(0).map(({ args }) => args);
+  return { code, said: paper.stdout() + paper.stderr(), asked };
+}
+
+test.each([
+  ["move 3 --address n3:7500", [3, "n3:7500", undefined], "node 3 is reached at n3:7500\n"],
+  ["move 3 --zone b", [3, undefined, "b"], "node 3 is in the zone b\n"],
+  ["move 3 --zone b --address n3:1", [3, "n3:1", "b"], "is reached at n3:1, in the zone b\n"],
+  ["leave", ["evacuate", 1], "node 1 moves its shards away"],
+  ["stay 2", ["stay", 2], "node 2 stays\n"],
+  ["forget 3", ["forget", 3], "node 3 is forgotten"],
+  ["forget 2 --force", ["forget", 2], "node 2 is forgotten"],
+])("cluster %s is passed on, and told", async (line, args, said) => {
+  const done = { code: 0, said: expect.stringContaining(said), asked: [args] };
+  expect(await run(`cluster ${line}`)).toEqual(done);
+});
+
+test.each([
+  ["move 3", "--address or --zone is missing"],
+  ["forget 2", "node 2 answers: evacuate it, or say --force"],
+  [
+    "join --set cluster.name=mill --set cluster.node=n4 --data /nowhere/d4",
+    "cluster.name is mill, and that node is of the cluster plant",
+  ],
+])("cluster %s is refused, and nothing is changed", async (line, said) => {
+  const refused = { code: 2, said: expect.stringContaining(said), asked: [] };
+  expect(await run(`cluster ${line}`)).toEqual(refused);
+});
+
+test("a move to nowhere is refused over HTTP too", async () => {
+  const answer = await world.ask("/api/v1/cluster/sites/3/address", { method: "PUT", body: {} });
+  expect([answer.status, world.node.calls]).toEqual([400, []]);
+});
+
+test("shards --hash shows none of a shard that went on while it was read, or lies elsewhere", async () => {
+  const { operator } = world.node.parts;
+  const [, busy, away] = operator.shards();
+  Object.assign(away!, { isElsewhere: true });
+  let busyIndex = 9;
+  const shards = operator.shards();
+  vi.spyOn(operator, "shards").mockImplementation(() =>
+    shards.with(1, { ...busy!, appliedIndex: busyIndex }),
+  );
+  vi.spyOn(operator, "logicalHash").mockImplementation(async (shard) => {
+    if (shard === busy?.number) busyIndex++;
+    return `hash-${shard}`;
+  });
+  const { said } = await run("shards --hash");
+  expect(said.split("\n").map((line) => line.trim().split(/ +/).join(" "))).toEqual([
+    ...["SHARD DATABASE APPLIED HASH", "1 messages 9 hash-1", "2 messages 10 -", "3 messages 9 -"],
+    "",
+  ]);
+});
