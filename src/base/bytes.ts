@@ -307,7 +307,9 @@ export class ByteReader {
   }
 
   string(): string {
-    return this.bytes().toString("utf8");
+    const size = this.varint();
+    this.skip(size);
+    return this.#buffer.toString("utf8", this.#offset - size, this.#offset);
   }
 
   skip(size: number): void {

@@ -72,7 +72,13 @@ function evacuateFault({ group, configuration }: GroupView, look: Look): string 
   if (!configuration.voters.includes(node)) return undefined;
   const stalled = stalledFault(group, configuration.voters, look);
   const staying = wantedOf(roster, group, isLog);
-  if (stalled !== undefined || isMajority(staying, answering)) return stalled;
+  if (stalled !== undefined) return stalled;
+  // Nobody is taken away before all that are wanted vote.
+  const coming = staying.filter((each) => !configuration.voters.includes(each));
+  const missed = wayOut(coming, look);
+  if (missed !== undefined)
+    return `${nameOf(group)} goes to a node that does not answer: ${missed}`;
+  if (isMajority(staying, answering)) return undefined;
   const left = `without node ${node} ${nameOf(group)} has no majority of those that stay`;
   return `${left} (${staying.join(" ")}): ${wayOut(staying, look) ?? "join another site first"}`;
 }

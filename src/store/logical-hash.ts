@@ -12,7 +12,8 @@ import { walkSlab } from "./walk.ts";
 
 const pageEntries = 1_000;
 
-export async function hashLogShard(log: LogShard): Promise<string> {
+/** `isMoot` is asked between reads, and ends the work with an empty text. */
+export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promise<string> {
   const hash = createHash("sha256");
   for (const { number, fromUs, toUs } of log.generations.readable) {
     add(hash, "generation", number, fromUs, toUs ?? 0);
@@ -25,6 +26,7 @@ export async function hashLogShard(log: LogShard): Promise<string> {
     for (const record of records.sort()) add(hash, record);
     let stream = -1;
     for await (const walked of walkSlab(slab)) {
+      if (isMoot?.()) return "";
       if (walked.stream !== stream) add(hash, "stream", walked.stream);
       stream = walked.stream;
       const { batch } = walked;
@@ -44,11 +46,12 @@ export async function hashLogShard(log: LogShard): Promise<string> {
   return hash.digest("hex");
 }
 
-export async function hashMapShard(map: MapShard): Promise<string> {
+export async function hashMapShard(map: MapShard, isMoot?: () => boolean): Promise<string> {
   const hash = createHash("sha256");
   for (let afterKey: string | undefined; ; ) {
     const from = afterKey === undefined ? {} : { afterKey };
     const page = await map.list("", { countMax: pageEntries, ...from });
+    if (isMoot?.()) return "";
     for (const { key, timeUs, value } of page) {
       add(hash, key, timeUs, value.length);
       hash.update(value);
@@ -62,10 +65,12 @@ export async function hashMapShard(map: MapShard): Promise<string> {
 
 /** Parts with their lengths, so that no two lists of parts look alike. */
 function add(hash: Hash, ...parts: ReadonlyArray<string | number>): void {
+  let all = "";
   for (const part of parts) {
     const text = String(part);
-    hash.update(`${text.length}:${text},`);
+    all += `${text.length}:${text},`;
   }
+  hash.update(all);
 }
 
 function sortedByName<T extends { readonly name: string }>(list: readonly T[]): T[] {

@@ -415,6 +415,9 @@ export interface StoreOperator {
    * its room back, and shortens the log. The current slab stays as it is, and so do expired TTVs.
    */
   compact(options?: WorkOptions): Promise<CompactReport>;
-  /** Of ordered TTVs, topics and writers, or of a map: equal wherever a shard is equal. */
-  logicalHash(shard: ShardNumber): Promise<string>;
+  /**
+   * Of ordered TTVs, topics and writers, or of a map: equal wherever a shard is equal. It reads all
+   * of the shard, unless `isMoot` says so between two reads: then it is an empty text.
+   */
+  logicalHash(shard: ShardNumber, isMoot?: () => boolean): Promise<string>;
 }

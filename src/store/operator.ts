@@ -240,11 +240,11 @@ export class Operator implements StoreOperator {
     return compactStores(this.#chosen(options), options, this.#log);
   }
 
-  async logicalHash(number: ShardNumber): Promise<string> {
+  async logicalHash(number: ShardNumber, isMoot?: () => boolean): Promise<string> {
     for (const { shards } of this.#databases.list) {
       const found = shards.find(({ shard }) => shard.number === number);
       if (found === undefined) continue;
-      return "map" in found ? hashMapShard(found.map) : hashLogShard(found.log);
+      return "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
     }
     throw storeErrors.shardMissing({ shard: number });
   }

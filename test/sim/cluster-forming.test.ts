@@ -70,6 +70,16 @@ test("a copy that was made of a running member is refused, however often and lon
     c.end("kill");
     c.start();
   }
+  // Nor does it get past one peer by the welcome of another, which has forgotten the original.
+  const [a, b] = machines as [ClusterMachine, ClusterMachine];
+  a.end("kill");
+  a.start();
+  await clock.advance(25_000);
+  c.end("kill");
+  b.events.length = 0;
+  c.start();
+  await clock.advance(1_000);
+  expect(JSON.stringify(b.events)).toContain("an older copy of a disk");
   c.end("kill");
   await startOn(own);
   await clock.runUntil(() => c.node !== undefined, limitMs);

@@ -78,6 +78,16 @@ test("a voter that is being evacuated is no part of the majority that a forgetti
   await three.append(three.a, "t", "all three");
 });
 
+test("no node is evacuated while one that has joined is not started: that would never end", async () => {
+  const { three, steer } = await started("unstarted");
+  const ids = { siteId: "4".repeat(32), diskId: "d".repeat(32) };
+  const site = { ...ids, name: "d", address: { host: "d", port: 7400 }, zone: "" };
+  await three.clock.complete(nodeOf(three.a).roster.change({ kind: "join", site }));
+  await expect(steer("evacuate", 2)).rejects.toThrow(
+    "the roster goes to a node that does not answer: start node 4 first",
+  );
+});
+
 test("a move is not cancelled by an evacuation that would be refused", async () => {
   const { three, port, steer, kill } = await started("cancel");
   const { a, clock } = three;

@@ -5,6 +5,7 @@ import { parseSubscriptionFilter, parseTopicFilter } from "../../topic/index.ts"
 import type { AnswerOf } from "../contract.ts";
 import { adminErrors } from "../errors.ts";
 import { given, type Handlers, listOf, type Running } from "../handler-types.ts";
+import { Places } from "../places.ts";
 
 export type StorageHandlers = Handlers<
   | "listDatabases"
@@ -24,18 +25,29 @@ export type StorageHandlers = Handlers<
   | "releaseHold"
 >;
 
-/** @throws STORE_SHARD_NOT_FOUND. */
-async function hashAtRest(operator: StoreOperator, shard: number): Promise<AnswerOf<"hashShard">> {
+/** Each reads a whole shard. */
+const hashesMax = 4;
+
+/** Given up as soon as the shard goes on, or nobody waits. @throws STORE_SHARD_NOT_FOUND. */
+async function hashAtRest(
+  operator: StoreOperator,
+  shard: number,
+  isAbandoned: () => boolean,
+): Promise<AnswerOf<"hashShard">> {
   const look = () => operator.shards().find(({ number }) => number === shard);
-  const before = look();
-  const hash = await operator.logicalHash(shard);
-  const { appliedIndex = 0, isElsewhere = false } = look() ?? {};
-  const isWhole = appliedIndex === before?.appliedIndex && !isElsewhere;
-  return isWhole ? { appliedIndex, hash } : { appliedIndex };
+  const before = look()?.appliedIndex;
+  const isMoot = (): boolean => {
+    const now = look();
+    return now?.appliedIndex !== before || now?.isElsewhere === true || isAbandoned();
+  };
+  const hash = await operator.logicalHash(shard, isMoot);
+  const appliedIndex = look()?.appliedIndex ?? 0;
+  return hash === "" || isMoot() ? { appliedIndex } : { appliedIndex, hash };
 }
 
 export function storageHandlers(running: Running): StorageHandlers {
   const operator = (): StoreOperator => running().operator;
+  const hashes = new Places("hashes at once", hashesMax);
   return {
     listDatabases: () => listOf(operator().databases().map(databaseView)),
     createDatabase: async ({ body }) => {
@@ -73,7 +85,14 @@ export function storageHandlers(running: Running): StorageHandlers {
       );
     },
     listShards: ({ query: { database } }) => listOf(operator().shards(database)),
-    hashShard: ({ params: { shard } }) => hashAtRest(operator(), shard),
+    hashShard: async ({ params: { shard } }, caller, isAbandoned) => {
+      const free = hashes.take(caller.keyId);
+      try {
+        return await hashAtRest(operator(), shard, isAbandoned);
+      } finally {
+        free();
+      }
+    },
     listGenerations: ({ params: { shard } }) => {
       const generations = operator().generations(shard);
       return listOf(generations.map((each) => ({ ...each, heldBy: [...each.heldBy] })));

@@ -51,7 +51,7 @@ export async function beginLife(
     const file = await disk.open(path, isNew ? "create" : "write");
     try {
       const life = { start: (await readStart(file, path)) + 1, mark: drawUuid(random) };
-      await writeSlots(file, life);
+      await writeSlots(file, path, life);
       // A first start may have been cut off between its name and this.
       if (life.start === 1) await disk.syncDir(dir);
       return life;
@@ -70,18 +70,21 @@ export async function beginLife(
  */
 export async function renewLife(disk: Disk, dir: string, { start, mark }: Life): Promise<Life> {
   const life = { start: start + renewalStarts, mark };
-  const file = await disk.open(joinPath(dir, "starts"), "write");
+  const path = joinPath(dir, "starts");
+  const file = await disk.open(path, "write");
   try {
-    await writeSlots(file, life);
+    await writeSlots(file, path, life);
     return life;
   } finally {
     await file.close();
   }
 }
 
-// One after the other: of two slots one is always whole, whatever a power cut tears.
-async function writeSlots(file: DiskFile, life: Life): Promise<void> {
-  for (const at of [0, slotBytes]) {
+// One after the other, and the only whole one last: one is always whole, whatever a power cut tears.
+async function writeSlots(file: DiskFile, path: string, life: Life): Promise<void> {
+  const isWhole = async (at: number) => (await readSlot(file, at, path)) !== undefined;
+  const isFirstAlone = !(await isWhole(slotBytes)) && (await isWhole(0));
+  for (const at of isFirstAlone ? [slotBytes, 0] : [0, slotBytes]) {
     await writeFully(file, encodeStart(life, at), at);
     await syncFully(file);
   }
@@ -126,6 +129,9 @@ export function encodeStart({ start, mark }: Life, at: number): Buffer {
   return bytes;
 }
 
+/** How the refusal of a copy begins, in all releases. */
+export const copyRefusal = "an older copy of a disk";
+
 type Speaker = {
   /** Unknown for one of a release that counts no starts. */
   readonly life: Life | undefined;
@@ -142,7 +148,7 @@ export class Speakers {
     if (known === undefined || life === undefined) return undefined;
     if (life.start > known.start || life.mark === known.mark) return undefined;
     const starts = `start ${life.start}, and ${known.start} was here`;
-    return `an older copy of a disk (${starts}): remove that member, and join with an empty directory`;
+    return `${copyRefusal} (${starts}): remove that member, and join with an empty directory`;
   }
 
   /**

@@ -27,7 +27,7 @@ import { FrameCutter } from "./frame-cutter.ts";
 import { encodeFrame, isHello, openFrame } from "./frames.ts";
 import { decodeHello, encodeHello, helloBytesMax, versionMax, versionMin } from "./hello.ts";
 import type { Identity, Uuid } from "./identity.ts";
-import { type Life, Speakers } from "./life.ts";
+import { copyRefusal, type Life, Speakers } from "./life.ts";
 import type { Member } from "./members.ts";
 import type { Transport, TransportEvents } from "./ports.ts";
 
@@ -82,7 +82,6 @@ export const streamCounterHelp = {
   crowded: "Connections closed at the limit",
   queuesFull: "Frames not taken for a full queue",
   stuck: "Connections given up since nothing moved, or nothing was answered",
-  renewalsFailed: "Renewals of this start that the disk did not take",
 } as const;
 
 type Dial = {
@@ -112,6 +111,10 @@ export class StreamTransport implements Transport {
   #events: TransportEvents | undefined;
   #listener: Listener | undefined;
   #life: Life | undefined;
+  /** A peer has said so. */
+  #isCopy = false;
+  /** Told once it lasts, not at each attempt. */
+  #renewalFault = "";
   #cancelRenewal: Cancel | undefined;
   #renewing: Promise<void> | undefined;
   #isClosed = false;
@@ -187,17 +190,21 @@ export class StreamTransport implements Transport {
   }
 
   async #renew(): Promise<void> {
-    const { renew } = this.#components;
+    const { renew, logger } = this.#components;
     const welcomed = (): Dial[] => [...this.#dials.values()].filter(({ isUp }) => isUp);
-    // A copy that everybody refuses would catch up with its original by waiting.
-    if (renew === undefined || this.#life === undefined || welcomed().length === 0) return;
+    if (renew === undefined || this.#life === undefined) return;
+    // A copy would catch up with its original by waiting.
+    if (this.#isCopy || welcomed().length === 0) return;
     try {
       this.#life = await renew(this.#life);
-    } catch {
-      // Nothing was promised. What is wrong with the volume, the log finds out and tells.
-      this.counters.renewalsFailed++;
+    } catch (error) {
+      // Nothing was promised, and the node goes on; but copies of it are not known from now on.
+      const reason = toError(error).message;
+      if (reason !== this.#renewalFault) logger.warn("raft.renewal_failed", { reason });
+      this.#renewalFault = reason;
       return;
     }
+    this.#renewalFault = "";
     for (const { connection } of welcomed()) connection?.write(this.#hello(""));
   }
 
@@ -309,16 +316,18 @@ export class StreamTransport implements Transport {
     if (typeof frame === "string") return `its hello has a wrong ${frame}`;
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
     if (hello === undefined) return "it does not say hello";
+    const misnamed = wrongName(peer, connection);
+    const isPeer = frame.siteId === peer.siteId && misnamed === undefined;
+    if (isPeer && hello.refusal.startsWith(copyRefusal)) this.#isCopy = true;
     if (hello.refusal !== "") return `it refuses us: ${hello.refusal}`;
     if (frame.siteId !== peer.siteId) return "another site answers at this address";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) return "no common version";
-    if (frame.diskId === peer.diskId) {
-      const copied = this.#speakers.refusalOf(frame.siteId, hello.life);
-      if (copied !== undefined) return copied;
-      this.#speakers.note(frame.siteId, hello.life);
-      dial.life = hello.life;
-    }
-    return wrongName(peer, connection);
+    if (misnamed !== undefined || frame.diskId !== peer.diskId) return misnamed;
+    const copied = this.#speakers.refusalOf(frame.siteId, hello.life);
+    if (copied !== undefined) return copied;
+    this.#speakers.note(frame.siteId, hello.life);
+    dial.life = hello.life;
+    return undefined;
   }
 
   #accept(connection: NamedConnection): ConnectionHandlers {

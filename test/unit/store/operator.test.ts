@@ -203,6 +203,15 @@ describe("the logical hash of a shard", () => {
     expect(await m.clock.complete(third.store.operator.logicalHash(shard))).toBe(hash);
   });
 
+  test("is given up when it has become moot", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await burst(m, store, topics);
+    for (const shard of [shardOf(store), store.state("c").number]) {
+      expect(await m.clock.complete(store.operator.logicalHash(shard, () => true))).toBe("");
+    }
+  });
+
   test("differs by one TTV, one hold, one writer; of a map shard by one value", async () => {
     const m = machine();
     const { store } = await m.boot();

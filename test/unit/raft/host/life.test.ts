@@ -67,6 +67,19 @@ test("nor is a renewal that may have been said, which takes no space", async () 
   }
 });
 
+test("a slot that is damaged is written before the one that is whole", async () => {
+  for (const slot of [0, 1]) {
+    const { clock, disk, begin } = await machine();
+    const life = (await begin()) as Life;
+    disk.flipBit(path, slot * 512 * 8 + 100);
+    const whole = () => disk.peek(path).toString("hex", (1 - slot) * 512, (2 - slot) * 512);
+    const before = whole();
+    disk.inject({ on: "fdatasync", fails: "EIO" });
+    await expect(clock.complete(renewLife(disk.attach(), "raft", life))).rejects.toThrow();
+    expect(whole()).toBe(before);
+  }
+});
+
 test("a bit of either slot may rot, of both slots not; a newer format is refused by name", async () => {
   for (const slot of [0, 1]) {
     const { disk, begin } = await machine();
