@@ -54,8 +54,12 @@ const rulesLengthMax = 1024 * 1024;
 const oneTrace = v.strictObject({ trace: v.pipe(v.string(), v.regex(/^[0-9a-f]{8}$/)) });
 const uuid = v.pipe(v.string(), v.regex(/^[0-9a-f]{32}$/));
 const siteName = v.pipe(v.string(), v.regex(/^[a-z0-9][a-z0-9.-]{0,63}$/));
-const hostPort = v.pipe(v.string(), v.regex(/^\S{1,255}:\d{1,5}$/));
-const zone = v.pipe(v.string(), v.maxLength(64));
+const hostPort = v.pipe(v.string(), v.regex(/^\S{1,255}:\d{1,5}$/, "is HOST:PORT"));
+const zone = v.pipe(
+  v.string(),
+  v.maxLength(64),
+  v.check((text) => !/\p{Cc}/u.test(text), "has control characters"),
+);
 const oneNode = wholeText(1, 2 ** 32 - 1, "number of a node");
 const dryRun = v.optional(v.boolean(), false);
 

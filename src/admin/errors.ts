@@ -182,7 +182,8 @@ const byKind: Readonly<Record<ErrorRow["kind"], number>> = {
 export function statusOf(error: CodedError): number {
   const status = byCode[error.code];
   if (status !== undefined) return status;
-  if (/_(NOT_FOUND|MISSING|UNKNOWN)$/.test(error.code)) return 404;
+  // A fate that is unknown is no thing that is not there.
+  if (error.kind === "invalid" && /_(NOT_FOUND|MISSING|UNKNOWN)$/.test(error.code)) return 404;
   if (/_EXISTS$/.test(error.code)) return 409;
   return byKind[error.kind];
 }

@@ -31,6 +31,7 @@ import {
   type Life,
   type Member,
   MemberTable,
+  type OwnLife,
   openRaftHost,
   type RaftHost,
   readIdentity,
@@ -137,6 +138,9 @@ export type ClusterNode = {
   [Symbol.asyncDispose](): Promise<void>;
 };
 
+/** What is heard of other members at any moment, and ends all else. */
+const refusalCodes = ["CLUSTER_RELEASE_TOO_OLD", "CLUSTER_DIR_COPIED"];
+
 /**
  * Opens a node; resolves when its store serves. At the first start it waits for all first members, and
  * at every start for a majority.
@@ -148,9 +152,9 @@ export async function openClusterNode(
   components: ClusterNodeComponents,
 ): Promise<ClusterNode> {
   const closer = new Closer();
-  let outdated: Error | undefined;
+  let refusal: Error | undefined;
   const onFailure = (error: Error): void => {
-    if (isCodedError(error, "CLUSTER_RELEASE_TOO_OLD")) outdated = error;
+    if (isCodedError(error) && refusalCodes.includes(error.code)) refusal = error;
     components.onFailure(error);
   };
   try {
@@ -158,7 +162,7 @@ export async function openClusterNode(
   } catch (error) {
     await closer.close();
     // Whatever else has failed did so for this reason.
-    throw outdated ?? error;
+    throw refusal ?? error;
   }
 }
 
@@ -198,8 +202,9 @@ async function openInto(
   );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
-  const renew = (before: Life): Promise<Life> => renewLife(disk, raftDirOf(dir), before);
-  const transport = createTransport(settings, components, { identity, life, renew });
+  const renew = (before: OwnLife): Promise<Life> => renewLife(disk, raftDirOf(dir), before);
+  const onCopy = ({ name }: Member): void => fail(clusterErrors.dirCopied({ dir, node, name }));
+  const transport = createTransport(settings, components, { identity, life, renew, onCopy });
   host = closer.own(
     await openRaftHost(
       settings.raft,
@@ -292,7 +297,7 @@ function watchersOf({ syncTimes, onFull }: ClusterNodeComponents) {
 
 type Membership = {
   readonly identity: Identity;
-  readonly life: Life | undefined;
+  readonly life: OwnLife | undefined;
   readonly node: number;
   /** Of groups that are made here; none where the node joined later. */
   readonly voters: readonly number[];
@@ -449,7 +454,7 @@ const evenMs = 10_000;
 function createTransport(
   { listen }: ClusterNodeSettings,
   { network, clock, logger }: ClusterNodeComponents,
-  parts: Pick<StreamComponents, "identity" | "life" | "renew">,
+  parts: Pick<StreamComponents, "identity" | "life" | "renew" | "onCopy">,
 ): StreamTransport {
   return new StreamTransport(
     { ...defaultStreamSettings, listen },

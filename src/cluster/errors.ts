@@ -102,6 +102,14 @@ export const clusterErrors = defineErrors({
     message: "node {node} left the cluster and never comes back",
     help: "Join with an empty directory, under a new number.",
   },
+  dirCopied: {
+    code: "CLUSTER_DIR_COPIED",
+    kind: "invalid",
+    message:
+      '"{dir}" is an older copy of the data directory of node {node}: {name} has heard from a later ' +
+      "one. Run that; if it is lost, say `flagstone cluster forget {node}` and join with an empty directory",
+    help: "A copy or a backup has forgotten what the member promised since, and must not vote in its name.",
+  },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",
     kind: "invalid",

@@ -43,45 +43,40 @@ test("of nodes of two kinds the fewer are refused, and start when they are of th
   expect(a.failure).toBeUndefined();
 });
 
-test("a copy that was made of a running member is refused, however often and long it is started", async () => {
+test("a copy that was made of a running member is refused, also by peers that were started since", async () => {
   const { world, machines } = threeOf("copy");
   const { clock } = world;
-  const c = machines[2] as ClusterMachine;
+  const [a, b, c] = machines as [ClusterMachine, ClusterMachine, ClusterMachine];
   for (const machine of machines) machine.start();
   await clock.runUntil(() => machines.every(({ node }) => node), limitMs);
   // All that peers know a copy by.
   const path = "data/raft/starts";
-  const copy = Buffer.from(c.disk.peek(path));
-  await clock.advance(11_000);
-  c.end("power");
-  const own = Buffer.from(c.disk.peek(path));
-  const startOn = async (bytes: Buffer): Promise<void> => {
+  const restore = async (bytes: Buffer): Promise<void> => {
     const file = await clock.complete(c.disk.attach().open(path, "write"));
     await clock.complete(writeFully(file, bytes, 0).then(() => syncFully(file)));
-    c.start();
   };
-  await startOn(copy);
-  for (const runMs of [500, 500, 25_000, 2_000]) {
-    await clock.advance(runMs);
-    expect(c.node).toBeUndefined();
-    expect(JSON.stringify(c.events.splice(0))).toMatch(
-      /an older copy of a disk .*: remove that member/,
-    );
+  const expectRefused = async (): Promise<void> => {
+    await clock.runUntil(() => (c.node ?? c.failure) !== undefined, limitMs);
+    expect(c.failure?.message).toMatch(/^"data" is an older copy of the data directory of node 3/);
     c.end("kill");
+  };
+  const copy = Buffer.from(c.disk.peek(path));
+  await clock.advance(21_000);
+  c.end("power");
+  const own = Buffer.from(c.disk.peek(path));
+  await restore(copy);
+  for (const _ of [1, 2, 3]) {
     c.start();
+    await expectRefused();
   }
-  // Nor does it get past one peer by the welcome of another, which has forgotten the original.
-  const [a, b] = machines as [ClusterMachine, ClusterMachine];
-  a.end("kill");
-  a.start();
-  await clock.advance(25_000);
-  c.end("kill");
-  b.events.length = 0;
+  // Nor does it catch up while it waits alone.
+  for (const machine of [a, b]) machine.end("power");
   c.start();
-  await clock.advance(1_000);
-  expect(JSON.stringify(b.events)).toContain("an older copy of a disk");
-  c.end("kill");
-  await startOn(own);
+  await clock.advance(35_000);
+  a.start();
+  await expectRefused();
+  await restore(own);
+  c.start();
   await clock.runUntil(() => c.node !== undefined, limitMs);
 });
 

@@ -56,6 +56,18 @@ test("a member is found where `cluster move` says, whatever the seeds say at lat
   await expectWhole(three, c);
 });
 
+test("a wrong address cuts no connection that stands, and is taken back; another's is refused", async () => {
+  const three = await started("wrong");
+  const { a, c, clock } = three;
+  c.end("kill");
+  const move = (address: string) => clock.complete(portOf(a, clock).move(2, address, undefined));
+  await expect(move("a:7400")).rejects.toThrow("node 1 is reached at a:7400: move that one first");
+  await move("b:7499");
+  await clock.advance(5_000);
+  await move("b:7400");
+  await three.append(a, "t", "a majority");
+});
+
 test("a zone alone is refused at a version where it would override the seeds", async () => {
   const three = new ClusterThree("low");
   three.c.versions = { min: 1, max: 3 };

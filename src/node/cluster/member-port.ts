@@ -6,6 +6,7 @@ import {
   type ClusterNode,
   checkShrinking,
   clusterErrors,
+  isSameAddress,
   isUnderWay,
   kindMixed,
   membersOf,
@@ -77,6 +78,12 @@ async function move(
   }
   if (address === undefined && version < needed) {
     throw clusterErrors.versionLow({ what: "zones count", needed, version });
+  }
+  for (const other of sites.values()) {
+    const isTaken = address !== undefined && isSameAddress(address, other.address);
+    if (!isTaken || other.node === node || other.state === "left") continue;
+    const reason = `node ${other.node} is reached at ${to.address}: move that one first`;
+    throw clusterErrors.refused({ reason });
   }
   const zone = to.zone ?? site.zone;
   await roster.change({ kind: "moved", node, address: address ?? site.address, zone });

@@ -4,11 +4,13 @@
 // Keeps: a start is counted, and its mark drawn, durably before anything is said in it; who heard of a
 // start takes neither an earlier one of that disk nor another one of the same number. A start that
 // goes on is renewed under a higher number, which leaves behind the copies made of it. Counted in
-// place, so that a full volume keeps no node from starting. Peers keep what they heard in memory: a
-// copy is not seen by peers that have all started anew since (docs/decisions/073-copies-of-a-disk.md).
+// place, so that a full volume keeps no node from starting. What was heard of peers is written
+// with each renewal, and outlasts this start (docs/decisions/073-copies-of-a-disk.md).
 
 import {
   type ByteConnection,
+  ByteReader,
+  ByteWriter,
   crc32,
   type Disk,
   type DiskFile,
@@ -19,7 +21,7 @@ import {
   writeFully,
 } from "../../base/index.ts";
 import { raftErrors } from "../errors.ts";
-import { drawUuid, type Uuid, uuidBytes } from "./identity.ts";
+import { drawUuid, readUuid, type Uuid } from "./identity.ts";
 
 export type Life = {
   /** Grows by one at each start of the directory, and by far more at each renewal. */
@@ -28,11 +30,17 @@ export type Life = {
   readonly mark: Uuid;
 };
 
+export type OwnLife = Life & {
+  /** The latest that was heard of other disks, by their ids. */
+  readonly heard?: ReadonlyMap<Uuid, Life>;
+};
+
 const slotBytes = 512;
 const magic = 0x464c_5253; // "FLRS"
 const version = 1;
-const markAt = 16;
 const crcAt = slotBytes - 4;
+/** So many fit into a slot; a cluster has six other members at most. */
+const heardMax = 11;
 /** No supervisor starts a copy so often that it makes up for one renewal. 53 bits last 2,000 years. */
 const renewalStarts = 1_000_000;
 
@@ -44,13 +52,14 @@ export async function beginLife(
   disk: Disk,
   dir: string,
   random: Random,
-): Promise<Life | undefined> {
+): Promise<OwnLife | undefined> {
   const path = joinPath(dir, "starts");
   const isNew = !(await disk.exists(path));
   try {
     const file = await disk.open(path, isNew ? "create" : "write");
     try {
-      const life = { start: (await readStart(file, path)) + 1, mark: drawUuid(random) };
+      const last = await readLast(file, path);
+      const life = { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random) };
       await writeSlots(file, path, life);
       // A first start may have been cut off between its name and this.
       if (life.start === 1) await disk.syncDir(dir);
@@ -68,8 +77,8 @@ export async function beginLife(
  * The same start under a higher number, durably.
  * @throws what the disk says; the number before holds then.
  */
-export async function renewLife(disk: Disk, dir: string, { start, mark }: Life): Promise<Life> {
-  const life = { start: start + renewalStarts, mark };
+export async function renewLife(disk: Disk, dir: string, before: OwnLife): Promise<OwnLife> {
+  const life = { ...before, start: before.start + renewalStarts };
   const path = joinPath(dir, "starts");
   const file = await disk.open(path, "write");
   try {
@@ -81,7 +90,7 @@ export async function renewLife(disk: Disk, dir: string, { start, mark }: Life):
 }
 
 // One after the other, and the only whole one last: one is always whole, whatever a power cut tears.
-async function writeSlots(file: DiskFile, path: string, life: Life): Promise<void> {
+async function writeSlots(file: DiskFile, path: string, life: OwnLife): Promise<void> {
   const isWhole = async (at: number) => (await readSlot(file, at, path)) !== undefined;
   const isFirstAlone = !(await isWhole(slotBytes)) && (await isWhole(0));
   for (const at of isFirstAlone ? [slotBytes, 0] : [0, slotBytes]) {
@@ -90,20 +99,16 @@ async function writeSlots(file: DiskFile, path: string, life: Life): Promise<voi
   }
 }
 
-/** The highest that either slot holds; 0 when none was ever counted. */
-async function readStart(file: DiskFile, path: string): Promise<number> {
+/** The later that either slot holds; undefined when none was ever counted. */
+async function readLast(file: DiskFile, path: string): Promise<OwnLife | undefined> {
   const sizeBytes = await file.sizeBytes();
-  const starts: number[] = [];
-  for (const at of [0, slotBytes]) {
-    const start = await readSlot(file, at, path);
-    if (start !== undefined) starts.push(start);
-  }
+  const last = later(await readSlot(file, 0, path), await readSlot(file, slotBytes, path));
   // The first write of all fills one slot after the other.
-  if (starts.length === 0 && sizeBytes >= 2 * slotBytes) throw raftErrors.dirDamaged({ path });
-  return Math.max(0, ...starts);
+  if (last === undefined && sizeBytes >= 2 * slotBytes) throw raftErrors.dirDamaged({ path });
+  return last;
 }
 
-async function readSlot(file: DiskFile, at: number, path: string): Promise<number | undefined> {
+async function readSlot(file: DiskFile, at: number, path: string): Promise<OwnLife | undefined> {
   const bytes = Buffer.alloc(slotBytes);
   try {
     await file.read(bytes, at);
@@ -116,17 +121,25 @@ async function readSlot(file: DiskFile, at: number, path: string): Promise<numbe
   if (crc32(bytes.subarray(0, crcAt), at) !== bytes.readUInt32BE(crcAt)) return undefined;
   const found = bytes.readUInt16BE(4);
   if (found > version) throw raftErrors.dirNewer({ path, version: found, known: version });
-  return Number(bytes.readBigUInt64BE(8));
+  const reader = new ByteReader(bytes, 8);
+  const readLife = (): Life => ({ start: reader.u64(), mark: readUuid(reader) });
+  const life = readLife();
+  const heard = new Map<Uuid, Life>();
+  for (let left = reader.u8(); left > 0; left--) heard.set(readUuid(reader), readLife());
+  return { ...life, heard };
 }
 
-export function encodeStart({ start, mark }: Life, at: number): Buffer {
-  const bytes = Buffer.alloc(slotBytes);
-  bytes.writeUInt32BE(magic, 0);
-  bytes.writeUInt16BE(version, 4);
-  bytes.writeBigUInt64BE(BigInt(start), 8);
-  bytes.write(mark, markAt, uuidBytes, "hex");
-  bytes.writeUInt32BE(crc32(bytes.subarray(0, crcAt), at), crcAt);
-  return bytes;
+export function encodeStart(life: OwnLife, at: number): Buffer {
+  const writer = new ByteWriter(slotBytes).u32(magic).u16(version).u16(0);
+  const writeLife = ({ start, mark }: Life) => writer.u64(start).raw(Buffer.from(mark, "hex"));
+  const heard = [...(life.heard ?? [])].slice(0, heardMax);
+  writeLife(life).u8(heard.length);
+  for (const [disk, other] of heard) {
+    writer.raw(Buffer.from(disk, "hex"));
+    writeLife(other);
+  }
+  writer.raw(Buffer.alloc(crcAt - writer.length));
+  return writer.u32(crc32(writer.finish(), at)).finish();
 }
 
 /** How the refusal of a copy begins, in all releases. */
@@ -142,9 +155,18 @@ type Speaker = {
 export class Speakers {
   readonly #speakers = new Map<Uuid, Speaker>();
 
+  constructor(heard: OwnLife["heard"]) {
+    for (const [disk, life] of heard ?? []) this.note(disk, life);
+  }
+
+  heard(): Map<Uuid, Life> {
+    const all = [...this.#speakers];
+    return new Map(all.flatMap(([disk, { life }]) => (life === undefined ? [] : [[disk, life]])));
+  }
+
   /** Why this life of a member's disk is not taken; undefined if it may speak. */
-  refusalOf(site: Uuid, life: Life | undefined): string | undefined {
-    const known = this.#speakers.get(site)?.life;
+  refusalOf(disk: Uuid, life: Life | undefined): string | undefined {
+    const known = this.#speakers.get(disk)?.life;
     if (known === undefined || life === undefined) return undefined;
     if (life.start > known.start || life.mark === known.mark) return undefined;
     const starts = `start ${life.start}, and ${known.start} was here`;
@@ -155,16 +177,16 @@ export class Speakers {
    * It speaks on this connection from here on; the one before is closed.
    * REQUIRES: `refusalOf` has no word against it.
    */
-  take(site: Uuid, life: Life | undefined, connection: ByteConnection): void {
-    const before = this.#speakers.get(site);
-    this.#speakers.set(site, { life: later(life, before?.life), connection });
+  take(disk: Uuid, life: Life | undefined, connection: ByteConnection): void {
+    const before = this.#speakers.get(disk);
+    this.#speakers.set(disk, { life: later(life, before?.life), connection });
     before?.connection?.destroy();
   }
 
   /** It answered when it was dialled, or has renewed its start. REQUIRES: as `take`. */
-  note(site: Uuid, life: Life | undefined): void {
-    const before = this.#speakers.get(site);
-    this.#speakers.set(site, { life: later(life, before?.life), connection: before?.connection });
+  note(disk: Uuid, life: Life | undefined): void {
+    const before = this.#speakers.get(disk);
+    this.#speakers.set(disk, { life: later(life, before?.life), connection: before?.connection });
   }
 
   /** Whether a member speaks on the connection. */
@@ -173,19 +195,18 @@ export class Speakers {
   }
 
   closed(connection: ByteConnection): void {
-    for (const [site, speaker] of this.#speakers) {
+    for (const [disk, speaker] of this.#speakers) {
       if (speaker.connection !== connection) continue;
-      this.#speakers.set(site, { life: speaker.life, connection: undefined });
+      this.#speakers.set(disk, { life: speaker.life, connection: undefined });
     }
   }
 
   /** Forgets whoever is no member any more. */
-  keep(sites: { has(site: Uuid): boolean }): void {
-    for (const site of this.#speakers.keys()) if (!sites.has(site)) this.#speakers.delete(site);
+  keep(disks: { has(disk: Uuid): boolean }): void {
+    for (const disk of this.#speakers.keys()) if (!disks.has(disk)) this.#speakers.delete(disk);
   }
 }
 
-// Hellos on two connections may overtake each other.
-function later(one: Life | undefined, other: Life | undefined): Life | undefined {
+function later<T extends Life>(one: T | undefined, other: T | undefined): T | undefined {
   return (one?.start ?? 0) > (other?.start ?? 0) ? one : other;
 }

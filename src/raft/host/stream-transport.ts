@@ -27,7 +27,7 @@ import { FrameCutter } from "./frame-cutter.ts";
 import { encodeFrame, isHello, openFrame } from "./frames.ts";
 import { decodeHello, encodeHello, helloBytesMax, versionMax, versionMin } from "./hello.ts";
 import type { Identity, Uuid } from "./identity.ts";
-import { copyRefusal, type Life, Speakers } from "./life.ts";
+import { copyRefusal, type Life, type OwnLife, Speakers } from "./life.ts";
 import type { Member } from "./members.ts";
 import type { Transport, TransportEvents } from "./ports.ts";
 
@@ -65,9 +65,11 @@ export type StreamComponents = {
   readonly logger: Logger;
   readonly identity: Identity;
   /** Of this start of the directory; without one, peers cannot tell copies of it apart. */
-  readonly life?: Life | undefined;
+  readonly life?: OwnLife | undefined;
   /** `renewLife` of the directory; without it, peers know no copy that was made during this start. */
-  readonly renew?: ((life: Life) => Promise<Life>) | undefined;
+  readonly renew?: ((life: OwnLife) => Promise<Life>) | undefined;
+  /** This peer has heard of a later start of the directory. */
+  readonly onCopy?: ((peer: Member) => void) | undefined;
 };
 
 /** A connection of mTLS says whom the peer's certificate names. */
@@ -107,7 +109,7 @@ export class StreamTransport implements Transport {
   readonly #dials = new Map<Uuid, Dial>();
   /** In the order in which they came. */
   readonly #accepted = new Set<ByteConnection>();
-  readonly #speakers = new Speakers();
+  readonly #speakers: Speakers;
   #events: TransportEvents | undefined;
   #listener: Listener | undefined;
   #life: Life | undefined;
@@ -123,6 +125,7 @@ export class StreamTransport implements Transport {
     this.#settings = settings;
     this.#components = components;
     this.#life = components.life;
+    this.#speakers = new Speakers(components.life?.heard);
   }
 
   /** @throws what the network says about the address. */
@@ -142,11 +145,12 @@ export class StreamTransport implements Transport {
 
   setPeers(peers: readonly Member[]): void {
     const wanted = new Map(peers.map((peer) => [peer.siteId, peer]));
-    this.#speakers.keep(wanted);
+    this.#speakers.keep(new Set(peers.map(({ diskId }) => diskId)));
     for (const [siteId, dial] of this.#dials) {
       const peer = wanted.get(siteId);
       const isMoved = peer && formatAddress(peer.address) !== formatAddress(dial.peer.address);
-      if (peer !== undefined && !isMoved) dial.peer = peer;
+      // A connection that stands is kept: a wrong address is taken back over it.
+      if (peer !== undefined && (dial.isUp || !isMoved)) dial.peer = peer;
       else this.#endDial(siteId, dial);
     }
     for (const [siteId, peer] of wanted) {
@@ -196,7 +200,7 @@ export class StreamTransport implements Transport {
     // A copy would catch up with its original by waiting.
     if (this.#isCopy || welcomed().length === 0) return;
     try {
-      this.#life = await renew(this.#life);
+      this.#life = await renew({ ...this.#life, heard: this.#speakers.heard() });
     } catch (error) {
       // Nothing was promised, and the node goes on; but copies of it are not known from now on.
       const reason = toError(error).message;
@@ -318,14 +322,17 @@ export class StreamTransport implements Transport {
     if (hello === undefined) return "it does not say hello";
     const misnamed = wrongName(peer, connection);
     const isPeer = frame.siteId === peer.siteId && misnamed === undefined;
-    if (isPeer && hello.refusal.startsWith(copyRefusal)) this.#isCopy = true;
+    if (isPeer && hello.refusal.startsWith(copyRefusal)) {
+      this.#isCopy = true;
+      this.#components.onCopy?.(peer);
+    }
     if (hello.refusal !== "") return `it refuses us: ${hello.refusal}`;
     if (frame.siteId !== peer.siteId) return "another site answers at this address";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) return "no common version";
     if (misnamed !== undefined || frame.diskId !== peer.diskId) return misnamed;
-    const copied = this.#speakers.refusalOf(frame.siteId, hello.life);
+    const copied = this.#speakers.refusalOf(frame.diskId, hello.life);
     if (copied !== undefined) return copied;
-    this.#speakers.note(frame.siteId, hello.life);
+    this.#speakers.note(frame.diskId, hello.life);
     dial.life = hello.life;
     return undefined;
   }
@@ -382,8 +389,8 @@ export class StreamTransport implements Transport {
     const { siteId, diskId, body } = frame;
     if (this.#dials.get(siteId)?.peer.diskId !== diskId) return true;
     const life = decodeHello(body)?.life;
-    if (this.#speakers.refusalOf(siteId, life) !== undefined) return false;
-    this.#speakers.note(siteId, life);
+    if (this.#speakers.refusalOf(diskId, life) !== undefined) return false;
+    this.#speakers.note(diskId, life);
     return true;
   }
 
@@ -432,9 +439,9 @@ export class StreamTransport implements Transport {
     const misnamed = peer && wrongName(peer, connection);
     // Any other disk is only told who it is not, as the cluster forms or by whoever reads its frames.
     if (misnamed !== undefined || peer?.diskId !== diskId) return misnamed;
-    const copied = this.#speakers.refusalOf(siteId, hello.life);
+    const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
-    this.#speakers.take(siteId, hello.life, connection);
+    this.#speakers.take(diskId, hello.life, connection);
     this.#leaveFormer(siteId, hello.life);
     return undefined;
   }

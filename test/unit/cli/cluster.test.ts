@@ -3,6 +3,7 @@
 import { beforeEach, expect, test, vi } from "vitest";
 import { systemClock } from "../../../src/base/index.ts";
 import { runCli } from "../../../src/cli/program.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { type AdminWorld, adminWorld } from "../../support/admin-world.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
 
@@ -56,6 +57,15 @@ test.each([
 test("a move to nowhere is refused over HTTP too", async () => {
   const answer = await world.ask("/api/v1/cluster/sites/3/address", { method: "PUT", body: {} });
   expect([answer.status, world.node.calls]).toEqual([400, []]);
+});
+
+test("a change of unknown fate is 503, not 404; a zone has no control characters", async () => {
+  const move = (zone: string) =>
+    world.ask("/api/v1/cluster/sites/3/address", { method: "PUT", body: { zone } });
+  expect((await move("a\nb")).status).toBe(400);
+  const unknown = storeErrors.fateUnknown({ shard: 1 });
+  vi.spyOn(world.node.parts.cluster!, "move").mockRejectedValue(unknown);
+  expect((await move("a")).status).toBe(503);
 });
 
 test("shards --hash shows none of a shard that went on while it was read, or lies elsewhere", async () => {

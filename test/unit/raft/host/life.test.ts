@@ -67,6 +67,15 @@ test("nor is a renewal that may have been said, which takes no space", async () 
   }
 });
 
+test("what was heard of others by the last renewal is known to all later starts", async () => {
+  const { clock, disk, begin } = await machine();
+  const heard = new Map([["d2".repeat(16), { start: 3_000_001, mark: "ab".repeat(16) }]]);
+  await clock.complete(renewLife(disk.attach(), "raft", { ...((await begin()) as Life), heard }));
+  disk.crash();
+  await begin();
+  expect(await begin()).toMatchObject({ start: 1_000_003, heard });
+});
+
 test("a slot that is damaged is written before the one that is whole", async () => {
   for (const slot of [0, 1]) {
     const { clock, disk, begin } = await machine();
