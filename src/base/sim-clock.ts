@@ -14,11 +14,14 @@ import { type SimTask, SimTasks } from "./sim-tasks.ts";
 const defaultWallUs = 1_767_225_600_000_000;
 /** A turn of the event loop for each task would cost a simulation a tenth of its time. */
 const seededStepsPerTurn = 32;
+/** No limit of virtual time ends tasks that plan each other for the same moment. Seconds of CPU. */
+const stepsAtOnceMax = 10_000_000;
 
 export class SimClock implements Clock {
   #nowMs = 0;
   #wallOffsetUs: number;
   #order = 0;
+  #stepsAtOnce = 0;
   readonly #random: Random | undefined;
   readonly #tasks = new SimTasks();
   /** The next step of each run that is under way, and the immediates that are there to take one. */
@@ -107,6 +110,7 @@ export class SimClock implements Clock {
 
   /** Runs tasks until `isOver`, which is asked before each and when there is none. */
   #run(isOver: () => boolean): Promise<void> {
+    this.#stepsAtOnce = 0;
     return new Promise((resolve, reject) => {
       const step = (): void => {
         try {
@@ -136,7 +140,12 @@ export class SimClock implements Clock {
   #step(): void {
     const task = this.#tasks.next as SimTask;
     this.#tasks.remove(task);
-    this.#nowMs = Math.max(this.#nowMs, task.dueMs);
+    if (task.dueMs > this.#nowMs) {
+      this.#nowMs = task.dueMs;
+      this.#stepsAtOnce = 0;
+    } else if (++this.#stepsAtOnce > stepsAtOnceMax) {
+      throw new Error(`time stands still at ${this.#nowMs} ms, under such tasks: ${task.run}`);
+    }
     task.run();
   }
 }

@@ -15,7 +15,8 @@ export type UnwantedCheckParts = {
 };
 
 type Asked = {
-  readonly sinceMs: number;
+  /** Not since when: a difference may round below the wait when its timer comes, again and again. */
+  readonly dueMs: number;
   /** Interest that was acked before the question is counted here; or no quorum says so. */
   readonly then: (error: CodedError | undefined) => void;
 };
@@ -35,7 +36,7 @@ export class UnwantedCheck {
 
   ask(then: Asked["then"]): void {
     const { clock, waitMs } = this.#parts;
-    this.#asked.push({ sinceMs: clock.elapsedMs(), then });
+    this.#asked.push({ dueMs: clock.elapsedMs() + waitMs, then });
     this.#cancelLate ??= clock.schedule(waitMs, () => this.#tellLate());
     if (!this.#isRunning) void this.#run();
   }
@@ -62,14 +63,14 @@ export class UnwantedCheck {
   }
 
   #tellLate(): void {
-    const { clock, waitMs } = this.#parts;
+    const { clock } = this.#parts;
     this.#cancelLate = undefined;
     const nowMs = clock.elapsedMs();
-    const late = this.#asked.filter(({ sinceMs }) => nowMs - sinceMs >= waitMs);
+    const late = this.#asked.filter(({ dueMs }) => dueMs <= nowMs);
     this.#asked = this.#asked.slice(late.length);
     const [next] = this.#asked;
     if (next !== undefined) {
-      this.#cancelLate = clock.schedule(next.sinceMs + waitMs - nowMs, () => this.#tellLate());
+      this.#cancelLate = clock.schedule(next.dueMs - nowMs, () => this.#tellLate());
     }
     for (const { then } of late) then(brokerErrors.noQuorum());
   }

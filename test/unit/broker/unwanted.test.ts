@@ -2,7 +2,8 @@
 // before all subscriptions that were acked before it are known here.
 
 import { describe, expect, test } from "vitest";
-import { CodedError } from "../../../src/base/index.ts";
+import { CodedError, SimClock } from "../../../src/base/index.ts";
+import { UnwantedCheck } from "../../../src/broker/unwanted-check.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
 import { encodeMessage, encodeSubscription } from "../../../src/session/core/records.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
@@ -303,4 +304,17 @@ describe("a subscription", () => {
     await world.advance();
     expect(s.take()).toEqual(["suback #1 0x01", "publish t kept q1 #1 retain"]);
   });
+});
+
+test("whoever has waited for too long is told, however the times round", async () => {
+  const clock = new SimClock();
+  const store = { stateShards: [{ barrier: () => new Promise(() => undefined) }] as never };
+  const check = new UnwantedCheck({ store, clock, waitMs: 15_000 });
+  let told = 0;
+  for (let asked = 0; asked < 50; asked++) {
+    await clock.advance(333.3);
+    check.ask(() => told++);
+  }
+  await clock.advance(15_001);
+  expect(told).toBe(50);
 });
