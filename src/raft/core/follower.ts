@@ -3,6 +3,7 @@
 // Keeps: entries are replaced only where their terms differ; the commit index never passes the last
 // entry known to agree with the leader; every acceptance leaves after the sync of what it promises.
 
+import { fail } from "../../base/index.ts";
 import { becomeFollower } from "./roles.ts";
 import type { RaftState } from "./state.ts";
 import type {
@@ -30,6 +31,8 @@ export function onAppend(state: RaftState, message: AppendRequest): void {
     return;
   }
   if (log.termAt(message.prevIndex) !== message.prevTerm) {
+    // A refusal would bring the append before it, which is accepted, and this one again, for ever.
+    if (message.prevIndex === log.commit) fail(lostCommit(log.commit));
     reject(state, message);
     return;
   }
@@ -69,6 +72,12 @@ export function onSnapshot(state: RaftState, message: SnapshotMessage): void {
 export function answerDeposed(state: RaftState, from: NodeId): void {
   const { log } = state;
   answer(state, from, { rejected: true, index: 0, hintIndex: log.lastIndex, hintTerm: 0 });
+}
+
+/** Raft rules it out, but for disks that lose what they have synced (docs/decisions/108-last-flush.md). */
+function lostCommit(index: number): string {
+  const fault = `the leader has another entry ${index} than was committed here`;
+  return `${fault}: a member has lost synced data; replace this node`;
 }
 
 function mergeEntries(state: RaftState, entries: readonly Entry[]): void {

@@ -199,3 +199,10 @@ describe("a host that cannot serve", () => {
     raft.noteUnreachable(99);
   });
 });
+
+test("a follower that has committed what its leader has lost says so, and does not refuse for ever", () => {
+  const raft = new Raft(1, settings, longest, boot([1, 2]));
+  raft.step(append(1, 0, 0, [empty(1, 1), empty(2, 1)]));
+  raft.step({ type: "heartbeat", from: 2, to: 1, term: 1, commit: 2, round: 0 });
+  expect(() => raft.step(append(2, 2, 2, []))).toThrow("another entry 2 than was committed here");
+});
