@@ -74,7 +74,7 @@ export function answerDeposed(state: RaftState, from: NodeId): void {
   answer(state, from, { rejected: true, index: 0, hintIndex: log.lastIndex, hintTerm: 0 });
 }
 
-/** Raft rules it out, but for disks that lose what they have synced (docs/decisions/108-last-flush.md). */
+/** Only where a disk loses what it has synced (docs/decisions/108-last-flush.md). */
 function lostCommit(index: number): string {
   const fault = `the leader has another entry ${index} than was committed here`;
   return `${fault}: a member has lost synced data; replace this node`;
