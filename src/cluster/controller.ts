@@ -284,7 +284,7 @@ export class Controller {
   }
 
   #viewOf(status: GroupStatus) {
-    const { group, id: leader, configuration, commit, peers } = status;
+    const { group, id: leader, configuration, configurationIndex, commit, peers } = status;
     const nowMs = this.#parts.clock.elapsedMs();
     const caughtUp = new Set<NodeId>([leader]);
     for (const { node, active, match } of peers) {
@@ -294,8 +294,9 @@ export class Controller {
       if (active) this.#heardMs.set(key, nowMs);
       const heardMs = this.#heardMs.get(key) ?? Number.NEGATIVE_INFINITY;
       const isHere = nowMs - heardMs < this.#settings.silentMs;
-      if (configuration.learners.includes(node) && !this.#parts.board.isReady(node, status))
-        continue;
+      // Beside a short log one that has stored nothing is not far behind either.
+      const mayVote = match >= configurationIndex && this.#parts.board.isReady(node, status);
+      if (configuration.learners.includes(node) && !mayVote) continue;
       if (isHere && match + this.#settings.lagEntriesMax >= commit) caughtUp.add(node);
     }
     const placed = this.#parts.roster.roster.placements.get(group);

@@ -90,7 +90,8 @@ export class RaftLog implements ShardLog, StateMachine {
   #checkpointIndex = 0;
   /** No start asks for entries up to here; the checkpoint may be above it. */
   #releasedIndex = 0;
-  #snapshotIndex = 0;
+  /** Of the snapshot that was begun last, which may fail. */
+  #captureIndex = 0;
   /** Entries wait for somebody who takes them. */
   #waiting: Array<() => void> = [];
   /** What is being copied from. */
@@ -242,7 +243,6 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#takenIndex = 0;
     this.#checkpointIndex = 0;
     this.#releasedIndex = 0;
-    this.#snapshotIndex = 0;
   }
 
   // ---------------------------------------------------------------- the group's side
@@ -281,9 +281,10 @@ export class RaftLog implements ShardLog, StateMachine {
 
   wantSnapshot(extent?: "all"): void {
     const group = this.#group;
-    const needsMore = extent === "all" && this.#releasedIndex <= this.#snapshotIndex;
+    if (group === undefined) return;
+    const needsMore = extent === "all" && this.#releasedIndex <= group.snapshotIndex;
     // Its damage is covered by a snapshot of what it holds now, or is found again at each start.
-    if (group !== undefined && (needsMore || group.status().repairing)) {
+    if (needsMore || group.status().repairing) {
       this.#passOwn(group);
       this.#handlers?.onWantCheckpoint?.();
     }
@@ -358,11 +359,10 @@ export class RaftLog implements ShardLog, StateMachine {
         ? this.#releasedIndex
         : this.#kept.cutIndex(this.#nowMs);
     const index = Math.min(cutIndex, this.#releasedIndex, group.appliedIndex, this.#takenIndex);
-    if (index <= this.#snapshotIndex) return;
-    const before = this.#snapshotIndex;
-    this.#snapshotIndex = index;
-    if (group.snapshotAt(index)) this.#fences = this.#fencesFrom(index);
-    else this.#snapshotIndex = before;
+    if (index <= group.snapshotIndex) return;
+    this.#fences = this.#fencesFrom(group.snapshotIndex);
+    this.#captureIndex = index;
+    group.snapshotAt(index);
   }
 
   get #nowMs(): number {
@@ -370,7 +370,7 @@ export class RaftLog implements ShardLog, StateMachine {
   }
 
   capture(): Iterable<Uint8Array> {
-    return [encodeMark(this.#fenceAt(this.#snapshotIndex))];
+    return [encodeMark(this.#fenceAt(this.#captureIndex))];
   }
 
   async install({ meta }: SnapshotHead, pieces: AsyncIterable<Uint8Array>): Promise<void> {
@@ -386,7 +386,6 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#fences = [fence];
     this.#fates.passedOver(meta.index);
     this.#takenIndex = meta.index;
-    this.#snapshotIndex = meta.index;
   }
 
   // ---------------------------------------------------------------- entries

@@ -141,6 +141,12 @@ export const raftErrors = defineErrors({
     message: "group {group} takes no proposals: its log has no space",
     help: "Free space on the volume of the log; writing resumes by itself.",
   },
+  volumeFull: {
+    code: "RAFT_VOLUME_FULL",
+    kind: "limit",
+    message: "the volume of {dir} has no space to begin a log: free some, and start again",
+    help: "A member takes no part before it has a log. Nothing is lost by the refusal.",
+  },
   notLeader: {
     code: "RAFT_NOT_LEADER",
     kind: "retry",

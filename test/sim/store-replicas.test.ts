@@ -46,6 +46,24 @@ test("a replica whose group ends in entries of its own is repaired without anoth
   three.close();
 });
 
+test("a repair ends without another write although its snapshot found no space at first", async () => {
+  const three = new ReplicaThree("snapshot without space");
+  const { world, follower } = three;
+  const { clock } = world;
+  await clock.complete(three.open(shards));
+  await clock.advance(2_000);
+  follower.end("power");
+  follower.disk.garble("data/log/00000001.wal", segmentHeaderBytes, 800);
+  const mend = follower.disk.inject({ on: "write", path: /manifest/, fails: "ENOSPC", times: 100 });
+  await clock.complete(three.boot(follower));
+  await clock.advance(2_000);
+  const { host } = follower.process!;
+  expect(host.counters.snapshotsFailed).toBeGreaterThan(0);
+  mend();
+  await clock.runUntil(() => host.status().every(({ state }) => state === "up"), 10_000);
+  three.close();
+});
+
 test("a replica starts although another made its databases just behind its look at the catalogue", async () => {
   const world = createReplicaWorld("made meanwhile", [1]);
   const machine = new ReplicaMachine(1, world);

@@ -2,9 +2,12 @@
 // bad network, slow and full disks, steps of wall clocks, rot in the log, members that are replaced.
 //
 // Which of them a seed has is drawn once. What takes data away (rot, a wiped disk) comes only when all
-// members are whole: at least one intact copy of everything acked is left.
+// members are whole: at least one intact copy of everything acked is left. Rot spares a flush that
+// nothing proves synced, where nobody can tell it from a tear (docs/decisions/108-last-flush.md).
 
 import { type Cancel, isCodedError, type SeededRandom } from "../../src/base/index.ts";
+import { layoutOf } from "./log-layout.ts";
+import { MemoryDisk } from "./memory-disk.ts";
 import type { ReplicaMachine, ReplicaWorld } from "./replica-machine.ts";
 import type { ReplicasCoverage } from "./replicas-coverage.ts";
 
@@ -216,16 +219,22 @@ export class ReplicaFaults {
     const { random, coverage, stop, areWhole } = this.#host;
     if (machine.process === undefined || !areWhole()) return;
     stop(machine, "power", random.between(60, 400));
-    void machine.disk.list("data/log").then((entries) => {
-      const files = entries.filter(({ name }) => !name.endsWith(".free"));
-      if (files.length === 0) return;
-      const path = `data/log/${random.pick(files).name}`;
+    void machine.disk.list("data/log").then(async (entries) => {
+      const paths = entries.flatMap(({ name }) =>
+        name.endsWith(".free") ? [] : `data/log/${name}`,
+      );
+      if (paths.length === 0) return;
+      const path = random.pick(paths);
       // Most of a segment is zeros that nobody reads.
       const bytes = machine.disk.peek(path);
       const written = [...bytes.keys()].filter((at) => bytes[at] !== 0);
       if (written.length === 0) return;
+      const [at, bit] = [random.pick(written), random.below(8)];
+      const files = new Map(paths.map((each) => [each, Buffer.from(machine.disk.peek(each))]));
+      const last = (await layoutOf(new MemoryDisk(files))).at(-1);
+      if (last?.path === path && at >= last.from && at < last.to) return;
       coverage.rots++;
-      machine.disk.flipBit(path, 8 * random.pick(written) + random.below(8));
+      machine.disk.flipBit(path, 8 * at + bit);
     });
   }
 }

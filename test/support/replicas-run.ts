@@ -263,7 +263,8 @@ export class ReplicasRun {
       // A change counts from its append on, and is taken back if that leader is deposed.
       if (isMade && status.configurationIndex <= status.commit) return;
       const peer = status?.peers.find(({ node }) => node === change.node);
-      const isBehind = change.op === "promote" && (peer?.match ?? 0) < (status?.commit ?? 0) - 20;
+      const matchMin = Math.max(status?.configurationIndex ?? 0, (status?.commit ?? 0) - 20);
+      const isBehind = change.op === "promote" && (peer?.match ?? 0) < matchMin;
       if (group !== undefined && !isMade && !isBehind) {
         const changing = group.changeMembership(change).catch((error: unknown) => {
           if (!isCodedError(error)) throw error; // another change is under way, or another leads

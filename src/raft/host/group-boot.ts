@@ -68,7 +68,7 @@ export async function bootGroup(
     damage =
       read.damage ??
       gapAbove(log.gapsOf(group), base.index) ??
-      lossWithoutTrace(found, log, entries.at(-1)?.index ?? base.index);
+      lossWithoutTrace(found, entries.at(-1)?.index ?? base.index);
   }
   // Cleared: the record that made its log void would keep the shared one for ever.
   const isVoid = found.removed && base.index === 0 && entries.length === 0;
@@ -179,15 +179,22 @@ function gapAbove(gaps: readonly LogGap[], index: number): string | undefined {
   return gap && `the log lost records ${gap.fromIndex} to ${gap.toIndex ?? "its end"}`;
 }
 
-/** What the log itself cannot tell: it is gone as a whole, or ends below what was committed here. */
-function lossWithoutTrace(
-  meta: GroupMeta,
-  log: WriteAheadLog,
-  lastIndex: number,
-): string | undefined {
-  const { commit } = meta.hardState;
-  if (commit > lastIndex) return `the log ends at ${lastIndex}, ${commit} was committed here`;
-  return log.isNew && !isPristine(meta, log) ? "the log is gone" : undefined;
+/** What the log itself cannot tell: it ends below what was committed here. */
+function lossWithoutTrace({ hardState: { commit } }: GroupMeta, lastIndex: number) {
+  if (commit <= lastIndex) return undefined;
+  return `the log ends at ${lastIndex}, ${commit} was committed here`;
+}
+
+/**
+ * Where the log is gone as a whole, puts all groups that ever answered into repair, and returns them.
+ * Only the first start behind the loss sees it, and may end long before it has opened them all.
+ */
+export async function markLogGone(log: WriteAheadLog, metas: MetaFile): Promise<number[]> {
+  if (!log.isNew) return [];
+  const stored = metas.groups().flatMap((group) => metas.get(group) ?? []);
+  const lost = stored.filter((meta) => !isPristine(meta, log));
+  await Promise.all(lost.map((meta) => markRepairing(metas, meta)));
+  return lost.map(({ group }) => group);
 }
 
 async function markRepairing(metas: MetaFile, found: GroupMeta): Promise<GroupMeta> {

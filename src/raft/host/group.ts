@@ -148,6 +148,11 @@ export class Group {
     return this.#run.base.index;
   }
 
+  /** Of the newest snapshot that counts. */
+  get snapshotIndex(): number {
+    return this.#snapshots.index;
+  }
+
   /** Of the log, committed or not. */
   get lastIndex(): number {
     return this.#raft.lastIndex;

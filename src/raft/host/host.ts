@@ -23,7 +23,7 @@ import { createHostCounters, type HostCounters } from "./counters.ts";
 import { createDiskSnapshots } from "./disk-snapshots.ts";
 import { encodeNote, type FrameKind, type Letter } from "./frames.ts";
 import { Group, type GroupHost, type GroupStatus } from "./group.ts";
-import { bootGroup, emptySnapshot, isPristine, openSnapshot } from "./group-boot.ts";
+import { bootGroup, emptySnapshot, isPristine, markLogGone, openSnapshot } from "./group-boot.ts";
 import { type Identity, metaPath, readIdentity, type Uuid } from "./identity.ts";
 import { Inbound } from "./inbound.ts";
 import { type Member, MemberTable } from "./members.ts";
@@ -64,22 +64,28 @@ export type NewGroup = {
 /**
  * Opens the host of a formatted directory whose members are known.
  * @throws RAFT_DIR_MISSING, RAFT_DIR_WIPED, RAFT_DIR_DAMAGED, RAFT_DIR_NEWER,
- *   RAFT_IDENTITY_FOREIGN, RAFT_META_LOST, or what the disk says.
+ *   RAFT_IDENTITY_FOREIGN, RAFT_META_LOST, RAFT_VOLUME_FULL, or what the disk says.
  */
 export async function openRaftHost(
   settings: HostSettings,
   components: HostComponents,
   place: { readonly dir: string; readonly clusterId?: Uuid; readonly siteId?: Uuid },
 ): Promise<RaftHost> {
-  const { disk, transport } = components;
+  const { disk, log, logger, transport } = components;
   const identity = await readIdentity(disk, place.dir, place);
   const members = await MemberTable.open(disk, place.dir);
   const metas = await MetaFile.open(disk, metaPath(place.dir));
   const { damagedPlaces, mendedSlots } = metas;
-  if (damagedPlaces > 0) components.logger.error("raft.metas_lost", { groups: damagedPlaces });
-  if (mendedSlots > 0) components.logger.warn("raft.slots_mended", { slots: mendedSlots });
+  if (damagedPlaces > 0) logger.error("raft.metas_lost", { groups: damagedPlaces });
+  if (mendedSlots > 0) logger.warn("raft.slots_mended", { slots: mendedSlots });
   const host = new RaftHost(settings, components, { dir: place.dir, identity, members, metas });
   try {
+    for (const group of await markLogGone(log, metas)) {
+      host.counters.groupsRepairing++;
+      logger.error("raft.repair_begun", { group, reason: "the log is gone" });
+    }
+    // Behind a vote that is given now, the next start would take a log never begun for a lost one.
+    if (log.isNew && log.full) throw raftErrors.volumeFull({ dir: place.dir });
     await host.clearDropped();
     await transport.start(host.transportEvents);
   } catch (error) {

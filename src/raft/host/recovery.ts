@@ -19,6 +19,7 @@ import {
   emptySnapshot,
   type GroupBoot,
   type GroupStores,
+  markLogGone,
   readPieces,
 } from "./group-boot.ts";
 import { metaPath, readIdentity } from "./identity.ts";
@@ -225,7 +226,8 @@ function reportOf(boot: GroupBoot, siteId: string, timeOf: TimeOf | undefined): 
     term: meta.hardState.term,
     configuration: change?.configuration ?? base.configuration,
     lastTime: command && timeOf?.(command)?.toISOString(),
-    damage: boot.damage ?? (meta.repairing ? "it was in repair" : undefined),
+    damage:
+      boot.damage ?? (meta.repairing ? "it has lost synced data, and is not repaired" : undefined),
   };
 }
 
@@ -237,6 +239,7 @@ async function withStores<T>(
   const chunkBytes = defaultHostSettings.snapshotChunkBytes;
   const snapshots = createDiskSnapshots(disk, joinPath(dir, "snapshots"), { chunkBytes });
   try {
+    await markLogGone(log, metas);
     return await run({ log, metas, snapshots, metaPath: metaPath(dir) });
   } finally {
     await metas.close();

@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Controller, type ControllerParts } from "../../../src/cluster/controller.ts";
 import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
@@ -44,5 +44,27 @@ test("an evacuated site leaves, and its move ends, only when its removal is comm
   view.commit = 9;
   await clock.advance(5_000);
   expect(told()).toEqual(["left", true]);
+  controller.close();
+});
+
+test("a learner that has stored nothing gets no vote, however short the log is", async () => {
+  const clock = new SimClock();
+  const learner = { node: 4, active: true, match: 0 };
+  const status = {
+    ...{ group: shard, id: 2, role: "leader", state: "up", commit: 5, configurationIndex: 5 },
+    ...{ configuration: { voters: [1, 2, 3], learners: [4] }, peers: [learner] },
+  };
+  const changeMembership = vi.fn();
+  const roster = { ...emptyRoster, placements: new Map([[shard, [1, 2, 3, 4]]]) };
+  const controller = new Controller({
+    ...{ clock, logger: silentLogger, roster: { group: { role: "follower", node: 2 }, roster } },
+    host: { status: () => [status], group: () => ({ changeMembership }) },
+    board: { views: () => [], isReady: () => true },
+  } as unknown as ControllerParts);
+  await clock.advance(5_000);
+  expect(changeMembership).not.toHaveBeenCalled();
+  learner.match = 5;
+  await clock.advance(500);
+  expect(changeMembership).toHaveBeenCalledWith({ op: "promote", node: 4 });
   controller.close();
 });

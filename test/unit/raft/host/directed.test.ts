@@ -277,6 +277,37 @@ test("a log that is gone as a whole is damage: without it nobody is voted into o
   await cluster.close();
 });
 
+test("a log that is gone is not forgotten by a start that ends before it has opened its groups", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  for (const text of acked) await cluster.propose(leader, text);
+  const holder = cluster.stations.find(({ node }) => node !== leader.node) as Station;
+  for (const station of cluster.stations) cluster.stop(station, "power");
+  await removeLog(cluster, holder);
+  await cluster.boot(holder);
+  cluster.stop(holder, "power");
+  await cluster.restart(holder);
+  expect(cluster.group(holder.node).status()).toMatchObject({ state: "repairing", incarnation: 2 });
+  await cluster.close();
+});
+
+test("a member without space to begin its log takes no part before it has some", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const [station] = cluster.stations as [Station];
+  cluster.stop(station, "kill");
+  cluster.wipe(station);
+  const identity = { clusterId, siteId: station.siteId, random: cluster.random };
+  await cluster.complete(formatRaftDir(station.disk.attach(), raftDir, identity));
+  const mend = station.disk.inject({ on: "write", path: /\.free$/, fails: "ENOSPC", times: 100 });
+  await expect(cluster.boot(station)).rejects.toMatchObject({ code: "RAFT_VOLUME_FULL" });
+  cluster.stop(station, "kill");
+  mend();
+  await cluster.boot(station);
+  await cluster.close();
+});
+
 test("a log that ends below what was committed here is damage, whatever came between", async () => {
   const cluster = new RaftCluster();
   await cluster.form(3);
