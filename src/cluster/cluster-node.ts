@@ -28,7 +28,6 @@ import {
   type Group,
   type HostSettings,
   type Identity,
-  type Life,
   type Member,
   MemberTable,
   type OwnLife,
@@ -36,6 +35,7 @@ import {
   type RaftHost,
   readIdentity,
   renewLife,
+  retireLife,
   type StateMachine,
   type StreamComponents,
   StreamTransport,
@@ -202,9 +202,11 @@ async function openInto(
   );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
-  const renew = (before: OwnLife): Promise<Life> => renewLife(disk, raftDirOf(dir), before);
+  const renew = (before: OwnLife): Promise<OwnLife> => renewLife(disk, raftDirOf(dir), before);
+  const retire = (last: OwnLife): Promise<void> => retireLife(disk, raftDirOf(dir), last);
   const onCopy = ({ name }: Member): void => fail(clusterErrors.dirCopied({ dir, node, name }));
-  const transport = createTransport(settings, components, { identity, life, renew, onCopy });
+  const parts = { identity, life, renew, retire, onCopy };
+  const transport = createTransport(settings, components, parts);
   host = closer.own(
     await openRaftHost(
       settings.raft,
@@ -454,7 +456,7 @@ const evenMs = 10_000;
 function createTransport(
   { listen }: ClusterNodeSettings,
   { network, clock, logger }: ClusterNodeComponents,
-  parts: Pick<StreamComponents, "identity" | "life" | "renew" | "onCopy">,
+  parts: Pick<StreamComponents, "identity" | "life" | "renew" | "retire" | "onCopy">,
 ): StreamTransport {
   return new StreamTransport(
     { ...defaultStreamSettings, listen },

@@ -106,9 +106,14 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_DIR_COPIED",
     kind: "invalid",
     message:
-      '"{dir}" is an older copy of the data directory of node {node}: {name} has heard from a later ' +
-      "one. Run that; if it is lost, say `flagstone cluster forget {node}` and join with an empty directory",
-    help: "A copy or a backup has forgotten what the member promised since, and must not vote in its name.",
+      '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, or has ' +
+      "lost raft/starts: {name} has heard of a later start. It does not start again: keep it, stop " +
+      "whatever runs as node {node}, say `flagstone cluster forget {node}` and join with an empty " +
+      "directory; where the others are no majority, see `flagstone cluster recover`",
+    help:
+      "It may have forgotten what the member promised, and must not vote in its name. Replace the member " +
+      "(`flagstone cluster forget`, then `cluster join` with an empty directory), and delete nothing before " +
+      "that is done. Only `flagstone cluster recover` lets this directory start again, alone.",
   },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",

@@ -4,20 +4,22 @@
 // on or none is begun with; whoever is cut off in between repeats it. Each group gets a new epoch, so
 // that nobody of before is led by what goes on here. What was acked and is on lost disks alone is lost.
 // Where shards are spread, some of them may go on by themselves; with the whole member, those that were
-// moved away from it begin empty.
+// moved away from it begin empty, and no member of before ends it by calling it a copy.
 
-import { type Disk, joinPath } from "../base/index.ts";
+import { type Disk, joinPath, type Random } from "../base/index.ts";
 import { openLog } from "../log/index.ts";
 import {
   type CommandEntry,
   forceBeginning,
   forceRecovery,
   isBlankReplica,
+  isLifeRetired,
   isVoter,
   MemberTable,
   type ReplicaReport,
   readIdentity,
   recoveryConfirmation,
+  reviveLife,
   surveyReplicas,
 } from "../raft/index.ts";
 import { listLogShards } from "../store/index.ts";
@@ -87,11 +89,18 @@ export function recoverMember(
       if (empty.includes(report.group)) await forceBeginning(place, report.group, epoch);
       else await forceRecovery(place, report.group, recoveryConfirmation(report));
     }
+    // Last: a copy that still votes with the others must heed them.
+    if (settings.shards === undefined) await leaveMembersBehind(place, components.random);
     return survey(settings, place);
   });
 }
 
 type Place = Parameters<typeof surveyReplicas>[0];
+
+async function leaveMembersBehind({ disk, dir }: Place, random: Random): Promise<void> {
+  const members = (await MemberTable.open(disk, dir)).all();
+  await reviveLife(disk, dir, random, Math.max(...members.map(({ node }) => node)));
+}
 
 async function withLog<T>(
   { dir, log: settings }: RecoverySettings,
@@ -136,10 +145,14 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
   const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
   const hasRoster = all.some(({ group }) => group === rosterGroup);
+  const isRetired = await isLifeRetired(place.disk, place.dir);
+  const isDone = !isRetired && empty.length === 0 && held.every((each) => isAlone(each, node));
   const fault =
     (hasRoster ? undefined : "it has no replica of the roster") ??
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
-    faultOf(held, node, empty);
+    (isRetired && shards !== undefined ? "it was called a copy, and would not start" : undefined) ??
+    faultOf(held, node) ??
+    (isDone ? "it is the only voter of all its groups: start it" : undefined);
   return { cluster, node, name, replicas, empty, confirmation, fault };
 }
 
@@ -155,17 +168,12 @@ async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: st
   return own;
 }
 
-function faultOf(
-  replicas: readonly ReplicaReport[],
-  node: number,
-  empty: readonly number[],
-): string | undefined {
+function faultOf(replicas: readonly ReplicaReport[], node: number): string | undefined {
   const damaged = replicas.find(({ damage }) => damage !== undefined);
   if (damaged !== undefined) return `its replica of group ${damaged.group} is damaged`;
   const learner = replicas.find(({ configuration }) => !isVoter(configuration, node));
   if (learner !== undefined) return `its replica of group ${learner.group} was still being copied`;
-  if (empty.length > 0 || !replicas.every((each) => isAlone(each, node))) return undefined;
-  return "it is the only voter of all its groups: start it";
+  return undefined;
 }
 
 function isAlone({ configuration }: ReplicaReport, node: number): boolean {

@@ -42,9 +42,9 @@ export type RunningNode = {
   /** From the call of `composeNode` until everything accepts. */
   readonly readyMs: number;
   /**
-   * Rejects with the first error after which the node acknowledges nothing more (NODE_FAILED); never
-   * resolves. Whoever started the node closes it then. A program that does not look at it is not
-   * ended by it.
+   * Rejects with the first error after which the node acknowledges nothing more (NODE_FAILED, or why
+   * its cluster refuses it, such as CLUSTER_DIR_COPIED); never resolves. Whoever started the node
+   * closes it then. A program that does not look at it is not ended by it.
    */
   readonly failed: Promise<never>;
   /**
@@ -188,7 +188,9 @@ function createFailure(logger: Logger): Failure {
       if (hasFailed) return;
       hasFailed = true;
       logger.error("node.failed", { error });
-      reject(nodeErrors.failed({ reason: error.message }, error));
+      // Nothing is wrong with the volume of a node that its cluster refuses.
+      const isRefused = error.code.startsWith("CLUSTER_") && error.kind === "invalid";
+      reject(isRefused ? error : nodeErrors.failed({ reason: error.message }, error));
     },
   };
 }

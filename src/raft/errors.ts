@@ -66,6 +66,17 @@ export const raftErrors = defineErrors({
       "directory and a new number",
     help: "The other members still hold what it held. Keep the directory until it has joined.",
   },
+  dirCopied: {
+    code: "RAFT_DIR_COPIED",
+    kind: "invalid",
+    message:
+      "{dir} was called a copy by another member, and does not start again: keep it, remove that " +
+      "member, and join with an empty directory and a new number; where the others are no majority, " +
+      "force a recovery",
+    help:
+      "It may be the copy, or the original that a copy has overtaken; replacing the member is safe for " +
+      "both. The commands are in the help of CLUSTER_DIR_COPIED.",
+  },
   dirNewer: {
     code: "RAFT_DIR_NEWER",
     kind: "invalid",

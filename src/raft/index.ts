@@ -22,7 +22,15 @@ export {
   readIdentity,
   type Uuid,
 } from "./host/identity.ts";
-export { beginLife, type Life, type OwnLife, renewLife } from "./host/life.ts";
+export {
+  beginLife,
+  isLifeRetired,
+  type Life,
+  type OwnLife,
+  renewLife,
+  retireLife,
+  reviveLife,
+} from "./host/life.ts";
 export type { SnapshotChunk, SnapshotHead, SnapshotManifest } from "./host/manifest.ts";
 export { type Member, MemberTable } from "./host/members.ts";
 export { createMemorySnapshots } from "./host/memory-snapshots.ts";

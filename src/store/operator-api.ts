@@ -368,6 +368,8 @@ export interface StoreOperator {
 
   groups(): GroupInfo[];
   shards(database?: string): ShardInfo[];
+  /** Undefined when there is none of that number. */
+  shard(number: ShardNumber): ShardInfo | undefined;
   /** Of a log shard, oldest first. @throws STORE_SHARD_NOT_FOUND. */
   generations(shard: ShardNumber): GenerationInfo[];
   /** @throws STORE_SHARD_NOT_FOUND, STORE_GENERATION_UNKNOWN. */

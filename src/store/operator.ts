@@ -124,6 +124,14 @@ export class Operator implements StoreOperator {
     );
   }
 
+  shard(number: ShardNumber): ShardInfo | undefined {
+    for (const database of this.#databases.list) {
+      const found = database.shards.find(({ shard }) => shard.number === number);
+      if (found !== undefined) return this.#describeShard(database, found);
+    }
+    return undefined;
+  }
+
   alarms(): Alarm[] {
     return alarmsOf(this.#groups, this.#databases);
   }

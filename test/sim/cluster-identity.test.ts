@@ -44,6 +44,18 @@ test("a first member is found where the seeds say now, also when it was given a 
   expect(nodeOf(c).roster.roster.sites.get(3)?.zone).toBe("rack");
 });
 
+test("the address that the seeds gave a first member is taken, and the one that it left is free", async () => {
+  const three = await started("taken");
+  const { a, c, clock, world } = three;
+  c.configured.port = 7500;
+  const members = world.founding.members.with(2, { name: "c", address: { host: "c", port: 7500 } });
+  for (const each of three.machines) each.founding = { cluster: "sim", members };
+  await restart(three);
+  const move = (address: string) => clock.complete(portOf(a, clock).move(2, address, undefined));
+  await expect(move("c:7500")).rejects.toThrow("node 3 is reached at c:7500: move that one first");
+  await move("c:7400");
+});
+
 test("a member is found where `cluster move` says, whatever the seeds say at later starts", async () => {
   const three = await started("move");
   const { a, c, clock } = three;

@@ -240,6 +240,7 @@ export function paperNode() {
   const operator: StoreOperator = {
     alarms: () => alarms,
     shards: () => shards,
+    shard: (number) => shards.find((each) => each.number === number),
     databases: () => [database("messages")],
     createDatabase: note("store.createDatabase", async (spec: never) =>
       database((spec as { name: string }).name),

@@ -34,7 +34,7 @@ async function hashAtRest(
   shard: number,
   isAbandoned: () => boolean,
 ): Promise<AnswerOf<"hashShard">> {
-  const look = () => operator.shards().find(({ number }) => number === shard);
+  const look = () => operator.shard(shard);
   const before = look()?.appliedIndex;
   const isMoot = (): boolean => {
     const now = look();

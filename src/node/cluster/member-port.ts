@@ -65,7 +65,7 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
  * @throws CLUSTER_VERSION_LOW: there a zone alone would put the roster's address above `seeds`.
  */
 async function move(
-  { roster }: ClusterNode,
+  { roster, host }: ClusterNode,
   node: number,
   to: { readonly address: string | undefined; readonly zone: string | undefined },
 ): Promise<void> {
@@ -79,9 +79,10 @@ async function move(
   if (address === undefined && version < needed) {
     throw clusterErrors.versionLow({ what: "zones count", needed, version });
   }
-  for (const other of sites.values()) {
+  // Of a first member that the seeds have moved, the roster has the former address.
+  for (const other of host.members()) {
     const isTaken = address !== undefined && isSameAddress(address, other.address);
-    if (!isTaken || other.node === node || other.state === "left") continue;
+    if (!isTaken || other.node === node || other.removed) continue;
     const reason = `node ${other.node} is reached at ${to.address}: move that one first`;
     throw clusterErrors.refused({ reason });
   }

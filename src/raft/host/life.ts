@@ -5,7 +5,8 @@
 // start takes neither an earlier one of that disk nor another one of the same number. A start that
 // goes on is renewed under a higher number, which leaves behind the copies made of it. Counted in
 // place, so that a full volume keeps no node from starting. What was heard of peers is written
-// with each renewal, and outlasts this start (docs/decisions/073-copies-of-a-disk.md).
+// with each renewal, and outlasts this start. A directory that was called a copy is retired: no start
+// of it is counted until a recovery revives it (docs/decisions/073-copies-of-a-disk.md).
 
 import {
   type ByteConnection,
@@ -33,12 +34,18 @@ export type Life = {
 export type OwnLife = Life & {
   /** The latest that was heard of other disks, by their ids. */
   readonly heard?: ReadonlyMap<Uuid, Life>;
+  /** A peer has called it a copy. */
+  readonly isRetired?: boolean;
+  /** Members up to this number were left behind by a recovery: they do not say what is a copy. */
+  readonly formerNodeMax?: number;
 };
 
 const slotBytes = 512;
 const magic = 0x464c_5253; // "FLRS"
 const version = 1;
+const retiredFlag = 1;
 const crcAt = slotBytes - 4;
+const formerAt = crcAt - 8;
 /** So many fit into a slot; a cluster has six other members at most. */
 const heardMax = 11;
 /** No supervisor starts a copy so often that it makes up for one renewal. 53 bits last 2,000 years. */
@@ -46,27 +53,26 @@ const renewalStarts = 1_000_000;
 
 /**
  * Counts a start of the directory. Undefined when there is no space to count the first one.
- * @throws RAFT_DIR_DAMAGED, RAFT_DIR_NEWER, or what the disk says.
+ * @throws RAFT_DIR_COPIED, RAFT_DIR_DAMAGED, RAFT_DIR_NEWER, or what the disk says.
  */
 export async function beginLife(
   disk: Disk,
   dir: string,
   random: Random,
 ): Promise<OwnLife | undefined> {
-  const path = joinPath(dir, "starts");
-  const isNew = !(await disk.exists(path));
   try {
-    const file = await disk.open(path, isNew ? "create" : "write");
-    try {
+    return await withStarts(disk, dir, async (file, path) => {
       const last = await readLast(file, path);
-      const life = { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random) };
+      if (last?.isRetired) throw raftErrors.dirCopied({ dir });
+      // The first write of all fills one slot after the other.
+      const isDamaged = last === undefined && (await file.sizeBytes()) >= 2 * slotBytes;
+      if (isDamaged) throw raftErrors.dirDamaged({ path });
+      const life = nextLife(last, random);
       await writeSlots(file, path, life);
-      // A first start may have been cut off between its name and this.
-      if (life.start === 1) await disk.syncDir(dir);
+      // The start that made the file may have been cut off before this, also behind its count.
+      await disk.syncDir(dir);
       return life;
-    } finally {
-      await file.close();
-    }
+    });
   } catch (error) {
     if (!isCodedError(error, "DISK_FULL")) throw error;
     return undefined;
@@ -79,11 +85,58 @@ export async function beginLife(
  */
 export async function renewLife(disk: Disk, dir: string, before: OwnLife): Promise<OwnLife> {
   const life = { ...before, start: before.start + renewalStarts };
-  const path = joinPath(dir, "starts");
-  const file = await disk.open(path, "write");
+  await withStarts(disk, dir, (file, path) => writeSlots(file, path, life));
+  return life;
+}
+
+/** This start is the last one of the directory, durably. @throws what the disk says. */
+export function retireLife(disk: Disk, dir: string, life: OwnLife): Promise<void> {
+  const retired = { ...life, isRetired: true };
+  return withStarts(disk, dir, (file, path) => writeSlots(file, path, retired));
+}
+
+/** Whether `beginLife` refuses the directory as a copy. @throws RAFT_DIR_NEWER. */
+export async function isLifeRetired(disk: Disk, dir: string): Promise<boolean> {
+  if (!(await disk.exists(startsPath(dir)))) return false;
+  return (await withStarts(disk, dir, readLast))?.isRetired === true;
+}
+
+/**
+ * Lets a stopped directory start again, also where its count is lost. The count does not leap: that
+ * would end an original that still runs.
+ * REQUIRES: it is the only voter of its groups, so that what it has forgotten binds nobody.
+ * @throws RAFT_DIR_NEWER, or what the disk says.
+ */
+export function reviveLife(
+  disk: Disk,
+  dir: string,
+  random: Random,
+  formerNodeMax: number,
+): Promise<void> {
+  return withStarts(disk, dir, async (file, path) => {
+    const life = nextLife(await readLast(file, path), random);
+    await writeSlots(file, path, { ...life, isRetired: false, formerNodeMax });
+    await disk.syncDir(dir);
+  });
+}
+
+function nextLife(last: OwnLife | undefined, random: Random): OwnLife {
+  return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random) };
+}
+
+function startsPath(dir: string): string {
+  return joinPath(dir, "starts");
+}
+
+async function withStarts<T>(
+  disk: Disk,
+  dir: string,
+  run: (file: DiskFile, path: string) => Promise<T>,
+): Promise<T> {
+  const path = startsPath(dir);
+  const file = await disk.open(path, (await disk.exists(path)) ? "write" : "create");
   try {
-    await writeSlots(file, path, life);
-    return life;
+    return await run(file, path);
   } finally {
     await file.close();
   }
@@ -99,13 +152,9 @@ async function writeSlots(file: DiskFile, path: string, life: OwnLife): Promise<
   }
 }
 
-/** The later that either slot holds; undefined when none was ever counted. */
+/** The later that either slot holds; undefined when neither is whole. */
 async function readLast(file: DiskFile, path: string): Promise<OwnLife | undefined> {
-  const sizeBytes = await file.sizeBytes();
-  const last = later(await readSlot(file, 0, path), await readSlot(file, slotBytes, path));
-  // The first write of all fills one slot after the other.
-  if (last === undefined && sizeBytes >= 2 * slotBytes) throw raftErrors.dirDamaged({ path });
-  return last;
+  return later(await readSlot(file, 0, path), await readSlot(file, slotBytes, path));
 }
 
 async function readSlot(file: DiskFile, at: number, path: string): Promise<OwnLife | undefined> {
@@ -126,11 +175,13 @@ async function readSlot(file: DiskFile, at: number, path: string): Promise<OwnLi
   const life = readLife();
   const heard = new Map<Uuid, Life>();
   for (let left = reader.u8(); left > 0; left--) heard.set(readUuid(reader), readLife());
-  return { ...life, heard };
+  const isRetired = (bytes.readUInt16BE(6) & retiredFlag) !== 0;
+  return { ...life, heard, isRetired, formerNodeMax: new ByteReader(bytes, formerAt).u64() };
 }
 
 export function encodeStart(life: OwnLife, at: number): Buffer {
-  const writer = new ByteWriter(slotBytes).u32(magic).u16(version).u16(0);
+  const flags = life.isRetired ? retiredFlag : 0;
+  const writer = new ByteWriter(slotBytes).u32(magic).u16(version).u16(flags);
   const writeLife = ({ start, mark }: Life) => writer.u64(start).raw(Buffer.from(mark, "hex"));
   const heard = [...(life.heard ?? [])].slice(0, heardMax);
   writeLife(life).u8(heard.length);
@@ -138,7 +189,7 @@ export function encodeStart(life: OwnLife, at: number): Buffer {
     writer.raw(Buffer.from(disk, "hex"));
     writeLife(other);
   }
-  writer.raw(Buffer.alloc(crcAt - writer.length));
+  writer.raw(Buffer.alloc(formerAt - writer.length)).u64(life.formerNodeMax ?? 0);
   return writer.u32(crc32(writer.finish(), at)).finish();
 }
 

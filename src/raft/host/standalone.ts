@@ -24,7 +24,7 @@ import { type Expected, formCluster } from "./forming.ts";
 import type { Group } from "./group.ts";
 import { openRaftHost, type RaftHost } from "./host.ts";
 import { findRaftData, formatRaftDir, type Identity, readIdentity, type Uuid } from "./identity.ts";
-import { beginLife, type Life, type OwnLife, renewLife } from "./life.ts";
+import { beginLife, type OwnLife, renewLife } from "./life.ts";
 import { defaultHostSettings, type HostSettings, type StateMachine } from "./ports.ts";
 import {
   defaultStreamSettings,
@@ -87,7 +87,7 @@ export async function startRaftNode(options: RaftNodeOptions): Promise<RaftNode>
     const { logSettings = defaultLogSettings } = options;
     const log = closer.own(await openLog(logSettings, { ...shared, onFailure }, logDir(options)));
     let host: RaftHost | undefined;
-    const renew = (before: OwnLife): Promise<Life> => renewLife(nodeDisk, place, before);
+    const renew = (before: OwnLife): Promise<OwnLife> => renewLife(nodeDisk, place, before);
     const transport = createTransport(options, own, { identity, life, renew, logger });
     const told = options.onFailure ? { onFailure: options.onFailure } : {};
     const components = { ...shared, log, transport, machineOf: options.machineOf, ...told };

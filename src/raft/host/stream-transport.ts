@@ -67,8 +67,10 @@ export type StreamComponents = {
   /** Of this start of the directory; without one, peers cannot tell copies of it apart. */
   readonly life?: OwnLife | undefined;
   /** `renewLife` of the directory; without it, peers know no copy that was made during this start. */
-  readonly renew?: ((life: OwnLife) => Promise<Life>) | undefined;
-  /** This peer has heard of a later start of the directory. */
+  readonly renew?: ((life: OwnLife) => Promise<OwnLife>) | undefined;
+  /** `retireLife` of the directory; without it, a copy that is started again may overtake the other. */
+  readonly retire?: ((life: OwnLife) => Promise<void>) | undefined;
+  /** This peer has heard of a later start of the directory. Told once; `close` waits for `retire`. */
   readonly onCopy?: ((peer: Member) => void) | undefined;
 };
 
@@ -112,13 +114,14 @@ export class StreamTransport implements Transport {
   readonly #speakers: Speakers;
   #events: TransportEvents | undefined;
   #listener: Listener | undefined;
-  #life: Life | undefined;
+  #life: OwnLife | undefined;
   /** A peer has said so. */
   #isCopy = false;
   /** Told once it lasts, not at each attempt. */
   #renewalFault = "";
   #cancelRenewal: Cancel | undefined;
   #renewing: Promise<void> | undefined;
+  #retiring: Promise<void> | undefined;
   #isClosed = false;
 
   constructor(settings: StreamSettings, components: StreamComponents) {
@@ -183,7 +186,7 @@ export class StreamTransport implements Transport {
     for (const [siteId, dial] of this.#dials) this.#endDial(siteId, dial);
     for (const connection of this.#accepted) connection.destroy();
     this.#cancelRenewal?.();
-    await Promise.all([this.#listener?.close(), this.#renewing]);
+    await Promise.all([this.#listener?.close(), this.#renewing, this.#retiring]);
   }
 
   #planRenewal(): void {
@@ -210,6 +213,26 @@ export class StreamTransport implements Transport {
     }
     this.#renewalFault = "";
     for (const { connection } of welcomed()) connection?.write(this.#hello(""));
+  }
+
+  #noteCopy(peer: Member): void {
+    const { life, onCopy } = this.#components;
+    if (this.#isCopy || peer.node <= (life?.formerNodeMax ?? 0)) return;
+    this.#isCopy = true;
+    this.#retiring = this.#retire();
+    onCopy?.(peer);
+  }
+
+  async #retire(): Promise<void> {
+    const { retire, logger } = this.#components;
+    // A renewal that is under way would write over it.
+    await this.#renewing;
+    if (retire === undefined || this.#life === undefined) return;
+    try {
+      await retire({ ...this.#life, heard: this.#speakers.heard() });
+    } catch (error) {
+      logger.error("raft.retirement_failed", { reason: toError(error).message });
+    }
   }
 
   // Heartbeats never fill the kernel's buffer, and TCP waits twice as long behind each try: left to it,
@@ -322,10 +345,7 @@ export class StreamTransport implements Transport {
     if (hello === undefined) return "it does not say hello";
     const misnamed = wrongName(peer, connection);
     const isPeer = frame.siteId === peer.siteId && misnamed === undefined;
-    if (isPeer && hello.refusal.startsWith(copyRefusal)) {
-      this.#isCopy = true;
-      this.#components.onCopy?.(peer);
-    }
+    if (isPeer && hello.refusal.startsWith(copyRefusal)) this.#noteCopy(peer);
     if (hello.refusal !== "") return `it refuses us: ${hello.refusal}`;
     if (frame.siteId !== peer.siteId) return "another site answers at this address";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) return "no common version";

@@ -74,9 +74,9 @@ test("shards --hash shows none of a shard that went on while it was read, or lie
   Object.assign(away!, { isElsewhere: true });
   let busyIndex = 9;
   const shards = operator.shards();
-  vi.spyOn(operator, "shards").mockImplementation(() =>
-    shards.with(1, { ...busy!, appliedIndex: busyIndex }),
-  );
+  const now = () => shards.with(1, { ...busy!, appliedIndex: busyIndex });
+  const all = vi.spyOn(operator, "shards").mockImplementation(now);
+  vi.spyOn(operator, "shard").mockImplementation((n) => now().find(({ number }) => number === n));
   vi.spyOn(operator, "logicalHash").mockImplementation(async (shard) => {
     if (shard === busy?.number) busyIndex++;
     return `hash-${shard}`;
@@ -86,4 +86,6 @@ test("shards --hash shows none of a shard that went on while it was read, or lie
     ...["SHARD DATABASE APPLIED HASH", "1 messages 9 hash-1", "2 messages 10 -", "3 messages 9 -"],
     "",
   ]);
+  // For the list: a hash looks at its own shard alone, between any two reads.
+  expect(all).toHaveBeenCalledTimes(1);
 });

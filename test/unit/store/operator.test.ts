@@ -352,3 +352,11 @@ test("shards, generations, streams and groups are shown with what they hold", as
     code: "STORE_GENERATION_UNKNOWN",
   });
 });
+
+test("one shard is described as among all, and one that is not there is not", async () => {
+  const m = machine();
+  const { operator } = (await m.boot()).store;
+  const shards = operator.shards();
+  expect(shards.map(({ number }) => operator.shard(number))).toEqual(shards);
+  expect(operator.shard(999)).toBeUndefined();
+});

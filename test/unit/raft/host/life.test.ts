@@ -1,13 +1,26 @@
 import { expect, test } from "vitest";
 import { crc32, SeededRandom, SimClock, SimDisk, writeFully } from "../../../../src/base/index.ts";
 import { encodeStart } from "../../../../src/raft/host/life.ts";
-import { beginLife, type Life, renewLife } from "../../../../src/raft/index.ts";
+import {
+  beginLife,
+  type Life,
+  renewLife,
+  retireLife,
+  reviveLife,
+} from "../../../../src/raft/index.ts";
 
 const path = "raft/starts";
 
 test("a slot is as docs/formats/raft.md shows it", () => {
   const hex = encodeStart({ start: 3, mark: "ab".repeat(16) }, 512).toString("hex");
   expect(hex).toBe(`464c5253000100000000000000000003${"ab".repeat(16)}${"00".repeat(476)}23e5c8db`);
+});
+
+test("what a slot says of copies lies where former releases write zeros, and read nothing", () => {
+  const life = { start: 3, mark: "ab".repeat(16), isRetired: true, formerNodeMax: 7 };
+  expect(encodeStart(life, 512).toString("hex", 0, 508)).toBe(
+    `464c5253000100010000000000000003${"ab".repeat(16)}${"00".repeat(475)}07`,
+  );
 });
 
 async function machine(seed = 5) {
@@ -123,6 +136,31 @@ test("a first start that was cut off behind its name is counted for good by the 
     disk.crash();
     expect((await begin())?.start).toBe(2);
   }
+});
+
+test("a first start that was killed behind its count is made durable by the next", async () => {
+  for (let seed = 0; seed < 20; seed++) {
+    const { clock, disk, begin } = await machine(seed);
+    const file = await clock.complete(disk.open(path, "create"));
+    await clock.complete(writeFully(file, encodeStart({ start: 1, mark: "ab".repeat(16) }, 0), 0));
+    disk.kill();
+    expect((await begin())?.start).toBe(2);
+    disk.crash();
+    expect((await begin())?.start).toBe(3);
+  }
+});
+
+test("a retired directory counts no start until it is revived, and neither takes space", async () => {
+  const { clock, disk, begin } = await machine();
+  const life = (await begin()) as Life;
+  disk.setCapacity(0);
+  await clock.complete(retireLife(disk.attach(), "raft", life));
+  disk.crash();
+  for (const _ of [1, 2]) await expect(begin()).rejects.toMatchObject({ code: "RAFT_DIR_COPIED" });
+  await clock.complete(reviveLife(disk.attach(), "raft", new SeededRandom(7), 3));
+  disk.crash();
+  await clock.complete(renewLife(disk.attach(), "raft", (await begin()) as Life));
+  expect(await begin()).toMatchObject({ start: 1_000_004, formerNodeMax: 3 });
 });
 
 test("without space for the first count a directory starts, and says no life", async () => {

@@ -5,6 +5,7 @@ import {
   SeededRandom,
   SimClock,
   SimNetwork,
+  sleep,
 } from "../../../../src/base/index.ts";
 import { FrameCutter } from "../../../../src/raft/host/frame-cutter.ts";
 import { encodeFrame } from "../../../../src/raft/host/frames.ts";
@@ -14,11 +15,14 @@ import {
   type Identity,
   type Life,
   type Member,
+  type StreamComponents,
   type StreamSettings,
   StreamTransport,
 } from "../../../../src/raft/index.ts";
 
 const clusterId = "c1".repeat(16);
+
+type LifeParts = Pick<StreamComponents, "life" | "renew" | "retire">;
 
 type Site = {
   readonly identity: Identity;
@@ -35,7 +39,7 @@ class Streams {
 
   async site(
     number: number,
-    changes: Partial<StreamSettings & Identity & { life: Life }> = {},
+    changes: Partial<StreamSettings & Identity & LifeParts> = {},
   ): Promise<Site> {
     const siteId = String(number).padStart(32, "0");
     const diskId = `d${number}`.padStart(32, "0");
@@ -46,7 +50,7 @@ class Streams {
       this.said.push(`${number} ${event} ${JSON.stringify(fields)}`);
     };
     const logger: Logger = { debug: note, info: note, warn: note, error: note };
-    const { life, ...rest } = changes;
+    const { life, renew, retire, ...rest } = changes;
     const settings = { ...defaultStreamSettings, listen: address, ...rest };
     const network = this.network.host(`node${number}`);
     const transport = new StreamTransport(settings, {
@@ -55,6 +59,8 @@ class Streams {
       logger,
       identity,
       life,
+      renew,
+      retire,
     });
     const site: Site = { identity, member, frames: [], downs: [], transport };
     await this.clock.complete(
@@ -365,6 +371,27 @@ test("a copy that answers in the place of a member is not spoken to", async () =
   await streams.clock.advance(10_000);
   expect(send(one, two, "x")).toBe(false);
   expect(streams.said.join("\n")).toContain("(start 1, and 2 was here): remove");
+});
+
+test("a start is retired once, behind a renewal that is under way, and a close waits for it", async () => {
+  const streams = new Streams();
+  const written: string[] = [];
+  const write = (what: string, ms: number) =>
+    sleep(streams.clock, ms).then(() => void written.push(what));
+  const one = await streams.site(1);
+  const two = await streams.site(2, {
+    life: { start: 1, mark: "a".repeat(32) },
+    renew: (life) => write("renewed", 5_000).then(() => life),
+    retire: () => write("retired", 10),
+  });
+  one.transport.setPeers([two.member]);
+  two.transport.setPeers([one.member]);
+  await streams.clock.advance(11_000);
+  const copy = await raw(streams, one);
+  copy.out.write(hello(two, { start: 2, mark: "b".repeat(32) }));
+  await streams.clock.advance(2_000);
+  await streams.clock.complete(two.transport.close());
+  expect(written).toEqual(["renewed", "retired"]);
 });
 
 test("a stream cut anywhere gives the same frames", () => {
