@@ -6,10 +6,16 @@ import { silentLogger, syncFully, writeFully } from "../../src/base/index.ts";
 import { exitCodeOf, exitCodes } from "../../src/cli/exit-codes.ts";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
-import { defaultStreamSettings, type RaftHost, StreamTransport } from "../../src/raft/index.ts";
+import {
+  defaultStreamSettings,
+  type RaftHost,
+  retireLife,
+  StreamTransport,
+} from "../../src/raft/index.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
 const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
 
@@ -141,6 +147,19 @@ test("a recovered node that is called a copy by a later member ends, and can be 
   expect(await three.values(copy)).toEqual(["before"]);
 });
 
+test("an only voter whose directory is retired is not told to start, but recovered", async () => {
+  const three = await started("only voter");
+  const { a, clock } = three;
+  for (const each of three.machines) each.end("kill");
+  await recover(a, three);
+  await expect(recover(a, three)).rejects.toThrow("start it");
+  await clock.complete(retireLife(a.disk, "data/raft", { start: 9, mark: "ab".repeat(16) }));
+  await recover(a, three);
+  three.machines = [a];
+  await three.start();
+  expect(await three.values(a)).toEqual(["before"]);
+});
+
 test("a fresh copy that was refused does not overtake its original by being started again", async () => {
   const three = await started("turns");
   const copy = await copyOf(three.c, three);
@@ -182,6 +201,14 @@ test("a running node that a copy overtakes ends under that name, and is retired 
     },
   );
   c.disk.inject({ on: "fdatasync", delayMs: 200, times: Number.POSITIVE_INFINITY });
+  // What fails with the node must not be taken for the reason.
+  const writer = await SimClient.connect(c, "writer");
+  await writer.ask(subscribePacket("t", 1), "suback");
+  for (const text of ["1", "2"]) writer.say(publishPacket("t", text, 1));
+  void c
+    .parts!.store.state("owner")
+    .transact(async (tx) => tx.put("row", Buffer.alloc(1)))
+    .catch(() => undefined);
   copy.setPeers(host.members().filter(({ name }) => name === "a"));
   await clock.runUntil(() => c.failure !== undefined, 10_000);
   expect(c.failure).toMatchObject({ code: "CLUSTER_DIR_COPIED" });
