@@ -38,6 +38,7 @@ import { type ListenerTerms, openTerms } from "./listener-terms.ts";
 import { LiveTrie } from "./live-subscriptions.ts";
 import { Moves, type References } from "./moves.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
+import { Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
 import type { BrokerSettings } from "./settings.ts";
 import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
@@ -192,6 +193,7 @@ export class Broker implements ConnectionOwner {
       counters,
       log,
       turn,
+      portions: new Portions(clock, counters, () => store.catchUpTtvs ?? 0),
       runs,
       path,
       sessions,

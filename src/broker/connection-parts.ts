@@ -12,6 +12,7 @@ import type { Flapping } from "./limits/flapping.ts";
 import type { ListenerTerms } from "./listener-terms.ts";
 import type { Moves } from "./moves.ts";
 import type { LivePeers } from "./peers/ports.ts";
+import type { Portions } from "./portions.ts";
 import type { PublishPath } from "./publish-path.ts";
 import type { BrokerSettings } from "./settings.ts";
 import type { SysTopics } from "./sys-topics.ts";
@@ -26,6 +27,7 @@ export type ConnectionParts = {
   readonly counters: BrokerCounters;
   readonly log: LimitedLog;
   readonly turn: WriteTurn;
+  readonly portions: Portions;
   readonly runs: RunReader;
   readonly path: PublishPath;
   readonly sessions: Sessions;

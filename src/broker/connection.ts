@@ -113,7 +113,7 @@ export class ClientConnection
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers] = [this.#core, this.#output, this.#timers];
     this.#reading = new Reading(
-      { core, output, timers, transport, traffic, clock, counters },
+      { core, output, timers, transport, traffic, portions: parts.portions, clock, counters },
       this,
     );
     this.#timers.watch();

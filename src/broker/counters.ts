@@ -41,6 +41,7 @@ export function createBrokerCounters() {
     qos0Unstored: "QoS 0 PUBLISHes not stored or not retained because the store took none",
     qos0Shed: "QoS 0 PUBLISHes dropped because the broker was overloaded",
     ratePauses: "times that a client was not read because it, its address or all were too fast",
+    portionsCut: "reads of a client that were cut short because readers were catching up",
     readPauses: "times that reading of a client was paused until the broker had caught up",
     deliveriesQos0: "messages sent at QoS 0",
     deliveriesQos1: "messages sent at QoS 1",

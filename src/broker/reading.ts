@@ -12,6 +12,7 @@ import type { InboundPublish, ServerConnection } from "../mqtt/index.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Traffic } from "./limits/rate.ts";
+import type { Portions } from "./portions.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -20,6 +21,7 @@ export type ReadingParts = {
   readonly output: ConnectionOutput;
   readonly timers: ConnectionTimers;
   readonly traffic: Traffic;
+  readonly portions: Portions;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
 };
@@ -32,8 +34,6 @@ export interface ReadingOwner {
   read(bytes: Buffer): number;
 }
 
-/** One read of a TCP socket; a message of WebSocket may have megabytes. */
-const portionBytesMax = 64 * 1024;
 /** Between two breaks: an alias of three bytes may stand for a topic of 65,535. */
 const costMax = 1024 * 1024;
 /** 256 filters between two breaks. */
@@ -80,7 +80,8 @@ export class Reading {
 
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
-    const readBytes = this.#unread.length > 0 || this.isSpent ? 0 : this.#readPortion(bytes);
+    const waits = this.#unread.length > 0 || this.isSpent;
+    const readBytes = waits ? 0 : this.#read(bytes, this.#parts.portions.allow(bytes.length));
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
       this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
     }
@@ -160,9 +161,8 @@ export class Reading {
     return this.#close !== undefined || !output.isOver();
   }
 
-  #readPortion(bytes: Buffer): number {
-    const portion = bytes.length > portionBytesMax ? bytes.subarray(0, portionBytesMax) : bytes;
-    return this.#owner.read(portion);
+  #read(bytes: Buffer, bytesMax: number): number {
+    return this.#owner.read(bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes);
   }
 
   #planTurn(): void {
@@ -175,11 +175,12 @@ export class Reading {
     this.#isTurnPlanned = false;
     this.#cost = 0;
     const unread = this.#unread;
-    for (let left = portionBytesMax; left > 0 && !this.isSpent && this.#mayRead(); ) {
+    let left = this.#parts.portions.allow(unread.reduce((sum, { length }) => sum + length, 0));
+    while (left > 0 && !this.isSpent && this.#mayRead()) {
       // It stays in its place meanwhile: the transport must not be resumed.
       const bytes = unread[0];
       if (bytes === undefined) break;
-      const readBytes = this.#readPortion(bytes);
+      const readBytes = this.#read(bytes, left);
       left -= readBytes;
       if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
       else unread[0] = bytes.subarray(readBytes);

@@ -413,6 +413,8 @@ export interface Store {
   readonly refusal: CodedError | undefined;
   /** Why nothing that lasts is to be added to the state. Who writes as `admitted` asks here. */
   readonly growthRefusal?: CodedError | undefined;
+  /** How many TTVs readers have taken while they were behind the tail, since the start. */
+  readonly catchUpTtvs?: number | undefined;
   /** Counts admitted rows of the state that wait for their turn, until that is cancelled, once. */
   expectGrowth?(writes: readonly MapWrite[]): Cancel;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */

@@ -341,6 +341,10 @@ export class LocalStore implements Store {
     return this.#groups.of("state").growthRefusal;
   }
 
+  get catchUpTtvs(): number {
+    return this.counters.catchUpTtvs;
+  }
+
   /** For the nodes of a cluster to tell each other. */
   get room(): Pick<Groups, "shortage" | "heed"> {
     return this.#groups;

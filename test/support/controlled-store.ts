@@ -63,6 +63,10 @@ export class ControlledStore implements Store {
     return this.#refusal ?? this.inner.refusal;
   }
 
+  get catchUpTtvs(): number | undefined {
+    return this.inner.catchUpTtvs;
+  }
+
   get growthRefusal(): CodedError | undefined {
     return this.inner.growthRefusal;
   }

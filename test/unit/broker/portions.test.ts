@@ -1,7 +1,8 @@
 // What comes in one piece, as a message of WebSocket does, and what costs more than its bytes.
 
 import { expect, test } from "vitest";
-import type { ByteConnection } from "../../../src/base/index.ts";
+import { type ByteConnection, SimClock } from "../../../src/base/index.ts";
+import { Portions } from "../../../src/broker/portions.ts";
 import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -37,7 +38,7 @@ async function start() {
   };
   const received = (): number[] =>
     reader.packets.flatMap((one) => (one.type === "publish" ? [Number(`${one.payload}`)] : []));
-  return { world, handlers, say, received };
+  return { world, reader, handlers, say, received };
 }
 
 test.each([
@@ -94,4 +95,42 @@ test.each([
   expect(world.broker.counters.publishesQos1).toBe(0);
   await world.advance();
   expect(world.broker.counters.publishesQos1).toBe(1);
+});
+
+test("while readers catch up clients share a small portion; one that takes nothing costs nothing", async () => {
+  const clock = new SimClock();
+  let progress = 0;
+  const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
+  const turn = async (clients: number): Promise<number[]> => {
+    const allowedKib = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
+    await clock.advance(1);
+    return [...new Set(allowedKib)];
+  };
+  expect(await turn(4)).toEqual([64]);
+  progress++;
+  expect([await turn(4), await turn(100), await turn(1)]).toEqual([[32], [8], [4]]);
+  for (let turns = 3; turns < 16; turns++) await turn(1);
+  expect(await turn(4)).toEqual([64]);
+});
+
+test("a publisher is read in smaller portions beside a session that catches up, and all comes in order", async () => {
+  const { world, reader, say, received } = await start();
+  world.store.recover();
+  const small = numbers(6_000).map((id) => publishing("t", `${id}`.padEnd(100), { id }));
+  say(hello);
+  await world.advance();
+  reader.autoAck = false;
+  say(...small.slice(0, 2_000));
+  await world.advance(500);
+  expect(world.broker.counters.portionsCut).toBe(0);
+  reader.autoAck = true;
+  for (const packetId of reader.packets.flatMap((one) =>
+    one.type === "publish" ? one.packetId : [],
+  ))
+    reader.say({ type: "puback", packetId, reasonCode: 0, properties: {} });
+  await world.advance(500);
+  say(...small.slice(2_000));
+  await world.advance(2_000);
+  expect(world.broker.counters.portionsCut).toBeGreaterThan(0);
+  expect(received()).toEqual(numbers(6_000));
 });
