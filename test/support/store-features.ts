@@ -21,6 +21,8 @@ export type Features = {
   readonly buffer: boolean;
   /** One shard of messages and one of state in place of two each: a third fewer calls. */
   readonly narrow: boolean;
+  /** One planned end, a power cut within a write, in place of three; short runs of appends. */
+  readonly brief: boolean;
 };
 
 export const featureNames = [
@@ -30,6 +32,7 @@ export const featureNames = [
 const featureChance = 0.5;
 const damageChance = 0.3;
 const narrowChance = isLong ? 0 : 0.8;
+const briefChance = isLong ? 0 : 0.9;
 
 export function drawFeatures(random: SeededRandom): Features {
   // Damage may lose what the others must not lose: what is judged then is what readers are told.
@@ -41,11 +44,13 @@ export function drawFeatures(random: SeededRandom): Features {
       damage: true,
       buffer: false,
       narrow: random.chance(narrowChance),
+      // Most damage is done between two lives.
+      brief: false,
     };
   }
   const hasQuota = random.chance(featureChance);
   const onFull = random.chance(0.5) ? "refuse" : "drop_oldest";
-  return {
+  const drawn = {
     quota: hasQuota ? onFull : "none",
     databases: random.chance(featureChance),
     holds: random.chance(featureChance),
@@ -53,8 +58,9 @@ export function drawFeatures(random: SeededRandom): Features {
     clock: random.chance(featureChance),
     damage: false,
     buffer: !hasQuota && random.chance(0.2),
-    narrow: random.chance(narrowChance),
-  };
+    narrow: random.chance(briefChance),
+  } as const;
+  return { ...drawn, brief: drawn.narrow };
 }
 
 const kib = 1024;

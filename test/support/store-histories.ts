@@ -10,14 +10,13 @@ const seedCount = Number(process.env.FLAGSTONE_SIM_SEEDS ?? (isLong ? 6_000 : 2_
 /** One seed: FLAGSTONE_SIM_SEED=17 npx vitest run --project sim store */
 const only = process.env.FLAGSTONE_SIM_SEED;
 const operations = 500;
-const endings = 3;
 /** Fewer histories need not meet everything. */
 const coverageSeedsMin = 200;
 
 export async function runSeed(seed: number): Promise<StoreWorld> {
   const world = new StoreWorld(seed);
   try {
-    await world.run(operations, endings);
+    await world.run(operations);
   } catch (error) {
     const repeat = `${longPrefix}FLAGSTONE_SIM_SEED=${seed} npx vitest run --project sim store`;
     const story = `${JSON.stringify(world.features)} ${world.rotten.join("; ")}`;

@@ -102,9 +102,9 @@ export class Publisher {
   }
 
   /** Several at once, of two topics in turn; large ones make more than one item of it. */
-  appendRun(store: LocalStore, topic: string): void {
+  appendRun(store: LocalStore, topic: string, countMax: number): void {
     if (this.#inFlight >= appendsInFlightMax) return;
-    const topics = Array.from({ length: this.#random.between(1, 25) }, (_, at) =>
+    const topics = Array.from({ length: this.#random.between(1, countMax) }, (_, at) =>
       at % 3 === 2 ? `${topic}/run` : topic,
     );
     const sents = topics.map((each) => this.#create(each, "plain"));

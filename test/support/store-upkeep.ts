@@ -62,7 +62,9 @@ export class Upkeep {
   /** Before a process is started. */
   beforeStart(): void {
     this.#life++;
-    if (!this.#features.clock || !this.#random.chance(0.3)) return;
+    // A brief history has half as many starts.
+    const chance = this.#features.brief ? 0.5 : 0.3;
+    if (!this.#features.clock || !this.#random.chance(chance)) return;
     this.counts.boots1970++;
     const { clock } = this.#machine;
     this.#step(-clock.wallUs() + 1_000_000);

@@ -152,7 +152,8 @@ export class StoreWorld {
     return this.#hash;
   }
 
-  async run(operations: number, endings: number): Promise<void> {
+  async run(operations: number): Promise<void> {
+    const endings = this.features.brief ? 1 : 3;
     await this.#start();
     const perLife = Math.ceil(operations / (endings + 1));
     for (let life = 0; life <= endings; life++) {
@@ -228,7 +229,7 @@ export class StoreWorld {
 
   async #endProcess(isWriting: boolean): Promise<void> {
     // Every history has a crash.
-    if (this.#counts.crashes === 0 && this.#counts.stops > 0) this.#cut(0);
+    if (this.#counts.crashes === 0 && (this.#counts.stops > 0 || this.features.brief)) this.#cut(0);
     else if (this.#random.chance(0.15) && !this.#hasFailed()) await this.#stop();
     else this.#cut(isWriting ? 0.1 : 0.35);
   }
@@ -237,16 +238,17 @@ export class StoreWorld {
   async #beforeEnd(): Promise<boolean> {
     const { clock } = this.machine;
     await clock.advance(this.#random.between(0, 20) / 10);
-    const { damage } = this.features;
+    const { damage, brief } = this.features;
     if (damage) await this.#proveLog();
-    if (damage || this.#isDead || this.#random.chance(0.1)) return false;
+    if (damage || this.#isDead || (!brief && this.#random.chance(0.1))) return false;
     this.#volume.heal();
-    await clock.advance(30);
+    // The only planned end waits until a volume that was full is known to have room.
+    await clock.advance(brief && this.store.refusal !== undefined ? 1_100 : 30);
     if (this.#isDead || this.store.refusal !== undefined) return false;
     for (const publisher of this.#publishers) publisher.append(this.store, "b", 3_000);
     // The write is done by then, its sync is not yet.
     this.machine.disk.inject({ on: "fdatasync", path: "data/log", delayMs: 5 });
-    await clock.advance(this.#random.between(10, 100) / 100);
+    await clock.advance(this.#random.between(10, 100) / 100 + (brief ? 2 : 0));
     return true;
   }
 
@@ -359,7 +361,7 @@ export class StoreWorld {
     const topic = this.#random.pick(moves ? movingTopics : topics);
     if (dice < 30) publisher.appendWithEvidence(this.store, topic);
     else if (dice < 45 && !moves) publisher.appendAsWriter(this.store, topic);
-    else if (dice < 60) publisher.appendRun(this.store, topic);
+    else if (dice < 60) publisher.appendRun(this.store, topic, this.features.brief ? 6 : 25);
     else publisher.append(this.store, topic);
   }
 
