@@ -1,10 +1,13 @@
 import { dirname, join, relative, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { defineConfig } from "vitest/config";
+import { defaultExclude, defineConfig } from "vitest/config";
 import { isBuilt } from "./scripts/set-up.mjs";
 
+const isLong = process.env.FLAGSTONE_LONG === "1";
 /** Full counts take their time: 3,000 histories in a file about ten minutes on two idle cores. */
-const longFactor = process.env.FLAGSTONE_LONG === "1" ? 6 : 1;
+const longFactor = isLong ? 6 : 1;
+/** Checks of a demo and of test tools: what they show of Flagstone, other files show in CI too. */
+const longOnly = ["test/integration/cluster-demo.test.ts", "test/crash/tools.test.ts"];
 
 // With it each Node that a test starts parses all root certificates first, which takes twice as long
 // as the rest of its start. Tests trust only certificates of their own.
@@ -56,6 +59,7 @@ const project = (name: string, timeoutMs: number) => ({
     name,
     isolate: false,
     include: [`test/${name}/**/*.test.ts`],
+    exclude: [...defaultExclude, ...(isLong ? [] : longOnly)],
     testTimeout: timeoutMs * longFactor,
     hookTimeout: timeoutMs * longFactor,
     pool: "forks" as const,

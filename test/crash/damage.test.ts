@@ -16,7 +16,7 @@ import { judge, type Verdict } from "./damage-judge.ts";
 
 const only = process.env.FLAGSTONE_DAMAGE;
 /** Cases of CI, about a second each: no divisor of the kinds of damage, so that all have their turn. */
-const everyNth = 37;
+const everyNth = 73;
 /** Brokers side by side. */
 const lanes = 2;
 

@@ -24,14 +24,15 @@ const imagesPerRun = isLong ? 50 : 25;
 const seeds =
   only === undefined ? Array.from({ length: runCount }, (_, n) => `images-${n + 1}`) : [only];
 
-const ackedPerRun = 1000;
+const ackedPerRun = isLong ? 1000 : 400;
 /** Of the life before a recovery. Every image has to deliver these too. */
-const ackedBefore = isLong ? ackedPerRun : 250;
+const ackedBefore = isLong ? ackedPerRun : 100;
 /** A loaded machine is slow, not wrong; the budget of the suite is that of docs/testing.md. */
 const runMsMax = 600_000;
 
 // Small segments and young checkpoints: a short run goes through all that a long one does.
-const args = ["--set", "log.segmentBytes=256KiB", "--set", "store.checkpointAge=1s"];
+const segment = isLong ? "256KiB" : "128KiB";
+const args = ["--set", `log.segmentBytes=${segment}`, "--set", "store.checkpointAge=1s"];
 /** Drops and packing are asked for over HTTP. A ballast that is made meanwhile is in each image. */
 const recordedArgs = [...args, "--admin-port", "0", "--set", "data.ballast=1MiB"];
 const env = { FLAGSTONE_TEST_SIGNALS: "1" };

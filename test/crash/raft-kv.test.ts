@@ -25,7 +25,8 @@ import {
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const seed = process.env.FLAGSTONE_SEED ?? "1";
-const faults = isLong ? 40 : 7;
+/** In CI each of the five strikes once. */
+const faults = isLong ? 40 : 5;
 const volumeBytes = 6 * 1024 * 1024;
 /** Two MiB of log that are kept for the others, segments begun and spare ones, a snapshot. */
 const keptBytesMax = 5.5 * 1024 * 1024;

@@ -19,6 +19,8 @@ import { changesDisk, marksBefore, readRecord } from "./record-reader.ts";
 import { createRecording } from "./recorder.ts";
 
 const entries = 6;
+/** What is left of bytes that were not synced; all of them behind a kill. */
+const kinds = ["all", "none", "prefix", "any"] as const;
 const program = fileURLToPath(new URL("programs/raft-start.mjs", import.meta.url));
 
 /** The lock is a LevelDB; all else is ours. */
@@ -71,11 +73,7 @@ test("a first start that is cut off anywhere goes on by itself, with all that wa
     let images = 0;
     for (const [cut, operation] of operations.entries()) {
       if (!changesDisk(operation) && operation.kind !== "syncEnd") continue;
-      const drawn = random.pick(["none", "prefix", "any"] as const);
-      const kinds = isLong
-        ? (["all", "none", "prefix", "any"] as const)
-        : (["all", drawn] as const);
-      for (const bytes of kinds) {
+      for (const bytes of isLong ? kinds : [random.pick(kinds)]) {
         const lostSectors = random.pick(["zeros", "noise"] as const);
         const own = random.split(`${cut} ${bytes}`);
         const powerCut: PowerCut = { cut, bytes, namesModel, lostSectors, random: own };

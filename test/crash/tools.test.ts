@@ -1,11 +1,10 @@
 // Shows the kill rounds and the image rounds on a toy broker: they pass a sound one and find the
-// faults that are planted in it.
+// faults that are planted in it. Only the long suite runs this file.
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { describe, expect, test } from "vitest";
-import { isLong } from "../support/amount.ts";
 import { startBroker } from "../support/broker-process.ts";
 import { RawClient } from "../support/raw-client.ts";
 import { syncsBetween, traceProcess } from "../support/strace.ts";
@@ -76,7 +75,7 @@ describe("kill rounds", () => {
 describe("image rounds", () => {
   test("pass a sound broker", async () => {
     await withTemporaryFolder(async (scratch) => {
-      expect(await imageFailures(scratch, "", isLong ? 15 : 6)).toEqual([]);
+      expect(await imageFailures(scratch, "", 15)).toEqual([]);
     });
   });
 

@@ -1,5 +1,6 @@
 // What the README shows of a cluster: the demo, as somebody runs it, with nodes killed under load; and
 // beside it its load alone, as the compose file runs it, against the same nodes.
+// Only the long suite runs this file.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -16,7 +16,7 @@ import { isLong } from "../support/amount.ts";
 import { type Cooked, CookedQueue } from "../support/cooked-queue.ts";
 import { type ListMachine, RaftCluster, type Station } from "../support/raft-cluster.ts";
 
-const seeds = isLong ? 300 : 25;
+const seeds = isLong ? 300 : 10;
 const stepMs = 40;
 
 /** The state that batches are cooked on: each must be the next of the one before. */

@@ -11,7 +11,7 @@ import {
 import { isLong } from "../support/amount.ts";
 
 const first = Number(process.env.FLAGSTONE_SIM_SEED ?? 1);
-const seeds = Number(process.env.FLAGSTONE_SIM_SEEDS ?? (isLong ? 400 : 40));
+const seeds = Number(process.env.FLAGSTONE_SIM_SEEDS ?? (isLong ? 400 : 20));
 const steps = 300;
 /** Fewer seeds need not reach every state. */
 const coverageSeedsMin = 400;

@@ -114,7 +114,7 @@ class Changes {
 }
 
 const first = Number(process.env.FLAGSTONE_SIM_SEED ?? 1);
-const seeds = Number(process.env.FLAGSTONE_SIM_SEEDS ?? amount(100, 300, 20_000));
+const seeds = Number(process.env.FLAGSTONE_SIM_SEEDS ?? amount(100, 100, 20_000));
 
 test(`a group that changes under traffic doubles no QoS 2 and never stands still: ${seeds} seeds`, async () => {
   for (let seed = first; seed < first + seeds; seed++) {

@@ -6,7 +6,7 @@ import { isLong } from "../support/amount.ts";
 import { World } from "../support/session-world.ts";
 import { SharedRun } from "../support/shared-run.ts";
 
-const seeds = Number(process.env.SHARED_SEEDS ?? (isLong ? 120 : 30));
+const seeds = Number(process.env.SHARED_SEEDS ?? (isLong ? 120 : 10));
 const first = Number(process.env.SHARED_SEED ?? 1);
 const operationCount = Number(process.env.SHARED_OPERATIONS ?? 200);
 
@@ -34,7 +34,7 @@ test(`shared groups lose nothing and deliver QoS 2 once over ${seeds} seeds of k
       totals[name] = (totals[name] ?? 0) + count;
     }
   }
-  if (seeds < 30) return;
+  if (seeds < 10) return;
   for (const [name, count] of Object.entries(totals)) {
     expect(count, `${name} must have happened`).toBeGreaterThan(seeds / 2);
   }

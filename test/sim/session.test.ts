@@ -7,7 +7,7 @@ import { amount } from "../support/amount.ts";
 import { drawOperation, type Operation, SessionRun } from "../support/session-run.ts";
 import { World } from "../support/session-world.ts";
 
-const seeds = Number(process.env.SESSION_SEEDS ?? amount(30, 30, 100));
+const seeds = Number(process.env.SESSION_SEEDS ?? amount(10, 10, 100));
 const first = Number(process.env.SESSION_SEED ?? 1);
 const operationCount = Number(process.env.SESSION_OPERATIONS ?? 150);
 

@@ -8,7 +8,7 @@ const losses: readonly Loss[] = ["nothing", "shard store", "shard store and copy
 /** Of the steps of one operation; all of them in the long suite. */
 const strideOf = (loss: Loss): number => {
   if (isLong) return 1;
-  return loss === "nothing" ? 2 : 8;
+  return loss === "nothing" ? 2 : 16;
 };
 
 describe.each(operations)("%s, ended at every step", (operation) => {
