@@ -9,7 +9,13 @@
 import { hash32, SeededRandom } from "../../src/base/index.ts";
 import type { LocalStore } from "../../src/store/index.ts";
 import type { CrowdMembers } from "./broker-crowd.ts";
-import { type Aim, aimedPhases, BrokerMachine, brokerHost } from "./broker-machine.ts";
+import {
+  type Aim,
+  aimedPhases,
+  BrokerMachine,
+  brokerHost,
+  smallSettingsOf,
+} from "./broker-machine.ts";
 import type { Crowd, CrowdClient } from "./crowd-client.ts";
 import type { CrowdPublisher } from "./crowd-publisher.ts";
 import { CrowdSubscriber } from "./crowd-subscriber.ts";
@@ -30,17 +36,30 @@ const retainedTopics = new Map([
 const linesKept = Number(process.env.FLAGSTONE_SIM_LINES ?? 40);
 /** How long refusals are right after the disk has room again: longer than every wait. */
 const shortMs = 20_000;
+/** A client that hears nothing gives up within so long. */
+const dropMsMax = 200;
 const restMsMax = 60_000;
 /** A write of session state that failed is tried again within 5 s. */
 const recordsGoneMs = 7_000;
 /** Longer than every wait of a broker for its store. */
 const longFullMs = 16_000;
 
+export type HistoryShape = {
+  readonly gather: (crowd: Crowd) => CrowdMembers;
+  /** Of messages, and of state. */
+  readonly shards: number;
+  /** Messages that one operation publishes. */
+  readonly burstMax: number;
+  /** Of the node, besides those that an aimed death begins. */
+  readonly lives: number;
+};
+
 export class BrokerHistory {
   readonly faults: string[] = [];
   readonly counts: HistoryCounts = historyCountsZero();
   readonly machine: BrokerMachine;
   readonly oracle: SubscriptionOracle;
+  readonly #shape: HistoryShape;
   readonly #random: SeededRandom;
   readonly #publishers: readonly CrowdPublisher[];
   readonly #subscribers: readonly CrowdSubscriber[];
@@ -53,11 +72,14 @@ export class BrokerHistory {
   #aim: Aim | undefined;
   #noted = 0;
 
-  constructor(seed: number | string, gather: (crowd: Crowd) => CrowdMembers) {
+  constructor(seed: number | string, shape: HistoryShape) {
+    this.#shape = shape;
     this.#random = new SeededRandom(`history ${seed}`);
-    this.machine = new BrokerMachine(`machine ${seed}`);
+    this.machine = new BrokerMachine(`machine ${seed}`, {
+      settings: smallSettingsOf(shape.shards),
+    });
     this.oracle = new SubscriptionOracle((text) => this.#fault(text));
-    const { publishers, subscribers } = gather(this.#createCrowd());
+    const { publishers, subscribers } = shape.gather(this.#createCrowd());
     this.#publishers = publishers;
     this.#subscribers = subscribers;
     for (const subscriber of this.#subscribers) {
@@ -74,7 +96,8 @@ export class BrokerHistory {
     return this.#faultLines ?? this.#lines;
   }
 
-  async run(operations: number, lives: number): Promise<void> {
+  async run(operations: number): Promise<void> {
+    const { lives } = this.#shape;
     await this.#start();
     const perLife = Math.ceil(operations / lives);
     for (let life = 1; life <= lives; life++) {
@@ -208,7 +231,7 @@ export class BrokerHistory {
     const random = this.#random;
     const publisher = random.pick(this.#publishers);
     const retained = retainedTopics.get(publisher.name as "p4" | "p5");
-    for (let n = random.between(1, 4); n > 0; n--) {
+    for (let n = random.between(1, this.#shape.burstMax); n > 0; n--) {
       const qos = random.pick([0, 1, 1, 2, 2] as const);
       if (retained !== undefined && random.chance(0.15)) {
         publisher.publish(retained.topic, retained.qos, true);
@@ -250,7 +273,8 @@ export class BrokerHistory {
       };
       this.#healings.push(heal);
       clock.schedule(this.#random.below(300), heal);
-      if (this.#random.chance(0.6)) clock.schedule(this.#random.below(200), () => client.drop());
+      if (this.#random.chance(0.6))
+        clock.schedule(this.#random.below(dropMsMax), () => client.drop());
     }
   }
 
@@ -343,6 +367,8 @@ export class BrokerHistory {
     this.#aim = undefined;
     this.machine.aim(undefined);
     this.#heal();
+    // Drops that were planned are over before anything is sent in peace.
+    await this.machine.clock.advance(dropMsMax);
     this.#note("-- everybody comes back");
     await this.#rest();
     for (const publisher of this.#publishers) {

@@ -53,14 +53,18 @@ export type MachineEvent = {
 
 const limitMs = 600_000;
 
-const smallSettings = createSettings({
-  data: { dir: "data", ballast: "0" },
-  listeners: { tcp: { port: brokerPort } },
-  log: { segmentBytes: "64KiB", spareSegmentsMax: 2 },
-  databases: { messages: { shards: 2 }, state: { shards: 2 } },
-  mqtt: { inflightMax: 20 },
-  store: { checkpointBytes: "64KiB", checkpointAge: "5s" },
-});
+/** With so many shards of messages, and of state. */
+export const smallSettingsOf = (shards: number) =>
+  createSettings({
+    data: { dir: "data", ballast: "0" },
+    listeners: { tcp: { port: brokerPort } },
+    log: { segmentBytes: "64KiB", spareSegmentsMax: 2 },
+    databases: { messages: { shards }, state: { shards } },
+    mqtt: { inflightMax: 20 },
+    store: { checkpointBytes: "64KiB", checkpointAge: "5s" },
+  });
+
+const smallSettings = smallSettingsOf(2);
 
 export class BrokerMachine {
   readonly clock: SimClock;

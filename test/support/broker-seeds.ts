@@ -8,13 +8,15 @@
 import { expect } from "vitest";
 import { isLong, longPrefix } from "./amount.ts";
 import { createWholeCrowd, drawSmallCrowd } from "./broker-crowd.ts";
-import { BrokerHistory } from "./broker-history.ts";
+import { BrokerHistory, type HistoryShape } from "./broker-history.ts";
 import { aimedPhases } from "./broker-machine.ts";
 import { addCounts, type HistoryCounts, historyCountsZero } from "./history-counts.ts";
 
 export const shares = 2;
 const operations = 500;
-/** Every so many seeds one has the whole crowd and four lives, the others a small one and three. */
+const whole: HistoryShape = { gather: createWholeCrowd, shards: 2, burstMax: 4, lives: 4 };
+const small: HistoryShape = { gather: drawSmallCrowd, shards: 1, burstMax: 1, lives: 2 };
+/** Every so many seeds one is whole, the others small. */
 const wholeEvery = isLong ? 1 : 11;
 /** Every so many seeds one runs twice. */
 const twiceEvery = 50;
@@ -42,10 +44,9 @@ export async function runSeeds(share: number): Promise<HistoryCounts> {
 }
 
 async function runSeed(seed: number): Promise<BrokerHistory> {
-  const isWhole = seed % wholeEvery === 0;
-  const history = new BrokerHistory(seed, isWhole ? createWholeCrowd : drawSmallCrowd);
+  const history = new BrokerHistory(seed, seed % wholeEvery === 0 ? whole : small);
   try {
-    await history.run(operations, isWhole ? 4 : 3);
+    await history.run(operations);
   } catch (error) {
     throw new Error(describe(seed, history, String(error)), { cause: error });
   }
