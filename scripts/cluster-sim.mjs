@@ -1,5 +1,5 @@
 // npm run cluster:sim -- replicas|takeovers [--from S] [--seeds K] [--jobs J] [--twice]
-//                        [--weight rich|light|brief|slow] [--coverage] [--json] [--portion P]
+//                        [--weight rich|light|slow] [--coverage] [--json] [--portion P]
 // npm run cluster:sim -- replicas|takeovers --sum FILE...
 // Plays K histories of simulated clusters from seed S on (docs/testing.md). `--json` prints a tally a
 // portion as a line, and `--sum` adds such lines up. Exit codes: 0 all well, 1 a promise was broken, a
@@ -21,7 +21,7 @@ else await runOwnSlice(workerData);
 
 function usage(problem) {
   console.error(`${problem}\nusage: npm run cluster:sim -- replicas|takeovers [--from S]`);
-  console.error("       [--seeds K] [--jobs J] [--weight rich|light|brief|slow] [--twice]");
+  console.error("       [--seeds K] [--jobs J] [--weight rich|light|slow] [--twice]");
   console.error("       [--coverage] [--json] [--portion P]");
   console.error("       npm run cluster:sim -- replicas|takeovers --sum FILE...");
   process.exit(2);
@@ -37,9 +37,7 @@ async function main() {
     usage,
   });
   const { weight } = options;
-  if (![undefined, "rich", "light", "brief", "slow"].includes(weight)) {
-    usage(`unknown weight ${weight}`);
-  }
+  if (![undefined, "rich", "light", "slow"].includes(weight)) usage(`unknown weight ${weight}`);
   const histories = await bundle();
   const { kinds, play } = await import(histories);
   const { help, rare } = kinds[name];

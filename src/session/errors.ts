@@ -39,6 +39,12 @@ export const sessionErrors = defineErrors({
     message: "a shared group of this session was not brought up to date within {waitedMs} ms",
     help: "The state shard of the group has no leader or no majority; see `cluster status`. The client may try again.",
   },
+  willBehind: {
+    code: "SESSION_WILL_BEHIND",
+    kind: "retry",
+    message: "an earlier will of this client for the same topic is not published yet",
+    help: "It is tried again behind that one; see why that one has failed.",
+  },
   stopped: {
     code: "SESSION_STOPPED",
     kind: "closed",

@@ -140,6 +140,7 @@ export class WillFirer {
     const { will, clientId, user } = marked.record;
     marked.attempts++;
     try {
+      if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
       const stamp = await this.#stampOf(marked);
       const isOwed = owner && stamp && (() => this.#isMarked(clientId, stamp.name));
@@ -194,6 +195,16 @@ export class WillFirer {
   #drop(clientId: string, error: unknown): void {
     this.#context.counters.willsDropped++;
     this.#context.logger.warn("session.will_dropped", { clientId, error });
+  }
+
+  /** Of another will that has failed here: on one topic the later shall be the last word. */
+  #isBehind({ key, record }: MarkedWill): boolean {
+    return (this.#pending.get(record.clientId) ?? []).some(
+      (other) =>
+        other.attempts > 0 &&
+        (key === undefined || other.key !== key) &&
+        other.record.will.topic === record.will.topic,
+    );
   }
 
   /** Takes the mark as it stands where other nodes may have it too. False: the will has gone out. */

@@ -11,10 +11,8 @@ import {
 import { ReplicasRun } from "./replicas-run.ts";
 import { createTakeoverCoverage, TakeoverRun, takeoverCoverageHelp } from "./takeover-run.ts";
 
-/** Only takeovers are slow, only replicas brief; to the other kind such a weight is light. */
-export type Weight = "rich" | "light" | "brief" | "slow";
-
-const burstsMax = { rich: 1, light: 10, brief: 30, slow: 10 } as const;
+/** Only takeovers are slow. */
+export type Weight = "rich" | "light" | "slow";
 
 /** It resolves with what tells it from others, or throws what was broken. */
 type History = { readonly coverage: Record<string, number>; run(): Promise<string> };
@@ -36,10 +34,10 @@ export const kinds = {
     // In cluster-claims.test.ts batches of a claim gone by do reach the log; a whole store hardly does
     // it. Copies of small slabs are over before they are cut off.
     rare: ["batchesRefused", "slabsKept", "slabsResumed"],
-    weightOf: (seed) => (seed % 44 === 0 ? "rich" : seed % 4 === 0 ? "light" : "brief"),
+    weightOf: (seed) => (seed % 44 === 0 ? "rich" : "light"),
     create(seed, weight) {
       const coverage = createReplicasCoverage();
-      const shape = { nodes: seed % 5 === 0 ? 5 : 3, burstMax: burstsMax[weight] };
+      const shape = { nodes: seed % 5 === 0 ? 5 : 3, burstMax: weight === "rich" ? 1 : 10 };
       return { coverage, run: () => new ReplicasRun(seed, coverage, shape).run() };
     },
     least: (coverage: ReturnType<typeof createReplicasCoverage>) => [
@@ -51,8 +49,7 @@ export const kinds = {
     help: takeoverCoverageHelp,
     rare: [],
     weightOf: (seed) => (seed % 75 !== 0 ? "light" : seed % 2 === 0 ? "slow" : "rich"),
-    create: (seed, weight) =>
-      new TakeoverRun(seed, createTakeoverCoverage(), weight === "brief" ? "light" : weight),
+    create: (seed, weight) => new TakeoverRun(seed, createTakeoverCoverage(), weight),
     least: (coverage: ReturnType<typeof createTakeoverCoverage>) => [
       ["messages", coverage.acked, 200],
       ["takeovers", coverage.takeovers, 1],

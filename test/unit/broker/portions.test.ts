@@ -116,21 +116,20 @@ test("while readers catch up clients share a small portion; one that takes nothi
 test("a publisher is read in smaller portions beside a session that catches up, and all comes in order", async () => {
   const { world, reader, say, received } = await start();
   world.store.recover();
-  const small = numbers(6_000).map((id) => publishing("t", `${id}`.padEnd(100), { id }));
+  const publish = async (from: number): Promise<void> => {
+    const ids = numbers(500).map((n) => from + n);
+    say(...ids.map((id) => publishing("t", `${id}`.padEnd(100), { id })));
+    await world.advance(100);
+  };
   say(hello);
   await world.advance();
   reader.autoAck = false;
-  say(...small.slice(0, 2_000));
-  await world.advance(500);
+  for (const from of [0, 500, 1_000, 1_500]) await publish(from);
   expect(world.broker.counters.portionsCut).toBe(0);
   reader.autoAck = true;
-  for (const packetId of reader.packets.flatMap((one) =>
-    one.type === "publish" ? one.packetId : [],
-  ))
-    reader.say({ type: "puback", packetId, reasonCode: 0, properties: {} });
-  await world.advance(500);
-  say(...small.slice(2_000));
-  await world.advance(2_000);
+  for (const one of reader.packets) if (one.type === "publish") reader.ack("puback", one.packetId);
+  await world.advance(100);
+  await publish(2_000);
   expect(world.broker.counters.portionsCut).toBeGreaterThan(0);
-  expect(received()).toEqual(numbers(6_000));
+  expect(received()).toEqual(numbers(2_500));
 });

@@ -349,6 +349,19 @@ describe("wills", () => {
     expect(allKeys(world).filter((key) => key.startsWith("fire/"))).toEqual([]);
   });
 
+  test("a will does not overtake an earlier one of its client that waits for room", async () => {
+    const world = await World.start();
+    const s = world.client("s");
+    world.failWills = storeError("STORE_QUOTA_EXCEEDED", "limit");
+    await (await s.connect({ expiryS: 3600, will: bye })).drop();
+    await world.advance(10_000);
+    await s.connect({ expiryS: 3600, will: will("w", "later") });
+    world.failWills = undefined;
+    await s.drop();
+    await world.advance(6000);
+    expect(world.wills).toEqual(["s w bye", "s w later"]);
+  });
+
   test("wills of a client that wait are tried at one pace however many they are, and logged once", async () => {
     const world = await World.start();
     const s = world.client("s");
