@@ -32,7 +32,10 @@ async function rssWith(broker, count, args = []) {
 }
 
 async function withBroker(use) {
-  const broker = await startBroker(brokerOf("flagstone"), { dir: values.dir });
+  const broker = await startBroker(brokerOf("flagstone"), {
+    dir: values.dir,
+    extra: ["sessions.perUserMax=0"],
+  });
   try {
     return await use(broker);
   } finally {

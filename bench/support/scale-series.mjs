@@ -45,6 +45,7 @@ export const scaleSeries = [
     points: decades(100, 1_000_000),
     growthMax: 1.3,
     perUnitRss: true,
+    settings: () => ["sessions.perUserMax=0"],
     prepare: sessionBatches,
     costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "60000"] }],
   },

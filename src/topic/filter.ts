@@ -7,7 +7,6 @@
 
 import { topicErrors } from "./errors.ts";
 import {
-  splitTopic,
   type TopicFault,
   type TopicLimits,
   topicLimitsDefault,
@@ -178,7 +177,7 @@ function filterInvalid(text: string, fault: TopicFault): Error {
 }
 
 function makeFilter(text: string): TopicFilter {
-  const words = splitTopic(text);
+  const words = text.split("/");
   const plain: Omit<TopicFilter, typeof parsed> = { text, words, exact: !words.some(isWildcard) };
   return plain as TopicFilter;
 }
