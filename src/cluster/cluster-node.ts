@@ -195,7 +195,7 @@ async function openInto(
     ),
   );
   const { keep, copies } = settings;
-  const machine = new RosterMachine({ versions, logger, onOutdated: fail });
+  const machine = new RosterMachine({ versions, clock, logger, onEnded: fail });
   const logs = new RaftLogs(
     { node, voters, keep, copies },
     { clock, log, logger, copyRateOf: (shard) => copyRateOf(machine.roster, shard) },
@@ -385,9 +385,15 @@ async function takePart(
   { clock, stop, logger }: ClusterNodeComponents,
 ): Promise<void> {
   const evenUntilMs = clock.elapsedMs() + evenMs;
+  let isTold = false;
   for (;;) {
     if (stop.aborted) throw clusterErrors.stopped({});
     if (failure() !== undefined) throw failure();
+    // No end: one that was evacuated while it was away may be taken in again.
+    if (!isTold && roster.group.status().state === "removed") {
+      isTold = true;
+      logger.error("cluster.left_behind", { node, help: leftBehindHelp });
+    }
     const site = roster.roster.sites.get(node);
     if (site === undefined) {
       await sleep(clock, rosterWaitMs);
@@ -449,6 +455,10 @@ export function kindMixed(own: NodeKind, roster: Roster, node: number): CodedErr
   return clusterErrors.kindMixed({ is, cluster: roster.cluster, node, name, other });
 }
 
+const leftBehindHelp =
+  "the cluster has gone on without this node, by an evacuation or by `flagstone cluster recover` at " +
+  "another one: join with an empty directory. If that recovery was a mistake, stop all nodes and " +
+  "recover the one that holds the most; this directory has lost nothing";
 const rosterWaitMs = 50;
 /** Those that start together are there by then. */
 const evenMs = 10_000;

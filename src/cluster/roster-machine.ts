@@ -2,9 +2,10 @@
 //
 // Keeps: a site is known to this node's host, durably, before anybody can name it as the member of a
 // group; one that left is taken for nobody from the entry on that says so; nothing is applied from
-// an entry on that puts a version in force which this release does not speak.
+// an entry on that puts a version in force which this release does not speak. On a full volume it
+// waits for room; whatever else ends its group ends the node.
 
-import type { Logger } from "../base/index.ts";
+import { type Clock, isCodedError, type Logger, sleep } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";
 import { isBoardNote } from "./core/board-codec.ts";
 import { isChannelNote } from "./core/channel-codec.ts";
@@ -35,10 +36,13 @@ export type MemberPort = Pick<RaftHost, "members" | "admit" | "forget">;
 export type RosterMachineParts = {
   /** Of this release. */
   readonly versions: Versions;
+  readonly clock: Clock;
   readonly logger: Logger;
-  /** The cluster has gone on to a version that this release does not speak: the node ends. */
-  readonly onOutdated: (error: Error) => void;
+  /** Its group has ended, or the cluster has gone on to a version that this release does not speak. */
+  readonly onEnded: (error: Error) => void;
 };
+
+const roomWaitMs = 500;
 
 export class RosterMachine implements StateMachine {
   readonly version = rosterVersion;
@@ -52,6 +56,7 @@ export class RosterMachine implements StateMachine {
   onBoard: ((from: number, data: Uint8Array) => void) | undefined;
   readonly #parts: RosterMachineParts;
   #members: MemberPort | undefined;
+  #isEnded = false;
 
   constructor(parts: RosterMachineParts) {
     this.#parts = parts;
@@ -101,15 +106,36 @@ export class RosterMachine implements StateMachine {
     else this.onTold?.(from, data);
   }
 
+  ended(reason: Error): void {
+    this.#isEnded = true;
+    this.#parts.onEnded(reason);
+  }
+
   #checkSpoken(version: number): void {
-    const { versions, onOutdated } = this.#parts;
+    const { versions, onEnded } = this.#parts;
     if (version <= versions.max) return;
     const error = clusterErrors.releaseOld({ speaks: formatVersions(versions), version });
-    onOutdated(error);
+    onEnded(error);
     throw error;
   }
 
   async #take(roster: Roster): Promise<void> {
+    const { clock, logger } = this.#parts;
+    for (let attempt = 1; ; attempt++) {
+      try {
+        await this.#storeMembers(roster);
+        this.roster = roster;
+        return;
+      } catch (error) {
+        if (!isCodedError(error, "DISK_FULL")) throw error;
+        if (attempt === 1) logger.warn("cluster.roster_waits", { reason: error.message });
+        await sleep(clock, roomWaitMs);
+        if (this.#isEnded) throw error;
+      }
+    }
+  }
+
+  async #storeMembers(roster: Roster): Promise<void> {
     const members = this.#members;
     if (members === undefined) throw new Error("the roster's group was opened before its host");
     const known = new Map(members.members().map((member) => [member.node, member]));
@@ -132,6 +158,5 @@ export class RosterMachine implements StateMachine {
       if (isOwn || isKnown) continue;
       await members.admit([{ node, siteId, diskId, name, address, removed: false }]);
     }
-    this.roster = roster;
   }
 }

@@ -111,6 +111,25 @@ test("a backup that was recovered goes on when a member of before calls it a cop
   expect(await three.values(backup)).toEqual(["alone", "before"]);
 });
 
+test("members that a recovery has left behind say so, and the way out, when they are started", async () => {
+  const three = await started("left behind");
+  const { a, b, c, clock } = three;
+  for (const each of three.machines) each.end("kill");
+  await recover(a, three);
+  for (const each of three.machines) each.start();
+  await clock.advance(10_000);
+  for (const each of three.machines) each.end("kill");
+  for (const each of [b, c]) each.start();
+  await clock.advance(1_000);
+  for (const { events } of [b, c]) {
+    const help = expect.stringContaining("cluster recover");
+    expect(events).toContainEqual({
+      event: "cluster.left_behind",
+      fields: expect.objectContaining({ help }),
+    });
+  }
+});
+
 test("a backup that is recovered beside its living cluster takes nothing from it", async () => {
   const three = await started("rehearsal");
   const backup = await recoveredBackup(three);

@@ -79,3 +79,29 @@ test("a leader that alone is full holds back nothing that other nodes send it", 
   await expect(three.append(b, "t", "own")).rejects.toMatchObject({ code: "STORE_QUOTA_EXCEEDED" });
   expect(await three.values(b)).toEqual(["taken"]);
 });
+
+test("a change of members waits for room at a node whose volume is full, and then holds there", async () => {
+  const three = new ClusterThree("members without room");
+  const { a, b, clock } = three;
+  await three.start();
+  const times = Number.POSITIVE_INFINITY;
+  const free = b.disk.inject({ on: "write", path: /members/, fails: "ENOSPC", times });
+  const address = { host: "elsewhere", port: 7400 };
+  const addressAt = (machine: ClusterMachine) =>
+    nodeOf(machine).roster.roster.sites.get(3)?.address;
+  nodeOf(a)
+    .roster.change({ kind: "moved", node: 3, address, zone: "" })
+    .catch(() => undefined); // b may lead
+  await clock.advance(5_000);
+  expect(addressAt(b)).not.toEqual(address);
+  free();
+  await clock.advance(1_000);
+  expect([addressAt(b), b.failure]).toEqual([address, undefined]);
+});
+
+test("a node whose roster has failed ends", async () => {
+  const three = new ClusterThree("roster fails");
+  await three.start();
+  nodeOf(three.b).roster.group.fail(new Error("broken"));
+  expect(three.b.failure).toMatchObject({ code: "RAFT_GROUP_FAILED" });
+});
