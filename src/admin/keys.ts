@@ -40,16 +40,16 @@ export class ApiKeys {
     this.#keys = keys;
   }
 
-  /** With the secret of the first key when this call made it. */
-  static async open(
-    dir: string,
-    components: KeyComponents,
-  ): Promise<{ keys: ApiKeys; firstSecret: string | undefined }> {
+  static async open(dir: string, components: KeyComponents): Promise<ApiKeys> {
     const path = joinPath(dir, fileName);
-    const keys = new ApiKeys(path, components, await readKeys(path, components));
-    if (keys.#keys.some(({ role }) => role === "admin")) return { keys, firstSecret: undefined };
-    const { secret } = await keys.create("first", "admin");
-    return { keys, firstSecret: secret };
+    return new ApiKeys(path, components, await readKeys(path, components));
+  }
+
+  /** The secret of a new key of the role admin, durable by then; undefined where there is one. */
+  async createFirst(): Promise<string | undefined> {
+    if (this.#keys.some(({ role }) => role === "admin")) return undefined;
+    const { secret } = await this.create("first", "admin");
+    return secret;
   }
 
   list(): ApiKey[] {

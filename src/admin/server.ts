@@ -33,9 +33,9 @@ export type AdminServer = {
   readonly host: string;
   /** The one that was given where the settings said 0. */
   readonly port: number;
-  /** Secret of the first API key, when this start made it. It is told once and not kept. */
-  readonly firstKey: string | undefined;
   readonly tasks: Tasks;
+  /** Its secret, which is not kept: call it when that can be told. Undefined where there is a key. */
+  createFirstKey(): Promise<string | undefined>;
   /** Stops long work, which the next start goes on with. Before the store closes. */
   stopTasks(): Promise<void>;
   close(): Promise<void>;
@@ -53,10 +53,7 @@ const connectionsOfAddressMax = 256;
 /** Cursors may hold a client id of 64 KiB. */
 const headerBytesMax = 128 * 1024;
 
-/**
- * The address first: where it cannot be had no key is made that nobody would be told.
- * @throws what the socket says when the address cannot be had (EADDRINUSE, EACCES).
- */
+/** @throws what the socket says when the address cannot be had (EADDRINUSE, EACCES). */
 export async function openAdmin(
   settings: AdminSettings,
   dataDir: string,
@@ -85,12 +82,12 @@ export async function openAdmin(
     await closeServer(server);
     throw error;
   }
-  const { app, audit, tasks, traces, firstKey } = rooms;
+  const { app, audit, tasks, traces, keys } = rooms;
   return {
     host: settings.host,
     port,
-    firstKey,
     tasks,
+    createFirstKey: () => keys.createFirst(),
     stopTasks: () => tasks.close(),
     close: async () => {
       app.close();
@@ -111,7 +108,7 @@ type Rooms = {
   readonly audit: AuditLog;
   readonly tasks: Tasks;
   readonly traces: Traces;
-  readonly firstKey: string | undefined;
+  readonly keys: ApiKeys;
 };
 
 async function openRooms(
@@ -124,7 +121,7 @@ async function openRooms(
   const dir = joinPath(dataDir, folderName);
   await disk.makeDir(dir);
   const nowMs = (): number => Math.floor(clock.wallUs() / 1000);
-  const { keys, firstSecret } = await ApiKeys.open(dir, { disk, random, logger, nowMs });
+  const keys = await ApiKeys.open(dir, { disk, random, logger, nowMs });
   const audit = new AuditLog(dir, settings.auditBytesMax, { disk, logger });
   const tasks = await Tasks.open(dir, { disk, clock, random, logger });
   const traces = new Traces({ clock, random, logger });
@@ -140,7 +137,7 @@ async function openRooms(
     version,
     helpOf,
   });
-  return { app, audit, tasks, traces, firstKey: firstSecret };
+  return { app, audit, tasks, traces, keys };
 }
 
 /** In the moment between the socket and the keys. */

@@ -36,7 +36,7 @@ export const clusterErrors = defineErrors({
   rosterUnreached: {
     code: "CLUSTER_ROSTER_UNREACHED",
     kind: "retry",
-    message: "no leader of the roster answered within {waitedMs} ms",
+    message: "no leader of the roster answered within {waitedMs} ms: {advice}",
     help: "A majority of its members must be up and reach each other; then ask again.",
   },
   refused: {
@@ -93,7 +93,10 @@ export const clusterErrors = defineErrors({
   notMember: {
     code: "CLUSTER_NOT_MEMBER",
     kind: "invalid",
-    message: "{dir} is of no member of a cluster, and no first members are given to form one with",
+    message:
+      "{dir} is of no member of a cluster, and no first members are given to form one with: say " +
+      "`flagstone cluster join` first. In place of a lost disk, join with a new name in cluster.node, " +
+      "start, and then say `flagstone cluster forget` with the number of the lost node",
     help: "Ask a member of the cluster to take it in, or give the list of the first members.",
   },
   left: {
@@ -108,12 +111,23 @@ export const clusterErrors = defineErrors({
     message:
       '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, or has ' +
       "lost raft/starts: {name} has heard of a later start. It does not start again: keep it, stop " +
-      "whatever runs as node {node}, say `flagstone cluster forget {node}` and join with an empty " +
-      "directory; where the others are no majority, see `flagstone cluster recover`",
+      "whatever runs as node {node}, say `flagstone cluster join` with an empty directory and a new " +
+      "name in cluster.node, start that, and then say `flagstone cluster forget {node}`; where the " +
+      "others are no majority, see `flagstone cluster recover`",
     help:
       "It may have forgotten what the member promised, and must not vote in its name. Replace the member " +
-      "(`flagstone cluster forget`, then `cluster join` with an empty directory), and delete nothing before " +
+      "(`flagstone cluster join` under a new name, then `cluster forget`), and delete nothing before " +
       "that is done. Only `flagstone cluster recover` lets this directory start again, alone.",
+  },
+  dirRetired: {
+    code: "CLUSTER_DIR_RETIRED",
+    kind: "invalid",
+    message:
+      '"{dir}" was called a copy by another member, and does not start again: keep it, stop whatever ' +
+      "runs as its node, say `flagstone cluster join` with an empty directory and a new name in " +
+      "cluster.node, start that, and then say `flagstone cluster forget` with the old number; where " +
+      "the others are no majority, see `flagstone cluster recover`",
+    help: "An earlier start ended with CLUSTER_DIR_COPIED: see there.",
   },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",

@@ -148,7 +148,7 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const isRetired = await isLifeRetired(place.disk, place.dir);
   const isDone = !isRetired && empty.length === 0 && held.every((each) => isAlone(each, node));
   const fault =
-    (hasRoster ? undefined : "it has no replica of the roster") ??
+    (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
     (isRetired && shards !== undefined ? "it was called a copy, and would not start" : undefined) ??
     faultOf(held, node) ??
@@ -168,11 +168,15 @@ async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: st
   return own;
 }
 
+const elsewhere = "say `flagstone cluster recover` at another node that is left, or on a backup";
+
 function faultOf(replicas: readonly ReplicaReport[], node: number): string | undefined {
   const damaged = replicas.find(({ damage }) => damage !== undefined);
-  if (damaged !== undefined) return `its replica of group ${damaged.group} is damaged`;
+  if (damaged !== undefined)
+    return `its replica of group ${damaged.group} is damaged; ${elsewhere}`;
   const learner = replicas.find(({ configuration }) => !isVoter(configuration, node));
-  if (learner !== undefined) return `its replica of group ${learner.group} was still being copied`;
+  if (learner !== undefined)
+    return `its replica of group ${learner.group} was still being copied; ${elsewhere}`;
   return undefined;
 }
 

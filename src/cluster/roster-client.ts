@@ -47,7 +47,15 @@ const patienceMs = 15_000;
 const asksMax = 64;
 
 function unreached(): Error {
-  return clusterErrors.rosterUnreached({ waitedMs: patienceMs });
+  const advice = "start the nodes that are down, and ask again";
+  return clusterErrors.rosterUnreached({ waitedMs: patienceMs, advice });
+}
+
+function undecided(): Error {
+  const advice =
+    "it is not known whether the change was made, or will be when a majority is back; " +
+    "see `flagstone cluster status`, or ask again, which is safe";
+  return clusterErrors.rosterUnreached({ waitedMs: patienceMs, advice });
 }
 
 export class RosterClient {
@@ -56,6 +64,8 @@ export class RosterClient {
   readonly #reads: ReadRounds;
   /** Commands of others under way here, by node and id. */
   readonly #asks = new Set<string>();
+  /** Own commands that a leader may have, by id. */
+  readonly #offered = new Set<number>();
   #nextId: number;
   #isClosed = false;
 
@@ -94,8 +104,12 @@ export class RosterClient {
       const answer = await this.#insist(() => this.#attempt({ kind: "ask", id, command }, told));
       if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
       return answer;
+    } catch (error) {
+      const isOpen = this.#offered.has(id) && isCodedError(error, "CLUSTER_ROSTER_UNREACHED");
+      throw isOpen ? undecided() : error;
     } finally {
       this.#waiting.delete(id);
+      this.#offered.delete(id);
     }
   }
 
@@ -181,8 +195,10 @@ export class RosterClient {
   async #attempt(ask: Ask, told: Promise<RosterNote>): Promise<RosterAnswer | undefined> {
     // Between two attempts an answer may have come.
     const isOpen = this.#waiting.has(ask.id);
-    if (isOpen && this.group.role === "leader") return this.#propose(ask.command);
-    if (isOpen && !this.#tell(this.group.leader, ask)) return undefined;
+    const leads = this.group.role === "leader";
+    if (isOpen && !leads && !this.#tell(this.group.leader, ask)) return undefined;
+    this.#offered.add(ask.id);
+    if (isOpen && leads) return this.#propose(ask.command);
     const note = await this.#within(answerMs, told);
     return note?.kind === "answer" ? note.answer : undefined;
   }

@@ -4,13 +4,12 @@
 // Order: data directory (checked and locked), then what `assemble` builds on it. Closing goes the
 // other way and gives the lock back last, also when the start fails half way.
 
-import { Closer, type CodedError, type Logger, toError } from "../base/index.ts";
+import { Closer, type CodedError, isCodedError, type Logger, toError } from "../base/index.ts";
 import type { DatabaseInfo, Store } from "../store/index.ts";
 import type { AdminAddress, Operated, OperatorPlace } from "./admin/operator.ts";
 import type {
   Assemble,
   AssembleContext,
-  Assembled,
   BoundListener,
   Components,
   SecurityFace,
@@ -76,22 +75,19 @@ export async function composeNode(
     const dataDir = closer.own(await openDir(settings.data.dir, components, use));
     const operated = await openOperator({ settings, dataDir, components }, closer);
     const ballast = closer.own(createBallast(dataDir.path, settings.data.ballastBytes, components));
-    const assembled = closer.own(
-      await assembleWithRoom(
-        {
-          settings,
-          dataDir,
-          components,
-          fail: (error) => {
-            operated?.failed();
-            failure.fail(error);
-          },
-          began: (phase) => operated?.began(phase),
-          spendBallast: () => ballast.spend(),
-        },
-        assemble,
-      ),
-    );
+    const context: AssembleContext = {
+      settings,
+      dataDir,
+      components,
+      fail: (error) => {
+        operated?.failed();
+        failure.fail(error);
+      },
+      began: (phase) => operated?.began(phase),
+      spendBallast: () => ballast.spend(),
+    };
+    const assembled = closer.own(await withRoom(context, () => assemble(context)));
+    const admin = await withRoom(context, async () => operated?.admit());
     ballast.start();
     const { listeners, parts, security } = assembled;
     const readyMs = clock.elapsedMs() - startedMs;
@@ -112,7 +108,7 @@ export async function composeNode(
       readyMs,
       store: parts.store,
       databases: () => parts.store.operator.databases(),
-      admin: operated?.address,
+      admin,
       member: parts.member?.label,
       get inside() {
         return served(parts.inside);
@@ -148,12 +144,13 @@ async function openOperator(place: OperatorPlace, closer: Closer): Promise<Opera
   return operator.openOperator(place, closer);
 }
 
-async function assembleWithRoom(context: AssembleContext, assemble: Assemble): Promise<Assembled> {
+/** A step of the start that finds no space says how much is needed. */
+async function withRoom<T>(context: AssembleContext, step: () => Promise<T>): Promise<T> {
   try {
-    return await assemble(context);
+    return await step();
   } catch (error) {
     const { dataDir, components } = context;
-    throw isFullError(error)
+    throw isFullError(error) || isCodedError(error, "RAFT_VOLUME_FULL")
       ? await dataDirFull(dataDir.path, components.disk, toError(error))
       : error;
   }

@@ -64,7 +64,7 @@ test.concurrent("a site that joins takes the place of a dead one while publisher
       rmSync(cluster.dirOf(3), { recursive: true });
       cluster.nodes.splice(2, 1);
       expect(await cluster.change(first, { kind: "forget", node: 3 })).toContain(
-        "without node 3 2 sites are left for 3 replicas: join another site first",
+        "node 3 would leave too few sites, 2 for 3 replicas: join another site first",
       );
       const { clusterId } = await readIdentity(nodeDisk, join(cluster.dirOf(1), "raft"));
       const fourth = await cluster.join(4, first, clusterId);

@@ -62,6 +62,7 @@ test("the last of three goes on alone with all it has, on typed words, and never
     const looked = await flagstone(folder, ...config, "--with", "n2.survey");
     expect(looked).toMatch(/GROUP +NODE +EPOCH +TERM +INDEX +WRITTEN +BEHIND/);
     expect(looked).toContain("Nothing is changed.");
+    expect(looked).toMatch(/^UNSURE: .*\nMost of them were acknowledged/m);
     const words = /--confirm "(recover plant from node \d at \d+\/\d+ as epoch 2)"/.exec(
       looked,
     )?.[1];

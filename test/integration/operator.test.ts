@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 import { describe, expect, test } from "vitest";
 import { createAdminClient } from "../../src/admin/client.ts";
 import { metricsReference } from "../../src/cli/reference.ts";
-import { launcherPath, startBroker } from "../support/broker-process.ts";
+import { launcherPath, startBroker, startRefused } from "../support/broker-process.ts";
 import { runFlagstone } from "../support/command-line.ts";
 import { connect, keyIn, leaveSessions, operated } from "../support/operated-broker.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
@@ -35,11 +35,21 @@ describe("the admin port", () => {
       expect(stored).not.toContain(secret);
     }));
 
+  test("a first start that fails leaves the first key to the next one", () =>
+    operated(async ({ broker, folder }) => {
+      const place = { dataDir: join(folder, "other"), args: ["--admin-port", "0"] };
+      const { stderr } = await startRefused({ ...place, port: broker.port });
+      expect(stderr).toContain(`cannot listen on 127.0.0.1:${broker.port}`);
+      await using again = await startBroker(place);
+      const url = `http://127.0.0.1:${again.adminPort}`;
+      const admin = createAdminClient({ url, key: keyIn(again.startLines) ?? "" });
+      expect(await admin.getStatus()).toMatchObject({ pid: again.pid });
+    }));
+
   test("a taken one is 4, and the data directory is given back", () =>
     operated(async ({ broker, folder }) => {
       const dataDir = join(folder, "other");
       const args = ["--admin-port", String(broker.adminPort)];
-      const { startRefused } = await import("../support/broker-process.ts");
       const { exit, stderr } = await startRefused({ dataDir, args });
       expect(exit.code).toBe(4);
       expect(stderr).toContain(`cannot listen on 127.0.0.1:${broker.adminPort} (admin.port)`);

@@ -217,5 +217,5 @@ test("a running node that a copy overtakes ends under that name, and is retired 
   c.die("power");
   c.begin();
   await clock.runUntil(() => c.failure !== undefined, 10_000);
-  expect(c.failure).toMatchObject({ code: "RAFT_DIR_COPIED" });
+  expect(c.failure).toMatchObject({ code: "CLUSTER_DIR_RETIRED" });
 });

@@ -152,8 +152,10 @@ test("a member with a damaged replica, or with one that is half copied, does not
     message: expect.stringMatching(reason),
   });
   await expect(recover(d, three)).rejects.toMatchObject(
-    refusal(/group \d was still being copied$/),
+    refusal(/group \d was still being copied; say `flagstone cluster recover` at another/),
   );
   await clock.complete(a.disk.removeDir("data/log"));
-  await expect(recover(a, three)).rejects.toMatchObject(refusal(/group 0 is damaged$/));
+  await expect(recover(a, three)).rejects.toMatchObject(
+    refusal(/group 0 is damaged; say `flagstone cluster recover` at another/),
+  );
 });

@@ -126,3 +126,16 @@ test("a node that knows that it was forgotten does not start", async () => {
   await clock.runUntil(() => (gone.node ?? gone.failure) !== undefined, 60_000);
   expect(gone.failure).toMatchObject({ code: "CLUSTER_NODE_LEFT" });
 });
+
+test("an order without an answer says that its outcome is not known, if a leader may have it", async () => {
+  const three = new ClusterThree("not known");
+  await three.start();
+  await three.clock.advance(5_000);
+  const leader = three.machines.find((each) => nodeOf(each).roster.group.role === "leader")!;
+  for (const each of three.machines) if (each !== leader) each.end("kill");
+  const order = () =>
+    three.clock.complete(nodeOf(leader).roster.change({ kind: "replicas", count: 1 }));
+  await expect(order()).rejects.toThrow("it is not known whether the change was made");
+  // By now it leads no more, and knows nobody to ask.
+  await expect(order()).rejects.toThrow("ms: start the nodes that are down, and ask again");
+});

@@ -76,9 +76,8 @@ export async function adminWorld(settings: Partial<AdminSettings> = {}) {
   const components = { disk, clock, random, logger };
   await clock.complete(disk.makeDir("admin"));
   const nowMs = (): number => Math.floor(clock.wallUs() / 1000);
-  const opened = await clock.complete(ApiKeys.open("admin", { disk, random, logger, nowMs }));
-  const { keys } = opened;
-  const adminKey = opened.firstSecret as string;
+  const keys = await clock.complete(ApiKeys.open("admin", { disk, random, logger, nowMs }));
+  const adminKey = (await clock.complete(keys.createFirst())) as string;
   const operatorKey = (await clock.complete(keys.create("ops", "operator"))).secret;
   const viewerKey = (await clock.complete(keys.create("looks", "viewer"))).secret;
   const audit = new AuditLog("admin", 64 * 1024, { disk, logger });

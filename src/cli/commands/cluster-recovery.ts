@@ -26,6 +26,10 @@ const columns: readonly Column<Row>[] = [
   { head: "DAMAGE", cell: (row) => row.damage },
 ];
 
+const legend = `UNSURE: entries that the node has not noted as committed, which it does only now and then.
+Most of them were acknowledged, also after a clean stop, and all are kept.
+`;
+
 export const recover: Command = {
   name: "recover",
   summary: "go on with this stopped node alone, where a majority is lost for good",
@@ -99,7 +103,7 @@ function textOf(own: MemberSurvey, others: readonly MemberSurvey[]): string {
 take the node that is behind in no group. To go on with this one alone, say the same with
   --confirm "${confirmation}"\n`
       : `This node cannot go on alone: ${fault}.\n`;
-  return `${tableOf(rows, columns)}${way}`;
+  return `${tableOf(rows, columns)}${legend}${way}`;
 }
 
 /** The one that holds the most first. REQUIRES: of one group. */

@@ -132,8 +132,9 @@ const join: Command = {
     const admin = clientOf(input);
     const there = await admin.getCluster();
     if (there.name !== name) {
-      const reason = `cluster.name is ${name}, and that node is of the cluster ${there.name}`;
-      throw cliErrors.usage({ reason });
+      const fault = `cluster.name is ${name}, and that node is of the cluster ${there.name}`;
+      const way = `set cluster.name to ${there.name}, or ask a member of ${name} (--url, --context)`;
+      throw cliErrors.usage({ reason: `${fault}: ${way}` });
     }
     const { joinCluster } = await import("../../node/cluster/offline.ts");
     const node = await joinCluster(settings, there.clusterId, (body) =>

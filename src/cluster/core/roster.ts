@@ -112,7 +112,7 @@ function join(roster: Roster, wanted: NewSite): RosterStep {
   );
   if (holder !== undefined) {
     const reason = `node ${holder.node} has the name ${wanted.name}: choose another one`;
-    return refused(roster, `${reason}, or forget that node if its disk is gone`);
+    return refused(roster, `${reason}, and forget that node afterwards if its disk is gone`);
   }
   const present = [...sites.values()].filter(({ state }) => state !== "left").length;
   if (present >= replicasMax) {
@@ -238,7 +238,7 @@ function leave(roster: Roster, site: Site, kind: "leave" | "forget"): RosterStep
 function shrinkFault(roster: Roster, node: NodeId): string | undefined {
   const rest = placeable(roster).length - 1;
   if (rest >= roster.replicas) return undefined;
-  const without = `without node ${node} ${rest} sites are left for ${roster.replicas} replicas`;
+  const without = `node ${node} would leave too few sites, ${rest} for ${roster.replicas} replicas`;
   return `${without}: join another site first, or ask for fewer replicas`;
 }
 

@@ -15,10 +15,14 @@ import { version } from "../version.ts";
 import { NodeView } from "./host.ts";
 import type { ReadyParts } from "./view.ts";
 
-export type AdminAddress = Pick<AdminServer, "host" | "port" | "firstKey">;
+export type AdminAddress = Pick<AdminServer, "host" | "port"> & {
+  /** Secret of the first API key, when this start made it. It is told once and not kept. */
+  readonly firstKey: string | undefined;
+};
 
 export type Operated = {
-  readonly address: AdminAddress;
+  /** Makes the first key where there is none. Last of a start: one that fails tells nobody. */
+  admit(): Promise<AdminAddress>;
   began(phase: string): void;
   ready(parts: ReadyParts): void;
   failed(): void;
@@ -50,10 +54,10 @@ export async function openOperator(
   const opened = await openServer(place, view, parts);
   if (opened === undefined) return undefined;
   const server = closer.own(opened);
-  const { host, port, firstKey, tasks } = server;
+  const { host, port, tasks } = server;
   view.watchTasks(() => tasks.activeCount);
   return {
-    address: { host, port, firstKey },
+    admit: async () => ({ host, port, firstKey: await server.createFirstKey() }),
     began: (phase) => view.began(phase),
     failed: () => view.failed(),
     ready: (ready) => {

@@ -3,11 +3,18 @@
 //
 // The way down: leaderships are handed over, a last checkpoint, then all that was opened.
 
-import { Closer, type CodedError, createHistogram, nodeResolver } from "../../base/index.ts";
+import {
+  Closer,
+  type CodedError,
+  createHistogram,
+  isCodedError,
+  nodeResolver,
+} from "../../base/index.ts";
 import {
   type ClusterNode,
   type ClusterNodeComponents,
   type ClusterNodeSettings,
+  clusterErrors,
   discoverFounding,
   openClusterNode,
 } from "../../cluster/index.ts";
@@ -77,6 +84,10 @@ export async function openMember(
         context.fail(codedError(error));
       },
       stop,
+    }).catch((error: unknown) => {
+      if (!isCodedError(error, "RAFT_DIR_COPIED")) throw error;
+      // Raft knows no commands.
+      throw clusterErrors.dirRetired({ dir: settings.data.dir }, error);
     }),
   );
   const { store, log } = member;

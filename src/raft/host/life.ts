@@ -220,7 +220,10 @@ export class Speakers {
     const known = this.#speakers.get(disk)?.life;
     if (known === undefined || life === undefined) return undefined;
     if (life.start > known.start || life.mark === known.mark) return undefined;
-    const starts = `start ${life.start}, and ${known.start} was here`;
+    const starts =
+      life.start === known.start
+        ? `start ${life.start} was made twice`
+        : `start ${life.start}, where ${known.start} is known`;
     return `${copyRefusal} (${starts}): remove that member, and join with an empty directory`;
   }
 

@@ -17,6 +17,10 @@ import type { ReplicaRecord } from "./replica-record.ts";
 
 /** A repair that no leader helps for so long is told. */
 const aloneElections = 10;
+const waitsFor = "a leader, which only a majority of members that are whole elects";
+const advice =
+  "start the other members; if they are lost for good, force a recovery at one that is whole " +
+  "(`flagstone cluster recover`)";
 
 export class Repair {
   readonly #context: string;
@@ -94,7 +98,7 @@ export class RepairRun {
     const context = `repair.${incarnation}.${random.below(2 ** 32)}`;
     this.#repair = new Repair(context, settings.raft.electionTicks, () => {
       counters.repairsAlone++;
-      logger.error("raft.repair_waits", { group, node });
+      logger.error("raft.repair_waits", { group, node, waitsFor, advice });
     });
   }
 

@@ -17,7 +17,9 @@ function machine() {
   const logger = { ...silentLogger, warn: (event: string) => events.push(event) };
   const open = async () => {
     await clock.complete(disk.makeDir("admin"));
-    return clock.complete(ApiKeys.open("admin", { disk, random, logger, nowMs: () => 7 }));
+    const components = { disk, random, logger, nowMs: () => 7 };
+    const keys = await clock.complete(ApiKeys.open("admin", components));
+    return { keys, firstSecret: await clock.complete(keys.createFirst()) };
   };
   return { clock, disk, events, open };
 }

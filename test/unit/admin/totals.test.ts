@@ -154,7 +154,7 @@ test("exact counts end with their connection, also those that were sent behind a
     if (after !== undefined) counted.add(filter);
     return { messages: [paperTtv("x", "m")], next: "more" };
   };
-  const authorization = `Bearer ${server.firstKey}`;
+  const authorization = `Bearer ${await server.createFirstKey()}`;
   const path = "/api/v1/retained?limit=1&count=exact&filter=";
   const socket = connect(server.port, "127.0.0.1");
   for (const filter of "abcd") {

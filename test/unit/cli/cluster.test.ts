@@ -47,7 +47,7 @@ test.each([
   ["forget 2", "node 2 answers: evacuate it, or say --force"],
   [
     "join --set cluster.name=mill --set cluster.node=n4 --data /nowhere/d4",
-    "cluster.name is mill, and that node is of the cluster plant",
+    "cluster.name is mill, and that node is of the cluster plant: set cluster.name to plant, or",
   ],
 ])("cluster %s is refused, and nothing is changed", async (line, said) => {
   const refused = { code: 2, said: expect.stringContaining(said), asked: [] };

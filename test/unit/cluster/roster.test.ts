@@ -108,10 +108,10 @@ describe("the roster", () => {
   test("no site goes while the others are too few for the replicas", () => {
     for (const kind of ["evacuate", "forget"] as const) {
       expect(run([{ kind, node: 3 }], founded).told).toBe(
-        "without node 3 2 sites are left for 3 replicas: " +
+        "node 3 would leave too few sites, 2 for 3 replicas: " +
           "join another site first, or ask for fewer replicas",
       );
-      expect(run([{ kind, node: 3 }], joined).told).toContain("2 sites are left");
+      expect(run([{ kind, node: 3 }], joined).told).toContain("too few sites, 2 for");
       expect(run([{ kind, node: 3 }], four).told).toBe("ok");
     }
     const shrunk = run([{ kind: "replicas", count: 1 }], founded).roster;

@@ -19,6 +19,7 @@ import { createSettings } from "../../../src/node/config/config.ts";
 import { type ListenerParts, openListeners } from "../../../src/node/listeners.ts";
 import { composeNode } from "../../../src/node/node.ts";
 import { CertificateWatch } from "../../../src/node/security/certificates.ts";
+import { raftErrors } from "../../../src/raft/errors.ts";
 import { lockDriver } from "../../support/lock-driver.ts";
 
 function paperComponents() {
@@ -157,4 +158,13 @@ test("listeners are bound all or none, and the one that fails is named", async (
   const opening = openListeners(listening, partsOn(network));
   await expect(opening).rejects.toThrow("cannot listen on [::1]:7 (listeners.b): address in use");
   expect(network.open.size).toBe(0);
+});
+
+test("a member without space to begin its log is told how much a start needs", async () => {
+  const { components, clock } = paperComponents();
+  const assemble: Assemble = () => Promise.reject(raftErrors.volumeFull({ dir: "data/raft" }));
+  await expect(clock.complete(composeNode(settings, components, assemble))).rejects.toMatchObject({
+    code: "NODE_DATA_DIR_FULL",
+    message: expect.stringContaining("a start needs about 16.0 MiB"),
+  });
 });

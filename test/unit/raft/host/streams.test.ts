@@ -337,7 +337,7 @@ test("a copy of a disk is refused: a start gone by, or a second process of the s
   await streams.clock.advance(100);
   const copies = [6, 7].map((start): [number, string] => [
     start,
-    `an older copy of a disk (start ${start}, and 7 was here): ` +
+    `an older copy of a disk (start ${start === 7 ? "7 was made twice" : `${start}, where 7 is known`}): ` +
       "remove that member, and join with an empty directory",
   ]);
   for (const isOwnUp of [true, false]) {
@@ -370,7 +370,7 @@ test("a copy that answers in the place of a member is not spoken to", async () =
   copy.transport.setPeers([one.member]);
   await streams.clock.advance(10_000);
   expect(send(one, two, "x")).toBe(false);
-  expect(streams.said.join("\n")).toContain("(start 1, and 2 was here): remove");
+  expect(streams.said.join("\n")).toContain("(start 1, where 2 is known): remove");
 });
 
 test("a start is retired once, behind a renewal that is under way, and a close waits for it", async () => {

@@ -1,0 +1,58 @@
+// Starts of members that are refused, or never get ready: what they say, and what they leave.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { expect, onTestFinished, test } from "vitest";
+import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
+import { beginLife, retireLife } from "../../src/raft/host/life.ts";
+import { launcherPath, startBroker, startRefused } from "../support/broker-process.ts";
+import { withTemporaryFolder } from "../support/temporary-folder.ts";
+
+const port = 19_000 + (process.pid % 300) * 3;
+const set = (...keys: string[]): string[] => keys.flatMap((key) => ["--set", `cluster.${key}`]);
+const member = set("name=plant", "node=n1", `port=${port}`);
+
+function firstOf(count: number): string[] {
+  const seeds = Array.from({ length: count }, (_, at) => `n${at + 1}=127.0.0.1:${port + at}`);
+  return [...member, ...set(`expect=${count}`, `seeds=${JSON.stringify(seeds)}`)];
+}
+
+test("a member that is stopped while it waits for the others has made no key that nobody saw", () =>
+  withTemporaryFolder(async (dataDir) => {
+    const args = ["start", "--data", dataDir, "--port", "0", "--admin-port", "0", ...firstOf(3)];
+    const child = spawn(process.execPath, [launcherPath(), ...args]);
+    onTestFinished(() => void child.kill("SIGKILL"));
+    let said = "";
+    await new Promise<void>((resolve) => {
+      child.stderr.on("data", (chunk) => {
+        said += chunk;
+        if (said.includes("cluster.starting")) resolve();
+      });
+    });
+    child.kill("SIGTERM");
+    await once(child, "exit");
+    expect(existsSync(join(dataDir, "admin"))).toBe(true);
+    expect(existsSync(join(dataDir, "admin/keys.json"))).toBe(false);
+  }));
+
+const joinThenForget = /`flagstone cluster join`.* new name .*`flagstone cluster forget`/;
+
+test("an empty directory is told to join under a new name, and to forget the lost node then", () =>
+  withTemporaryFolder(async (dataDir) => {
+    const { stderr } = await startRefused({ dataDir, args: member });
+    expect(stderr).toMatch(joinThenForget);
+  }));
+
+test("a directory that was called a copy is told the commands at every later start", () =>
+  withTemporaryFolder(async (dataDir) => {
+    const place = { dataDir, args: firstOf(1) };
+    await (await startBroker(place)).stop();
+    const dir = join(dataDir, "raft");
+    await retireLife(nodeDisk, dir, (await beginLife(nodeDisk, dir, new SeededRandom(1)))!);
+    const { exit, stderr } = await startRefused(place);
+    expect(exit.code).toBe(4);
+    expect(stderr).toContain("was called a copy");
+    expect(stderr).toMatch(joinThenForget);
+  }));
