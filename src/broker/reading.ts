@@ -46,7 +46,8 @@ export class Reading {
   readonly #owner: ReadingOwner;
   #isTooFast = false;
   #isPaused = false;
-  #isBehind = false;
+  /** The broker is why nothing is heard of the client. */
+  #isHeld = false;
   /** The transport is paused while there is any: it is what that had in its hands. */
   readonly #unread: Buffer[] = [];
   #cost = 0;
@@ -118,16 +119,17 @@ export class Reading {
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers, clock, counters } = this.#parts;
     const isBehind = this.#isTooFast || this.#owner.isBlocked;
-    if (isBehind) {
+    const mayRead = this.#mayRead();
+    const hasUnread = this.#unread.length > 0;
+    const isHeld = isBehind || (mayRead && hasUnread);
+    if (isHeld) {
       core.pauseKeepAlive(clock.elapsedMs());
-    } else if (this.#isBehind) {
+    } else if (this.#isHeld) {
       core.resumeKeepAlive(clock.elapsedMs());
       // Also where it stays paused: who does not read its answers is timed again.
       timers.watch();
     }
-    this.#isBehind = isBehind;
-    const mayRead = this.#mayRead();
-    const hasUnread = this.#unread.length > 0;
+    this.#isHeld = isHeld;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     if ((mayRead && hasUnread) || mayClose) this.#planTurn();
     const isPaused = !mayRead || hasUnread;

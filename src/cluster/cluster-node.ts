@@ -30,6 +30,7 @@ import {
   type Identity,
   type Member,
   MemberTable,
+  noteLogGone,
   type OwnLife,
   openRaftHost,
   type RaftHost,
@@ -187,10 +188,11 @@ async function openInto(
     components.onFailure(error);
   };
   const shared = { disk, clock, random, logger };
+  const beforeFirst = (): Promise<void> => noteLogGone(disk, raftDirOf(dir));
   const log = closer.own(
     await openLog(
       settings.log,
-      { ...shared, ...watchersOf(components), onFailure: fail },
+      { ...shared, ...watchersOf(components), beforeFirst, onFailure: fail },
       joinPath(dir, "log"),
     ),
   );
@@ -218,7 +220,10 @@ async function openInto(
   logs.attach(host);
   machine.attach(host);
   // Whoever waits for a majority below is told that the groups have ended.
-  const leave = (): void => void host?.close();
+  const leave = (): void => {
+    machine.stop();
+    void host?.close();
+  };
   stop.addEventListener("abort", leave);
   closer.defer(() => stop.removeEventListener("abort", leave));
   if (stop.aborted) leave();
@@ -458,7 +463,7 @@ export function kindMixed(own: NodeKind, roster: Roster, node: number): CodedErr
 const leftBehindHelp =
   "the cluster has gone on without this node, by an evacuation or by `flagstone cluster recover` at " +
   "another one: join with an empty directory. If that recovery was a mistake, stop all nodes and " +
-  "recover the one that holds the most; this directory has lost nothing";
+  "recover the one that holds the most, which loses what the other has acked since";
 const rosterWaitMs = 50;
 /** Those that start together are there by then. */
 const evenMs = 10_000;

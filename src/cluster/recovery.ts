@@ -16,6 +16,7 @@ import {
   isLifeRetired,
   isVoter,
   MemberTable,
+  noteLogGone,
   type ReplicaReport,
   readIdentity,
   recoveryConfirmation,
@@ -113,7 +114,8 @@ async function withLog<T>(
   const onFailure = (error: Error): void => {
     failure ??= error;
   };
-  const log = await openLog(settings, { ...components, onFailure }, joinPath(dir, "log"));
+  const parts = { ...components, onFailure, beforeFirst: () => noteLogGone(disk, raftDirOf(dir)) };
+  const log = await openLog(settings, parts, joinPath(dir, "log"));
   try {
     const result = await run({ disk, dir: raftDirOf(dir), log });
     if (failure !== undefined) throw failure;

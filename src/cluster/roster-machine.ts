@@ -48,6 +48,7 @@ export class RosterMachine implements StateMachine {
   readonly version = rosterVersion;
   readonly durableIndex = 0;
   roster: Roster = emptyRoster;
+  lacksSpace = false;
   /** Takes what other nodes say about the roster. */
   onTold: ((from: number, data: Uint8Array) => void) | undefined;
   /** Takes what else they say: every member is one of this group. */
@@ -56,7 +57,7 @@ export class RosterMachine implements StateMachine {
   onBoard: ((from: number, data: Uint8Array) => void) | undefined;
   readonly #parts: RosterMachineParts;
   #members: MemberPort | undefined;
-  #isEnded = false;
+  #isStopped = false;
 
   constructor(parts: RosterMachineParts) {
     this.#parts = parts;
@@ -107,8 +108,13 @@ export class RosterMachine implements StateMachine {
   }
 
   ended(reason: Error): void {
-    this.#isEnded = true;
+    this.stop();
     this.#parts.onEnded(reason);
+  }
+
+  /** It waits for room no more; also before its group is open. */
+  stop(): void {
+    this.#isStopped = true;
   }
 
   #checkSpoken(version: number): void {
@@ -121,16 +127,18 @@ export class RosterMachine implements StateMachine {
 
   async #take(roster: Roster): Promise<void> {
     const { clock, logger } = this.#parts;
-    for (let attempt = 1; ; attempt++) {
+    for (;;) {
       try {
         await this.#storeMembers(roster);
         this.roster = roster;
+        this.lacksSpace = false;
         return;
       } catch (error) {
         if (!isCodedError(error, "DISK_FULL")) throw error;
-        if (attempt === 1) logger.warn("cluster.roster_waits", { reason: error.message });
+        if (!this.lacksSpace) logger.warn("cluster.roster_waits", { reason: error.message });
+        this.lacksSpace = true;
         await sleep(clock, roomWaitMs);
-        if (this.#isEnded) throw error;
+        if (this.#isStopped) throw error;
       }
     }
   }

@@ -49,6 +49,7 @@ export async function openLog(
   const place = { dir, settings, components, counters, index };
   const recovered = await recover(place);
   const log = new Log(place, recovered);
+  if (log.isNew) await components.beforeFirst?.();
   await log.start(recovered);
   return log;
 }

@@ -95,6 +95,8 @@ export type LogComponents = {
   readonly onFailure?: (error: Error) => void;
   /** Told whenever `full` changes. */
   readonly onFull?: (full: boolean) => void;
+  /** No segment is there. Awaited before the first is made, behind which no start can tell. */
+  readonly beforeFirst?: () => Promise<unknown>;
 };
 
 export type LogRange = { readonly firstIndex: number; readonly lastIndex: number };

@@ -109,8 +109,11 @@ export class WillFirer {
    */
   async finishPending(clientId: string): Promise<void> {
     if (this.#context.owner !== undefined) await this.#findMarks(clientId);
-    const pending = this.#pending.get(clientId);
-    if (pending === undefined) return;
+    if (this.#pending.has(clientId)) await this.#publishPending(clientId);
+  }
+
+  async #publishPending(clientId: string): Promise<void> {
+    const pending = this.#pending.get(clientId) ?? [];
     this.#pending.delete(clientId);
     for (const marked of pending) await this.publish(marked);
   }
@@ -138,7 +141,7 @@ export class WillFirer {
   async publish(marked: MarkedWill): Promise<void> {
     const { wills, counters, owner } = this.#context;
     const { will, clientId, user } = marked.record;
-    marked.attempts++;
+    if (marked.attempts++ === 0 && this.#isBehind(marked)) await this.#publishPending(clientId);
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
@@ -198,7 +201,9 @@ export class WillFirer {
   }
 
   /** Of another will that has failed here: on one topic the later shall be the last word. */
-  #isBehind({ key, record }: MarkedWill): boolean {
+  #isBehind({ key, record, attempts }: MarkedWill): boolean {
+    // Out of order rather than not at all.
+    if (key === undefined && attempts >= memoryAttemptsMax) return false;
     return (this.#pending.get(record.clientId) ?? []).some(
       (other) =>
         other.attempts > 0 &&

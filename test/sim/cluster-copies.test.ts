@@ -128,6 +128,25 @@ test("members that a recovery has left behind say so, and the way out, when they
       fields: expect.objectContaining({ help }),
     });
   }
+  for (const each of [b, c]) each.end("kill");
+  await recover(b, three);
+  three.machines = [b];
+  await three.start();
+  expect(await three.values(b)).toEqual(["before"]);
+});
+
+test("a log that is gone is not forgotten by a start that ends right behind its first segment", async () => {
+  const three = await started("log gone");
+  const { a, clock } = three;
+  for (const each of three.machines) each.end("power");
+  for (const { name } of await clock.complete(a.disk.list("data/log"))) {
+    await clock.complete(a.disk.remove(`data/log/${name}`));
+  }
+  a.start();
+  const isBegun = async () => (await a.disk.list("data/log")).some(({ name }) => /wal$/.test(name));
+  while (!(await clock.complete(isBegun())));
+  a.end("kill");
+  await expect(recover(a, three)).rejects.toThrow("is damaged");
 });
 
 test("a backup that is recovered beside its living cluster takes nothing from it", async () => {

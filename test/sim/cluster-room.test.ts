@@ -99,6 +99,20 @@ test("a change of members waits for room at a node whose volume is full, and the
   expect([addressAt(b), b.failure]).toEqual([address, undefined]);
 });
 
+test("a leader of the roster that waits for room hands over, and orders go on", async () => {
+  const three = new ClusterThree("leader without room");
+  await three.start();
+  const full = three.machines.find((each) => nodeOf(each).roster.group.role === "leader")!;
+  const other = three.machines.find((each) => each !== full)!;
+  const times = Number.POSITIVE_INFINITY;
+  full.disk.inject({ on: "write", path: /members/, fails: "ENOSPC", times });
+  const { node, roster } = nodeOf(other);
+  for (const port of [7401, 7402]) {
+    const address = { host: "elsewhere", port };
+    await three.clock.complete(roster.change({ kind: "moved", node, address, zone: "" }));
+  }
+});
+
 test("a node whose roster has failed ends", async () => {
   const three = new ClusterThree("roster fails");
   await three.start();

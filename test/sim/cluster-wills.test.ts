@@ -46,7 +46,8 @@ test.each(["stays away", "starts again"])(
     (await mortal(home, "polite")).say({ type: "disconnect", reasonCode: 0, properties: {} });
     (await mortal(home, "early")).drop();
     await mortal(other, "elsewhere");
-    await clock.advance(200);
+    // Leaders are still made even: a question that is lost to that is asked again in a second.
+    await clock.runUntil(() => seen("early").length > 0, 1_500);
     expect(seen("early")).toEqual(["gone"]);
     await mortal(home);
     home.die("power");

@@ -5,15 +5,16 @@
 // Keeps: a replica whose term and vote are lost does not start; one that lost entries or its
 // snapshot starts with a new incarnation, gives no vote, and fetches what is missing.
 
-import { isCodedError } from "../../base/index.ts";
+import { type Disk, isCodedError } from "../../base/index.ts";
 import type { LogGap, WriteAheadLog } from "../../log/index.ts";
 import { decodeEntryPayload } from "../codec.ts";
 import type { Entry, RaftBoot, SnapshotMeta } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { cutKind } from "./disk-queue.ts";
+import { metaPath } from "./identity.ts";
 import { positionAfter } from "./machine-run.ts";
 import type { SnapshotHead } from "./manifest.ts";
-import type { GroupMeta, MetaFile } from "./meta-file.ts";
+import { type GroupMeta, MetaFile } from "./meta-file.ts";
 import type { SnapshotReader, SnapshotStore, StateMachine } from "./ports.ts";
 
 export type GroupStores = {
@@ -186,15 +187,24 @@ function lossWithoutTrace({ hardState: { commit } }: GroupMeta, lastIndex: numbe
 }
 
 /**
- * Where the log is gone as a whole, puts all groups that ever answered into repair, and returns them.
- * Only the first start behind the loss sees it, and may end long before it has opened them all.
+ * The log is gone as a whole: puts all groups that ever answered into repair, and returns them. Only
+ * the first start behind the loss sees it, and may end long before it has opened them all.
  */
-export async function markLogGone(log: WriteAheadLog, metas: MetaFile): Promise<number[]> {
-  if (!log.isNew) return [];
+export async function markLogGone(metas: MetaFile): Promise<number[]> {
   const stored = metas.groups().flatMap((group) => metas.get(group) ?? []);
-  const lost = stored.filter((meta) => !isPristine(meta, log));
+  const lost = stored.filter(({ hardState }) => hardState.term > 0);
   await Promise.all(lost.map((meta) => markRepairing(metas, meta)));
   return lost.map(({ group }) => group);
+}
+
+/** The same as `beforeFirst` of the log of a formatted directory: no end in between forgets it. */
+export async function noteLogGone(disk: Disk, dir: string): Promise<void> {
+  const metas = await MetaFile.open(disk, metaPath(dir));
+  try {
+    await markLogGone(metas);
+  } finally {
+    await metas.close();
+  }
 }
 
 async function markRepairing(metas: MetaFile, found: GroupMeta): Promise<GroupMeta> {

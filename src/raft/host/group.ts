@@ -299,7 +299,7 @@ export class Group {
     // A node that cannot write cannot lead; one that slept first listens for its leader.
     const rests = !leads && (isAfterStall || awaitsVotes || this.#watch.hangsFor(1));
     if (!rests) this.#raft.tick();
-    if (leads) this.#watch.yieldWithoutSpace();
+    if (leads) this.#watch.yieldWithoutSpace(this.machine);
     this.#repair.tick();
     if (this.#snapshots.isDue) this.#autoSnapshot();
     this.#host.wake(this);

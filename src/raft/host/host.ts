@@ -80,7 +80,7 @@ export async function openRaftHost(
   if (mendedSlots > 0) logger.warn("raft.slots_mended", { slots: mendedSlots });
   const host = new RaftHost(settings, components, { dir: place.dir, identity, members, metas });
   try {
-    for (const group of await markLogGone(log, metas)) {
+    for (const group of log.isNew ? await markLogGone(metas) : []) {
       host.counters.groupsRepairing++;
       logger.error("raft.repair_begun", { group, reason: "the log is gone" });
     }

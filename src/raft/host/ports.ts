@@ -27,6 +27,8 @@ export interface StateMachine {
   readonly captureVersion?: number;
   /** Highest index in its own durable state; 0 for a machine that lives in memory. */
   readonly durableIndex: number;
+  /** It waits for space on the volume to go on: a leader hands over. */
+  readonly lacksSpace?: boolean;
   /** One result an entry, for whoever proposed it. Data are views valid until it resolves. */
   apply(entries: readonly CommandEntry[]): readonly unknown[] | Promise<readonly unknown[]>;
   /**

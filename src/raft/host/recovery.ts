@@ -239,7 +239,7 @@ async function withStores<T>(
   const chunkBytes = defaultHostSettings.snapshotChunkBytes;
   const snapshots = createDiskSnapshots(disk, joinPath(dir, "snapshots"), { chunkBytes });
   try {
-    await markLogGone(log, metas);
+    if (log.isNew) await markLogGone(metas);
     return await run({ log, metas, snapshots, metaPath: metaPath(dir) });
   } finally {
     await metas.close();

@@ -12,7 +12,7 @@ import type { Raft } from "../core/raft.ts";
 import { type NodeId, noNode } from "../core/types.ts";
 import type { HostCounters } from "./counters.ts";
 import type { Flights } from "./flights.ts";
-import type { HostSettings } from "./ports.ts";
+import type { HostSettings, StateMachine } from "./ports.ts";
 import type { WritePace } from "./write-pace.ts";
 
 export type WatchHost = {
@@ -82,9 +82,9 @@ export class WriteWatch {
   }
 
   /** REQUIRES: this node leads, and a tick has passed. */
-  yieldWithoutSpace(): void {
+  yieldWithoutSpace({ lacksSpace }: Pick<StateMachine, "lacksSpace">): void {
     const { log, settings, counters, logger } = this.#host;
-    this.#fullTicks = log.full ? this.#fullTicks + 1 : 0;
+    this.#fullTicks = log.full || lacksSpace ? this.#fullTicks + 1 : 0;
     if (this.#fullTicks < settings.raft.electionTicks) return;
     const heir = this.#nextVoter();
     if (heir === undefined || !this.#raft.transfer(heir).accepted) return;

@@ -1,7 +1,7 @@
 // What comes in one piece, as a message of WebSocket does, and what costs more than its bytes.
 
-import { expect, test } from "vitest";
-import { type ByteConnection, SimClock } from "../../../src/base/index.ts";
+import { expect, test, vi } from "vitest";
+import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
 import { Portions } from "../../../src/broker/portions.ts";
 import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
@@ -132,4 +132,21 @@ test("a publisher is read in smaller portions beside a session that catches up, 
   await publish(2_000);
   expect(world.broker.counters.portionsCut).toBeGreaterThan(0);
   expect(received()).toEqual(numbers(2_500));
+});
+
+test("the keep alive stands still while a large message is read in portions", async () => {
+  const { world, say, received } = await start();
+  world.store.recover();
+  say(connecting("p", { cleanStart: true, keepAliveS: 1 }));
+  await world.advance();
+  // Each turn takes 200 ms.
+  const { clock } = world;
+  const soon = vi
+    .spyOn(SimProcessClock.prototype, "soon")
+    .mockImplementation((task) => void clock.schedule(200, task));
+  say(publishing("t", "1".padEnd(1_000_000), { id: 1 }));
+  await world.advance(5_000);
+  soon.mockRestore();
+  await world.advance(500);
+  expect(received()).toEqual([1]);
 });

@@ -358,7 +358,7 @@ describe("wills", () => {
     await s.connect({ expiryS: 3600, will: will("w", "later") });
     world.failWills = undefined;
     await s.drop();
-    await world.advance(6000);
+    await world.advance(1);
     expect(world.wills).toEqual(["s w bye", "s w later"]);
   });
 
