@@ -2,6 +2,7 @@
 // as tasks (docs/decisions/106-moves.md).
 
 import { expect, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { movesPort } from "../../src/node/cluster/move-tasks.ts";
@@ -218,7 +219,7 @@ test("a reader that was behind reaches the tail while messages keep coming", asy
   await five.until(() => reader.values.length === 301);
 });
 
-test("retention by bytes counts the shards that lie at other nodes, and drops an excess once", async () => {
+test("retention by bytes counts the shards at other nodes, and what their leaders have dropped", async () => {
   const five = await (await new SpreadFive("bytes", 4).start()).spread();
   const { store } = five.any;
   const publishers = Array.from({ length: 40 }, (_, at) => `p${at}`);
@@ -230,9 +231,15 @@ test("retention by bytes counts the shards that lie at other nodes, and drops an
   const holdsAll = ({ store }: typeof five.any) => store.placedLogs.every((log) => !log.summary);
   expect(five.open.filter(holdsAll)).toEqual([]);
   await five.clock.advance(6_000);
-  // From here on nobody is told sizes unasked.
-  for (const placed of five.open.flatMap(({ store }) => store.placedLogs)) {
-    vi.spyOn(placed, "tick").mockReturnValue();
+  // From here on nobody is told sizes unasked. They ask in turn: at one moment each would drop.
+  for (const { node, store } of five.open) {
+    for (const placed of store.placedLogs) {
+      const refresh = placed.refresh.bind(placed);
+      vi.spyOn(placed, "tick").mockReturnValue();
+      vi.spyOn(placed, "refresh").mockImplementation(() =>
+        sleep(five.clock, 200 * node).then(refresh),
+      );
+    }
   }
   await five.complete(store.operator.alterDatabase("messages", { retention: { bytes: 35_000 } }));
   await five.until(() => five.open.some(({ store }) => store.counters.generationsExpired > 0));
