@@ -56,6 +56,19 @@ test("the address that the seeds gave a first member is taken, and the one that 
   await move("c:7400");
 });
 
+test("no site joins at the address of a member that answers; at that of a dead one it does", async () => {
+  const { a, c, clock } = await started("address taken");
+  const site = { siteId: "d1".repeat(16), diskId: "d2".repeat(16), name: "d", zone: "" };
+  const join = () =>
+    clock.complete(
+      portOf(a, clock).join({ ...site, address: "c:7400", speaks: { min: 1, max: 99 } }),
+    );
+  await expect(join()).rejects.toThrow("node 3 is reached at c:7400");
+  c.end("kill");
+  await clock.advance(10_000);
+  await join();
+});
+
 test("a member is found where `cluster move` says, whatever the seeds say at later starts", async () => {
   const three = await started("move");
   const { a, c, clock } = three;

@@ -47,6 +47,7 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
       await roster.catchUp();
       const refusal = versionRefusal(speaks, roster.roster.version);
       if (refusal !== undefined) throw refusal;
+      await checkAddressFree(member, address, site.siteId);
       await roster.change({ kind: "join", site: { ...rest, address: addressOf(address) } });
       return joined(member, site.siteId);
     },
@@ -58,6 +59,24 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
     upgrade: () => raiseVersion(roster),
     setReplicas: (count, placement) => setReplicas(member, count, placement),
   };
+}
+
+/**
+ * Dials for the new site would take the place of those for the member that listens there. One that
+ * does not answer may be replaced at its address. @throws CLUSTER_CHANGE_REFUSED.
+ */
+async function checkAddressFree({ roster, host }: ClusterNode, text: string, siteId: string) {
+  const address = addressOf(text);
+  const holders = host
+    .members()
+    .filter((each) => !each.removed && each.siteId !== siteId)
+    .filter((each) => isSameAddress(address, each.address));
+  if (holders.length === 0) return;
+  const answering = await roster.answering();
+  const holder = holders.find(({ node }) => answering.includes(node));
+  if (holder === undefined) return;
+  const reason = `node ${holder.node} is reached at ${text}: give the new node an address of its own`;
+  throw clusterErrors.refused({ reason });
 }
 
 /**
