@@ -28,9 +28,9 @@ import {
   type Group,
   type HostSettings,
   type Identity,
+  lossMarks,
   type Member,
   MemberTable,
-  noteLogGone,
   type OwnLife,
   openRaftHost,
   type RaftHost,
@@ -188,11 +188,11 @@ async function openInto(
     components.onFailure(error);
   };
   const shared = { disk, clock, random, logger };
-  const beforeFirst = (): Promise<void> => noteLogGone(disk, raftDirOf(dir));
+  const marks = lossMarks(disk, raftDirOf(dir));
   const log = closer.own(
     await openLog(
       settings.log,
-      { ...shared, ...watchersOf(components), beforeFirst, onFailure: fail },
+      { ...shared, ...watchersOf(components), ...marks, onFailure: fail },
       joinPath(dir, "log"),
     ),
   );

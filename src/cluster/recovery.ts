@@ -15,8 +15,8 @@ import {
   isBlankReplica,
   isLifeRetired,
   isVoter,
+  lossMarks,
   MemberTable,
-  noteLogGone,
   type ReplicaReport,
   readIdentity,
   recoveryConfirmation,
@@ -114,7 +114,7 @@ async function withLog<T>(
   const onFailure = (error: Error): void => {
     failure ??= error;
   };
-  const parts = { ...components, onFailure, beforeFirst: () => noteLogGone(disk, raftDirOf(dir)) };
+  const parts = { ...components, onFailure, ...lossMarks(disk, raftDirOf(dir)) };
   const log = await openLog(settings, parts, joinPath(dir, "log"));
   try {
     const result = await run({ disk, dir: raftDirOf(dir), log });

@@ -128,6 +128,17 @@ export function peekFlush(bytes: Buffer): FlushClaim | undefined {
   return { number, sizeBytes, headerBytes, shardCount, blockCount };
 }
 
+/** Whether flush `number` was begun here: two of its three foreseeable fields are as they must be. */
+export function isTraceOf(bytes: Buffer, number: number): boolean {
+  if (bytes.length < flushFixedBytes) return false;
+  const matches = [
+    bytes.readUInt32BE(0) === flushMagicU32,
+    readSafeU64(bytes, 8) === number,
+    readSafeU64(bytes, 16) === number - 1,
+  ];
+  return matches.filter(Boolean).length >= 2;
+}
+
 const flushMagicU32 = flushMagic.readUInt32BE(0);
 
 /** `into` starts at the header; the CRCs of the blocks are those of the body behind it. */

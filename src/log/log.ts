@@ -50,6 +50,7 @@ export async function openLog(
   const recovered = await recover(place);
   const log = new Log(place, recovered);
   if (log.isNew) await components.beforeFirst?.();
+  if (recovered.cut !== undefined) await components.beforeCut?.(recovered.cut);
   await log.start(recovered);
   return log;
 }

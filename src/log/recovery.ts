@@ -18,7 +18,7 @@ import {
   type FlushHeader,
   flushFixedBytes,
   formatVersion,
-  peekFlush,
+  isTraceOf,
   type SegmentHeader,
   segmentHeaderBytes,
 } from "./format.ts";
@@ -40,7 +40,7 @@ import {
   walSuffix,
 } from "./segments.ts";
 import type { ShardIndex } from "./shard-index.ts";
-import type { LogComponents, LogSettings } from "./types.ts";
+import type { CutFlush, LogComponents, LogSettings } from "./types.ts";
 
 export type Recovered = {
   /** In log order. */
@@ -53,6 +53,7 @@ export type Recovered = {
   readonly fileNumber: number;
   readonly liveBytes: number;
   readonly report: DamageReport;
+  readonly cut: CutFlush | undefined;
 };
 
 export type RecoveryPlace = {
@@ -137,6 +138,7 @@ class Walk {
   #nextOrderMin = 1;
   /** Highest number that a later flush or header proves synced. */
   #provedThrough = 0;
+  #cut: CutFlush | undefined;
   #last: (FoundFlush & { readonly opened: Opened }) | undefined;
 
   constructor(place: RecoveryPlace, report: DamageReport) {
@@ -187,7 +189,7 @@ class Walk {
     let liveBytes = 0;
     for (const { sizeBytes } of [...segments, ...lostFiles]) liveBytes += sizeBytes;
     const nextOrder = Math.max((segments.at(-1)?.order ?? 0) + 1, this.#nextOrderMin);
-    return { segments, lostFiles, nextFlush: this.#due, nextOrder, liveBytes };
+    return { segments, lostFiles, nextFlush: this.#due, nextOrder, liveBytes, cut: this.#cut };
   }
 
   /**
@@ -247,8 +249,8 @@ class Walk {
       this.#due = held.flush.header.number;
       segment.endOffset = held.flush.position;
     }
-    const begun = peekFlush(await reader.view(segment.endOffset, flushFixedBytes));
-    if (begun?.number !== this.#due) return;
+    if (!isTraceOf(await reader.view(segment.endOffset, flushFixedBytes), this.#due)) return;
+    this.#cut = { spans: held?.flush.header.spans };
     this.#place.counters.cutTails++;
     const fields = { path: segment.path, offset: segment.endOffset };
     this.#place.components.logger.info("log.tail_cut", fields);

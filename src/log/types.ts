@@ -97,7 +97,16 @@ export type LogComponents = {
   readonly onFull?: (full: boolean) => void;
   /** No segment is there. Awaited before the first is made, behind which no start can tell. */
   readonly beforeFirst?: () => Promise<unknown>;
+  /** The last flush is damaged. Awaited before the log goes on without it, likewise. */
+  readonly beforeCut?: (flush: CutFlush) => Promise<unknown>;
 };
+
+/** Torn by a power cut; or synced, acknowledged and rotten: nothing on this disk tells which. */
+export type CutFlush = {
+  /** What it held; undefined where its header is damaged too. */
+  readonly spans: readonly CutSpan[] | undefined;
+};
+type CutSpan = { readonly shard: number; readonly lastIndex: number; readonly lastTerm: number };
 
 export type LogRange = { readonly firstIndex: number; readonly lastIndex: number };
 

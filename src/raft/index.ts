@@ -12,7 +12,7 @@ export { lockRaftDir } from "./host/dir-lock.ts";
 export { createDiskSnapshots } from "./host/disk-snapshots.ts";
 export { type Expected, type FormComponents, formCluster } from "./host/forming.ts";
 export type { Group, GroupStatus } from "./host/group.ts";
-export { noteLogGone } from "./host/group-boot.ts";
+export { lossMarks } from "./host/group-boot.ts";
 export { type HostComponents, type NewGroup, openRaftHost, type RaftHost } from "./host/host.ts";
 export {
   drawUuid,

@@ -17,6 +17,7 @@ import {
   type Group,
   type HostSettings,
   type Identity,
+  lossMarks,
   type Member,
   MemoryNetwork,
   openRaftHost,
@@ -160,7 +161,8 @@ export class RaftCluster {
     const disk = station.disk.attach();
     const random = this.random.split(`boot${station.node}.${this.clock.elapsedMs()}`);
     const shared = { disk, clock, random, logger: silentLogger };
-    const log = await this.complete(openLog(logSettings, shared, logDir));
+    const { beforeCut } = lossMarks(disk, raftDir);
+    const log = await this.complete(openLog(logSettings, { ...shared, beforeCut }, logDir));
     const transport = this.network.host(station.siteId);
     station.machines.clear();
     const machineOf = (group: number): ListMachine => {

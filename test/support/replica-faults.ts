@@ -2,10 +2,11 @@
 // bad network, slow and full disks, steps of wall clocks, rot in the log, members that are replaced.
 //
 // Which of them a seed has is drawn once. What takes data away (rot, a wiped disk) comes only when all
-// members are whole: at least one intact copy of everything acked is left. Rot spares a flush that
-// nothing proves synced, where nobody can tell it from a tear (docs/decisions/108-last-flush.md).
+// members are whole: at least one intact copy of everything acked is left. Rot in the last flush, which
+// nobody can tell from a tear, is among them (docs/decisions/108-last-flush.md).
 
 import { type Cancel, isCodedError, type SeededRandom } from "../../src/base/index.ts";
+import type { Group } from "../../src/raft/index.ts";
 import { layoutOf } from "./log-layout.ts";
 import { MemoryDisk } from "./memory-disk.ts";
 import type { ReplicaMachine, ReplicaWorld } from "./replica-machine.ts";
@@ -41,6 +42,7 @@ export class ReplicaFaults {
   readonly #names: readonly FaultName[];
   readonly #blow: FaultName;
   readonly #undo = new Set<Cancel>();
+  #isRotDue = false;
 
   constructor(host: FaultHost) {
     this.#host = host;
@@ -100,7 +102,7 @@ export class ReplicaFaults {
         return this.#rot(machine);
       case "wipe":
       case "move":
-        if (this.#host.areWhole()) this.#host.replace(machine, name);
+        if (this.#mayLose()) this.#host.replace(machine, name);
         return;
       default:
         return upkeep(machine, name);
@@ -216,25 +218,68 @@ export class ReplicaFaults {
 
   /** One bit of the log of a machine without power. */
   #rot(machine: ReplicaMachine): void {
-    const { random, coverage, stop, areWhole } = this.#host;
-    if (machine.process === undefined || !areWhole()) return;
+    const { random, stop } = this.#host;
+    if (machine.process === undefined || !this.#mayLose()) return;
+    if (random.chance(0.5)) return this.#rotLast(machine);
     stop(machine, "power", random.between(60, 400));
-    void machine.disk.list("data/log").then(async (entries) => {
-      const paths = entries.flatMap(({ name }) =>
-        name.endsWith(".free") ? [] : `data/log/${name}`,
-      );
-      if (paths.length === 0) return;
-      const path = random.pick(paths);
+    void logOf(machine).then((files) => {
+      if (files.size === 0) return;
+      const [path, bytes] = random.pick([...files]);
       // Most of a segment is zeros that nobody reads.
-      const bytes = machine.disk.peek(path);
       const written = [...bytes.keys()].filter((at) => bytes[at] !== 0);
-      if (written.length === 0) return;
-      const [at, bit] = [random.pick(written), random.below(8)];
-      const files = new Map(paths.map((each) => [each, Buffer.from(machine.disk.peek(each))]));
-      const last = (await layoutOf(new MemoryDisk(files))).at(-1);
-      if (last?.path === path && at >= last.from && at < last.to) return;
-      coverage.rots++;
-      machine.disk.flipBit(path, 8 * at + bit);
+      if (written.length > 0) this.#flip(machine, path, random.pick(written));
     });
   }
+
+  /**
+   * The worst of rot: in a last flush that only a bare majority has; and then those who lack it are
+   * left alone with the machine.
+   */
+  #rotLast(machine: ReplicaMachine): void {
+    const { world, random, coverage, stop } = this.#host;
+    const holders = this.#others(machine);
+    const take = () => holders.splice(random.below(holders.length), 1);
+    const behind = Array.from({ length: Math.floor(holders.length / 2) }, take).flat();
+    const rest = [machine, ...holders];
+    this.#cut([behind, rest], [rest, behind]);
+    this.#isRotDue = true;
+    const cancel = world.clock.schedule(random.between(10, 60), () => {
+      if (machine.process === undefined) return;
+      stop(machine, "power", random.between(20, 100));
+      world.network.mend();
+      const lacking = [machine, ...behind];
+      this.#cut([holders, lacking], [lacking, holders]);
+      void logOf(machine).then(async (files) => {
+        const last = (await layoutOf(new MemoryDisk(files))).at(-1);
+        if (last === undefined) return;
+        coverage.lastRots++;
+        this.#flip(machine, last.path, random.between(last.from, last.to - 1));
+      });
+    });
+    this.#for(61, () => {
+      cancel();
+      this.#isRotDue = false;
+    });
+  }
+
+  #flip(machine: ReplicaMachine, path: string, at: number): void {
+    this.#host.coverage.rots++;
+    machine.disk.flipBit(path, 8 * at + this.#host.random.below(8));
+  }
+
+  #mayLose(): boolean {
+    return !this.#isRotDue && this.#host.areWhole();
+  }
+}
+
+/** Up, and sure of all that it has acknowledged. */
+export function isWhole(group: Group | undefined): group is Group {
+  const status = group?.status();
+  return status?.state === "up" && !status.doubting;
+}
+
+async function logOf({ disk }: ReplicaMachine): Promise<Map<string, Buffer>> {
+  const names = (await disk.list("data/log")).filter(({ name }) => !name.endsWith(".free"));
+  const paths = names.map(({ name }) => `data/log/${name}`);
+  return new Map(paths.map((path) => [path, Buffer.from(disk.peek(path))]));
 }

@@ -26,6 +26,7 @@ import {
   formatRaftDir,
   type HostSettings,
   type Identity,
+  lossMarks,
   type Member,
   MemoryNetwork,
   openRaftHost,
@@ -190,7 +191,8 @@ export class ReplicaMachine {
       segmentBytes: 64 * 1024,
       zeroFillBytes: 16 * 1024,
     };
-    const log = await openLog(logSettings, { ...shared, onFailure }, "data/log");
+    const { beforeCut } = lossMarks(disk, raftDir);
+    const log = await openLog(logSettings, { ...shared, beforeCut, onFailure }, "data/log");
     const { keep, copies } = this.#world;
     const logs = new RaftLogs(
       { node: this.node, voters, ...(keep && { keep }), ...(copies && { copies }) },

@@ -25,6 +25,7 @@ export const replicasCoverageHelp = {
   fullDisks: "disks without room for a while",
   clockSteps: "wall clocks that jumped, each on one node",
   rots: "bits of a log that flipped",
+  lastRots: "of these, in the last flush, where it looks like a torn write",
   repairs: "groups that were repaired by the others",
   wipes: "members that lost their disk, replaced by new ones",
   moves: "members replaced by others",

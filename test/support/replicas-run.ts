@@ -7,7 +7,7 @@ import { defaultForwardSettings } from "../../src/cluster/index.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
 import type { Configuration, HostSettings, MembershipChange } from "../../src/raft/index.ts";
 import type { AppendOutcome, LocalStore } from "../../src/store/index.ts";
-import { ReplicaFaults } from "./replica-faults.ts";
+import { isWhole, ReplicaFaults } from "./replica-faults.ts";
 import {
   createReplicaWorld,
   quickRaft,
@@ -528,10 +528,8 @@ export class ReplicasRun {
         process?.store === undefined ? undefined : process.host.group(number),
       );
       const lastIndex = Math.max(...found.map((group) => group?.lastIndex ?? 0));
-      return found.every(
-        (group) =>
-          group?.status().state === "up" && group.appliedIndex >= Math.max(1, lastIndex - lagMax),
-      );
+      const appliedMin = Math.max(1, lastIndex - lagMax);
+      return found.every((group) => isWhole(group) && group.appliedIndex >= appliedMin);
     });
   }
 

@@ -62,8 +62,8 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
 }
 
 /**
- * Dials for the new site would take the place of those for the member that listens there. One that
- * does not answer may be replaced at its address. @throws CLUSTER_CHANGE_REFUSED.
+ * A new site would never be reached where a member listens. One that does not answer may be replaced
+ * at its address. @throws CLUSTER_CHANGE_REFUSED.
  */
 async function checkAddressFree({ roster, host }: ClusterNode, text: string, siteId: string) {
   const address = addressOf(text);

@@ -6,6 +6,7 @@
 // whom the leader asked, gets a vote while the leader is heard.
 // (Ongaro, "Consensus: Bridging Theory and Practice", 3.4, 3.6, 4.2.3, 9.6.)
 
+import { mayBack, noteLogEnd } from "./doubt.ts";
 import { voteResult } from "./quorum.ts";
 import { becomeCandidate, becomeFollower, becomeLeader, becomePrecandidate } from "./roles.ts";
 import { mayCampaign, type RaftState, refused, voters } from "./state.ts";
@@ -46,7 +47,8 @@ export function onVoteRequest(state: RaftState, message: VoteRequest): void {
     (prevote && message.term > state.term);
   // A log that lost what it acknowledged cannot judge how fresh another is.
   const fresh = !state.repairing && state.log.isUpToDate(message.lastIndex, message.lastTerm);
-  const granted = free && fresh;
+  noteLogEnd(state, message);
+  const granted = free && fresh && mayBack(state, message);
   if (granted && !prevote) {
     state.vote = message.from;
     state.electionElapsed = 0;
@@ -71,7 +73,7 @@ export function onVoteResponse(state: RaftState, message: VoteResponse): void {
 /** A ready with this term and vote is durable: the candidate may count itself. */
 export function onVoteDurable(state: RaftState, term: number, vote: NodeId): void {
   if (state.role !== "candidate" || term !== state.term || vote !== state.id) return;
-  countVote(state, state.id, true);
+  countVote(state, state.id, mayBack(state, state.log));
 }
 
 function countVote(state: RaftState, from: NodeId, granted: boolean): void {
@@ -86,7 +88,7 @@ function countVote(state: RaftState, from: NodeId, granted: boolean): void {
 function startPrevote(state: RaftState): void {
   becomePrecandidate(state);
   ask(state, "pre-vote", false);
-  countVote(state, state.id, true);
+  countVote(state, state.id, mayBack(state, state.log));
 }
 
 function startVote(state: RaftState, forced: boolean): void {

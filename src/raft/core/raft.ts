@@ -6,6 +6,7 @@
 // Leaves to the host: clocks, disks, sockets, the contents of snapshots, who may connect.
 
 import { assert, type Random, unreachable } from "../../base/index.ts";
+import { isDoubting, isHeldByDoubt } from "./doubt.ts";
 import {
   campaign,
   campaignForLeader,
@@ -143,6 +144,11 @@ export class Raft {
     this.#state.repairing = repairing;
   }
 
+  /** Takes the end of its log that was cut for one that was never acknowledged: see doubt.ts. */
+  dropDoubt(): void {
+    this.#state.doubt = undefined;
+  }
+
   /** The peer's log lost entries it had acknowledged: forgets what is known of it. */
   resetPeer(node: NodeId): void {
     const { peers, log } = this.#state;
@@ -225,6 +231,11 @@ export class Raft {
     return this.#state.log.persisted;
   }
 
+  /** Whether a majority may be without a leader only for the doubt of this node. */
+  get isHeldByDoubt(): boolean {
+    return isHeldByDoubt(this.#state);
+  }
+
   /** Whom leadership is being handed to; `noNode` if nobody. */
   get transferTo(): NodeId {
     return this.#state.transfer?.to ?? noNode;
@@ -259,6 +270,7 @@ export class Raft {
       configurationIndex: configurations.newestIndex,
       transferTo: this.transferTo,
       repairing: state.repairing,
+      doubting: isDoubting(state),
       uncommittedBytes: state.uncommittedBytes,
       readsWaiting: state.reads.length,
       peers: [...state.peers.values()].map(peerStatus),

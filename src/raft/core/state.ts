@@ -9,6 +9,7 @@ import { RaftLog } from "./log.ts";
 import { ConfigurationHistory, isMember, isVoter } from "./membership.ts";
 import type { Progress } from "./progress.ts";
 import {
+  type EntryPosition,
   type HardState,
   type Message,
   type NodeId,
@@ -42,6 +43,12 @@ export type WaitingRead = {
 
 export type Transfer = { readonly to: NodeId; elapsed: number; sent: boolean };
 
+export type Doubt = {
+  readonly lost: EntryPosition;
+  /** Of the logs of other voters, as they last said in this life. */
+  readonly ends: Map<NodeId, EntryPosition>;
+};
+
 export type RaftState = {
   readonly id: NodeId;
   readonly settings: RaftSettings;
@@ -50,6 +57,7 @@ export type RaftState = {
   readonly configurations: ConfigurationHistory;
   /** Neither votes nor stands for election. */
   repairing: boolean;
+  doubt: Doubt | undefined;
   term: number;
   vote: NodeId;
   role: Role;
@@ -110,6 +118,7 @@ export function createState(
     log,
     configurations,
     repairing: boot.repairing ?? false,
+    doubt: boot.lost && { lost: boot.lost, ends: new Map() },
     term: behind ? log.lastTerm : boot.hardState.term,
     vote: behind ? noNode : boot.hardState.vote,
     role: "follower",

@@ -256,6 +256,8 @@ export type RaftBoot = {
   readonly applied: number;
   /** Synced parts of the log are lost: see `Raft.setRepairing`. Default false. */
   readonly repairing?: boolean;
+  /** The log may have gone as far as this, acknowledged, before its end was cut: see doubt.ts. */
+  readonly lost?: EntryPosition | undefined;
 };
 
 export type PeerStatus = {
@@ -287,6 +289,8 @@ export type RaftStatus = {
   readonly configurationIndex: number;
   readonly transferTo: NodeId;
   readonly repairing: boolean;
+  /** Its log was cut behind damage, and is not as long again. */
+  readonly doubting: boolean;
   readonly uncommittedBytes: number;
   readonly readsWaiting: number;
   readonly peers: readonly PeerStatus[];

@@ -15,7 +15,7 @@ export async function clearReplica(
 ): Promise<void> {
   const { group, incarnation } = found;
   const promised = epoch === found.epoch ? found.hardState : { term: 0, vote: 0 };
-  const life = { epoch, incarnation: incarnation + 1, configurationIndex: 0 };
+  const life = { epoch, incarnation: incarnation + 1, configurationIndex: 0, lost: undefined };
   const hardState = { ...promised, commit: 0 };
   await metas.saved({ ...found, ...life, hardState, repairing: true, removed: true });
   await snapshots.write({ group, epoch, meta: emptySnapshot, machineVersion: 0 }, []);

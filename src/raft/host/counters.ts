@@ -32,6 +32,7 @@ export const hostCounterHelp = {
   groupsRepairing: "Groups that began a repair",
   repairsAlone: "Repairs that no leader helped for ten elections: a majority may be in repair",
   groupsRepaired: "Groups that were caught up after a repair",
+  doubtsDropped: "Groups that stopped waiting for a voter that may hold a damaged last flush",
   groupsFailed: "Groups that stopped over a fault of their machine",
   removalsTold: "Notices to removed members",
   epochsTold: "Notices to replicas that a forced recovery left behind",

@@ -6,11 +6,12 @@
 // snapshot starts with a new incarnation, gives no vote, and fetches what is missing.
 
 import { type Disk, isCodedError } from "../../base/index.ts";
-import type { LogGap, WriteAheadLog } from "../../log/index.ts";
+import type { LogComponents, LogGap, WriteAheadLog } from "../../log/index.ts";
 import { decodeEntryPayload } from "../codec.ts";
 import type { Entry, RaftBoot, SnapshotMeta } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { cutKind } from "./disk-queue.ts";
+import { markCut } from "./doubt.ts";
 import { metaPath } from "./identity.ts";
 import { positionAfter } from "./machine-run.ts";
 import type { SnapshotHead } from "./manifest.ts";
@@ -83,6 +84,7 @@ export async function bootGroup(
     entries,
     applied,
     repairing: meta.repairing,
+    lost: meta.lost,
   };
   const held = entries.filter(({ index }) => index <= applied);
   return { meta, raft, base, position: held.reduce(positionAfter, base), damage };
@@ -197,14 +199,22 @@ export async function markLogGone(metas: MetaFile): Promise<number[]> {
   return lost.map(({ group }) => group);
 }
 
-/** The same as `beforeFirst` of the log of a formatted directory: no end in between forgets it. */
-export async function noteLogGone(disk: Disk, dir: string): Promise<void> {
-  const metas = await MetaFile.open(disk, metaPath(dir));
-  try {
-    await markLogGone(metas);
-  } finally {
-    await metas.close();
-  }
+type LossMarks = Required<Pick<LogComponents, "beforeFirst" | "beforeCut">>;
+
+/** For the log of a formatted directory: what it has lost is marked before it goes on. */
+export function lossMarks(disk: Disk, dir: string): LossMarks {
+  const withMetas = async (mark: (metas: MetaFile) => Promise<unknown>): Promise<void> => {
+    const metas = await MetaFile.open(disk, metaPath(dir));
+    try {
+      await mark(metas);
+    } finally {
+      await metas.close();
+    }
+  };
+  return {
+    beforeFirst: () => withMetas(markLogGone),
+    beforeCut: (flush) => withMetas((metas) => markCut(metas, flush)),
+  };
 }
 
 async function markRepairing(metas: MetaFile, found: GroupMeta): Promise<GroupMeta> {

@@ -21,6 +21,7 @@ import type {
 } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { DiskQueue } from "./disk-queue.ts";
+import { DoubtWatch } from "./doubt.ts";
 import { type Flight, Flights } from "./flights.ts";
 import type { GroupBoot, GroupStores } from "./group-boot.ts";
 import { Installing } from "./installing.ts";
@@ -75,6 +76,7 @@ export class Group {
   readonly #snapshots: OwnSnapshots;
   readonly #installing: Installing;
   readonly #repair: RepairRun;
+  readonly #doubt: DoubtWatch;
   #ledTerm: number | undefined;
   #failure: Error | undefined;
   #isRemoved = false;
@@ -105,6 +107,7 @@ export class Group {
     this.#snapshots = new OwnSnapshots(place, host, this.#raft);
     this.#installing = this.#createInstalling();
     this.#repair = this.#createRepair();
+    this.#doubt = new DoubtWatch(host, this.id, this.#raft);
     if (boot.meta.repairing) this.#repair.begin();
     if (boot.damage !== undefined) {
       host.counters.groupsRepairing++;
@@ -301,6 +304,7 @@ export class Group {
     if (!rests) this.#raft.tick();
     if (leads) this.#watch.yieldWithoutSpace(this.machine);
     this.#repair.tick();
+    this.#doubt.tick();
     if (this.#snapshots.isDue) this.#autoSnapshot();
     this.#host.wake(this);
   }

@@ -4,7 +4,7 @@
 
 import { ByteReader, ByteWriter, isCodedError } from "../../base/index.ts";
 import { frameVersion } from "./frames.ts";
-import { readUuid } from "./identity.ts";
+import { readUuid, type Uuid } from "./identity.ts";
 import type { Life } from "./life.ts";
 
 export const versionMin = frameVersion;
@@ -20,12 +20,16 @@ export type Hello = {
   readonly refusal: string;
   /** Which start of its directory speaks; not said by releases before starts were counted. */
   readonly life: Life | undefined;
+  /** The site that was dialled. Said only behind a life, and not by earlier releases. */
+  readonly to: Uuid | undefined;
 };
 
-export function encodeHello(refusal: string, life: Life | undefined): Buffer {
+export function encodeHello(refusal: string, life: Life | undefined, to?: Uuid): Buffer {
   const text = refusal.slice(0, refusalBytesMax / 4);
   const writer = new ByteWriter().u8(versionMin).u8(versionMax).string(text);
-  if (life !== undefined) writer.varint(life.start).raw(Buffer.from(life.mark, "hex"));
+  if (life === undefined) return writer.finish();
+  writer.varint(life.start).raw(Buffer.from(life.mark, "hex"));
+  if (to !== undefined) writer.raw(Buffer.from(to, "hex"));
   return writer.finish();
 }
 
@@ -36,7 +40,8 @@ export function decodeHello(body: Buffer): Hello | undefined {
     const [min, max, refusal] = [reader.u8(), reader.u8(), reader.string()];
     const hasLife = reader.remaining > 0;
     const life = hasLife ? { start: reader.varint(), mark: readUuid(reader) } : undefined;
-    return { versionMin: min, versionMax: max, refusal, life };
+    const to = reader.remaining > 0 ? readUuid(reader) : undefined;
+    return { versionMin: min, versionMax: max, refusal, life, to };
   } catch (error) {
     if (isCodedError(error) && error.kind === "corrupt") return undefined;
     throw error;

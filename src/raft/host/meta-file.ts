@@ -15,7 +15,7 @@ import {
   toError,
   writeFully,
 } from "../../base/index.ts";
-import type { HardState, NodeId } from "../core/types.ts";
+import type { EntryPosition, HardState, NodeId } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 
 export type GroupMeta = {
@@ -30,6 +30,8 @@ export type GroupMeta = {
   readonly configurationIndex: number;
   /** Synced entries were lost and are not known to be back. */
   readonly repairing: boolean;
+  /** How far the log may have gone before a damaged end was cut; void once it is as far again. */
+  readonly lost?: EntryPosition | undefined;
   /** The group went on without this replica, which was told so. */
   readonly removed: boolean;
   /** The group has ended everywhere; its number is never used here again. */
@@ -258,6 +260,7 @@ export function encodeSlot(meta: GroupMeta, sequence: number, offset: number): B
   bytes.writeUInt32BE(meta.incarnation, 16);
   const { term, vote, commit } = meta.hardState;
   const numbers = [sequence, meta.node, term, vote, commit, meta.configurationIndex];
+  numbers.push(meta.lost?.term ?? 0, meta.lost?.index ?? 0);
   for (const [place, value] of numbers.entries()) {
     bytes.writeBigUInt64BE(BigInt(value), 20 + place * 8);
   }
@@ -283,6 +286,7 @@ function decodeSlot(bytes: Buffer | undefined, offset: number): FoundSlot | unde
     configurationIndex: number(5),
     repairing: (flags & repairingFlag) !== 0,
     removed: (flags & removedFlag) !== 0,
+    ...(number(6) > 0 && { lost: { term: number(6), index: number(7) } }),
     ...((flags & droppedFlag) !== 0 && { dropped: true }),
   };
   return { isBlank: false, version: found, slot: { meta, sequence: number(0) } };

@@ -137,7 +137,7 @@ export function forceRecovery(
     const term = Math.max(report.term, report.lastTerm) + 1;
     const hardState = { term, vote: report.node, commit: boot.raft.hardState.commit };
     const index = report.lastIndex + 1;
-    const marks = { removed: false, configurationIndex: index };
+    const marks = { removed: false, lost: undefined, configurationIndex: index };
     await stores.metas.saved({ ...boot.meta, hardState, ...marks, epoch: report.epoch + 1 });
     await appendSoleVoter(stores.log, { report, index, term });
     const after = await bootGroup(group, stores, createReader());
@@ -158,7 +158,8 @@ export function forceBeginning(place: RecoveryPlace, group: number, epoch: numbe
   return withStores(place, async (stores) => {
     const { meta } = await bootGroup(group, stores, createReader());
     const hardState = { term: 0, vote: 0, commit: 0 };
-    await stores.metas.saved({ ...meta, epoch, hardState, repairing: false, removed: false });
+    const marks = { repairing: false, removed: false, lost: undefined };
+    await stores.metas.saved({ ...meta, epoch, hardState, ...marks });
     const alone = { ...emptySnapshot, configuration: createConfiguration([meta.node]) };
     await stores.snapshots.write({ group, epoch, meta: alone, machineVersion: 0 }, []);
   });

@@ -22,7 +22,7 @@ import { raftErrors } from "../errors.ts";
 import { lockRaftDir } from "./dir-lock.ts";
 import { type Expected, formCluster } from "./forming.ts";
 import type { Group } from "./group.ts";
-import { noteLogGone } from "./group-boot.ts";
+import { lossMarks } from "./group-boot.ts";
 import { openRaftHost, type RaftHost } from "./host.ts";
 import { findRaftData, formatRaftDir, type Identity, readIdentity, type Uuid } from "./identity.ts";
 import { beginLife, type OwnLife, renewLife } from "./life.ts";
@@ -86,7 +86,7 @@ export async function startRaftNode(options: RaftNodeOptions): Promise<RaftNode>
     await formCluster({ ...shared, transport: forming }, place, options.members, stop);
     const onFailure = (error: Error): void => host?.fail(error);
     const { logSettings = defaultLogSettings } = options;
-    const logParts = { ...shared, onFailure, beforeFirst: () => noteLogGone(nodeDisk, place) };
+    const logParts = { ...shared, onFailure, ...lossMarks(nodeDisk, place) };
     const log = closer.own(await openLog(logSettings, logParts, logDir(options)));
     let host: RaftHost | undefined;
     const renew = (before: OwnLife): Promise<OwnLife> => renewLife(nodeDisk, place, before);

@@ -4,9 +4,9 @@
 // A connection begins with a hello each way (docs/formats/raft.md); later ones tell of a renewed start.
 // Keeps: nothing is taken from a stranger but one small frame; a site is let in by the allow-list,
 // and under mTLS only with a certificate that names it; every frame of a connection is of the disk
-// that said hello; a member's disk speaks on one connection, its newest, and copies of it on none; a
-// queue is bounded, and what does not move or is not answered for long, or goes to an earlier start of
-// a peer than the one that speaks, is cut off and dialled anew.
+// that said hello; a member's disk speaks on one connection, the newest meant for this site, and copies
+// of it on none; a queue is bounded, and what does not move or is not answered for long, or goes to an
+// earlier start of a peer than the one that speaks, is cut off and dialled anew.
 
 import {
   type ByteConnection,
@@ -87,6 +87,8 @@ export const streamCounterHelp = {
   queuesFull: "Frames not taken for a full queue",
   stuck: "Connections given up since nothing moved, or nothing was answered",
 } as const;
+
+const otherSite = "another site answers at this address";
 
 type Dial = {
   peer: Member;
@@ -294,7 +296,7 @@ export class StreamTransport implements Transport {
       connection.destroy();
     });
     const cutter = new FrameCutter(helloBytesMax);
-    connection.write(this.#hello(""));
+    connection.write(this.#hello("", dial.peer.siteId));
     return {
       onData: (bytes) => {
         let refusal: string | undefined = "its hello cannot be";
@@ -337,17 +339,14 @@ export class StreamTransport implements Transport {
   /** Why the hello of whom we dialled is not taken. */
   #judge(dial: Dial, bytes: Buffer, connection: NamedConnection): string | undefined {
     const { peer } = dial;
-    const { clusterId } = this.#components.identity;
-    const check = { clusterId, frameBytesMax: helloBytesMax, knows: () => true };
-    const frame = openFrame(bytes, check);
+    const frame = this.#openHello(bytes);
     if (typeof frame === "string") return `its hello has a wrong ${frame}`;
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
     if (hello === undefined) return "it does not say hello";
+    if (frame.siteId !== peer.siteId) return otherSite;
     const misnamed = wrongName(peer, connection);
-    const isPeer = frame.siteId === peer.siteId && misnamed === undefined;
-    if (isPeer && hello.refusal.startsWith(copyRefusal)) this.#noteCopy(peer);
+    if (misnamed === undefined && hello.refusal.startsWith(copyRefusal)) this.#noteCopy(peer);
     if (hello.refusal !== "") return `it refuses us: ${hello.refusal}`;
-    if (frame.siteId !== peer.siteId) return "another site answers at this address";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) return "no common version";
     if (misnamed !== undefined || frame.diskId !== peer.diskId) return misnamed;
     const copied = this.#speakers.refusalOf(frame.diskId, hello.life);
@@ -403,8 +402,7 @@ export class StreamTransport implements Transport {
 
   /** False ends the connection: the hello is damaged, or another start speaks by now. */
   #noteRenewal(bytes: Buffer): boolean {
-    const { clusterId } = this.#components.identity;
-    const frame = openFrame(bytes, { clusterId, frameBytesMax: helloBytesMax, knows: () => true });
+    const frame = this.#openHello(bytes);
     if (typeof frame === "string") return false;
     const { siteId, diskId, body } = frame;
     if (this.#dials.get(siteId)?.peer.diskId !== diskId) return true;
@@ -426,8 +424,13 @@ export class StreamTransport implements Transport {
     }
   }
 
-  #hello(refusal: string): Buffer {
-    return encodeFrame(this.#components.identity, "hello", encodeHello(refusal, this.#life));
+  #hello(refusal: string, to?: Uuid): Buffer {
+    return encodeFrame(this.#components.identity, "hello", encodeHello(refusal, this.#life, to));
+  }
+
+  #openHello(bytes: Buffer): ReturnType<typeof openFrame> {
+    const { clusterId } = this.#components.identity;
+    return openFrame(bytes, { clusterId, frameBytesMax: helloBytesMax, knows: () => true });
   }
 
   #welcome(connection: NamedConnection, bytes: Buffer): boolean {
@@ -436,6 +439,8 @@ export class StreamTransport implements Transport {
     connection.write(this.#hello(refusal ?? ""));
     if (refusal === undefined) return true;
     this.counters.refused++;
+    // Told by the side that dials, once: a successor at the address of a dead member is no fault.
+    if (refusal === otherSite) return false;
     const error = raftErrors.peerRefused({ address: connection.remote, reason: refusal });
     logger.warn("raft.peer_refused", { remote: connection.remote, reason: error.message });
     return false;
@@ -443,22 +448,22 @@ export class StreamTransport implements Transport {
 
   // A member's disk speaks on this connection from here on, if there is nothing against it.
   #refusalOf(connection: NamedConnection, bytes: Buffer): string | undefined {
-    const { clusterId } = this.#components.identity;
-    const knows = (siteId: Uuid): boolean => this.#dials.has(siteId);
-    const frame = openFrame(bytes, { clusterId, frameBytesMax: helloBytesMax, knows });
+    const frame = this.#openHello(bytes);
     if (frame === "cluster") return "this is another cluster";
-    if (frame === "sender") return "your site is not a member here";
     if (typeof frame === "string") return `your hello has a wrong ${frame}`;
     const { siteId, diskId } = frame;
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
+    // It would take the place of the connection on which its sender speaks to us.
+    if (hello?.to !== undefined && hello.to !== this.#components.identity.siteId) return otherSite;
+    const peer = this.#dials.get(siteId)?.peer;
+    if (peer === undefined) return "your site is not a member here";
     if (hello === undefined) return "you did not say hello";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) {
       return `you speak versions ${hello.versionMin} to ${hello.versionMax}, we ${versionMin} to ${versionMax}`;
     }
-    const peer = this.#dials.get(siteId)?.peer;
-    const misnamed = peer && wrongName(peer, connection);
+    const misnamed = wrongName(peer, connection);
     // Any other disk is only told who it is not, as the cluster forms or by whoever reads its frames.
-    if (misnamed !== undefined || peer?.diskId !== diskId) return misnamed;
+    if (misnamed !== undefined || peer.diskId !== diskId) return misnamed;
     const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
     this.#speakers.take(diskId, hello.life, connection);

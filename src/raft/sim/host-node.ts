@@ -11,6 +11,7 @@ import {
   toError,
 } from "../../base/index.ts";
 import { defaultLogSettings, openLog, type WriteAheadLog } from "../../log/index.ts";
+import { lossMarks } from "../host/group-boot.ts";
 import { openRaftHost, type RaftHost } from "../host/host.ts";
 import { formatRaftDir, type Identity } from "../host/identity.ts";
 import type { Member } from "../host/members.ts";
@@ -107,7 +108,8 @@ export class HostNode {
     const drawn = random.split(`life ${this.node} ${life}`);
     const shared = { disk, clock, random: drawn, logger: silentLogger };
     const onFailure = (error: Error): void => this.#onFailure(error, life);
-    const log = await openLog(logSettings, { ...shared, onFailure }, hostLogDir);
+    const { beforeCut } = lossMarks(disk, hostDir);
+    const log = await openLog(logSettings, { ...shared, beforeCut, onFailure }, hostLogDir);
     if (life !== this.#lives) return;
     const transport = network.host(this.siteId);
     const machineOf = (group: number): HostMachine => this.#createMachine(group, clock);

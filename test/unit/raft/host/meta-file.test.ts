@@ -54,6 +54,11 @@ test("a slot is as docs/formats/raft.md shows it", () => {
   expect(slot.length).toBe(512);
 });
 
+test("how far a log may have gone stands behind the index of the configuration", () => {
+  const slot = encodeSlot({ ...meta(7, 5), lost: { term: 5, index: 300 } }, 9, 512);
+  expect(slot.toString("hex", 68, 84)).toBe("0000000000000005000000000000012c");
+});
+
 test("what was saved is there after a power cut at any moment, and never anything older", async () => {
   const terms = new Set<number>();
   for (let cut = 0; cut < 200; cut++) {

@@ -414,3 +414,19 @@ test("a stream cut anywhere gives the same frames", () => {
     expect(seen).toEqual(frames);
   }
 });
+
+test("a dial for one member does not displace the connection to another at that address", async () => {
+  const streams = new Streams();
+  const life = { start: 1, mark: "01".repeat(16) };
+  const [one, two] = [await streams.site(1, { life }), await streams.site(2)];
+  const gone = { ...two.member, node: 3, name: "node3", siteId: "3".padStart(32, "0") };
+  one.transport.setPeers([two.member, gone]);
+  two.transport.setPeers([one.member, gone]);
+  await streams.clock.advance(5_000);
+  expect(one.downs).toEqual([]);
+  expect(send(one, two, "heard")).toBe(true);
+  await streams.clock.runUntil(() => two.frames.includes("heard"));
+  expect(streams.said.filter((line) => line.startsWith("1 raft.peer_away"))).toEqual([
+    expect.stringContaining("another site answers at this address"),
+  ]);
+});

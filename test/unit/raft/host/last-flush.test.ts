@@ -1,0 +1,99 @@
+// Damage to the last flush of a log, which may be a tear or the loss of something acknowledged.
+
+import { expect, test } from "vitest";
+import { doubtElections } from "../../../../src/raft/host/doubt.ts";
+import { layoutOf, type PlacedFlush } from "../../../support/log-layout.ts";
+import { MemoryDisk } from "../../../support/memory-disk.ts";
+import {
+  hostOf,
+  logDir,
+  RaftCluster,
+  type Station,
+  testSettings,
+} from "../../../support/raft-cluster.ts";
+
+const doubtMs = doubtElections * testSettings.raft.electionTicks * testSettings.tickMs;
+
+type Spot = (flush: PlacedFlush) => number;
+const spots = {
+  records: ({ to }) => to - 1,
+  spans: ({ headerTo }) => headerTo - 12,
+  magic: ({ from }) => from,
+  number: ({ from }) => from + 15,
+  counts: ({ from }) => from + 28,
+} satisfies Record<string, Spot>;
+
+async function rot(cluster: RaftCluster, spoilt: Station, spot: Spot): Promise<void> {
+  cluster.stop(spoilt, "power");
+  const paths = (await cluster.complete(spoilt.disk.list(logDir))).map(
+    ({ name }) => `${logDir}/${name}`,
+  );
+  const files = new Map(paths.map((path) => [path, Buffer.from(spoilt.disk.peek(path))]));
+  const last = (await layoutOf(new MemoryDisk(files))).at(-1) as PlacedFlush;
+  spoilt.disk.flipBit(last.path, 8 * spot(last));
+}
+
+/** "kept" is acknowledged by the holder and by one whose disk then spoils it. Both are down. */
+async function spoil(spot: Spot) {
+  const cluster = new RaftCluster();
+  await cluster.form(3, [1, 2]);
+  await cluster.leader(2);
+  const leader = await cluster.leader();
+  const holder = cluster.station(leader.node);
+  const [spoilt, behind] = cluster.stations.filter((each) => each !== holder) as [Station, Station];
+  cluster.stop(behind, "kill");
+  await cluster.propose(leader, "kept");
+  cluster.stop(holder, "power");
+  await rot(cluster, spoilt, spot);
+  return { cluster, holder, spoilt, behind };
+}
+
+test.each(Object.entries(spots))(
+  "an acked entry survives rot in the %s of a last flush, while its other copy is away",
+  async (_name, spot) => {
+    const { cluster, holder, spoilt, behind } = await spoil(spot);
+    // Only the first start sees the damage.
+    await cluster.boot(spoilt);
+    cluster.stop(spoilt, "power");
+    for (const station of [spoilt, behind]) await cluster.restart(station);
+    await cluster.clock.advance(doubtMs * 0.9);
+    expect(cluster.group(behind.node).leader).toBe(0);
+    await cluster.restart(holder);
+    await cluster.propose(await cluster.leader(), "later");
+    await cluster.until(() => cluster.stations.every(({ node }) => cluster.texts(node).length > 1));
+    for (const { node } of cluster.stations) expect(cluster.texts(node)).toEqual(["kept", "later"]);
+    expect(cluster.group(spoilt.node).status().doubting).toBe(false);
+  },
+);
+
+test("with a member that holds the flush nobody is waited for", async () => {
+  const { cluster, holder, spoilt } = await spoil(spots.records);
+  for (const station of [spoilt, holder]) await cluster.restart(station);
+  await cluster.leader(1, doubtMs / 3);
+});
+
+test("a group that had nothing in the flush waits for nobody", async () => {
+  const { cluster, spoilt, behind } = await spoil(spots.records);
+  for (const station of [spoilt, behind]) await cluster.restart(station);
+  expect(cluster.group(spoilt.node, 2).status().doubting).toBe(false);
+});
+
+test("a member that stays away is waited for no longer than the limit, and that is counted", async () => {
+  const { cluster, spoilt, behind } = await spoil(spots.records);
+  for (const station of [spoilt, behind]) await cluster.restart(station);
+  await cluster.leader(1, doubtMs * 1.3);
+  expect(hostOf(spoilt).counters.doubtsDropped).toBe(1);
+});
+
+test("a doubt about an unreadable header ends in an idle group whose leader has stayed", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  const spoilt = cluster.stations.find(({ node }) => node !== leader.node) as Station;
+  // Its last flush is an empty one: no entry will come to take the place of a lost one.
+  await cluster.clock.advance(3_000);
+  await rot(cluster, spoilt, spots.magic);
+  await cluster.restart(spoilt);
+  expect(cluster.group(spoilt.node).status().doubting).toBe(true);
+  await cluster.until(() => !cluster.group(spoilt.node).status().doubting, doubtMs / 2);
+});
