@@ -41,6 +41,7 @@ async function spoil(spot: Spot) {
   const leader = await cluster.leader();
   const holder = cluster.station(leader.node);
   const [spoilt, behind] = cluster.stations.filter((each) => each !== holder) as [Station, Station];
+  await cluster.clock.advance(500);
   cluster.stop(behind, "kill");
   await cluster.propose(leader, "kept");
   cluster.stop(holder, "power");
