@@ -245,12 +245,15 @@ class Walk {
       await this.#takeShortEnd(opened, held);
       return;
     }
+    const isBegun = isTraceOf(await reader.view(segment.endOffset, flushFixedBytes), this.#due);
+    // What cannot be read looks like space that was never written.
+    const hidesMore = isBegun || reader.unreadablePages > 0;
+    if (held === undefined && !hidesMore) return;
     if (held !== undefined) {
       this.#due = held.flush.header.number;
       segment.endOffset = held.flush.position;
     }
-    if (!isTraceOf(await reader.view(segment.endOffset, flushFixedBytes), this.#due)) return;
-    this.#cut = { spans: held?.flush.header.spans };
+    this.#cut = { spans: hidesMore ? undefined : held?.flush.header.spans };
     this.#place.counters.cutTails++;
     const fields = { path: segment.path, offset: segment.endOffset };
     this.#place.components.logger.info("log.tail_cut", fields);

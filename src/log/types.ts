@@ -103,7 +103,7 @@ export type LogComponents = {
 
 /** Torn by a power cut; or synced, acknowledged and rotten: nothing on this disk tells which. */
 export type CutFlush = {
-  /** What it held; undefined where its header is damaged too. */
+  /** What it held; undefined where its header is damaged too, or more may be lost. */
   readonly spans: readonly CutSpan[] | undefined;
 };
 type CutSpan = { readonly shard: number; readonly lastIndex: number; readonly lastTerm: number };

@@ -47,7 +47,7 @@ export function onVoteRequest(state: RaftState, message: VoteRequest): void {
     (prevote && message.term > state.term);
   // A log that lost what it acknowledged cannot judge how fresh another is.
   const fresh = !state.repairing && state.log.isUpToDate(message.lastIndex, message.lastTerm);
-  noteLogEnd(state, message);
+  noteLogEnd(state, message.from, message);
   const granted = free && fresh && mayBack(state, message);
   if (granted && !prevote) {
     state.vote = message.from;
@@ -62,6 +62,7 @@ export function refuseVote(state: RaftState, message: VoteRequest): void {
 }
 
 export function onVoteResponse(state: RaftState, message: VoteResponse): void {
+  if (message.granted) noteLogEnd(state, message.from, state.log);
   if (message.type === "vote-resp" && state.role !== "candidate") return;
   if (message.type === "pre-vote-resp") {
     if (state.role !== "precandidate") return;

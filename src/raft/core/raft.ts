@@ -231,7 +231,7 @@ export class Raft {
     return this.#state.log.persisted;
   }
 
-  /** Whether a majority may be without a leader only for the doubt of this node. */
+  /** Whether the group may be without a leader only for the doubt of this node. */
   get isHeldByDoubt(): boolean {
     return isHeldByDoubt(this.#state);
   }

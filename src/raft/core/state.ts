@@ -45,7 +45,7 @@ export type Transfer = { readonly to: NodeId; elapsed: number; sent: boolean };
 
 export type Doubt = {
   readonly lost: EntryPosition;
-  /** Of the logs of other voters, as they last said in this life. */
+  /** How far the logs of others go at most, as they last said in this life. */
   readonly ends: Map<NodeId, EntryPosition>;
 };
 

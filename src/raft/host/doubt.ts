@@ -16,11 +16,12 @@ import type { HostSettings } from "./ports.ts";
 /** Longer than an election among all takes. */
 const quietElections = 5;
 /** A minute by default: what machines that lost their power together may be apart at their start. */
-export const doubtElections = 30;
-const waitsFor = "every voter: one that is away may hold what a damaged last flush held here";
+export const doubtElectionsMax = 30;
+const waitsFor =
+  "a voter that is away or in repair: it may hold what a damaged last flush held here";
 const risk = "if that flush was not torn but acknowledged, what it held is lost";
 
-/** Makes the groups that had entries in the flush doubt; all, where its header is damaged. */
+/** Makes the groups that had entries in the flush doubt; all, where that is not known. */
 export async function markCut(metas: MetaFile, { spans }: CutFlush): Promise<void> {
   const stored = metas.groups().flatMap((group) => metas.get(group) ?? []);
   const answered = stored.filter(({ hardState }) => hardState.term > 0);
@@ -32,12 +33,15 @@ export async function markCut(metas: MetaFile, { spans }: CutFlush): Promise<voi
 function doubting(meta: GroupMeta, spans: CutFlush["spans"]): GroupMeta | undefined {
   const span = spans?.find(({ shard }) => shard === meta.group);
   if (spans !== undefined && span === undefined) return undefined;
+  const incarnation = meta.incarnation + 1;
+  // A repair gives no vote at all; and its last record may be a mark, which no log ever reaches.
+  if (meta.repairing) return { ...meta, incarnation };
   // Any entry of this term may be lost. The next term brings a leader whose first entry ends the doubt.
   const next = { ...meta.hardState, term: meta.hardState.term + 1, vote: noNode };
   const hardState = span === undefined ? next : meta.hardState;
   const cut = { term: span?.lastTerm ?? next.term, index: span?.lastIndex ?? 0 };
   const lost = meta.lost !== undefined && reaches(meta.lost, cut) ? meta.lost : cut;
-  return { ...meta, hardState, lost, incarnation: meta.incarnation + 1 };
+  return { ...meta, hardState, lost, incarnation };
 }
 
 type DoubtHost = {
@@ -66,10 +70,10 @@ export class DoubtWatch {
     const { electionTicks } = settings.raft;
     const group = this.#group;
     if (this.#ticks === quietElections * electionTicks) {
-      const leftMs = (doubtElections - quietElections) * electionTicks * settings.tickMs;
+      const leftMs = (doubtElectionsMax - quietElections) * electionTicks * settings.tickMs;
       logger.warn("raft.doubt_waits", { group, waitsFor, leftMs });
     }
-    if (this.#ticks < doubtElections * electionTicks) return;
+    if (this.#ticks < doubtElectionsMax * electionTicks) return;
     this.#raft.dropDoubt();
     counters.doubtsDropped++;
     logger.error("raft.doubt_dropped", { group, lastIndex: this.#raft.lastIndex, risk });

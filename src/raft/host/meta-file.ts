@@ -24,7 +24,7 @@ export type GroupMeta = {
   readonly node: NodeId;
   /** Raised by a forced recovery. */
   readonly epoch: number;
-  /** Of the log here; raised when synced entries are lost. */
+  /** Of the log here; raised when synced entries are lost, or may be. */
   readonly incarnation: number;
   readonly hardState: HardState;
   readonly configurationIndex: number;

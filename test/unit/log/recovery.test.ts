@@ -6,7 +6,12 @@ import {
   seedOf,
   segmentHeaderBytes,
 } from "../../../src/log/format.ts";
-import { type LogRecord, openLog, type WriteAheadLog } from "../../../src/log/index.ts";
+import {
+  type CutFlush,
+  type LogRecord,
+  openLog,
+  type WriteAheadLog,
+} from "../../../src/log/index.ts";
 import { FlushEncoder, RecordGroup } from "../../../src/log/writer.ts";
 import {
   indexesOf,
@@ -410,5 +415,47 @@ describe("damage in the synced part", () => {
     expect(log.gapsOf(1)).toMatchObject([{ shard: 1, fromIndex: 1, toIndex: 1 }]);
     expect(indexesOf(await harness.read(log, 1))).toEqual([2, 3, 4]);
     await harness.close(log);
+  });
+});
+
+describe("the owner is told of a cut", () => {
+  /** Two flushes behind a clean end, as `spoil` leaves them; `badAt` is counted from the first. */
+  async function cutsOf(spoil: (first: Buffer, second: Buffer) => Buffer[], badAt?: number) {
+    const harness = new LogHarness({ settings: { segmentBytes: 65536, flushBytesMax: 32768 } });
+    await build(harness, [[makeRecord(1, 1, Buffer.alloc(6000, 1))]]);
+    const [path] = (await walPaths(harness)) as [string];
+    const seed = seedOf(headerOf(harness, path).id);
+    const flushOf = (index: number) => encodeFlush([makeRecord(1, index)], index + 1, seed);
+    const at = startOfFlush(harness, path, 2);
+    await writeAt(harness, path, Buffer.concat(spoil(flushOf(2), flushOf(3))), at);
+    const disk = harness.disk.attach();
+    const cuts: CutFlush[] = [];
+    const components = {
+      ...harness.components(badAt === undefined ? disk : withBadSector(disk, at + badAt)),
+      beforeCut: async (cut: CutFlush) => cuts.push(cut),
+    };
+    await harness.close(
+      await harness.clock.complete(openLog(harness.settings, components, logDir)),
+    );
+    return cuts;
+  }
+  const spoilt = (flush: Buffer): Buffer => flush.fill(0xee, flush.length - 2);
+
+  test("not where the log is whole", async () => {
+    expect(await cutsOf((first, second) => [first, second])).toEqual([]);
+  });
+
+  test("with what the flush held", async () => {
+    const cuts = await cutsOf((first) => [spoilt(first)]);
+    expect(cuts).toMatchObject([{ spans: [{ shard: 1, lastIndex: 2 }] }]);
+  });
+
+  test("without, where another flush was begun behind it", async () => {
+    const cuts = await cutsOf((first, second) => [spoilt(first), second.subarray(0, 30)]);
+    expect(cuts).toEqual([{ spans: undefined }]);
+  });
+
+  test("without, where the device cannot read the end", async () => {
+    expect(await cutsOf((first) => [first], 0)).toEqual([{ spans: undefined }]);
   });
 });

@@ -62,12 +62,15 @@ test("the doubt ends when the entries are back, or one of a later term has come"
   }
 });
 
-test("a doubt holds a group up only where a majority has been heard", () => {
-  const raft = doubter([1, 2, 3, 4, 5]);
-  for (const from of [2, 9]) backs(raft, from, 1);
+test("a voter that takes itself for a learner, and never asks, is heard by its vote", () => {
+  const raft = doubter([1, 2]);
+  expect([winsWith(raft, 2), winsWith(raft, 2)]).toEqual([false, true]);
+});
+
+test("a doubt holds a group up once anybody is heard, who may be a voter by a lost entry", () => {
+  const raft = doubter([1, 2]);
   expect(raft.isHeldByDoubt).toBe(false);
-  backs(raft, 3, 1);
-  expect(raft.isHeldByDoubt).toBe(true);
+  expect([backs(raft, 3, 2), raft.isHeldByDoubt]).toEqual([false, true]);
   raft.dropDoubt();
-  expect([raft.isHeldByDoubt, backs(raft, 2, 1)]).toEqual([false, true]);
+  expect([backs(raft, 3, 2), raft.isHeldByDoubt]).toEqual([true, false]);
 });

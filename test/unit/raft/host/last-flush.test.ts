@@ -1,7 +1,7 @@
 // Damage to the last flush of a log, which may be a tear or the loss of something acknowledged.
 
 import { expect, test } from "vitest";
-import { doubtElections } from "../../../../src/raft/host/doubt.ts";
+import { doubtElectionsMax } from "../../../../src/raft/host/doubt.ts";
 import { layoutOf, type PlacedFlush } from "../../../support/log-layout.ts";
 import { MemoryDisk } from "../../../support/memory-disk.ts";
 import {
@@ -12,7 +12,7 @@ import {
   testSettings,
 } from "../../../support/raft-cluster.ts";
 
-const doubtMs = doubtElections * testSettings.raft.electionTicks * testSettings.tickMs;
+const doubtMs = doubtElectionsMax * testSettings.raft.electionTicks * testSettings.tickMs;
 
 type Spot = (flush: PlacedFlush) => number;
 const spots = {
