@@ -129,6 +129,19 @@ export const clusterErrors = defineErrors({
       "the others are no majority, see `flagstone cluster recover`",
     help: "An earlier start ended with CLUSTER_DIR_COPIED: see there.",
   },
+  dirDamaged: {
+    code: "CLUSTER_DIR_DAMAGED",
+    kind: "corrupt",
+    message:
+      '"{dir}" does not start as its member, since {fault}: keep it, say `flagstone cluster join` with ' +
+      "an empty directory, a new name in cluster.node and neither cluster.seeds nor cluster.expect, " +
+      "start that, and then say `flagstone cluster forget` with the old number; where the others are " +
+      "no majority, stop them and say `flagstone cluster recover` at each node that is left, or on a " +
+      "backup",
+    help:
+      "It may have forgotten what the member promised, and must not vote in its name. Where raft/starts " +
+      "alone is damaged, `flagstone cluster recover` can go on with this directory too.",
+  },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",
     kind: "invalid",
@@ -139,7 +152,7 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_RECOVERY_REFUSED",
     kind: "invalid",
     message: "{dir} does not go on alone: {reason}",
-    help: "Nothing is changed. Look with `flagstone cluster recover` at what each node that is left holds.",
+    help: "No voter is changed. Look with `flagstone cluster recover` at what each node that is left holds.",
   },
   peerUnreached: {
     code: "CLUSTER_PEER_UNREACHED",

@@ -1,6 +1,7 @@
 // A member whose cluster lost its majority for good: what it holds, and how it goes on alone.
 //
-// Keeps: nothing is changed before the operator has typed what will be; all replicas of the member go
+// Keeps: nothing is changed before the operator has typed what will be, but that damage within a log is
+// marked, as a start does; a log that is not there is not begun anew. All replicas of the member go
 // on or none is begun with; whoever is cut off in between repeats it. Each group gets a new epoch, so
 // that nobody of before is led by what goes on here. What was acked and is on lost disks alone is lost.
 // Where shards are spread, some of them may go on by themselves; with the whole member, those that were
@@ -13,10 +14,10 @@ import {
   forceBeginning,
   forceRecovery,
   isBlankReplica,
+  isLifeDamaged,
   isLifeRetired,
   isVoter,
   MemberTable,
-  noteLogGone,
   type ReplicaReport,
   readIdentity,
   recoveryConfirmation,
@@ -60,7 +61,8 @@ export type MemberSurvey = {
 
 /**
  * REQUIRES: the directory is locked by the caller, and no node has it open.
- * @throws CLUSTER_NOT_MEMBER, and what log and Raft directory refuse to open with.
+ * @throws CLUSTER_NOT_MEMBER, CLUSTER_RECOVERY_REFUSED without a log, and what log and Raft directory
+ *   refuse to open with.
  */
 export function surveyMember(
   settings: RecoverySettings,
@@ -114,8 +116,14 @@ async function withLog<T>(
   const onFailure = (error: Error): void => {
     failure ??= error;
   };
-  const parts = { ...components, onFailure, beforeFirst: () => noteLogGone(disk, raftDirOf(dir)) };
-  const log = await openLog(settings, parts, joinPath(dir, "log"));
+  const logDir = joinPath(dir, "log");
+  // A new log puts all replicas into repair for good, and the old one may only be mislaid.
+  const refuse = async (): Promise<never> => {
+    const way = `if it is only mislaid or not mounted, bring it back before any start; else ${elsewhere}`;
+    throw clusterErrors.recoveryRefused({ dir, reason: `there is no log in ${logDir}; ${way}` });
+  };
+  if (!(await disk.exists(logDir))) await refuse();
+  const log = await openLog(settings, { ...components, onFailure, beforeFirst: refuse }, logDir);
   try {
     const result = await run({ disk, dir: raftDirOf(dir), log });
     if (failure !== undefined) throw failure;
@@ -147,15 +155,22 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
   const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
   const hasRoster = all.some(({ group }) => group === rosterGroup);
-  const isRetired = await isLifeRetired(place.disk, place.dir);
-  const isDone = !isRetired && empty.length === 0 && held.every((each) => isAlone(each, node));
+  const barred = await startFaultOf(place);
+  const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each, node));
   const fault =
     (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
-    (isRetired && shards !== undefined ? "it was called a copy, and would not start" : undefined) ??
+    (shards === undefined ? undefined : barred) ??
     faultOf(held, node) ??
     (isDone ? "it is the only voter of all its groups: start it" : undefined);
   return { cluster, node, name, replicas, empty, confirmation, fault };
+}
+
+/** What keeps it from starting, and is mended by a recovery of the whole member. */
+async function startFaultOf({ disk, dir }: Place): Promise<string | undefined> {
+  if (await isLifeRetired(disk, dir)) return "it was called a copy, and would not start";
+  if (await isLifeDamaged(disk, dir)) return "its raft/starts is damaged, and it would not start";
+  return undefined;
 }
 
 function nextEpoch(replicas: readonly ReplicaReport[], node: number): number {

@@ -95,6 +95,8 @@ export type StoreMember = {
   append(request: AppendRequest): Promise<void>;
   /** Groups that nobody leads, as far as this node knows. */
   leaderless(): readonly number[];
+  /** Those of them whose leader it would know: not where it has yet to come, or was let go. */
+  stalled(): readonly number[];
   /** Databases whose `replicationFactor` is above what the cluster keeps. */
   underReplicated(): readonly string[];
   readonly counters: object;

@@ -42,6 +42,7 @@ export {
   forceRecovery,
   formatReplicas,
   isBlankReplica,
+  isLifeDamaged,
   type RankedReplica,
   type RecoveryPlace,
   type ReplicaReport,

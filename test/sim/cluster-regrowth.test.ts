@@ -1,8 +1,10 @@
 // A simulated cluster that lost its majority for good grows again (docs/operating/cluster.md).
 
 import { expect, test, vi } from "vitest";
+import { replaceFile } from "../../src/base/index.ts";
 import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
+import { withCommands } from "../../src/node/cluster/dir-advice.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
@@ -155,7 +157,59 @@ test("a member with a damaged replica, or with one that is half copied, does not
     refusal(/group \d was still being copied; say `flagstone cluster recover` at another/),
   );
   await clock.complete(a.disk.removeDir("data/log"));
+  a.start();
+  await clock.advance(1_000);
+  a.end("kill");
   await expect(recover(a, three)).rejects.toMatchObject(
     refusal(/group 0 is damaged; say `flagstone cluster recover` at another/),
   );
+});
+
+test("a look while the log is away marks nothing: with the log back the member goes on alone", async () => {
+  const three = new ClusterThree("mislaid");
+  const { a, clock } = three;
+  await three.start();
+  await three.append(a, "t", "before");
+  await three.values(a);
+  for (const each of three.machines) each.end("kill");
+  const look = () => clock.complete(surveyMember(settings, partsOf(a, three)));
+  await clock.complete(a.disk.rename("data/log", "away"));
+  await expect(look()).rejects.toThrow("there is no log in data/log");
+  expect(await clock.complete(a.disk.exists("data/log"))).toBe(false);
+  // As a volume that is not mounted.
+  await clock.complete(a.disk.makeDir("data/log"));
+  await expect(look()).rejects.toThrow("there is no log in data/log");
+  expect(await clock.complete(a.disk.list("data/log"))).toEqual([]);
+  await clock.complete(a.disk.removeDir("data/log"));
+  await clock.complete(a.disk.rename("away", "data/log"));
+  await recoverFirst(three);
+  expect(await three.values(a)).toEqual(["before"]);
+});
+
+test("a damaged directory is told with commands, and an only voter without its starts is recovered", async () => {
+  const three = new ClusterThree("starts");
+  const { a, clock } = three;
+  await three.start();
+  await recoverFirst(three);
+  await three.append(a, "t", "alone");
+  const expectRefused = async (fault: string): Promise<void> => {
+    a.start();
+    await clock.runUntil(() => a.failure !== undefined, 5_000);
+    expect(withCommands(a.failure, "data")).toMatchObject({
+      code: "CLUSTER_DIR_DAMAGED",
+      message: expect.stringMatching(`${fault}.*cluster join.*cluster forget.*cluster recover`),
+    });
+    a.end("kill");
+  };
+  a.end("kill");
+  await clock.complete(replaceFile(a.disk, "data/raft/starts", Buffer.alloc(1_024, 7)));
+  await expectRefused("data/raft/starts is damaged");
+  await recoverFirst(three);
+  expect(await three.values(a)).toEqual(["alone"]);
+  a.end("kill");
+  await expect(recover(a, three)).rejects.toThrow("only voter of all its groups: start it");
+  await clock.complete(a.disk.remove("data/raft/meta"));
+  await expectRefused("cannot be read in data/raft/meta");
+  for (const copy of "ab") await clock.complete(a.disk.remove(`data/raft/identity.${copy}`));
+  await expectRefused("data/raft has lost its identity");
 });

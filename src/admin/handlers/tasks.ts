@@ -16,7 +16,7 @@ export type TaskHandlers = Handlers<
 
 export function taskHandlers(host: AdminHost, tasks: Tasks, running: Running): TaskHandlers {
   const moves = (): MovesPort | undefined => host.running()?.cluster?.moves;
-  const movesOf = (id: string) => (id.startsWith("move-") ? moves() : undefined);
+  const movesOf = (id: string) => (/^(move|join)-/.test(id) ? moves() : undefined);
   const cannot = (verb: string, id: string): Error => {
     const { state } = (movesOf(id) ?? tasks).get(id);
     return adminErrors.taskState({ task: id, state, verb });

@@ -22,6 +22,7 @@ import { certificateAlarms } from "./certificates.ts";
 import { nodeChecks } from "./checks.ts";
 import type { ConfigurationView } from "./configuration-view.ts";
 import { examine } from "./doctor.ts";
+import { LeaderWatch } from "./leader-watch.ts";
 import { LoopDelay } from "./loop-delay.ts";
 import { metricSources } from "./metric-sources.ts";
 import { RetentionWatch } from "./retention-watch.ts";
@@ -51,6 +52,7 @@ export class NodeView implements AdminHost, Viewed {
   #running: RunningParts | undefined;
   #tasksActive: () => number = () => 0;
   #retention: RetentionWatch | undefined;
+  #leaders: LeaderWatch | undefined;
   /** Under way: whoever asks meanwhile gets the same, and the disk is timed once. */
   #examining: Promise<Doctor> | undefined;
 
@@ -74,17 +76,18 @@ export class NodeView implements AdminHost, Viewed {
     this.#running = runningPartsOf({ ...parts, clock: this.clock });
     // Of sessions, which are of nodes by themselves.
     if (parts.broker !== undefined) this.#retention = new RetentionWatch(this.#running, this.clock);
+    if (parts.member !== undefined) this.#leaders = new LeaderWatch(parts.member, this.clock);
     this.#state = "ready";
   }
 
   drains(): void {
     if (this.#state !== "failed") this.#state = "draining";
     this.#running = undefined;
-    this.#retention?.close();
+    this.#stopWatching();
   }
 
   failed(): void {
-    this.#retention?.close();
+    this.#stopWatching();
     this.#state = "failed";
     this.#running = undefined;
   }
@@ -94,8 +97,13 @@ export class NodeView implements AdminHost, Viewed {
   }
 
   async close(): Promise<void> {
-    this.#retention?.close();
+    this.#stopWatching();
     this.#loop.close();
+  }
+
+  #stopWatching(): void {
+    this.#retention?.close();
+    this.#leaders?.close();
   }
 
   get ready(): ReadyParts | undefined {
@@ -132,6 +140,7 @@ export class NodeView implements AdminHost, Viewed {
     if (running === undefined || ready === undefined) return [];
     const nowMs = this.clock.wallUs() / 1000;
     return [
+      ...(this.#leaders?.alarms() ?? []),
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
       ...(this.#retention?.alarms() ?? []),

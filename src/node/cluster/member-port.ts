@@ -48,6 +48,7 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
       const refusal = versionRefusal(speaks, roster.roster.version);
       if (refusal !== undefined) throw refusal;
       await checkAddressFree(member, address, site.siteId);
+      checkRepeat(member, site);
       await roster.change({ kind: "join", site: { ...rest, address: addressOf(address) } });
       return joined(member, site.siteId);
     },
@@ -77,6 +78,30 @@ async function checkAddressFree({ roster, host }: ClusterNode, text: string, sit
   if (holder === undefined) return;
   const reason = `node ${holder.node} is reached at ${text}: give the new node an address of its own`;
   throw clusterErrors.refused({ reason });
+}
+
+/**
+ * The roster answers a second join of a directory as the first, and takes nothing from it.
+ * @throws CLUSTER_CHANGE_REFUSED where it says another address or zone.
+ */
+function checkRepeat(
+  { roster, host }: ClusterNode,
+  { diskId, address, zone }: Parameters<ClusterPort["join"]>[0],
+): void {
+  const known = host.members().find((each) => each.diskId === diskId && !each.removed);
+  if (known === undefined) return;
+  const refuse = (where: string, option: string): never => {
+    const fault = `this directory is node ${known.node} already, ${where}`;
+    const way = `say \`flagstone cluster move ${known.node} ${option}\` and join again`;
+    throw clusterErrors.refused({ reason: `${fault}: ${way}, or configure it as before` });
+  };
+  if (!isSameAddress(addressOf(address), known.address)) {
+    refuse(`at ${formatAddress(known.address)}`, `--address ${address}`);
+  }
+  // Without one in its configuration it has what `move` gave it.
+  if (zone !== "" && zone !== roster.roster.sites.get(known.node)?.zone) {
+    refuse(`not in the zone ${zone}`, `--zone ${JSON.stringify(zone)}`);
+  }
 }
 
 /**

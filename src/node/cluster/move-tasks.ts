@@ -1,15 +1,18 @@
 // The moves of the roster as tasks of the operator's surface: the same at every node
-// (docs/decisions/106-moves.md).
+// (docs/decisions/106-moves.md). A site that has joined and not yet taken part has no move: its task
+// `join-N` is made of its state alone.
 
 import { adminErrors, type MovesPort, type Task } from "../../admin/index.ts";
-import type { Clock } from "../../base/index.ts";
+import { type Clock, formatAddress } from "../../base/index.ts";
 import {
   type ClusterNode,
   checkShrinking,
+  clusterErrors,
   isSettled,
   isUnderWay,
   type Move,
   opposite,
+  type Site,
 } from "../../cluster/index.ts";
 
 type Member = Pick<ClusterNode, "roster" | "board" | "store">;
@@ -22,8 +25,11 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
     if (move === undefined) throw adminErrors.thingMissing({ thing: "task", name: id });
     return move;
   };
+  const joins = (): Task[] => joiningSites(member).map((site) => joinOf(site, member, nowMs()));
   const steer: MovesPort["steer"] = async (id, verb, bytesPerSecond = 0) => {
     await roster.catchUp();
+    const site = joiningSites(member).find((each) => joinIdOf(each) === id);
+    if (site !== undefined) return steerJoin(site, verb, member, nowMs());
     if (verb === "cancel") await checkCancel(member, find(id));
     const value = verb === "throttle" ? bytesPerSecond : nowMs();
     await roster.change({ kind: "steer", move: find(id).number, verb, value });
@@ -31,8 +37,11 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
     return taskOf(find(id), member, nowMs());
   };
   return {
-    list: () => roster.roster.moves.map((move) => taskOf(move, member, nowMs())).toReversed(),
-    get: (id) => taskOf(find(id), member, nowMs()),
+    list: () => {
+      const moves = roster.roster.moves.map((move) => taskOf(move, member, nowMs()));
+      return [...moves, ...joins()].toReversed();
+    },
+    get: (id) => joins().find((task) => task.id === id) ?? taskOf(find(id), member, nowMs()),
     steer,
   };
 }
@@ -89,4 +98,54 @@ function phaseOf({ startedMs }: Move, left: readonly number[], { board }: Member
     if (learner !== undefined) return `node ${learner} gets shard ${shard}`;
   }
   return left.length === 0 ? "ending" : `changing the voters of shard ${left[0]}`;
+}
+
+// ---------------------------------------------------------------- joins before their moves
+
+function joiningSites({ roster }: Member): Site[] {
+  return [...roster.roster.sites.values()].filter(({ state }) => state === "joining");
+}
+
+function joinIdOf({ node }: Site): string {
+  return `join-${node}`;
+}
+
+/** The roster does not say since when. */
+function joinOf(site: Site, member: Member, nowMs: number): Task {
+  return {
+    id: joinIdOf(site),
+    kind: "move",
+    state: "running",
+    options: { cause: "join", node: site.node },
+    phase: `join of node ${site.node}: ${awaitedOf(site, member)}`,
+    startedMs: nowMs,
+    done: 0,
+    total: 0,
+    unit: "shards",
+    ratePerS: 0,
+  };
+}
+
+/** The roster takes one learner at a time. */
+function awaitedOf({ node, name, address }: Site, { roster }: Member): string {
+  const [learner = node] = roster.group.status().configuration.learners;
+  const first = roster.roster.sites.get(learner);
+  if (learner !== node && first?.state === "joining") return `waits behind ${joinIdOf(first)}`;
+  return `waits for ${name} to start at ${formatAddress(address)}; if it runs, see its log`;
+}
+
+/** Taken back as its move would be, which it may have become meanwhile. @throws as `checkShrinking`. */
+async function steerJoin(site: Site, verb: string, member: Member, nowMs: number): Promise<Task> {
+  const { node } = site;
+  if (verb !== "cancel") {
+    const fault = `nothing is sent to node ${node} yet`;
+    const reason = `${fault}: ${verb} its move once it has started, or cancel ${joinIdOf(site)}`;
+    throw clusterErrors.refused({ reason });
+  }
+  const back = { kind: "evacuate", node } as const;
+  await checkShrinking(member, back);
+  await member.roster.change(back);
+  await member.roster.catchUp();
+  const phase = `join of node ${node}: cancelled`;
+  return { ...joinOf(site, member, nowMs), state: "cancelled", phase, endedMs: nowMs };
 }

@@ -21,6 +21,7 @@ import { parseHostPort } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import { openDataDir } from "../data-dir.ts";
 import { localComponents } from "../local.ts";
+import { withCommands } from "./dir-advice.ts";
 import { kindOf, memberSettings, ownAddressOf } from "./settings.ts";
 
 export type { MemberSurvey };
@@ -106,6 +107,8 @@ export async function joinCluster(
       }),
     );
     return node;
+  } catch (error) {
+    throw withCommands(error, settings.data.dir);
   } finally {
     await closer.close();
   }
@@ -149,6 +152,8 @@ async function withMember<T>(
     const dataDir = closer.own(await openDataDir(settings.data.dir, components, "member"));
     const { dir, log } = memberSettings(settings, dataDir);
     return await run({ dir, log, cluster: settings.cluster.name }, components);
+  } catch (error) {
+    throw withCommands(error, settings.data.dir);
   } finally {
     await closer.close();
   }

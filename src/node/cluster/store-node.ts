@@ -3,18 +3,11 @@
 //
 // The way down: leaderships are handed over, a last checkpoint, then all that was opened.
 
-import {
-  Closer,
-  type CodedError,
-  createHistogram,
-  isCodedError,
-  nodeResolver,
-} from "../../base/index.ts";
+import { Closer, type CodedError, createHistogram, nodeResolver } from "../../base/index.ts";
 import {
   type ClusterNode,
   type ClusterNodeComponents,
   type ClusterNodeSettings,
-  clusterErrors,
   discoverFounding,
   openClusterNode,
 } from "../../cluster/index.ts";
@@ -24,6 +17,7 @@ import { codedError, lastCheckpoint, syncBoundsMs } from "../assembly.ts";
 import { parseService } from "../config/cluster-rules.ts";
 import { closeAfterFailure } from "../failed-start.ts";
 import type { ClientPlace } from "./client-places.ts";
+import { withCommands } from "./dir-advice.ts";
 import { clusterPort } from "./member-port.ts";
 import { kindOf, memberNetwork, memberSettings } from "./settings.ts";
 
@@ -67,8 +61,11 @@ export async function openMember(
     context.began(phase);
     logger.info("cluster.starting", { phase });
   };
+  const refuse = (error: unknown): never => {
+    throw withCommands(error, settings.data.dir);
+  };
   const member = closer.own(
-    await openClusterNode(await discoverSettings(context, { onPhase, stop }), {
+    await openClusterNode(await discoverSettings(context, { onPhase, stop }).catch(refuse), {
       disk,
       kv,
       clock,
@@ -84,11 +81,7 @@ export async function openMember(
         context.fail(codedError(error));
       },
       stop,
-    }).catch((error: unknown) => {
-      if (!isCodedError(error, "RAFT_DIR_COPIED")) throw error;
-      // Raft knows no commands.
-      throw clusterErrors.dirRetired({ dir: settings.data.dir }, error);
-    }),
+    }).catch(refuse),
   );
   const { store, log } = member;
   closer.defer(() => (isFailed ? undefined : lastCheckpoint(store, clock, logger)));
@@ -120,6 +113,20 @@ export function isAlone({ roster, node }: ClusterNode): boolean {
   );
 }
 
+/** No leader speaks to a node that has yet to come or was let go, though all is well. */
+export function stalledGroups({ node, host, board, roster }: ClusterNode): number[] {
+  // One that is evacuated is seldom told when it has left.
+  if (roster.roster.sites.get(node)?.state !== "active") return [];
+  const votesIn = (group: number): boolean => {
+    const own = host.group(group)?.status();
+    return own?.state !== "removed" && own?.configuration.voters.includes(node) === true;
+  };
+  return board
+    .views()
+    .filter(({ group, leader }) => leader === 0 && (votesIn(group) || board.isElsewhere(group)))
+    .map(({ group }) => group);
+}
+
 function memberOf(
   member: ClusterNode,
   context: AssembleContext,
@@ -141,6 +148,7 @@ function memberOf(
         );
       }),
     leaderless: () => board.views().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
+    stalled: () => stalledGroups(member),
     underReplicated: () =>
       Object.entries(settings.databases)
         .filter(([, { replicationFactor }]) => replicationFactor > roster.roster.replicas)

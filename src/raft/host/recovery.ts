@@ -7,7 +7,7 @@
 // speak, and watchers see by the epoch that times may have been lost. Entries that are not known
 // to be committed are kept: whatever was acknowledged and is here is among them.
 
-import { type Disk, isCodedError, joinPath } from "../../base/index.ts";
+import { crc32, type Disk, isCodedError, joinPath } from "../../base/index.ts";
 import type { WriteAheadLog } from "../../log/index.ts";
 import { encodeEntryPayload } from "../codec.ts";
 import { createConfiguration, isVoter } from "../core/membership.ts";
@@ -162,6 +162,29 @@ export function forceBeginning(place: RecoveryPlace, group: number, epoch: numbe
     const alone = { ...emptySnapshot, configuration: createConfiguration([meta.node]) };
     await stores.snapshots.write({ group, epoch, meta: alone, machineVersion: 0 }, []);
   });
+}
+
+/** Whether `beginLife` would find neither slot of `starts` whole. Writes nothing. */
+export async function isLifeDamaged(disk: Disk, dir: string): Promise<boolean> {
+  const [path, slot] = [joinPath(dir, "starts"), Buffer.alloc(512)];
+  if (!(await disk.exists(path))) return false;
+  const file = await disk.open(path, "read");
+  const isWhole = async (at: number): Promise<boolean> => {
+    try {
+      await file.read(slot, at);
+    } catch (error) {
+      if (isCodedError(error, "DISK_IO_FAILED")) return false;
+      throw error;
+    }
+    return crc32(slot.subarray(0, -4), at) === slot.readUInt32BE(slot.length - 4);
+  };
+  try {
+    // The first write of all was cut off.
+    if ((await file.sizeBytes()) < 2 * slot.length) return false;
+    return !(await isWhole(0)) && !(await isWhole(slot.length));
+  } finally {
+    await file.close();
+  }
 }
 
 function checkRecoverable(report: ReplicaReport, typed: string): void {
