@@ -111,9 +111,10 @@ export const clusterErrors = defineErrors({
     message:
       '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, or has ' +
       "lost raft/starts: {name} has heard of a later start. It does not start again: keep it, stop " +
-      "whatever runs as node {node}, say `flagstone cluster join` with an empty directory and a new " +
-      "name in cluster.node, start that, and then say `flagstone cluster forget {node}`; where the " +
-      "others are no majority, see `flagstone cluster recover`",
+      "whatever runs as node {node}, say `flagstone cluster join` with an empty directory, a new " +
+      "name in cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
+      "`flagstone cluster forget {node}`; where the others are no majority, see " +
+      "`flagstone cluster recover`",
     help:
       "It may have forgotten what the member promised, and must not vote in its name. Replace the member " +
       "(`flagstone cluster join` under a new name, then `cluster forget`), and delete nothing before " +
@@ -124,10 +125,24 @@ export const clusterErrors = defineErrors({
     kind: "invalid",
     message:
       '"{dir}" was called a copy by another member, and does not start again: keep it, stop whatever ' +
-      "runs as its node, say `flagstone cluster join` with an empty directory and a new name in " +
-      "cluster.node, start that, and then say `flagstone cluster forget` with the old number; where " +
-      "the others are no majority, see `flagstone cluster recover`",
+      "runs as its node, say `flagstone cluster join` with an empty directory, a new name in " +
+      "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
+      "`flagstone cluster forget` with the old number; where the others are no majority, see " +
+      "`flagstone cluster recover`",
     help: "An earlier start ended with CLUSTER_DIR_COPIED: see there.",
+  },
+  dirDamaged: {
+    code: "CLUSTER_DIR_DAMAGED",
+    kind: "corrupt",
+    message:
+      '"{dir}" does not start as its member, since {fault}: keep it, say `flagstone cluster join` with ' +
+      "an empty directory, a new name in cluster.node and neither cluster.seeds nor cluster.expect, " +
+      "start that, and then say `flagstone cluster forget` with the old number; where the others are " +
+      "no majority, stop them and say `flagstone cluster recover` at each node that is left, or on a " +
+      "backup",
+    help:
+      "It may have forgotten what the member promised, and must not vote in its name. Where raft/starts " +
+      "alone is damaged, `flagstone cluster recover` can go on with this directory too.",
   },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",
@@ -139,7 +154,7 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_RECOVERY_REFUSED",
     kind: "invalid",
     message: "{dir} does not go on alone: {reason}",
-    help: "Nothing is changed. Look with `flagstone cluster recover` at what each node that is left holds.",
+    help: "No voter is changed. Look with `flagstone cluster recover` at what each node that is left holds.",
   },
   peerUnreached: {
     code: "CLUSTER_PEER_UNREACHED",

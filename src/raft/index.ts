@@ -25,6 +25,7 @@ export {
 } from "./host/identity.ts";
 export {
   beginLife,
+  isLifeDamaged,
   isLifeRetired,
   type Life,
   type OwnLife,

@@ -20,8 +20,8 @@ import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const page = fileURLToPath(new URL("../../docs/operating/cluster.md", import.meta.url));
 
-/** Ports that are free now: the document's are anybody's. */
-const base = 20_000 + (process.pid % 2_000) * 20;
+/** Ports that are free now: the document's are anybody's. Below those that the kernel gives out. */
+const base = 20_000 + (process.pid % 600) * 20;
 const portOf = (text: string): string =>
   text.replace(/\b(1740|1851)(\d)\b/g, (_, kind, digit) =>
     String(base + (kind === "1851" ? 10 : 0) + Number(digit)),

@@ -64,9 +64,7 @@ export async function beginLife(
     return await withStarts(disk, dir, async (file, path) => {
       const last = await readLast(file, path);
       if (last?.isRetired) throw raftErrors.dirCopied({ dir });
-      // The first write of all fills one slot after the other.
-      const isDamaged = last === undefined && (await file.sizeBytes()) >= 2 * slotBytes;
-      if (isDamaged) throw raftErrors.dirDamaged({ path });
+      if (last === undefined && (await wasWritten(file))) throw raftErrors.dirDamaged({ path });
       const life = nextLife(last, random);
       await writeSlots(file, path, life);
       // The start that made the file may have been cut off before this, also behind its count.
@@ -101,6 +99,14 @@ export async function isLifeRetired(disk: Disk, dir: string): Promise<boolean> {
   return (await withStarts(disk, dir, readLast))?.isRetired === true;
 }
 
+/** Whether `beginLife` refuses the directory as damaged. @throws RAFT_DIR_NEWER. */
+export async function isLifeDamaged(disk: Disk, dir: string): Promise<boolean> {
+  if (!(await disk.exists(startsPath(dir)))) return false;
+  return withStarts(disk, dir, async (file, path) => {
+    return (await readLast(file, path)) === undefined && wasWritten(file);
+  });
+}
+
 /**
  * Lets a stopped directory start again, also where its count is lost. The count does not leap: that
  * would end an original that still runs.
@@ -122,6 +128,11 @@ export function reviveLife(
 
 function nextLife(last: OwnLife | undefined, random: Random): OwnLife {
   return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random) };
+}
+
+/** The first write of all fills one slot after the other. */
+async function wasWritten(file: DiskFile): Promise<boolean> {
+  return (await file.sizeBytes()) >= 2 * slotBytes;
 }
 
 function startsPath(dir: string): string {
