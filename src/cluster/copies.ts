@@ -6,7 +6,7 @@
 // takes, and so is a hash worked on.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
-import type { CopySource } from "../store/index.ts";
+import { type CopySource, storeErrors, type WantedBlock } from "../store/index.ts";
 import {
   type CopyAnswer,
   type CopyQuestion,
@@ -46,6 +46,8 @@ const hashWaitMs = 200;
 export class Copies {
   readonly #parts: CopiesParts;
   readonly #sources = new Map<number, RemoteCopy>();
+  /** Those that are asked for a block, beside them. */
+  readonly #asked = new Set<RemoteCopy>();
   /** By shard and node. */
   readonly #held = new Map<string, Held>();
   #lastId = 0;
@@ -56,12 +58,41 @@ export class Copies {
 
   /** The replica of `shard` at `node`. One copy of a shard at a time. */
   from(shard: number, node: number): RemoteCopy {
+    const source = this.#remote(shard, node, this.#sources.get(shard));
+    this.#sources.set(shard, source);
+    return source;
+  }
+
+  /** As `ShardLogs.fetchBlock`. All are asked at once: one that is dead holds nobody up. */
+  async fetchBlock(
+    shard: number,
+    nodes: readonly number[],
+    wanted: WantedBlock,
+  ): Promise<Buffer | undefined> {
+    const silent = new Set(nodes);
+    const remotes = nodes.map((node) => [node, this.#remote(shard, node, undefined)] as const);
+    const answers = remotes.map(async ([node, remote]) => {
+      this.#asked.add(remote);
+      const block = await remote.block(wanted);
+      silent.delete(node);
+      return block ?? Promise.reject(storeErrors.copyGone({ what: "a block" }));
+    });
+    const block = await Promise.any(answers).catch(() => undefined); // `silent` tells why
+    for (const [, remote] of remotes) {
+      remote.close();
+      this.#asked.delete(remote);
+    }
+    if (block !== undefined || silent.size === 0) return block;
+    throw storeErrors.blockAwaited({ shard, nodes: [...silent].join(" or ") });
+  }
+
+  #remote(shard: number, node: number, before: RemoteCopy | undefined): RemoteCopy {
     const { clock, settings = defaultCopySettings } = this.#parts;
-    const source = new RemoteCopy({
+    return new RemoteCopy({
       clock,
       settings,
       node,
-      before: this.#sources.get(shard),
+      before,
       bytesPerSecondMax: () => this.#parts.rateOf?.(shard),
       nextId: () => ++this.#lastId,
       send: (id, question) => {
@@ -70,8 +101,6 @@ export class Copies {
         this.#parts.send(shard, node, bytes);
       },
     });
-    this.#sources.set(shard, source);
-    return source;
   }
 
   /** The replica here was cleared: rows that are held of it lead nowhere. */
@@ -93,13 +122,15 @@ export class Copies {
     } else if (message.kind === "answer") {
       if (message.answer.kind === "rows") counters.copyBytesTaken += bytes.length;
       this.#sources.get(shard)?.receive(message.id, message.answer, incarnation);
+      for (const remote of this.#asked) remote.receive(message.id, message.answer, incarnation);
     } else {
       void this.#answer(shard, from, message.question)
         .catch((error: unknown): CopyAnswer => {
           // The other asks anew; what fails here is not its fault.
           const reason = toError(error).message;
           if (!isCodedError(error)) logger.error("cluster.copy_failed", { shard, reason });
-          return { kind: "gone" };
+          // Of a block that would say that it is lost.
+          return { kind: message.question.kind === "block" ? "busy" : "gone" };
         })
         .then((answer) => {
           const reply = encodeCopyMessage({ kind: "answer", id: message.id, answer });
@@ -124,6 +155,10 @@ export class Copies {
         return { kind: "rows", ...(await supply.map(question.after)) };
       case "hash":
         return this.#hash(supply, question.number);
+      case "block": {
+        const bytes = await supply.block?.(question.wanted);
+        return bytes === undefined ? { kind: "gone" } : { kind: "block", bytes };
+      }
     }
   }
 

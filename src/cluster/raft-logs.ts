@@ -3,7 +3,13 @@
 import { assertPresent, type Clock, type Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { Group, RaftHost, StateMachine } from "../raft/index.ts";
-import type { Origin, ShardLog, ShardLogs } from "../store/index.ts";
+import {
+  type Origin,
+  type ShardLog,
+  type ShardLogs,
+  storeErrors,
+  type WantedBlock,
+} from "../store/index.ts";
 import { Copies } from "./copies.ts";
 import { isAskNote } from "./core/board-codec.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
@@ -103,6 +109,13 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     });
     this.#logs.set(shard, log);
     return log;
+  }
+
+  async fetchBlock(shard: number, wanted: WantedBlock): Promise<Buffer | undefined> {
+    const group = this.#host?.group(shard);
+    if (group === undefined) throw storeErrors.closed();
+    const others = group.status().configuration.voters.filter((node) => node !== group.node);
+    return this.#copies.fetchBlock(shard, others, wanted);
   }
 
   /** What the group of the shard begins with: the same at all nodes. */

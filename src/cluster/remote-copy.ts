@@ -5,7 +5,7 @@
 // bytes a second than the limit.
 
 import { type Cancel, type Clock, sleep } from "../base/index.ts";
-import type { CopyPage, CopySource, SlabStoreName } from "../store/index.ts";
+import type { CopyPage, CopySource, SlabStoreName, WantedBlock } from "../store/index.ts";
 import { storeErrors } from "../store/index.ts";
 import type { CopyAnswer, CopyQuestion, CopyRow } from "./core/copy-codec.ts";
 
@@ -97,6 +97,14 @@ export class RemoteCopy implements CopySource {
     const answer = await this.#ask({ kind: "hash", number });
     if (answer.kind === "hash") return answer.hash;
     throw storeErrors.copyGone({ what: `generation ${number}` });
+  }
+
+  /** Asked once: whoever reads tries again. */
+  async block(wanted: WantedBlock): Promise<Buffer | undefined> {
+    const answer = await this.#askUntilAnswered(this.#parts.nextId(), { kind: "block", wanted });
+    if (answer.kind === "block") return answer.bytes;
+    if (answer.kind === "gone" && !this.#isClosed) return undefined;
+    throw storeErrors.copyGone({ what: "a block" });
   }
 
   /** What is under way, and all later questions, come to nothing. */

@@ -27,6 +27,14 @@ export const storeErrors = defineErrors({
     message: "a write to shard {shard} was refused and did not happen: {reason}",
     help: "Try again; when it goes on, look at the counters and the load of this node.",
   },
+  blockAwaited: {
+    code: "STORE_BLOCK_AWAITED",
+    kind: "retry",
+    message:
+      "a block of shard {shard} is damaged here, and node {nodes} may have it but does not give it yet: " +
+      "start that node, or say `flagstone cluster forget` if it is lost for good",
+    help: "Readers wait, and miss nothing. The block counts as lost only when no voter has it.",
+  },
   copyGone: {
     code: "STORE_COPY_GONE",
     kind: "retry",

@@ -65,7 +65,7 @@ import { applyToState, captureLog, type LogState } from "./log-state.ts";
 import type { CheckpointImage, Item, ShardMachine } from "./machine.ts";
 import { allAfter, MissedSpans } from "./missed-spans.ts";
 import type { UseTable } from "./pools/filter-use.ts";
-import type { ShardSource, SlabSource } from "./pools/source.ts";
+import type { ShardSource } from "./pools/source.ts";
 import type { Shard } from "./shard.ts";
 import type { ShardStore } from "./shard-store.ts";
 import type { Generations } from "./slab/generations.ts";
@@ -489,7 +489,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   supply(store: ShardStore): CopySource {
-    return new LogSupply(store, () => this.generations);
+    return new LogSupply(store, this);
   }
 
   async stage(source: CopySource, facts: readonly KvEntry[]): Promise<StagedState> {
@@ -545,7 +545,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   // -------------------------------------------------------------- reading
 
-  slabAfter(positionUs: number): SlabSource | undefined | Promise<SlabSource | undefined> {
+  slabAfter(positionUs: number): LogSlab | undefined | Promise<LogSlab | undefined> {
     const moving = this.#move.over;
     if (moving !== undefined) return moving.then(() => this.slabAfter(positionUs));
     return this.generations.slabAfter(positionUs);

@@ -266,7 +266,7 @@ export class ShardOpener {
         dir,
         openSlabs,
         slabCounters,
-        reader,
+        reader: reader.among(async (wanted) => shardLogs?.fetchBlock?.(store.shard, wanted)),
         lts,
         logger,
         phase,

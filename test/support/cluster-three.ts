@@ -51,8 +51,8 @@ export class ClusterThree {
     if (failure() !== undefined) throw failure();
   }
 
-  append(machine: ClusterMachine, topic: string, value: string): Promise<void> {
-    const request = appendRequest(topic, value, { publisher: value });
+  append(machine: ClusterMachine, topic: string, value: string, publisher = value): Promise<void> {
+    const request = appendRequest(topic, value, { publisher });
     const acked = new Promise<void>((resolve, reject) => {
       nodeOf(machine).store.append(request, (error) => (error ? reject(error) : resolve()));
     });

@@ -1,5 +1,5 @@
 // What befalls the machines of simulated replicas, one fault at a time: ends of processes, cuts and a
-// bad network, slow and full disks, steps of wall clocks, rot in the log, members that are replaced.
+// bad network, slow and full disks, steps of wall clocks, rot in log and slabs, replaced members.
 //
 // Which of them a seed has is drawn once. What takes data away (rot, a wiped disk) comes only when all
 // members are whole: at least one intact copy of everything acked is left. Rot in the last flush, which
@@ -43,6 +43,8 @@ export class ReplicaFaults {
   readonly #blow: FaultName;
   readonly #undo = new Set<Cancel>();
   #isRotDue = false;
+  /** The one machine whose slabs rot. */
+  #rotting: ReplicaMachine | undefined;
 
   constructor(host: FaultHost) {
     this.#host = host;
@@ -99,7 +101,7 @@ export class ReplicaFaults {
         machine.wallOffsetUs += random.between(-120_000_000, 120_000_000);
         return;
       case "rot":
-        return this.#rot(machine);
+        return random.chance(0.3) ? this.#rotBlock(machine) : this.#rot(machine);
       case "wipe":
       case "move":
         if (this.#mayLose()) this.#host.replace(machine, name);
@@ -214,6 +216,20 @@ export class ReplicaFaults {
       disk.setCapacity(roomy);
       for (const cancel of rules) cancel();
     });
+  }
+
+  /** One bit of a block of messages, at any time. */
+  #rotBlock(machine: ReplicaMachine): void {
+    const { random, coverage } = this.#host;
+    this.#rotting ??= machine;
+    const { kv } = this.#rotting;
+    const blocks = kv.paths
+      .filter((path) => path.endsWith("/blocks"))
+      .flatMap((path) => kv.peek(path).map(([key, value]) => ({ path, key, value })));
+    if (blocks.length === 0) return;
+    const { path, key, value } = random.pick(blocks);
+    coverage.blockRots++;
+    kv.flipBit(path, key, random.below(8 * value.length));
   }
 
   /** One bit of the log of a machine without power. */

@@ -26,6 +26,7 @@ export const replicasCoverageHelp = {
   clockSteps: "wall clocks that jumped, each on one node",
   rots: "bits of a log that flipped",
   lastRots: "of these, in the last flush, where it looks like a torn write",
+  blockRots: "bits of a block of messages that flipped",
   repairs: "groups that were repaired by the others",
   wipes: "members that lost their disk, replaced by new ones",
   moves: "members replaced by others",

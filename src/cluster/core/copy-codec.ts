@@ -2,7 +2,7 @@
 // (docs/formats/raft.md). One question is under way at a time; its answer has its number.
 
 import { ByteReader, ByteWriter, isCodedError } from "../../base/index.ts";
-import type { SlabStoreName } from "../../store/index.ts";
+import type { SlabStoreName, WantedBlock } from "../../store/index.ts";
 
 export type CopyQuestion =
   /** Rows of the shard store from the one at `from` on; all of one asking have its token. */
@@ -15,13 +15,15 @@ export type CopyQuestion =
       readonly after: Uint8Array | undefined;
     }
   | { readonly kind: "map"; readonly after: Uint8Array | undefined }
-  | { readonly kind: "hash"; readonly number: number };
+  | { readonly kind: "hash"; readonly number: number }
+  | { readonly kind: "block"; readonly wanted: WantedBlock };
 
 export type CopyRow = readonly [key: Buffer, value: Buffer];
 
 export type CopyAnswer =
   | { readonly kind: "rows"; readonly rows: readonly CopyRow[]; readonly isEnd: boolean }
   | { readonly kind: "hash"; readonly hash: string }
+  | { readonly kind: "block"; readonly bytes: Buffer }
   /** It takes longer: ask again. */
   | { readonly kind: "busy" }
   | { readonly kind: "gone" };
@@ -32,8 +34,8 @@ export type CopyMessage =
 
 /** Above the kinds of forward-codec.ts. */
 const kinds = { question: 16, answer: 17 } as const;
-const questions = { facts: 1, slab: 2, map: 3, hash: 4 } as const;
-const answers = { rows: 1, hash: 2, busy: 3, gone: 4 } as const;
+const questions = { facts: 1, slab: 2, map: 3, hash: 4, block: 5 } as const;
+const answers = { rows: 1, hash: 2, busy: 3, gone: 4, block: 5 } as const;
 const stores: readonly SlabStoreName[] = ["blocks", "index"];
 /** Far above what a page holds. */
 const rowsMax = 1_000_000;
@@ -78,6 +80,11 @@ function writeQuestion(writer: ByteWriter, question: CopyQuestion): void {
       return writeAfter(writer, question.after);
     case "hash":
       writer.u32(question.number);
+      return;
+    case "block": {
+      const { stream, firstTimeUs, lastTimeUs, count } = question.wanted;
+      writer.u32(stream).u64(firstTimeUs).u64(lastTimeUs).u16(count);
+    }
   }
 }
 
@@ -107,6 +114,10 @@ function readQuestion(reader: ByteReader): Read<"question"> | undefined {
         return { kind: "map", after: readAfter(reader) };
       case questions.hash:
         return { kind: "hash", number: reader.u32() };
+      case questions.block: {
+        const [stream, firstTimeUs, lastTimeUs] = [reader.u32(), reader.u64(), reader.u64()];
+        return { kind: "block", wanted: { stream, firstTimeUs, lastTimeUs, count: reader.u16() } };
+      }
       default:
         return undefined;
     }
@@ -117,6 +128,7 @@ function readQuestion(reader: ByteReader): Read<"question"> | undefined {
 function writeAnswer(writer: ByteWriter, answer: CopyAnswer): void {
   writer.u8(answers[answer.kind]);
   if (answer.kind === "hash") writer.string(answer.hash);
+  if (answer.kind === "block") writer.bytes(answer.bytes);
   if (answer.kind !== "rows") return;
   writer.u8(answer.isEnd ? 1 : 0).varint(answer.rows.length);
   for (const [key, value] of answer.rows) writer.bytes(key).bytes(value);
@@ -137,6 +149,8 @@ function readAnswer(reader: ByteReader): Read<"answer"> | undefined {
       }
       case answers.hash:
         return { kind: "hash", hash: reader.string() };
+      case answers.block:
+        return { kind: "block", bytes: Buffer.from(reader.bytes()) };
       case answers.busy:
         return { kind: "busy" };
       case answers.gone:

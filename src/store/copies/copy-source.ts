@@ -8,12 +8,24 @@
 import type { KvEntry } from "../../kv/index.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
+import type { BlockRow } from "../layout/index-row.ts";
+import type { TtvBatch } from "../layout/ttv-view.ts";
 import type { SlabName } from "../slab/slab-name.ts";
 
 /** Of the two stores of a slab. */
 export type SlabStoreName = "blocks" | "index";
 
 export type CopyPage = { readonly rows: readonly KvEntry[]; readonly isEnd: boolean };
+
+/** The TTVs of a block, by what is the same at all replicas. */
+export type WantedBlock = Pick<BlockRow, "stream" | "firstTimeUs" | "lastTimeUs" | "count">;
+
+export function isBlockOf(batch: TtvBatch, wanted: WantedBlock): boolean {
+  if (batch.count !== wanted.count || batch.count === 0) return false;
+  return (
+    batch.timeUs(0) === wanted.firstTimeUs && batch.timeUs(batch.count - 1) === wanted.lastTimeUs
+  );
+}
 
 /** Pages ascend by key; `after` is the last key that is known. All reject with STORE_COPY_GONE. */
 export interface CopySource {
@@ -25,6 +37,8 @@ export interface CopySource {
   map(after: Uint8Array | undefined): Promise<CopyPage>;
   /** Of what a sealed slab holds: equal on all replicas, however their blocks are cut. */
   hash(generation: number): Promise<string>;
+  /** Encoded; undefined where it is not whole there either. It rejects while that cannot be said. */
+  block?(wanted: WantedBlock): Promise<Buffer | undefined>;
 }
 
 /** About as much as a page holds, and one row if it is larger. */

@@ -11,18 +11,32 @@ import type { Generations } from "../slab/generations.ts";
 import type { LogSlab } from "../slab/log-slab.ts";
 import { folderName, type SlabName } from "../slab/slab-name.ts";
 import { walkSlab } from "../walk.ts";
-import { type CopyPage, type CopySource, gone, type SlabStoreName } from "./copy-source.ts";
+import { makeBlock, mendedRow } from "./block-supply.ts";
+import {
+  type CopyPage,
+  type CopySource,
+  gone,
+  type SlabStoreName,
+  type WantedBlock,
+} from "./copy-source.ts";
+
+/** Of a log shard. */
+type Supplied = {
+  readonly generations: Generations;
+  readonly appliedUs: number;
+  slabAfter(positionUs: number): LogSlab | undefined | Promise<LogSlab | undefined>;
+};
 
 export class LogSupply implements CopySource {
   readonly id = "own";
   readonly #store: ShardStore;
-  readonly #generations: () => Generations;
+  readonly #shard: Supplied;
   /** By folder. */
   readonly #hashes = new Map<string, Promise<string>>();
 
-  constructor(store: ShardStore, generations: () => Generations) {
+  constructor(store: ShardStore, shard: Supplied) {
     this.#store = store;
-    this.#generations = generations;
+    this.#shard = shard;
   }
 
   facts(): Promise<readonly KvEntry[]> {
@@ -36,7 +50,10 @@ export class LogSupply implements CopySource {
   ): Promise<CopyPage> {
     const slab = await this.#slabOf(name);
     const page = await slab?.page(store, after);
-    return page === undefined || !this.#isNamed(name) ? gone(folderName(name)) : page;
+    if (slab === undefined || page === undefined || !this.#isNamed(name))
+      return gone(folderName(name));
+    if (store !== "blocks") return page;
+    return { ...page, rows: await Promise.all(page.rows.map((row) => mendedRow(slab, row))) };
   }
 
   map(): Promise<CopyPage> {
@@ -44,7 +61,7 @@ export class LogSupply implements CopySource {
   }
 
   async hash(number: number): Promise<string> {
-    const row = this.#generations().list.find((each) => each.number === number);
+    const row = this.#shard.generations.list.find((each) => each.number === number);
     if (row === undefined) return gone(`generation ${number}`);
     const folder = folderName(row);
     const known = this.#hashes.get(folder);
@@ -56,23 +73,29 @@ export class LogSupply implements CopySource {
     return hashing;
   }
 
+  async block(wanted: WantedBlock): Promise<Buffer | undefined> {
+    if (this.#shard.appliedUs < wanted.lastTimeUs) return gone("a block that it has yet to get");
+    const slab = await this.#shard.slabAfter(wanted.firstTimeUs - 1);
+    return slab === undefined ? undefined : makeBlock(slab, wanted);
+  }
+
   async #hash(name: SlabName): Promise<string> {
     const slab = await this.#slabOf(name);
     return slab === undefined ? gone(folderName(name)) : hashLasting(slab);
   }
 
   async #slabOf(name: SlabName): Promise<LogSlab | undefined> {
-    return this.#isNamed(name) ? this.#generations().slabOf(name.number) : undefined;
+    return this.#isNamed(name) ? this.#shard.generations.slabOf(name.number) : undefined;
   }
 
   #isNamed({ number, pack }: SlabName): boolean {
-    return this.#generations().readable.some(
+    return this.#shard.generations.readable.some(
       (each) => each.number === number && each.pack === pack,
     );
   }
 
   #forgetOthers(): void {
-    const folders = new Set(this.#generations().list.map(folderName));
+    const folders = new Set(this.#shard.generations.list.map(folderName));
     for (const folder of this.#hashes.keys()) {
       if (!folders.has(folder)) this.#hashes.delete(folder);
     }

@@ -71,6 +71,12 @@ export function decodeBlock(bytes: Uint8Array, levels?: number): BlockView {
   }
 }
 
+/** By its checksum alone. */
+export function isBlockIntact(block: Buffer): boolean {
+  const body = block.length - crcBytes;
+  return body >= headerBytes && block.readUInt32BE(body) === crc32(block.subarray(0, body));
+}
+
 function writeDictionaries(writer: ByteWriter, batch: TtvBatch): void {
   const words: string[] = [];
   const topics = new Uint32Array(batch.topicCount + varyingWords(batch));

@@ -1,5 +1,6 @@
 // Reads blocks through the shared cache. A damaged block does not stop its readers: its bytes are
-// set aside in `quarantine/`, the loss is counted and told to each reader that passes it.
+// set aside in `quarantine/`. A replica gets it from another (docs/decisions/109-damaged-blocks.md);
+// where nobody has it, the loss is counted and told to each reader that passes it.
 
 import {
   type Counters,
@@ -11,6 +12,7 @@ import {
   replaceFile,
   toError,
 } from "../../base/index.ts";
+import { isBlockOf, type WantedBlock } from "../copies/copy-source.ts";
 import { type Structure, varyingCount } from "../core/structure.ts";
 import { decodeBlock } from "../layout/block.ts";
 import type { BlockRow } from "../layout/index-row.ts";
@@ -24,19 +26,34 @@ export type BlockReaderParts = {
   readonly disk: Disk;
   readonly quarantineDir: string;
   readonly logger: Logger;
+  /** As `ShardLogs.fetchBlock`, of one shard. */
+  readonly fetchBlock?: (wanted: WantedBlock) => Promise<Buffer | undefined>;
+};
+
+type Damage = {
+  readonly reason: string;
+  readonly bytes?: Buffer;
+  /** Of its store, which a write might bring to an end. */
+  readonly isOfStore?: true;
 };
 
 export const blockReaderCounterHelp = {
   blocksLost: "damaged or missing blocks that readers were told about",
+  blocksFetched: "damaged or missing blocks that another replica gave",
 };
 
 export class BlockReader {
-  readonly counters: Counters<typeof blockReaderCounterHelp> =
-    createCounters(blockReaderCounterHelp);
+  readonly counters: Counters<typeof blockReaderCounterHelp>;
   readonly #parts: BlockReaderParts;
 
-  constructor(parts: BlockReaderParts) {
+  constructor(parts: BlockReaderParts, counters = createCounters(blockReaderCounterHelp)) {
     this.#parts = parts;
+    this.counters = counters;
+  }
+
+  /** The same for a replica. Its reads reject with STORE_BLOCK_AWAITED while others do not answer. */
+  among(fetchBlock: NonNullable<BlockReaderParts["fetchBlock"]>): BlockReader {
+    return new BlockReader({ ...this.#parts, fetchBlock }, this.counters);
   }
 
   read(stores: SlabStores, structure: Structure, row: BlockRow): TtvBatch | Promise<TtvBatch> {
@@ -48,41 +65,35 @@ export class BlockReader {
     return this.#load(stores, structure, row);
   }
 
-  async #load(stores: SlabStores, structure: Structure, row: BlockRow): Promise<CachedBatch> {
-    let bytes: Buffer | undefined;
-    try {
-      bytes = await stores.readBlock(row);
-    } catch (error) {
-      if (!isCodedError(error, "KV_CORRUPT")) throw error;
-      return this.#lost(stores, row, undefined, error.message);
-    }
-    if (bytes === undefined) return this.#lost(stores, row, undefined, "it is missing");
-    try {
-      return decodeBlock(bytes, varyingCount(structure));
-    } catch (error) {
-      if (!isCodedError(error, "STORE_BLOCK_CORRUPT")) throw error;
-      return this.#lost(stores, row, bytes, error.message);
-    }
+  /** Undefined where it is damaged; nobody is asked, and nobody told. */
+  async readOwn(
+    stores: SlabStores,
+    structure: Structure,
+    row: BlockRow,
+  ): Promise<TtvBatch | undefined> {
+    const found = await readBlock(stores, structure, row);
+    return "reason" in found ? undefined : found;
   }
 
-  async #lost(
-    stores: SlabStores,
-    row: BlockRow,
-    bytes: Buffer | undefined,
-    reason: string,
-  ): Promise<CachedBatch> {
-    this.counters.blocksLost++;
+  async #load(stores: SlabStores, structure: Structure, row: BlockRow): Promise<CachedBatch> {
+    const found = await readBlock(stores, structure, row);
+    if (!("reason" in found)) return found;
+    const { bytes, reason } = found;
     const quarantinePath = bytes === undefined ? undefined : await this.#keep(stores, row, bytes);
-    this.#parts.logger.error("store.block_lost", {
-      slab: stores.path,
-      stream: row.stream,
-      fromUs: row.firstTimeUs,
-      toUs: row.lastTimeUs,
-      count: row.count,
-      reason,
-      quarantinePath,
-    });
-    return new LostBatch(row);
+    const { stream, firstTimeUs: fromUs, lastTimeUs: toUs, count } = row;
+    const fields = { slab: stores.path, stream, fromUs, toUs, count, reason, quarantinePath };
+    const given = await this.#parts.fetchBlock?.(row);
+    const block = given && decoded(given, structure);
+    if (given === undefined || block === undefined || "reason" in block || !isBlockOf(block, row)) {
+      this.counters.blocksLost++;
+      this.#parts.logger.error("store.block_lost", fields);
+      return new LostBatch(row);
+    }
+    this.counters.blocksFetched++;
+    this.#parts.logger.warn("store.block_fetched", fields);
+    // Readers do not wait for a full volume; what is not written is fetched again.
+    if (!found.isOfStore) stores.replaceBlock(row, given).catch(() => undefined);
+    return block;
   }
 
   /** A copy that fails, on a full volume maybe, must not keep readers from going on. */
@@ -98,5 +109,29 @@ export class BlockReader {
       logger.warn("store.quarantine_failed", { path, reason: toError(error).message });
       return undefined;
     }
+  }
+}
+
+async function readBlock(
+  stores: SlabStores,
+  structure: Structure,
+  row: BlockRow,
+): Promise<CachedBatch | Damage> {
+  let bytes: Buffer | undefined;
+  try {
+    bytes = await stores.readBlock(row);
+  } catch (error) {
+    if (!isCodedError(error, "KV_CORRUPT")) throw error;
+    return { reason: error.message, isOfStore: true };
+  }
+  return bytes === undefined ? { reason: "it is missing" } : decoded(bytes, structure);
+}
+
+function decoded(bytes: Buffer, structure: Structure): CachedBatch | Damage {
+  try {
+    return decodeBlock(bytes, varyingCount(structure));
+  } catch (error) {
+    if (!isCodedError(error, "STORE_BLOCK_CORRUPT")) throw error;
+    return { reason: error.message, bytes };
   }
 }

@@ -4,7 +4,7 @@
 //
 // Invariants: a stream's blocks follow each other in time; a block leaves memory in the same step in
 // which it becomes findable on disk; `blocks` never holds a block without all earlier ones of its
-// stream being written before it; nothing is overwritten.
+// stream being written before it; nothing is overwritten, but a damaged block by what it held.
 
 import {
   assert,
@@ -458,6 +458,14 @@ export class LogSlab implements SlabSource {
     await this.ready();
     this.#parts.onUsed();
     return this.#parts.reader.readUncached(this.#parts.stores, this.structureOf(stream), row);
+  }
+
+  /** As it lies here, for another replica; undefined where it is damaged or gone. */
+  async readOwn(stream: number, row: BlockRow): Promise<TtvBatch | undefined> {
+    if (gapOf(row) !== undefined) return undefined;
+    await this.ready();
+    this.#parts.onUsed();
+    return this.#parts.reader.readOwn(this.#parts.stores, this.structureOf(stream), row);
   }
 
   /** The newest block on disk, past the cache; undefined where there is none. */

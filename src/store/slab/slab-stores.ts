@@ -179,6 +179,12 @@ export class SlabStores {
     });
   }
 
+  /** In the place of a damaged or missing one, whose row stays. Not synced. */
+  replaceBlock(row: BlockRow, bytes: Buffer): Promise<void> {
+    const key = encodeBlockKey(row.lastTimeUs, row.stream);
+    return this.#use(({ blocks }) => blocks.write((batch) => batch.put(key, bytes)));
+  }
+
   /** Rows without blocks: gaps. */
   writeRows(rows: readonly BlockRow[]): Promise<void> {
     return this.#use(({ index }) => writeBlockRows(index, rows));

@@ -1,0 +1,106 @@
+// Blocks that are damaged at one replica and whole at another (docs/decisions/109-damaged-blocks.md).
+
+import { expect, test } from "vitest";
+import type { RaftLog } from "../../src/cluster/raft-log.ts";
+import { StoreReader } from "../../src/contracts/store-reader.ts";
+import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
+
+const values = ["1", "2", "3", "4", "5", "6"];
+
+/** One publisher's six messages. Each node ends its blocks elsewhere; c has two in memory. */
+async function filled(seed: string): Promise<ClusterThree> {
+  const three = new ClusterThree(seed);
+  const { a, b, c, clock } = three;
+  await three.start();
+  const ends = [[b], [], [a, c], [b, c], [], [a, b]];
+  for (const [at, value] of values.entries()) {
+    await three.append(a, "t", value, "one");
+    await clock.advance(500);
+    for (const each of ends[at] ?? []) await clock.complete(nodeOf(each).store.checkpoint());
+  }
+  return three;
+}
+
+const blocksOf = ({ kv }: ClusterMachine): string[] =>
+  kv.paths.filter((path) => path.endsWith("/blocks") && kv.peek(path).length > 0);
+
+/** Of all its blocks; returns how many. */
+function rot(machine: ClusterMachine): number {
+  for (const path of blocksOf(machine)) {
+    for (const [key] of machine.kv.peek(path)) machine.kv.flipBit(path, key, 200);
+  }
+  return blocksOf(machine).flatMap((path) => machine.kv.peek(path)).length;
+}
+
+const told = ({ events }: ClusterMachine, name: string): number =>
+  events.filter(({ event }) => event === name).length;
+
+test.each(["b", "c"] as const)(
+  "damaged blocks come from %s, however its own are cut",
+  async (name) => {
+    const three = await filled(`blocks ${name}`);
+    three[name === "b" ? "c" : "b"].end("kill");
+    await three.clock.advance(5_000);
+    const count = rot(three.a);
+    expect(await three.values(three.a)).toEqual(values);
+    expect(told(three.a, "store.block_fetched")).toBe(count);
+  },
+);
+
+test("what was fetched is whole here from then on", async () => {
+  const three = await filled("mended");
+  rot(three.a);
+  await three.values(three.a);
+  await three.clock.complete(nodeOf(three.c).store.checkpoint());
+  for (const other of [three.b, three.c]) rot(other);
+  expect(await three.values(three.b)).toEqual(values);
+});
+
+test.each(["blocks", "index"])(
+  "a replica that has lost its store of %s misses nothing",
+  async (name) => {
+    const three = await filled(`lost ${name}`);
+    const { a } = three;
+    const paths = blocksOf(a).map((path) => path.replace(/blocks$/, name));
+    a.end("power");
+    for (const path of paths) a.kv.damage(path);
+    await three.start();
+    await three.append(a, "t", "7", "one");
+    for (const each of three.machines) expect(await three.values(each)).toEqual([...values, "7"]);
+  },
+);
+
+test("readers wait while the only replica that may have a block is away", async () => {
+  const three = await filled("awaited");
+  const { a, b, c, clock } = three;
+  c.end("kill");
+  for (const each of [a, b]) rot(each);
+  const readers = [a, b].map((each) => new StoreReader(nodeOf(each).store, ["#"]));
+  await clock.advance(40_000);
+  expect(readers.map(({ received }) => received)).toEqual([[], []]);
+  await three.start();
+  await clock.complete(Promise.all(readers.map((reader) => reader.atTail())), 60_000);
+  for (const { received } of readers) expect(received.map(({ value }) => value)).toEqual(values);
+});
+
+test("a block that is damaged everywhere is lost, and readers go on", async () => {
+  const three = await filled("everywhere");
+  await three.clock.complete(nodeOf(three.c).store.checkpoint());
+  const [count] = three.machines.map(rot);
+  await three.append(three.a, "t", "7", "one");
+  expect(await three.values(three.a)).toEqual(["7"]);
+  expect(told(three.a, "store.block_lost")).toBe(count);
+});
+
+test("a page for a copy does not pass rot on", async () => {
+  const three = await filled("pages");
+  const { a, clock } = three;
+  const [path = ""] = blocksOf(a);
+  const whole = a.kv.peek(path).map(([, value]) => Buffer.from(value));
+  rot(a);
+  const log = nodeOf(a).host.group(Number(/\/s(\d+)\//.exec(path)?.[1]))?.machine as RaftLog;
+  const page = log.supply?.slab({ number: 1, pack: 0 }, "blocks", undefined);
+  const { rows = [] } = (await clock.complete(Promise.resolve(page))) ?? {};
+  expect(rows.map(([, value]) => Buffer.from(value))).toEqual(whole);
+});
