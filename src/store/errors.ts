@@ -167,6 +167,16 @@ export const storeErrors = defineErrors({
     message: "slab {slab} holds damaged bytes: {reason}",
     help: "The slab is set aside and rebuilt from the log as far as the log reaches.",
   },
+  replicaDamaged: {
+    code: "STORE_REPLICA_DAMAGED",
+    kind: "corrupt",
+    message:
+      "the replica in {dir} has lost rows, and so has their copy ({reason}); the other members have " +
+      "them: say `flagstone cluster join` with an empty directory, a new name in cluster.node and " +
+      "neither cluster.seeds nor cluster.expect, start that, and then say `flagstone cluster forget` " +
+      "with the number of this node",
+    help: "It would answer otherwise than the other replicas, so it does not start.",
+  },
   shardCorrupt: {
     code: "STORE_SHARD_CORRUPT",
     kind: "corrupt",

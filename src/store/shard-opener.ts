@@ -107,12 +107,12 @@ export class ShardOpener {
       const store = await this.#openStore(dir, number, closer);
       const { kv, damage, copy, folder } = await openMapStore(dir, store, this.#mendParts);
       const isLocal = this.#parts.shardLogs === undefined;
+      const knownIndex = typeof copy === "string" ? 0 : copy.index;
       if (isLocal) {
         const log = this.#makeLocalLog(dir, number);
         await rebuildMapStore({ ...this.#mendParts, dir, store, log }, kv);
-      } else if (damage !== undefined) {
-        // What is left of it would differ from the other replicas.
-        throw storeErrors.slabCorrupt({ slab: dir, reason: damage.reason });
+      } else if (damage !== undefined && knownIndex !== store.checkpoint.index) {
+        await refuseReplica(kv, storeErrors.replicaDamaged({ dir, reason: damage.reason }));
       }
       const makeSlab = (opened: DurableKv): MapSlab =>
         new MapSlab(
@@ -138,12 +138,11 @@ export class ShardOpener {
       await map.load();
       const shard = this.#makeShard(dir, store, map);
       map.attach(shard);
-      const fromIndex = damage === undefined ? undefined : await shard.replayAgain();
+      const fromIndex = damage !== undefined && isLocal ? await shard.replayAgain() : undefined;
       await shard.recover();
       map.claim();
       if (damage !== undefined) {
         const { index } = store.checkpoint;
-        const knownIndex = typeof copy === "string" ? 0 : copy.index;
         const isComplete =
           damage.isWhole || knownIndex >= index || (fromIndex ?? index + 1) <= knownIndex + 1;
         const fields = { shard: number, database: database.name, reason: damage.reason };
@@ -355,6 +354,13 @@ export class ShardOpener {
     });
     return shard;
   }
+}
+
+/** What is left of its map would differ from other replicas: no later start takes it for whole. */
+async function refuseReplica(kv: DurableKv, error: CodedError): Promise<never> {
+  await kv.condemn(error);
+  await kv.close();
+  throw error;
 }
 
 /** Without it the next start mends once more, to the same end. */

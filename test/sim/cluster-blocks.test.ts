@@ -1,4 +1,4 @@
-// Blocks that are damaged at one replica and whole at another (docs/decisions/109-damaged-blocks.md).
+// What is damaged in the stores of one replica and whole at another (docs/decisions/109-damaged-blocks.md).
 
 import { expect, test } from "vitest";
 import type { RaftLog } from "../../src/cluster/raft-log.ts";
@@ -103,4 +103,34 @@ test("a page for a copy does not pass rot on", async () => {
   const page = log.supply?.slab({ number: 1, pack: 0 }, "blocks", undefined);
   const { rows = [] } = (await clock.complete(Promise.resolve(page))) ?? {};
   expect(rows.map(([, value]) => Buffer.from(value))).toEqual(whole);
+});
+
+/** Node a is down, and the map of its shard `meta`, which has the databases, has lost its rows. */
+async function withLostMap(seed: string): Promise<{ three: ClusterThree; dir: string }> {
+  const three = await filled(seed);
+  const { a } = three;
+  const path = a.kv.paths.find((each) => each.endsWith("/map") && a.kv.peek(each).length > 0) ?? "";
+  a.end("power");
+  a.kv.damage(path);
+  return { three, dir: path.replace(/\/map$/, "") };
+}
+
+test("a replica mends a damaged map from the copy of its rows", async () => {
+  const { three, dir } = await withLostMap("map");
+  await three.start();
+  const [own, other] = [three.a, three.b].map(({ kv }) => kv.peek(`${dir}/map`));
+  expect(own).toEqual(other);
+  expect(await three.values(three.a)).toEqual(values);
+});
+
+test("a replica whose map is lost with its copy does not start, however often it is tried", async () => {
+  const { three, dir } = await withLostMap("map and copy");
+  const { a, clock } = three;
+  await clock.complete(a.disk.remove(`${dir}/map.copy`));
+  for (let tries = 0; tries < 4; tries++) {
+    a.start();
+    await clock.advance(3_000);
+    expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
+    a.end("kill");
+  }
 });
