@@ -46,8 +46,8 @@ const hashWaitMs = 200;
 export class Copies {
   readonly #parts: CopiesParts;
   readonly #sources = new Map<number, RemoteCopy>();
-  /** Those that are asked for a block, beside them. */
-  readonly #asked = new Set<RemoteCopy>();
+  /** Those that are asked for a block, beside them, with their nodes. */
+  readonly #asked = new Map<RemoteCopy, number>();
   /** By shard and node. */
   readonly #held = new Map<string, Held>();
   #lastId = 0;
@@ -63,19 +63,20 @@ export class Copies {
     return source;
   }
 
-  /** As `ShardLogs.fetchBlock`. All are asked at once: one that is dead holds nobody up. */
+  /** As `FetchBlock`. All are asked at once: one that is dead holds nobody up. */
   async fetchBlock(
-    shard: number,
-    nodes: readonly number[],
+    { shard, nodes }: { readonly shard: number; readonly nodes: readonly number[] },
     wanted: WantedBlock,
+    isWhole: (bytes: Buffer) => boolean,
   ): Promise<Buffer | undefined> {
     const silent = new Set(nodes);
     const remotes = nodes.map((node) => [node, this.#remote(shard, node, undefined)] as const);
     const answers = remotes.map(async ([node, remote]) => {
-      this.#asked.add(remote);
+      this.#asked.set(remote, node);
       const block = await remote.block(wanted);
+      if (block !== undefined && isWhole(block)) return block;
       silent.delete(node);
-      return block ?? Promise.reject(storeErrors.copyGone({ what: "a block" }));
+      throw storeErrors.copyGone({ what: "a block" });
     });
     const block = await Promise.any(answers).catch(() => undefined); // `silent` tells why
     for (const [, remote] of remotes) {
@@ -122,7 +123,9 @@ export class Copies {
     } else if (message.kind === "answer") {
       if (message.answer.kind === "rows") counters.copyBytesTaken += bytes.length;
       this.#sources.get(shard)?.receive(message.id, message.answer, incarnation);
-      for (const remote of this.#asked) remote.receive(message.id, message.answer, incarnation);
+      for (const [remote, node] of this.#asked) {
+        if (node === from) remote.receive(message.id, message.answer, incarnation);
+      }
     } else {
       void this.#answer(shard, from, message.question)
         .catch((error: unknown): CopyAnswer => {

@@ -4,11 +4,11 @@ import { assertPresent, type Clock, type Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { Group, RaftHost, StateMachine } from "../raft/index.ts";
 import {
+  type FetchBlock,
   type Origin,
   type ShardLog,
   type ShardLogs,
   storeErrors,
-  type WantedBlock,
 } from "../store/index.ts";
 import { Copies } from "./copies.ts";
 import { isAskNote } from "./core/board-codec.ts";
@@ -111,11 +111,13 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     return log;
   }
 
-  async fetchBlock(shard: number, wanted: WantedBlock): Promise<Buffer | undefined> {
-    const group = this.#host?.group(shard);
-    if (group === undefined) throw storeErrors.closed();
-    const others = group.status().configuration.voters.filter((node) => node !== group.node);
-    return this.#copies.fetchBlock(shard, others, wanted);
+  blocksOf(shard: number): FetchBlock {
+    return async (wanted, isWhole) => {
+      const group = this.#host?.group(shard);
+      if (group === undefined) throw storeErrors.closed();
+      const nodes = group.status().configuration.voters.filter((node) => node !== group.node);
+      return this.#copies.fetchBlock({ shard, nodes }, wanted, isWhole);
+    };
   }
 
   /** What the group of the shard begins with: the same at all nodes. */

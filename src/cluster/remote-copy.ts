@@ -99,9 +99,11 @@ export class RemoteCopy implements CopySource {
     throw storeErrors.copyGone({ what: `generation ${number}` });
   }
 
-  /** Asked once: whoever reads tries again. */
+  /** With less patience than a third replica has, which may wait for a page with this block. */
   async block(wanted: WantedBlock): Promise<Buffer | undefined> {
-    const answer = await this.#askUntilAnswered(this.#parts.nextId(), { kind: "block", wanted });
+    const { clock, settings } = this.#parts;
+    const cancel = clock.schedule(settings.patienceMs / 3, () => this.close());
+    const answer = await this.#ask({ kind: "block", wanted }).finally(cancel);
     if (answer.kind === "block") return answer.bytes;
     if (answer.kind === "gone" && !this.#isClosed) return undefined;
     throw storeErrors.copyGone({ what: "a block" });

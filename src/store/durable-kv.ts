@@ -37,6 +37,7 @@ export class DurableKv {
   #proof: Uint8Array | undefined;
   /** Set for good when the store turned out to be damaged. */
   #damage: CodedError | undefined;
+  #isSuspected = false;
   #reopening: Promise<void> | undefined;
   #endPause: (() => void) | undefined;
   #closing: Promise<void> | undefined;
@@ -188,6 +189,13 @@ export class DurableKv {
   async #usable(): Promise<void> {
     await this.#reopening;
     if (this.#damage !== undefined) throw this.#damage;
+  }
+
+  /** It goes on, and its next opening mends it. @throws codes of the disk. */
+  async suspect(): Promise<void> {
+    if (this.#isSuspected) return;
+    this.#isSuspected = true;
+    await this.#parts.driver.condemn(this.path);
   }
 
   /** Ends the store for good: the next start mends it. Resolves with the first such error. */

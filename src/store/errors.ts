@@ -171,10 +171,10 @@ export const storeErrors = defineErrors({
     code: "STORE_REPLICA_DAMAGED",
     kind: "corrupt",
     message:
-      "the replica in {dir} has lost rows, and so has their copy ({reason}); the other members have " +
-      "them: say `flagstone cluster join` with an empty directory, a new name in cluster.node and " +
-      "neither cluster.seeds nor cluster.expect, start that, and then say `flagstone cluster forget` " +
-      "with the number of this node",
+      "the replica in {dir} has lost rows ({reason}), and has no current copy of them; the other " +
+      "members have them: say `flagstone cluster join` with an empty directory, a new name in " +
+      "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
+      "`flagstone cluster forget` with the number of this node",
     help: "It would answer otherwise than the other replicas, so it does not start.",
   },
   shardCorrupt: {

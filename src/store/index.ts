@@ -4,7 +4,13 @@ export type { Origin } from "./catalog.ts";
 export { type CatalogueRows, MemoryCatalogue } from "./catalog-rows.ts";
 export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { StoreComponents } from "./components.ts";
-export type { CopyPage, CopySource, SlabStoreName, WantedBlock } from "./copies/copy-source.ts";
+export type {
+  CopyPage,
+  CopySource,
+  FetchBlock,
+  SlabStoreName,
+  WantedBlock,
+} from "./copies/copy-source.ts";
 export { noCopy } from "./copies/staged.ts";
 export { ltsSettingsDefault } from "./core/lts.ts";
 export type { Shortage } from "./core/shortage.ts";

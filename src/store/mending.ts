@@ -36,11 +36,13 @@ export async function openMended(
   path: string,
   options: KvOptions,
   parts: MendParts,
+  beforeMending?: () => Promise<void>,
 ): Promise<MendedKv> {
   try {
     return { kv: await DurableKv.open(path, options, parts), damage: undefined };
   } catch (error) {
     if (!isCodedError(error, "KV_CORRUPT")) throw error;
+    await beforeMending?.();
     const quarantinePath = await freePath(path, parts);
     const { faults, isWhole } = await parts.driver.salvage(path, quarantinePath);
     const fields = { path, reason: error.message, faults: faults.join("; "), quarantinePath };

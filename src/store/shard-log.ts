@@ -16,7 +16,7 @@ import {
 } from "../base/index.ts";
 import type { LogGap, LogRange, LogRecord, WriteAheadLog } from "../log/index.ts";
 import type { Backlogs } from "./backlogs.ts";
-import type { CopySource, WantedBlock } from "./copies/copy-source.ts";
+import type { CopySource, FetchBlock } from "./copies/copy-source.ts";
 
 export type ShardEntry = {
   readonly index: number;
@@ -60,11 +60,8 @@ export interface ShardLog {
 export interface ShardLogs {
   /** The log of a shard that is about to be opened. Once a process and opening. */
   open(shard: number): ShardLog;
-  /**
-   * A block that is damaged here, from another replica; undefined when none has it.
-   * @throws STORE_BLOCK_AWAITED while one has not said so.
-   */
-  fetchBlock?(shard: number, wanted: WantedBlock): Promise<Buffer | undefined>;
+  /** For blocks of the shard that are damaged here. */
+  blocksOf?(shard: number): FetchBlock;
 }
 
 export type ShardLogHandlers = {

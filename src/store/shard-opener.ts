@@ -33,7 +33,7 @@ import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
 import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
-import { openMapStore } from "./map/map-store.ts";
+import { endMapMending, openMapStore } from "./map/map-store.ts";
 import type { Membership } from "./membership.ts";
 import type { MendParts } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
@@ -112,7 +112,9 @@ export class ShardOpener {
         const log = this.#makeLocalLog(dir, number);
         await rebuildMapStore({ ...this.#mendParts, dir, store, log }, kv);
       } else if (damage !== undefined && knownIndex !== store.checkpoint.index) {
-        await refuseReplica(kv, storeErrors.replicaDamaged({ dir, reason: damage.reason }));
+        // What is left of it would differ from the other replicas.
+        await kv.close();
+        throw storeErrors.replicaDamaged({ dir, reason: damage.reason });
       }
       const makeSlab = (opened: DurableKv): MapSlab =>
         new MapSlab(
@@ -149,6 +151,7 @@ export class ShardOpener {
         this.#parts.logger.error("store.map_mended", { ...fields, fromIndex, isComplete });
       }
       if (damage !== undefined || copy === "damaged" || store.isMended) await proveAgain(shard);
+      if (damage !== undefined) await endMapMending(dir, this.#mendParts);
       const size = remembered(
         async () => (await this.#sizeOf(dir, place)) + (await this.#besideBytes(dir)),
       );
@@ -265,7 +268,7 @@ export class ShardOpener {
         dir,
         openSlabs,
         slabCounters,
-        reader: reader.among(async (wanted) => shardLogs?.fetchBlock?.(store.shard, wanted)),
+        reader: reader.among(shardLogs?.blocksOf?.(store.shard)),
         lts,
         logger,
         phase,
@@ -354,13 +357,6 @@ export class ShardOpener {
     });
     return shard;
   }
-}
-
-/** What is left of its map would differ from other replicas: no later start takes it for whole. */
-async function refuseReplica(kv: DurableKv, error: CodedError): Promise<never> {
-  await kv.condemn(error);
-  await kv.close();
-  throw error;
 }
 
 /** Without it the next start mends once more, to the same end. */

@@ -1,6 +1,9 @@
 // Goes through a slab as it lies: stream by stream, block by block, on disk and in memory. For work
 // that looks at everything; readers have cursors.
 
+import { isCodedError } from "../base/index.ts";
+import type { BlockRow } from "./layout/index-row.ts";
+import { LostBatch } from "./layout/lost-batch.ts";
 import type { TtvBatch } from "./layout/ttv-view.ts";
 import type { LogSlab } from "./slab/log-slab.ts";
 
@@ -20,8 +23,7 @@ export async function* walkSlab(slab: LogSlab): AsyncGenerator<WalkedBatch> {
       for (let afterUs = slab.afterUs; ; ) {
         const found = await slab.next(stream, afterUs);
         if (found === undefined) break;
-        const batch =
-          found.kind === "memory" ? found.batch : await slab.readUncached(stream, found.row);
+        const batch = found.kind === "memory" ? found.batch : await readNow(slab, found.row);
         const lastUs = batch.count === 0 ? afterUs : batch.timeUs(batch.count - 1);
         let from = 0;
         while (from < batch.count && batch.timeUs(from) <= afterUs) from++;
@@ -31,5 +33,15 @@ export async function* walkSlab(slab: LogSlab): AsyncGenerator<WalkedBatch> {
     }
   } finally {
     endWalk();
+  }
+}
+
+/** A block that another replica has yet to give counts as damaged: this may be what it waits for. */
+export async function readNow(slab: LogSlab, row: BlockRow): Promise<TtvBatch> {
+  try {
+    return await slab.readUncached(row.stream, row);
+  } catch (error) {
+    if (!isCodedError(error, "STORE_BLOCK_AWAITED")) throw error;
+    return new LostBatch(row);
   }
 }

@@ -1,8 +1,12 @@
 // What is damaged in the stores of one replica and whole at another (docs/decisions/109-damaged-blocks.md).
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { RaftLog } from "../../src/cluster/raft-log.ts";
+import { defaultCopySettings } from "../../src/cluster/remote-copy.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
+import { kvErrors } from "../../src/kv/index.ts";
+import type { CopySource } from "../../src/store/index.ts";
+import { SlabStores } from "../../src/store/slab/slab-stores.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
@@ -31,6 +35,11 @@ function rot(machine: ClusterMachine): number {
     for (const [key] of machine.kv.peek(path)) machine.kv.flipBit(path, key, 200);
   }
   return blocksOf(machine).flatMap((path) => machine.kv.peek(path)).length;
+}
+
+function supplyOf(machine: ClusterMachine): CopySource {
+  const shard = Number(/\/s(\d+)\//.exec(blocksOf(machine)[0] ?? "")?.[1]);
+  return (nodeOf(machine).host.group(shard)!.machine as RaftLog).supply!;
 }
 
 const told = ({ events }: ClusterMachine, name: string): number =>
@@ -99,9 +108,9 @@ test("a page for a copy does not pass rot on", async () => {
   const [path = ""] = blocksOf(a);
   const whole = a.kv.peek(path).map(([, value]) => Buffer.from(value));
   rot(a);
-  const log = nodeOf(a).host.group(Number(/\/s(\d+)\//.exec(path)?.[1]))?.machine as RaftLog;
-  const page = log.supply?.slab({ number: 1, pack: 0 }, "blocks", undefined);
-  const { rows = [] } = (await clock.complete(Promise.resolve(page))) ?? {};
+  const { rows } = await clock.complete(
+    supplyOf(a).slab({ number: 1, pack: 0 }, "blocks", undefined),
+  );
   expect(rows.map(([, value]) => Buffer.from(value))).toEqual(whole);
 });
 
@@ -133,4 +142,27 @@ test("a replica whose map is lost with its copy does not start, however often it
     expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
     a.end("kill");
   }
+});
+
+test("a store whose table cannot be read is mended at its next opening", async () => {
+  const three = await filled("table");
+  const { a } = three;
+  const [path = ""] = blocksOf(a);
+  const fault = kvErrors.corrupt({ path, reason: "a table is damaged" });
+  const reading = vi.spyOn(SlabStores.prototype, "readBlock").mockRejectedValueOnce(fault);
+  expect(await three.values(a)).toEqual(values);
+  reading.mockRestore();
+  a.end("kill");
+  await three.start();
+  expect(told(a, "store.kv_mended")).toBe(1);
+});
+
+test("a node that is behind gets its pages although a block of the giver is awaited", async () => {
+  const three = await filled("awaited page");
+  const { a, b, c, clock } = three;
+  for (const each of [b, c]) each.end("kill");
+  rot(a);
+  const page = supplyOf(a).slab({ number: 1, pack: 0 }, "blocks", undefined);
+  await clock.complete(page, defaultCopySettings.patienceMs / 2);
+  await clock.complete(supplyOf(a).hash(1), 60_000);
 });

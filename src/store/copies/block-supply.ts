@@ -4,13 +4,13 @@
 // Keeps: it is given whole or not at all; nobody else is asked for it where it is damaged here too, so
 // that two replicas never wait for each other.
 
-import { isCodedError } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
 import { encodeBlock, isBlockIntact } from "../layout/block.ts";
 import { decodeBlockKey } from "../layout/index-row.ts";
 import { OpenBlock } from "../layout/open-block.ts";
 import { indexAfter, ttvAt } from "../layout/ttv-view.ts";
 import type { LogSlab } from "../slab/log-slab.ts";
+import { readNow } from "../walk.ts";
 import { isBlockOf, type WantedBlock } from "./copy-source.ts";
 
 /** Undefined unless just these TTVs are here. @throws codes of the slab's stores. */
@@ -25,7 +25,10 @@ export async function makeBlock(slab: LogSlab, wanted: WantedBlock): Promise<Buf
     await slab.ready();
     const structure = slab.structureOf(stream);
     for (let at = indexAfter(batch, afterUs); at < batch.count && block.count < count; at++) {
-      block.append(ttvAt(batch, structure, at), batch.varying(batch.topicId(at)));
+      const ttv = ttvAt(batch, structure, at);
+      // No block is larger, whatever is asked for.
+      if (!block.fits(ttv.frame.length)) return undefined;
+      block.append(ttv, batch.varying(batch.topicId(at)));
     }
     afterUs = batch.timeUs(batch.count - 1);
   }
@@ -38,12 +41,6 @@ export async function mendedRow(slab: LogSlab, [key, value]: KvEntry): Promise<K
   const { stream, lastTimeUs } = decodeBlockKey(key);
   const [row] = await slab.rows(stream, lastTimeUs - 1, 1);
   if (row?.lastTimeUs !== lastTimeUs) return [key, value];
-  try {
-    const batch = await slab.readUncached(stream, row);
-    return [key, batch.count === 0 ? value : encodeBlock(batch)];
-  } catch (error) {
-    // The voter that is waited for may be the one that this copy replaces.
-    if (!isCodedError(error, "STORE_BLOCK_AWAITED")) throw error;
-    return [key, value];
-  }
+  const batch = await readNow(slab, row);
+  return [key, batch.count === 0 ? value : encodeBlock(batch)];
 }

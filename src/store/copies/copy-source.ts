@@ -20,6 +20,12 @@ export type CopyPage = { readonly rows: readonly KvEntry[]; readonly isEnd: bool
 /** The TTVs of a block, by what is the same at all replicas. */
 export type WantedBlock = Pick<BlockRow, "stream" | "firstTimeUs" | "lastTimeUs" | "count">;
 
+/** Undefined when no other replica has it. @throws STORE_BLOCK_AWAITED while one has not said so. */
+export type FetchBlock = (
+  wanted: WantedBlock,
+  isWhole: (bytes: Buffer) => boolean,
+) => Promise<Buffer | undefined>;
+
 export function isBlockOf(batch: TtvBatch, wanted: WantedBlock): boolean {
   if (batch.count !== wanted.count || batch.count === 0) return false;
   return (

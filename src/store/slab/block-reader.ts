@@ -12,7 +12,7 @@ import {
   replaceFile,
   toError,
 } from "../../base/index.ts";
-import { isBlockOf, type WantedBlock } from "../copies/copy-source.ts";
+import { type FetchBlock, isBlockOf } from "../copies/copy-source.ts";
 import { type Structure, varyingCount } from "../core/structure.ts";
 import { decodeBlock } from "../layout/block.ts";
 import type { BlockRow } from "../layout/index-row.ts";
@@ -26,21 +26,24 @@ export type BlockReaderParts = {
   readonly disk: Disk;
   readonly quarantineDir: string;
   readonly logger: Logger;
-  /** As `ShardLogs.fetchBlock`, of one shard. */
-  readonly fetchBlock?: (wanted: WantedBlock) => Promise<Buffer | undefined>;
+  readonly fetchBlock?: FetchBlock | undefined;
 };
 
 type Damage = {
   readonly reason: string;
   readonly bytes?: Buffer;
-  /** Of its store, which a write might bring to an end. */
+  /** LevelDB says so of a table. */
   readonly isOfStore?: true;
 };
 
 export const blockReaderCounterHelp = {
   blocksLost: "damaged or missing blocks that readers were told about",
   blocksFetched: "damaged or missing blocks that another replica gave",
+  blocksNotReplaced: "of these, blocks that could not be written in the place of the damaged ones",
 };
+
+/** A write buffer of LevelDB, as log and as table. */
+const replaceFreeBytesMin = 32 * 1024 * 1024;
 
 export class BlockReader {
   readonly counters: Counters<typeof blockReaderCounterHelp>;
@@ -52,7 +55,7 @@ export class BlockReader {
   }
 
   /** The same for a replica. Its reads reject with STORE_BLOCK_AWAITED while others do not answer. */
-  among(fetchBlock: NonNullable<BlockReaderParts["fetchBlock"]>): BlockReader {
+  among(fetchBlock: FetchBlock | undefined): BlockReader {
     return new BlockReader({ ...this.#parts, fetchBlock }, this.counters);
   }
 
@@ -82,18 +85,28 @@ export class BlockReader {
     const quarantinePath = bytes === undefined ? undefined : await this.#keep(stores, row, bytes);
     const { stream, firstTimeUs: fromUs, lastTimeUs: toUs, count } = row;
     const fields = { slab: stores.path, stream, fromUs, toUs, count, reason, quarantinePath };
-    const given = await this.#parts.fetchBlock?.(row);
-    const block = given && decoded(given, structure);
-    if (given === undefined || block === undefined || "reason" in block || !isBlockOf(block, row)) {
+    const given = await this.#parts.fetchBlock?.(row, (answer) => {
+      const block = decoded(answer, structure);
+      return !("reason" in block) && isBlockOf(block, row);
+    });
+    if (given === undefined) {
       this.counters.blocksLost++;
       this.#parts.logger.error("store.block_lost", fields);
       return new LostBatch(row);
     }
     this.counters.blocksFetched++;
     this.#parts.logger.warn("store.block_fetched", fields);
-    // Readers do not wait for a full volume; what is not written is fetched again.
-    if (!found.isOfStore) stores.replaceBlock(row, given).catch(() => undefined);
-    return block;
+    // A write into damaged tables might end the store; its next opening leaves them out.
+    const mending = found.isOfStore ? stores.suspectBlocks() : this.#replace(stores, row, given);
+    mending.catch(() => this.counters.blocksNotReplaced++); // it is fetched again
+    return decodeBlock(given, varyingCount(structure));
+  }
+
+  /** A write that fails would hold up all readers of the slab until it succeeds. */
+  async #replace(stores: SlabStores, row: BlockRow, bytes: Buffer): Promise<void> {
+    const { freeBytes } = await this.#parts.disk.space(stores.path);
+    if (freeBytes >= replaceFreeBytesMin) await stores.replaceBlock(row, bytes);
+    else this.counters.blocksNotReplaced++;
   }
 
   /** A copy that fails, on a full volume maybe, must not keep readers from going on. */

@@ -185,6 +185,11 @@ export class SlabStores {
     return this.#use(({ blocks }) => blocks.write((batch) => batch.put(key, bytes)));
   }
 
+  /** `blocks` goes on as it is, and is mended when it is opened again. */
+  suspectBlocks(): Promise<void> {
+    return this.#use(({ blocks }) => blocks.suspect());
+  }
+
   /** Rows without blocks: gaps. */
   writeRows(rows: readonly BlockRow[]): Promise<void> {
     return this.#use(({ index }) => writeBlockRows(index, rows));
