@@ -385,8 +385,8 @@ export class ClientConnection
     return qos > 0 || !this.#parts.isSheddingQos0();
   }
 
-  goesWith(run: PublishRun, topic: string): boolean {
-    return this.#parts.path.goesWith(this.client, run, topic);
+  wayOf(topic: string, qos: 0 | 1): object | undefined {
+    return this.#parts.path.wayOf(this.client, topic, qos);
   }
 
   onPublishRun(run: PublishRun): boolean {

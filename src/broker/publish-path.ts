@@ -68,6 +68,9 @@ type RegisteredQueue = { readonly isOpen?: boolean; idle(): Promise<void>; roomA
 /** Nothing has to be written, as far as is known here. */
 const undecided: PublishPlan = { retained: undefined, append: undefined };
 
+/** The way of what is stored. */
+const intoStore = {};
+
 const usPerS = 1_000_000;
 
 export class PublishPath implements WillPublisher {
@@ -99,13 +102,11 @@ export class PublishPath implements WillPublisher {
     return (qos > 0 || storeQos0) && store.interest.wants(topic);
   }
 
-  /** Whether it is allowed, and is stored as the first of the run or has the same subscribers. */
-  goesWith(client: Client, { topic: first, qos }: PublishRun, topic: string): boolean {
-    const isWanted = this.isWanted(topic, qos);
-    if (isWanted !== this.isWanted(first.text, qos) || !this.mayPublish(client, topic))
-      return false;
-    if (isWanted) return this.#parts.store.refusalOf(topic) === undefined;
-    return this.match(topic) === this.match(first.text);
+  /** One object for all that is stored, else its subscribers; undefined for what is refused. */
+  wayOf(client: Client, topic: string, qos: Qos): object | undefined {
+    if (!this.mayPublish(client, topic)) return undefined;
+    if (!this.isWanted(topic, qos)) return this.match(topic);
+    return this.#parts.store.refusalOf(topic) === undefined ? intoStore : undefined;
   }
 
   /** Whether what is not wanted, as far as is known here, may be wanted all the same. */

@@ -4,10 +4,13 @@
 //   are one list, which the processor's cache holds too.
 // - A change forgets its branch only: the topic of an exact filter, else those of its first level.
 // - Bounded in topics and in the values of all results; at either bound everything is forgotten.
+// - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
+//   by a walk that keeps nothing.
 
 import type { TopicFilter } from "./filter.ts";
+import { HitRate } from "./hit-rate.ts";
 import { FilterTrie } from "./trie.ts";
-import { rememberedTopicMax, splitTopic } from "./words.ts";
+import { firstLevelOf, rememberedTopicMax } from "./words.ts";
 
 /** Values in all results, for each topic that may be remembered. */
 const valuesPerTopic = 8;
@@ -22,6 +25,7 @@ export class CachedTrie<V, R extends object> {
   readonly #results = new Map<string, R>();
   /** Topics by their first level. */
   readonly #branches = new Map<string, string[]>();
+  readonly #hits = new HitRate();
   #shared: Shared<R> | undefined;
   #version = 0;
   /** Since everything was last forgotten. */
@@ -59,45 +63,47 @@ export class CachedTrie<V, R extends object> {
 
   /** The result may be kept, not changed: later changes of filters do not show in it. */
   match(topic: string): R {
-    return this.#results.get(topic) ?? this.#search(topic);
-  }
-
-  #search(topic: string): R {
+    if (!this.#hits.asks(this.#results.size)) return this.#search(topic);
+    const known = this.#results.get(topic);
+    if (known !== undefined) {
+      this.#hits.hit();
+      return known;
+    }
+    this.#hits.missed();
     if (this.#topicsTaken >= this.#topicsMax) this.#forgetAll();
-    const words = splitTopic(topic);
-    const result = this.#sharedFor(words).result ?? this.#make(words);
-    if (topic.length > rememberedTopicMax) return result;
-    this.#topicsTaken++;
-    this.#results.set(topic, result);
-    const first = words[0] as string;
-    const branch = this.#branches.get(first);
-    if (branch === undefined) this.#branches.set(first, [topic]);
-    else branch.push(topic);
+    const result = this.#search(topic);
+    if (topic.length <= rememberedTopicMax) this.#remember(topic, result);
     return result;
   }
 
-  #make(words: readonly string[]): R {
+  #search(topic: string): R {
+    return this.#sharedFor(topic).result ?? this.#make(topic);
+  }
+
+  #remember(topic: string, result: R): void {
+    this.#topicsTaken++;
+    this.#results.set(topic, result);
+    const first = firstLevelOf(topic);
+    const branch = this.#branches.get(first);
+    if (branch === undefined) this.#branches.set(first, [topic]);
+    else branch.push(topic);
+  }
+
+  #make(topic: string): R {
     const values: V[] = [];
-    this.#trie.matchWords(words, (value) => values.push(value));
+    this.#trie.match(topic, (value) => values.push(value));
     // Beside the bound, so that the one list of a large broadcast never pushes itself out.
     const valuesMax = this.#topicsMax * valuesPerTopic + this.#trie.valueCount;
     if (this.#valuesTaken + values.length > valuesMax) this.#forgetAll();
     this.#valuesTaken += values.length;
     const result = this.#resultOf(values);
-    this.#sharedFor(words).result = result;
+    this.#sharedFor(topic).result = result;
     return result;
   }
 
-  #sharedFor(words: readonly string[]): Shared<R> {
+  #sharedFor(topic: string): Shared<R> {
     this.#shared ??= { result: undefined, next: undefined };
-    let shared = this.#shared;
-    for (const mark of this.#trie.marksOf(words)) {
-      shared.next ??= new Map();
-      const next = shared.next.get(mark) ?? { result: undefined, next: undefined };
-      shared.next.set(mark, next);
-      shared = next;
-    }
-    return shared;
+    return this.#trie.foldMarks(topic, this.#shared, sharedBehind);
   }
 
   #forget({ words }: TopicFilter): void {
@@ -122,6 +128,16 @@ export class CachedTrie<V, R extends object> {
     this.#topicsTaken = 0;
     this.#valuesTaken = 0;
   }
+}
+
+function sharedBehind<R>(shared: Shared<R>, mark: unknown): Shared<R> {
+  shared.next ??= new Map();
+  let next = shared.next.get(mark);
+  if (next === undefined) {
+    next = { result: undefined, next: undefined };
+    shared.next.set(mark, next);
+  }
+  return next;
 }
 
 function isWildcard(word: string): boolean {

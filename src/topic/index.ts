@@ -17,6 +17,7 @@ export {
   topicAsFilter,
   topicFilterFault,
 } from "./filter.ts";
+export { HitRate } from "./hit-rate.ts";
 export { TopicIndex } from "./topic-index.ts";
 export { FilterTrie, type Visit } from "./trie.ts";
 export {

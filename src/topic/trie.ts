@@ -6,7 +6,7 @@
 // A value under several matching filters is visited once for each: merging is the caller's.
 
 import type { TopicFilter } from "./filter.ts";
-import { isDollarTopic, splitTopic } from "./words.ts";
+import { firstLevelOf, isDollarTopic, splitTopic } from "./words.ts";
 
 type Node<V> = {
   children: Map<string, Node<V>> | undefined;
@@ -28,7 +28,11 @@ class Several<V> {
   }
 }
 
+const slash = 0x2f;
+
 export type Visit<V> = (value: V) => void;
+
+type Step<A> = (before: A, mark: unknown) => A;
 
 /** REQUIRES: no value is undefined. */
 export class FilterTrie<V> {
@@ -103,13 +107,15 @@ export class FilterTrie<V> {
   }
 
   /**
-   * A mark for each filter that matches, at a cost that does not depend on its values. Until the next
-   * change equal marks mean equal values.
+   * Folds a mark for each filter that matches, at a cost that does not depend on its values. Until the
+   * next change equal marks mean equal values. Only levels that some filter names are cut out.
    */
-  marksOf(words: readonly string[]): unknown[] {
-    const marks: unknown[] = [];
-    this.#walk(words, (held) => marks.push(held));
-    return marks;
+  foldMarks<A>(topic: string, start: A, step: Step<A>): A {
+    const root = this.#root;
+    if (!isDollarTopic(topic)) return fold(root, topic, 0, start, step);
+    const first = firstLevelOf(topic);
+    const child = root.children?.get(first);
+    return child === undefined ? start : fold(child, topic, first.length + 1, start, step);
   }
 
   #walk(words: readonly string[], visit: Visit<Held<V>>): void {
@@ -219,6 +225,19 @@ function walk<V>(
   const exact = node.children?.get(words[level] as string);
   if (exact !== undefined) walk(exact, words, level + 1, visit);
   if (node.plus !== undefined) walk(node.plus, words, level + 1, visit);
+}
+
+/** As `walk`, in the text itself. `from`: where the next level begins; behind the end without one. */
+function fold<V, A>(node: Node<V>, topic: string, from: number, start: A, step: Step<A>): A {
+  let folded = node.below === undefined ? start : step(start, node.below);
+  if (from > topic.length) return node.here === undefined ? folded : step(folded, node.here);
+  const { children, plus } = node;
+  if (children === undefined && plus === undefined) return folded;
+  let end = from;
+  while (end < topic.length && topic.charCodeAt(end) !== slash) end++;
+  const exact = children?.get(topic.slice(from, end));
+  if (exact !== undefined) folded = fold(exact, topic, end + 1, folded, step);
+  return plus === undefined ? folded : fold(plus, topic, end + 1, folded, step);
 }
 
 function reaches<V>(node: Node<V>, words: readonly string[], level: number): boolean {

@@ -55,6 +55,11 @@ export function splitTopic(topic: string): string[] {
   return words;
 }
 
+export function firstLevelOf(topic: string): string {
+  const end = topic.indexOf("/");
+  return end < 0 ? topic : topic.slice(0, end);
+}
+
 /** Topics under `$` are apart: no filter that begins with a wildcard matches them (4.7.2-1). */
 export function isDollarTopic(topic: string): boolean {
   return topic.charCodeAt(0) === dollar;

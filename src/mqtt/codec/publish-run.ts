@@ -8,11 +8,11 @@
 // A run and the bytes it speaks of are valid during the call that hands it out: there is one scratch
 // run for each `RunReader`.
 
-import { rememberedTopicMax } from "../../topic/index.ts";
+import { HitRate } from "../../topic/index.ts";
 import type { DecodeContext } from "./decode-context.ts";
 import type { MqttVersion } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
-import { type KnownTopic, TopicTable } from "./topic-table.ts";
+import { type KnownTopic, passingTopic, TopicTable } from "./topic-table.ts";
 
 /** Frames in one run; a read of 64 KiB rarely holds more. */
 export const runFramesMax = 1024;
@@ -96,13 +96,14 @@ export function isPlainPublish(firstByte: number): boolean {
 }
 
 export interface RunWays {
-  /** Whether all that is decided for the first topic of the run holds for this one too. */
-  goesWith?(run: PublishRun, topic: string): boolean;
+  /** The same object for topics for which all is decided alike; undefined: it goes with no other. */
+  wayOf?(topic: string, qos: 0 | 1): object | undefined;
 }
 
 /** Reads runs, for all connections of an owner: topics are known by their bytes to all of them. */
 export class RunReader {
   readonly #topics: TopicTable;
+  readonly #hits = new HitRate();
   #run: PublishRun | undefined;
 
   constructor(topics = new TopicTable()) {
@@ -142,13 +143,14 @@ export class RunReader {
 
   /** Lets the run that was just read go on over other topics, as long as they go its way. */
   extend(run: PublishRun, sizeBytesMax: number, context: DecodeContext, ways: RunWays): void {
-    // Nobody remembers the way of such a topic: it would be searched anew for each frame.
-    if (run.topic.text.length > rememberedTopicMax) return;
-    const { bytes } = run;
+    const { bytes, qos } = run;
+    let way: object | undefined;
     while (run.end < bytes.length && bytes[run.end] === bytes[run.start]) {
       const { count } = run;
       const topic = this.#topicAt(bytes, run.end, context, undefined);
-      if (topic === undefined || ways.goesWith?.(run, topic.text) !== true) return;
+      if (topic === undefined) return;
+      way ??= ways.wayOf?.(run.topic.text, qos);
+      if (way === undefined || ways.wayOf?.(topic.text, qos) !== way) return;
       collect(run, topic, sizeBytesMax);
       if (run.count === count) return;
       run.isMixed = true;
@@ -171,15 +173,23 @@ export class RunReader {
     const end = start + length;
     if (length === 0 || end > bytes.length) return undefined;
     if (last?.equals(bytes, start, end)) return last;
-    const known = this.#topics.find(bytes, start, end);
-    if (known !== undefined) return known;
     try {
-      const text = readTopicName(bytes, start, end, context);
-      return this.#topics.add(text, bytes, start, end);
+      if (this.#hits.asks(this.#topics.size)) return this.#known(bytes, start, end, context);
+      return passingTopic(readTopicName(bytes, start, end, context), bytes, start, end);
     } catch {
       // `PublishReader` finds the same fault, and tells it.
       return undefined;
     }
+  }
+
+  #known(bytes: Buffer, start: number, end: number, context: DecodeContext): KnownTopic {
+    const known = this.#topics.find(bytes, start, end);
+    if (known !== undefined) {
+      this.#hits.hit();
+      return known;
+    }
+    this.#hits.missed();
+    return this.#topics.add(readTopicName(bytes, start, end, context), bytes, start, end);
   }
 }
 

@@ -12,6 +12,7 @@ export class KnownTopic {
   readonly text: string;
   /** Its UTF-8, a character for each byte: most often `text` itself. A buffer would hold its pool. */
   readonly bytes: string;
+  /** 0 of one that no table has seen. */
   readonly hash: number;
 
   constructor(text: string, bytes: string, hash: number) {
@@ -68,9 +69,11 @@ export class TopicTable {
 
   /** REQUIRES: `text` is what the bytes say and a valid name, and is not here yet. */
   add(text: string, bytes: Uint8Array, start: number, end: number): KnownTopic {
-    const isAscii = text.length === end - start;
-    const own = isAscii ? text : Buffer.from(bytes.subarray(start, end)).toString("latin1");
-    const entry = new KnownTopic(text, own, hashOf(bytes, start, end));
+    const entry = new KnownTopic(
+      text,
+      latin1Of(text, bytes, start, end),
+      hashOf(bytes, start, end),
+    );
     if (text.length > rememberedTopicMax) return entry;
     if (this.#count >= this.#countMax) this.#clear();
     if (2 * this.#count >= this.#slots.length) this.#grow();
@@ -88,6 +91,21 @@ export class TopicTable {
     for (const entry of this.#slots) if (entry !== undefined) place(grown, entry);
     this.#slots = grown;
   }
+}
+
+/** One for no table. REQUIRES: `text` is what the bytes say and a valid name. */
+export function passingTopic(
+  text: string,
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+): KnownTopic {
+  return new KnownTopic(text, latin1Of(text, bytes, start, end), 0);
+}
+
+function latin1Of(text: string, bytes: Uint8Array, start: number, end: number): string {
+  const isAscii = text.length === end - start;
+  return isAscii ? text : Buffer.from(bytes.subarray(start, end)).toString("latin1");
 }
 
 function place(slots: Array<KnownTopic | undefined>, entry: KnownTopic): boolean {

@@ -100,3 +100,17 @@ test("the payload of a large frame behind a run is not taken for a topic", async
   await world.advance();
   expect(new Set(asking.mock.calls.map((call) => call[2]))).toEqual(new Set(["t/1", topic]));
 });
+
+test.each(kinds)(
+  "topics that no cache keeps go their own ways to %s sessions",
+  async (_, expiryS) => {
+    const { reader, send, trusted } = await open(expiryS);
+    const narrow = await reader("narrow", "t/+/ä");
+    for (let round = 0; round < 8; round++) {
+      const topics = Array.from({ length: 200 }, (_, n) => `t/${round}-${n}/${n % 9 ? "x" : "ä"}`);
+      await send(topics.toSpliced(100, 0, "t/denied", "other"));
+      expect(topicsOf(trusted)).toEqual(topics);
+      expect(topicsOf(narrow)).toEqual(topics.filter((topic) => topic.endsWith("ä")));
+    }
+  },
+);
