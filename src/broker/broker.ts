@@ -17,7 +17,7 @@ import {
   type Random,
   sleep,
 } from "../base/index.ts";
-import { ChunkPool, RunReader } from "../mqtt/index.ts";
+import { RunReader } from "../mqtt/index.ts";
 import type { LiveSubscriptions, Sessions, Will, WillPublisher } from "../session/index.ts";
 import type { Store } from "../store/index.ts";
 import { type AccessPort, allowAll, Rights } from "./access.ts";
@@ -44,7 +44,7 @@ import type { BrokerSettings } from "./settings.ts";
 import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
 import type { SysFacts } from "./sys-values.ts";
 import { Tap } from "./tap.ts";
-import { WriteTurn } from "./write-path.ts";
+import { createChunkPool, WriteTurn } from "./write-path.ts";
 
 /** What sessions need of the broker. */
 export type SessionPorts = { readonly live: LiveSubscriptions; readonly wills: WillPublisher };
@@ -163,7 +163,7 @@ export class Broker implements ConnectionOwner {
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
     const runs = new RunReader();
-    const turn = new WriteTurn(clock, new ChunkPool(), counters, () => peers?.flush());
+    const turn = new WriteTurn(clock, createChunkPool(), counters, () => peers?.flush());
     const sessions = this.sessions;
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
@@ -385,6 +385,7 @@ export class Broker implements ConnectionOwner {
     await Promise.race([this.#parts.path.idle(), sleep(clock, lingerMs)]);
     await this.#closeSessions();
     this.#peers?.close();
+    this.#parts.turn.stop();
     tellNoMore();
   }
 

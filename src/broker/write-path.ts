@@ -4,10 +4,23 @@
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
+// - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
+//   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
 
-import type { ByteConnection, Clock } from "../base/index.ts";
-import { type ChunkPool, OutputBuffer } from "../mqtt/index.ts";
+import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
+import { ChunkPool, OutputBuffer } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
+
+/** Of each size of chunks. */
+const keptBytesMax = 4 * 1024 * 1024;
+/** 4 KiB for each of 16,000 receivers. */
+const surplusBytesMax = 64 * 1024 * 1024;
+/** Broadcasts that go on make their chunks anew so often. */
+const surplusMs = 10_000;
+
+export function createChunkPool(): ChunkPool {
+  return new ChunkPool(keptBytesMax, surplusBytesMax);
+}
 
 export class WriteTurn {
   readonly pool: ChunkPool;
@@ -17,6 +30,7 @@ export class WriteTurn {
   readonly #before: () => void;
   #dirty: ConnectionOutput[] = [];
   #scheduled = false;
+  #cancelTrim: Cancel | undefined;
 
   constructor(
     clock: Clock,
@@ -36,6 +50,24 @@ export class WriteTurn {
     this.#scheduled = true;
     this.#clock.soon(this.#run);
   }
+
+  /** REQUIRES: the connections have ended. */
+  stop(): void {
+    this.#cancelTrim?.();
+    this.#trim();
+  }
+
+  /** REQUIRES: nobody reads the chunk any more. */
+  release(chunk: Buffer): void {
+    this.pool.release(chunk);
+    if (this.pool.surplusBytes > 0)
+      this.#cancelTrim ??= this.#clock.schedule(surplusMs, this.#trim);
+  }
+
+  readonly #trim = (): void => {
+    this.#cancelTrim = undefined;
+    this.pool.trim();
+  };
 
   readonly #run = (): void => {
     this.#scheduled = false;
@@ -111,7 +143,7 @@ export class ConnectionOutput {
     this.buffer.drain((bytes, chunk) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
-      if (this.#transport.unsentBytes === 0) return this.#turn.pool.release(chunk);
+      if (this.#transport.unsentBytes === 0) return this.#turn.release(chunk);
       this.#lent ??= [];
       this.#lent.push(chunk);
     });
@@ -120,7 +152,7 @@ export class ConnectionOutput {
 
   #reclaim(): void {
     if (this.#lent === undefined) return;
-    for (const chunk of this.#lent) this.#turn.pool.release(chunk);
+    for (const chunk of this.#lent) this.#turn.release(chunk);
     this.#lent = undefined;
   }
 }

@@ -7,33 +7,56 @@
 // Bounds of what may wait are the owner's: it sees `pendingBytes`.
 
 /** Sizes of pooled chunks; larger packets get a chunk of their own, which is not pooled. */
-const chunkClasses = [1024, 8 * 1024, 64 * 1024] as const;
+const chunkClasses = [1024, 4 * 1024, 16 * 1024, 64 * 1024] as const;
 const chunkBytesMax = 64 * 1024;
 
 /** Chunks for reuse, shared by the connections of a process. */
 export class ChunkPool {
   readonly #free: Buffer[][] = chunkClasses.map(() => []);
   readonly #keepBytesMax: number;
+  readonly #surplusBytesMax: number;
+  #surplusBytes = 0;
 
-  /** Keeps up to `keepBytesMax` bytes of each class. Default 4 MiB. */
-  constructor(keepBytesMax = 4 * 1024 * 1024) {
+  /**
+   * Keeps up to `keepBytesMax` bytes of each class, by default 4 MiB, and until the next `trim` a
+   * surplus of up to `surplusBytesMax` over all classes.
+   */
+  constructor(keepBytesMax = 4 * 1024 * 1024, surplusBytesMax = 0) {
     this.#keepBytesMax = keepBytesMax;
+    this.#surplusBytesMax = surplusBytesMax;
+  }
+
+  get surplusBytes(): number {
+    return this.#surplusBytes;
   }
 
   acquire(bytesMin: number): Buffer {
     const index = chunkClasses.findIndex((size) => size >= bytesMin);
     const size = chunkClasses[index];
     if (size === undefined) return Buffer.allocUnsafeSlow(bytesMin);
-    return this.#free[index]?.pop() ?? Buffer.allocUnsafeSlow(size);
+    const free = this.#free[index] as Buffer[];
+    if (free.length * size > this.#keepBytesMax) this.#surplusBytes -= size;
+    return free.pop() ?? Buffer.allocUnsafeSlow(size);
   }
 
   /** REQUIRES: nobody reads the chunk any more. */
   release(chunk: Buffer): void {
-    const index = chunkClasses.indexOf(chunk.length);
-    const free = this.#free[index];
-    if (free !== undefined && (free.length + 1) * chunk.length <= this.#keepBytesMax) {
-      free.push(chunk);
+    const size = chunk.length;
+    const free = this.#free[chunkClasses.indexOf(size)];
+    if (free === undefined) return;
+    if ((free.length + 1) * size > this.#keepBytesMax) {
+      if (this.#surplusBytes + size > this.#surplusBytesMax) return;
+      this.#surplusBytes += size;
     }
+    free.push(chunk);
+  }
+
+  /** Lets the surplus go. */
+  trim(): void {
+    for (const [index, size] of chunkClasses.entries()) {
+      this.#free[index]?.splice(Math.floor(this.#keepBytesMax / size));
+    }
+    this.#surplusBytes = 0;
   }
 }
 

@@ -6,7 +6,7 @@ import { createBrokerCounters } from "../../../src/broker/counters.ts";
 import { LimitedLog } from "../../../src/broker/limited-log.ts";
 import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { waitFor } from "../../../src/broker/waiting.ts";
-import { ConnectionOutput, WriteTurn } from "../../../src/broker/write-path.ts";
+import { ConnectionOutput, createChunkPool, WriteTurn } from "../../../src/broker/write-path.ts";
 import { ChunkPool, type ServerConnection } from "../../../src/mqtt/index.ts";
 import type { LiveTarget, Subscription } from "../../../src/session/index.ts";
 
@@ -146,6 +146,19 @@ describe("LimitedLog", () => {
       'a {"suppressed":1}',
     ]);
   });
+});
+
+test("the chunks of a broadcast are there for the next one, and let go after some seconds", async () => {
+  const clock = new SimClock();
+  const pool = createChunkPool();
+  const turn = new WriteTurn(clock, pool, createBrokerCounters());
+  const chunks = new Set(Array.from({ length: 5000 }, () => pool.acquire(2000)));
+  for (const chunk of chunks) turn.release(chunk);
+  const again = Array.from(chunks, () => pool.acquire(2000));
+  expect(again.every((chunk) => chunks.has(chunk))).toBe(true);
+  for (const chunk of again) turn.release(chunk);
+  await clock.advance(10_000);
+  expect(pool.surplusBytes).toBe(0);
 });
 
 describe("ConnectionOutput", () => {

@@ -59,4 +59,18 @@ describe("the output of a connection", () => {
     pool.release(own);
     expect(pool.acquire(100_000)).not.toBe(own);
   });
+
+  test("a surplus is used again until it is trimmed, and is bounded too", () => {
+    const pool = new ChunkPool(2048, 3072);
+    const turn = (): Buffer[] => {
+      const chunks = Array.from({ length: 8 }, () => pool.acquire(10));
+      for (const chunk of chunks) pool.release(chunk);
+      return chunks;
+    };
+    const first = turn();
+    const oldCount = () => turn().filter((chunk) => first.includes(chunk)).length;
+    expect([oldCount(), oldCount(), pool.surplusBytes]).toEqual([5, 5, 3072]);
+    pool.trim();
+    expect([pool.surplusBytes, oldCount()]).toEqual([0, 2]);
+  });
 });
