@@ -364,7 +364,11 @@ export interface InterestFace {
    * `mayWait` of any filter on any shard, for readers and filters in very great numbers: nothing is
    * looked up for a filter, and the positions once. An unknown filter has to be scanned for: true.
    */
-  anyWaits(rows: ReadonlyArray<FilterRow | undefined>, after: Positions, nowUs: number): boolean;
+  anyWaits(
+    rows: ReadonlyArray<FilterRow | undefined>,
+    after: Pick<Positions, "get">,
+    nowUs: number,
+  ): boolean;
 }
 
 /**

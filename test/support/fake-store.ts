@@ -377,7 +377,11 @@ class FakeInterest implements InterestFace {
     return row === -1 ? this.#rows.push(filter) - 1 : row;
   }
 
-  anyWaits(rows: ReadonlyArray<FilterRow | undefined>, after: Positions, nowUs: number): boolean {
+  anyWaits(
+    rows: ReadonlyArray<FilterRow | undefined>,
+    after: Pick<Positions, "get">,
+    nowUs: number,
+  ): boolean {
     const shards = [...this.#data.logs.keys()];
     return [...rows].some((row) =>
       shards.some((shard) => {

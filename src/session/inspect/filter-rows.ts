@@ -1,5 +1,6 @@
 // The filters of a session, each with its row in the store. A Map of two lists: a walk over the filters
 // of very many sessions reads the rows alone, and a Map of few takes twice the memory.
+// Many sessions have one filter: it stands there without lists, which would be most of what it costs.
 
 import type { FilterRow } from "../../store/index.ts";
 
@@ -9,6 +10,53 @@ const exactMax = 8;
 const walkedMax = 32;
 
 export class FilterRows {
+  /** The only one; undefined where there is none, or there are lists. */
+  #filter: string | undefined;
+  #row: FilterRow = 0;
+  #lists: FilterLists | undefined;
+
+  get size(): number {
+    return this.#lists?.size ?? (this.#filter === undefined ? 0 : 1);
+  }
+
+  /** In no order; to be read only, and not kept. */
+  get rows(): readonly FilterRow[] {
+    return this.#lists?.rows ?? (this.#filter === undefined ? none : [this.#row]);
+  }
+
+  keys(): Iterable<string> {
+    return this.#lists?.keys() ?? (this.#filter === undefined ? none : [this.#filter]);
+  }
+
+  has(filter: string): boolean {
+    return this.get(filter) !== undefined;
+  }
+
+  get(filter: string): FilterRow | undefined {
+    return filter === this.#filter ? this.#row : this.#lists?.get(filter);
+  }
+
+  set(filter: string, row: FilterRow): void {
+    if (this.#filter !== undefined && this.#filter !== filter) {
+      this.#lists = new FilterLists();
+      this.#lists.set(this.#filter, this.#row);
+      this.#filter = undefined;
+    }
+    if (this.#lists === undefined) {
+      this.#filter = filter;
+      this.#row = row;
+    } else {
+      this.#lists.set(filter, row);
+    }
+  }
+
+  delete(filter: string): void {
+    if (filter === this.#filter) this.#filter = undefined;
+    else this.#lists?.delete(filter);
+  }
+}
+
+class FilterLists {
   #filters: string[] = none;
   #rows: FilterRow[] = none;
   /** Where each filter stands, once there are many. */
@@ -18,17 +66,12 @@ export class FilterRows {
     return this.#filters.length;
   }
 
-  /** In no order; to be read only, and not kept. */
   get rows(): readonly FilterRow[] {
     return this.#rows;
   }
 
   keys(): Iterable<string> {
     return this.#filters;
-  }
-
-  has(filter: string): boolean {
-    return this.#placeOf(filter) !== -1;
   }
 
   get(filter: string): FilterRow | undefined {

@@ -44,10 +44,10 @@ import {
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
+import { type ClosedState, packState } from "./closed-state.ts";
 import { readLeftStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
 import {
-  type ClosedState,
   countOf,
   filtersIn,
   hasBacklog,
@@ -291,7 +291,8 @@ export class Inspector implements SessionInspector {
     for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
       await lanes.run(async () => {
         const stored = await this.#read(entry.clientId).catch(() => undefined);
-        if (stored !== undefined && isUnknown(entry)) entry.closed = closedStateOf(stored);
+        if (stored !== undefined && isUnknown(entry))
+          entry.closed = packState(closedStateOf(stored));
       });
     }
     await lanes.idle();

@@ -9,7 +9,8 @@ import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapShard, Store } from "../../store/index.ts";
 import { decodeCursor } from "../core/records.ts";
 import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
-import { type ClosedState, isUnknown, type TableEntry } from "./table.ts";
+import { type ClosedState, packState } from "./closed-state.ts";
+import { isUnknown, type TableEntry } from "./table.ts";
 
 /** Some thirty sessions at rest; little beside the cost of a call where only one is wanted. */
 const pageKeysMax = 128;
@@ -55,7 +56,7 @@ async function readLane(shard: MapShard, entries: readonly TableEntry[]): Promis
     for (const [found, state] of await readPage(shard, prefix, wanted)) {
       const owner = wanted.get(found) as TableEntry;
       wanted.delete(found);
-      if (isUnknown(owner)) owner.closed = state;
+      if (isUnknown(owner)) owner.closed = packState(state);
     }
     if (wanted.delete(prefix)) left.push(entry);
   }

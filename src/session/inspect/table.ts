@@ -9,14 +9,14 @@ import type { SessionQuery } from "../api.ts";
 import type { Owner } from "../core/records.ts";
 import { keyLevel } from "../keys.ts";
 import { ClientOrder, firstFrom } from "./client-order.ts";
+import {
+  type ClosedState,
+  type PackedState,
+  packState,
+  type StateView,
+  viewState,
+} from "./closed-state.ts";
 import { FilterRows } from "./filter-rows.ts";
-
-/** What a closed session leaves behind. */
-export type ClosedState = {
-  readonly cursor: Positions;
-  readonly inFlight: number;
-  readonly dropped: number;
-};
 
 /** A session with a connection. */
 export interface ConnectedState {
@@ -38,7 +38,7 @@ export type TableEntry = {
   shard: number;
   connected: ConnectedState | undefined;
   /** Undefined behind an end without notice, until somebody reads it. */
-  closed: ClosedState | undefined;
+  closed: PackedState | undefined;
   /** It was closed here, and has left no will, no job and nothing in flight. */
   isBare: boolean;
   /** Whose connection its client has, at another node of a cluster. */
@@ -151,7 +151,7 @@ export class SessionTable {
   load(clientId: string, user: string | undefined, closed: ClosedState | undefined): void {
     const entry = this.#entryAt(keyLevel(clientId));
     this.#name(entry, clientId, user);
-    entry.closed = closed;
+    entry.closed = closed && packState(closed);
     if (closed === undefined) this.#unknown.add(entry);
   }
 
@@ -168,7 +168,7 @@ export class SessionTable {
     }
     entry.dueUs = row.dueUs;
     entry.elsewhere = undefined;
-    if (entry.connected === undefined) entry.closed = row.closed;
+    if (entry.connected === undefined) entry.closed = packState(row.closed);
   }
 
   /** True: none is left. Without `dueUs` any deadline is meant. */
@@ -207,7 +207,7 @@ export class SessionTable {
     entry.connected = undefined;
     entry.isBare = false;
     // Claimed by another node since.
-    entry.closed = entry.elsewhere === undefined ? state : undefined;
+    entry.closed = entry.elsewhere === undefined ? state && packState(state) : undefined;
     if (entry.closed === undefined) this.#unknown.add(entry);
   }
 
@@ -331,8 +331,8 @@ export function isUnknown({ connected, closed, elsewhere }: TableEntry): boolean
 }
 
 /** Undefined where an end without notice has left it unknown. */
-export function stateOf({ connected, closed }: TableEntry): ClosedState | undefined {
-  return connected?.closedState ?? closed;
+export function stateOf({ connected, closed }: TableEntry): StateView | undefined {
+  return connected?.closedState ?? (closed && viewState(closed));
 }
 
 export function isConnectedSomewhere({ connected, elsewhere }: TableEntry): boolean {
@@ -374,6 +374,6 @@ export function hasBacklog(entry: TableEntry, store: Store, nowUs: number): bool
   const { connected, closed, filters } = entry;
   if (connected !== undefined) return connected.hasBacklog;
   if (closed === undefined) return false;
-  if (closed.inFlight > 0) return true;
-  return store.interest.anyWaits(filters.rows, closed.cursor, nowUs);
+  const { inFlight, cursor } = viewState(closed);
+  return inFlight > 0 || store.interest.anyWaits(filters.rows, cursor, nowUs);
 }

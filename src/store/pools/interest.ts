@@ -30,15 +30,40 @@ const none: readonly never[] = [];
 /** Rows of a checkpoint that are made in one turn, some 300 us of work: messages go on meanwhile. */
 export const rowsPerStepMax = 100;
 
-export type FilterEntry<Use> = {
-  readonly filter: TopicFilter;
+export class FilterEntry<Use> {
+  readonly text: string;
   /** Where its times stand, in each shard. */
   readonly row: FilterRow;
   /** Durable subscriptions of this text. */
-  refs: number;
-  /** Subscribers that read with it now; most filters are of clients that are away. */
-  uses: Set<Use> | undefined;
-};
+  refs = 0;
+  /** While somebody reads with it. Most filters are of clients that are away: they keep no words. */
+  #read: { readonly filter: TopicFilter; readonly uses: Set<Use> } | undefined;
+
+  constructor(text: string, row: FilterRow) {
+    this.text = text;
+    this.row = row;
+  }
+
+  /** Parsed anew where nobody reads with it. */
+  get filter(): TopicFilter {
+    return this.#read?.filter ?? parseTopicFilter(this.text, topicLimits);
+  }
+
+  /** Subscribers that read with it now; undefined: none. */
+  get uses(): ReadonlySet<Use> | undefined {
+    return this.#read?.uses;
+  }
+
+  addUse(use: Use): void {
+    this.#read ??= { filter: this.filter, uses: new Set() };
+    this.#read.uses.add(use);
+  }
+
+  removeUse(use: Use): void {
+    this.#read?.uses.delete(use);
+    if (this.#read?.uses.size === 0) this.#read = undefined;
+  }
+}
 
 type Flushed<Use> = {
   readonly entries: ReadonlyArray<FilterEntry<Use>>;
@@ -180,7 +205,11 @@ export class InterestTable<Use> implements InterestFace {
     return this.#entries.get(filter)?.row;
   }
 
-  anyWaits(rows: ReadonlyArray<FilterRow | undefined>, after: Positions, nowUs: number): boolean {
+  anyWaits(
+    rows: ReadonlyArray<FilterRow | undefined>,
+    after: Pick<Positions, "get">,
+    nowUs: number,
+  ): boolean {
     const readTo = this.#readTo;
     readTo.fill(Number.POSITIVE_INFINITY);
     for (const [shard, ordinal] of this.#ordinals) readTo[ordinal] = after.get(shard) ?? 0;
@@ -193,14 +222,12 @@ export class InterestTable<Use> implements InterestFace {
   /** A subscriber reads with this filter from now on. */
   addUse(filter: string, start: Positions, use: Use): FilterEntry<Use> {
     const entry = this.#entryFor(filter, start);
-    entry.uses ??= new Set();
-    entry.uses.add(use);
+    entry.addUse(use);
     return entry;
   }
 
   removeUse(entry: FilterEntry<Use>, use: Use): void {
-    entry.uses?.delete(use);
-    if (entry.uses?.size === 0) entry.uses = undefined;
+    entry.removeUse(use);
     this.#release(entry);
   }
 
@@ -303,8 +330,8 @@ export class InterestTable<Use> implements InterestFace {
     this.#gone[ordinal]?.clear();
     this.#flushing[ordinal] = { entries, gone };
     return function* (batch) {
-      for (const [at, { filter }] of entries.entries()) {
-        batch.put(keyOf(filter.text), encodeRow(timesAt(at)));
+      for (const [at, { text }] of entries.entries()) {
+        batch.put(keyOf(text), encodeRow(timesAt(at)));
         if ((at + 1) % rowsPerStepMax === 0) yield;
       }
       for (const [at, text] of gone.entries()) {
@@ -319,7 +346,7 @@ export class InterestTable<Use> implements InterestFace {
     this.#flushing[ordinal] = undefined;
     if (committed || flushed === undefined) return;
     // Part of them may have been written.
-    for (const text of [...flushed.entries.map(({ filter }) => filter.text), ...flushed.gone]) {
+    for (const text of [...flushed.entries.map((entry) => entry.text), ...flushed.gone]) {
       const entry = this.#entries.get(text);
       const isCounted = entry !== undefined && entry.refs > 0;
       if (isCounted) this.#times.mark(ordinal, entry.row, rowState.stale);
@@ -337,7 +364,7 @@ export class InterestTable<Use> implements InterestFace {
     if (known !== undefined) return known;
     const row = this.#freeRows.pop() ?? this.#rows.length;
     const filter = parseTopicFilter(text, topicLimits);
-    const entry: FilterEntry<Use> = { filter, row, refs: 0, uses: undefined };
+    const entry = new FilterEntry<Use>(text, row);
     this.#rows[row] = entry;
     this.#entries.set(text, entry);
     this.#times.reach(row);
@@ -351,9 +378,9 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   #release(entry: FilterEntry<Use>): void {
-    if (entry.refs > 0 || (entry.uses?.size ?? 0) > 0) return;
+    if (entry.refs > 0 || entry.uses !== undefined) return;
     this.#trie.remove(entry.filter, entry);
-    this.#entries.delete(entry.filter.text);
+    this.#entries.delete(entry.text);
     this.#rows[entry.row] = undefined;
     this.#freeRows.push(entry.row);
   }

@@ -1,0 +1,18 @@
+import fc from "fast-check";
+import { expect, test } from "vitest";
+import { packState, viewState } from "../../src/session/inspect/closed-state.ts";
+import { amount } from "../support/amount.ts";
+
+test("the packed state of a closed session says what the state said, of every shard", () => {
+  const positions = fc.array(fc.tuple(fc.nat(20), fc.maxSafeNat()), { maxLength: 20 });
+  fc.assert(
+    fc.property(positions, fc.nat(), fc.maxSafeNat(), (pairs, inFlight, dropped) => {
+      const cursor = new Map(pairs);
+      const view = viewState(packState({ cursor, inFlight, dropped }));
+      expect([view.inFlight, view.dropped]).toEqual([inFlight, dropped]);
+      for (let shard = 0; shard <= 21; shard++)
+        expect(view.cursor.get(shard)).toBe(cursor.get(shard));
+    }),
+    { numRuns: amount(100, 1000) },
+  );
+});
