@@ -63,7 +63,7 @@ export class CachedTrie<V, R extends object> {
 
   /** The result may be kept, not changed: later changes of filters do not show in it. */
   match(topic: string): R {
-    if (!this.#hits.asks(this.#results.size)) return this.#search(topic);
+    if (!this.#hits.asks()) return this.#search(topic);
     const known = this.#results.get(topic);
     if (known !== undefined) {
       this.#hits.hit();

@@ -4,22 +4,22 @@
 // work it out again. So a cache that misses often is passed by. One topic of several still goes to it:
 // these fill it, those that come often first, and show when it has begun to pay.
 
-/** A table of fewer topics lies in the processor's cache, and is quickly filled. */
-const smallCountMax = 1024;
 /** What is kept in vain then costs less than the work on those that pass by. */
 const sampleEach = 16;
 /** A cache pays from three hits of four. */
 const missWeight = 3;
-/** How long a change of luck has to last. */
-const scoreMax = 64;
+/** A cache that has paid learns 8,000 new topics in a row before it is passed by. */
+const scoreMax = 8192 * missWeight;
+/** One that has not is asked again after so many hits. */
+const scoreMin = -64;
 
 export class HitRate {
   #score = scoreMax;
   #passed = 0;
 
-  /** Whether the next topic goes to a cache that holds `heldCount`, to be found or remembered. */
-  asks(heldCount: number): boolean {
-    if (this.#score > 0 || heldCount < smallCountMax) return true;
+  /** Whether the next topic goes to the cache, to be found or remembered. */
+  asks(): boolean {
+    if (this.#score > 0) return true;
     this.#passed = (this.#passed + 1) % sampleEach;
     return this.#passed === 0;
   }
@@ -29,6 +29,6 @@ export class HitRate {
   }
 
   missed(): void {
-    if (this.#score > -scoreMax) this.#score -= missWeight;
+    if (this.#score > scoreMin) this.#score -= missWeight;
   }
 }

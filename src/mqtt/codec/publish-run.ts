@@ -174,7 +174,7 @@ export class RunReader {
     if (length === 0 || end > bytes.length) return undefined;
     if (last?.equals(bytes, start, end)) return last;
     try {
-      if (this.#hits.asks(this.#topics.size)) return this.#known(bytes, start, end, context);
+      if (this.#hits.asks()) return this.#known(bytes, start, end, context);
       return passingTopic(readTopicName(bytes, start, end, context), bytes, start, end);
     } catch {
       // `PublishReader` finds the same fault, and tells it.

@@ -106,7 +106,7 @@ test.each(kinds)(
   async (_, expiryS) => {
     const { reader, send, trusted } = await open(expiryS);
     const narrow = await reader("narrow", "t/+/ä");
-    for (let round = 0; round < 8; round++) {
+    for (let round = 0; round < 45; round++) {
       const topics = Array.from({ length: 200 }, (_, n) => `t/${round}-${n}/${n % 9 ? "x" : "ä"}`);
       await send(topics.toSpliced(100, 0, "t/denied", "other"));
       expect(topicsOf(trusted)).toEqual(topics);

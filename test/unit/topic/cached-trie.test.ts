@@ -35,15 +35,15 @@ test.each([
 test("of a flood of topics that never come again few are remembered, and all are answered", () => {
   const trie = new CachedTrie(100_000, (values: number[]) => values);
   trie.add(parseTopicFilter("t/+/a"), 1);
-  const lists = new Set(Array.from({ length: 20_000 }, (_, n) => trie.match(`t/${n}/a`)));
+  const lists = new Set(Array.from({ length: 50_000 }, (_, n) => trie.match(`t/${n}/a`)));
   expect([...lists]).toEqual([[1]]);
-  expect(trie.cachedCount).toBeLessThan(2500);
+  expect(trie.cachedCount).toBeLessThan(11_000);
   trie.add(parseTopicFilter("t/#"), 2);
   expect(trie.match("t/1/a")).toEqual([2, 1]);
 });
 
 test("many topics that do come again are all remembered in the end", () => {
   const trie = new CachedTrie(100_000, (values: number[]) => values);
-  for (let n = 0; n < 40 * 3001; n++) trie.match(`t/${n % 3001}`);
-  expect(trie.cachedCount).toBe(3001);
+  for (let n = 0; n < 20 * 12_001; n++) trie.match(`t/${n % 12_001}`);
+  expect(trie.cachedCount).toBe(12_001);
 });
