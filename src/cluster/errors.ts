@@ -12,8 +12,12 @@ export const clusterErrors = defineErrors({
   stateLost: {
     code: "CLUSTER_STATE_LOST",
     kind: "corrupt",
-    message: "shard {shard} holds its state up to {held}, and its log begins behind {base}",
-    help: "The shard's folder was lost or replaced: remove this member and let it join anew.",
+    message:
+      "shard {shard} holds its state up to {held}, and its log begins behind {base}: its folder was " +
+      "lost or replaced. Say `flagstone cluster join` with an empty directory, a new name in " +
+      "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
+      "`flagstone cluster forget` with the number of this node",
+    help: "The other members have the shard. Keep this directory until the new node has taken its place.",
   },
   snapshotForeign: {
     code: "CLUSTER_SNAPSHOT_FOREIGN",
@@ -48,8 +52,10 @@ export const clusterErrors = defineErrors({
   clockOff: {
     code: "CLUSTER_CLOCK_OFF",
     kind: "invalid",
-    message: "the clock of this node is {offMs} ms {which} node {node}'s; {maxMs} ms are taken",
-    help: "Set the clock, by NTP for example, and start again: a leader's clock gives commit times.",
+    message:
+      "the clock of this node is {offMs} ms {which} node {node}'s; {maxMs} ms are taken: set the clock, " +
+      "by NTP for example, and start again",
+    help: "A leader's clock gives commit times.",
   },
   kindMixed: {
     code: "CLUSTER_KIND_MIXED",

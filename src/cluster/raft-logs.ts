@@ -17,6 +17,7 @@ import { type ClusterCounters, createClusterCounters } from "./counters.ts";
 import type { ForwardPeers } from "./forwarder.ts";
 import { RaftLog } from "./raft-log.ts";
 import type { CopySettings } from "./remote-copy.ts";
+import { rosterGroup } from "./roster-machine.ts";
 
 export type RaftLogsSettings = {
   /** The number of this node. */
@@ -109,6 +110,10 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     });
     this.#logs.set(shard, log);
     return log;
+  }
+
+  get hasOthers(): boolean {
+    return this.#host?.group(rosterGroup)?.status().configuration.voters.length !== 1;
   }
 
   blocksOf(shard: number): FetchBlock {

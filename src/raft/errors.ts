@@ -98,7 +98,7 @@ export const raftErrors = defineErrors({
     kind: "invalid",
     message:
       "the cluster knows site {site} with disk {known}, and this disk is {own}: it was replaced or " +
-      "wiped. Remove that member, and join with this directory under a new number",
+      "wiped. Remove that member, and join with an empty directory under a new number",
     help: "A new disk is a new member: it has forgotten what the old one promised.",
   },
   memberConflict: {

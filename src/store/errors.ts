@@ -174,7 +174,8 @@ export const storeErrors = defineErrors({
       "the replica in {dir} has lost rows ({reason}), and has no current copy of them; the other " +
       "members have them: say `flagstone cluster join` with an empty directory, a new name in " +
       "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
-      "`flagstone cluster forget` with the number of this node",
+      "`flagstone cluster forget` with the number of this node; where the others are no majority, see " +
+      "`flagstone cluster recover`",
     help: "It would answer otherwise than the other replicas, so it does not start.",
   },
   shardCorrupt: {

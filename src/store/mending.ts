@@ -4,7 +4,7 @@
 // What the owner then misses is found out, told and replaced by the owner: it knows what its entries
 // mean.
 
-import { type Disk, isCodedError, joinPath } from "../base/index.ts";
+import { type Disk, isCodedError, joinPath, parentDir, replaceFile } from "../base/index.ts";
 import type { KvOptions } from "../kv/index.ts";
 import { DurableKv, type DurableKvParts } from "./durable-kv.ts";
 import { parseFolderName } from "./slab/slab-name.ts";
@@ -50,6 +50,29 @@ export async function openMended(
     const kv = await DurableKv.open(path, { ...options, proof: undefined }, parts);
     return { kv, damage: { reason: error.message, isWhole } };
   }
+}
+
+const markSuffix = ".mending";
+
+/**
+ * The same for a store that, salvaged, might pass for whole: every opening says that it is damaged
+ * until `endMending`.
+ */
+export async function openMarked(
+  path: string,
+  options: KvOptions,
+  parts: MendParts,
+): Promise<MendedKv> {
+  const { disk } = parts;
+  const mark = () => replaceFile(disk, path + markSuffix, Buffer.alloc(0));
+  if (!(await disk.exists(path + markSuffix))) return openMended(path, options, parts, mark);
+  const { kv } = await openMended(path, { ...options, proof: undefined }, parts);
+  return { kv, damage: { reason: "an earlier start found it damaged", isWhole: false } };
+}
+
+export async function endMending(path: string, { disk }: MendParts): Promise<void> {
+  await disk.remove(path + markSuffix);
+  await disk.syncDir(parentDir(path));
 }
 
 async function freePath(path: string, { disk, quarantineDir }: MendParts): Promise<string> {

@@ -33,9 +33,9 @@ import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
 import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
-import { endMapMending, openMapStore } from "./map/map-store.ts";
+import { openMapStore } from "./map/map-store.ts";
 import type { Membership } from "./membership.ts";
-import type { MendParts } from "./mending.ts";
+import { endMending, type MendParts } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
@@ -111,7 +111,7 @@ export class ShardOpener {
       if (isLocal) {
         const log = this.#makeLocalLog(dir, number);
         await rebuildMapStore({ ...this.#mendParts, dir, store, log }, kv);
-      } else if (damage !== undefined && knownIndex !== store.checkpoint.index) {
+      } else if (damage !== undefined && knownIndex !== store.checkpoint.index && this.#hasOthers) {
         // What is left of it would differ from the other replicas.
         await kv.close();
         throw storeErrors.replicaDamaged({ dir, reason: damage.reason });
@@ -151,7 +151,7 @@ export class ShardOpener {
         this.#parts.logger.error("store.map_mended", { ...fields, fromIndex, isComplete });
       }
       if (damage !== undefined || copy === "damaged" || store.isMended) await proveAgain(shard);
-      if (damage !== undefined) await endMapMending(dir, this.#mendParts);
+      if (damage !== undefined) await endMending(kv.path, this.#mendParts);
       const size = remembered(
         async () => (await this.#sizeOf(dir, place)) + (await this.#besideBytes(dir)),
       );
@@ -308,7 +308,12 @@ export class ShardOpener {
   }
 
   async #openStore(dir: string, number: ShardNumber, closer: Closer): Promise<ShardStore> {
-    return closer.own(await openShardStore(dir, number, this.#mendParts));
+    const onLoss = this.#hasOthers ? "refuse" : "mend";
+    return closer.own(await openShardStore(dir, number, this.#mendParts, onLoss));
+  }
+
+  get #hasOthers(): boolean {
+    return this.#parts.shardLogs?.hasOthers === true;
   }
 
   get #mendParts(): MendParts {

@@ -12,7 +12,8 @@
 
 import { ByteReader, isCodedError, joinPath } from "../base/index.ts";
 import type { DurableKv } from "./durable-kv.ts";
-import { type MendParts, openMended, verifyBytesMax } from "./mending.ts";
+import { storeErrors } from "./errors.ts";
+import { endMending, type MendParts, openMarked, verifyBytesMax } from "./mending.ts";
 import { readFacts, type ShardFacts } from "./shard-facts.ts";
 import {
   type CheckpointRecord,
@@ -47,31 +48,39 @@ const checkpointPrefixes: readonly number[] = [
   rowPrefix.proof,
 ];
 
-/** @throws STORE_FORMAT_NEWER; what an opening and a mending throw. */
+/**
+ * `onLoss`: a replica refuses, since without its evidence it would decide otherwise than the others.
+ * @throws STORE_FORMAT_NEWER, STORE_REPLICA_DAMAGED; what an opening and a mending throw.
+ */
 export async function openShardStore(
   dir: string,
   shard: number,
   parts: MendParts,
+  onLoss: "mend" | "refuse" = "mend",
 ): Promise<ShardStore> {
   const place = { dir, ...parts };
   const found = await readFacts(place);
   const facts = typeof found === "string" ? undefined : found;
   const path = joinPath(dir, "store");
   const options = { proof: facts?.proof, verifyBytesMax };
-  const { kv, damage } = await openMended(path, options, parts);
+  const { kv, damage } = await openMarked(path, options, parts);
   try {
     const storedIndex = (await readCheckpoint(kv)).index;
     const copiedIndex = facts === undefined ? 0 : indexOf(facts, path);
     const isNewer = copiedIndex > storedIndex;
     const isWhole = damage === undefined || damage.isWhole;
     const fromCopy = isNewer || (!isWhole && copiedIndex > 0);
-    if (facts !== undefined && fromCopy) await restoreFacts(kv, facts);
     const hasLost = isNewer || (damage !== undefined && !(isWhole && facts !== undefined));
+    if (hasLost && onLoss === "refuse" && Math.max(storedIndex, copiedIndex) > 0) {
+      throw storeErrors.replicaDamaged({ dir, reason: damage?.reason ?? olderReason });
+    }
+    if (facts !== undefined && fromCopy) await restoreFacts(kv, facts);
     if (hasLost) await dropUncertain(kv);
     const isLacking = (): Promise<boolean> | boolean =>
       storedIndex > 0 && lacksGenerations(kv, place);
     const isTorn = facts === undefined && (!isWhole || (await isLacking()));
     const isRemnant = await dropRemnant(kv, isTorn);
+    if (damage !== undefined) await endMending(path, parts);
     const isEvidenceLost = hasLost || isRemnant;
     const copied = facts === undefined ? undefined : { index: copiedIndex, rows: facts.rows };
     const store = await ShardStore.open(kv, shard, place, copied);

@@ -152,6 +152,7 @@ test("a store whose table cannot be read is mended at its next opening", async (
   const reading = vi.spyOn(SlabStores.prototype, "readBlock").mockRejectedValueOnce(fault);
   expect(await three.values(a)).toEqual(values);
   reading.mockRestore();
+  await three.clock.advance(100);
   a.end("kill");
   await three.start();
   expect(told(a, "store.kv_mended")).toBe(1);
@@ -165,4 +166,24 @@ test("a node that is behind gets its pages although a block of the giver is awai
   const page = supplyOf(a).slab({ number: 1, pack: 0 }, "blocks", undefined);
   await clock.complete(page, defaultCopySettings.patienceMs / 2);
   await clock.complete(supplyOf(a).hash(1), 60_000);
+});
+
+test("a replica whose shard store has lost rows does not start, until it is the only voter", async () => {
+  const three = await filled("shard store");
+  const { a, b, c, clock } = three;
+  const path = blocksOf(a)[0]!.replace(/g\d+\/blocks$/, "store");
+  a.end("power");
+  a.kv.damage(path);
+  for (let tries = 0; tries < 3; tries++) {
+    a.start();
+    await clock.advance(3_000);
+    expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
+    a.end("kill");
+  }
+  expect(a.kv.paths.filter((each) => each.includes("quarantine"))).toHaveLength(1);
+  for (const each of [b, c]) each.end("power");
+  three.machines = [a];
+  await three.recover(a);
+  await three.start();
+  expect(await three.values(a)).toEqual(values);
 });

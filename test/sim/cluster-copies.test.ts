@@ -4,7 +4,6 @@
 import { expect, onTestFinished, test } from "vitest";
 import { silentLogger, syncFully, writeFully } from "../../src/base/index.ts";
 import { exitCodeOf, exitCodes } from "../../src/cli/exit-codes.ts";
-import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import {
   defaultStreamSettings,
@@ -17,7 +16,7 @@ import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
-const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
+const _log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
 
 async function started(seed: string): Promise<ClusterThree> {
   const three = new ClusterThree(seed);
@@ -70,15 +69,6 @@ async function copyOf(machine: ClusterMachine, three: ClusterThree): Promise<Clu
   return copy;
 }
 
-/** With the words that a look shows. */
-async function recover(machine: ClusterMachine, { clock, world }: ClusterThree, shards?: number[]) {
-  const settings = { dir: "data", cluster: "sim", log, shards };
-  const { disk, logger } = machine;
-  const parts = { disk: disk.attach(), clock: clock.createProcess(), random: world.random, logger };
-  const { confirmation } = await clock.complete(surveyMember(settings, parts));
-  await clock.complete(recoverMember(settings, confirmation, parts));
-}
-
 /** Starts it, and says what has ended it a little later. */
 async function endOf(machine: ClusterMachine, { clock }: ClusterThree): Promise<unknown> {
   machine.start();
@@ -92,7 +82,7 @@ async function endOf(machine: ClusterMachine, { clock }: ClusterThree): Promise<
 async function recoveredBackup(three: ClusterThree): Promise<ClusterMachine> {
   const backup = await copyOf(three.a, three);
   await three.clock.advance(31_000);
-  await recover(backup, three);
+  await three.recover(backup);
   return backup;
 }
 
@@ -115,7 +105,7 @@ test("members that a recovery has left behind say so, and the way out, when they
   const three = await started("left behind");
   const { a, b, c, clock } = three;
   for (const each of three.machines) each.end("kill");
-  await recover(a, three);
+  await three.recover(a);
   for (const each of three.machines) each.start();
   await clock.advance(10_000);
   for (const each of three.machines) each.end("kill");
@@ -129,7 +119,7 @@ test("members that a recovery has left behind say so, and the way out, when they
     });
   }
   for (const each of [b, c]) each.end("kill");
-  await recover(b, three);
+  await three.recover(b);
   three.machines = [b];
   await three.start();
   expect(await three.values(b)).toEqual(["before"]);
@@ -146,7 +136,7 @@ test("a log that is gone is not forgotten by a start that ends right behind its 
   const isBegun = async () => (await a.disk.list("data/log")).some(({ name }) => /wal$/.test(name));
   while (!(await clock.complete(isBegun())));
   a.end("kill");
-  await expect(recover(a, three)).rejects.toThrow("is damaged");
+  await expect(three.recover(a)).rejects.toThrow("is damaged");
 });
 
 test("a backup that is recovered beside its living cluster takes nothing from it", async () => {
@@ -167,7 +157,7 @@ test("a recovered node that is called a copy by a later member ends, and can be 
   const three = await started("later member");
   const { a, clock, world } = three;
   for (const each of three.machines) each.end("kill");
-  await recover(a, three);
+  await three.recover(a);
   three.machines = [a];
   await three.start();
   await clock.complete(nodeOf(a).roster.change({ kind: "replicas", count: 1 }));
@@ -179,7 +169,7 @@ test("a recovered node that is called a copy by a later member ends, and can be 
   const copy = await copyOf(a, three);
   expect(await endOf(copy, three)).toMatchObject({ code: "CLUSTER_DIR_COPIED" });
   for (const each of three.machines) each.end("kill");
-  await recover(copy, three);
+  await three.recover(copy);
   three.machines = [copy];
   await three.start();
   expect(await three.values(copy)).toEqual(["before"]);
@@ -189,10 +179,10 @@ test("an only voter whose directory is retired is not told to start, but recover
   const three = await started("only voter");
   const { a, clock } = three;
   for (const each of three.machines) each.end("kill");
-  await recover(a, three);
-  await expect(recover(a, three)).rejects.toThrow("start it");
+  await three.recover(a);
+  await expect(three.recover(a)).rejects.toThrow("start it");
   await clock.complete(retireLife(a.disk, "data/raft", { start: 9, mark: "ab".repeat(16) }));
-  await recover(a, three);
+  await three.recover(a);
   three.machines = [a];
   await three.start();
   expect(await three.values(a)).toEqual(["before"]);
@@ -216,8 +206,8 @@ test("a member that has lost its count is told so, and goes on only by a whole r
   await clock.complete(a.disk.remove("data/raft/starts"));
   expect(await endOf(a, three)).toMatchObject({ message: expect.stringContaining("raft/starts") });
   for (const each of three.machines) each.end("kill");
-  await expect(recover(a, three, [3])).rejects.toThrow("it was called a copy");
-  await recover(a, three);
+  await expect(three.recover(a, [3])).rejects.toThrow("it was called a copy");
+  await three.recover(a);
   three.machines = [a];
   await three.start();
   expect(await three.values(a)).toEqual(["before"]);

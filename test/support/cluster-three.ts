@@ -1,8 +1,9 @@
 // Three simulated store nodes that form a cluster, for tests that go step by step.
 
 import type { SimClock } from "../../src/base/index.ts";
-import type { ClusterNode } from "../../src/cluster/index.ts";
+import { type ClusterNode, recoverMember, surveyMember } from "../../src/cluster/index.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
+import { defaultLogSettings } from "../../src/log/index.ts";
 import { clusterPort } from "../../src/node/cluster/member-port.ts";
 import { ClusterMachine, ClusterWorld } from "./cluster-machine.ts";
 import { appendRequest } from "./store-calls.ts";
@@ -57,6 +58,21 @@ export class ClusterThree {
       nodeOf(machine).store.append(request, (error) => (error ? reject(error) : resolve()));
     });
     return this.clock.complete(acked, limitMs);
+  }
+
+  /** With the words that a look shows. REQUIRES: it is down. */
+  async recover({ disk, logger }: ClusterMachine, shards?: number[]): Promise<void> {
+    const { clock, world } = this;
+    const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
+    const settings = { dir: "data", cluster: "sim", log, shards };
+    const parts = {
+      disk: disk.attach(),
+      clock: clock.createProcess(),
+      random: world.random,
+      logger,
+    };
+    const { confirmation } = await clock.complete(surveyMember(settings, parts));
+    await clock.complete(recoverMember(settings, confirmation, parts));
   }
 
   /** All that the shards which are open there hold behind their barriers, sorted. */

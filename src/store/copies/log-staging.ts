@@ -1,8 +1,9 @@
 // Copies the slabs of a log shard that this replica lacks, each into a folder of its own.
 //
 // Keeps: a sealed slab that is here already, over the same times and with the same hash, is not
-// copied; blocks above the checkpoint of the copy are not taken, since their borders may yet change at
-// their source; the index of a slab is taken anew by each try, so that it leads to nothing else.
+// copied, and a whole one never gives way to a damaged one; blocks above the checkpoint of the copy are
+// not taken, since their borders may yet change at their source; the index of a slab is taken anew by
+// each try, so that it leads to nothing else.
 
 import { isCodedError, joinPath } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
@@ -18,7 +19,7 @@ import { SlabFolders } from "../slab/slab-folders.ts";
 import { folderName, type SlabName } from "../slab/slab-name.ts";
 import type { SlabProofs } from "../slab/slab-parts.ts";
 import type { CopySource, SlabStoreName } from "./copy-source.ts";
-import { hashLasting } from "./log-supply.ts";
+import { damagedMark, hashLasting } from "./log-supply.ts";
 import { checkpointOf, readNote, type StagedSlab, writeNote } from "./staged.ts";
 
 export type LogStagingParts = {
@@ -113,7 +114,8 @@ class LogStaging {
     if (own.fromUs !== fromUs || own.toUs !== toUs) return false;
     const slab = await generations.slabOf(number);
     if (slab === undefined) return false;
-    return (await hashLasting(slab)) === (await this.#source.hash(number));
+    const [here, there] = [await hashLasting(slab), await this.#source.hash(number)];
+    return here === there || (there.startsWith(damagedMark) && !here.startsWith(damagedMark));
   }
 
   async #ownRows(number: number): Promise<KvEntry[]> {

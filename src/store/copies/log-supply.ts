@@ -102,12 +102,18 @@ export class LogSupply implements CopySource {
   }
 }
 
+/** How the hash of a slab begins that has lost something. */
+export const damagedMark = "damaged ";
+
 /** Of what never expires: each replica takes away what has expired when it likes. */
 export async function hashLasting(slab: LogSlab): Promise<string> {
   const hash = createHash("sha256");
+  let mark = "";
   for await (const { stream, batch, from } of walkSlab(slab)) {
     if (batch instanceof LostBatch) {
-      if (batch.reason === "damaged") hash.update(`damaged ${stream} ${batch.row.lastTimeUs};`);
+      if (batch.reason !== "damaged") continue;
+      hash.update(`damaged ${stream} ${batch.row.lastTimeUs};`);
+      mark = damagedMark;
       continue;
     }
     for (let at = from; at < batch.count; at++) {
@@ -119,5 +125,5 @@ export async function hashLasting(slab: LogSlab): Promise<string> {
       hash.update(JSON.stringify(facts)).update(frame);
     }
   }
-  return hash.digest("hex");
+  return mark + hash.digest("hex");
 }

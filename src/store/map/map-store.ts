@@ -1,7 +1,7 @@
 // Opens the store of a map shard; a damaged one is mended from its files and from the copy of its rows.
 
-import { joinPath, replaceFile } from "../../base/index.ts";
-import { type MendedKv, type MendParts, openMended, verifyBytesMax } from "../mending.ts";
+import { joinPath } from "../../base/index.ts";
+import { type MendedKv, type MendParts, openMarked, verifyBytesMax } from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
 import { readMapCopy, readMapCopyHead, restoreMapCopy } from "./map-copy.ts";
 import { mapCopyNumber, mapFolder, removeMaps } from "./map-folder.ts";
@@ -13,11 +13,7 @@ export type OpenedMapStore = MendedKv & {
   readonly folder: string;
 };
 
-/** Stands from before a mending until its end: what is left of a store may pass for whole. */
-const markName = "map.mending";
-const cutOff = { reason: "an earlier mending did not end", isWhole: false };
-
-/** What the log still has is replayed by the caller, who then says `endMapMending`. */
+/** What the log still has is replayed by the caller, who then says `endMending`. */
 export async function openMapStore(
   dir: string,
   store: ShardStore,
@@ -28,15 +24,7 @@ export async function openMapStore(
   const options = { proof: await store.get(mapProofKey), verifyBytesMax };
   const folder = mapFolder(await mapCopyNumber(store));
   await removeMaps(dir, folder, parts);
-  const markPath = joinPath(dir, markName);
-  const isMarked = await parts.disk.exists(markPath);
-  const mark = () => replaceFile(parts.disk, markPath, Buffer.alloc(0));
-  const { kv, damage = isMarked ? cutOff : undefined } = await openMended(
-    joinPath(dir, folder),
-    options,
-    parts,
-    mark,
-  );
+  const { kv, damage } = await openMarked(joinPath(dir, folder), options, parts);
   if (damage === undefined || typeof head === "string") return { kv, damage, copy: head, folder };
   try {
     const copy = await readMapCopy(place);
@@ -49,9 +37,4 @@ export async function openMapStore(
     await kv.close();
     throw error;
   }
-}
-
-export async function endMapMending(dir: string, { disk }: MendParts): Promise<void> {
-  await disk.remove(joinPath(dir, markName));
-  await disk.syncDir(dir);
 }

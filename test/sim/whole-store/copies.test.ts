@@ -302,7 +302,7 @@ test("a replica that was away for longer than the log is kept copies what it lac
   expect(copiedBy(third)).toHaveLength(1);
 });
 
-test("a sealed slab that has lost a block is copied anew", async () => {
+test("a sealed slab that has lost a block gets that one, and is kept", async () => {
   const rig = await begin("copies 6");
   const third = rig.node(3);
   await rig.run(third.stop());
@@ -319,7 +319,37 @@ test("a sealed slab that has lost a block is copied anew", async () => {
   await rig.run(kv.close());
   await rig.run(rig.open(third));
   await rig.expectEqual();
-  expect(copiedBy(third)[0]).toMatchObject({ slabsKept: 0, slabsCopied: 3 });
+  expect(copiedBy(third)[0]).toMatchObject({ slabsKept: 1, slabsCopied: 2 });
+});
+
+/** Both stores of its first slab lose all rows while it is stopped. */
+async function loseSlab(rig: Rig, machine: ReplicaMachine): Promise<void> {
+  await rig.run(machine.stop());
+  for (const name of ["blocks", "index"])
+    machine.kv.damage(`data/db/messages/s0003/g00000001/${name}`);
+}
+
+test("a sealed slab that has lost blocks and their rows is copied anew", async () => {
+  const rig = await begin("copies 7");
+  await loseSlab(rig, rig.node(3));
+  await goOn(rig);
+  await rig.run(rig.open(rig.node(3)));
+  await rig.expectEqual();
+  expect(copiedBy(rig.node(3))[0]).toMatchObject({ slabsKept: 0, slabsCopied: 3 });
+});
+
+test("a whole slab does not give way to a damaged one", async () => {
+  const rig = await begin("copies 8");
+  await rig.run(rig.node(3).stop());
+  await goOn(rig);
+  const givers = [rig.node(1), rig.node(2)];
+  for (const each of givers) await loseSlab(rig, each);
+  await rig.run(Promise.all(rig.machines.map((each) => rig.open(each))));
+  await rig.settle();
+  const reader = new StoreReader(rig.node(3).process?.store as LocalStore, ["#"]);
+  await rig.run(reader.atTail());
+  expect(copiedBy(rig.node(3))).toHaveLength(1);
+  expect(reader.values).toEqual(rig.values);
 });
 
 test("messages about copies come back as they were, and broken ones are refused", () => {
