@@ -392,6 +392,8 @@ class Walk {
 
   /** A newer segment was there, and none of the files without a header can be it. */
   #noteLostEnd(newestOrder: number): void {
+    // Whatever took the note away may have taken the newest segment with it.
+    if (newestOrder === 0 && this.#last !== undefined) this.#cut = { spans: undefined };
     const lastOrder = this.#opened.at(-1)?.header.order ?? 0;
     if (newestOrder <= lastOrder) return;
     this.#nextOrderMin = newestOrder + 1;

@@ -97,7 +97,7 @@ export type LogComponents = {
   readonly onFull?: (full: boolean) => void;
   /** No segment is there. Awaited before the first is made, behind which no start can tell. */
   readonly beforeFirst?: () => Promise<unknown>;
-  /** The last flush is damaged. Awaited before the log goes on without it, likewise. */
+  /** The last flush is damaged, or may be. Awaited before the log goes on without it, likewise. */
   readonly beforeCut?: (flush: CutFlush) => Promise<unknown>;
 };
 

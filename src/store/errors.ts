@@ -171,7 +171,7 @@ export const storeErrors = defineErrors({
     code: "STORE_REPLICA_DAMAGED",
     kind: "corrupt",
     message:
-      "the replica in {dir} has lost rows ({reason}), and has no current copy of them; the other " +
+      "the replica in {dir} has lost rows ({reason}) that it cannot make good; the other " +
       "members have them: say `flagstone cluster join` with an empty directory, a new name in " +
       "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
       "`flagstone cluster forget` with the number of this node; where the others are no majority, see " +

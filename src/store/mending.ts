@@ -12,6 +12,8 @@ import { parseFolderName } from "./slab/slab-name.ts";
 export type MendParts = DurableKvParts & {
   readonly disk: Disk;
   readonly quarantineDir: string;
+  /** A slab has lost what cannot be fetched. Rejects where that ends a replica for good. */
+  readonly refuse?: ((reason: string) => Promise<void>) | undefined;
 };
 
 export type MendedKv = {
@@ -64,10 +66,14 @@ export async function openMarked(
   parts: MendParts,
 ): Promise<MendedKv> {
   const { disk } = parts;
-  const mark = () => replaceFile(disk, path + markSuffix, Buffer.alloc(0));
+  const mark = () => markDamaged(path, parts);
   if (!(await disk.exists(path + markSuffix))) return openMended(path, options, parts, mark);
   const { kv } = await openMended(path, { ...options, proof: undefined }, parts);
   return { kv, damage: { reason: "an earlier start found it damaged", isWhole: false } };
+}
+
+export function markDamaged(path: string, { disk }: MendParts): Promise<void> {
+  return replaceFile(disk, path + markSuffix, Buffer.alloc(0));
 }
 
 export async function endMending(path: string, { disk }: MendParts): Promise<void> {

@@ -35,7 +35,7 @@ import { MapShard, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
 import type { Membership } from "./membership.ts";
-import { endMending, type MendParts } from "./mending.ts";
+import { endMending, type MendParts, markDamaged } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
@@ -272,7 +272,7 @@ export class ShardOpener {
         lts,
         logger,
         phase,
-        kv: this.#mendParts,
+        kv: { ...this.#mendParts, refuse: (reason) => this.#refuse(dir, reason) },
         whenCopied: (run) => store.whenCopied(run),
         staged: () => stagedFolders({ dir, ...this.#mendParts }, store.checkpoint.index),
         logged: async (visit) => {
@@ -310,6 +310,15 @@ export class ShardOpener {
   async #openStore(dir: string, number: ShardNumber, closer: Closer): Promise<ShardStore> {
     const onLoss = this.#hasOthers ? "refuse" : "mend";
     return closer.own(await openShardStore(dir, number, this.#mendParts, onLoss));
+  }
+
+  /** Its readers would miss what others have, and who copies from it would. */
+  async #refuse(dir: string, reason: string): Promise<void> {
+    if (!this.#hasOthers) return;
+    const error = storeErrors.replicaDamaged({ dir, reason });
+    await markDamaged(joinPath(dir, "store"), this.#mendParts);
+    this.#parts.onFailure(error);
+    throw error;
   }
 
   get #hasOthers(): boolean {

@@ -66,19 +66,56 @@ test("what was fetched is whole here from then on", async () => {
   expect(await three.values(three.b)).toEqual(values);
 });
 
-test.each(["blocks", "index"])(
-  "a replica that has lost its store of %s misses nothing",
-  async (name) => {
-    const three = await filled(`lost ${name}`);
-    const { a } = three;
-    const paths = blocksOf(a).map((path) => path.replace(/blocks$/, name));
-    a.end("power");
-    for (const path of paths) a.kv.damage(path);
-    await three.start();
-    await three.append(a, "t", "7", "one");
-    for (const each of three.machines) expect(await three.values(each)).toEqual([...values, "7"]);
-  },
-);
+/** Node a is down, and these stores of its one slab with messages, sealed or not, have lost all rows. */
+async function withLostStores(names: readonly string[], state: "current" | "sealed") {
+  const three = await filled(`lost ${names} ${state}`);
+  const { a, clock } = three;
+  if (state === "sealed") {
+    await clock.complete(nodeOf(a).store.rotate());
+    await clock.advance(500);
+    await clock.complete(nodeOf(a).store.checkpoint());
+  }
+  const [path = ""] = blocksOf(a);
+  a.end("power");
+  for (const name of names) a.kv.damage(path.replace(/blocks$/, name));
+  return three;
+}
+
+test.each([
+  ["blocks", "current"],
+  ["blocks", "sealed"],
+  ["index", "sealed"],
+] as const)("a replica that has lost the %s of a %s slab misses nothing", async (name, state) => {
+  const three = await withLostStores([name], state);
+  await three.start();
+  await three.append(three.a, "u/v", "7", "one");
+  for (const each of three.machines) expect(await three.values(each)).toEqual([...values, "7"]);
+});
+
+async function expectRefused({ a, clock }: ClusterThree): Promise<void> {
+  for (let tries = 0; tries < 3; tries++) {
+    a.start();
+    await clock.advance(3_000);
+    expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
+    a.end("kill");
+  }
+}
+
+test("a replica that has lost the topics of its current slab does not start", async () => {
+  await expectRefused(await withLostStores(["index"], "current"));
+});
+
+test("a replica ends for good before a reader misses what it has lost of a sealed slab", async () => {
+  const three = await withLostStores(["blocks", "index"], "sealed");
+  const { a, clock } = three;
+  await three.start();
+  const reader = new StoreReader(nodeOf(a).store, ["#"]);
+  await clock.advance(1_000);
+  expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
+  expect([reader.received, told(a, "store.slab_mended")]).toEqual([[], 0]);
+  a.end("kill");
+  await expectRefused(three);
+});
 
 test("readers wait while the only replica that may have a block is away", async () => {
   const three = await filled("awaited");
@@ -136,12 +173,7 @@ test("a replica whose map is lost with its copy does not start, however often it
   const { three, dir } = await withLostMap("map and copy");
   const { a, clock } = three;
   await clock.complete(a.disk.remove(`${dir}/map.copy`));
-  for (let tries = 0; tries < 4; tries++) {
-    a.start();
-    await clock.advance(3_000);
-    expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
-    a.end("kill");
-  }
+  await expectRefused(three);
 });
 
 test("a store whose table cannot be read is mended at its next opening", async () => {
@@ -170,16 +202,11 @@ test("a node that is behind gets its pages although a block of the giver is awai
 
 test("a replica whose shard store has lost rows does not start, until it is the only voter", async () => {
   const three = await filled("shard store");
-  const { a, b, c, clock } = three;
+  const { a, b, c } = three;
   const path = blocksOf(a)[0]!.replace(/g\d+\/blocks$/, "store");
   a.end("power");
   a.kv.damage(path);
-  for (let tries = 0; tries < 3; tries++) {
-    a.start();
-    await clock.advance(3_000);
-    expect(a.failure).toMatchObject({ code: "STORE_REPLICA_DAMAGED" });
-    a.end("kill");
-  }
+  await expectRefused(three);
   expect(a.kv.paths.filter((each) => each.includes("quarantine"))).toHaveLength(1);
   for (const each of [b, c]) each.end("power");
   three.machines = [a];

@@ -1,6 +1,7 @@
 // Opens the two stores of a log slab, and mends the slab when one of them is damaged.
 
-import { joinPath } from "../../base/index.ts";
+import { joinPath, toError } from "../../base/index.ts";
+import { isDamage } from "../damage-codes.ts";
 import { type MendedKv, type MendParts, openMended, verifyBytesMax } from "../mending.ts";
 import { mendSlab } from "./slab-mending.ts";
 import type { SlabExpected, SlabPair } from "./slab-parts.ts";
@@ -20,7 +21,7 @@ const indexOptions = {
 
 /**
  * @throws KV_* when one cannot be opened for another reason than damage; STORE_* when what is left of
- * a damaged slab contradicts itself.
+ * a damaged slab contradicts itself; what `refuse` does.
  */
 export async function openSlabPair(
   path: string,
@@ -42,6 +43,7 @@ export async function openSlabPair(
   } catch (error) {
     await blocks?.kv.close();
     await index?.kv.close();
+    if (expected !== undefined && isDamage(error)) await parts.refuse?.(toError(error).message);
     throw error;
   }
 }
@@ -56,7 +58,11 @@ async function mendTogether(
   const isDamaged = blocks.damage !== undefined || index.damage !== undefined;
   if (!isDamaged || expected === undefined) return pair;
   const isIndexDamaged = index.damage !== undefined;
+  // Entries to come name its topics by numbers that no mending finds again.
+  const isCurrent = expected.generation.toUs === undefined;
+  if (isCurrent && index.damage?.isWhole === false) await parts.refuse?.(index.damage.reason);
   const { counts, lost } = await mendSlab(pair, { ...expected, isIndexDamaged });
+  if (lost.length > 0) await parts.refuse?.(`${path} has lost blocks and their index`);
   const settled = expected.onMended(lost);
   parts.logger.error("store.slab_mended", { slab: path, ...counts });
   // Not awaited here: the checkpoint that comes may need the pair.

@@ -455,6 +455,17 @@ describe("the owner is told of a cut", () => {
     expect(cuts).toEqual([{ spans: undefined }]);
   });
 
+  test("without, where the note of the newest segment is gone", async () => {
+    const harness = new LogHarness();
+    await build(harness, [[makeRecord(1, 1)]]);
+    await harness.clock.complete(harness.disk.remove(`${logDir}/newest`));
+    const cuts: CutFlush[] = [];
+    const beforeCut = async (cut: CutFlush) => cuts.push(cut);
+    const components = { ...harness.components(harness.disk.attach()), beforeCut };
+    await harness.clock.complete(openLog(harness.settings, components, logDir));
+    expect(cuts).toEqual([{ spans: undefined }]);
+  });
+
   test("without, where the device cannot read the end", async () => {
     expect(await cutsOf((first) => [first], 0)).toEqual([{ spans: undefined }]);
   });

@@ -89,8 +89,8 @@ test("a wiped disk that expects its old cluster is refused in a sentence", async
     code: "RAFT_IDENTITY_REFUSED",
     message:
       `the cluster knows site ${wiped.siteId} with disk ${before}, and this disk is ` +
-      `${wiped.identity.diskId}: it was replaced or wiped. Remove that member, and join with this ` +
-      "directory under a new number",
+      `${wiped.identity.diskId}: it was replaced or wiped. Remove that member, and join with an ` +
+      "empty directory under a new number",
   });
   await cluster.close();
 });
