@@ -12,6 +12,8 @@ import { parseFolderName } from "./slab/slab-name.ts";
 export type MendParts = DurableKvParts & {
   readonly disk: Disk;
   readonly quarantineDir: string;
+  /** It is of a replica among others, as it is opened. */
+  readonly hasOthers?: boolean;
   /** A slab has lost what cannot be fetched. Rejects where that ends a replica for good. */
   readonly refuse?: ((reason: string) => Promise<void>) | undefined;
 };

@@ -272,7 +272,11 @@ export class ShardOpener {
         lts,
         logger,
         phase,
-        kv: { ...this.#mendParts, refuse: (reason) => this.#refuse(dir, reason) },
+        kv: {
+          ...this.#mendParts,
+          hasOthers: this.#hasOthers,
+          refuse: (reason) => this.#refuse(dir, reason),
+        },
         whenCopied: (run) => store.whenCopied(run),
         staged: () => stagedFolders({ dir, ...this.#mendParts }, store.checkpoint.index),
         logged: async (visit) => {

@@ -469,8 +469,8 @@ export class Generations {
     this.#parts.onLost(lost);
     this.#trust.lost(number, toUs === undefined);
     if (toUs === undefined) {
-      // Its shard begins with a checkpoint.
-      this.#isCurrentLost = true;
+      // Its shard begins with a checkpoint; but a replica learns nothing by itself.
+      this.#isCurrentLost = this.#parts.kv.hasOthers !== true;
       return undefined;
     }
     const settled = lost.length === 0 ? undefined : this.waits.next();
