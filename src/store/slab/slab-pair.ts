@@ -60,7 +60,7 @@ async function mendTogether(
   const isIndexDamaged = index.damage !== undefined;
   // Entries to come name its topics by numbers that no mending finds again.
   const isCurrent = expected.generation.toUs === undefined;
-  if (isCurrent && index.damage?.isWhole === false) await parts.refuse?.(index.damage.reason);
+  if (isCurrent && index.damage !== undefined) await parts.refuse?.(index.damage.reason);
   const { counts, lost } = await mendSlab(pair, { ...expected, isIndexDamaged });
   if (lost.length > 0) await parts.refuse?.(`${path} has lost blocks and their index`);
   const settled = expected.onMended(lost);
