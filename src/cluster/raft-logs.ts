@@ -113,7 +113,8 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   }
 
   get hasOthers(): boolean {
-    return this.#host?.group(rosterGroup)?.status().configuration.voters.length !== 1;
+    const voters = this.#host?.group(rosterGroup)?.status().configuration.voters;
+    return voters?.length !== 1 || voters[0] !== this.node;
   }
 
   blocksOf(shard: number): FetchBlock {

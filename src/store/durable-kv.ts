@@ -194,8 +194,8 @@ export class DurableKv {
   /** It goes on, and its next opening mends it. @throws codes of the disk. */
   async suspect(): Promise<void> {
     if (this.#isSuspected) return;
-    this.#isSuspected = true;
     await this.#parts.driver.condemn(this.path);
+    this.#isSuspected = true;
   }
 
   /** Ends the store for good: the next start mends it. Resolves with the first such error. */

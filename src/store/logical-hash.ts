@@ -25,7 +25,7 @@ export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promi
     const records = slab.lts.records().map((record) => JSON.stringify(record));
     for (const record of records.sort()) add(hash, record);
     let stream = -1;
-    for await (const walked of walkSlab(slab)) {
+    for await (const walked of walkSlab(slab, (_, row) => slab.readUncached(row.stream, row))) {
       if (isMoot?.()) return "";
       if (walked.stream !== stream) add(hash, "stream", walked.stream);
       stream = walked.stream;

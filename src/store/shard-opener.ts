@@ -312,16 +312,16 @@ export class ShardOpener {
   }
 
   async #openStore(dir: string, number: ShardNumber, closer: Closer): Promise<ShardStore> {
-    const onLoss = this.#hasOthers ? "refuse" : "mend";
-    return closer.own(await openShardStore(dir, number, this.#mendParts, onLoss));
+    const parts = { ...this.#mendParts, hasOthers: this.#hasOthers };
+    return closer.own(await openShardStore(dir, number, parts));
   }
 
   /** Its readers would miss what others have, and who copies from it would. */
   async #refuse(dir: string, reason: string): Promise<void> {
     if (!this.#hasOthers) return;
     const error = storeErrors.replicaDamaged({ dir, reason });
-    await markDamaged(joinPath(dir, "store"), this.#mendParts);
-    this.#parts.onFailure(error);
+    const marking = markDamaged(joinPath(dir, "store"), this.#mendParts);
+    await marking.finally(() => this.#parts.onFailure(error));
     throw error;
   }
 

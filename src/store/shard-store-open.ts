@@ -49,14 +49,13 @@ const checkpointPrefixes: readonly number[] = [
 ];
 
 /**
- * `onLoss`: a replica refuses, since without its evidence it would decide otherwise than the others.
+ * A replica among others refuses a loss: without its evidence it would decide otherwise than they do.
  * @throws STORE_FORMAT_NEWER, STORE_REPLICA_DAMAGED; what an opening and a mending throw.
  */
 export async function openShardStore(
   dir: string,
   shard: number,
   parts: MendParts,
-  onLoss: "mend" | "refuse" = "mend",
 ): Promise<ShardStore> {
   const place = { dir, ...parts };
   const found = await readFacts(place);
@@ -71,7 +70,7 @@ export async function openShardStore(
     const isWhole = damage === undefined || damage.isWhole;
     const fromCopy = isNewer || (!isWhole && copiedIndex > 0);
     const hasLost = isNewer || (damage !== undefined && !(isWhole && facts !== undefined));
-    if (hasLost && onLoss === "refuse" && Math.max(storedIndex, copiedIndex) > 0) {
+    if (hasLost && parts.hasOthers && Math.max(storedIndex, copiedIndex) > 0) {
       throw storeErrors.replicaDamaged({ dir, reason: damage?.reason ?? olderReason });
     }
     if (facts !== undefined && fromCopy) await restoreFacts(kv, facts);

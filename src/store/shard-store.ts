@@ -8,12 +8,12 @@
 // cannot be written stays behind. It may be all that is left one day: as long as it is, the log goes
 // back to it (`releasableIndex`), and the folders that it names stay (`isCopied`).
 
-import { ByteReader, ByteWriter, crc32, isCodedError } from "../base/index.ts";
+import { ByteReader, ByteWriter, crc32, isCodedError, joinPath } from "../base/index.ts";
 import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
 import type { DurableKv, FillInSteps } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
-import { WatchedBatch, writeFacts } from "./shard-facts.ts";
+import { factsName, WatchedBatch, writeFacts } from "./shard-facts.ts";
 
 /** Everything at or below it is in synced slabs and in this store. */
 export type CheckpointRecord = {
@@ -195,6 +195,13 @@ export class ShardStore {
 
   /** In one batch, all rows give way to these: another replica's state takes the place of this one. */
   async replace(checkpoint: CheckpointRecord, rows: readonly KvEntry[]): Promise<void> {
+    // Beside a copy that is ahead of it, the store would look as if it had lost checkpoints.
+    if (this.#copy !== undefined && checkpoint.index < this.#checkpoint.index) {
+      const { disk, dir } = this.#copy;
+      await disk.remove(joinPath(dir, factsName));
+      await disk.syncDir(dir);
+      this.#copiedIndex = 0;
+    }
     const old: Buffer[] = [];
     await this.#kv.scan({}, (key) => void old.push(key));
     const fill = (batch: KvBatch): void => {

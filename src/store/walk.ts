@@ -16,14 +16,14 @@ export type WalkedBatch = {
 
 /** Streams ascend, times ascend within each. REQUIRES: the slab is not dropped meanwhile;
  * one that is packed anew stays until the walk ends. */
-export async function* walkSlab(slab: LogSlab): AsyncGenerator<WalkedBatch> {
+export async function* walkSlab(slab: LogSlab, read = readNow): AsyncGenerator<WalkedBatch> {
   const endWalk = slab.beginWalk();
   try {
     for (const stream of [...slab.lts.streams].sort((a, b) => a - b)) {
       for (let afterUs = slab.afterUs; ; ) {
         const found = await slab.next(stream, afterUs);
         if (found === undefined) break;
-        const batch = found.kind === "memory" ? found.batch : await readNow(slab, found.row);
+        const batch = found.kind === "memory" ? found.batch : await read(slab, found.row);
         const lastUs = batch.count === 0 ? afterUs : batch.timeUs(batch.count - 1);
         let from = 0;
         while (from < batch.count && batch.timeUs(from) <= afterUs) from++;

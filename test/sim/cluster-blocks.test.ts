@@ -101,8 +101,14 @@ async function expectRefused({ a, clock }: ClusterThree): Promise<void> {
   }
 }
 
-test("a replica that has lost the topics of its current slab does not start", async () => {
-  await expectRefused(await withLostStores(["index"], "current"));
+test("a replica that has lost the topics of its current slab starts only as the one voter", async () => {
+  const three = await withLostStores(["index"], "current");
+  await expectRefused(three);
+  for (const each of [three.b, three.c]) each.end("power");
+  three.machines = [three.a];
+  await three.recover(three.a);
+  await three.start();
+  expect(await three.values(three.a)).toEqual(values);
 });
 
 test("a replica ends for good before a reader misses what it has lost of a sealed slab", async () => {

@@ -440,7 +440,7 @@ export class Generations {
     } catch (error) {
       await stores?.close();
       if (!isDamage(error)) throw error;
-      this.#shelf.logDamage(current, error);
+      await this.#shelf.giveUp(current, error);
       this.#isCurrentLost = true;
       const lostUntilUs = Math.max(checkpointUs, fromUs);
       await this.#begin(lostUntilUs + 1);

@@ -1,8 +1,14 @@
 // Opens the two stores of a log slab, and mends the slab when one of them is damaged.
 
-import { joinPath, toError } from "../../base/index.ts";
-import { isDamage } from "../damage-codes.ts";
-import { type MendedKv, type MendParts, openMended, verifyBytesMax } from "../mending.ts";
+import { joinPath } from "../../base/index.ts";
+import {
+  endMending,
+  type MendedKv,
+  type MendParts,
+  openMarked,
+  openMended,
+  verifyBytesMax,
+} from "../mending.ts";
 import { mendSlab } from "./slab-mending.ts";
 import type { SlabExpected, SlabPair } from "./slab-parts.ts";
 
@@ -32,18 +38,19 @@ export async function openSlabPair(
   const [first, second] = storeNames;
   const opened = await Promise.allSettled([
     openMended(joinPath(path, first), { ...blocksOptions, proof: proofs?.blocks }, parts),
-    openMended(joinPath(path, second), { ...indexOptions, proof: proofs?.index }, parts),
+    openMarked(joinPath(path, second), { ...indexOptions, proof: proofs?.index }, parts),
   ]);
   const [blocks, index] = opened.map((one) => (one.status === "fulfilled" ? one.value : undefined));
   try {
     if (blocks === undefined || index === undefined) {
       throw opened.find((one) => one.status === "rejected")?.reason;
     }
-    return await mendTogether(path, { blocks, index }, parts, expected);
+    const pair = await mendTogether(path, { blocks, index }, parts, expected);
+    if (index.damage !== undefined) await endMending(index.kv.path, parts);
+    return pair;
   } catch (error) {
     await blocks?.kv.close();
     await index?.kv.close();
-    if (expected !== undefined && isDamage(error)) await parts.refuse?.(toError(error).message);
     throw error;
   }
 }

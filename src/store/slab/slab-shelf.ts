@@ -122,7 +122,7 @@ export class SlabShelf {
     } catch (error) {
       await stores?.close();
       if (!isDamage(error)) throw error;
-      this.logDamage(name, error);
+      await this.giveUp(name, error);
       return undefined;
     }
   }
@@ -187,8 +187,10 @@ export class SlabShelf {
     this.#leaving.set(folder, leaving);
   }
 
-  logDamage(name: SlabName, error: unknown): void {
+  /** No mending helped. @throws STORE_REPLICA_DAMAGED at a replica among others. */
+  async giveUp(name: SlabName, error: unknown): Promise<void> {
     const reason = error instanceof Error ? error.message : String(error);
+    await this.#parts.kv.refuse?.(reason);
     const slab = joinPath(this.#parts.dir, folderName(name));
     this.#parts.logger.error("store.slab_lost", { slab, reason });
   }

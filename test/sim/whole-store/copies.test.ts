@@ -382,3 +382,15 @@ test("messages about copies come back as they were, and broken ones are refused"
     expect(decodeCopyMessage(Buffer.concat([bytes, Buffer.from([0])]))).toBeUndefined();
   }
 });
+
+test("a replica that was cleared, and could not write its copy, is not taken for damaged", async () => {
+  const rig = await begin("copies 9");
+  const third = rig.node(3);
+  const heal = third.disk.inject({ on: "write", path: "store.copy", fails: "ENOSPC", times: 1 });
+  expect(await rig.run(third.process!.logs.clear(messages, 1))).toBe(true);
+  third.end("kill");
+  heal();
+  await rig.run(rig.open(third));
+  await goOn(rig);
+  await rig.expectEqual();
+});
