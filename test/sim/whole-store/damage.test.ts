@@ -75,7 +75,8 @@ describe("a block", () => {
     m.disk.setCapacity(0);
     const reader = await readAll(m, store);
     expect(reader.values).toEqual([]);
-    expect(reader.missedReports.map(({ count }) => count)).toEqual([5, 5, 5]);
+    // Blocks that are read ahead together share a report.
+    expect(reader.missedReports.reduce((sum, { count }) => sum + count, 0)).toBe(15);
   });
 
   test("that a filter does not touch is not read, nor reported", async () => {
