@@ -101,6 +101,11 @@ export interface Disk {
    * What appears or goes meanwhile may count or not.
    */
   usedBytes(path: string): Promise<number>;
+  /**
+   * When the file was made, in milliseconds since 1970; undefined where the volume does not say. It
+   * stays through writes, renames and snapshots of the volume; a copy of the file has its own.
+   */
+  birthMs(path: string): Promise<number | undefined>;
 }
 
 export function writeFully(file: DiskFile, bytes: Uint8Array, position: number): Promise<void> {

@@ -40,6 +40,7 @@ export function createNodeDisk(calls: FileCalls = fs): Disk {
     syncDir,
     space,
     usedBytes,
+    birthMs: (path) => promised("stat", path, birthMs(path)),
   };
 }
 
@@ -326,6 +327,22 @@ async function usedBytes(path: string): Promise<number> {
     if (errnoOf(error) === "ENOENT") return 0;
     throw diskError("stat", path, error);
   }
+}
+
+// Without statx(2) Node gives the time of the last change for the birth. Where the two are equal, a
+// change that changes nothing tells which it is.
+async function birthMs(path: string): Promise<number | undefined> {
+  const { birthtimeMs, ctimeMs, mode } = await fs.promises.stat(path);
+  if (birthtimeMs <= 0) return undefined;
+  if (birthtimeMs === ctimeMs) {
+    // Refused for the file of another user: then it is not known.
+    const isChanged = await fs.promises.chmod(path, mode).then(
+      () => true,
+      () => false,
+    );
+    if (!isChanged || (await fs.promises.stat(path)).birthtimeMs !== birthtimeMs) return undefined;
+  }
+  return Math.floor(birthtimeMs);
 }
 
 /** Magic numbers of statfs(2). */

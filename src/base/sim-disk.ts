@@ -193,6 +193,10 @@ export class SimDisk implements Disk {
     return this.#process.usedBytes(path);
   }
 
+  birthMs(): Promise<undefined> {
+    return this.#process.birthMs();
+  }
+
   #delayMs(operation: SimDiskOperation): number {
     if (this.#options.isInstant === true) return 0;
     const isSync = operation === "fdatasync" || operation === "syncDir";

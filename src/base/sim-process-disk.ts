@@ -129,6 +129,11 @@ export class SimProcessDisk implements Disk {
     });
   }
 
+  /** Not kept: a copy is as hard to tell here as a snapshot of a volume. */
+  birthMs(): Promise<undefined> {
+    return Promise.resolve(undefined);
+  }
+
   #call<T>(operation: SimDiskOperation, path: string, effect: () => T): Promise<T> {
     return callMachine(this.#machine, operation, path, effect);
   }

@@ -111,12 +111,38 @@ export const clusterErrors = defineErrors({
     message: "node {node} left the cluster and never comes back",
     help: "Join with an empty directory, under a new number.",
   },
+  dirForeign: {
+    code: "CLUSTER_DIR_FOREIGN",
+    kind: "invalid",
+    message:
+      '"{dir}" was formed under other names than {keys}: give this node its own directory. If it is the ' +
+      "right one, write the names of then, or leave out cluster.seeds and cluster.expect: a member starts " +
+      "under any name without them",
+    help:
+      "Names in a list of first members tell a directory that was mounted by mistake. Hosts and ports in " +
+      "it may change.",
+  },
+  dirDisplaced: {
+    code: "CLUSTER_DIR_DISPLACED",
+    kind: "invalid",
+    message:
+      '"{dir}" is a copy of the data directory of a member. If that was moved here, has not run since and ' +
+      "never will, say `flagstone cluster adopt`. A backup must not take its place, for it lacks what the " +
+      "member has acked since: say `flagstone cluster join` with an empty directory, a new name in " +
+      "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
+      "`flagstone cluster forget` with the old number; where the others are no majority, see " +
+      "`flagstone cluster recover`",
+    help:
+      "Its file raft/starts is not the one in which it counted its last start. Nothing was changed, and " +
+      "no other member has heard of it.",
+  },
   dirCopied: {
     code: "CLUSTER_DIR_COPIED",
     kind: "invalid",
     message:
       '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, or has ' +
-      "lost raft/starts: {name} has heard of a later start. It does not start again: keep it, stop " +
+      "lost raft/starts: {name} has heard of a later start. If a copy has been part of a majority, " +
+      "what its original had acked may be lost. It does not start again: keep it, stop " +
       "whatever runs as node {node}, say `flagstone cluster join` with an empty directory, a new " +
       "name in cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
       "`flagstone cluster forget {node}`; where the others are no majority, see " +

@@ -29,7 +29,7 @@ export {
 } from "./first-replica.ts";
 export { Forwarder, type ForwarderParts, type ForwardPeers } from "./forwarder.ts";
 export { type Founding, type FoundingMember, isName } from "./founding.ts";
-export { becomeMember, isMemberDir, membersOf, prepareSite } from "./joining.ts";
+export { adoptMember, becomeMember, isMemberDir, membersOf, prepareSite } from "./joining.ts";
 export {
   type ChannelSettings,
   defaultChannelSettings,

@@ -1,8 +1,10 @@
 // How an empty directory becomes the disk of a site that joins a cluster: it gets its ids, a member
 // takes the site into the roster, and the members that it names are kept. Each step may be repeated.
+// And how the directory of a member that was moved by copying is that member again.
 
 import { type Disk, joinPath, type Random } from "../base/index.ts";
 import {
+  adoptLife,
   drawUuid,
   findRaftData,
   formatRaftDir,
@@ -43,6 +45,15 @@ export async function checkEmpty(disk: Disk, dir: string): Promise<void> {
 export async function isMemberDir(disk: Disk, dir: string): Promise<boolean> {
   const raftDir = raftDirOf(dir);
   return (await disk.exists(raftDir)) && (await MemberTable.open(disk, raftDir)).isFormed;
+}
+
+/**
+ * Takes the copied directory of a stopped member for the original; false if it was that already.
+ * @throws CLUSTER_NOT_MEMBER, and as `adoptLife`.
+ */
+export async function adoptMember(disk: Disk, dir: string): Promise<boolean> {
+  if (!(await isMemberDir(disk, dir))) throw clusterErrors.notMember({ dir });
+  return adoptLife(disk, raftDirOf(dir));
 }
 
 /**

@@ -11,12 +11,12 @@ import { type Disk, joinPath, type Random } from "../base/index.ts";
 import { openLog } from "../log/index.ts";
 import {
   type CommandEntry,
+  findLifeFault,
   forceBeginning,
   forceRecovery,
   isBlankReplica,
-  isLifeDamaged,
-  isLifeRetired,
   isVoter,
+  type LifeFault,
   lossMarks,
   MemberTable,
   type ReplicaReport,
@@ -157,7 +157,8 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
   const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
   const hasRoster = all.some(({ group }) => group === rosterGroup);
-  const barred = await startFaultOf(place);
+  const lifeFault = await findLifeFault(place.disk, place.dir);
+  const barred = lifeFault && startFaults[lifeFault];
   const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each, node));
   const fault =
     (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
@@ -169,11 +170,12 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
 }
 
 /** What keeps it from starting, and is mended by a recovery of the whole member. */
-async function startFaultOf({ disk, dir }: Place): Promise<string | undefined> {
-  if (await isLifeRetired(disk, dir)) return "it was called a copy, and would not start";
-  if (await isLifeDamaged(disk, dir)) return "its raft/starts is damaged, and it would not start";
-  return undefined;
-}
+const startFaults: Record<LifeFault, string> = {
+  retired: "it was called a copy, and would not start",
+  displaced:
+    "it is a copy, and would not start; if it was only moved, say `flagstone cluster adopt`",
+  damaged: "its raft/starts is damaged, and it would not start",
+};
 
 function nextEpoch(replicas: readonly ReplicaReport[], node: number): number {
   return 1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each, node) ? 1 : 0)));

@@ -66,6 +66,14 @@ export const raftErrors = defineErrors({
       "directory and a new number",
     help: "The other members still hold what it held. Keep the directory until it has joined.",
   },
+  dirDisplaced: {
+    code: "RAFT_DIR_DISPLACED",
+    kind: "invalid",
+    message:
+      "{dir} is a copy of the directory of a member: adopt it (`adoptLife`) if the original has not run " +
+      "since and never will; else remove that member, and join with an empty directory and a new number",
+    help: "A copy lacks what its original has promised since. The commands are in CLUSTER_DIR_DISPLACED.",
+  },
   dirCopied: {
     code: "RAFT_DIR_COPIED",
     kind: "invalid",

@@ -24,10 +24,11 @@ export {
   type Uuid,
 } from "./host/identity.ts";
 export {
+  adoptLife,
   beginLife,
-  isLifeDamaged,
-  isLifeRetired,
+  findLifeFault,
   type Life,
+  type LifeFault,
   type OwnLife,
   renewLife,
   retireLife,

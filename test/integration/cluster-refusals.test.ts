@@ -1,8 +1,8 @@
 // Starts of members that are refused, or never get ready: what they say, and what they leave.
 
-import { spawn } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { existsSync } from "node:fs";
+import { cpSync, existsSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { expect, onTestFinished, test } from "vitest";
 import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
@@ -55,4 +55,44 @@ test("a directory that was called a copy is told the commands at every later sta
     expect(exit.code).toBe(4);
     expect(stderr).toContain("was called a copy");
     expect(stderr).toMatch(joinThenForget);
+  }));
+
+function adopt(dataDir: string): string {
+  const args = [launcherPath(), "cluster", "adopt", "--data", dataDir, ...firstOf(1)];
+  const { stdout, stderr } = spawnSync(process.execPath, args, { encoding: "utf8" });
+  return stdout + stderr;
+}
+
+test("a copy of a member is refused though no peer could tell, until it is adopted", () =>
+  withTemporaryFolder(async (folder) => {
+    const [dataDir, backup] = [join(folder, "data"), join(folder, "backup")];
+    const place = { dataDir, args: firstOf(1) };
+    await (await startBroker(place)).stop();
+    cpSync(dataDir, backup, { recursive: true, preserveTimestamps: true });
+    rmSync(dataDir, { recursive: true });
+    renameSync(backup, dataDir);
+    for (const _ of ["first", "second"]) {
+      const { exit, stderr } = await startRefused(place);
+      expect(exit.code).toBe(4);
+      expect(stderr).toContain("is a copy of the data directory of a member");
+      expect(stderr).toContain("`flagstone cluster adopt`");
+      expect(stderr).toMatch(joinThenForget);
+    }
+    expect(adopt(dataDir)).toContain("is the member now");
+    expect(adopt(dataDir)).toContain("nothing was changed");
+    await (await startBroker(place)).stop();
+  }));
+
+test("a member goes on under another path, and without its list under other names", () =>
+  withTemporaryFolder(async (folder) => {
+    const [before, dataDir] = [join(folder, "before"), join(folder, "after")];
+    await (await startBroker({ dataDir: before, args: firstOf(1) })).stop();
+    renameSync(before, dataDir);
+    const renamed = set("name=works", "node=m1", `port=${port}`);
+    const list = set("expect=1", `seeds=["m1=127.0.0.1:${port}"]`);
+    const { stderr } = await startRefused({ dataDir, args: [...renamed, ...list] });
+    expect(stderr).toMatch(
+      /formed under other names .* leave out cluster.seeds and cluster.expect/,
+    );
+    await (await startBroker({ dataDir, args: renamed })).stop();
   }));

@@ -33,6 +33,17 @@ async function recoverFirst(three: ClusterThree): Promise<void> {
   await three.start();
 }
 
+/** All three have stored "before", and are dead; `look` surveys the first. */
+async function killedThree(seed: string) {
+  const three = new ClusterThree(seed);
+  const { a, clock } = three;
+  await three.start();
+  await three.append(a, "t", "before");
+  await three.values(a);
+  for (const each of three.machines) each.end("kill");
+  return { three, look: () => clock.complete(surveyMember(settings, partsOf(a, three))) };
+}
+
 test("a site that joins after a forced recovery gets every shard in its epoch, and can lead it", async () => {
   const three = new ClusterThree("regrowth");
   const { a, clock, world } = three;
@@ -106,13 +117,8 @@ test("at version 1 a database of the configuration does not wait for first membe
 });
 
 test("a recovery that was cut off between two groups is finished by saying it again", async () => {
-  const three = new ClusterThree("cut off");
+  const { three, look } = await killedThree("cut off");
   const { a, clock } = three;
-  await three.start();
-  await three.append(a, "t", "before");
-  await three.values(a);
-  for (const each of three.machines) each.end("kill");
-  const look = () => clock.complete(surveyMember(settings, partsOf(a, three)));
   const { confirmation } = await look();
   const parts = partsOf(a, three);
   // The file of terms is opened for the survey, and then once for each group.
@@ -166,13 +172,8 @@ test("a member with a damaged replica, or with one that is half copied, does not
 });
 
 test("a look while the log is away marks nothing: with the log back the member goes on alone", async () => {
-  const three = new ClusterThree("mislaid");
+  const { three, look } = await killedThree("mislaid");
   const { a, clock } = three;
-  await three.start();
-  await three.append(a, "t", "before");
-  await three.values(a);
-  for (const each of three.machines) each.end("kill");
-  const look = () => clock.complete(surveyMember(settings, partsOf(a, three)));
   await clock.complete(a.disk.rename("data/log", "away"));
   await expect(look()).rejects.toThrow("there is no log in data/log");
   expect(await clock.complete(a.disk.exists("data/log"))).toBe(false);

@@ -72,6 +72,10 @@ export class MemoryDisk implements Disk {
     return 0;
   }
 
+  async birthMs() {
+    return undefined;
+  }
+
   async space() {
     return { freeBytes: 2 ** 40, totalBytes: 2 ** 40, type: "memory" };
   }

@@ -20,6 +20,7 @@ export function stepDisk(disk: Disk, onStep: (path: string) => void): Disk {
     syncDir: (path) => told(path, () => disk.syncDir(path)),
     space: (path) => told(path, () => disk.space(path)),
     usedBytes: (path) => told(path, () => disk.usedBytes(path)),
+    birthMs: (path) => disk.birthMs(path),
   };
 }
 

@@ -11,12 +11,12 @@ export async function settingsOf(input: CommandInput): Promise<Settings> {
 }
 
 /** @throws CLI_USAGE for the keys of a node by itself, or, to come in, of a first member. */
-export function memberOf({ cluster }: Settings, to: "comeIn" | "recover"): Settings["cluster"] {
+export function memberOf({ cluster }: Settings, to: "comeIn" | "goOn"): Settings["cluster"] {
   if (cluster.name === "") {
     const reason = "cluster.name is missing: the configuration is that of a node by itself";
     throw cliErrors.usage({ reason });
   }
-  if (cluster.expect === 0 || to === "recover") return cluster;
+  if (cluster.expect === 0 || to === "goOn") return cluster;
   const reason =
     "cluster.expect and cluster.seeds form a cluster at the first start; leave them out";
   throw cliErrors.usage({ reason });

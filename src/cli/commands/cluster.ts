@@ -1,5 +1,5 @@
-// `flagstone cluster`: sites of a cluster, who comes and goes. `init`, `join` and `recover` work on the
-// data directory of a node that is stopped, all others ask a member.
+// `flagstone cluster`: sites of a cluster, who comes and goes. `init`, `join`, `adopt` and `recover`
+// work on the data directory of a node that is stopped, all others ask a member.
 
 import type { AnswerOf } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
@@ -114,6 +114,26 @@ const init: Command = {
     const dir = settings.data.dir;
     const told = isNew ? "is now" : "was already";
     input.io.out(`${dir} ${told} the first replica of the cluster ${name}: node 1, ${node}\n`);
+    return exitCodes.ok;
+  },
+};
+
+const adopt: Command = {
+  name: "adopt",
+  summary: "take a directory that was moved by copying for its member; never a backup",
+  options: configOptions,
+  examples: [
+    "cluster adopt --config cluster.yaml",
+    "cluster adopt --config cluster.yaml --data ./data",
+  ],
+  run: async (input) => {
+    const settings = await settingsOf(input);
+    memberOf(settings, "goOn");
+    const { adoptMember } = await import("../../node/cluster/offline.ts");
+    const told = (await adoptMember(settings))
+      ? "is the member now: start it, and never the directory that it was copied from"
+      : "is not known to be a copy: nothing was changed";
+    input.io.out(`${settings.data.dir} ${told}\n`);
     return exitCodes.ok;
   },
 };
@@ -281,6 +301,19 @@ const upgrade = askCommand({
 export const cluster: CommandFamily = {
   name: "cluster",
   summary: "sites of a cluster: form, join, look, let go",
-  commands: [status, init, join, leave, evacuate, stay, forget, move, replicas, upgrade, recover],
+  commands: [
+    status,
+    init,
+    join,
+    leave,
+    evacuate,
+    stay,
+    forget,
+    move,
+    replicas,
+    upgrade,
+    adopt,
+    recover,
+  ],
   hasDefault: true,
 };

@@ -11,6 +11,13 @@ export function withCommands(error: unknown, dir: string): unknown {
   switch (code) {
     case "RAFT_DIR_COPIED":
       return clusterErrors.dirRetired({ dir }, error);
+    case "RAFT_DIR_DISPLACED":
+      return clusterErrors.dirDisplaced({ dir }, error);
+    case "RAFT_IDENTITY_FOREIGN": {
+      const isCluster = details.what === "cluster";
+      const keys = isCluster ? "cluster.name and those in cluster.seeds" : "cluster.node";
+      return clusterErrors.dirForeign({ dir, keys }, error);
+    }
     case "RAFT_DIR_DAMAGED":
       return damaged(`${details.path} is damaged in both copies`);
     case "RAFT_DIR_WIPED":

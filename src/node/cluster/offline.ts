@@ -1,9 +1,10 @@
 // What becomes of the data directory of a stopped node: the first replica of a cluster, or the empty
-// disk of a site that joins; or a member that goes on alone. Under the directory's lock, so that no
-// node runs on it.
+// disk of a site that joins; or a member that was moved, or goes on alone. Under the directory's
+// lock, so that no node runs on it.
 
 import { Closer, formatAddress } from "../../base/index.ts";
 import {
+  adoptMember as adoptDirectory,
   becomeFirstReplica,
   becomeMember,
   type FirstReplica,
@@ -139,6 +140,14 @@ export function recoverMember(
   return withMember(settings, given, (place, components) =>
     recoverDirectory({ ...place, shards }, typed, components),
   );
+}
+
+/**
+ * Lets a member start whose directory was moved by copying; false if it would have started before.
+ * @throws NODE_DATA_DIR_*, CLUSTER_NOT_MEMBER, CLUSTER_DIR_RETIRED, CLUSTER_DIR_DAMAGED.
+ */
+export function adoptMember(settings: Settings): Promise<boolean> {
+  return withMember(settings, {}, ({ dir }, { disk }) => adoptDirectory(disk, dir));
 }
 
 async function withMember<T>(

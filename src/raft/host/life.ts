@@ -6,7 +6,8 @@
 // goes on is renewed under a higher number, which leaves behind the copies made of it. Counted in
 // place, so that a full volume keeps no node from starting. What was heard of peers is written
 // with each renewal, and outlasts this start. A directory that was called a copy is retired: no start
-// of it is counted until a recovery revives it (docs/decisions/073-copies-of-a-disk.md).
+// of it is counted until a recovery revives it. Nor is one counted in a copy of the file in which the
+// last was, until somebody adopts it (docs/decisions/073-copies-of-a-disk.md).
 
 import {
   type ByteConnection,
@@ -38,7 +39,12 @@ export type OwnLife = Life & {
   readonly isRetired?: boolean;
   /** Members up to this number were left behind by a recovery: they do not say what is a copy. */
   readonly formerNodeMax?: number;
+  /** Of the file in which it was counted, where the volume says. */
+  readonly birthMs?: number | undefined;
 };
+
+/** Why no start is counted: a peer called it a copy, its files are copies, or the count is lost. */
+export type LifeFault = "retired" | "displaced" | "damaged";
 
 const slotBytes = 512;
 const magic = 0x464c_5253; // "FLRS"
@@ -46,6 +52,7 @@ const version = 1;
 const retiredFlag = 1;
 const crcAt = slotBytes - 4;
 const formerAt = crcAt - 8;
+const birthAt = formerAt - 8;
 /** So many fit into a slot; a cluster has six other members at most. */
 const heardMax = 11;
 /** No supervisor starts a copy so often that it makes up for one renewal. 53 bits last 2,000 years. */
@@ -53,7 +60,7 @@ const renewalStarts = 1_000_000;
 
 /**
  * Counts a start of the directory. Undefined when there is no space to count the first one.
- * @throws RAFT_DIR_COPIED, RAFT_DIR_DAMAGED, RAFT_DIR_NEWER, or what the disk says.
+ * @throws RAFT_DIR_COPIED, RAFT_DIR_DISPLACED, RAFT_DIR_DAMAGED, RAFT_DIR_NEWER, or what the disk says.
  */
 export async function beginLife(
   disk: Disk,
@@ -62,10 +69,9 @@ export async function beginLife(
 ): Promise<OwnLife | undefined> {
   try {
     return await withStarts(disk, dir, async (file, path) => {
-      const last = await readLast(file, path);
-      if (last?.isRetired) throw raftErrors.dirCopied({ dir });
-      if (last === undefined && (await wasWritten(file))) throw raftErrors.dirDamaged({ path });
-      const life = nextLife(last, random);
+      const found = await examine(disk, file, path);
+      if (found.fault !== undefined) throw refusal(found.fault, dir);
+      const life = nextLife(found, random);
       await writeSlots(file, path, life);
       // The start that made the file may have been cut off before this, also behind its count.
       await disk.syncDir(dir);
@@ -93,17 +99,26 @@ export function retireLife(disk: Disk, dir: string, life: OwnLife): Promise<void
   return withStarts(disk, dir, (file, path) => writeSlots(file, path, retired));
 }
 
-/** Whether `beginLife` refuses the directory as a copy. @throws RAFT_DIR_NEWER. */
-export async function isLifeRetired(disk: Disk, dir: string): Promise<boolean> {
-  if (!(await disk.exists(startsPath(dir)))) return false;
-  return (await withStarts(disk, dir, readLast))?.isRetired === true;
+/** Why `beginLife` refuses the directory; undefined if it does not. @throws RAFT_DIR_NEWER. */
+export async function findLifeFault(disk: Disk, dir: string): Promise<LifeFault | undefined> {
+  if (!(await disk.exists(startsPath(dir)))) return undefined;
+  return (await withStarts(disk, dir, (file, path) => examine(disk, file, path))).fault;
 }
 
-/** Whether `beginLife` refuses the directory as damaged. @throws RAFT_DIR_NEWER. */
-export async function isLifeDamaged(disk: Disk, dir: string): Promise<boolean> {
+/**
+ * Takes a stopped directory whose files were copied for the original; false if nothing spoke against
+ * that. Peers that have heard of a later start still refuse it.
+ * REQUIRES: the original has not run since it was copied, and never will.
+ * @throws RAFT_DIR_COPIED, RAFT_DIR_DAMAGED, RAFT_DIR_NEWER, or what the disk says.
+ */
+export async function adoptLife(disk: Disk, dir: string): Promise<boolean> {
   if (!(await disk.exists(startsPath(dir)))) return false;
   return withStarts(disk, dir, async (file, path) => {
-    return (await readLast(file, path)) === undefined && wasWritten(file);
+    const { last, birthMs, fault } = await examine(disk, file, path);
+    if (fault === undefined) return false;
+    if (fault !== "displaced" || last === undefined) throw refusal(fault, dir);
+    await writeSlots(file, path, { ...last, birthMs });
+    return true;
   });
 }
 
@@ -120,19 +135,38 @@ export function reviveLife(
   formerNodeMax: number,
 ): Promise<void> {
   return withStarts(disk, dir, async (file, path) => {
-    const life = nextLife(await readLast(file, path), random);
+    const life = nextLife(await examine(disk, file, path), random);
     await writeSlots(file, path, { ...life, isRetired: false, formerNodeMax });
     await disk.syncDir(dir);
   });
 }
 
-function nextLife(last: OwnLife | undefined, random: Random): OwnLife {
-  return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random) };
+type Found = {
+  readonly last: OwnLife | undefined;
+  /** Of the file as it is now. */
+  readonly birthMs: number | undefined;
+  readonly fault: LifeFault | undefined;
+};
+
+async function examine(disk: Disk, file: DiskFile, path: string): Promise<Found> {
+  const last = await readLast(file, path);
+  const birthMs = await disk.birthMs(path);
+  const found = (fault?: LifeFault): Found => ({ last, birthMs, fault });
+  // The first write of all fills one slot after the other.
+  if (last === undefined)
+    return (await file.sizeBytes()) < 2 * slotBytes ? found() : found("damaged");
+  if (last.isRetired) return found("retired");
+  const isKnown = birthMs !== undefined && last.birthMs !== undefined;
+  return isKnown && birthMs !== last.birthMs ? found("displaced") : found();
 }
 
-/** The first write of all fills one slot after the other. */
-async function wasWritten(file: DiskFile): Promise<boolean> {
-  return (await file.sizeBytes()) >= 2 * slotBytes;
+function refusal(fault: LifeFault, dir: string): Error {
+  if (fault === "damaged") return raftErrors.dirDamaged({ path: startsPath(dir) });
+  return fault === "retired" ? raftErrors.dirCopied({ dir }) : raftErrors.dirDisplaced({ dir });
+}
+
+function nextLife({ last, birthMs }: Found, random: Random): OwnLife {
+  return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random), birthMs };
 }
 
 function startsPath(dir: string): string {
@@ -187,7 +221,8 @@ async function readSlot(file: DiskFile, at: number, path: string): Promise<OwnLi
   const heard = new Map<Uuid, Life>();
   for (let left = reader.u8(); left > 0; left--) heard.set(readUuid(reader), readLife());
   const isRetired = (bytes.readUInt16BE(6) & retiredFlag) !== 0;
-  return { ...life, heard, isRetired, formerNodeMax: new ByteReader(bytes, formerAt).u64() };
+  const tail = new ByteReader(bytes, birthAt);
+  return { ...life, heard, isRetired, birthMs: tail.u64() || undefined, formerNodeMax: tail.u64() };
 }
 
 export function encodeStart(life: OwnLife, at: number): Buffer {
@@ -200,7 +235,8 @@ export function encodeStart(life: OwnLife, at: number): Buffer {
     writer.raw(Buffer.from(disk, "hex"));
     writeLife(other);
   }
-  writer.raw(Buffer.alloc(formerAt - writer.length)).u64(life.formerNodeMax ?? 0);
+  writer.raw(Buffer.alloc(birthAt - writer.length));
+  writer.u64(life.birthMs ?? 0).u64(life.formerNodeMax ?? 0);
   return writer.u32(crc32(writer.finish(), at)).finish();
 }
 

@@ -1,7 +1,7 @@
 import fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import {
   createNodeDisk,
   diskError,
@@ -12,6 +12,7 @@ import {
   writeFully,
 } from "../../../src/base/index.ts";
 import { diskContract } from "../../support/disk-contract.ts";
+import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 diskContract("real disk", async () => {
   const dir = fs.mkdtempSync(join(tmpdir(), "flagstone-disk-"));
@@ -168,3 +169,29 @@ async function inFolder(program: (dir: string) => Promise<void>): Promise<void> 
     fs.rmSync(dir, { recursive: true });
   }
 }
+
+test("the birth of a file stays through writes and renames", () =>
+  withTemporaryFolder(async (folder) => {
+    const [path, renamed] = [join(folder, "file"), join(folder, "renamed")];
+    fs.writeFileSync(path, "");
+    const birthMs = await nodeDisk.birthMs(path);
+    expect(birthMs).toBe(Math.floor(fs.statSync(path).birthtimeMs));
+    fs.appendFileSync(path, "more");
+    fs.renameSync(path, renamed);
+    expect(await nodeDisk.birthMs(renamed)).toBe(birthMs);
+  }));
+
+test.each([
+  ["none", () => 0],
+  ["the time of the last change", (changes: number) => 1000 + changes],
+])("a system that gives %s for the birth of a file does not know it", (_, timeOf) =>
+  withTemporaryFolder(async (folder) => {
+    onTestFinished(() => void vi.restoreAllMocks());
+    const chmod = vi.spyOn(fs.promises, "chmod");
+    vi.spyOn(fs.promises, "stat").mockImplementation(async () => {
+      const timeMs = timeOf(chmod.mock.calls.length);
+      return Object.assign(fs.statSync(folder), { birthtimeMs: timeMs, ctimeMs: timeMs });
+    });
+    expect(await nodeDisk.birthMs(folder)).toBeUndefined();
+  }),
+);

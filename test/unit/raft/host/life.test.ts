@@ -1,8 +1,17 @@
-import { expect, test } from "vitest";
-import { crc32, SeededRandom, SimClock, SimDisk, writeFully } from "../../../../src/base/index.ts";
+import { expect, test, vi } from "vitest";
+import {
+  crc32,
+  type Disk,
+  SeededRandom,
+  SimClock,
+  SimDisk,
+  writeFully,
+} from "../../../../src/base/index.ts";
 import { encodeStart } from "../../../../src/raft/host/life.ts";
 import {
+  adoptLife,
   beginLife,
+  findLifeFault,
   type Life,
   renewLife,
   retireLife,
@@ -17,9 +26,9 @@ test("a slot is as docs/formats/raft.md shows it", () => {
 });
 
 test("what a slot says of copies lies where former releases write zeros, and read nothing", () => {
-  const life = { start: 3, mark: "ab".repeat(16), isRetired: true, formerNodeMax: 7 };
+  const life = { start: 3, mark: "ab".repeat(16), isRetired: true, birthMs: 9, formerNodeMax: 7 };
   expect(encodeStart(life, 512).toString("hex", 0, 508)).toBe(
-    `464c5253000100010000000000000003${"ab".repeat(16)}${"00".repeat(475)}07`,
+    `464c5253000100010000000000000003${"ab".repeat(16)}${"00".repeat(467)}09${"00".repeat(7)}07`,
   );
 });
 
@@ -167,4 +176,49 @@ test("without space for the first count a directory starts, and says no life", a
   const { disk, begin } = await machine();
   disk.setCapacity(0);
   expect(await begin()).toBeUndefined();
+});
+
+/** On a volume that says when files were made. */
+async function dated(birthMs: number | undefined) {
+  const { clock, disk: volume } = await machine();
+  const disk = volume.attach();
+  const random = new SeededRandom(7);
+  const births = vi.spyOn<Disk, "birthMs">(disk, "birthMs").mockResolvedValue(birthMs);
+  const begin = async () => (await clock.complete(beginLife(disk, "raft", random)))!;
+  return { clock, disk, random, births, begin, first: await begin() };
+}
+
+test("no start is counted in a copy of the file, behind a renewal too, until it is adopted", async () => {
+  const { clock, disk, births, begin, first } = await dated(1000);
+  const renewed = await clock.complete(renewLife(disk, "raft", first));
+  births.mockResolvedValue(2000);
+  await expect(begin()).rejects.toMatchObject({ code: "RAFT_DIR_DISPLACED" });
+  expect(await clock.complete(adoptLife(disk, "raft"))).toBe(true);
+  expect((await begin()).start).toBe(renewed.start + 1);
+  births.mockResolvedValue(3000);
+  expect(await clock.complete(findLifeFault(disk, "raft"))).toBe("displaced");
+});
+
+test("a recovery lets a copy start", async () => {
+  const { clock, disk, random, births, begin } = await dated(1000);
+  births.mockResolvedValue(2000);
+  await clock.complete(reviveLife(disk, "raft", random, 3));
+  expect((await begin()).birthMs).toBe(2000);
+});
+
+test("a directory that was called a copy cannot be adopted", async () => {
+  const { clock, disk, births, first } = await dated(1000);
+  await clock.complete(retireLife(disk, "raft", first));
+  births.mockResolvedValue(2000);
+  const adopting = clock.complete(adoptLife(disk, "raft"));
+  await expect(adopting).rejects.toMatchObject({ code: "RAFT_DIR_COPIED" });
+});
+
+test.each([
+  [undefined, 2000],
+  [1000, undefined],
+])("a birth that is not known refuses nothing: %s, then %s", async (before, after) => {
+  const { births, begin } = await dated(before);
+  births.mockResolvedValue(after);
+  expect((await begin()).start).toBe(2);
 });

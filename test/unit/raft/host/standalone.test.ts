@@ -1,7 +1,8 @@
 import { cpSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test, vi } from "vitest";
-import { type RaftNodeOptions, startRaftNode } from "../../../../src/raft/index.ts";
+import { nodeDisk } from "../../../../src/base/index.ts";
+import { adoptLife, type RaftNodeOptions, startRaftNode } from "../../../../src/raft/index.ts";
 import { ListMachine } from "../../../support/raft-cluster.ts";
 import { withTemporaryFolder } from "../../../support/temporary-folder.ts";
 
@@ -80,6 +81,11 @@ test("a directory that was restored from a copy is refused by a member that hear
     const isDone = (): boolean => again.group(1).status().leader !== 0;
     await vi.waitUntil(isDone, { timeout: 30_000, interval: 50 });
     await again.close();
+    await expect(startRaftNode(optionsOf(2, copy))).rejects.toMatchObject({
+      code: "RAFT_DIR_DISPLACED",
+    });
+    // Wrongly: the original has run since.
+    await adoptLife(nodeDisk, join(copy, "raft"));
     const restored = await startRaftNode(optionsOf(2, copy));
     // Both sides say so, and what to do.
     const refusal =
