@@ -312,6 +312,8 @@ type Membership = {
   readonly moved: readonly Member[];
 };
 
+const noBirths = "a copy of this directory is told only by members that have heard the original";
+
 /** The directory is, or becomes, that of a member. */
 async function beMember(
   settings: ClusterNodeSettings,
@@ -328,6 +330,7 @@ async function beMember(
       ? await readIdentity(disk, raftDir)
       : await identityOf(disk, { dir, name, random }, founding);
   const life = await beginLife(disk, raftDir, random);
+  if (life?.birthMs === undefined) logger.info("cluster.births_unknown", { dir, effect: noBirths });
   const expected = founding === undefined ? [] : expectedOf(founding);
   if (!isMember) {
     const transport = createTransport(settings, components, { identity, life });

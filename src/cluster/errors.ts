@@ -17,7 +17,9 @@ export const clusterErrors = defineErrors({
       "lost or replaced. Say `flagstone cluster join` with an empty directory, a new name in " +
       "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
       "`flagstone cluster forget` with the number of this node",
-    help: "The other members have the shard. Keep this directory until the new node has taken its place.",
+    help:
+      "The other members have the shard. Keep this directory until the new node has taken its " +
+      "place.",
   },
   snapshotForeign: {
     code: "CLUSTER_SNAPSHOT_FOREIGN",
@@ -53,8 +55,8 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_CLOCK_OFF",
     kind: "invalid",
     message:
-      "the clock of this node is {offMs} ms {which} node {node}'s; {maxMs} ms are taken: set the clock, " +
-      "by NTP for example, and start again",
+      "the clock of this node is {offMs} ms {which} node {node}'s; {maxMs} ms are taken: set the " +
+      "clock, by NTP for example, and start again",
     help: "A leader's clock gives commit times.",
   },
   kindMixed: {
@@ -67,21 +69,28 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_RELEASE_TOO_OLD",
     kind: "invalid",
     message:
-      "the cluster is at version {version}, and this release speaks {speaks}: start the release that the other nodes run",
-    help: "The version of a cluster is never lowered. The directory goes on under a release that speaks it.",
+      "the cluster is at version {version}, and this release speaks {speaks}: start the release " +
+      "that the other nodes run",
+    help:
+      "The version of a cluster is never lowered. The directory goes on under a release that " +
+      "speaks it.",
   },
   releaseNew: {
     code: "CLUSTER_RELEASE_TOO_NEW",
     kind: "invalid",
     message:
-      "the cluster is at version {version}, and this release speaks {speaks}: raise it to {min} with an earlier release first",
-    help: "Run a release that speaks both at all nodes, say `flagstone cluster upgrade`, then start this one.",
+      "the cluster is at version {version}, and this release speaks {speaks}: raise it to {min} " +
+      "with an earlier release first",
+    help:
+      "Run a release that speaks both at all nodes, say `flagstone cluster upgrade`, then start " +
+      "this one.",
   },
   versionLow: {
     code: "CLUSTER_VERSION_LOW",
     kind: "invalid",
     message:
-      "{what} from version {needed} of a cluster on, and this one is at {version}: say `flagstone cluster upgrade` first",
+      "{what} from version {needed} of a cluster on, and this one is at {version}: say " +
+      "`flagstone cluster upgrade` first",
     help: "All nodes must run a release that speaks that version.",
   },
   voterLeaving: {
@@ -93,16 +102,18 @@ export const clusterErrors = defineErrors({
   dirInUse: {
     code: "CLUSTER_DIR_IN_USE",
     kind: "invalid",
-    message: "{dir} holds the data of a node ({found}) and cannot join a cluster",
-    help: "Choose an empty directory: nothing is dropped to join.",
+    message:
+      "{dir} holds the data of a node ({found}) and cannot join a cluster: choose an empty directory",
+    help: "Nothing is dropped to join.",
   },
   notMember: {
     code: "CLUSTER_NOT_MEMBER",
     kind: "invalid",
     message:
       "{dir} is of no member of a cluster, and no first members are given to form one with: say " +
-      "`flagstone cluster join` first. In place of a lost disk, join with a new name in cluster.node, " +
-      "start, and then say `flagstone cluster forget` with the number of the lost node",
+      "`flagstone cluster join` first. In place of a lost disk, join with a new name in " +
+      "cluster.node, start, and then say `flagstone cluster forget` with the number of the lost " +
+      "node",
     help: "Ask a member of the cluster to take it in, or give the list of the first members.",
   },
   left: {
@@ -115,42 +126,43 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_DIR_FOREIGN",
     kind: "invalid",
     message:
-      '"{dir}" was formed under other names than {keys}: give this node its own directory. If it is the ' +
-      "right one, write the names of then, or leave out cluster.seeds and cluster.expect: a member starts " +
-      "under any name without them",
+      '"{dir}" was formed under other names than {keys}: give this node its own directory. If it ' +
+      "is the right one, write the names of then, or leave out cluster.seeds and cluster.expect: " +
+      "a member starts under any name without them",
     help:
-      "Names in a list of first members tell a directory that was mounted by mistake. Hosts and ports in " +
-      "it may change.",
+      "Names in a list of first members tell a directory that was mounted by mistake. Hosts and " +
+      "ports in it may change.",
   },
   dirDisplaced: {
     code: "CLUSTER_DIR_DISPLACED",
     kind: "invalid",
     message:
-      '"{dir}" is a copy of the data directory of a member. If that was moved here, has not run since and ' +
-      "never will, say `flagstone cluster adopt`. A backup must not take its place, for it lacks what the " +
-      "member has acked since: say `flagstone cluster join` with an empty directory, a new name in " +
-      "cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
-      "`flagstone cluster forget` with the old number; where the others are no majority, see " +
-      "`flagstone cluster recover`",
+      '"{dir}" is a copy of the data directory of a member. If that was moved here, has not run ' +
+      "since and never will, say `flagstone cluster adopt`. A backup must not take its place, " +
+      "for it lacks what the member has acked since: say `flagstone cluster join` with an empty " +
+      "directory, a new name in cluster.node and neither cluster.seeds nor cluster.expect, start " +
+      "that, and then say `flagstone cluster forget` with the old number; where the others are " +
+      "no majority, see `flagstone cluster recover`",
     help:
-      "Its file raft/starts is not the one in which it counted its last start. Nothing was changed, and " +
-      "no other member has heard of it.",
+      "Its file raft/starts is not the one in which it counted its last start. Nothing was " +
+      "changed, and no other member has heard of it.",
   },
   dirCopied: {
     code: "CLUSTER_DIR_COPIED",
     kind: "invalid",
     message:
-      '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, or has ' +
-      "lost raft/starts: {name} has heard of a later start. If a copy has been part of a majority, " +
-      "what its original had acked may be lost. It does not start again: keep it, stop " +
+      '"{dir}" is an older copy of the data directory of node {node}, was overtaken by a copy, ' +
+      "or has lost raft/starts: {name} has heard of a later start. If a copy has been part of a " +
+      "majority, what its original had acked may be lost. It does not start again: keep it, stop " +
       "whatever runs as node {node}, say `flagstone cluster join` with an empty directory, a new " +
-      "name in cluster.node and neither cluster.seeds nor cluster.expect, start that, and then say " +
-      "`flagstone cluster forget {node}`; where the others are no majority, see " +
-      "`flagstone cluster recover`",
+      "name in cluster.node and neither cluster.seeds nor cluster.expect, start that, and then " +
+      "say `flagstone cluster forget {node}`; where the others are no majority, see `flagstone " +
+      "cluster recover`",
     help:
-      "It may have forgotten what the member promised, and must not vote in its name. Replace the member " +
-      "(`flagstone cluster join` under a new name, then `cluster forget`), and delete nothing before " +
-      "that is done. Only `flagstone cluster recover` lets this directory start again, alone.",
+      "It may have forgotten what the member promised, and must not vote in its name. Replace " +
+      "the member (`flagstone cluster join` under a new name, then `cluster forget`), and delete " +
+      "nothing before that is done. Only `flagstone cluster recover` lets this directory start " +
+      "again, alone.",
   },
   dirRetired: {
     code: "CLUSTER_DIR_RETIRED",
@@ -167,26 +179,31 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_DIR_DAMAGED",
     kind: "corrupt",
     message:
-      '"{dir}" does not start as its member, since {fault}: keep it, say `flagstone cluster join` with ' +
-      "an empty directory, a new name in cluster.node and neither cluster.seeds nor cluster.expect, " +
-      "start that, and then say `flagstone cluster forget` with the old number; where the others are " +
-      "no majority, stop them and say `flagstone cluster recover` at each node that is left, or on a " +
-      "backup",
+      '"{dir}" does not start as its member, since {fault}: keep it, say `flagstone cluster ' +
+      "join` with an empty directory, a new name in cluster.node and neither cluster.seeds nor " +
+      "cluster.expect, start that, and then say `flagstone cluster forget` with the old number; " +
+      "where the others are no majority, stop them and say `flagstone cluster recover` at each " +
+      "node that is left, or on a backup",
     help:
-      "It may have forgotten what the member promised, and must not vote in its name. Where raft/starts " +
-      "alone is damaged, `flagstone cluster recover` can go on with this directory too.",
+      "It may have forgotten what the member promised, and must not vote in its name. Where " +
+      "raft/starts alone is damaged, `flagstone cluster recover` can go on with this directory " +
+      "too.",
   },
   initRefused: {
     code: "CLUSTER_INIT_REFUSED",
     kind: "invalid",
     message: "{dir} cannot become the first replica of a cluster: {reason}",
-    help: "It is as it was. Start the node by itself once, look at what it says, stop it, and try again.",
+    help:
+      "It is as it was. Start the node by itself once, look at what it says, stop it, and try " +
+      "again.",
   },
   recoveryRefused: {
     code: "CLUSTER_RECOVERY_REFUSED",
     kind: "invalid",
     message: "{dir} does not go on alone: {reason}",
-    help: "No voter is changed. Look with `flagstone cluster recover` at what each node that is left holds.",
+    help:
+      "No voter is changed. Look with `flagstone cluster recover` at what each node that is left " +
+      "holds.",
   },
   peerUnreached: {
     code: "CLUSTER_PEER_UNREACHED",

@@ -20,7 +20,7 @@ import { raftDirOf } from "./founding.ts";
 
 /**
  * The identity with which the directory asks to join.
- * @throws CLUSTER_DIR_IN_USE for one that holds data of a node, RAFT_IDENTITY_FOREIGN.
+ * @throws CLUSTER_DIR_IN_USE for one that holds data of a node, or is of another cluster.
  */
 export async function prepareSite(
   disk: Disk,
@@ -29,7 +29,11 @@ export async function prepareSite(
   const { dir, clusterId, random } = place;
   const raftDir = raftDirOf(dir);
   const isPrepared = (await findRaftData(disk, raftDir)) !== undefined;
-  if (isPrepared) return readIdentity(disk, raftDir, { clusterId });
+  if (isPrepared) {
+    const identity = await readIdentity(disk, raftDir);
+    if (identity.clusterId === clusterId) return identity;
+    throw clusterErrors.dirInUse({ dir, found: "a site of another cluster" });
+  }
   await checkEmpty(disk, dir);
   return formatRaftDir(disk, raftDir, { clusterId, siteId: drawUuid(random), random });
 }
@@ -52,8 +56,10 @@ export async function isMemberDir(disk: Disk, dir: string): Promise<boolean> {
  * @throws CLUSTER_NOT_MEMBER, and as `adoptLife`.
  */
 export async function adoptMember(disk: Disk, dir: string): Promise<boolean> {
-  if (!(await isMemberDir(disk, dir))) throw clusterErrors.notMember({ dir });
-  return adoptLife(disk, raftDirOf(dir));
+  const raftDir = raftDirOf(dir);
+  // A first member counts its starts before the cluster is formed.
+  if ((await findRaftData(disk, raftDir)) === undefined) throw clusterErrors.notMember({ dir });
+  return adoptLife(disk, raftDir);
 }
 
 /**

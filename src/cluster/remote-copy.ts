@@ -118,7 +118,8 @@ export class RemoteCopy implements CopySource {
   receive(id: number, answer: CopyAnswer, incarnation = 1): void {
     if (this.#open?.id !== id) return;
     this.#incarnation ??= incarnation;
-    this.#open.resolve(incarnation === this.#incarnation ? answer : { kind: "gone" });
+    if (incarnation === this.#incarnation) this.#open.resolve(answer);
+    else this.close();
   }
 
   async #page(question: CopyQuestion): Promise<CopyPage> {

@@ -70,9 +70,12 @@ export const raftErrors = defineErrors({
     code: "RAFT_DIR_DISPLACED",
     kind: "invalid",
     message:
-      "{dir} is a copy of the directory of a member: adopt it (`adoptLife`) if the original has not run " +
-      "since and never will; else remove that member, and join with an empty directory and a new number",
-    help: "A copy lacks what its original has promised since. The commands are in CLUSTER_DIR_DISPLACED.",
+      "{dir} is a copy of the directory of a member: adopt it (`adoptLife`) if the original has " +
+      "not run since and never will; else remove that member, and join with an empty directory " +
+      "and a new number",
+    help:
+      "A copy lacks what its original has promised since. The commands are in " +
+      "CLUSTER_DIR_DISPLACED.",
   },
   dirCopied: {
     code: "RAFT_DIR_COPIED",
@@ -82,8 +85,8 @@ export const raftErrors = defineErrors({
       "member, and join with an empty directory and a new number; where the others are no majority, " +
       "force a recovery",
     help:
-      "It may be the copy, or the original that a copy has overtaken; replacing the member is safe for " +
-      "both. The commands are in the help of CLUSTER_DIR_COPIED.",
+      "It may be the copy, or the original that a copy has overtaken; replacing the member is " +
+      "safe for both. The commands are in the help of CLUSTER_DIR_COPIED.",
   },
   dirNewer: {
     code: "RAFT_DIR_NEWER",
@@ -99,7 +102,9 @@ export const raftErrors = defineErrors({
     message:
       "{dir} belongs to {what} {found}, and this node is of {what} {wanted}: give the node its own " +
       "directory, or correct the ids that it is started with",
-    help: "A directory that was copied from another node is of no use to this one: give it an empty one.",
+    help:
+      "A directory that was copied from another node is of no use to this one: give it an empty " +
+      "one.",
   },
   identityRefused: {
     code: "RAFT_IDENTITY_REFUSED",

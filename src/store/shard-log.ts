@@ -60,7 +60,7 @@ export interface ShardLog {
 export interface ShardLogs {
   /** The log of a shard that is about to be opened. Once a process and opening. */
   open(shard: number): ShardLog;
-  /** Other members hold what a replica here has lost. */
+  /** This node is not the one voter of its cluster: others may hold what a replica here loses. */
   readonly hasOthers?: boolean;
   /** For blocks of the shard that are damaged here. */
   blocksOf?(shard: number): FetchBlock;

@@ -19,20 +19,25 @@ function firstOf(count: number): string[] {
   return [...member, ...set(`expect=${count}`, `seeds=${JSON.stringify(seeds)}`)];
 }
 
+/** The first of three, of which no other comes. */
+async function stopWhileWaiting(dataDir: string): Promise<void> {
+  const args = ["start", "--data", dataDir, "--port", "0", "--admin-port", "0", ...firstOf(3)];
+  const child = spawn(process.execPath, [launcherPath(), ...args]);
+  onTestFinished(() => void child.kill("SIGKILL"));
+  let said = "";
+  await new Promise<void>((resolve) => {
+    child.stderr.on("data", (chunk) => {
+      said += chunk;
+      if (said.includes("cluster.starting")) resolve();
+    });
+  });
+  child.kill("SIGTERM");
+  await once(child, "exit");
+}
+
 test("a member that is stopped while it waits for the others has made no key that nobody saw", () =>
   withTemporaryFolder(async (dataDir) => {
-    const args = ["start", "--data", dataDir, "--port", "0", "--admin-port", "0", ...firstOf(3)];
-    const child = spawn(process.execPath, [launcherPath(), ...args]);
-    onTestFinished(() => void child.kill("SIGKILL"));
-    let said = "";
-    await new Promise<void>((resolve) => {
-      child.stderr.on("data", (chunk) => {
-        said += chunk;
-        if (said.includes("cluster.starting")) resolve();
-      });
-    });
-    child.kill("SIGTERM");
-    await once(child, "exit");
+    await stopWhileWaiting(dataDir);
     expect(existsSync(join(dataDir, "admin"))).toBe(true);
     expect(existsSync(join(dataDir, "admin/keys.json"))).toBe(false);
   }));
@@ -81,6 +86,14 @@ test("a copy of a member is refused though no peer could tell, until it is adopt
     expect(adopt(dataDir)).toContain("is the member now");
     expect(adopt(dataDir)).toContain("nothing was changed");
     await (await startBroker(place)).stop();
+  }));
+
+test("a first member that was moved while it waited for the others can be adopted", () =>
+  withTemporaryFolder(async (folder) => {
+    const [before, after] = [join(folder, "before"), join(folder, "after")];
+    await stopWhileWaiting(before);
+    cpSync(before, after, { recursive: true });
+    expect(adopt(after)).toContain("is the member now");
   }));
 
 test("a member goes on under another path, and without its list under other names", () =>

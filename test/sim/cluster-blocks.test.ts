@@ -2,6 +2,7 @@
 
 import { expect, test, vi } from "vitest";
 import type { RaftLog } from "../../src/cluster/raft-log.ts";
+import { RaftLogs } from "../../src/cluster/raft-logs.ts";
 import { defaultCopySettings } from "../../src/cluster/remote-copy.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
 import { kvErrors } from "../../src/kv/index.ts";
@@ -121,6 +122,21 @@ test("a replica ends for good before a reader misses what it has lost of a seale
   expect([reader.received, told(a, "store.slab_mended")]).toEqual([[], 0]);
   a.end("kill");
   await expectRefused(three);
+});
+
+test("a gap from the time when it was the one voter does not end a replica that is mended later", async () => {
+  const three = await withLostStores(["blocks", "index"], "sealed");
+  const { a, b } = three;
+  const hasOthers = vi.spyOn(RaftLogs.prototype, "hasOthers", "get").mockReturnValue(false);
+  await three.start();
+  expect(await three.values(a)).toEqual([]);
+  hasOthers.mockRestore();
+  a.end("power");
+  a.kv.damage(blocksOf(b)[0]!);
+  await three.start();
+  await three.append(a, "t", "7", "one");
+  expect(await three.values(a)).toEqual(["7"]);
+  expect([a.failure, told(a, "store.slab_mended")]).toEqual([undefined, 2]);
 });
 
 test("readers wait while the only replica that may have a block is away", async () => {

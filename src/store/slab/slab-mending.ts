@@ -39,6 +39,8 @@ export type MendTask = {
   readonly logged?: ((visit: VisitLogged) => Promise<void>) | undefined;
   /** Its topics may have holes. */
   readonly isIndexDamaged: boolean;
+  /** Before rows are written for what is newly lost; a rejection leaves them unwritten. */
+  readonly beforeGaps?: () => Promise<void> | undefined;
 };
 
 export type MendCounts = {
@@ -72,6 +74,7 @@ export async function mendSlab(
   const lts = await mendTopics(pair.index, task, counts);
   await restoreFromLog(pair, task, { streams, lts, counts });
   const gaps = lostRows(task, streams, counts);
+  if (gaps.length > 0) await task.beforeGaps?.();
   await writeBlockRows(pair.index, gaps);
   if (hasWindows(task.generation.layout)) await mendWindows(pair.index, task.untilUs);
   await pair.blocks.sync();

@@ -68,8 +68,8 @@ async function mendTogether(
   // Entries to come name its topics by numbers that no mending finds again.
   const isCurrent = expected.generation.toUs === undefined;
   if (isCurrent && index.damage !== undefined) await parts.refuse?.(index.damage.reason);
-  const { counts, lost } = await mendSlab(pair, { ...expected, isIndexDamaged });
-  if (lost.length > 0) await parts.refuse?.(`${path} has lost blocks and their index`);
+  const beforeGaps = () => parts.refuse?.(`${path} has lost blocks and their index`);
+  const { counts, lost } = await mendSlab(pair, { ...expected, isIndexDamaged, beforeGaps });
   const settled = expected.onMended(lost);
   parts.logger.error("store.slab_mended", { slab: path, ...counts });
   // Not awaited here: the checkpoint that comes may need the pair.

@@ -98,6 +98,6 @@ describe("a site that joins", () => {
     const free = { ...place, dir: "other" };
     await run(prepareSite(disk, free));
     const foreign = prepareSite(disk, { ...free, clusterId: "cd".repeat(16) });
-    await expect(run(foreign)).rejects.toMatchObject({ code: "RAFT_IDENTITY_FOREIGN" });
+    await expect(run(foreign)).rejects.toThrow(/of another cluster.* an empty directory/);
   });
 });

@@ -5,7 +5,7 @@ import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Copies } from "../../../src/cluster/copies.ts";
 import { createClusterCounters } from "../../../src/cluster/counters.ts";
 import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-copy.ts";
-import type { CopySource } from "../../../src/store/index.ts";
+import type { CopySource, WantedBlock } from "../../../src/store/index.ts";
 
 const mib = 2 ** 20;
 const row = [Buffer.alloc(0), Buffer.alloc(mib / 4)] as const;
@@ -69,6 +69,18 @@ test("nothing more is taken of a replica that was cleared since its first answer
   });
   await source.facts();
   await expect(source.map(undefined)).rejects.toMatchObject({ code: "STORE_COPY_GONE" });
+});
+
+test("a replica that was started anew while it was busy has not said that it lacks a block", async () => {
+  const clock = new SimClock();
+  const answers = [{ kind: "busy" }, { kind: "block", bytes: Buffer.alloc(1) }] as const;
+  let lastId = 0;
+  const source: RemoteCopy = new RemoteCopy({
+    ...{ clock, settings: defaultCopySettings, node: 2, nextId: () => ++lastId },
+    send: (id) => source.receive(id, answers[id - 1]!, id),
+  });
+  const asking = clock.complete(source.block({} as WantedBlock));
+  await expect(asking).rejects.toMatchObject({ code: "STORE_COPY_GONE" });
 });
 
 test("a question that is lost is asked again", async () => {
