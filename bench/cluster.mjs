@@ -126,7 +126,7 @@ async function comeBack(children) {
   const readyMs = performance.now() - beganMs;
   await last.ask({ op: "reach", positions: wanted });
   const caughtUpMs = performance.now() - beganMs;
-  const { copyBytesTaken } = await last.ask({ op: "counters" });
+  const { copyBytesTaken, bytesReceived } = await last.ask({ op: "counters" });
   print({
     scenario: "comes back",
     nodes: children.length,
@@ -136,6 +136,8 @@ async function comeBack(children) {
     caughtUpMs: Math.round(caughtUpMs),
     // Its start counts: it catches up before it is ready.
     perSecond: Math.round(missed / (caughtUpMs / 1000)),
+    // All that the others have sent it since its start; of that, slabs and maps.
+    bytesReceived,
     copyBytesTaken,
   });
   const counts = await Promise.all(children.map((child) => child.ask({ op: "count" })));

@@ -115,7 +115,7 @@ const answers = {
       await new Promise((done) => setTimeout(done, 10));
     }
   },
-  counters: () => ({ ...logs.counters }),
+  counters: () => ({ ...logs.counters, ...host.counters }),
   acked: () => acked,
   count: async () => {
     for (const shard of store.logShards) await store.barrier(shard);

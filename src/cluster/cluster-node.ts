@@ -82,8 +82,11 @@ export type ClusterNodeSettings = {
   readonly versions?: Versions;
   /** A start is refused with a clock that is further off those of a majority. Default 10 s. */
   readonly clockOffMsMax?: number;
-  /** Where the other members reach this node. */
   readonly listen: ListenAddress;
+  /** Where the other members reach this node, for those that do not find it where they look. */
+  readonly address?: ListenAddress | undefined;
+  /** By the names of members: where they are looked for, beside where the roster has them. */
+  readonly peers?: ReadonlyMap<string, ListenAddress> | undefined;
   readonly raft: HostSettings;
   /** Log that is kept for members that are away. */
   readonly keep?: KeepSettings | undefined;
@@ -342,6 +345,10 @@ async function beMember(
   const members = (await MemberTable.open(disk, raftDir)).all();
   const own = members.find(({ diskId }) => diskId === identity.diskId);
   if (own === undefined) throw clusterErrors.notMember({ dir });
+  for (const peer of settings.peers?.keys() ?? []) {
+    if (members.some((member) => member.name === peer)) continue;
+    logger.warn("cluster.peer_unknown", { peer, members: members.map((each) => each.name).join() });
+  }
   const moved = members.flatMap((member) => {
     const address = expected.find(({ node }) => node === member.node)?.address;
     const isSame = JSON.stringify(address) === JSON.stringify(member.address);
@@ -425,7 +432,7 @@ async function takePart(
       return;
     } catch (error) {
       if (!isCodedError(error, "CLUSTER_ROSTER_UNREACHED")) throw error;
-      logger.warn("cluster.roster_unreached", { reason: error.message });
+      logger.warn("cluster.roster_unreached", { reason: error.message, help: unreachedHelp });
     }
   }
 }
@@ -467,17 +474,20 @@ const leftBehindHelp =
   "the cluster has gone on without this node, by an evacuation or by `flagstone cluster recover` at " +
   "another one: join with an empty directory. If that recovery was a mistake, stop all nodes and " +
   "recover the one that holds the most, which loses what the other has acked since";
+const unreachedHelp =
+  "if the others are up, see raft.peer_away for where they were looked for: new addresses of " +
+  "members go into cluster.peers, and that of this node into cluster.address";
 const rosterWaitMs = 50;
 /** Those that start together are there by then. */
 const evenMs = 10_000;
 
 function createTransport(
-  { listen }: ClusterNodeSettings,
+  { listen, address, peers }: ClusterNodeSettings,
   { network, clock, logger }: ClusterNodeComponents,
   parts: Pick<StreamComponents, "identity" | "life" | "renew" | "retire" | "onCopy">,
 ): StreamTransport {
   return new StreamTransport(
-    { ...defaultStreamSettings, listen },
+    { ...defaultStreamSettings, listen, address, peers },
     { network, clock, logger, ...parts },
   );
 }

@@ -126,9 +126,9 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_DIR_FOREIGN",
     kind: "invalid",
     message:
-      '"{dir}" was formed under other names than {keys}: give this node its own directory. If it ' +
-      "is the right one, write the names of then, or leave out cluster.seeds and cluster.expect: " +
-      "a member starts under any name without them",
+      '"{dir}" was formed under other names than {keys}: give this node its own directory, or an ' +
+      "empty one if it has never been ready. If it is the right one, write the names of then, or " +
+      "leave out cluster.seeds and cluster.expect: a member starts under any name without them",
     help:
       "Names in a list of first members tell a directory that was mounted by mistake. Hosts and " +
       "ports in it may change.",

@@ -146,7 +146,7 @@ export const nodeErrors = defineErrors({
     kind: "invalid",
     message:
       'cannot open data directory "{path}" for a node by itself: it is a replica of a cluster; ' +
-      "start it with cluster.name, cluster.node and cluster.storeOnly, or choose another data.dir",
+      "start it with its cluster.name and cluster.node, or choose another data.dir",
     help: "A replica does not become a local directory again: what is in it alone may not count.",
   },
   dataDirLocal: {

@@ -81,6 +81,71 @@ test("a member is found where `cluster move` says, whatever the seeds say at lat
   await expectWhole(three, c);
 });
 
+const told = ({ events }: ClusterMachine, name: string) =>
+  events.filter(({ event }) => event === name).map(({ fields }) => fields);
+
+test("a member that starts at another address is found there, and the log says how to keep that", async () => {
+  const three = await started("unannounced");
+  const { a, c } = three;
+  c.configured.port = 7500;
+  await restart(three, [c]);
+  await expectWhole(three, c);
+  expect(told(a, "raft.peer_elsewhere")).toMatchObject([
+    { advice: expect.stringContaining("cluster move 3 --address c:7500") },
+  ]);
+});
+
+test("a member that was down while the others moved finds them", async () => {
+  const three = await started("left out");
+  const { a, b, c, clock } = three;
+  c.end("kill");
+  three.machines = [a, b];
+  for (const [at, each] of three.machines.entries()) {
+    await clock.complete(portOf(a, clock).move(at + 1, `${each.name}:7500`, undefined));
+    each.configured.port = 7500;
+    await restart(three, [each]);
+  }
+  three.machines = [a, b, c];
+  await three.start();
+  await expectWhole(three, c);
+});
+
+test("members that have all moved meet by their lists of peers, and need none behind `move`", async () => {
+  const three = await started("all moved");
+  const { a, clock } = three;
+  for (const each of three.machines) {
+    each.founding = undefined;
+    each.configured.port = 7500;
+    each.peers = new Map(["a", "b", "c", "x"].map((host) => [host, { host, port: 7500 }]));
+  }
+  await restart(three);
+  await expectWhole(three, a);
+  expect(told(a, "cluster.peer_unknown")).toMatchObject([{ peer: "x" }]);
+  for (const [at, each] of three.machines.entries()) {
+    await clock.complete(portOf(a, clock).move(at + 1, `${each.name}:7500`, undefined));
+    each.peers = undefined;
+  }
+  await clock.advance(1_000);
+  await restart(three);
+  await expectWhole(three, a);
+});
+
+test("a wrong address among the peers hides no member, and is told once", async () => {
+  const three = await started("stale");
+  const { a, c, clock } = three;
+  a.peers = new Map([["c", { host: "c", port: 1 }]]);
+  c.end("kill");
+  three.machines = [a, three.b];
+  a.events.length = 0;
+  await restart(three, [a]);
+  await clock.advance(10_000);
+  const away = told(a, "raft.peer_away").filter((fields) => fields?.peer === "c");
+  expect(away.map((fields) => fields?.address)).toEqual(["c:1", "c:7400"]);
+  three.machines.push(c);
+  await three.start();
+  await expectWhole(three, c);
+});
+
 test("a wrong address cuts no connection that stands, and is taken back; another's is refused", async () => {
   const three = await started("wrong");
   const { a, c, clock } = three;

@@ -14,6 +14,7 @@ import {
 import {
   becomeMember,
   type ClusterNode,
+  type ClusterNodeSettings,
   type Founding,
   type KeepSettings,
   membersOf,
@@ -65,6 +66,7 @@ export class ClusterMachine {
   founding: Founding | undefined;
   /** `cluster.node` and the port of its next start. */
   configured: { name: string; port: number };
+  peers: ClusterNodeSettings["peers"];
   /** Of the release of its next start. */
   versions = releaseVersions;
   /** Of its configuration. */
@@ -100,6 +102,7 @@ export class ClusterMachine {
   start(): void {
     const { clock: world, network, random } = this.#world;
     const { kind } = this;
+    const address = { host: this.name, port: this.configured.port };
     const life = ++this.#lives;
     const clock = world.createProcess();
     this.#process = clock;
@@ -114,7 +117,7 @@ export class ClusterMachine {
         versions: this.versions,
         keep: this.#world.keep,
         ...(kind === undefined ? {} : { kind }),
-        listen: { host: this.name, port: this.configured.port },
+        ...{ listen: address, address, peers: this.peers },
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },
         store: {
           ...{ shards: 2, stateShards: 1, databases: this.databases },

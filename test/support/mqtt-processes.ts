@@ -192,7 +192,9 @@ export class MqttProcesses {
     for (const node of numbers) {
       const seedOf = (other: number): string =>
         `n${other}=${formatAddress(cluster.links.address(node, other))}`;
-      cluster.add({ expect: numbers.length, seeds: numbers.map(seedOf) });
+      // Told where a node listens, its peers would go round a proxy that is cut.
+      const nowhere = cluster.links instanceof ProxyLinks ? { address: "127.0.0.1:1" } : {};
+      cluster.add({ expect: numbers.length, seeds: numbers.map(seedOf), ...nowhere });
     }
     return cluster;
   }

@@ -171,12 +171,19 @@ export class Siege {
     const [median, p99, longest] = [0.5, 0.99, 1].map((part) =>
       (msOf(at(part)) / 1_000).toFixed(1),
     );
+    const kills = this.faults
+      .filter(({ name, isOutage }) => name.startsWith("kill -9") && !isOutage)
+      .map((kill) => Math.max(0, ...found.filter((wait) => overlap(kill, wait)).map(msOf)))
+      .sort((one, other) => one - other);
+    const killP99Ms = kills[Math.floor(kills.length * 0.99)] ?? 0;
     const cause = this.faults.find((fault) => overlap(fault, at(1)))?.name;
     return {
-      p99Ms: msOf(at(0.99)),
+      /** Of all waits, or of the longest at each kill of one node, whichever is more. */
+      p99Ms: Math.max(msOf(at(0.99)), killP99Ms),
       limitMs: failoverMsMax * Math.max(1, slowdown / slowdownMax),
       told:
         `${found.length} waits, median ${median} s, p99 ${p99}, longest ${longest} (${cause}); ` +
+        `longest at each of ${kills.length} kills: p99 ${(killP99Ms / 1_000).toFixed(1)}; ` +
         `${slowdown.toFixed(1)} times slowed down`,
     };
   }

@@ -93,7 +93,11 @@ function statusText(view: View): string {
     ["replicas", placement === "spread" ? `${replicas}, spread` : replicas],
     ["majority", hasMajority ? "yes" : "NO: what has no leader acks nothing"],
   ]);
-  return `${facts}\n${tableOf(sites, siteColumns)}\n${tableOf(groups, groupColumns)}`;
+  // Nobody speaks to a node that has left, not even to say so.
+  const isGoing = sites.some((site) => site.node === node && site.state === "evacuating");
+  const doubt =
+    isGoing && !hasMajority ? "\nThis node may have left by now: ask another one.\n" : "";
+  return `${facts}\n${tableOf(sites, siteColumns)}\n${tableOf(groups, groupColumns)}${doubt}`;
 }
 
 // ---------------------------------------------------------------- a stopped node
@@ -185,7 +189,7 @@ async function steer(
   return { value, table: () => `${told}\n` };
 }
 
-const leaving = "moves its shards away; it has left when `cluster status` says so";
+const leaving = "moves its shards away; it has left when `cluster status` at another node says so";
 
 const leave = askCommand({
   name: "leave",

@@ -238,6 +238,7 @@ function leave(roster: Roster, site: Site, kind: "leave" | "forget"): RosterStep
 function shrinkFault(roster: Roster, node: NodeId): string | undefined {
   const rest = placeable(roster).length - 1;
   if (rest >= roster.replicas) return undefined;
+  if (rest === 0) return `node ${node} is the last site: join another one first, or just stop it`;
   const without = `node ${node} would leave too few sites, ${rest} for ${roster.replicas} replicas`;
   return `${without}: join another site first, or ask for fewer replicas`;
 }

@@ -22,6 +22,8 @@ export function withCommands(error: unknown, dir: string): unknown {
       return damaged(`${details.path} is damaged in both copies`);
     case "RAFT_DIR_WIPED":
       return damaged(`${details.dir} has lost its identity, and still holds ${details.found}`);
+    case "RAFT_IDENTITY_REFUSED":
+      return damaged("the cluster knows another disk under its name: it was wiped or replaced");
     case "RAFT_META_LOST":
       return damaged(`terms and votes cannot be read in ${details.path}`);
     default:

@@ -38,6 +38,8 @@ export function memberSettings(
     name: node,
     founding: foundingOf(settings),
     listen: { host, port },
+    address: saidAddressOf(settings),
+    peers: addressesOf(settings.cluster.peers),
     keep: { ...defaultKeepSettings, keepMs: settings.log.keepTimeMs },
     copies: { ...defaultCopySettings, bytesPerSecondMax: settings.cluster.copyRateBytes },
     raft: { ...defaultHostSettings, logBytesMax },
@@ -63,6 +65,18 @@ function foundingOf({ cluster }: Settings): Founding | undefined {
 export function ownAddressOf({ cluster }: Settings): ListenAddress {
   const { host, port } = cluster;
   return parseHostPort(cluster.address) ?? { host, port };
+}
+
+/** A wildcard says nothing to others. */
+function saidAddressOf(settings: Settings): ListenAddress | undefined {
+  const { address, host, node, peers, seeds } = settings.cluster;
+  const isWildcard = address === "" && (host === "0.0.0.0" || host === "::");
+  return isWildcard ? addressesOf([...seeds, ...peers]).get(node) : ownAddressOf(settings);
+}
+
+function addressesOf(list: readonly string[]): Map<string, ListenAddress> {
+  const named = list.map(parseSeed).filter((seed) => seed !== undefined);
+  return new Map(named.map(({ name, address }) => [name, address]));
 }
 
 /** Of members: mutual TLS where there are certificates. @throws NODE_SECURITY_FILE_UNREADABLE. */

@@ -34,6 +34,7 @@ export function checkCluster(
   }
   if (cluster.node === "") report("cluster.node", "is missing: every member has a name of its own");
   checkSeeds(cluster, report);
+  checkNamed("cluster.peers", cluster.peers, report);
   if (cluster.address !== "" && parseHostPort(cluster.address) === undefined) {
     report("cluster.address", `${quote(cluster.address)} is no host and port`);
   }
@@ -63,15 +64,7 @@ function checkSeeds({ expect, seeds, node }: Settings["cluster"], report: Report
     }
     return;
   }
-  const found = seeds.map((text) => ({ text, seed: parseSeed(text) }));
-  for (const { text, seed } of found) {
-    if (seed !== undefined) continue;
-    const fault = `${quote(text)} is not a name and an address such as n1=10.0.0.1:7400`;
-    report("cluster.seeds", fault);
-  }
-  const names = found.flatMap(({ seed }) => (seed === undefined ? [] : [seed.name]));
-  const twice = names.find((each, at) => names.indexOf(each) !== at);
-  if (twice !== undefined) report("cluster.seeds", `${quote(twice)} is named twice`);
+  const names = checkNamed("cluster.seeds", seeds, report);
   if (seeds.length !== expect) {
     const fault = `names ${seeds.length} first members, and cluster.expect says ${expect}`;
     report("cluster.seeds", fault);
@@ -80,6 +73,20 @@ function checkSeeds({ expect, seeds, node }: Settings["cluster"], report: Report
   if (expect > 0 && !names.includes(node)) {
     report("cluster.seeds", `${quote(node)}, this node, is not among them`);
   }
+}
+
+/** A list of names and addresses; returns the names. */
+function checkNamed(key: string, list: readonly string[], report: Report): string[] {
+  const found = list.map((text) => ({ text, seed: parseSeed(text) }));
+  for (const { text, seed } of found) {
+    if (seed !== undefined) continue;
+    const fault = `${quote(text)} is not a name and an address such as n1=10.0.0.1:7400`;
+    report(key, fault);
+  }
+  const names = found.flatMap(({ seed }) => (seed === undefined ? [] : [seed.name]));
+  const twice = names.find((each, at) => names.indexOf(each) !== at);
+  if (twice !== undefined) report(key, `${quote(twice)} is named twice`);
+  return names;
 }
 
 function checkNetwork({ host, tls, trustNetwork }: Settings["cluster"], report: Report): void {

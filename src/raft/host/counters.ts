@@ -6,6 +6,7 @@ export const hostCounterHelp = {
   framesSent: "Frames handed to the transport",
   framesDropped: "Frames the transport did not take; Raft sends again",
   framesReceived: "Frames that passed all checks",
+  bytesReceived: "Bytes of these",
   refusedLength: "Frames refused for their length",
   refusedMagic: "Frames refused: not of this protocol",
   refusedVersion: "Frames refused for their version",

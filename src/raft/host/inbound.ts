@@ -63,6 +63,7 @@ export class Inbound {
       return;
     }
     this.#counters.framesReceived++;
+    this.#counters.bytesReceived += bytes.length;
     this.#handle(frame);
   }
 

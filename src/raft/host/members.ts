@@ -123,9 +123,7 @@ export function encodeMembers(writer: ByteWriter, members: readonly Member[]): v
   for (const member of [...members].sort((one, other) => one.node - other.node)) {
     writer.varint(member.node).raw(Buffer.from(member.siteId, "hex"));
     writer.raw(Buffer.from(member.diskId, "hex")).string(member.name);
-    const { address } = member;
-    if ("path" in address) writer.u8(1).string(address.path);
-    else writer.u8(0).string(address.host).u16(address.port);
+    writePlace(writer, member.address);
     writer.u8(Number(member.removed));
   }
 }
@@ -137,9 +135,19 @@ export function decodeMembers(reader: ByteReader): Member[] {
   return Array.from({ length: count }, () => {
     const node = reader.varint();
     const [siteId, diskId, name] = [readUuid(reader), readUuid(reader), reader.string()];
-    const isPath = reader.u8() === 1;
-    const place = reader.string();
-    const address = isPath ? { path: place } : { host: place, port: reader.u16() };
+    const address = readPlace(reader);
     return { node, siteId, diskId, name, address, removed: reader.u8() === 1 };
   });
+}
+
+export function writePlace(writer: ByteWriter, address: ListenAddress): void {
+  if ("path" in address) writer.u8(1).string(address.path);
+  else writer.u8(0).string(address.host).u16(address.port);
+}
+
+/** @throws BYTES_TRUNCATED. */
+export function readPlace(reader: ByteReader): ListenAddress {
+  const isPath = reader.u8() === 1;
+  const place = reader.string();
+  return isPath ? { path: place } : { host: place, port: reader.u16() };
 }

@@ -29,10 +29,15 @@ import { decodeHello, encodeHello, helloBytesMax, versionMax, versionMin } from 
 import type { Identity, Uuid } from "./identity.ts";
 import { copyRefusal, type Life, type OwnLife, Speakers } from "./life.ts";
 import type { Member } from "./members.ts";
+import { PeerAddresses } from "./peer-addresses.ts";
 import type { Transport, TransportEvents } from "./ports.ts";
 
 export type StreamSettings = {
   readonly listen: ListenAddress;
+  /** Where peers reach this host; they are told, and try there when their own address of it fails. */
+  readonly address?: ListenAddress | undefined;
+  /** By the names of peers: where they are looked for, beside the address that they come with. */
+  readonly peers?: ReadonlyMap<string, ListenAddress> | undefined;
   readonly frameBytesMax: number;
   /** Bytes to one peer that its network has not taken; at the brim frames are refused. */
   readonly queueBytesMax: number;
@@ -88,10 +93,13 @@ export const streamCounterHelp = {
   stuck: "Connections given up since nothing moved, or nothing was answered",
 } as const;
 
+/** Of one peer: the table's address, the configured one, and a few that it has said. */
+const reasonsMax = 8;
 const otherSite = "another site answers at this address";
 
 type Dial = {
   peer: Member;
+  readonly addresses: PeerAddresses;
   connection: ByteConnection | undefined;
   /** Which start of the peer answered on it. */
   life: Life | undefined;
@@ -102,8 +110,8 @@ type Dial = {
   unanswered: { readonly fromMs: number; toMs: number } | undefined;
   cancel: Cancel | undefined;
   isClosed: boolean;
-  /** Told once a state lasts, not at each attempt. */
-  lastReason: string;
+  /** By address. Told once a state lasts, not at each attempt. */
+  readonly reasons: Map<string, string>;
 };
 
 export class StreamTransport implements Transport {
@@ -155,15 +163,19 @@ export class StreamTransport implements Transport {
       const peer = wanted.get(siteId);
       const isMoved = peer && formatAddress(peer.address) !== formatAddress(dial.peer.address);
       // A connection that stands is kept: a wrong address is taken back over it.
-      if (peer !== undefined && (dial.isUp || !isMoved)) dial.peer = peer;
-      else this.#endDial(siteId, dial);
+      if (peer !== undefined && (dial.isUp || !isMoved)) {
+        dial.peer = peer;
+        dial.addresses.known = peer.address;
+      } else this.#endDial(siteId, dial);
     }
     for (const [siteId, peer] of wanted) {
       if (this.#dials.has(siteId) || this.#isClosed) continue;
       const none = { connection: undefined, life: undefined };
       const rest = { ...none, stuckSinceMs: undefined, unanswered: undefined, cancel: undefined };
       const [waitMs] = this.#settings.redialMs;
-      const dial = { ...rest, peer, isUp: false, waitMs, isClosed: false, lastReason: "" };
+      const addresses = new PeerAddresses(peer.address, this.#settings.peers?.get(peer.name));
+      const reasons = new Map<string, string>();
+      const dial = { ...rest, peer, addresses, reasons, isUp: false, waitMs, isClosed: false };
       this.#dials.set(siteId, dial);
       void this.#dial(dial);
     }
@@ -214,7 +226,7 @@ export class StreamTransport implements Transport {
       return;
     }
     this.#renewalFault = "";
-    for (const { connection } of welcomed()) connection?.write(this.#hello(""));
+    for (const { connection, peer } of welcomed()) connection?.write(this.#hello("", peer.siteId));
   }
 
   #noteCopy(peer: Member): void {
@@ -266,21 +278,23 @@ export class StreamTransport implements Transport {
   async #dial(dial: Dial): Promise<void> {
     const { network } = this.#components;
     try {
-      await network.connect(dial.peer.address, (connection) => this.#greet(dial, connection));
+      await network.connect(dial.addresses.current, (connection) => this.#greet(dial, connection));
     } catch (error) {
       this.counters.dialsFailed++;
       this.#dialLater(dial, toError(error).message);
+      dial.addresses.fail();
     }
   }
 
   #dialLater(dial: Dial, reason: string): void {
     if (dial.isClosed || this.#isClosed) return;
     const { clock, logger } = this.#components;
-    const { name, address } = dial.peer;
-    if (reason !== dial.lastReason) {
-      logger.warn("raft.peer_away", { peer: name, address: formatAddress(address), reason });
+    const address = formatAddress(dial.addresses.current);
+    if (reason !== dial.reasons.get(address)) {
+      logger.warn("raft.peer_away", { peer: dial.peer.name, address, reason });
     }
-    dial.lastReason = reason;
+    if (dial.reasons.size >= reasonsMax) dial.reasons.clear();
+    dial.reasons.set(address, reason);
     dial.cancel = clock.schedule(dial.waitMs, () => void this.#dial(dial));
     dial.waitMs = Math.min(dial.waitMs * 2, this.#settings.redialMs[1]);
   }
@@ -324,6 +338,7 @@ export class StreamTransport implements Transport {
         dial.life = undefined;
         if (wasUp) this.#events?.onDown(dial.peer.siteId);
         this.#dialLater(dial, error?.message ?? reason);
+        if (!wasUp) dial.addresses.fail();
       },
     };
   }
@@ -331,9 +346,15 @@ export class StreamTransport implements Transport {
   #reached(dial: Dial): void {
     dial.isUp = true;
     dial.unanswered = undefined;
-    dial.lastReason = "";
+    dial.reasons.clear();
     [dial.waitMs] = this.#settings.redialMs;
-    this.#components.logger.info("raft.peer_reached", { peer: dial.peer.name });
+    const { logger } = this.#components;
+    const { name: peer, node } = dial.peer;
+    logger.info("raft.peer_reached", { peer });
+    if (!dial.addresses.isElsewhere) return;
+    const address = formatAddress(dial.addresses.current);
+    const advice = `if it stays there, say \`flagstone cluster move ${node} --address ${address}\``;
+    logger.warn("raft.peer_elsewhere", { peer, address, advice });
   }
 
   /** Why the hello of whom we dialled is not taken. */
@@ -405,10 +426,12 @@ export class StreamTransport implements Transport {
     const frame = this.#openHello(bytes);
     if (typeof frame === "string") return false;
     const { siteId, diskId, body } = frame;
-    if (this.#dials.get(siteId)?.peer.diskId !== diskId) return true;
-    const life = decodeHello(body)?.life;
-    if (this.#speakers.refusalOf(diskId, life) !== undefined) return false;
-    this.#speakers.note(diskId, life);
+    const dial = this.#dials.get(siteId);
+    if (dial?.peer.diskId !== diskId) return true;
+    const hello = decodeHello(body);
+    if (this.#speakers.refusalOf(diskId, hello?.life) !== undefined) return false;
+    this.#speakers.note(diskId, hello?.life);
+    dial.addresses.hear(hello?.from);
     return true;
   }
 
@@ -425,7 +448,8 @@ export class StreamTransport implements Transport {
   }
 
   #hello(refusal: string, to?: Uuid): Buffer {
-    return encodeFrame(this.#components.identity, "hello", encodeHello(refusal, this.#life, to));
+    const body = encodeHello(refusal, this.#life, to, this.#settings.address);
+    return encodeFrame(this.#components.identity, "hello", body);
   }
 
   #openHello(bytes: Buffer): ReturnType<typeof openFrame> {
@@ -467,6 +491,7 @@ export class StreamTransport implements Transport {
     const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
     this.#speakers.take(diskId, hello.life, connection);
+    this.#dials.get(siteId)?.addresses.hear(hello.from);
     this.#leaveFormer(siteId, hello.life);
     return undefined;
   }

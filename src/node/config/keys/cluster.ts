@@ -69,6 +69,13 @@ export const cluster = group(
       itemsMax: 7,
       expected: "a list of names and addresses such as [n1=10.0.0.1:7400, n2=10.0.0.2:7400]",
     }),
+    peers: list({
+      doc: "Where members are reached that have moved while there was no majority to tell.",
+      reload: "restart",
+      fallback: [],
+      itemsMax: 16,
+      expected: "a list of names and addresses such as [n1=10.0.0.1:7400, n2=10.0.0.2:7400]",
+    }),
     host: text({
       doc: "Address to bind for other members. Other than loopback needs `tls` or `trustNetwork`.",
       reload: "restart",
@@ -78,7 +85,7 @@ export const cluster = group(
     }),
     port: port({ doc: "TCP port to bind for other members.", reload: "restart", fallback: "7400" }),
     address: text({
-      doc: "Where other members reach this node, told when it joins; empty: `host` and `port`.",
+      doc: "Where other members reach this node, as it tells them; empty: `host` and `port`.",
       reload: "restart",
       fallback: "",
       pattern: /^(\S{1,255}:\d{1,5})?$/,
