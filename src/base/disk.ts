@@ -102,9 +102,9 @@ export interface Disk {
    */
   usedBytes(path: string): Promise<number>;
   /**
-   * When the file was made, in milliseconds since 1970; undefined where the volume does not say. It
-   * stays through writes, renames and snapshots of the volume; a copy of the file has its own. To find
-   * out whether the volume says, the mode of the file may be set to what it is.
+   * When a file or folder was made, in milliseconds since 1970; undefined when it is not there, or the
+   * volume does not say. It stays through writes, renames and snapshots of the volume; a copy has its
+   * own. To find out whether the volume says, the mode may be set to what it is.
    */
   birthMs(path: string): Promise<number | undefined>;
 }

@@ -40,7 +40,8 @@ export function createNodeDisk(calls: FileCalls = fs): Disk {
     syncDir,
     space,
     usedBytes,
-    birthMs: (path) => promised("stat", path, birthMs(path)),
+    birthMs: async (path) =>
+      (await exists(path)) ? promised("stat", path, birthMs(path)) : undefined,
   };
 }
 

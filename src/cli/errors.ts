@@ -78,7 +78,7 @@ export const cliErrors = defineErrors({
   unsettled: {
     code: "CLI_CLUSTER_UNSETTLED",
     kind: "retry",
-    message: "after {waitS} s not every active node votes in every group",
+    message: "after {waitS} s not every node is ready and votes in all its groups",
     help: "`flagstone cluster status` shows who is joining, leaving or away. It goes on by itself.",
   },
 });

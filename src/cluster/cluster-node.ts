@@ -23,6 +23,7 @@ import type { KvDriver } from "../kv/index.ts";
 import { type LogSettings, openLog, type WriteAheadLog } from "../log/index.ts";
 import {
   beginLife,
+  bindLog,
   defaultStreamSettings,
   formCluster,
   type Group,
@@ -35,8 +36,6 @@ import {
   openRaftHost,
   type RaftHost,
   readIdentity,
-  renewLife,
-  retireLife,
   type StateMachine,
   type StreamComponents,
   StreamTransport,
@@ -47,7 +46,9 @@ import {
   type StoreSettings,
   storeSettingsDefault,
 } from "../store/index.ts";
+import { AgreedClock } from "./agreed-clock.ts";
 import { Board } from "./board.ts";
+import { catchUpAll } from "./catching-up.ts";
 import { Controller } from "./controller.ts";
 import { defaultForwardSettings } from "./core/forward-queue.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
@@ -80,7 +81,7 @@ export type ClusterNodeSettings = {
   readonly kind?: NodeKind;
   /** Versions of a cluster that this node speaks. Default: all of this release. */
   readonly versions?: Versions;
-  /** A start is refused with a clock that is further off those of a majority. Default 10 s. */
+  /** A clock further off those of a majority refuses a start, and later is not followed. 10 s. */
   readonly clockOffMsMax?: number;
   readonly listen: ListenAddress;
   /** Where the other members reach this node, for those that do not find it where they look. */
@@ -112,7 +113,7 @@ export type ClusterNodeComponents = {
   readonly onFull?: (full: boolean) => void;
   /** With the map databases open, before the logs of messages are. */
   readonly prepare?: (
-    opened: Pick<ClusterNode, "store" | "channel" | "host" | "roster" | "board">,
+    opened: Pick<ClusterNode, "store" | "channel" | "host" | "roster" | "board" | "clock">,
   ) => Promise<void>;
   /** How far the start is. */
   readonly onPhase?: (phase: string) => void;
@@ -126,6 +127,8 @@ export type ClusterNode = {
   readonly identity: Identity;
   /** The number of this node. */
   readonly node: number;
+  /** For all that stands on this node. */
+  readonly clock: AgreedClock;
   readonly host: RaftHost;
   readonly log: WriteAheadLog;
   readonly logs: RaftLogs;
@@ -175,8 +178,10 @@ async function openInto(
   settings: ClusterNodeSettings,
   components: ClusterNodeComponents,
 ): Promise<ClusterNode> {
-  const { disk, kv, clock, random, logger, stop } = components;
-  const { dir, kind, versions = releaseVersions } = settings;
+  const { disk, kv, random, logger, stop } = components;
+  const { dir, kind, versions = releaseVersions, clockOffMsMax = 10_000 } = settings;
+  const clock = new AgreedClock(components.clock, clockOffMsMax, logger);
+  closer.defer(() => clock.close());
   const membership = await beMember(settings, components);
   const { identity, life, node, voters } = membership;
   // What an earlier start of this node opened or said is another's.
@@ -207,11 +212,9 @@ async function openInto(
   );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);
-  const renew = (before: OwnLife): Promise<OwnLife> => renewLife(disk, raftDirOf(dir), before);
-  const retire = (last: OwnLife): Promise<void> => retireLife(disk, raftDirOf(dir), last);
+  const bond = await bindLog(shared, raftDirOf(dir), life, log);
   const onCopy = ({ name }: Member): void => fail(clusterErrors.dirCopied({ dir, node, name }));
-  const parts = { identity, life, renew, retire, onCopy };
-  const transport = createTransport(settings, components, parts);
+  const transport = createTransport(settings, components, { identity, ...bond, onCopy });
   host = closer.own(
     await openRaftHost(
       settings.raft,
@@ -232,7 +235,8 @@ async function openInto(
   if (stop.aborted) leave();
 
   const group = await openRosterGroup(host, node, voters);
-  const roster = new RosterClient({ host, machine, group, clock, logger, kind, versions });
+  const said = { kind, versions, clock: components.clock };
+  const roster = new RosterClient({ host, machine, group, logger, ...said });
   closer.defer(() => roster.close());
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
@@ -244,7 +248,9 @@ async function openInto(
   const controller = new Controller({ host, roster, clock, logger, founding, ...shards });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
-  await takePart(settings, { roster, node, failure: () => failure }, components);
+  const taking = { roster, node, agreed: clock, failure: () => failure };
+  await takePart({ ...settings, clockOffMsMax }, taking, components);
+  clock.watch(roster);
   components.onPhase?.("opening the store");
 
   await makeFolder(disk, joinPath(dir, "db"));
@@ -278,13 +284,17 @@ async function openInto(
   closer.defer(() => spread.close());
   closer.defer(() => forwarder.close());
   closer.defer(watchRoom({ node, host, machine, clock, room: store.room }));
-  await components.prepare?.({ store, channel, host, roster, board });
+  await components.prepare?.({ store, channel, host, roster, board, clock });
   await store.start();
   await spread.begin();
+  const closing = new AbortController();
+  closer.defer(() => closing.abort());
+  void catchUpAll(host, clock, closing.signal).then(() => roster.beReady());
   const close = (): Promise<void> => closer.close();
   return {
     identity,
     node,
+    clock,
     host,
     log,
     logs,
@@ -389,14 +399,15 @@ function foundCommand(
 type Taking = {
   readonly roster: RosterClient;
   readonly node: number;
+  readonly agreed: AgreedClock;
   /** What has ended the node meanwhile. */
   readonly failure: () => Error | undefined;
 };
 
 /** Waits until the roster has this site, looks at the clock and at the others, and becomes active. */
 async function takePart(
-  { clockOffMsMax = 10_000, kind }: ClusterNodeSettings,
-  { roster, node, failure }: Taking,
+  { clockOffMsMax, kind }: ClusterNodeSettings & { readonly clockOffMsMax: number },
+  { roster, node, agreed, failure }: Taking,
   { clock, stop, logger }: ClusterNodeComponents,
 ): Promise<void> {
   const evenUntilMs = clock.elapsedMs() + evenMs;
@@ -416,8 +427,11 @@ async function takePart(
     }
     if (site.state === "left") throw clusterErrors.left({ node });
     try {
+      const originUs = agreed.systemOriginUs;
       const offsets = await roster.clockOffsets();
+      if (agreed.hasJumpedSince(originUs)) continue;
       checkClock(offsets, clockOffMsMax);
+      agreed.agree(originUs);
       const answering = offsets.map((each) => each.node);
       await checkVersion(roster, answering);
       const others = kind === undefined ? [] : await roster.kinds(answering);

@@ -137,15 +137,16 @@ export const clusterErrors = defineErrors({
     code: "CLUSTER_DIR_DISPLACED",
     kind: "invalid",
     message:
-      '"{dir}" is a copy of the data directory of a member. If that was moved here, has not run ' +
-      "since and never will, say `flagstone cluster adopt`. A backup must not take its place, " +
-      "for it lacks what the member has acked since: say `flagstone cluster join` with an empty " +
-      "directory, a new name in cluster.node and neither cluster.seeds nor cluster.expect, start " +
-      "that, and then say `flagstone cluster forget` with the old number; where the others are " +
-      "no majority, see `flagstone cluster recover`",
+      '"{dir}" is a copy of the data directory of a member, or its log/ is a copy. If that was ' +
+      "moved here, has not run since and never will, say `flagstone cluster adopt`. A backup " +
+      "must not take its place, for it lacks what the member has acked since: say `flagstone " +
+      "cluster join` with an empty directory, a new name in cluster.node and neither " +
+      "cluster.seeds nor cluster.expect, start that, and then say `flagstone cluster forget` " +
+      "with the old number; where the others are no majority, see `flagstone cluster recover`",
     help:
-      "Its file raft/starts is not the one in which it counted its last start. Nothing was " +
-      "changed, and no other member has heard of it.",
+      "Its file raft/starts, or its folder log/, is not the one that it last ran with. Where " +
+      "only log/ is, take that away: the others give back what it held. Nothing was changed, and " +
+      "no other member has heard of it.",
   },
   dirCopied: {
     code: "CLUSTER_DIR_COPIED",

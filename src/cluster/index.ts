@@ -1,5 +1,6 @@
 // The face of the cluster room.
 
+export type { ClockJump } from "./agreed-clock.ts";
 export {
   type ClusterNode,
   type ClusterNodeComponents,

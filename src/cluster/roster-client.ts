@@ -67,6 +67,7 @@ export class RosterClient {
   /** Own commands that a leader may have, by id. */
   readonly #offered = new Set<number>();
   #nextId: number;
+  #isReady = false;
   #isClosed = false;
 
   constructor(parts: RosterClientParts) {
@@ -164,6 +165,19 @@ export class RosterClient {
     };
     await Promise.all(nodes.map(ask));
     return found;
+  }
+
+  /** This node has started, and has what it missed. */
+  beReady(): void {
+    this.#isReady = true;
+  }
+
+  /** Whether that node is; undefined where it does not say within a second, as former releases. */
+  async isReady(node: number): Promise<boolean | undefined> {
+    if (node === this.group.node) return this.#isReady;
+    const noteOf = (id: number): RosterNote => ({ kind: "ready", id, isReady: undefined });
+    const note = await this.#exchange(node, noteOf, answerMs);
+    return note?.kind === "ready" ? note.isReady : undefined;
   }
 
   /** Resolves when all that was committed before is applied here. @throws CLUSTER_ROSTER_UNREACHED. */
@@ -278,6 +292,8 @@ export class RosterClient {
       this.#tell(from, { ...note, what: kind });
     } else if (note.kind === "speaks" && note.spoken === undefined) {
       this.#tell(from, { ...note, spoken: this.#spoken });
+    } else if (note.kind === "ready" && note.isReady === undefined) {
+      this.#tell(from, { ...note, isReady: this.#isReady });
     } else {
       this.#waiting.get(note.id)?.(note);
       this.#waiting.delete(note.id);

@@ -121,6 +121,10 @@ export class GroupCommit {
     return this.#pendingBytes;
   }
 
+  get lastFlush(): number {
+    return this.#nextFlush - 1;
+  }
+
   get failure(): Error | undefined {
     return this.#failure;
   }

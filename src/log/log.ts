@@ -176,6 +176,10 @@ class Log implements WriteAheadLog {
     return this.#commit.pendingBytes;
   }
 
+  get lastFlush(): number {
+    return this.#commit.lastFlush;
+  }
+
   get full(): boolean {
     return this.#pool.full || this.#commit.isFull;
   }

@@ -160,6 +160,8 @@ export interface WriteAheadLog {
   read(shard: number, fromIndex: number, visit: VisitRecord): Promise<void>;
   /** No segment was there at open: whoever knows of records in this log has lost them. */
   readonly isNew: boolean;
+  /** Number of the last flush that is synced; they are counted from 1, over all starts. */
+  readonly lastFlush: number;
   /** Damage found at open, per affected shard that has records in the log. */
   readonly gaps: readonly LogGap[];
   /**

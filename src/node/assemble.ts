@@ -89,6 +89,8 @@ export type StoreMember = {
   readonly label: string;
   readonly port: ClusterPort;
   readonly channel: NodeChannel;
+  /** Follows no jump that a majority has not made. */
+  readonly clock: ClusterNode["clock"];
   /** Its members of the Raft groups. */
   readonly host: Pick<ClusterNode["host"], "group">;
   /** Resolves when a majority has the message. */

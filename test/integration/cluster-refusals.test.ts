@@ -88,6 +88,18 @@ test("a copy of a member is refused though no peer could tell, until it is adopt
     await (await startBroker(place)).stop();
   }));
 
+test("a copy of the log alone is refused too", () =>
+  withTemporaryFolder(async (dataDir) => {
+    const place = { dataDir, args: firstOf(1) };
+    for (const _ of ["makes the log", "notes it"]) await (await startBroker(place)).stop();
+    const log = join(dataDir, "log");
+    renameSync(log, `${log}.before`);
+    cpSync(`${log}.before`, log, { recursive: true });
+    expect((await startRefused(place)).stderr).toContain("or its log/ is a copy");
+    expect(adopt(dataDir)).toContain("is the member now");
+    await (await startBroker(place)).stop();
+  }));
+
 test("a first member that was moved while it waited for the others can be adopted", () =>
   withTemporaryFolder(async (folder) => {
     const [before, after] = [join(folder, "before"), join(folder, "after")];

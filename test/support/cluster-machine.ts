@@ -67,6 +67,8 @@ export class ClusterMachine {
   /** `cluster.node` and the port of its next start. */
   configured: { name: string; port: number };
   peers: ClusterNodeSettings["peers"];
+  /** Of its wall clock, at once. */
+  clockAheadMs = 0;
   /** Of the release of its next start. */
   versions = releaseVersions;
   /** Of its configuration. */
@@ -105,6 +107,7 @@ export class ClusterMachine {
     const address = { host: this.name, port: this.configured.port };
     const life = ++this.#lives;
     const clock = world.createProcess();
+    clock.wallUs = () => world.wallUs() + this.clockAheadMs * 1_000;
     this.#process = clock;
     this.failure = undefined;
     const fail = (error: Error): void => {

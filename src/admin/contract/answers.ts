@@ -413,6 +413,7 @@ const site = v.object({
   zone: text,
   state: v.picklist(["joining", "active", "evacuating", "left"]),
   answers: v.pipe(flag, v.description("it answered within a second; this node does")),
+  isReady: v.optional(v.pipe(flag, v.description("it has started, and has what it missed"))),
   aheadMs: v.optional(v.pipe(v.number(), v.description("its clock, against this node's"))),
   speaks: v.optional(
     v.pipe(v.object({ min: whole, max: whole }), v.description("versions, of its release")),

@@ -23,17 +23,22 @@ const siteColumns: readonly Column<Site>[] = [
   { head: "ADDRESS", cell: (row) => row.address },
   { head: "ZONE", cell: (row) => row.zone || undefined },
   { head: "STATE", cell: (row) => row.state },
-  { head: "ANSWERS", cell: (row) => (row.state === "left" ? undefined : row.answers) },
+  { head: "ANSWERS", cell: (row) => answersOf(row) },
   { head: "CLOCK", cell: (row) => (row.aheadMs === undefined ? undefined : `${row.aheadMs} ms`) },
   { head: "LEADS", cell: (row) => row.leads, isRight: true },
   { head: "CLIENTS", cell: (row) => clientsOf(row), isRight: true },
   { head: "SPEAKS", cell: ({ speaks }) => speaks && `${speaks.min}-${speaks.max}` },
 ];
 
+function answersOf({ state, answers, isReady }: Site): string | boolean | undefined {
+  if (state === "left") return undefined;
+  return isReady === false ? "not ready" : answers;
+}
+
 /** Those that it sends elsewhere are marked. */
-function clientsOf({ clients, takesClients }: Site): string | undefined {
+function clientsOf({ clients, takesClients, isReady }: Site): string | undefined {
   if (clients === undefined) return undefined;
-  return `${grouped(clients)}${takesClients === false ? ", leaving" : ""}`;
+  return `${grouped(clients)}${takesClients === false && isReady !== false ? ", leaving" : ""}`;
 }
 
 function ifHere({ state }: Group, count: number): string | undefined {
@@ -55,7 +60,9 @@ const status = askCommand({
   name: "status",
   summary: "sites of the cluster, who answers, and how its shards stand",
   watches: true,
-  options: [{ flags: "--wait <seconds>", doc: "until every shard stands where it shall" }],
+  options: [
+    { flags: "--wait <seconds>", doc: "until all nodes are ready, and every shard is in place" },
+  ],
   examples: ["cluster status", "cluster status --watch 2"],
   show: async ({ admin, options, io }) => {
     const waitS = options.whole("wait", "--wait", [1, 86_400]) ?? 0;
@@ -72,11 +79,11 @@ const status = askCommand({
 
 const askAgainMs = 500;
 
-/** Nobody comes or goes, and just those vote in each group that shall. */
+/** Nobody comes, goes or is away, and just those vote in each group that shall. */
 function isSettled({ sites, groups, hasMajority, placement, replicas, isMoving }: View): boolean {
   const staying = sites.filter(({ state }) => state !== "left");
   const voters = staying.map(({ node }) => node).join();
-  const isStill = staying.every(({ state }) => state === "active");
+  const isStill = staying.every((site) => site.state === "active" && answersOf(site) === true);
   const stands = ({ learners, voters: are, placed }: Group): boolean => {
     const isSpread = placement === "spread" && are.length === replicas;
     return learners.length === 0 && are.join() === (isSpread ? placed?.join() : voters);

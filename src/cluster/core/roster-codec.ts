@@ -147,8 +147,12 @@ export type RosterNote =
   | { readonly kind: "serves"; readonly id: number; readonly what: NodeKind | undefined }
   /** Undefined asks for it. */
   | { readonly kind: "speaks"; readonly id: number; readonly spoken: Spoken | undefined }
+  /** Undefined asks for it. */
+  | { readonly kind: "ready"; readonly id: number; readonly isReady: boolean | undefined }
   | { readonly kind: "ask"; readonly id: number; readonly command: RosterCommand }
   | { readonly kind: "answer"; readonly id: number; readonly answer: RosterAnswer };
+
+const readiness = [undefined, false, true] as const;
 
 export function encodeRosterNote(note: RosterNote): Buffer {
   if (note.kind === "ask") {
@@ -164,6 +168,9 @@ export function encodeRosterNote(note: RosterNote): Buffer {
   if (note.kind === "speaks") {
     const { min = 0, max = 0, inForce = 0 } = note.spoken ?? {};
     return new ByteWriter().u8(6).varint(note.id).u8(min).u8(max).u8(inForce).finish();
+  }
+  if (note.kind === "ready") {
+    return new ByteWriter().u8(9).varint(note.id).u8(readiness.indexOf(note.isReady)).finish();
   }
   const { answer, id } = note;
   const writer = new ByteWriter().u8(answer.ok ? 2 : 3).varint(id);
@@ -181,6 +188,7 @@ export function decodeRosterNote(bytes: Uint8Array): RosterNote | undefined {
     if (kind === 4) return { kind: "clock", id, wallUs: reader.varint() };
     if (kind === 5) return { kind: "serves", id, what: nodeKinds[reader.u8()] };
     if (kind === 6) return { kind: "speaks", id, spoken: readSpoken(reader) };
+    if (kind === 9) return { kind: "ready", id, isReady: readiness[reader.u8()] };
     if (kind === 3) return { kind: "answer", id, answer: { ok: false, reason: reader.string() } };
     if (kind !== 2) return undefined;
     const node = reader.varint();

@@ -22,7 +22,7 @@ import { certificateAlarms } from "./certificates.ts";
 import { nodeChecks } from "./checks.ts";
 import type { ConfigurationView } from "./configuration-view.ts";
 import { examine } from "./doctor.ts";
-import { LeaderWatch } from "./leader-watch.ts";
+import { clockAlarms, LeaderWatch } from "./leader-watch.ts";
 import { LoopDelay } from "./loop-delay.ts";
 import { metricSources } from "./metric-sources.ts";
 import { RetentionWatch } from "./retention-watch.ts";
@@ -73,9 +73,10 @@ export class NodeView implements AdminHost, Viewed {
 
   becameReady(parts: ReadyParts): void {
     this.#ready = parts;
-    this.#running = runningPartsOf({ ...parts, clock: this.clock });
+    const clock = parts.member?.clock ?? this.clock;
+    this.#running = runningPartsOf({ ...parts, clock });
     // Of sessions, which are of nodes by themselves.
-    if (parts.broker !== undefined) this.#retention = new RetentionWatch(this.#running, this.clock);
+    if (parts.broker !== undefined) this.#retention = new RetentionWatch(this.#running, clock);
     if (parts.member !== undefined) this.#leaders = new LeaderWatch(parts.member, this.clock);
     this.#state = "ready";
   }
@@ -141,6 +142,7 @@ export class NodeView implements AdminHost, Viewed {
     const nowMs = this.clock.wallUs() / 1000;
     return [
       ...(this.#leaders?.alarms() ?? []),
+      ...clockAlarms(ready.member?.clock.jump),
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
       ...(this.#retention?.alarms() ?? []),

@@ -166,7 +166,11 @@ function addressOf(text: string): ListenAddress {
 async function look(member: ClusterNode): Promise<ClusterView> {
   const { roster, host, board, store, identity, node } = member;
   const heard = new Map((await roster.heard()).map((each) => [each.node, each.aheadMs]));
-  const spoken = await roster.spoken([node, ...heard.keys()]);
+  const answering = [node, ...heard.keys()];
+  const [spoken, ...readies] = await Promise.all([
+    roster.spoken(answering),
+    ...answering.map((each) => roster.isReady(each)),
+  ]);
   const { cluster, version, replicas, sites, spread, placements } = roster.roster;
   const status = board.views();
   const databases = new Map(
@@ -184,6 +188,7 @@ async function look(member: ClusterNode): Promise<ClusterView> {
     sites: [...sites.values()].map((site) => {
       const aheadMs = heard.get(site.node);
       const said = spoken.get(site.node);
+      const isReady = readies[answering.indexOf(site.node)];
       return {
         node: site.node,
         name: site.name,
@@ -192,6 +197,7 @@ async function look(member: ClusterNode): Promise<ClusterView> {
         address: formatAddress(site.address),
         answers: site.node === node || aheadMs !== undefined,
         ...(aheadMs === undefined ? {} : { aheadMs: -Math.round(aheadMs) }),
+        ...(isReady === undefined ? {} : { isReady }),
         ...(said === undefined ? {} : { speaks: { min: said.min, max: said.max } }),
         leads: status.filter(({ leader }) => leader === site.node).length,
       };

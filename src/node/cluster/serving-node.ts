@@ -43,7 +43,8 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       routes = new LiveRoutes(opened.channel, of);
       return routes;
     };
-    serving = await prepareServing(context, closer, {
+    const agreed = { ...context, components: { ...components, clock: opened.clock } };
+    serving = await prepareServing(agreed, closer, {
       ...opened,
       peers,
       references,

@@ -140,6 +140,7 @@ function memberOf(
     label: `${name} (node ${node}) of the cluster ${roster.roster.cluster}`,
     port: clusterPort(member, { kind: kindOf(settings), clock: components.clock, clients }),
     channel,
+    clock: member.clock,
     host,
     append: (request: AppendRequest) =>
       new Promise<void>((resolve, reject) => {

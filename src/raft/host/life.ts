@@ -18,6 +18,7 @@ import {
   type DiskFile,
   isCodedError,
   joinPath,
+  parentDir,
   type Random,
   syncFully,
   writeFully,
@@ -32,16 +33,23 @@ export type Life = {
   readonly mark: Uuid;
 };
 
-export type OwnLife = Life & {
-  /** The latest that was heard of other disks, by their ids. */
-  readonly heard?: ReadonlyMap<Uuid, Life>;
-  /** A peer has called it a copy. */
-  readonly isRetired?: boolean;
-  /** Members up to this number were left behind by a recovery: they do not say what is a copy. */
-  readonly formerNodeMax?: number;
-  /** Of the file in which it was counted, where the volume says. */
+/** When the file of the count was made, and the folder `log` beside its own; where the volume says. */
+type Births = {
   readonly birthMs?: number | undefined;
+  readonly logBirthMs?: number | undefined;
 };
+
+export type OwnLife = Life &
+  Births & {
+    /** The latest that was heard of other disks, by their ids. */
+    readonly heard?: ReadonlyMap<Uuid, Life>;
+    /** A peer has called it a copy. */
+    readonly isRetired?: boolean;
+    /** Members up to this number were left behind by a recovery: they do not say what is a copy. */
+    readonly formerNodeMax?: number;
+    /** The log was synced as far as this flush, at the last renewal. */
+    readonly logFlush?: number;
+  };
 
 /** Why no start is counted: a peer called it a copy, its files are copies, or the count is lost. */
 export type LifeFault = "retired" | "displaced" | "damaged";
@@ -51,8 +59,8 @@ const magic = 0x464c_5253; // "FLRS"
 const version = 1;
 const retiredFlag = 1;
 const crcAt = slotBytes - 4;
-const formerAt = crcAt - 8;
-const birthAt = formerAt - 8;
+/** Four numbers end a slot, where former releases write zeros. */
+const tailAt = crcAt - 4 * 8;
 /** So many fit into a slot; a cluster has six other members at most. */
 const heardMax = 11;
 /** No supervisor starts a copy so often that it makes up for one renewal. 53 bits last 2,000 years. */
@@ -88,15 +96,20 @@ export async function beginLife(
  * @throws what the disk says; the number before holds then.
  */
 export async function renewLife(disk: Disk, dir: string, before: OwnLife): Promise<OwnLife> {
-  const life = { ...before, start: before.start + renewalStarts };
-  await withStarts(disk, dir, (file, path) => writeSlots(file, path, life));
+  const logBirthMs = before.logBirthMs ?? (await disk.birthMs(logPath(dir)));
+  const life = { ...before, start: before.start + renewalStarts, logBirthMs };
+  await writeLife(disk, dir, life);
   return life;
+}
+
+/** REQUIRES: it is of the start that runs. @throws what the disk says. */
+export function writeLife(disk: Disk, dir: string, life: OwnLife): Promise<void> {
+  return withStarts(disk, dir, (file, path) => writeSlots(file, path, life));
 }
 
 /** This start is the last one of the directory, durably. @throws what the disk says. */
 export function retireLife(disk: Disk, dir: string, life: OwnLife): Promise<void> {
-  const retired = { ...life, isRetired: true };
-  return withStarts(disk, dir, (file, path) => writeSlots(file, path, retired));
+  return writeLife(disk, dir, { ...life, isRetired: true });
 }
 
 /** Why `beginLife` refuses the directory; undefined if it does not. @throws RAFT_DIR_NEWER. */
@@ -114,10 +127,10 @@ export async function findLifeFault(disk: Disk, dir: string): Promise<LifeFault 
 export async function adoptLife(disk: Disk, dir: string): Promise<boolean> {
   if (!(await disk.exists(startsPath(dir)))) return false;
   return withStarts(disk, dir, async (file, path) => {
-    const { last, birthMs, fault } = await examine(disk, file, path);
+    const { last, births, fault } = await examine(disk, file, path);
     if (fault === undefined) return false;
     if (fault !== "displaced" || last === undefined) throw refusal(fault, dir);
-    await writeSlots(file, path, { ...last, birthMs });
+    await writeSlots(file, path, { ...last, ...births });
     return true;
   });
 }
@@ -136,28 +149,40 @@ export function reviveLife(
 ): Promise<void> {
   return withStarts(disk, dir, async (file, path) => {
     const life = nextLife(await examine(disk, file, path), random);
-    await writeSlots(file, path, { ...life, isRetired: false, formerNodeMax });
+    await writeSlots(file, path, { ...life, isRetired: false, formerNodeMax, logFlush: 0 });
     await disk.syncDir(dir);
   });
 }
 
 type Found = {
   readonly last: OwnLife | undefined;
-  /** Of the file as it is now. */
-  readonly birthMs: number | undefined;
+  /** As they are now. */
+  readonly births: Births;
   readonly fault: LifeFault | undefined;
 };
 
 async function examine(disk: Disk, file: DiskFile, path: string): Promise<Found> {
   const last = await readLast(file, path);
-  const birthMs = await disk.birthMs(path);
-  const found = (fault?: LifeFault): Found => ({ last, birthMs, fault });
-  // The first write of all fills one slot after the other.
-  if (last === undefined)
+  const log = logPath(parentDir(path));
+  const births = { birthMs: await disk.birthMs(path), logBirthMs: await disk.birthMs(log) };
+  const found = (fault?: LifeFault): Found => ({ last, births, fault });
+  if (last === undefined) {
+    // The first write of all fills one slot after the other.
     return (await file.sizeBytes()) < 2 * slotBytes ? found() : found("damaged");
+  }
   if (last.isRetired) return found("retired");
-  const isKnown = birthMs !== undefined && last.birthMs !== undefined;
-  return isKnown && birthMs !== last.birthMs ? found("displaced") : found();
+  if (differ(last.birthMs, births.birthMs)) return found("displaced");
+  // An empty one, as on a new volume, is a log that was lost.
+  const isOtherLog = differ(last.logBirthMs, births.logBirthMs) && (await hasFiles(disk, log));
+  return isOtherLog ? found("displaced") : found();
+}
+
+function differ(noted: number | undefined, found: number | undefined): boolean {
+  return noted !== undefined && found !== undefined && noted !== found;
+}
+
+async function hasFiles(disk: Disk, dir: string): Promise<boolean> {
+  return (await disk.list(dir)).some(({ isDirectory }) => !isDirectory);
 }
 
 function refusal(fault: LifeFault, dir: string): Error {
@@ -165,8 +190,12 @@ function refusal(fault: LifeFault, dir: string): Error {
   return fault === "retired" ? raftErrors.dirCopied({ dir }) : raftErrors.dirDisplaced({ dir });
 }
 
-function nextLife({ last, birthMs }: Found, random: Random): OwnLife {
-  return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random), birthMs };
+function nextLife({ last, births }: Found, random: Random): OwnLife {
+  return { ...last, start: (last?.start ?? 0) + 1, mark: drawUuid(random), ...births };
+}
+
+function logPath(dir: string): string {
+  return joinPath(parentDir(dir), "log");
 }
 
 function startsPath(dir: string): string {
@@ -221,21 +250,24 @@ async function readSlot(file: DiskFile, at: number, path: string): Promise<OwnLi
   const heard = new Map<Uuid, Life>();
   for (let left = reader.u8(); left > 0; left--) heard.set(readUuid(reader), readLife());
   const isRetired = (bytes.readUInt16BE(6) & retiredFlag) !== 0;
-  const tail = new ByteReader(bytes, birthAt);
-  return { ...life, heard, isRetired, birthMs: tail.u64() || undefined, formerNodeMax: tail.u64() };
+  const tail = new ByteReader(bytes, tailAt);
+  const logFlush = tail.u64();
+  const births = { logBirthMs: tail.u64() || undefined, birthMs: tail.u64() || undefined };
+  return { ...life, ...births, heard, isRetired, logFlush, formerNodeMax: tail.u64() };
 }
 
 export function encodeStart(life: OwnLife, at: number): Buffer {
   const flags = life.isRetired ? retiredFlag : 0;
   const writer = new ByteWriter(slotBytes).u32(magic).u16(version).u16(flags);
-  const writeLife = ({ start, mark }: Life) => writer.u64(start).raw(Buffer.from(mark, "hex"));
+  const writeStart = ({ start, mark }: Life) => writer.u64(start).raw(Buffer.from(mark, "hex"));
   const heard = [...(life.heard ?? [])].slice(0, heardMax);
-  writeLife(life).u8(heard.length);
+  writeStart(life).u8(heard.length);
   for (const [disk, other] of heard) {
     writer.raw(Buffer.from(disk, "hex"));
-    writeLife(other);
+    writeStart(other);
   }
-  writer.raw(Buffer.alloc(birthAt - writer.length));
+  writer.raw(Buffer.alloc(tailAt - writer.length));
+  writer.u64(life.logFlush ?? 0).u64(life.logBirthMs ?? 0);
   writer.u64(life.birthMs ?? 0).u64(life.formerNodeMax ?? 0);
   return writer.u32(crc32(writer.finish(), at)).finish();
 }

@@ -25,7 +25,8 @@ import type { Group } from "./group.ts";
 import { lossMarks } from "./group-boot.ts";
 import { openRaftHost, type RaftHost } from "./host.ts";
 import { findRaftData, formatRaftDir, type Identity, readIdentity, type Uuid } from "./identity.ts";
-import { beginLife, type OwnLife, renewLife } from "./life.ts";
+import { beginLife } from "./life.ts";
+import { bindLog } from "./log-bond.ts";
 import { defaultHostSettings, type HostSettings, type StateMachine } from "./ports.ts";
 import {
   defaultStreamSettings,
@@ -89,8 +90,8 @@ export async function startRaftNode(options: RaftNodeOptions): Promise<RaftNode>
     const logParts = { ...shared, onFailure, ...lossMarks(nodeDisk, place) };
     const log = closer.own(await openLog(logSettings, logParts, logDir(options)));
     let host: RaftHost | undefined;
-    const renew = (before: OwnLife): Promise<OwnLife> => renewLife(nodeDisk, place, before);
-    const transport = createTransport(options, own, { identity, life, renew, logger });
+    const { retire: _, ...bond } = await bindLog(shared, place, life, log);
+    const transport = createTransport(options, own, { identity, ...bond, logger });
     const told = options.onFailure ? { onFailure: options.onFailure } : {};
     const components = { ...shared, log, transport, machineOf: options.machineOf, ...told };
     host = closer.own(await openRaftHost(settings, components, { dir: place }));

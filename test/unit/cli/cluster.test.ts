@@ -54,6 +54,18 @@ test.each([
   expect(await run(`cluster ${line}`)).toEqual(refused);
 });
 
+test.each([
+  [{}, 0],
+  [{ answers: false }, 1],
+  [{ isReady: false }, 1],
+])("cluster status --wait of a cluster with a node that is %j ends with %d", async (site, code) => {
+  const cluster = world.node.parts.cluster!;
+  const view = await cluster.look();
+  const sites = [{ ...view.sites[0]!, state: "active" as const, answers: true, ...site }];
+  vi.spyOn(cluster, "look").mockResolvedValue({ ...view, hasMajority: true, sites, groups: [] });
+  expect((await run("cluster status --wait 1")).code).toBe(code);
+});
+
 test("a move to nowhere is refused over HTTP too", async () => {
   const answer = await world.ask("/api/v1/cluster/sites/3/address", { method: "PUT", body: {} });
   expect([answer.status, world.node.calls]).toEqual([400, []]);

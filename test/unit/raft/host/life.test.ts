@@ -26,9 +26,10 @@ test("a slot is as docs/formats/raft.md shows it", () => {
 });
 
 test("what a slot says of copies lies where former releases write zeros, and read nothing", () => {
-  const life = { start: 3, mark: "ab".repeat(16), isRetired: true, birthMs: 9, formerNodeMax: 7 };
+  const tail = { logFlush: 5, logBirthMs: 6, birthMs: 9, formerNodeMax: 7 };
+  const life = { start: 3, mark: "ab".repeat(16), isRetired: true, ...tail };
   expect(encodeStart(life, 512).toString("hex", 0, 508)).toBe(
-    `464c5253000100010000000000000003${"ab".repeat(16)}${"00".repeat(467)}09${"00".repeat(7)}07`,
+    `464c5253000100010000000000000003${"ab".repeat(16)}${"00".repeat(451)}${["05", "06", "09", "07"].join("00".repeat(7))}`,
   );
 });
 
@@ -183,6 +184,7 @@ async function dated(birthMs: number | undefined) {
   const { clock, disk: volume } = await machine();
   const disk = volume.attach();
   const random = new SeededRandom(7);
+  await clock.complete(disk.makeDir("log"));
   const births = vi.spyOn<Disk, "birthMs">(disk, "birthMs").mockResolvedValue(birthMs);
   const begin = async () => (await clock.complete(beginLife(disk, "raft", random)))!;
   return { clock, disk, random, births, begin, first: await begin() };

@@ -1,0 +1,109 @@
+// The clock of a member. Messages expire and generations are dropped by its wall time, for all replicas
+// and for good: so a jump of it counts only when a majority has made it too
+// (docs/decisions/111-clocks-that-jump.md).
+//
+// Keeps: while the system's wall clock is further than `offMsMax` from what was last agreed on, time
+// goes on from there at the monotonic rate. Members compare the clocks of their systems, not these.
+
+import type { Cancel, Clock, Logger } from "../base/index.ts";
+import type { RosterClient } from "./roster-client.ts";
+
+/** A jump that is not followed. */
+export type ClockJump = { readonly aheadMs: number; readonly sinceMs: number };
+
+type Peers = Pick<RosterClient, "group" | "heard">;
+
+const lookMs = 1_000;
+
+export class AgreedClock implements Clock {
+  /** As of the last look, which is within two seconds. */
+  jump: ClockJump | undefined;
+  readonly #system: Clock;
+  readonly #offUsMax: number;
+  readonly #logger: Logger;
+  /** Wall time when the monotonic clock was at zero, as last agreed on. */
+  #originUs: number;
+  #cancel: Cancel | undefined;
+  #isClosed = false;
+
+  constructor(system: Clock, offMsMax: number, logger: Logger) {
+    this.#system = system;
+    this.#offUsMax = offMsMax * 1_000;
+    this.#logger = logger;
+    this.#originUs = this.systemOriginUs;
+  }
+
+  wallUs(): number {
+    const wallUs = this.#system.wallUs();
+    const steadyUs = Math.floor(this.#originUs + this.#system.elapsedMs() * 1_000);
+    return Math.abs(wallUs - steadyUs) <= this.#offUsMax ? wallUs : steadyUs;
+  }
+
+  elapsedMs(): number {
+    return this.#system.elapsedMs();
+  }
+
+  schedule(delayMs: number, task: () => void): Cancel {
+    return this.#system.schedule(delayMs, task);
+  }
+
+  soon(task: () => void): void {
+    this.#system.soon(task);
+  }
+
+  /** Changes only when the system's wall clock is set. */
+  get systemOriginUs(): number {
+    return this.#system.wallUs() - this.#system.elapsedMs() * 1_000;
+  }
+
+  /** A majority has agreed, in a comparison that began at this origin. */
+  agree(originUs: number): void {
+    this.#originUs = originUs;
+  }
+
+  /** A comparison that began at this origin says nothing then. */
+  hasJumpedSince(originUs: number): boolean {
+    return Math.abs(this.systemOriginUs - originUs) > this.#offUsMax;
+  }
+
+  /** Asks them behind each jump, until they agree or it is taken back. */
+  watch(peers: Peers): void {
+    if (this.#isClosed) return;
+    this.#cancel = this.schedule(
+      lookMs,
+      () => void this.#look(peers).then(() => this.watch(peers)),
+    );
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#cancel?.();
+  }
+
+  async #look(peers: Peers): Promise<void> {
+    const originUs = this.systemOriginUs;
+    const isShared = this.#jumpMs() !== 0 && (await this.#isShared(peers));
+    if (isShared && !this.hasJumpedSince(originUs)) this.agree(originUs);
+    const aheadMs = this.#jumpMs();
+    if (aheadMs !== 0 && this.jump === undefined)
+      this.#logger.error("cluster.clock_off", { aheadMs });
+    if (aheadMs === 0 && this.jump !== undefined) this.#logger.info("cluster.clock_agreed", {});
+    const sinceMs = this.jump?.sinceMs ?? Math.floor(this.wallUs() / 1_000);
+    this.jump = aheadMs === 0 ? undefined : { aheadMs, sinceMs };
+  }
+
+  /** 0 where the system's clock is followed. */
+  #jumpMs(): number {
+    if (!this.hasJumpedSince(this.#originUs)) return 0;
+    return Math.round((this.systemOriginUs - this.#originUs) / 1_000);
+  }
+
+  async #isShared(peers: Peers): Promise<boolean> {
+    const near = (await peers.heard()).filter(
+      ({ aheadMs }) => Math.abs(aheadMs) * 1_000 <= this.#offUsMax,
+    );
+    const agreeing = [peers.group.node, ...near.map(({ node }) => node)];
+    const { voters } = peers.group.status().configuration;
+    return 2 * voters.filter((voter) => agreeing.includes(voter)).length > voters.length;
+  }
+}

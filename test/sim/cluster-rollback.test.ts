@@ -1,0 +1,59 @@
+// A member whose log alone was rolled back (docs/decisions/073-copies-of-a-disk.md).
+
+import { expect, test } from "vitest";
+import { readFile, replaceFile } from "../../src/base/index.ts";
+import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, portOf } from "../support/cluster-three.ts";
+
+async function copyFiles({ disk }: ClusterMachine, from: string, to: string): Promise<void> {
+  await disk.removeDir(to);
+  await disk.makeDir(to);
+  for (const { name } of await disk.list(from)) {
+    await replaceFile(disk, `${to}/${name}`, await readFile(disk, `${from}/${name}`));
+  }
+}
+
+const told = ({ events }: ClusterMachine, name: string): number =>
+  events.filter(({ event }) => event === name).length;
+
+test("a log that was rolled back makes no majority with a member that was away", async () => {
+  const three = new ClusterThree("rolled back");
+  const { a, b, c, clock } = three;
+  // As on real nodes: what is committed is noted late.
+  for (const each of three.machines)
+    each.store = { checkpoint: { bytesMax: 2 ** 30, ageMsMax: 1e6 } };
+  await three.start();
+  await three.append(a, "t", "1");
+  c.end("kill");
+  await clock.complete(copyFiles(c, "data/log", "old"));
+  await three.start();
+  b.end("kill");
+  await three.append(a, "t", "2");
+  await clock.advance(12_000);
+  for (const each of [a, c]) each.end("kill");
+  await clock.complete(copyFiles(c, "old", "data/log"));
+  for (const each of [b, c]) each.start();
+  await clock.advance(20_000);
+  expect(b.node?.host.status().filter(({ leader }) => leader !== 0) ?? []).toEqual([]);
+  await three.start();
+  for (const each of three.machines) expect(await three.values(each)).toEqual(["1", "2"]);
+  c.end("kill");
+  await three.start();
+  expect(told(c, "raft.log_behind")).toBe(1);
+});
+
+test("a member is ready when it has started and has what it missed, not when it answers", async () => {
+  const three = new ClusterThree("ready");
+  const { a, b, c, clock } = three;
+  const look = async () => (await clock.complete(portOf(a, clock).look())).sites[2];
+  await three.start();
+  expect(await look()).toMatchObject({ answers: true, isReady: true });
+  for (const each of [b, c]) each.end("kill");
+  await clock.complete(c.disk.removeDir("data/log"));
+  c.start();
+  await clock.advance(10_000);
+  expect(await look()).toMatchObject({ answers: true, isReady: false });
+  await three.start();
+  await clock.advance(10_000);
+  expect(await look()).toMatchObject({ answers: true, isReady: true });
+});
