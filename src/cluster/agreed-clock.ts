@@ -2,8 +2,9 @@
 // and for good: so a jump of it counts only when a majority has made it too
 // (docs/decisions/111-clocks-that-jump.md).
 //
-// Keeps: while the system's wall clock is further than `offMsMax` from what was last agreed on, time
-// goes on from there at the monotonic rate. Members compare the clocks of their systems, not these.
+// Keeps: while the system's wall clock is further than `offMsMax` from what was last agreed on,
+// time goes on from where it was, at the monotonic rate. Members compare the clocks of their
+// systems, not these.
 
 import type { Cancel, Clock, Logger } from "../base/index.ts";
 import type { RosterClient } from "./roster-client.ts";
@@ -13,6 +14,7 @@ export type ClockJump = { readonly aheadMs: number; readonly sinceMs: number };
 
 type Peers = Pick<RosterClient, "group" | "heard">;
 
+/** So much later is a jump of all followed. A look without a jump asks nobody. */
 const lookMs = 1_000;
 
 export class AgreedClock implements Clock {
@@ -23,6 +25,8 @@ export class AgreedClock implements Clock {
   readonly #logger: Logger;
   /** Wall time when the monotonic clock was at zero, as last agreed on. */
   #originUs: number;
+  /** The same, as last followed: small steps are in it. */
+  #followedUs: number;
   #cancel: Cancel | undefined;
   #isClosed = false;
 
@@ -31,12 +35,16 @@ export class AgreedClock implements Clock {
     this.#offUsMax = offMsMax * 1_000;
     this.#logger = logger;
     this.#originUs = this.systemOriginUs;
+    this.#followedUs = this.#originUs;
   }
 
   wallUs(): number {
     const wallUs = this.#system.wallUs();
-    const steadyUs = Math.floor(this.#originUs + this.#system.elapsedMs() * 1_000);
-    return Math.abs(wallUs - steadyUs) <= this.#offUsMax ? wallUs : steadyUs;
+    const elapsedUs = this.#system.elapsedMs() * 1_000;
+    const isOff = Math.abs(wallUs - elapsedUs - this.#originUs) > this.#offUsMax;
+    if (isOff) return Math.floor(this.#followedUs + elapsedUs);
+    this.#followedUs = wallUs - elapsedUs;
+    return wallUs;
   }
 
   elapsedMs(): number {
@@ -59,6 +67,7 @@ export class AgreedClock implements Clock {
   /** A majority has agreed, in a comparison that began at this origin. */
   agree(originUs: number): void {
     this.#originUs = originUs;
+    this.#followedUs = originUs;
   }
 
   /** A comparison that began at this origin says nothing then. */
@@ -67,12 +76,11 @@ export class AgreedClock implements Clock {
   }
 
   /** Asks them behind each jump, until they agree or it is taken back. */
-  watch(peers: Peers): void {
+  watch(peers: Peers, onError: (error: Error) => void): void {
     if (this.#isClosed) return;
-    this.#cancel = this.schedule(
-      lookMs,
-      () => void this.#look(peers).then(() => this.watch(peers)),
-    );
+    this.#cancel = this.schedule(lookMs, () => {
+      this.#look(peers).then(() => this.watch(peers, onError), onError);
+    });
   }
 
   close(): void {

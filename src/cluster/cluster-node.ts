@@ -7,7 +7,6 @@
 import {
   type Clock,
   Closer,
-  type CodedError,
   type Disk,
   type Histogram,
   isCodedError,
@@ -17,7 +16,6 @@ import {
   type Network,
   parentDir,
   type Random,
-  sleep,
 } from "../base/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import { type LogSettings, openLog, type WriteAheadLog } from "../log/index.ts";
@@ -53,7 +51,7 @@ import { Controller } from "./controller.ts";
 import { defaultForwardSettings } from "./core/forward-queue.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
 import { copyRateOf } from "./core/moves.ts";
-import { type Roster, type RosterCommand, servingSites } from "./core/roster.ts";
+import { type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
 import { releaseVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
@@ -64,11 +62,11 @@ import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
 import type { CopySettings } from "./remote-copy.ts";
 import { watchRoom } from "./room-watch.ts";
-import { type ClockOffset, type MemberKind, RosterClient } from "./roster-client.ts";
+import { RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
 import { ShardGroups } from "./shard-groups.ts";
 import { Spread } from "./spread.ts";
-import { checkVersion } from "./upgrade.ts";
+import { takePart } from "./taking-part.ts";
 
 export type ClusterNodeSettings = {
   /** Held by the owner's lock. */
@@ -235,8 +233,15 @@ async function openInto(
   if (stop.aborted) leave();
 
   const group = await openRosterGroup(host, node, voters);
-  const said = { kind, versions, clock: components.clock };
-  const roster = new RosterClient({ host, machine, group, logger, ...said });
+  const roster = new RosterClient({
+    host,
+    machine,
+    group,
+    clock: components.clock,
+    logger,
+    kind,
+    versions,
+  });
   closer.defer(() => roster.close());
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
@@ -250,7 +255,7 @@ async function openInto(
   components.onPhase?.("waiting for a majority of the cluster");
   const taking = { roster, node, agreed: clock, failure: () => failure };
   await takePart({ ...settings, clockOffMsMax }, taking, components);
-  clock.watch(roster);
+  clock.watch(roster, fail);
   components.onPhase?.("opening the store");
 
   await makeFolder(disk, joinPath(dir, "db"));
@@ -289,7 +294,7 @@ async function openInto(
   await spread.begin();
   const closing = new AbortController();
   closer.defer(() => closing.abort());
-  void catchUpAll(host, clock, closing.signal).then(() => roster.beReady());
+  catchUpAll(host, clock, closing.signal).then((isLevel) => isLevel && roster.beReady(), fail);
   const close = (): Promise<void> => closer.close();
   return {
     identity,
@@ -395,105 +400,6 @@ function foundCommand(
   const replicas = sites.length - (sites.length % 2 === 0 ? 1 : 0);
   return { kind: "found", cluster: founding.cluster, version: versions.max, replicas, sites };
 }
-
-type Taking = {
-  readonly roster: RosterClient;
-  readonly node: number;
-  readonly agreed: AgreedClock;
-  /** What has ended the node meanwhile. */
-  readonly failure: () => Error | undefined;
-};
-
-/** Waits until the roster has this site, looks at the clock and at the others, and becomes active. */
-async function takePart(
-  { clockOffMsMax, kind }: ClusterNodeSettings & { readonly clockOffMsMax: number },
-  { roster, node, agreed, failure }: Taking,
-  { clock, stop, logger }: ClusterNodeComponents,
-): Promise<void> {
-  const evenUntilMs = clock.elapsedMs() + evenMs;
-  let isTold = false;
-  for (;;) {
-    if (stop.aborted) throw clusterErrors.stopped({});
-    if (failure() !== undefined) throw failure();
-    // No end: one that was evacuated while it was away may be taken in again.
-    if (!isTold && roster.group.status().state === "removed") {
-      isTold = true;
-      logger.error("cluster.left_behind", { node, help: leftBehindHelp });
-    }
-    const site = roster.roster.sites.get(node);
-    if (site === undefined) {
-      await sleep(clock, rosterWaitMs);
-      continue;
-    }
-    if (site.state === "left") throw clusterErrors.left({ node });
-    try {
-      const originUs = agreed.systemOriginUs;
-      const offsets = await roster.clockOffsets();
-      if (agreed.hasJumpedSince(originUs)) continue;
-      checkClock(offsets, clockOffMsMax);
-      agreed.agree(originUs);
-      const answering = offsets.map((each) => each.node);
-      await checkVersion(roster, answering);
-      const others = kind === undefined ? [] : await roster.kinds(answering);
-      const found = oddOf(kind, others);
-      if (found?.isEven && clock.elapsedMs() < evenUntilMs) {
-        await sleep(clock, rosterWaitMs);
-        continue;
-      }
-      if (kind !== undefined && found !== undefined)
-        throw kindMixed(kind, roster.roster, found.node);
-      if (site.state === "joining") await roster.change({ kind: "activate", node });
-      return;
-    } catch (error) {
-      if (!isCodedError(error, "CLUSTER_ROSTER_UNREACHED")) throw error;
-      logger.warn("cluster.roster_unreached", { reason: error.message, help: unreachedHelp });
-    }
-  }
-}
-
-/** Refused where no majority agrees with this clock: whose is wrong is not known with fewer. */
-function checkClock(offsets: readonly ClockOffset[], maxMs: number): void {
-  const off = offsets.filter(({ aheadMs }) => Math.abs(aheadMs) > maxMs);
-  const [first] = off;
-  if (first === undefined || 2 * off.length < offsets.length + 1) return;
-  const { node, aheadMs } = first;
-  const offMs = Math.round(Math.abs(aheadMs));
-  throw clusterErrors.clockOff({ offMs, which: aheadMs > 0 ? "ahead of" : "behind", node, maxMs });
-}
-
-/**
- * One of the other kind, where those of this node's are not more, of those that answer: one that is
- * wrong stops no other. Even: more may come.
- */
-function oddOf(
-  own: NodeKind | undefined,
-  members: readonly MemberKind[],
-): { readonly node: number; readonly isEven: boolean } | undefined {
-  const others = members.filter(({ kind }) => kind !== own);
-  const [first] = others;
-  const like = members.length - others.length + 1;
-  if (first === undefined || others.length < like) return undefined;
-  return { node: first.node, isEven: others.length === like };
-}
-
-/** `own`: of the node that is refused, which differs from `node`. */
-export function kindMixed(own: NodeKind, roster: Roster, node: number): CodedError {
-  const name = roster.sites.get(node)?.name ?? "";
-  const [is, other] =
-    own === "store" ? ["only stores", "serves MQTT"] : ["serves MQTT", "only stores"];
-  return clusterErrors.kindMixed({ is, cluster: roster.cluster, node, name, other });
-}
-
-const leftBehindHelp =
-  "the cluster has gone on without this node, by an evacuation or by `flagstone cluster recover` at " +
-  "another one: join with an empty directory. If that recovery was a mistake, stop all nodes and " +
-  "recover the one that holds the most, which loses what the other has acked since";
-const unreachedHelp =
-  "if the others are up, see raft.peer_away for where they were looked for: new addresses of " +
-  "members go into cluster.peers, and that of this node into cluster.address";
-const rosterWaitMs = 50;
-/** Those that start together are there by then. */
-const evenMs = 10_000;
 
 function createTransport(
   { listen, address, peers }: ClusterNodeSettings,

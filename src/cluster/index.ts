@@ -5,7 +5,6 @@ export {
   type ClusterNode,
   type ClusterNodeComponents,
   type ClusterNodeSettings,
-  kindMixed,
   openClusterNode,
 } from "./cluster-node.ts";
 export { Controller, type ControllerSettings, defaultControllerSettings } from "./controller.ts";
@@ -45,4 +44,5 @@ export { type CopySettings, defaultCopySettings } from "./remote-copy.ts";
 export { RosterClient } from "./roster-client.ts";
 export { rosterGroup } from "./roster-machine.ts";
 export { checkShrinking } from "./shrinking.ts";
+export { kindMixed } from "./taking-part.ts";
 export { raiseVersion, versionRefusal } from "./upgrade.ts";

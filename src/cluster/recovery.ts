@@ -15,6 +15,7 @@ import {
   forceBeginning,
   forceRecovery,
   isBlankReplica,
+  isLogBehind,
   isVoter,
   type LifeFault,
   lossMarks,
@@ -153,12 +154,15 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const at = `${last?.lastTerm ?? 0}/${last?.lastIndex ?? 0}`;
   const without = empty.length === 0 ? "" : `, shards ${empty.join(" ")} empty`;
   const epoch = nextEpoch(replicas, node);
-  const confirmation = `recover ${what} from node ${node} at ${at} as epoch ${epoch}${without}`;
+  // So is that of a backup whose files were copied one after the other: it may be all there is.
+  const isShort = await isLogBehind(place.disk, place.dir, place.log);
+  const lacks = isShort ? `${without}, without the end of its log` : without;
+  const confirmation = `recover ${what} from node ${node} at ${at} as epoch ${epoch}${lacks}`;
   const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
   const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
   const hasRoster = all.some(({ group }) => group === rosterGroup);
   const lifeFault = await findLifeFault(place.disk, place.dir);
-  const barred = lifeFault && startFaults[lifeFault];
+  const barred = (lifeFault && startFaults[lifeFault]) ?? (isShort ? logShort : undefined);
   const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each, node));
   const fault =
     (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
@@ -176,6 +180,8 @@ const startFaults: Record<LifeFault, string> = {
     "it is a copy, and would not start; if it was only moved, say `flagstone cluster adopt`",
   damaged: "its raft/starts is damaged, and it would not start",
 };
+
+const logShort = "its log has lost its end, and a start would put it into repair";
 
 function nextEpoch(replicas: readonly ReplicaReport[], node: number): number {
   return 1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each, node) ? 1 : 0)));

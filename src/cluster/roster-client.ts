@@ -172,12 +172,15 @@ export class RosterClient {
     this.#isReady = true;
   }
 
-  /** Whether that node is; undefined where it does not say within a second, as former releases. */
+  /** Whether that node says so within four seconds; undefined of a release that does not know. */
   async isReady(node: number): Promise<boolean | undefined> {
     if (node === this.group.node) return this.#isReady;
-    const noteOf = (id: number): RosterNote => ({ kind: "ready", id, isReady: undefined });
-    const note = await this.#exchange(node, noteOf, answerMs);
-    return note?.kind === "ready" ? note.isReady : undefined;
+    const asking = this.#exchange(node, (id) => ({ kind: "ready", id, isReady: undefined }));
+    // Answers keep their order: who gives this one and not the one before has passed over it.
+    const spoken = await this.#askSpoken(node);
+    const note = await this.#within(retryMs, asking);
+    if (note?.kind === "ready") return note.isReady;
+    return spoken === undefined ? false : undefined;
   }
 
   /** Resolves when all that was committed before is applied here. @throws CLUSTER_ROSTER_UNREACHED. */

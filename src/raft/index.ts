@@ -34,7 +34,7 @@ export {
   retireLife,
   reviveLife,
 } from "./host/life.ts";
-export { bindLog } from "./host/log-bond.ts";
+export { bindLog, isLogBehind } from "./host/log-bond.ts";
 export type { SnapshotChunk, SnapshotHead, SnapshotManifest } from "./host/manifest.ts";
 export { type Member, MemberTable } from "./host/members.ts";
 export { createMemorySnapshots } from "./host/memory-snapshots.ts";

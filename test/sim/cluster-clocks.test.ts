@@ -1,7 +1,7 @@
 // Wall clocks of members that jump while they run (docs/decisions/111-clocks-that-jump.md).
 
 import { expect, test } from "vitest";
-import { clockAlarms } from "../../src/node/admin/leader-watch.ts";
+import { clockAlarms } from "../../src/node/admin/clock-alarm.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
@@ -55,10 +55,20 @@ test("a jump is followed when a majority has made it, and a small one at once", 
   expect(aheadMs(b, three)).toBe(9_000);
   b.clockAheadMs = monthMs;
   await clock.advance(5_000);
-  expect(Math.abs(aheadMs(b, three))).toBe(0);
+  expect(aheadMs(b, three)).toBe(9_000);
   c.clockAheadMs = monthMs;
   await clock.advance(5_000);
   expect([b, c].map((each) => aheadMs(each, three))).toEqual([monthMs, monthMs]);
+});
+
+test("a start is not refused because the node whose clock has jumped is the first to answer", async () => {
+  const three = await started("first to answer");
+  const { a, b, c, clock } = three;
+  c.clockAheadMs = monthMs;
+  for (const each of [a, b]) each.end("kill");
+  b.start();
+  await clock.advance(3_000);
+  await three.start();
 });
 
 test("a clock that is set while a node waits for its majority counts from its first entry on", async () => {

@@ -3,7 +3,7 @@
 import { expect, test } from "vitest";
 import { readFile, replaceFile } from "../../src/base/index.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
-import { ClusterThree, portOf } from "../support/cluster-three.ts";
+import { ClusterThree } from "../support/cluster-three.ts";
 
 async function copyFiles({ disk }: ClusterMachine, from: string, to: string): Promise<void> {
   await disk.removeDir(to);
@@ -32,6 +32,9 @@ test("a log that was rolled back makes no majority with a member that was away",
   await clock.advance(12_000);
   for (const each of [a, c]) each.end("kill");
   await clock.complete(copyFiles(c, "old", "data/log"));
+  const look = (shards?: number[]) => three.survey(c, shards);
+  expect((await look()).confirmation).toContain("without the end of its log");
+  expect((await look([3])).fault).toContain("its log has lost its end");
   for (const each of [b, c]) each.start();
   await clock.advance(20_000);
   expect(b.node?.host.status().filter(({ leader }) => leader !== 0) ?? []).toEqual([]);
@@ -40,20 +43,4 @@ test("a log that was rolled back makes no majority with a member that was away",
   c.end("kill");
   await three.start();
   expect(told(c, "raft.log_behind")).toBe(1);
-});
-
-test("a member is ready when it has started and has what it missed, not when it answers", async () => {
-  const three = new ClusterThree("ready");
-  const { a, b, c, clock } = three;
-  const look = async () => (await clock.complete(portOf(a, clock).look())).sites[2];
-  await three.start();
-  expect(await look()).toMatchObject({ answers: true, isReady: true });
-  for (const each of [b, c]) each.end("kill");
-  await clock.complete(c.disk.removeDir("data/log"));
-  c.start();
-  await clock.advance(10_000);
-  expect(await look()).toMatchObject({ answers: true, isReady: false });
-  await three.start();
-  await clock.advance(10_000);
-  expect(await look()).toMatchObject({ answers: true, isReady: true });
 });

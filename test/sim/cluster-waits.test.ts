@@ -95,3 +95,19 @@ test("a second join with another address or zone is refused, until `move` has sa
   await clock.complete(port.move(4, "d:7500", "rack"));
   for (const zone of ["rack", ""]) expect(await join("d:7500", zone)).toMatchObject({ node: 4 });
 });
+
+test("a member is ready when it has started, not when it answers", async () => {
+  const three = new ClusterThree("ready");
+  const { a, b, c, clock } = three;
+  const look = async () => (await clock.complete(portOf(a, clock).look())).sites[2];
+  await three.start();
+  expect(await look()).toMatchObject({ answers: true, isReady: true });
+  for (const each of [b, c]) each.end("kill");
+  await clock.complete(c.disk.removeDir("data/log"));
+  c.start();
+  await clock.advance(10_000);
+  expect(await look()).toMatchObject({ answers: true, isReady: false });
+  await three.start();
+  await clock.advance(10_000);
+  expect(await look()).toMatchObject({ answers: true, isReady: true });
+});

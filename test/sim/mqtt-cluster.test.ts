@@ -50,6 +50,23 @@ test("a session that lost its node goes on at another, with all that was acked",
   expect(texts()).toEqual(["one", "two", "three"]);
 });
 
+test("no message expires at a node whose clock has jumped ahead alone", async () => {
+  const { machines, clock } = await start("a clock jumps");
+  const [first, second] = machines as [MqttMachine, MqttMachine];
+  const reader = await SimClient.connect(first, "reader");
+  await reader.ask(subscribePacket("t", 1), "suback");
+  reader.drop();
+  second.clockAheadMs = 3_600_000;
+  const writer = await SimClient.connect(first, "writer");
+  await writer.ask(
+    publishPacket("t", "fresh", 1, { properties: { messageExpiryS: 600 } }),
+    "puback",
+  );
+  const again = await SimClient.connect(second, "reader");
+  await clock.advance(2_000);
+  expect(again.payloads("t")).toEqual(["fresh"]);
+});
+
 const clean = { cleanStart: true, properties: {} } as const;
 
 test("SUBACK at one node means that what is acked at any other comes, in order and once", async () => {

@@ -120,7 +120,9 @@ export class ClusterMachine {
         versions: this.versions,
         keep: this.#world.keep,
         ...(kind === undefined ? {} : { kind }),
-        ...{ listen: address, address, peers: this.peers },
+        listen: address,
+        address,
+        peers: this.peers,
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },
         store: {
           ...{ shards: 2, stateShards: 1, databases: this.databases },

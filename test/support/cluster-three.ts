@@ -1,7 +1,12 @@
 // Three simulated store nodes that form a cluster, for tests that go step by step.
 
 import type { SimClock } from "../../src/base/index.ts";
-import { type ClusterNode, recoverMember, surveyMember } from "../../src/cluster/index.ts";
+import {
+  type ClusterNode,
+  type MemberSurvey,
+  recoverMember,
+  surveyMember,
+} from "../../src/cluster/index.ts";
 import { StoreReader } from "../../src/contracts/store-reader.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { clusterPort } from "../../src/node/cluster/member-port.ts";
@@ -9,6 +14,8 @@ import { ClusterMachine, ClusterWorld } from "./cluster-machine.ts";
 import { appendRequest } from "./store-calls.ts";
 
 const limitMs = 60_000;
+const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
+const stopped = { dir: "data", cluster: "sim", log };
 
 export function nodeOf({ node, name, failure }: ClusterMachine): ClusterNode {
   if (node === undefined) throw failure ?? new Error(`${name} is not open`);
@@ -60,19 +67,21 @@ export class ClusterThree {
     return this.clock.complete(acked, limitMs);
   }
 
+  /** REQUIRES: it is down. */
+  survey(machine: ClusterMachine, shards?: number[]): Promise<MemberSurvey> {
+    return this.clock.complete(surveyMember({ ...stopped, shards }, this.#commandAt(machine)));
+  }
+
   /** With the words that a look shows. REQUIRES: it is down. */
-  async recover({ disk, logger }: ClusterMachine, shards?: number[]): Promise<void> {
-    const { clock, world } = this;
-    const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
-    const settings = { dir: "data", cluster: "sim", log, shards };
-    const parts = {
-      disk: disk.attach(),
-      clock: clock.createProcess(),
-      random: world.random,
-      logger,
-    };
-    const { confirmation } = await clock.complete(surveyMember(settings, parts));
-    await clock.complete(recoverMember(settings, confirmation, parts));
+  async recover(machine: ClusterMachine, shards?: number[]): Promise<void> {
+    const { confirmation } = await this.survey(machine, shards);
+    const parts = this.#commandAt(machine);
+    await this.clock.complete(recoverMember({ ...stopped, shards }, confirmation, parts));
+  }
+
+  #commandAt({ disk, logger }: ClusterMachine) {
+    const clock = this.clock.createProcess();
+    return { disk: disk.attach(), clock, random: this.world.random, logger };
   }
 
   /** All that the shards which are open there hold behind their barriers, sorted. */

@@ -163,6 +163,8 @@ export class MqttCluster {
 }
 
 export class MqttMachine {
+  /** Of its wall clock, at once. */
+  clockAheadMs = 0;
   readonly name: string;
   /** Where clients reach it. */
   readonly host: string;
@@ -215,6 +217,7 @@ export class MqttMachine {
   /** Begins to start a process; `node` is there when it is ready. */
   begin(): void {
     const process = this.clock.createProcess();
+    process.wallUs = () => this.clock.wallUs() + this.clockAheadMs * 1_000;
     this.#process = process;
     this.failure = undefined;
     const isAlive = (): boolean => this.#process === process;

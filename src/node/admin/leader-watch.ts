@@ -1,10 +1,8 @@
 // An alarm for groups of a cluster that have been without a leader for longer than an election takes:
 // this node has no majority there. Each group has its own time, so that elections which follow each
-// other in different groups raise none; it ends with the first look that finds leaders. And the
-// alarm for a clock that has jumped alone.
+// other in different groups raise none; it ends with the first look that finds leaders.
 
 import type { Cancel, Clock } from "../../base/index.ts";
-import type { ClockJump } from "../../cluster/index.ts";
 import type { Alarm } from "../../store/index.ts";
 import type { StoreMember } from "../assemble.ts";
 
@@ -64,15 +62,4 @@ function alarmOf(late: ReadonlyMap<number, Moment>): Alarm {
       "Start the nodes that do not answer in `flagstone cluster status`, or mend the network to them; " +
       "it goes on by itself. Only if a majority is lost for good, see `flagstone cluster recover`.",
   };
-}
-
-export function clockAlarms(jump: ClockJump | undefined): Alarm[] {
-  if (jump === undefined) return [];
-  const { aheadMs, sinceMs } = jump;
-  const how = `${Math.round(Math.abs(aheadMs) / 1_000)} s ${aheadMs > 0 ? "ahead" : "back"}`;
-  const message = `the clock of this machine has jumped ${how}, and those of a majority have not`;
-  const help =
-    "The node goes on by the time that it had. Set the clock right before the node is started " +
-    "again, which would be refused; `flagstone cluster status` compares the clocks.";
-  return [{ name: "clock_off", subject: "cluster", severity: "warning", sinceMs, message, help }];
 }

@@ -118,6 +118,12 @@ export async function findLifeFault(disk: Disk, dir: string): Promise<LifeFault 
   return (await withStarts(disk, dir, (file, path) => examine(disk, file, path))).fault;
 }
 
+/** The flush that the log had synced at the last renewal; 0 where that is not known. */
+export async function readLogFlush(disk: Disk, dir: string): Promise<number> {
+  if (!(await disk.exists(startsPath(dir)))) return 0;
+  return (await withStarts(disk, dir, readLast))?.logFlush ?? 0;
+}
+
 /**
  * Takes a stopped directory whose files were copied for the original; false if nothing spoke against
  * that. Peers that have heard of a later start still refuse it.

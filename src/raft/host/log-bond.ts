@@ -8,8 +8,10 @@
 import type { Disk, Logger } from "../../base/index.ts";
 import type { WriteAheadLog } from "../../log/index.ts";
 import { lossMarks } from "./group-boot.ts";
-import { type OwnLife, renewLife, retireLife, writeLife } from "./life.ts";
+import { type OwnLife, readLogFlush, renewLife, retireLife, writeLife } from "./life.ts";
 import type { StreamComponents } from "./stream-transport.ts";
+
+type LogEnd = Pick<WriteAheadLog, "lastFlush">;
 
 export type LogBond = Required<Pick<StreamComponents, "life" | "renew" | "retire">>;
 
@@ -21,10 +23,10 @@ export async function bindLog(
   { disk, logger }: { readonly disk: Disk; readonly logger: Logger },
   dir: string,
   begun: OwnLife | undefined,
-  log: Pick<WriteAheadLog, "lastFlush">,
+  log: LogEnd,
 ): Promise<LogBond> {
   let life = begun;
-  if (life?.logFlush !== undefined && log.lastFlush + 1 < life.logFlush) {
+  if (life !== undefined && endsBefore(log, life.logFlush ?? 0)) {
     logger.error("raft.log_behind", { lastFlush: log.lastFlush, syncedFlush: life.logFlush });
     await lossMarks(disk, dir).beforeFirst();
     life = { ...life, logFlush: 0 };
@@ -35,4 +37,13 @@ export async function bindLog(
     renew: (before) => renewLife(disk, dir, { ...before, logFlush: log.lastFlush }),
     retire: (last) => retireLife(disk, dir, last),
   };
+}
+
+/** Whether `bindLog` would put all groups into repair. Changes nothing. */
+export async function isLogBehind(disk: Disk, dir: string, log: LogEnd): Promise<boolean> {
+  return endsBefore(log, await readLogFlush(disk, dir));
+}
+
+function endsBefore({ lastFlush }: LogEnd, syncedFlush: number): boolean {
+  return lastFlush + 1 < syncedFlush;
 }

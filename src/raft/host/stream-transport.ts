@@ -347,6 +347,7 @@ export class StreamTransport implements Transport {
     dial.isUp = true;
     dial.unanswered = undefined;
     dial.reasons.clear();
+    dial.addresses.said = undefined;
     [dial.waitMs] = this.#settings.redialMs;
     const { logger } = this.#components;
     const { name: peer, node } = dial.peer;
@@ -431,7 +432,7 @@ export class StreamTransport implements Transport {
     const hello = decodeHello(body);
     if (this.#speakers.refusalOf(diskId, hello?.life) !== undefined) return false;
     this.#speakers.note(diskId, hello?.life);
-    dial.addresses.hear(hello?.from);
+    if (!dial.isUp) dial.addresses.said = hello?.from;
     return true;
   }
 
@@ -479,8 +480,9 @@ export class StreamTransport implements Transport {
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
     // It would take the place of the connection on which its sender speaks to us.
     if (hello?.to !== undefined && hello.to !== this.#components.identity.siteId) return otherSite;
-    const peer = this.#dials.get(siteId)?.peer;
-    if (peer === undefined) return "your site is not a member here";
+    const dial = this.#dials.get(siteId);
+    if (dial === undefined) return "your site is not a member here";
+    const { peer } = dial;
     if (hello === undefined) return "you did not say hello";
     if (hello.versionMax < versionMin || hello.versionMin > versionMax) {
       return `you speak versions ${hello.versionMin} to ${hello.versionMax}, we ${versionMin} to ${versionMax}`;
@@ -491,16 +493,16 @@ export class StreamTransport implements Transport {
     const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
     this.#speakers.take(diskId, hello.life, connection);
-    this.#dials.get(siteId)?.addresses.hear(hello.from);
-    this.#leaveFormer(siteId, hello.life);
+    this.#leaveFormer(dial, hello.life);
+    const isReached = dial.isUp && dial.life?.mark === hello.life?.mark;
+    if (!isReached) dial.addresses.said = hello.from;
     return undefined;
   }
 
   // A start that speaks has ended the ones before, also where a power cut or a network told nobody:
   // what is written to those arrives nowhere, and too little of it to look stuck soon.
-  #leaveFormer(siteId: Uuid, life: Life | undefined): void {
-    const dial = this.#dials.get(siteId);
-    if (life === undefined || dial?.life === undefined || dial.life.mark === life.mark) return;
+  #leaveFormer(dial: Dial, life: Life | undefined): void {
+    if (life === undefined || dial.life === undefined || dial.life.mark === life.mark) return;
     dial.connection?.destroy();
   }
 }

@@ -108,3 +108,26 @@ test("a member copies as fast as it is told", () => {
   const { copies } = memberSettings(createSettings({ cluster: { ...own, copyRate: "1MiB" } }), dir);
   expect(copies?.bytesPerSecondMax).toBe(2 ** 20);
 });
+
+const anywhere = { host: "0.0.0.0", trustNetwork: true };
+
+test.each([
+  [{ port: 7500 }, { host: "127.0.0.1", port: 7500 }],
+  [
+    { ...anywhere, address: "n1.example.org:1" },
+    { host: "n1.example.org", port: 1 },
+  ],
+  [
+    { ...anywhere, expect: 3, seeds },
+    { host: "10.0.0.1", port: 7400 },
+  ],
+  [
+    { ...anywhere, expect: 3, seeds, peers: ["n1=h:2"] },
+    { host: "h", port: 2 },
+  ],
+  [anywhere, undefined],
+])("with %j a member says that it is at %j", (cluster, address) => {
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
+  const settings = memberSettings(createSettings({ cluster: { ...own, ...cluster } }), dir);
+  expect(settings.address).toEqual(address);
+});

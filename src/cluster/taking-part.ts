@@ -1,0 +1,121 @@
+// What a member asks of the others before it opens its store: whether it is still one of them, and
+// whether its clock, its release and its kind fit theirs.
+//
+// Keeps: it waits for a majority without end; a member that is wrong keeps no other from starting
+// while those that are right answer.
+
+import { type Clock, type CodedError, isCodedError, type Logger, sleep } from "../base/index.ts";
+import type { AgreedClock } from "./agreed-clock.ts";
+import type { Roster } from "./core/roster.ts";
+import type { NodeKind } from "./core/roster-codec.ts";
+import { clusterErrors } from "./errors.ts";
+import type { ClockOffset, MemberKind, RosterClient } from "./roster-client.ts";
+import { checkVersion } from "./upgrade.ts";
+
+type Components = { readonly clock: Clock; readonly stop: AbortSignal; readonly logger: Logger };
+
+type Taking = {
+  readonly roster: RosterClient;
+  readonly node: number;
+  readonly agreed: AgreedClock;
+  /** What has ended the node meanwhile. */
+  readonly failure: () => Error | undefined;
+};
+
+/** Waits until the roster has this site, looks at the clock and at the others, and becomes active. */
+export async function takePart(
+  { clockOffMsMax, kind }: { readonly clockOffMsMax: number; readonly kind?: NodeKind },
+  { roster, node, agreed, failure }: Taking,
+  { clock, stop, logger }: Components,
+): Promise<void> {
+  const evenUntilMs = clock.elapsedMs() + evenMs;
+  let isTold = false;
+  for (;;) {
+    if (stop.aborted) throw clusterErrors.stopped({});
+    if (failure() !== undefined) throw failure();
+    // No end: one that was evacuated while it was away may be taken in again.
+    if (!isTold && roster.group.status().state === "removed") {
+      isTold = true;
+      logger.error("cluster.left_behind", { node, help: leftBehindHelp });
+    }
+    const site = roster.roster.sites.get(node);
+    if (site === undefined) {
+      await sleep(clock, rosterWaitMs);
+      continue;
+    }
+    if (site.state === "left") throw clusterErrors.left({ node });
+    try {
+      const originUs = agreed.systemOriginUs;
+      const offsets = await roster.clockOffsets();
+      if (agreed.hasJumpedSince(originUs)) continue;
+      const off = clockFault(offsets, clockOffMsMax);
+      const areAllHeard = offsets.length + 1 >= roster.group.status().configuration.voters.length;
+      // The first to answer may be the one whose clock is wrong.
+      if (off !== undefined && (areAllHeard || clock.elapsedMs() >= evenUntilMs)) throw off;
+      if (off !== undefined) {
+        await sleep(clock, rosterWaitMs);
+        continue;
+      }
+      agreed.agree(originUs);
+      const answering = offsets.map((each) => each.node);
+      await checkVersion(roster, answering);
+      const others = kind === undefined ? [] : await roster.kinds(answering);
+      const found = oddOf(kind, others);
+      if (found?.isEven && clock.elapsedMs() < evenUntilMs) {
+        await sleep(clock, rosterWaitMs);
+        continue;
+      }
+      if (kind !== undefined && found !== undefined)
+        throw kindMixed(kind, roster.roster, found.node);
+      if (site.state === "joining") await roster.change({ kind: "activate", node });
+      return;
+    } catch (error) {
+      if (!isCodedError(error, "CLUSTER_ROSTER_UNREACHED")) throw error;
+      logger.warn("cluster.roster_unreached", { reason: error.message, help: unreachedHelp });
+    }
+  }
+}
+
+/** Refused where no majority agrees with this clock: whose is wrong is not known with fewer. */
+function clockFault(offsets: readonly ClockOffset[], maxMs: number): Error | undefined {
+  const off = offsets.filter(({ aheadMs }) => Math.abs(aheadMs) > maxMs);
+  const [first] = off;
+  if (first === undefined || 2 * off.length < offsets.length + 1) return undefined;
+  const { node, aheadMs } = first;
+  const offMs = Math.round(Math.abs(aheadMs));
+  return clusterErrors.clockOff({ offMs, which: aheadMs > 0 ? "ahead of" : "behind", node, maxMs });
+}
+
+/**
+ * One of the other kind, where those of this node's are not more, of those that answer: one that is
+ * wrong stops no other. Even: more may come.
+ */
+function oddOf(
+  own: NodeKind | undefined,
+  members: readonly MemberKind[],
+): { readonly node: number; readonly isEven: boolean } | undefined {
+  const others = members.filter(({ kind }) => kind !== own);
+  const [first] = others;
+  const like = members.length - others.length + 1;
+  if (first === undefined || others.length < like) return undefined;
+  return { node: first.node, isEven: others.length === like };
+}
+
+/** `own`: of the node that is refused, which differs from `node`. */
+export function kindMixed(own: NodeKind, roster: Roster, node: number): CodedError {
+  const name = roster.sites.get(node)?.name ?? "";
+  const [is, other] =
+    own === "store" ? ["only stores", "serves MQTT"] : ["serves MQTT", "only stores"];
+  return clusterErrors.kindMixed({ is, cluster: roster.cluster, node, name, other });
+}
+
+const leftBehindHelp =
+  "the cluster has gone on without this node, by an evacuation or by `flagstone cluster recover` at " +
+  "another one: join with an empty directory. If that recovery was a mistake, stop all nodes and " +
+  "recover the one that holds the most, which loses what the other has acked since";
+const unreachedHelp =
+  "if the others are up, see raft.peer_away for where they were looked for: new addresses of " +
+  "members go into cluster.peers, and that of this node into cluster.address";
+const rosterWaitMs = 50;
+/** Those that start together are there by then. */
+const evenMs = 10_000;
