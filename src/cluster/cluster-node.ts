@@ -238,6 +238,7 @@ async function openInto(
     machine,
     group,
     clock: components.clock,
+    agreed: clock,
     logger,
     kind,
     versions,

@@ -23,7 +23,10 @@ export type RosterClientParts = {
   readonly host: RaftHost;
   readonly machine: RosterMachine;
   readonly group: Group;
+  /** Of the system. */
   readonly clock: Clock;
+  /** The one that this node goes by. */
+  readonly agreed: Pick<Clock, "wallUs">;
   readonly logger: Logger;
   /** What this node is, for others who ask. */
   readonly kind: NodeKind | undefined;
@@ -135,6 +138,11 @@ export class RosterClient {
     });
   }
 
+  /** The same against the clock that this member goes by, where its system's has jumped alone. */
+  agreedOffset(node: number): Promise<ClockOffset | undefined> {
+    return this.#askTime(node, answerMs, "agreed");
+  }
+
   /** The same of every site that answers within a second, whether they are a majority or not. */
   async heard(waitMs = answerMs): Promise<ClockOffset[]> {
     const others = [...this.roster.sites.values()].filter(
@@ -231,11 +239,15 @@ export class RosterClient {
     }
   }
 
-  async #askTime(node: number, waitMs: number): Promise<ClockOffset | undefined> {
+  async #askTime(
+    node: number,
+    waitMs: number,
+    kind: "clock" | "agreed" = "clock",
+  ): Promise<ClockOffset | undefined> {
     const { clock } = this.#parts;
     const sentMs = clock.elapsedMs();
-    const note = await this.#exchange(node, (id) => ({ kind: "clock", id, wallUs: 0 }), waitMs);
-    if (note?.kind !== "clock") return undefined;
+    const note = await this.#exchange(node, (id) => ({ kind, id, wallUs: 0 }), waitMs);
+    if (note?.kind !== kind) return undefined;
     const wayMs = clock.elapsedMs() - sentMs;
     const aheadMs = (clock.wallUs() - note.wallUs) / 1_000;
     // Its clock was read somewhere between the question and now.
@@ -286,10 +298,10 @@ export class RosterClient {
   #onTold(from: number, data: Uint8Array): void {
     const note = decodeRosterNote(data);
     if (note === undefined) return;
-    const { clock, kind } = this.#parts;
+    const { clock, agreed, kind } = this.#parts;
     if (note.kind === "ask") void this.#answer(from, note.id, note.command);
-    else if (note.kind === "clock" && note.wallUs === 0) {
-      this.#tell(from, { ...note, wallUs: clock.wallUs() });
+    else if ("wallUs" in note && note.wallUs === 0) {
+      this.#tell(from, { ...note, wallUs: (note.kind === "clock" ? clock : agreed).wallUs() });
     } else if (note.kind === "serves" && note.what === undefined) {
       if (kind === undefined) return; // an answer would be a question
       this.#tell(from, { ...note, what: kind });

@@ -29,7 +29,7 @@ export async function takePart(
   { clock, stop, logger }: Components,
 ): Promise<void> {
   const evenUntilMs = clock.elapsedMs() + evenMs;
-  let isTold = false;
+  let [isTold, isDisputed] = [false, false];
   for (;;) {
     if (stop.aborted) throw clusterErrors.stopped({});
     if (failure() !== undefined) throw failure();
@@ -47,13 +47,15 @@ export async function takePart(
     try {
       const originUs = agreed.systemOriginUs;
       const offsets = await roster.clockOffsets();
+      const { isShared, isRefuted, off } = await judgeClock(roster, offsets, clockOffMsMax);
       if (agreed.hasJumpedSince(originUs)) continue;
-      const off = clockFault(offsets, clockOffMsMax);
-      const areAllHeard = offsets.length + 1 >= roster.group.status().configuration.voters.length;
-      // The first to answer may be the one whose clock is wrong.
-      if (off !== undefined && (areAllHeard || clock.elapsedMs() >= evenUntilMs)) throw off;
-      if (off !== undefined) {
-        await sleep(clock, rosterWaitMs);
+      if (off !== undefined && isRefuted) throw clockOff(off, clockOffMsMax);
+      if (!isShared) {
+        if (off !== undefined && !isDisputed) {
+          isDisputed = true;
+          logger.error("cluster.clock_disputed", { ...off, help: disputedHelp });
+        }
+        await sleep(clock, disputeWaitMs);
         continue;
       }
       agreed.agree(originUs);
@@ -76,12 +78,26 @@ export async function takePart(
   }
 }
 
-/** Refused where no majority agrees with this clock: whose is wrong is not known with fewer. */
-function clockFault(offsets: readonly ClockOffset[], maxMs: number): Error | undefined {
-  const off = offsets.filter(({ aheadMs }) => Math.abs(aheadMs) > maxMs);
-  const [first] = off;
-  if (first === undefined || 2 * off.length < offsets.length + 1) return undefined;
-  const { node, aheadMs } = first;
+/**
+ * Whether a majority of the voters goes by this clock, or none can; with neither, whose is wrong is
+ * not known. `off`: one that differs.
+ */
+async function judgeClock(roster: RosterClient, offsets: readonly ClockOffset[], maxMs: number) {
+  const isOff = ({ aheadMs }: ClockOffset): boolean => Math.abs(aheadMs) > maxMs;
+  const asked = offsets.map(async (each) =>
+    isOff(each) ? ((await roster.agreedOffset(each.node)) ?? each) : each,
+  );
+  const off = (await Promise.all(asked)).filter(isOff);
+  const { voters } = roster.group.status().configuration;
+  const near = offsets.length - off.length + (voters.includes(roster.group.node) ? 1 : 0);
+  return {
+    isShared: 2 * near > voters.length,
+    isRefuted: 2 * off.length >= voters.length,
+    off: off[0],
+  };
+}
+
+function clockOff({ node, aheadMs }: ClockOffset, maxMs: number): Error {
   const offMs = Math.round(Math.abs(aheadMs));
   return clusterErrors.clockOff({ offMs, which: aheadMs > 0 ? "ahead of" : "behind", node, maxMs });
 }
@@ -116,6 +132,11 @@ const leftBehindHelp =
 const unreachedHelp =
   "if the others are up, see raft.peer_away for where they were looked for: new addresses of " +
   "members go into cluster.peers, and that of this node into cluster.address";
+const disputedHelp =
+  "no majority agrees on the time, and this node waits: set the clock that is wrong, or start the " +
+  "nodes that are down";
 const rosterWaitMs = 50;
+/** As long as a peer takes to dial a node that is back. */
+const disputeWaitMs = 500;
 /** Those that start together are there by then. */
 const evenMs = 10_000;

@@ -2,12 +2,13 @@
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, existsSync, renameSync, rmSync } from "node:fs";
+import { cpSync, existsSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, onTestFinished, test } from "vitest";
 import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { beginLife, retireLife } from "../../src/raft/host/life.ts";
 import { launcherPath, startBroker, startRefused } from "../support/broker-process.ts";
+import { authority, node1Certificate, node2Key } from "../support/raft-certificates.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const port = 19_000 + (process.pid % 300) * 3;
@@ -120,4 +121,15 @@ test("a member goes on under another path, and without its list under other name
       /formed under other names .* leave out cluster.seeds and cluster.expect/,
     );
     await (await startBroker({ dataDir, args: renamed })).stop();
+  }));
+
+test("a key that is not that of the member's certificate is told in a sentence", () =>
+  withTemporaryFolder(async (folder) => {
+    const files = Object.entries({ cert: node1Certificate, key: node2Key, ca: authority });
+    for (const [name, text] of files) writeFileSync(join(folder, name), text);
+    const tls = set(...files.map(([name]) => `tls.${name}=${join(folder, name)}`));
+    const place = { dataDir: join(folder, "data"), args: [...firstOf(1), ...tls] };
+    expect((await startRefused(place)).stderr).toMatch(
+      /^cannot use the file .*: it is not the key of/,
+    );
   }));

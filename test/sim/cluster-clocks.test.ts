@@ -2,7 +2,7 @@
 
 import { expect, test } from "vitest";
 import { clockAlarms } from "../../src/node/admin/clock-alarm.ts";
-import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterMachine, ClusterWorld } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
 const monthMs = 30 * 86_400_000;
@@ -61,14 +61,44 @@ test("a jump is followed when a majority has made it, and a small one at once", 
   expect([b, c].map((each) => aheadMs(each, three))).toEqual([monthMs, monthMs]);
 });
 
-test("a start is not refused because the node whose clock has jumped is the first to answer", async () => {
-  const three = await started("first to answer");
-  const { a, b, c, clock } = three;
+test("a node starts beside one whose clock has jumped, with the third away", async () => {
+  const three = await started("beside a jump");
+  const { a, b, c } = three;
   c.clockAheadMs = monthMs;
   for (const each of [a, b]) each.end("kill");
-  b.start();
-  await clock.advance(3_000);
+  three.machines = [b, c];
   await three.start();
+  await three.append(b, "t", "acked");
+});
+
+test("of two that start with clocks that differ both wait, until the third says who is wrong", async () => {
+  const three = await started("one against one");
+  const { a, b, c, clock } = three;
+  for (const each of three.machines) each.end("kill");
+  c.clockAheadMs = monthMs;
+  for (const each of [b, c]) each.start();
+  await clock.advance(30_000);
+  for (const { node, failure, events } of [b, c]) {
+    expect(node ?? failure).toBeUndefined();
+    expect(events.filter(({ event }) => event === "cluster.clock_disputed")).toHaveLength(1);
+  }
+  a.start();
+  await clock.advance(10_000);
+  expect([a, b].map(({ node }) => node?.node)).toEqual([1, 2]);
+  expect(c.failure).toMatchObject({ code: "CLUSTER_CLOCK_OFF" });
+});
+
+test("two wrong clocks of five let none of them start while two right ones are away", async () => {
+  const names = ["a", "b", "c", "d", "e"];
+  const world = new ClusterWorld("two of five", names);
+  const machines = names.map((name) => new ClusterMachine(name, world));
+  for (const each of machines) each.start();
+  await world.clock.runUntil(() => machines.every(({ node }) => node !== undefined), 60_000);
+  for (const each of machines) each.end("kill");
+  for (const each of machines.slice(0, 2)) each.clockAheadMs = monthMs;
+  for (const each of machines.slice(0, 3)) each.start();
+  await world.clock.advance(20_000);
+  expect(machines.filter(({ node }) => node !== undefined).map(({ name }) => name)).toEqual([]);
 });
 
 test("a clock that is set while a node waits for its majority counts from its first entry on", async () => {

@@ -95,6 +95,21 @@ test("a member that starts at another address is found there, and the log says h
   ]);
 });
 
+test("two members that have moved without a word hear of each other from the one that stayed", async () => {
+  const three = await started("one after the other");
+  for (const each of [three.c, three.b]) {
+    each.configured.port = 7500;
+    await restart(three, [each]);
+  }
+  await expectWhole(three, three.b);
+});
+
+test("no member is at a wildcard", async () => {
+  const { a, clock } = await started("wildcard");
+  const moving = clock.complete(portOf(a, clock).move(2, "0.0.0.0:7400", undefined));
+  await expect(moving).rejects.toThrow("cluster.address");
+});
+
 test("a member that was down while the others moved finds them", async () => {
   const three = await started("left out");
   const { a, b, c, clock } = three;

@@ -141,8 +141,8 @@ const nodeKinds: readonly (NodeKind | undefined)[] = [undefined, "mqtt", "store"
 
 /** What nodes say to each other: a command for the leader, its answer, the time, kind and versions. */
 export type RosterNote =
-  /** 0 asks for it. */
-  | { readonly kind: "clock"; readonly id: number; readonly wallUs: number }
+  /** Of the system, or the one that the node goes by. 0 asks for it. */
+  | { readonly kind: "clock" | "agreed"; readonly id: number; readonly wallUs: number }
   /** Undefined asks for it. */
   | { readonly kind: "serves"; readonly id: number; readonly what: NodeKind | undefined }
   /** Undefined asks for it. */
@@ -159,8 +159,12 @@ export function encodeRosterNote(note: RosterNote): Buffer {
     const writer = new ByteWriter().u8(1).varint(note.id);
     return writer.bytes(encodeCommand(note.command)).finish();
   }
-  if (note.kind === "clock") {
-    return new ByteWriter().u8(4).varint(note.id).varint(note.wallUs).finish();
+  if ("wallUs" in note) {
+    return new ByteWriter()
+      .u8(note.kind === "clock" ? 4 : 10)
+      .varint(note.id)
+      .varint(note.wallUs)
+      .finish();
   }
   if (note.kind === "serves") {
     return new ByteWriter().u8(5).varint(note.id).u8(nodeKinds.indexOf(note.what)).finish();
@@ -186,6 +190,7 @@ export function decodeRosterNote(bytes: Uint8Array): RosterNote | undefined {
       return command && { kind: "ask", id, command };
     }
     if (kind === 4) return { kind: "clock", id, wallUs: reader.varint() };
+    if (kind === 10) return { kind: "agreed", id, wallUs: reader.varint() };
     if (kind === 5) return { kind: "serves", id, what: nodeKinds[reader.u8()] };
     if (kind === 6) return { kind: "speaks", id, spoken: readSpoken(reader) };
     if (kind === 9) return { kind: "ready", id, isReady: readiness[reader.u8()] };

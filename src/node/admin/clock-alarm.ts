@@ -10,6 +10,6 @@ export function clockAlarms(jump: ClockJump | undefined): Alarm[] {
   const message = `the clock of this machine has jumped ${how}, and those of a majority have not`;
   const help =
     "The node goes on by the time that it had. Set the clock right: until then its next start " +
-    "is refused, and so is that of a node which finds no other. See `flagstone cluster status`.";
+    "is refused. `flagstone cluster status` compares the clocks.";
   return [{ name: "clock_off", subject: "cluster", severity: "warning", sinceMs, message, help }];
 }

@@ -21,6 +21,7 @@ import { nodeErrors } from "../errors.ts";
 import type { ClientPlace } from "./client-places.ts";
 import { movesPort } from "./move-tasks.ts";
 import { NodeReports } from "./node-reports.ts";
+import { checkDialable } from "./settings.ts";
 
 type Shown = {
   readonly kind: NodeKind;
@@ -127,7 +128,8 @@ async function move(
   for (const other of host.members()) {
     const isTaken = address !== undefined && isSameAddress(address, other.address);
     if (!isTaken || other.node === node || other.removed) continue;
-    const reason = `node ${other.node} is reached at ${to.address}: move that one first`;
+    const way = "move that one first; if the two swap, to any free address for the moment";
+    const reason = `node ${other.node} is reached at ${to.address}: ${way}`;
     throw clusterErrors.refused({ reason });
   }
   const zone = to.zone ?? site.zone;
@@ -158,7 +160,10 @@ function shown(places: ReadonlyMap<number, ClientPlace> | undefined, { node }: {
 /** @throws NODE_ARGUMENT_INVALID. */
 function addressOf(text: string): ListenAddress {
   const address = parseHostPort(text);
-  if (address !== undefined) return address;
+  if (address !== undefined) {
+    checkDialable(address);
+    return address;
+  }
   const reason = `${JSON.stringify(text)} is no host and port such as node1.example.org:7400`;
   throw nodeErrors.argumentInvalid({ what: "address", reason });
 }

@@ -23,7 +23,7 @@ import type { Settings } from "../config/keys.ts";
 import { openDataDir } from "../data-dir.ts";
 import { localComponents } from "../local.ts";
 import { withCommands } from "./dir-advice.ts";
-import { kindOf, memberSettings, ownAddressOf } from "./settings.ts";
+import { checkDialable, kindOf, memberSettings, ownAddressOf } from "./settings.ts";
 
 export type { MemberSurvey };
 
@@ -32,6 +32,7 @@ export async function initCluster(
   settings: Settings,
   given: Partial<Components> = {},
 ): Promise<FirstReplica> {
+  checkDialable(ownAddressOf(settings));
   const components = { ...localComponents(), ...given };
   const closer = new Closer();
   try {

@@ -1,6 +1,6 @@
 // The configuration of a member of a cluster as the settings of the cluster's room.
 
-import type { ListenAddress, Network } from "../../base/index.ts";
+import { formatAddress, type ListenAddress, type Network } from "../../base/index.ts";
 import {
   type ClusterNodeSettings,
   defaultCopySettings,
@@ -12,6 +12,7 @@ import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
 import { parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
+import { nodeErrors } from "../errors.ts";
 import {
   dataPaths,
   logSettings,
@@ -19,6 +20,7 @@ import {
   roomBytesOf,
   storeSettings,
 } from "../room-settings.ts";
+import { checkedExpiryMs } from "../security/certificates.ts";
 import { readSecurityFile } from "../security/files.ts";
 
 export function memberSettings(
@@ -70,8 +72,21 @@ export function ownAddressOf({ cluster }: Settings): ListenAddress {
 /** A wildcard says nothing to others. */
 function saidAddressOf(settings: Settings): ListenAddress | undefined {
   const { address, host, node, peers, seeds } = settings.cluster;
-  const isWildcard = address === "" && (host === "0.0.0.0" || host === "::");
-  return isWildcard ? addressesOf([...seeds, ...peers]).get(node) : ownAddressOf(settings);
+  return address === "" && isWildcard(host)
+    ? addressesOf([...seeds, ...peers]).get(node)
+    : ownAddressOf(settings);
+}
+
+function isWildcard(host: string): boolean {
+  return host === "0.0.0.0" || host === "::";
+}
+
+/** @throws NODE_ARGUMENT_INVALID for an address at which a node may listen, and nobody reaches it. */
+export function checkDialable(address: ListenAddress): void {
+  if ("path" in address || !isWildcard(address.host)) return;
+  const way = "give the node one in cluster.address, such as node1.example.org:7400";
+  const reason = `${formatAddress(address)} is no address at which other members reach a node: ${way}`;
+  throw nodeErrors.argumentInvalid({ what: "address", reason });
 }
 
 function addressesOf(list: readonly string[]): Map<string, ListenAddress> {
@@ -85,5 +100,9 @@ export async function memberNetwork({ cluster }: Settings, plain: Network): Prom
   if (cert === "") return plain;
   const files = [cert, key, ca].map(readSecurityFile);
   const [certificate = "", privateKey = "", authority = ""] = await Promise.all(files);
+  checkedExpiryMs(
+    { cert, key, clientCa: ca },
+    { cert: certificate, key: privateKey, ca: authority },
+  );
   return createTlsNetwork({ certificate, key: privateKey, authority });
 }

@@ -162,7 +162,10 @@ const pem = /-----BEGIN ([A-Z ]*)CERTIFICATE-----[^-]+-----END \1CERTIFICATE----
  * fault names the file. A chain is as good as the certificate in it that ends first.
  * @throws NODE_SECURITY_FILE_UNREADABLE.
  */
-export function checkedExpiryMs(tls: Tls, { cert, key, ca }: TlsMaterial): number {
+export function checkedExpiryMs(
+  tls: Pick<Tls, "cert" | "key" | "clientCa">,
+  { cert, key, ca }: TlsMaterial,
+): number {
   const chain = certificatesIn(tls.cert, cert);
   const privateKey = readable(tls.key, "it holds no private key in PEM", () =>
     createPrivateKey(key),

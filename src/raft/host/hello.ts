@@ -3,7 +3,7 @@
 // other in a sentence.
 
 import { ByteReader, ByteWriter, isCodedError, type ListenAddress } from "../../base/index.ts";
-import { frameVersion } from "./frames.ts";
+import { frameOverheadBytes, frameVersion } from "./frames.ts";
 import { readUuid, type Uuid } from "./identity.ts";
 import type { Life } from "./life.ts";
 import { readPlace, writePlace } from "./members.ts";
@@ -13,6 +13,7 @@ export const versionMax = frameVersion;
 /** Whole frame; all that a stranger may send. */
 export const helloBytesMax = 1024;
 const refusalBytesMax = 512;
+const placeTag = 1;
 
 export type Hello = {
   readonly versionMin: number;
@@ -23,15 +24,18 @@ export type Hello = {
   readonly life: Life | undefined;
   /** The site that was dialled. Said only behind a life, and not by earlier releases. */
   readonly to: Uuid | undefined;
-  /** Where the side that dials is reached itself. Said only behind `to`, where it knows. */
-  readonly from: ListenAddress | undefined;
+  /** Said only behind `to`. */
+  readonly places: Places;
 };
+
+/** By site: where the side that dials is reached itself, and where it has found peers that moved. */
+export type Places = ReadonlyMap<Uuid, ListenAddress>;
 
 export function encodeHello(
   refusal: string,
   life: Life | undefined,
   to?: Uuid,
-  from?: ListenAddress,
+  places: Places = new Map(),
 ): Buffer {
   const text = refusal.slice(0, refusalBytesMax / 4);
   const writer = new ByteWriter().u8(versionMin).u8(versionMax).string(text);
@@ -39,7 +43,12 @@ export function encodeHello(
   writer.varint(life.start).raw(Buffer.from(life.mark, "hex"));
   if (to === undefined) return writer.finish();
   writer.raw(Buffer.from(to, "hex"));
-  if (from !== undefined) writePlace(writer, from);
+  for (const [site, address] of places) {
+    const place = new ByteWriter().raw(Buffer.from(site, "hex"));
+    writePlace(place, address);
+    if (writer.length + place.length > helloBytesMax - frameOverheadBytes - 1) break;
+    writer.u8(placeTag).raw(place.finish());
+  }
   return writer.finish();
 }
 
@@ -51,8 +60,11 @@ export function decodeHello(body: Buffer): Hello | undefined {
     const hasLife = reader.remaining > 0;
     const life = hasLife ? { start: reader.varint(), mark: readUuid(reader) } : undefined;
     const to = reader.remaining > 0 ? readUuid(reader) : undefined;
-    const from = reader.remaining > 0 ? readPlace(reader) : undefined;
-    return { versionMin: min, versionMax: max, refusal, life, to, from };
+    const places = new Map<Uuid, ListenAddress>();
+    while (reader.remaining > 0 && reader.u8() === placeTag) {
+      places.set(readUuid(reader), readPlace(reader));
+    }
+    return { versionMin: min, versionMax: max, refusal, life, to, places };
   } catch (error) {
     if (isCodedError(error) && error.kind === "corrupt") return undefined;
     throw error;

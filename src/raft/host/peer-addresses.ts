@@ -1,6 +1,6 @@
 // Where one peer is dialled. The table of members is changed by a majority, and a majority needs
-// addresses: so one that has moved is also looked for where the operator says, and where it has
-// said itself when it dialled us (docs/decisions/110-addresses.md).
+// addresses: so one that has moved is also looked for where the operator says, and where it or a
+// third member has said in a hello (docs/decisions/110-addresses.md).
 //
 // Keeps: they are tried in turn, and one that has answered is tried again first; what a peer says
 // is tried once each time that it says it, so that a wrong one costs nothing while the peer is
@@ -11,7 +11,7 @@ import { formatAddress, type ListenAddress } from "../../base/index.ts";
 export class PeerAddresses {
   /** Of the table of members. */
   known: ListenAddress;
-  /** By the peer, and not tried yet. */
+  /** By the peer or a third member, and not tried yet. */
   said: ListenAddress | undefined;
   readonly #configured: ListenAddress | undefined;
   /** Undefined: the known one, whichever that is by then. */

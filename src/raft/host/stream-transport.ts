@@ -25,7 +25,14 @@ import {
 import { raftErrors } from "../errors.ts";
 import { FrameCutter } from "./frame-cutter.ts";
 import { encodeFrame, isHello, openFrame } from "./frames.ts";
-import { decodeHello, encodeHello, helloBytesMax, versionMax, versionMin } from "./hello.ts";
+import {
+  decodeHello,
+  encodeHello,
+  type Hello,
+  helloBytesMax,
+  versionMax,
+  versionMin,
+} from "./hello.ts";
 import type { Identity, Uuid } from "./identity.ts";
 import { copyRefusal, type Life, type OwnLife, Speakers } from "./life.ts";
 import type { Member } from "./members.ts";
@@ -95,6 +102,11 @@ export const streamCounterHelp = {
 
 /** Of one peer: the table's address, the configured one, and a few that it has said. */
 const reasonsMax = 8;
+const ended = "the connection ended";
+/** TLS 1.3 judges the certificate of the side that dials behind that side's handshake. */
+const endedUnderTls =
+  "the connection ended behind the handshake: the certificate of this node has to be valid now, of " +
+  "the authority of the cluster, and good for clients as well as for servers";
 const otherSite = "another site answers at this address";
 
 type Dial = {
@@ -212,10 +224,9 @@ export class StreamTransport implements Transport {
 
   async #renew(): Promise<void> {
     const { renew, logger } = this.#components;
-    const welcomed = (): Dial[] => [...this.#dials.values()].filter(({ isUp }) => isUp);
     if (renew === undefined || this.#life === undefined) return;
     // A copy would catch up with its original by waiting.
-    if (this.#isCopy || welcomed().length === 0) return;
+    if (this.#isCopy || this.#welcomed().length === 0) return;
     try {
       this.#life = await renew({ ...this.#life, heard: this.#speakers.heard() });
     } catch (error) {
@@ -226,7 +237,7 @@ export class StreamTransport implements Transport {
       return;
     }
     this.#renewalFault = "";
-    for (const { connection, peer } of welcomed()) connection?.write(this.#hello("", peer.siteId));
+    this.#sayHelloAgain();
   }
 
   #noteCopy(peer: Member): void {
@@ -301,7 +312,7 @@ export class StreamTransport implements Transport {
 
   #greet(dial: Dial, connection: NamedConnection): ConnectionHandlers {
     const { clock } = this.#components;
-    let reason = "the connection ended";
+    let reason = connection.peerNames === undefined ? ended : endedUnderTls;
     if (dial.isClosed || this.#isClosed) connection.destroy();
     dial.connection = connection;
     this.counters.dialled++;
@@ -319,6 +330,7 @@ export class StreamTransport implements Transport {
           refusal = dial.isUp ? "it spoke out of turn" : this.#judge(dial, frame, connection);
           if (refusal !== undefined) return false;
           cancel();
+          reason = ended;
           this.#reached(dial);
           return true;
         });
@@ -356,6 +368,7 @@ export class StreamTransport implements Transport {
     const address = formatAddress(dial.addresses.current);
     const advice = `if it stays there, say \`flagstone cluster move ${node} --address ${address}\``;
     logger.warn("raft.peer_elsewhere", { peer, address, advice });
+    this.#sayHelloAgain();
   }
 
   /** Why the hello of whom we dialled is not taken. */
@@ -432,7 +445,7 @@ export class StreamTransport implements Transport {
     const hello = decodeHello(body);
     if (this.#speakers.refusalOf(diskId, hello?.life) !== undefined) return false;
     this.#speakers.note(diskId, hello?.life);
-    if (!dial.isUp) dial.addresses.said = hello?.from;
+    if (hello !== undefined) this.#hear(hello);
     return true;
   }
 
@@ -449,8 +462,22 @@ export class StreamTransport implements Transport {
   }
 
   #hello(refusal: string, to?: Uuid): Buffer {
-    const body = encodeHello(refusal, this.#life, to, this.#settings.address);
-    return encodeFrame(this.#components.identity, "hello", body);
+    const { identity } = this.#components;
+    const { address } = this.#settings;
+    const places = new Map(address === undefined ? [] : [[identity.siteId, address]]);
+    for (const { peer, addresses } of this.#welcomed()) {
+      if (addresses.isElsewhere) places.set(peer.siteId, addresses.current);
+    }
+    return encodeFrame(identity, "hello", encodeHello(refusal, this.#life, to, places));
+  }
+
+  #welcomed(): Dial[] {
+    return [...this.#dials.values()].filter(({ isUp }) => isUp);
+  }
+
+  #sayHelloAgain(): void {
+    for (const { connection, peer } of this.#welcomed())
+      connection?.write(this.#hello("", peer.siteId));
   }
 
   #openHello(bytes: Buffer): ReturnType<typeof openFrame> {
@@ -493,16 +520,23 @@ export class StreamTransport implements Transport {
     const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
     this.#speakers.take(diskId, hello.life, connection);
-    this.#leaveFormer(dial, hello.life);
-    const isReached = dial.isUp && dial.life?.mark === hello.life?.mark;
-    if (!isReached) dial.addresses.said = hello.from;
+    this.#hear(hello);
+    this.#leaveFormer(dial, hello);
     return undefined;
+  }
+
+  #hear({ places }: Hello): void {
+    for (const [siteId, address] of places) {
+      const dial = this.#dials.get(siteId);
+      if (dial?.isUp === false) dial.addresses.said = address;
+    }
   }
 
   // A start that speaks has ended the ones before, also where a power cut or a network told nobody:
   // what is written to those arrives nowhere, and too little of it to look stuck soon.
-  #leaveFormer(dial: Dial, life: Life | undefined): void {
+  #leaveFormer(dial: Dial, { life, places }: Hello): void {
     if (life === undefined || dial.life === undefined || dial.life.mark === life.mark) return;
+    dial.addresses.said = places.get(dial.peer.siteId);
     dial.connection?.destroy();
   }
 }
