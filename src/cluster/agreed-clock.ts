@@ -3,8 +3,8 @@
 // (docs/decisions/111-clocks-that-jump.md).
 //
 // Keeps: while the system's wall clock is further than `offMsMax` from what was last agreed on,
-// time goes on from where it was, at the monotonic rate. Members compare the clocks of their
-// systems, not these.
+// time goes on from where it was, at the monotonic rate. Before the first agreement it is the
+// system's.
 
 import type { Cancel, Clock, Logger } from "../base/index.ts";
 import type { RosterClient } from "./roster-client.ts";
@@ -28,6 +28,7 @@ export class AgreedClock implements Clock {
   /** The same, as last followed: small steps are in it. */
   #followedUs: number;
   #cancel: Cancel | undefined;
+  #wasAgreed = false;
   #isClosed = false;
 
   constructor(system: Clock, offMsMax: number, logger: Logger) {
@@ -41,7 +42,7 @@ export class AgreedClock implements Clock {
   wallUs(): number {
     const wallUs = this.#system.wallUs();
     const elapsedUs = this.#system.elapsedMs() * 1_000;
-    const isOff = Math.abs(wallUs - elapsedUs - this.#originUs) > this.#offUsMax;
+    const isOff = this.#wasAgreed && Math.abs(wallUs - elapsedUs - this.#originUs) > this.#offUsMax;
     if (isOff) return Math.floor(this.#followedUs + elapsedUs);
     this.#followedUs = wallUs - elapsedUs;
     return wallUs;
@@ -68,6 +69,7 @@ export class AgreedClock implements Clock {
   agree(originUs: number): void {
     this.#originUs = originUs;
     this.#followedUs = originUs;
+    this.#wasAgreed = true;
   }
 
   /** A comparison that began at this origin says nothing then. */

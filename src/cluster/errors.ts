@@ -21,6 +21,16 @@ export const clusterErrors = defineErrors({
       "The other members have the shard. Keep this directory until the new node has taken its " +
       "place.",
   },
+  logShort: {
+    code: "CLUSTER_LOG_SHORT",
+    kind: "corrupt",
+    message:
+      "shard {shard} holds its state up to {held}, its log ends at {last}, and no other member " +
+      "has the rest: log/ is older than db/, or has lost its end. Keep this directory, and say " +
+      "`flagstone cluster recover` at another node that is left, or on a copy that was made of a " +
+      "stopped node",
+    help: "Files that are copied one after the other while a node runs are not of one moment.",
+  },
   snapshotForeign: {
     code: "CLUSTER_SNAPSHOT_FOREIGN",
     kind: "invalid",

@@ -146,6 +146,9 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#group = group;
     this.#claimant = new Claimant(group.epoch);
     if (!this.#isAlone(group)) return;
+    const [held, last] = [this.#checkpointIndex, group.lastIndex];
+    // Its next entries would get numbers that the state has passed, and be applied nowhere.
+    if (last < held) throw clusterErrors.logShort({ shard: this.shard, held, last });
     const claimed = new Promise<void>((resolve, reject) => {
       this.#claiming = { resolve, reject };
     });

@@ -119,10 +119,11 @@ export class RosterClient {
 
   /**
    * How far this node's wall clock is ahead of that of each other member of the roster that answers, in
-   * ms: what the way of the question may explain is taken off. Waits for a majority, this one included.
+   * ms: what the way of the question may explain is taken off. Waits for a majority of the voters, and
+   * for the others a second, or with "all" four.
    * @throws CLUSTER_ROSTER_UNREACHED.
    */
-  clockOffsets(): Promise<ClockOffset[]> {
+  clockOffsets(of: "most" | "all" = "most"): Promise<ClockOffset[]> {
     const { voters } = this.group.status().configuration;
     const others = voters.filter((node) => node !== this.group.node);
     const offsets = new Map<number, ClockOffset>();
@@ -132,9 +133,10 @@ export class RosterClient {
     };
     return this.#insist(async () => {
       // One that is silent holds up nobody for long; one that is slow counts in a later round.
-      await this.#within(answerMs, Promise.all(others.map(ask)));
+      await this.#within(of === "all" ? slowAnswerMs : answerMs, Promise.all(others.map(ask)));
       const known = others.flatMap((node) => offsets.get(node) ?? []);
-      return 2 * (known.length + 1) > voters.length ? known : undefined;
+      const silentCount = others.length - known.length;
+      return 2 * (voters.length - silentCount) > voters.length ? known : undefined;
     });
   }
 

@@ -46,7 +46,7 @@ export async function takePart(
     if (site.state === "left") throw clusterErrors.left({ node });
     try {
       const originUs = agreed.systemOriginUs;
-      const offsets = await roster.clockOffsets();
+      const offsets = await roster.clockOffsets(isDisputed ? "all" : "most");
       const { isShared, isRefuted, off } = await judgeClock(roster, offsets, clockOffMsMax);
       if (agreed.hasJumpedSince(originUs)) continue;
       if (off !== undefined && isRefuted) throw clockOff(off, clockOffMsMax);
@@ -79,7 +79,7 @@ export async function takePart(
 }
 
 /**
- * Whether a majority of the voters goes by this clock, or none can; with neither, whose is wrong is
+ * Whether a majority of the voters goes by this clock, or by another; with neither, whose is wrong is
  * not known. `off`: one that differs.
  */
 async function judgeClock(roster: RosterClient, offsets: readonly ClockOffset[], maxMs: number) {
@@ -92,7 +92,7 @@ async function judgeClock(roster: RosterClient, offsets: readonly ClockOffset[],
   const near = offsets.length - off.length + (voters.includes(roster.group.node) ? 1 : 0);
   return {
     isShared: 2 * near > voters.length,
-    isRefuted: 2 * off.length >= voters.length,
+    isRefuted: 2 * off.length > voters.length,
     off: off[0],
   };
 }

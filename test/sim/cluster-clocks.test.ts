@@ -88,6 +88,19 @@ test("of two that start with clocks that differ both wait, until the third says 
   expect(c.failure).toMatchObject({ code: "CLUSTER_CLOCK_OFF" });
 });
 
+test("a clock that was wrong before anybody agreed with it vouches for no other", async () => {
+  const three = await started("both wrong at first");
+  const { b, c, clock } = three;
+  for (const each of three.machines) each.end("kill");
+  for (const each of [b, c]) each.clockAheadMs = monthMs;
+  b.start();
+  await clock.advance(3_000);
+  b.clockAheadMs = 0;
+  c.start();
+  await clock.advance(20_000);
+  expect(c.node?.node).toBeUndefined();
+});
+
 test("two wrong clocks of five let none of them start while two right ones are away", async () => {
   const names = ["a", "b", "c", "d", "e"];
   const world = new ClusterWorld("two of five", names);

@@ -3,7 +3,7 @@
 import { expect, test } from "vitest";
 import { readFile, replaceFile } from "../../src/base/index.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
-import { ClusterThree } from "../support/cluster-three.ts";
+import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
 async function copyFiles({ disk }: ClusterMachine, from: string, to: string): Promise<void> {
   await disk.removeDir(to);
@@ -43,4 +43,24 @@ test("a log that was rolled back makes no majority with a member that was away",
   c.end("kill");
   await three.start();
   expect(told(c, "raft.log_behind")).toBe(1);
+});
+
+test("a recovered member whose stores are later than its log does not start", async () => {
+  const three = new ClusterThree("later stores");
+  const { a, c, clock } = three;
+  await three.start();
+  await three.append(a, "t", "1");
+  c.end("kill");
+  await clock.complete(copyFiles(c, "data/log", "old log"));
+  const meta = await clock.complete(readFile(c.disk, "data/raft/meta"));
+  await three.start();
+  for (const value of ["2", "3", "4", "5", "6"]) await three.append(c, "t", value, "one");
+  await three.values(c);
+  await clock.complete(nodeOf(c).store.checkpoint());
+  for (const each of three.machines) each.end("kill");
+  await clock.complete(copyFiles(c, "old log", "data/log"));
+  await clock.complete(replaceFile(c.disk, "data/raft/meta", meta));
+  await three.recover(c);
+  three.machines = [c];
+  await expect(three.start()).rejects.toMatchObject({ code: "CLUSTER_LOG_SHORT" });
 });

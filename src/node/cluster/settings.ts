@@ -9,7 +9,7 @@ import {
   type NodeKind,
 } from "../../cluster/index.ts";
 import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
-import { parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
+import { isWildcard, parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
 import { nodeErrors } from "../errors.ts";
@@ -75,10 +75,6 @@ function saidAddressOf(settings: Settings): ListenAddress | undefined {
   return address === "" && isWildcard(host)
     ? addressesOf([...seeds, ...peers]).get(node)
     : ownAddressOf(settings);
-}
-
-function isWildcard(host: string): boolean {
-  return host === "0.0.0.0" || host === "::";
 }
 
 /** @throws NODE_ARGUMENT_INVALID for an address at which a node may listen, and nobody reaches it. */

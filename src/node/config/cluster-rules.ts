@@ -38,6 +38,9 @@ export function checkCluster(
   if (cluster.address !== "" && parseHostPort(cluster.address) === undefined) {
     report("cluster.address", `${quote(cluster.address)} is no host and port`);
   }
+  if (isWildcard(parseHostPort(cluster.address)?.host)) {
+    report("cluster.address", `${quote(cluster.address)} is where a node listens, not is reached`);
+  }
   checkNetwork(cluster, report);
   const listener = [...effective.keys()].find(
     (path) => path.startsWith("listeners.") && isWritten(path),
@@ -98,6 +101,10 @@ function checkNetwork({ host, tls, trustNetwork }: Settings["cluster"], report: 
   if (given.length > 0 || trustNetwork || isLoopback(host)) return;
   const fault = `${host} can be reached by other machines, and members would speak in the clear`;
   report("cluster.host", `${fault}: set cluster.tls, or cluster.trustNetwork to true`);
+}
+
+export function isWildcard(host: string | undefined): boolean {
+  return host === "0.0.0.0" || host === "::";
 }
 
 /** `[srv:_raft._tcp.example.org]` */

@@ -445,7 +445,7 @@ export class StreamTransport implements Transport {
     const hello = decodeHello(body);
     if (this.#speakers.refusalOf(diskId, hello?.life) !== undefined) return false;
     this.#speakers.note(diskId, hello?.life);
-    if (hello !== undefined) this.#hear(hello);
+    if (hello !== undefined) this.#hear(siteId, hello);
     return true;
   }
 
@@ -520,15 +520,17 @@ export class StreamTransport implements Transport {
     const copied = this.#speakers.refusalOf(diskId, hello.life);
     if (copied !== undefined) return copied;
     this.#speakers.take(diskId, hello.life, connection);
-    this.#hear(hello);
+    this.#hear(siteId, hello);
     this.#leaveFormer(dial, hello);
     return undefined;
   }
 
-  #hear({ places }: Hello): void {
+  #hear(sender: Uuid, { places }: Hello): void {
     for (const [siteId, address] of places) {
       const dial = this.#dials.get(siteId);
-      if (dial?.isUp === false) dial.addresses.said = address;
+      if (dial === undefined || dial.isUp) continue;
+      // Where a third member reaches it may be of no use from here.
+      if (siteId === sender || dial.addresses.said === undefined) dial.addresses.said = address;
     }
   }
 

@@ -45,6 +45,7 @@ test.each([
   [{ ...own, expect: 2, seeds: ["srv:a.b", "n1=a:1"] }, "SRV records are one name alone"],
   [{ ...own, expect: 1, seeds: ["srv:a.b:7400"] }, "SRV records are one name alone"],
   [{ ...own, node: "n1.b", expect: 1, seeds: ["srv:a.b"] }, "it has no dot"],
+  [{ ...own, address: "0.0.0.0:7400" }, "is where a node listens"],
   [{ ...own, peers: ["h:1"] }, 'cluster.peers: "h:1" is not a name and an address'],
   [{ ...own, address: "n1:99999" }, "cluster.address: "],
   [{ ...own, host: "0.0.0.0" }, "0.0.0.0 can be reached by other machines, and members would"],
