@@ -57,6 +57,7 @@ import { releaseVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import { Forwarder } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
+import { receiveGuest } from "./guests.ts";
 import { checkEmpty, isMemberDir } from "./joining.ts";
 import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
@@ -181,7 +182,8 @@ async function openInto(
   const clock = new AgreedClock(components.clock, clockOffMsMax, logger);
   closer.defer(() => clock.close());
   const membership = await beMember(settings, components);
-  const { identity, life, node, voters } = membership;
+  const { identity, life, own, voters } = membership;
+  const { node } = own;
   // What an earlier start of this node opened or said is another's.
   const start = life?.mark ?? random.bytes(16).toString("hex");
 
@@ -212,7 +214,10 @@ async function openInto(
     group === rosterGroup ? machine : logs.machineOf(group);
   const bond = await bindLog(shared, raftDirOf(dir), life, log);
   const onCopy = ({ name }: Member): void => fail(clusterErrors.dirCopied({ dir, node, name }));
-  const transport = createTransport(settings, components, { identity, ...bond, onCopy });
+  const self = { node, name: own.name, address: settings.address ?? own.address };
+  const onGuest = (guest: Member): void => receiveGuest(guest, { host, machine, logger });
+  const parts = { identity, ...bond, onCopy, self, onGuest };
+  const transport = createTransport(settings, components, parts);
   host = closer.own(
     await openRaftHost(
       settings.raft,
@@ -250,7 +255,9 @@ async function openInto(
   const board = new Board({ node, host, machine, clock, logger });
   closer.defer(() => board.close());
   const spread = new Spread({ node, host, board, logs, machine, clock, logger });
-  const shards = { isGone, isLog: (shard: number) => spread.isLog(shard), board };
+  let isOpen = false;
+  const isLog = (shard: number): boolean => spread.isLog(shard);
+  const shards = { isGone, isLog, isOpen: () => isOpen, board };
   const controller = new Controller({ host, roster, clock, logger, founding, ...shards });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
@@ -293,6 +300,7 @@ async function openInto(
   await components.prepare?.({ store, channel, host, roster, board, clock });
   await store.start();
   await spread.begin();
+  isOpen = true;
   const closing = new AbortController();
   closer.defer(() => closing.abort());
   catchUpAll(host, clock, closing.signal).then((isLevel) => isLevel && roster.beReady(), fail);
@@ -324,7 +332,7 @@ function watchersOf({ syncTimes, onFull }: ClusterNodeComponents) {
 type Membership = {
   readonly identity: Identity;
   readonly life: OwnLife | undefined;
-  readonly node: number;
+  readonly own: Member;
   /** Of groups that are made here; none where the node joined later. */
   readonly voters: readonly number[];
   /** First members that the configuration gives another address than the directory. */
@@ -371,7 +379,7 @@ async function beMember(
     return address === undefined || isSame || member.removed ? [] : [{ ...member, address }];
   });
   const voters = expected.map(({ node }) => node);
-  return { identity, life, node: own.node, voters, moved };
+  return { identity, life, own, voters, moved };
 }
 
 async function openRosterGroup(
@@ -405,7 +413,7 @@ function foundCommand(
 function createTransport(
   { listen, address, peers }: ClusterNodeSettings,
   { network, clock, logger }: ClusterNodeComponents,
-  parts: Pick<StreamComponents, "identity" | "life" | "renew" | "retire" | "onCopy">,
+  parts: Omit<StreamComponents, "network" | "clock" | "logger">,
 ): StreamTransport {
   return new StreamTransport(
     { ...defaultStreamSettings, listen, address, peers },

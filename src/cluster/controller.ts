@@ -61,6 +61,8 @@ export type ControllerParts = {
   readonly isGone: (shard: number) => boolean;
   /** It is of messages, and need not be at every site. */
   readonly isLog: (shard: number) => boolean;
+  /** The store is: before, `isLog` knows of no shard. */
+  readonly isOpen: () => boolean;
   readonly board: Board;
   readonly settings?: ControllerSettings;
 };
@@ -79,6 +81,9 @@ function sitesFor(roster: Roster, group: number): Site[] {
   );
 }
 
+/** A read of the roster serves so many turns. */
+const currentTicks = 4;
+
 export class Controller {
   readonly #parts: ControllerParts;
   readonly #settings: ControllerSettings;
@@ -87,6 +92,9 @@ export class Controller {
   /** The last one that this node began, until another is known to lead. */
   #handing: { readonly shard: number; readonly sinceMs: number } | undefined;
   #cancel: Cancel | undefined;
+  /** When a read of the roster has ended last. */
+  #currentAtMs = Number.NEGATIVE_INFINITY;
+  #reading: Promise<void> | undefined;
   #isBusy = false;
   #isDraining = false;
   #isClosed = false;
@@ -207,19 +215,47 @@ export class Controller {
       const isLearner = step.kind === "change" && step.change.op === "learner";
       if (isLearner && moves >= this.#settings.movesMax) continue;
       if (isLearner && isHeldBack(roster.roster, status.group)) continue;
+      if (
+        step.kind === "change" &&
+        step.change.op === "remove" &&
+        !this.#mayRemove(step.change.node)
+      )
+        continue;
       if (isLearner) moves++;
       const group = host.group(status.group);
       if (group !== undefined) await this.#take(group, step);
     }
   }
 
+  /**
+   * Only by a roster that was current a moment ago: a leader that was away would remove whoever has come
+   * meanwhile. Asks for a later turn; one that is out of the roster gets no answer, and hands over.
+   */
+  #mayRemove(node: NodeId): boolean {
+    const { roster: client, clock, logger } = this.#parts;
+    if (client.roster.sites.get(node)?.state === "left") return true;
+    if (clock.elapsedMs() - this.#currentAtMs < currentTicks * this.#settings.tickMs) return true;
+    this.#reading ??= client
+      .catchUp()
+      .then(() => {
+        this.#currentAtMs = clock.elapsedMs();
+      })
+      .catch((error: unknown) =>
+        logger.debug("cluster.step_waits", { reason: toError(error).message }),
+      )
+      .finally(() => {
+        this.#reading = undefined;
+      });
+    return false;
+  }
+
   /** A node does not start without the roster and the maps: it stays in them while it has a replica. */
   #isTooSoon(group: number, step: PlacementStep): boolean {
-    const { board, roster, isLog } = this.#parts;
+    const { board, roster, isLog, isOpen } = this.#parts;
     if (!board.isInUse || step.kind !== "change" || step.change.op !== "remove") return false;
     const { node } = step.change;
     if (isLog(group) || roster.roster.sites.get(node)?.state !== "evacuating") return false;
-    return board.views().some((view) => isLog(view.group) && !isRidOf(view, node));
+    return !isOpen() || board.views().some((view) => isLog(view.group) && !isRidOf(view, node));
   }
 
   async #take(group: Group, step: PlacementStep): Promise<void> {

@@ -238,6 +238,10 @@ function leave(roster: Roster, site: Site, kind: "leave" | "forget"): RosterStep
 function shrinkFault(roster: Roster, node: NodeId): string | undefined {
   const rest = placeable(roster).length - 1;
   if (rest >= roster.replicas) return undefined;
+  const going = [...roster.sites.values()].find(({ state }) => state === "evacuating");
+  if (rest === 0 && going !== undefined) {
+    return `node ${node} is the last site that stays: say \`flagstone cluster stay ${going.node}\` first`;
+  }
   if (rest === 0) return `node ${node} is the last site: join another one first, or just stop it`;
   const without = `node ${node} would leave too few sites, ${rest} for ${roster.replicas} replicas`;
   return `${without}: join another site first, or ask for fewer replicas`;

@@ -6,14 +6,14 @@ import { ByteReader, ByteWriter, isCodedError, type ListenAddress } from "../../
 import { frameOverheadBytes, frameVersion } from "./frames.ts";
 import { readUuid, type Uuid } from "./identity.ts";
 import type { Life } from "./life.ts";
-import { readPlace, writePlace } from "./members.ts";
+import { type Member, readPlace, writePlace } from "./members.ts";
 
 export const versionMin = frameVersion;
 export const versionMax = frameVersion;
 /** Whole frame; all that a stranger may send. */
 export const helloBytesMax = 1024;
 const refusalBytesMax = 512;
-const placeTag = 1;
+const [placeTag, selfTag] = [1, 2];
 
 export type Hello = {
   readonly versionMin: number;
@@ -24,9 +24,16 @@ export type Hello = {
   readonly life: Life | undefined;
   /** The site that was dialled. Said only behind a life, and not by earlier releases. */
   readonly to: Uuid | undefined;
-  /** Said only behind `to`. */
+} & Said;
+
+/** Only behind `to`. */
+export type Said = {
+  /** For a peer that has not heard of the sender yet. */
+  readonly self?: Self | undefined;
   readonly places: Places;
 };
+
+export type Self = Pick<Member, "node" | "name" | "address">;
 
 /** By site: where the side that dials is reached itself, and where it has found peers that moved. */
 export type Places = ReadonlyMap<Uuid, ListenAddress>;
@@ -35,7 +42,7 @@ export function encodeHello(
   refusal: string,
   life: Life | undefined,
   to?: Uuid,
-  places: Places = new Map(),
+  { self, places }: Said = { places: new Map() },
 ): Buffer {
   const text = refusal.slice(0, refusalBytesMax / 4);
   const writer = new ByteWriter().u8(versionMin).u8(versionMax).string(text);
@@ -43,6 +50,8 @@ export function encodeHello(
   writer.varint(life.start).raw(Buffer.from(life.mark, "hex"));
   if (to === undefined) return writer.finish();
   writer.raw(Buffer.from(to, "hex"));
+  if (self !== undefined)
+    writePlace(writer.u8(selfTag).varint(self.node).string(self.name), self.address);
   for (const [site, address] of places) {
     const place = new ByteWriter().raw(Buffer.from(site, "hex"));
     writePlace(place, address);
@@ -61,10 +70,14 @@ export function decodeHello(body: Buffer): Hello | undefined {
     const life = hasLife ? { start: reader.varint(), mark: readUuid(reader) } : undefined;
     const to = reader.remaining > 0 ? readUuid(reader) : undefined;
     const places = new Map<Uuid, ListenAddress>();
-    while (reader.remaining > 0 && reader.u8() === placeTag) {
-      places.set(readUuid(reader), readPlace(reader));
+    let self: Self | undefined;
+    while (reader.remaining > 0) {
+      const tag = reader.u8();
+      if (tag === placeTag) places.set(readUuid(reader), readPlace(reader));
+      else if (tag !== selfTag) break;
+      else self = { node: reader.varint(), name: reader.string(), address: readPlace(reader) };
     }
-    return { versionMin: min, versionMax: max, refusal, life, to, places };
+    return { versionMin: min, versionMax: max, refusal, life, to, self, places };
   } catch (error) {
     if (isCodedError(error) && error.kind === "corrupt") return undefined;
     throw error;

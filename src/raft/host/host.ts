@@ -196,6 +196,19 @@ export class RaftHost {
     this.#components.transport.setPeers(this.#peers());
   }
 
+  /** Listens to a member that the table does not have yet, if `MemberTable.receive` takes it. */
+  receive(guest: Member): boolean {
+    if (!this.#members.receive(guest)) return false;
+    this.#components.transport.setPeers(this.#peers());
+    return true;
+  }
+
+  isGuest(node: NodeId): boolean {
+    return (
+      this.#members.get(node) !== undefined && !this.members().some((each) => each.node === node)
+    );
+  }
+
   /** Nothing of the node is taken any more, whatever it says; its number is spent. */
   async forget(node: NodeId): Promise<void> {
     await this.#members.remove(node);
@@ -432,7 +445,7 @@ export class RaftHost {
 
   #peers(): Member[] {
     const own = this.identity.siteId;
-    return this.#members.all().filter(({ siteId, removed }) => siteId !== own && !removed);
+    return this.#members.withGuests().filter(({ siteId, removed }) => siteId !== own && !removed);
   }
 
   #planTick(): void {
@@ -522,7 +535,7 @@ export class RaftHost {
   }
 
   #onDown(siteId: Uuid): void {
-    for (const member of this.#members.all()) {
+    for (const member of this.#members.withGuests()) {
       if (member.siteId !== siteId) continue;
       for (const group of this.#groups.values()) group.noteUnreachable(member.node);
     }

@@ -169,7 +169,7 @@ export class Inbound {
 
   // It was away while the group was recovered by force: what it holds counts no more.
   #tellEpoch(frame: Frame, group: Group): void {
-    for (const { node, diskId, removed } of this.#parts.members.all()) {
+    for (const { node, diskId, removed } of this.#parts.members.withGuests()) {
       if (diskId !== frame.diskId || removed) continue;
       if (this.#tell(group, node, "epoch")) this.#counters.epochsTold++;
     }

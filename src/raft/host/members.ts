@@ -2,6 +2,7 @@
 //
 // Keeps: a number is bound to one disk for ever, and tombstones stay, so that neither a wiped disk
 // nor a removed member comes back under its old number; the table is durable before it is used.
+// A guest is a member that came in while this host was away: it is listened to, and written nowhere.
 // Who votes in which group is not here: that stands in the groups' logs.
 
 import {
@@ -29,12 +30,15 @@ export type Member = {
 
 /** Tombstones included; far above `membersMax` of a group. */
 const tableMax = 4096;
+/** Far more than join while one member is away, and are still there. */
+const guestsMax = 16;
 const tableKind = { magic: "FLAGRMEM", version: 1 };
 
 export class MemberTable {
   readonly #disk: Disk;
   readonly #path: string;
   #members: ReadonlyMap<NodeId, Member>;
+  readonly #guests = new Map<NodeId, Member>();
   #isFormed: boolean;
   #saving: Promise<void> = Promise.resolve();
 
@@ -59,16 +63,37 @@ export class MemberTable {
   }
 
   get(node: NodeId): Member | undefined {
-    return this.#members.get(node);
+    return this.#members.get(node) ?? this.#guests.get(node);
   }
 
   all(): Member[] {
     return [...this.#members.values()];
   }
 
+  withGuests(): Member[] {
+    return [...this.#members.values(), ...this.#guests.values()];
+  }
+
+  /**
+   * Takes a member at its word, until its number is admitted or removed. False where its number is not
+   * a later one, or it has the site, disk or name of another, also of one that has left.
+   */
+  receive(guest: Member): boolean {
+    const { node, siteId, diskId, name } = guest;
+    const isLike = (other: Member): boolean =>
+      other.node === node ||
+      other.siteId === siteId ||
+      other.diskId === diskId ||
+      other.name === name;
+    const isLater = this.all().every((other) => other.node < node);
+    if (!isLater || this.withGuests().some(isLike) || this.#guests.size >= guestsMax) return false;
+    this.#guests.set(node, guest);
+    return true;
+  }
+
   /** Whether frames of this disk, or of any disk of the site, are taken. */
   knows(siteId: Uuid, diskId: Uuid | undefined): boolean {
-    return this.all().some((member) => {
+    return this.withGuests().some((member) => {
       const isDisk = diskId === undefined || member.diskId === diskId;
       return member.siteId === siteId && isDisk && !member.removed;
     });
@@ -94,8 +119,9 @@ export class MemberTable {
   }
 
   /** The number is never used again. */
-  remove(node: NodeId): Promise<void> {
-    return this.#change((table) => {
+  async remove(node: NodeId): Promise<void> {
+    this.#guests.delete(node);
+    await this.#change((table) => {
       const known = table.get(node);
       if (known !== undefined) table.set(node, { ...known, removed: true });
     });
@@ -109,6 +135,7 @@ export class MemberTable {
       encodeMembers(writer, [...table.values()]);
       await writeTwin(this.#disk, this.#path, tableKind, writer.finish());
       this.#members = table;
+      for (const node of table.keys()) this.#guests.delete(node);
       this.#isFormed = true;
     };
     const saved = this.#saving.then(run);

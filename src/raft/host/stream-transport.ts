@@ -30,6 +30,7 @@ import {
   encodeHello,
   type Hello,
   helloBytesMax,
+  type Self,
   versionMax,
   versionMin,
 } from "./hello.ts";
@@ -84,6 +85,10 @@ export type StreamComponents = {
   readonly retire?: ((life: OwnLife) => Promise<void>) | undefined;
   /** This peer has heard of a later start of the directory. Told once; `close` waits for `retire`. */
   readonly onCopy?: ((peer: Member) => void) | undefined;
+  /** Who this host is among the members, for peers that were away when it came. */
+  readonly self?: Self | undefined;
+  /** A site that is no peer says so of itself. It is let in if this call makes it one (`setPeers`). */
+  readonly onGuest?: ((guest: Member) => void) | undefined;
 };
 
 /** A connection of mTLS says whom the peer's certificate names. */
@@ -462,13 +467,13 @@ export class StreamTransport implements Transport {
   }
 
   #hello(refusal: string, to?: Uuid): Buffer {
-    const { identity } = this.#components;
+    const { identity, self } = this.#components;
     const { address } = this.#settings;
     const places = new Map(address === undefined ? [] : [[identity.siteId, address]]);
     for (const { peer, addresses } of this.#welcomed()) {
       if (addresses.isElsewhere) places.set(peer.siteId, addresses.current);
     }
-    return encodeFrame(identity, "hello", encodeHello(refusal, this.#life, to, places));
+    return encodeFrame(identity, "hello", encodeHello(refusal, this.#life, to, { self, places }));
   }
 
   #welcomed(): Dial[] {
@@ -507,6 +512,10 @@ export class StreamTransport implements Transport {
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
     // It would take the place of the connection on which its sender speaks to us.
     if (hello?.to !== undefined && hello.to !== this.#components.identity.siteId) return otherSite;
+    if (hello?.self !== undefined && !this.#dials.has(siteId)) {
+      const guest = { ...hello.self, siteId, diskId, removed: false };
+      if (wrongName(guest, connection) === undefined) this.#components.onGuest?.(guest);
+    }
     const dial = this.#dials.get(siteId);
     if (dial === undefined) return "your site is not a member here";
     const { peer } = dial;

@@ -1,0 +1,90 @@
+// A member that was away while others joined (docs/decisions/112-guests.md).
+
+import { expect, onTestFinished, test, vi } from "vitest";
+import { rosterGroup } from "../../src/cluster/index.ts";
+import { Group } from "../../src/raft/host/group.ts";
+import { ClusterMachine } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
+
+const votersAt = (machine: ClusterMachine): string[] =>
+  nodeOf(machine)
+    .host.status()
+    .map(({ configuration }) => configuration.voters.join(""));
+
+/** Node c is down; these have joined meanwhile, and vote everywhere. */
+async function grown(seed: string, names: readonly string[]) {
+  const three = new ClusterThree(seed);
+  const { a, b, c, clock, world } = three;
+  await three.start();
+  await three.append(a, "t", "before");
+  c.end("kill");
+  const added = names.map((name) => new ClusterMachine(name, world));
+  three.machines = [a, b];
+  for (const each of added) {
+    await clock.complete(each.join(() => a.node));
+    three.machines.push(each);
+    await three.start();
+  }
+  await three.until(() => votersAt(a).every((voters) => voters.length === 3 + names.length));
+  return { three, added };
+}
+
+async function evacuate(three: ClusterThree, machine: ClusterMachine, at: ClusterMachine) {
+  const { node } = nodeOf(machine);
+  await three.clock.complete(portOf(at, three.clock).steer("evacuate", node));
+  await three.until(() => nodeOf(at).roster.roster.sites.get(node)?.state === "left");
+  machine.end("kill");
+  three.machines = three.machines.filter((each) => each !== machine);
+}
+
+test("it comes back while the newcomer leads the roster, and takes that out of no shard", async () => {
+  const { three, added } = await grown("newcomer leads", ["d"]);
+  const { a, c, clock } = three;
+  const d = added[0]!;
+  await three.until(() => {
+    const leading = three.machines.find((each) => nodeOf(each).roster.group.role === "leader");
+    if (leading !== undefined && leading !== d) leadOver(leading);
+    return leading === d;
+  });
+  three.machines.push(c);
+  await three.start();
+  await clock.advance(20_000);
+  expect(nodeOf(c).roster.roster.sites.size).toBe(4);
+  expect(c.events.filter(({ event }) => event === "cluster.shard_moved")).toEqual([]);
+  expect(new Set(votersAt(a))).toEqual(new Set(["1234"]));
+});
+
+function leadOver(machine: ClusterMachine): void {
+  const group = nodeOf(machine).host.group(rosterGroup)!;
+  if (group.status().transferTo === 0) group.transfer(4);
+}
+
+test("it makes a majority with a newcomer when nobody that it knows is left", async () => {
+  const { three, added } = await grown("nobody known", ["d"]);
+  const { a, b, c } = three;
+  const d = added[0]!;
+  await evacuate(three, a, d);
+  await three.append(d, "t", "without c");
+  b.end("kill");
+  three.machines = [c, d];
+  await three.start();
+  await three.append(c, "t", "with c");
+  expect(await three.values(c)).toEqual(["before", "with c", "without c"]);
+});
+
+test("a leader whose roster is out of date takes no newcomer out of its shard", async () => {
+  const { three } = await grown("stale leader", ["d"]);
+  const { a, c, clock } = three;
+  const { receive } = Group.prototype;
+  const deaf = vi.spyOn(Group.prototype, "receive").mockImplementation(function (
+    this: Group,
+    ...args
+  ) {
+    if (this.id !== rosterGroup || this.node !== 3) receive.apply(this, args);
+  });
+  onTestFinished(() => deaf.mockRestore());
+  c.start();
+  await clock.advance(30_000);
+  expect(c.node?.host.status().some(({ role }) => role === "leader")).toBe(true);
+  expect(new Set(votersAt(a))).toEqual(new Set(["1234"]));
+});
