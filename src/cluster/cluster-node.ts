@@ -57,7 +57,7 @@ import { releaseVersions, type Versions } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import { Forwarder } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
-import { receiveGuest } from "./guests.ts";
+import { Guests } from "./guests.ts";
 import { checkEmpty, isMemberDir } from "./joining.ts";
 import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
@@ -215,8 +215,10 @@ async function openInto(
   const bond = await bindLog(shared, raftDirOf(dir), life, log);
   const onCopy = ({ name }: Member): void => fail(clusterErrors.dirCopied({ dir, node, name }));
   const self = { node, name: own.name, address: settings.address ?? own.address };
-  const onGuest = (guest: Member): void => receiveGuest(guest, { host, machine, logger });
-  const parts = { identity, ...bond, onCopy, self, onGuest };
+  let guests: Guests | undefined;
+  const onGuest = (guest: Member): void => guests?.receive(guest);
+  const isGuest = (peer: Member): boolean => host?.isGuest(peer.node) === true;
+  const parts = { identity, ...bond, onCopy, self, onGuest, isGuest };
   const transport = createTransport(settings, components, parts);
   host = closer.own(
     await openRaftHost(
@@ -249,6 +251,8 @@ async function openInto(
     versions,
   });
   closer.defer(() => roster.close());
+  guests = new Guests({ host, roster, clock, logger, onFailure: fail });
+  closer.defer(() => guests?.close());
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
   const isGone = (shard: number): boolean => replicas?.isGone(shard) === true;

@@ -228,8 +228,9 @@ export class Controller {
   }
 
   /**
-   * Only by a roster that was current a moment ago: a leader that was away would remove whoever has come
-   * meanwhile. Asks for a later turn; one that is out of the roster gets no answer, and hands over.
+   * Only by a roster that was current a moment ago: a leader that was away would remove whoever has
+   * come meanwhile. Asks for a later turn; one that is out of the roster gets no answer, and hands
+   * over.
    */
   #mayRemove(node: NodeId): boolean {
     const { roster: client, clock, logger } = this.#parts;

@@ -26,9 +26,9 @@ export const clusterErrors = defineErrors({
     kind: "corrupt",
     message:
       "shard {shard} holds its state up to {held}, its log ends at {last}, and no other member " +
-      "has the rest: log/ is older than db/, or has lost its end. Keep this directory, and say " +
-      "`flagstone cluster recover` at another node that is left, or on a copy that was made of a " +
-      "stopped node",
+      "has the rest: log/ is older than db/, or the node was in the middle of a copy. Keep this " +
+      "directory, and say `flagstone cluster recover` at another node that is left, or on a copy " +
+      "that was made of a stopped node",
     help: "Files that are copied one after the other while a node runs are not of one moment.",
   },
   snapshotForeign: {

@@ -145,10 +145,11 @@ export class RaftLog implements ShardLog, StateMachine {
     const group = await this.#parts.openGroup(this);
     this.#group = group;
     this.#claimant = new Claimant(group.epoch);
-    if (!this.#isAlone(group)) return;
+    const isOnlyVoter = group.status().configuration.voters.join() === String(group.node);
     const [held, last] = [this.#checkpointIndex, group.lastIndex];
     // Its next entries would get numbers that the state has passed, and be applied nowhere.
-    if (last < held) throw clusterErrors.logShort({ shard: this.shard, held, last });
+    if (isOnlyVoter && last < held) throw clusterErrors.logShort({ shard: this.shard, held, last });
+    if (!this.#isAlone(group)) return;
     const claimed = new Promise<void>((resolve, reject) => {
       this.#claiming = { resolve, reject };
     });

@@ -31,7 +31,7 @@ import { clusterErrors } from "./errors.ts";
 export const rosterGroup = 0;
 
 /** The table of members of this node's host. */
-export type MemberPort = Pick<RaftHost, "members" | "admit" | "forget" | "isGuest">;
+export type MemberPort = Pick<RaftHost, "members" | "admit" | "forget">;
 
 export type RosterMachineParts = {
   /** Of this release. */
@@ -158,8 +158,7 @@ export class RosterMachine implements StateMachine {
     } of roster.sites.values()) {
       const member = known.get(node);
       const hasLeft = state === "left";
-      if (hasLeft && (member?.removed === false || members.isGuest(node)))
-        await members.forget(node);
+      if (hasLeft && member?.removed === false) await members.forget(node);
       if (hasLeft || member?.removed) continue;
       // First members know each other's addresses from their configurations.
       const isOwn = member !== undefined && addressNumber === 0;

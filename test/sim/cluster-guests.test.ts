@@ -2,7 +2,9 @@
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { rosterGroup } from "../../src/cluster/index.ts";
+import { encodeFrame } from "../../src/raft/host/frames.ts";
 import { Group } from "../../src/raft/host/group.ts";
+import { encodeHello } from "../../src/raft/host/hello.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
@@ -87,4 +89,24 @@ test("a leader whose roster is out of date takes no newcomer out of its shard", 
   await clock.advance(30_000);
   expect(c.node?.host.status().some(({ role }) => role === "leader")).toBe(true);
   expect(new Set(votersAt(a))).toEqual(new Set(["1234"]));
+});
+
+test("a guest that the roster does not have is sent away when that is current", async () => {
+  const three = new ClusterThree("impostor");
+  const { a, b, c, clock, world } = three;
+  await three.start();
+  for (const each of [a, b]) each.end("kill");
+  await clock.advance(10_000);
+  const identity = { ...nodeOf(c).identity, siteId: "e1".repeat(16), diskId: "e2".repeat(16) };
+  const self = { node: 9, name: "e", address: { host: "e", port: 7400 } };
+  const life = { start: 1, mark: "e3".repeat(16) };
+  const hello = encodeHello("", life, nodeOf(c).identity.siteId, { self, places: new Map() });
+  const deaf = { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
+  const dialling = world.network.host("e").connect({ host: "c", port: 7400 }, () => deaf);
+  (await clock.complete(dialling)).write(encodeFrame(identity, "hello", hello));
+  await clock.advance(20_000);
+  expect(nodeOf(c).host.isGuest(9)).toBe(true);
+  await three.start();
+  await clock.advance(5_000);
+  expect(nodeOf(c).host.isGuest(9)).toBe(false);
 });

@@ -203,6 +203,11 @@ export class RaftHost {
     return true;
   }
 
+  dismissGuests(): void {
+    this.#members.dismissGuests();
+    this.#components.transport.setPeers(this.#peers());
+  }
+
   isGuest(node: NodeId): boolean {
     return (
       this.#members.get(node) !== undefined && !this.members().some((each) => each.node === node)

@@ -75,8 +75,8 @@ export class MemberTable {
   }
 
   /**
-   * Takes a member at its word, until its number is admitted or removed. False where its number is not
-   * a later one, or it has the site, disk or name of another, also of one that has left.
+   * Takes a member at its word, until its number is admitted, or it is dismissed. False where its
+   * number is not a later one, or it has the site, disk or name of another, also of one that has left.
    */
   receive(guest: Member): boolean {
     const { node, siteId, diskId, name } = guest;
@@ -89,6 +89,10 @@ export class MemberTable {
     if (!isLater || this.withGuests().some(isLike) || this.#guests.size >= guestsMax) return false;
     this.#guests.set(node, guest);
     return true;
+  }
+
+  dismissGuests(): void {
+    this.#guests.clear();
   }
 
   /** Whether frames of this disk, or of any disk of the site, are taken. */
@@ -119,9 +123,8 @@ export class MemberTable {
   }
 
   /** The number is never used again. */
-  async remove(node: NodeId): Promise<void> {
-    this.#guests.delete(node);
-    await this.#change((table) => {
+  remove(node: NodeId): Promise<void> {
+    return this.#change((table) => {
       const known = table.get(node);
       if (known !== undefined) table.set(node, { ...known, removed: true });
     });

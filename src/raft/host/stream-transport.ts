@@ -89,6 +89,8 @@ export type StreamComponents = {
   readonly self?: Self | undefined;
   /** A site that is no peer says so of itself. It is let in if this call makes it one (`setPeers`). */
   readonly onGuest?: ((guest: Member) => void) | undefined;
+  /** Such a peer may be of the cluster before a recovery: it does not say what is a copy. */
+  readonly isGuest?: ((peer: Member) => boolean) | undefined;
 };
 
 /** A connection of mTLS says whom the peer's certificate names. */
@@ -246,8 +248,8 @@ export class StreamTransport implements Transport {
   }
 
   #noteCopy(peer: Member): void {
-    const { life, onCopy } = this.#components;
-    if (this.#isCopy || peer.node <= (life?.formerNodeMax ?? 0)) return;
+    const { life, onCopy, isGuest } = this.#components;
+    if (this.#isCopy || peer.node <= (life?.formerNodeMax ?? 0) || isGuest?.(peer)) return;
     this.#isCopy = true;
     this.#retiring = this.#retire();
     onCopy?.(peer);
