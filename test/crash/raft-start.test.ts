@@ -7,8 +7,8 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { expect, test } from "vitest";
-import { SeededRandom } from "../../src/base/index.ts";
-import { defaultLogSettings, startRaftNode } from "../../src/raft/index.ts";
+import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
+import { adoptLife, defaultLogSettings, startRaftNode } from "../../src/raft/index.ts";
 import { isLong } from "../support/amount.ts";
 import { ListMachine } from "../support/raft-cluster.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
@@ -28,6 +28,8 @@ const namesModel = (folder: string): NamesModel => (folder === "node/lock" ? "or
 
 /** What of the entries the node holds, once it leads both groups. */
 async function startAgain(dir: string): Promise<string[]> {
+  // The files of an image are copies. A count that the cut has damaged is refused here too.
+  await adoptLife(nodeDisk, join(dir, "raft"));
   const machines = new Map<number, ListMachine>();
   const node = await startRaftNode({
     dir,
