@@ -1,10 +1,12 @@
 // A member that was away while others joined (docs/decisions/112-guests.md).
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import type { ByteConnection } from "../../src/base/index.ts";
 import { rosterGroup } from "../../src/cluster/index.ts";
 import { encodeFrame } from "../../src/raft/host/frames.ts";
 import { Group } from "../../src/raft/host/group.ts";
 import { encodeHello } from "../../src/raft/host/hello.ts";
+import { copyRefusal } from "../../src/raft/host/life.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
@@ -91,22 +93,42 @@ test("a leader whose roster is out of date takes no newcomer out of its shard", 
   expect(new Set(votersAt(a))).toEqual(new Set(["1234"]));
 });
 
-test("a guest that the roster does not have is sent away when that is current", async () => {
-  const three = new ClusterThree("impostor");
+/** Node c is alone, and a stranger says that it is node 9; dialled, it answers with `refusal`. */
+async function visited(seed: string, refusal: string): Promise<ClusterThree> {
+  const three = new ClusterThree(seed);
   const { a, b, c, clock, world } = three;
   await three.start();
   for (const each of [a, b]) each.end("kill");
   await clock.advance(10_000);
-  const identity = { ...nodeOf(c).identity, siteId: "e1".repeat(16), diskId: "e2".repeat(16) };
+  const { identity: own } = nodeOf(c);
+  const identity = { ...own, siteId: "e1".repeat(16), diskId: "e2".repeat(16) };
   const self = { node: 9, name: "e", address: { host: "e", port: 7400 } };
   const life = { start: 1, mark: "e3".repeat(16) };
-  const hello = encodeHello("", life, nodeOf(c).identity.siteId, { self, places: new Map() });
-  const deaf = { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
-  const dialling = world.network.host("e").connect({ host: "c", port: 7400 }, () => deaf);
-  (await clock.complete(dialling)).write(encodeFrame(identity, "hello", hello));
+  const greet = (said: string) => (connection: ByteConnection) => {
+    const hello = encodeHello(said, life, own.siteId, { self, places: new Map() });
+    connection.write(encodeFrame(identity, "hello", hello));
+    return { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
+  };
+  const network = world.network.host("e");
+  await clock.complete(network.listen(self.address, greet(refusal)));
+  await clock.complete(network.connect({ host: "c", port: 7400 }, greet("")));
   await clock.advance(20_000);
-  expect(nodeOf(c).host.isGuest(9)).toBe(true);
+  return three;
+}
+
+test("a guest that the roster does not have is sent away when that is current", async () => {
+  const three = await visited("impostor", "");
+  expect(nodeOf(three.c).host.isGuest(9)).toBe(true);
   await three.start();
-  await clock.advance(5_000);
-  expect(nodeOf(c).host.isGuest(9)).toBe(false);
+  await three.clock.advance(5_000);
+  expect(nodeOf(three.c).host.isGuest(9)).toBe(false);
+});
+
+test("a guest that calls this directory a copy does not end the node", async () => {
+  const { c } = await visited("slanderer", copyRefusal);
+  expect(c.failure).toBeUndefined();
+  expect(c.events).toContainEqual({
+    event: "raft.peer_away",
+    fields: expect.objectContaining({ peer: "e", reason: `it refuses us: ${copyRefusal}` }),
+  });
 });
