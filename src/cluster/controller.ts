@@ -6,7 +6,7 @@
 // Shards of maps are placed on every active site; so are those of messages, unless they are spread.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
-import type { Group, GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
+import type { GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import type { Board } from "./board.ts";
 import { isHeldBack, isUnderWay } from "./core/moves.ts";
 import {
@@ -81,9 +81,6 @@ function sitesFor(roster: Roster, group: number): Site[] {
   );
 }
 
-/** A read of the roster serves so many turns. */
-const currentTicks = 4;
-
 export class Controller {
   readonly #parts: ControllerParts;
   readonly #settings: ControllerSettings;
@@ -92,10 +89,8 @@ export class Controller {
   /** The last one that this node began, until another is known to lead. */
   #handing: { readonly shard: number; readonly sinceMs: number } | undefined;
   #cancel: Cancel | undefined;
-  /** When a read of the roster has ended last. */
-  #currentAtMs = Number.NEGATIVE_INFINITY;
-  #reading: Promise<void> | undefined;
-  #isBusy = false;
+  /** What is under way; a read of the roster that nobody answers holds up no hand-over. */
+  readonly #busy = new Set<"govern" | "move">();
   #isDraining = false;
   #isClosed = false;
 
@@ -128,17 +123,20 @@ export class Controller {
   #plan(): void {
     if (this.#isClosed) return;
     this.#cancel = this.#parts.clock.schedule(this.#settings.tickMs, () => {
-      if (!this.#isBusy) void this.#turn();
+      void this.#turn("move", () => this.#move());
+      void this.#turn("govern", async () => {
+        if (this.#parts.roster.group.role === "leader") await this.#govern();
+        this.#handOver();
+      });
       this.#plan();
     });
   }
 
-  async #turn(): Promise<void> {
-    this.#isBusy = true;
+  async #turn(name: "govern" | "move", work: () => Promise<void>): Promise<void> {
+    if (this.#busy.has(name)) return;
+    this.#busy.add(name);
     try {
-      if (this.#parts.roster.group.role === "leader") await this.#govern();
-      await this.#move();
-      this.#handOver();
+      await work();
     } catch (error) {
       // Whoever leads then goes on in a later turn.
       const isPassing = isCodedError(error) && error.kind !== "internal";
@@ -146,7 +144,7 @@ export class Controller {
       if (!isPassing) this.#parts.logger.error("cluster.controller_failed", fields);
       else this.#parts.logger.debug("cluster.step_waits", fields);
     } finally {
-      this.#isBusy = false;
+      this.#busy.delete(name);
     }
   }
 
@@ -204,73 +202,62 @@ export class Controller {
     await client.change({ ...founding, version });
   }
 
-  /** One step of each group that this node leads. */
+  /**
+   * One step of each group that this node leads, behind a read of the roster that began while it led
+   * them: by an older one it would undo what other leaders did (docs/decisions/112-guests.md).
+   */
   async #move(): Promise<void> {
-    const { host, roster } = this.#parts;
+    const terms = new Map(this.#steps().map(({ status }) => [status.group, status.term]));
+    if (terms.size === 0) return;
+    await this.#parts.roster.catchUp();
+    if (this.#isClosed) return;
+    const due = this.#steps().filter(({ status }) => terms.get(status.group) === status.term);
+    await Promise.all(due.map(({ status, step }) => this.#take(status.group, step)));
+  }
+
+  #steps(): Array<{ readonly status: GroupStatus; readonly step: PlacementStep }> {
     const led = this.#led();
     let moves = led.filter(({ configuration }) => configuration.learners.length > 0).length;
-    for (const status of led) {
+    return led.flatMap((status) => {
       const step = nextStep(this.#viewOf(status));
-      if (step === undefined || this.#isTooSoon(status.group, step)) continue;
-      const isLearner = step.kind === "change" && step.change.op === "learner";
-      if (isLearner && moves >= this.#settings.movesMax) continue;
-      if (isLearner && isHeldBack(roster.roster, status.group)) continue;
-      if (
-        step.kind === "change" &&
-        step.change.op === "remove" &&
-        !this.#mayRemove(step.change.node)
-      )
-        continue;
-      if (isLearner) moves++;
-      const group = host.group(status.group);
-      if (group !== undefined) await this.#take(group, step);
-    }
+      if (step === undefined || this.#isTooSoon(status.group, step)) return [];
+      if (step.kind === "change" && step.change.op === "learner") {
+        const isHeld = isHeldBack(this.#parts.roster.roster, status.group);
+        if (isHeld || moves >= this.#settings.movesMax) return [];
+        moves++;
+      }
+      return [{ status, step }];
+    });
   }
 
   /**
-   * Only by a roster that was current a moment ago: a leader that was away would remove whoever has
-   * come meanwhile. Asks for a later turn; one that is out of the roster gets no answer, and hands
-   * over.
+   * A node that is evacuated goes from the roster last, without which it could not move what it leads.
+   * Where shards are spread the maps come before that: it does not start without them.
    */
-  #mayRemove(node: NodeId): boolean {
-    const { roster: client, clock, logger } = this.#parts;
-    if (client.roster.sites.get(node)?.state === "left") return true;
-    if (clock.elapsedMs() - this.#currentAtMs < currentTicks * this.#settings.tickMs) return true;
-    this.#reading ??= client
-      .catchUp()
-      .then(() => {
-        this.#currentAtMs = clock.elapsedMs();
-      })
-      .catch((error: unknown) =>
-        logger.debug("cluster.step_waits", { reason: toError(error).message }),
-      )
-      .finally(() => {
-        this.#reading = undefined;
-      });
-    return false;
-  }
-
-  /** A node does not start without the roster and the maps: it stays in them while it has a replica. */
   #isTooSoon(group: number, step: PlacementStep): boolean {
     const { board, roster, isLog, isOpen } = this.#parts;
-    if (!board.isInUse || step.kind !== "change" || step.change.op !== "remove") return false;
+    if (step.kind !== "change" || step.change.op !== "remove") return false;
     const { node } = step.change;
-    if (isLog(group) || roster.roster.sites.get(node)?.state !== "evacuating") return false;
-    return !isOpen() || board.views().some((view) => isLog(view.group) && !isRidOf(view, node));
+    if (roster.roster.sites.get(node)?.state !== "evacuating") return false;
+    const isRoster = group === rosterGroup;
+    if (!isRoster && (!board.isInUse || isLog(group))) return false;
+    const isBefore = (other: number): boolean => (isRoster ? other !== group : isLog(other));
+    return !isOpen() || board.views().some((view) => isBefore(view.group) && !isRidOf(view, node));
   }
 
-  async #take(group: Group, step: PlacementStep): Promise<void> {
-    const { logger } = this.#parts;
+  async #take(shard: number, step: PlacementStep): Promise<void> {
+    const { host, logger } = this.#parts;
+    const group = host.group(shard);
+    if (group === undefined) return;
     try {
       if (step.kind === "transfer") return group.transfer(step.to);
       await group.changeMembership(step.change);
       const { op, node } = step.change;
-      logger.info("cluster.shard_moved", { shard: group.id, op, node });
+      logger.info("cluster.shard_moved", { shard, op, node });
     } catch (error) {
       // A change is under way, or another leads: the next turn looks again.
       if (!isCodedError(error) || error.kind === "internal") throw error;
-      const fields = { shard: group.id, reason: error.message };
-      logger.debug("cluster.step_waits", fields);
+      logger.debug("cluster.step_waits", { shard, reason: error.message });
     }
   }
 

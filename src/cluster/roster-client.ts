@@ -124,14 +124,15 @@ export class RosterClient {
    * @throws CLUSTER_ROSTER_UNREACHED.
    */
   clockOffsets(of: "most" | "all" = "most"): Promise<ClockOffset[]> {
-    const { voters } = this.group.status().configuration;
-    const others = voters.filter((node) => node !== this.group.node);
     const offsets = new Map<number, ClockOffset>();
     const ask = async (node: number): Promise<void> => {
       const offset = await this.#askTime(node, slowAnswerMs);
       if (offset !== undefined) offsets.set(node, offset);
     };
     return this.#insist(async () => {
+      // Anew in each round: a member that was away learns them meanwhile.
+      const { voters } = this.group.status().configuration;
+      const others = voters.filter((node) => node !== this.group.node);
       // One that is silent holds up nobody for long; one that is slow counts in a later round.
       await this.#within(of === "all" ? slowAnswerMs : answerMs, Promise.all(others.map(ask)));
       const known = others.flatMap((node) => offsets.get(node) ?? []);

@@ -76,21 +76,61 @@ test("it makes a majority with a newcomer when nobody that it knows is left", as
   expect(await three.values(c)).toEqual(["before", "with c", "without c"]);
 });
 
-test("a leader whose roster is out of date takes no newcomer out of its shard", async () => {
-  const { three } = await grown("stale leader", ["d"]);
-  const { a, c, clock } = three;
+/** From now on node c hears only of these groups. */
+function narrowHearing(hears: (group: number) => boolean): void {
   const { receive } = Group.prototype;
   const deaf = vi.spyOn(Group.prototype, "receive").mockImplementation(function (
     this: Group,
     ...args
   ) {
-    if (this.id !== rosterGroup || this.node !== 3) receive.apply(this, args);
+    if (this.node !== 3 || hears(this.id)) receive.apply(this, args);
   });
   onTestFinished(() => deaf.mockRestore());
+}
+
+const leadsAny = ({ node }: ClusterMachine) =>
+  node?.host.status().some(({ role }) => role === "leader");
+
+test("a leader whose roster is out of date takes no newcomer out of its shard", async () => {
+  const { three } = await grown("stale leader", ["d"]);
+  const { a, c, clock } = three;
+  narrowHearing((group) => group !== rosterGroup);
   c.start();
   await clock.advance(30_000);
-  expect(c.node?.host.status().some(({ role }) => role === "leader")).toBe(true);
+  expect(leadsAny(c)).toBe(true);
   expect(new Set(votersAt(a))).toEqual(new Set(["1234"]));
+});
+
+/** Node c runs, and hears nothing while a is evacuated; then of the groups that `hear` is told. */
+async function replacedUnheard(seed: string) {
+  const { three } = await grown(seed, ["d"]);
+  three.machines.push(three.c);
+  await three.start();
+  let hears = (_group: number) => false;
+  narrowHearing((group) => hears(group));
+  await evacuate(three, three.a, three.b);
+  const hear = (groups: typeof hears): void => {
+    hears = groups;
+  };
+  return { three, hear };
+}
+
+test("a leader whose roster is out of date takes no node back in that has left", async () => {
+  const { three, hear } = await replacedUnheard("stale welcome");
+  const { c, clock } = three;
+  hear((group) => group !== rosterGroup);
+  await clock.advance(30_000);
+  expect(leadsAny(c)).toBe(true);
+  const moved = c.events.filter(({ event }) => event === "cluster.shard_moved");
+  expect(moved.filter(({ fields }) => fields?.op === "learner")).toEqual([]);
+});
+
+test("clocks are compared with a majority of the voters that are learned of meanwhile", async () => {
+  const { three, hear } = await replacedUnheard("new voters");
+  three.b.end("kill");
+  const comparing = nodeOf(three.c).roster.clockOffsets();
+  hear(() => true);
+  expect(await three.clock.complete(comparing)).toMatchObject([{ node: 4 }]);
 });
 
 /** Node c is alone, and a stranger says that it is node 9; dialled, it answers with `refusal`. */

@@ -44,6 +44,19 @@ test("while one of three is dead no other is let go, and both are once that one 
   await three.append(three.a, "t", "alone");
 });
 
+test("a node that is evacuated stays in the roster while it votes in a shard", async () => {
+  const { three, steer, untilVoters } = await started("roster last");
+  await steer("evacuate", 2);
+  await steer("evacuate", 3);
+  await three.until(() => {
+    const [roster, ...shards] = nodeOf(three.a).host.status();
+    const voters = shards.flatMap(({ configuration }) => configuration.voters);
+    expect(roster?.configuration.voters).toEqual(expect.arrayContaining(voters));
+    return voters.length === shards.length;
+  });
+  await untilVoters("1");
+});
+
 test("a voter that was forgotten goes before one that is evacuated, however lately it was heard", async () => {
   const { three, steer, untilVoters } = await started("lately");
   three.c.end("kill");

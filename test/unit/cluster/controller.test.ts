@@ -1,4 +1,4 @@
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Controller, type ControllerParts } from "../../../src/cluster/controller.ts";
 import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
@@ -47,24 +47,51 @@ test("an evacuated site leaves, and its move ends, only when its removal is comm
   controller.close();
 });
 
-test("a learner that has stored nothing gets no vote, however short the log is", async () => {
+/** Follows the roster, and leads a shard whose learner, node 4, shall vote. */
+function leading() {
   const clock = new SimClock();
   const learner = { node: 4, active: true, match: 0 };
   const status = {
-    ...{ group: shard, id: 2, role: "leader", state: "up", commit: 5, configurationIndex: 5 },
+    ...{ group: shard, id: 2, role: "leader", state: "up", term: 2 },
+    ...{ commit: 5, configurationIndex: 5 },
     ...{ configuration: { voters: [1, 2, 3], learners: [4] }, peers: [learner] },
   };
   const changeMembership = vi.fn();
-  const roster = { ...emptyRoster, placements: new Map([[shard, [1, 2, 3, 4]]]) };
+  const client = {
+    group: { role: "follower", node: 2 },
+    roster: { ...emptyRoster, placements: new Map([[shard, [1, 2, 3, 4]]]) },
+    catchUp: async (): Promise<void> => undefined,
+  };
   const controller = new Controller({
-    ...{ clock, logger: silentLogger, roster: { group: { role: "follower", node: 2 }, roster } },
-    host: { status: () => [status], group: () => ({ changeMembership }) },
+    ...{ clock, logger: silentLogger, roster: client },
+    host: { status: () => [{ ...status }], group: () => ({ changeMembership }) },
     board: { views: () => [], isReady: () => true },
   } as unknown as ControllerParts);
+  onTestFinished(() => controller.close());
+  return { clock, client, learner, status, changeMembership };
+}
+
+test("a learner that has stored nothing gets no vote, however short the log is", async () => {
+  const { clock, learner, changeMembership } = leading();
   await clock.advance(5_000);
   expect(changeMembership).not.toHaveBeenCalled();
   learner.match = 5;
   await clock.advance(500);
   expect(changeMembership).toHaveBeenCalledWith({ op: "promote", node: 4 });
-  controller.close();
+});
+
+test("a step is chosen by the roster as it is behind a read", async () => {
+  const { clock, client, learner, changeMembership } = leading();
+  learner.match = 5;
+  client.catchUp = async () => void client.roster.placements.set(shard, [1, 2, 3]);
+  await clock.advance(500);
+  expect(changeMembership.mock.calls).toEqual([[{ op: "remove", node: 4 }]]);
+});
+
+test("a read that began before another led the shard allows no step", async () => {
+  const { clock, client, learner, status, changeMembership } = leading();
+  learner.match = 5;
+  client.catchUp = async () => void status.term++;
+  await clock.advance(5_000);
+  expect(changeMembership).not.toHaveBeenCalled();
 });
