@@ -20,7 +20,8 @@ export type BoardParts = {
 
 export type GroupView = Standing & { readonly leader: NodeId };
 
-type Word = GroupView & { readonly atMs: number };
+/** `sinceMs`: from when on its epoch has been told of without a pause. */
+type Word = GroupView & { readonly atMs: number; readonly sinceMs: number };
 
 /** Writes of a node without a replica find a new leader so much later. */
 const sayMs = 250;
@@ -83,6 +84,12 @@ export class Board {
     return clock.elapsedMs() - word.atMs < holdsMs ? word : { ...word, leader: 0 };
   }
 
+  /** Its epoch was told of for so long that a leader of the one here would have been heard, too. */
+  isLasting(group: number): boolean {
+    const word = this.#words.get(group);
+    return word !== undefined && word.atMs - word.sinceMs >= holdsMs;
+  }
+
   /** This node has no vote in it, and nobody keeps its replica up to date for certain. */
   isElsewhere(group: number): boolean {
     if (!this.isInUse) return false;
@@ -119,9 +126,12 @@ export class Board {
   /** A replica without a vote never finds out that its leader has gone. */
   #noteLeaders(): void {
     const { node, host, clock } = this.#parts;
-    for (const { group, state, leader, configuration } of host.status()) {
+    for (const { group, epoch, state, leader, configuration } of host.status()) {
       const isLed = state === "up" && leader !== 0 && configuration.voters.includes(node);
-      if (isLed) this.#ledAtMs.set(group, clock.elapsedMs());
+      if (!isLed) continue;
+      this.#ledAtMs.set(group, clock.elapsedMs());
+      // Believed while this node was cut off, or frozen.
+      if ((this.#words.get(group)?.epoch ?? 0) > epoch) this.#words.delete(group);
     }
   }
 
@@ -155,8 +165,11 @@ export class Board {
       if (host.group(group) === undefined && known === undefined) continue;
       if (known !== undefined && (known.epoch - epoch || known.term - term) > 0) continue;
       if (known?.epoch !== epoch && this.#disputes(standing, from)) continue;
-      if (epoch === host.group(group)?.epoch) this.#ledAtMs.set(group, clock.elapsedMs());
-      this.#words.set(group, { ...standing, leader: from, atMs: clock.elapsedMs() });
+      const atMs = clock.elapsedMs();
+      if (epoch === host.group(group)?.epoch) this.#ledAtMs.set(group, atMs);
+      const goesOn = known?.epoch === epoch && atMs - known.atMs < holdsMs;
+      const sinceMs = goesOn ? known.sinceMs : atMs;
+      this.#words.set(group, { ...standing, leader: from, atMs, sinceMs });
     }
   }
 

@@ -2,7 +2,8 @@
 // step a group, and the leader of the roster says where shards shall stand.
 //
 // Keeps: all that is under way stands in the roster and in the groups' configurations, so whoever leads
-// next goes on; few shards are sent to new members at a time; leaders are made even one by one.
+// next goes on; no leader acts by an older roster than one before it; few shards are sent to new
+// members at a time; leaders are made even one by one.
 // Shards of maps are placed on every active site; so are those of messages, unless they are spread.
 
 import { type Cancel, type Clock, isCodedError, type Logger, toError } from "../base/index.ts";
@@ -90,7 +91,7 @@ export class Controller {
   #handing: { readonly shard: number; readonly sinceMs: number } | undefined;
   #cancel: Cancel | undefined;
   /** What is under way; a read of the roster that nobody answers holds up no hand-over. */
-  readonly #busy = new Set<"govern" | "move">();
+  readonly #busy = new Set<"lead" | "move">();
   #isDraining = false;
   #isClosed = false;
 
@@ -124,7 +125,7 @@ export class Controller {
     if (this.#isClosed) return;
     this.#cancel = this.#parts.clock.schedule(this.#settings.tickMs, () => {
       void this.#turn("move", () => this.#move());
-      void this.#turn("govern", async () => {
+      void this.#turn("lead", async () => {
         if (this.#parts.roster.group.role === "leader") await this.#govern();
         this.#handOver();
       });
@@ -132,7 +133,7 @@ export class Controller {
     });
   }
 
-  async #turn(name: "govern" | "move", work: () => Promise<void>): Promise<void> {
+  async #turn(name: "lead" | "move", work: () => Promise<void>): Promise<void> {
     if (this.#busy.has(name)) return;
     this.#busy.add(name);
     try {
@@ -155,43 +156,39 @@ export class Controller {
       if (founding !== undefined) await this.#found(founding);
       return;
     }
-    const groups = board.views();
     const { moves, placements } = client.roster;
-    // Of a shard that is not open here yet, or not told of, nothing is known.
-    const known = groups.filter(({ configuration }) => configuration.voters.length > 0);
-    const unknown = new Set(placements.keys());
-    for (const { group } of known) unknown.delete(group);
-    for (const { group } of groups) {
+    const isAllKnown = [...placements.keys()].every((shard) => this.#isKnown(shard));
+    for (const { group } of board.views()) {
       const { roster } = client;
       const wanted = wantedOf(roster, group, isLog);
       const placed = roster.placements.get(group);
       if (wanted.length === 0 || placed?.join() === wanted.join()) continue;
-      await client.change({ kind: "place", shard: group, nodes: wanted });
+      await client.decree({ kind: "place", shard: group, nodes: wanted });
     }
     for (const shard of client.roster.placements.keys()) {
-      if (isGone(shard)) await client.change({ kind: "unplace", shard });
+      if (isGone(shard)) await client.decree({ kind: "unplace", shard });
     }
-    if (unknown.size > 0) return;
+    if (!isAllKnown) return;
     for (const move of moves.filter(isUnderWay)) await this.#follow(move);
-    for (const { node, state } of client.roster.sites.values()) {
-      if (state !== "evacuating" || !groups.every((group) => isRidOf(group, node))) continue;
-      await client.change({ kind: "leave", node });
+    for (const node of client.roster.sites.keys()) {
+      if (!this.#isEvacuating(node) || !this.#isOutOf(node, () => true)) continue;
+      await client.decree({ kind: "leave", node });
     }
   }
 
   /** Says that it has begun, and that it has ended. REQUIRES: all shards were placed since it is. */
   async #follow({ number, cause, node, startedMs, shards }: Move): Promise<void> {
     const { roster: client, board, clock } = this.#parts;
-    const { placements, sites } = client.roster;
+    const { placements } = client.roster;
     const stands = (shard: number): boolean => {
       const [view, wanted] = [board.viewOf(shard), placements.get(shard)];
       return wanted === undefined || (view !== undefined && isSettled(view, wanted));
     };
-    const isLeaving = cause === "evacuate" && sites.get(node)?.state === "evacuating";
+    const isLeaving = cause === "evacuate" && this.#isEvacuating(node);
     if (startedMs > 0 && (isLeaving || !shards.every(stands))) return;
     const verb = startedMs === 0 ? "begin" : "end";
     const value = Math.floor(clock.wallUs() / 1_000);
-    await client.change({ kind: "steer", move: number, verb, value });
+    await client.decree({ kind: "steer", move: number, verb, value });
   }
 
   /** At the newest version that all first members speak, of those that answer. */
@@ -203,8 +200,8 @@ export class Controller {
   }
 
   /**
-   * One step of each group that this node leads, behind a read of the roster that began while it led
-   * them: by an older one it would undo what other leaders did (docs/decisions/112-guests.md).
+   * One step of each group that this node leads, behind a read of the roster in the same term: by
+   * an older roster it would undo what other leaders did (docs/decisions/112-guests.md).
    */
   async #move(): Promise<void> {
     const terms = new Map(this.#steps().map(({ status }) => [status.group, status.term]));
@@ -219,8 +216,11 @@ export class Controller {
     const led = this.#led();
     let moves = led.filter(({ configuration }) => configuration.learners.length > 0).length;
     return led.flatMap((status) => {
-      const step = nextStep(this.#viewOf(status));
-      if (step === undefined || this.#isTooSoon(status.group, step)) return [];
+      const view = this.#viewOf(status);
+      const { voters, learners } = status.configuration;
+      const kept = [...voters, ...learners].filter((node) => this.#isKept(status.group, node));
+      const step = nextStep({ ...view, wanted: [...view.wanted, ...kept] });
+      if (step === undefined) return [];
       if (step.kind === "change" && step.change.op === "learner") {
         const isHeld = isHeldBack(this.#parts.roster.roster, status.group);
         if (isHeld || moves >= this.#settings.movesMax) return [];
@@ -230,19 +230,30 @@ export class Controller {
     });
   }
 
-  /**
-   * A node that is evacuated goes from the roster last, without which it could not move what it leads.
-   * Where shards are spread the maps come before that: it does not start without them.
-   */
-  #isTooSoon(group: number, step: PlacementStep): boolean {
-    const { board, roster, isLog, isOpen } = this.#parts;
-    if (step.kind !== "change" || step.change.op !== "remove") return false;
-    const { node } = step.change;
-    if (roster.roster.sites.get(node)?.state !== "evacuating") return false;
-    const isRoster = group === rosterGroup;
-    if (!isRoster && (!board.isInUse || isLog(group))) return false;
-    const isBefore = (other: number): boolean => (isRoster ? other !== group : isLog(other));
-    return !isOpen() || board.views().some((view) => isBefore(view.group) && !isRidOf(view, node));
+  /** Whether a node that is evacuated still needs this group. */
+  #isKept(group: number, node: NodeId): boolean {
+    const { board, isLog } = this.#parts;
+    if (!this.#isEvacuating(node)) return false;
+    // It reads the roster for each step of a shard that it leads.
+    if (group === rosterGroup) return !this.#isOutOf(node, (shard) => shard !== rosterGroup);
+    // It does not start without the maps.
+    return board.isInUse && !isLog(group) && !this.#isOutOf(node, isLog);
+  }
+
+  /** For certain: nothing is known of a shard that is not open here yet, nor told of. */
+  #isOutOf(node: NodeId, among: (shard: number) => boolean): boolean {
+    const { board, roster, isOpen } = this.#parts;
+    const placed = [...roster.roster.placements.keys()];
+    if (!isOpen() || !placed.filter(among).every((shard) => this.#isKnown(shard))) return false;
+    return board.views().every((view) => !among(view.group) || isRidOf(view, node));
+  }
+
+  #isKnown(shard: number): boolean {
+    return (this.#parts.board.viewOf(shard)?.configuration.voters.length ?? 0) > 0;
+  }
+
+  #isEvacuating(node: NodeId): boolean {
+    return this.#parts.roster.roster.sites.get(node)?.state === "evacuating";
   }
 
   async #take(shard: number, step: PlacementStep): Promise<void> {
@@ -264,7 +275,7 @@ export class Controller {
   #handOver(): void {
     const { host, roster, clock, board } = this.#parts;
     const own = roster.group.node;
-    const drains = this.#isDraining || roster.roster.sites.get(own)?.state === "evacuating";
+    const drains = this.#isDraining || this.#isEvacuating(own);
     // Counts do not show it yet: on slow disks all groups would go, and come back, for ever.
     if (!drains && this.#awaitsHeir(own)) return;
     const counts = new Map<NodeId, number>();
@@ -286,7 +297,9 @@ export class Controller {
   #leadViewOf(status: GroupStatus): LeadView {
     const { wanted, caughtUp } = this.#viewOf(status);
     const group = this.#parts.host.group(status.group);
-    const heirs = [...caughtUp].filter((node) => group?.isAnswering(node));
+    const heirs = [...caughtUp].filter(
+      (node) => group?.isAnswering(node) && !this.#isEvacuating(node),
+    );
     return { shard: status.group, wanted, caughtUp: new Set(heirs) };
   }
 

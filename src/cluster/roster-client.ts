@@ -118,6 +118,16 @@ export class RosterClient {
   }
 
   /**
+   * As `change`, for what this node has decided as the leader: it is not passed on to a later one.
+   * @throws CLUSTER_CHANGE_REFUSED, CLUSTER_ROSTER_UNREACHED.
+   */
+  async decree(command: RosterCommand): Promise<void> {
+    const answer = await this.#propose(command);
+    if (answer === undefined) throw unreached();
+    if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
+  }
+
+  /**
    * How far this node's wall clock is ahead of that of each other member of the roster that answers, in
    * ms: what the way of the question may explain is taken off. Waits for a majority of the voters, and
    * for the others a second, or with "all" four.

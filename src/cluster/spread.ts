@@ -111,7 +111,7 @@ export class Spread implements Whereabouts {
     const { board, machine } = this.#parts;
     const word = board.wordOf(own.group);
     if (word === undefined || word.leader === 0 || own.state === "failed") return undefined;
-    if (word.epoch > own.epoch) return word.epoch;
+    if (word.epoch > own.epoch) return board.isLasting(own.group) ? word.epoch : undefined;
     const wanted = machine.roster.placements.get(own.group) ?? [own.id];
     const isEmpty = !hasState && own.lastIndex === 0;
     return !isEmpty && isSpare(own, word, wanted) ? own.epoch : undefined;

@@ -57,6 +57,16 @@ test("a node that is evacuated stays in the roster while it votes in a shard", a
   await untilVoters("1");
 });
 
+test("what a former leader of the roster has decided is not passed on to the next", async () => {
+  const { three } = await started("deposed");
+  const { roster } = three.machines
+    .map(nodeOf)
+    .find((each) => each.roster.group.role !== "leader")!;
+  const placing = roster.decree({ kind: "place", shard: 1, nodes: [1] });
+  await expect(three.clock.complete(placing)).rejects.toThrow("no leader");
+  expect(roster.roster.placements.get(1)).toEqual([1, 2, 3]);
+});
+
 test("a voter that was forgotten goes before one that is evacuated, however lately it was heard", async () => {
   const { three, steer, untilVoters } = await started("lately");
   three.c.end("kill");

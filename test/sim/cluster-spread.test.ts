@@ -397,22 +397,45 @@ test("a node that has followed a tail which a recovery lost reads the rest befor
   expect(reader.values).toEqual(["kept"]);
 });
 
-test("the recovery of a stale replica clears none of a shard that has a leader", async () => {
-  const five = await new SpreadFive("stale").start();
+/** A replica was recovered by mistake, and runs beside the three voters of its shard. */
+async function disputed(seed: string) {
+  const five = await new SpreadFive(seed).start();
   await five.order({ kind: "spread", count: 3, isSpread: true });
   await five.until(() => five.strangers().length === 2);
   const [stale, far] = five.strangers() as [ClusterMachine, ClusterMachine];
-  const { shard } = five;
   stale.end("kill");
   await five.settle();
   await five.append(far, "acked");
-  await recover(five, stale, [shard]);
+  await recover(five, stale, [five.shard]);
   await five.start();
   await five.clock.advance(12_000);
+  return { five, stale, far };
+}
+
+test("the recovery of a stale replica clears none of a shard that has a leader", async () => {
+  const { five, far } = await disputed("stale");
+  const { shard } = five;
   expect(five.holders().map((each) => nodeOf(each).host.group(shard)?.epoch)).toEqual([1, 1, 1]);
   expect((await readAll(five, far)).values).toEqual(["acked"]);
   const events = five.machines.flatMap((each) => each.events.map(({ event }) => event));
   expect(events).toContain("cluster.recovery_disputed");
+});
+
+test("nor does it clear a voter that was cut off, and hears of it before its leader", async () => {
+  const { five, stale } = await disputed("stale");
+  const { shard, clock, world } = five;
+  const groupAt = (machine: ClusterMachine) => nodeOf(machine).host.group(shard);
+  const voter = five.holders().find((each) => groupAt(each)?.role === "follower")!;
+  const cutOff = ({ name }: ClusterMachine) => world.network.silence(name, voter.name);
+  const healStale = cutOff(stale);
+  const heals = five.machines.filter((each) => each !== stale && each !== voter).map(cutOff);
+  await clock.advance(15_000);
+  healStale();
+  await five.until(() => nodeOf(voter).board.wordOf(shard)?.epoch === 2);
+  await clock.advance(500);
+  for (const heal of heals) heal();
+  await clock.advance(10_000);
+  expect([groupAt(voter)?.epoch, nodeOf(voter).board.viewOf(shard)?.epoch]).toEqual([1, 1]);
 });
 
 test("a survivor without a shard goes on alone only on words that say it begins empty", async () => {

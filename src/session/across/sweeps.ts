@@ -27,7 +27,7 @@ export type SweepParts = {
   readonly keptWills: KeptWills;
 };
 
-type Led = { duesMs: number[]; isBusy: boolean };
+type Led = { readonly sinceMs: number; duesMs: number[]; isBusy: boolean };
 
 const lookMs = 1_000;
 /** Looks that are planned; one covers all that has come until then. */
@@ -85,7 +85,11 @@ export class Sweeps {
         continue;
       }
       // Whoever led before may have left anything.
-      const led = this.#led.get(shard) ?? { duesMs: [nowMs, ...this.#duesMs()], isBusy: false };
+      const led = this.#led.get(shard) ?? {
+        sinceMs: nowMs,
+        duesMs: [nowMs, ...this.#duesMs()],
+        isBusy: false,
+      };
       this.#led.set(shard, led);
       if (gone > 0) led.duesMs.push(nowMs + this.#graceMs);
       if (!led.isBusy) void this.#sweep(shard, led, nowMs);
@@ -111,7 +115,9 @@ export class Sweeps {
   /** Never rejects. */
   async #sweep(shard: MapShard, led: Led, nowMs: number): Promise<void> {
     const { timers, timeline, context } = this.#parts;
-    const open = led.duesMs.filter((dueMs) => dueMs > nowMs);
+    // It may be this node that was away, and has not reached all others yet.
+    const isNew = nowMs - led.sinceMs < this.#graceMs / 3;
+    const open = led.duesMs.filter((dueMs) => isNew || dueMs > nowMs);
     const isDue = open.length < led.duesMs.length;
     led.duesMs = open;
     led.isBusy = true;

@@ -15,15 +15,15 @@ function rig() {
   const client = {
     group: { role: "leader", node: 1 },
     roster: emptyRoster,
-    async change(command: RosterCommand) {
+    async decree(command: RosterCommand) {
       const { roster, answer } = applyCommand(client.roster, command);
       expect(answer).toMatchObject({ ok: true });
       client.roster = roster;
     },
   };
-  void client.change({ kind: "found", cluster: "plant", version: 4, replicas: 3, sites });
-  void client.change({ kind: "place", shard, nodes: [1, 2, 3, 4] });
-  void client.change({ kind: "evacuate", node: 4 });
+  void client.decree({ kind: "found", cluster: "plant", version: 4, replicas: 3, sites });
+  void client.decree({ kind: "place", shard, nodes: [1, 2, 3, 4] });
+  void client.decree({ kind: "evacuate", node: 4 });
   const view = {
     ...{ group: shard, epoch: 1, term: 2, leader: 2, commit: 8, configurationIndex: 9 },
     configuration: { voters: [1, 2, 3], learners: [] },
@@ -31,7 +31,7 @@ function rig() {
   const controller = new Controller({
     ...{ clock, logger: silentLogger, roster: client, host: { status: () => [] } },
     ...{ board: { views: () => [view], viewOf: () => view }, founding: undefined },
-    ...{ isGone: () => false, isLog: () => true },
+    ...{ isGone: () => false, isLog: () => true, isOpen: () => true },
   } as unknown as ControllerParts);
   return { clock, client, view, controller };
 }
@@ -94,4 +94,43 @@ test("a read that began before another led the shard allows no step", async () =
   client.catchUp = async () => void status.term++;
   await clock.advance(5_000);
   expect(changeMembership).not.toHaveBeenCalled();
+});
+
+/** Leads the roster of five, of which node 4 is evacuated, and sees a shard with these voters. */
+async function removedFromRoster(voters: number[], fifth: "active" | "left"): Promise<unknown> {
+  const clock = new SimClock();
+  const peers = [2, 3].map((node) => ({ node, active: true, match: 5 }));
+  const status = {
+    ...{ group: 0, id: 1, role: "leader", state: "up", term: 2, commit: 5, configurationIndex: 5 },
+    ...{ configuration: { voters: [1, 2, 3, 4, 5], learners: [] }, peers },
+  };
+  const view = { ...status, group: shard, configuration: { voters, learners: [] } };
+  const wanted = fifth === "active" ? [1, 2, 3, 5] : [1, 2, 3];
+  const roster = {
+    ...emptyRoster,
+    sites: new Map([
+      [4, { state: "evacuating" }],
+      [5, { state: fifth }],
+    ]),
+    placements: new Map([0, shard].map((group) => [group, wanted])),
+  };
+  const changeMembership = vi.fn();
+  const controller = new Controller({
+    ...{ clock, logger: silentLogger, isOpen: () => true },
+    roster: { group: { node: 1 }, roster, catchUp: async () => undefined },
+    host: { status: () => [status], group: () => ({ changeMembership, isAnswering: () => false }) },
+    board: { views: () => [view], viewOf: () => view, isReady: () => true },
+  } as unknown as ControllerParts);
+  await clock.advance(500);
+  controller.close();
+  return changeMembership.mock.calls[0]?.[0].node;
+}
+
+test("an evacuated node stays in the roster while a shard is not known to be without it", async () => {
+  expect(await removedFromRoster([], "active")).toBeUndefined();
+  expect(await removedFromRoster([1, 2, 3], "active")).toBe(4);
+});
+
+test("a forgotten voter of the roster does not wait for one that is evacuated", async () => {
+  expect(await removedFromRoster([1, 2, 3, 4], "left")).toBe(5);
 });

@@ -98,6 +98,19 @@ describe("a node that is gone", () => {
     expect(world.wills).toHaveLength(3);
   });
 
+  test("a leader that was away itself takes nobody for lost whom it has not reached yet", async () => {
+    await world.node(3).client("s").connect({ will: bye });
+    world.node(2).cut();
+    await clock.advance(2 * graceMs);
+    world.node(3).cut();
+    world.node(2).heal();
+    world.leader = 2;
+    await clock.advance(3_000);
+    world.node(3).heal();
+    await clock.advance(2 * graceMs);
+    expect([world.wills, live()]).toEqual([[], [keys.live]]);
+  });
+
   test("each node that is gone has a grace of its own", async () => {
     await world.node(2).client("a").connect({ will: bye });
     await world.node(3).client("b").connect({ will: bye });
