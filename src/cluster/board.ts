@@ -84,7 +84,7 @@ export class Board {
     return clock.elapsedMs() - word.atMs < holdsMs ? word : { ...word, leader: 0 };
   }
 
-  /** Its epoch was told of for so long that a leader of the one here would have been heard, too. */
+  /** Its epoch was told of for so long that a voter of the one here would have heard its leader. */
   isLasting(group: number): boolean {
     const word = this.#words.get(group);
     return word !== undefined && word.atMs - word.sinceMs >= holdsMs;
@@ -130,7 +130,7 @@ export class Board {
       const isLed = state === "up" && leader !== 0 && configuration.voters.includes(node);
       if (!isLed) continue;
       this.#ledAtMs.set(group, clock.elapsedMs());
-      // Believed while this node was cut off, or frozen.
+      // This node has believed a later epoch while it was cut off, or frozen.
       if ((this.#words.get(group)?.epoch ?? 0) > epoch) this.#words.delete(group);
     }
   }

@@ -221,7 +221,9 @@ export class Controller {
       const kept = [...voters, ...learners].filter((node) => this.#isKept(status.group, node));
       const step = nextStep({ ...view, wanted: [...view.wanted, ...kept] });
       if (step === undefined) return [];
-      if (step.kind === "change" && step.change.op === "learner") {
+      const change = step.kind === "change" ? step.change : undefined;
+      if (change?.op === "promote" && kept.includes(change.node)) return [];
+      if (change?.op === "learner") {
         const isHeld = isHeldBack(this.#parts.roster.roster, status.group);
         if (isHeld || moves >= this.#settings.movesMax) return [];
         moves++;

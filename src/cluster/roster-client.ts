@@ -4,7 +4,7 @@
 // Keeps: an answer counts whichever sending it is to, so a slow disk or link only makes it late.
 
 import { type Clock, isCodedError, type Logger, sleep, toError } from "../base/index.ts";
-import type { Group, RaftHost } from "../raft/index.ts";
+import { type Group, type RaftHost, raftErrors } from "../raft/index.ts";
 import type { Roster, RosterAnswer, RosterCommand } from "./core/roster.ts";
 import {
   decodeRosterNote,
@@ -119,11 +119,12 @@ export class RosterClient {
 
   /**
    * As `change`, for what this node has decided as the leader: it is not passed on to a later one.
-   * @throws CLUSTER_CHANGE_REFUSED, CLUSTER_ROSTER_UNREACHED.
+   * @throws CLUSTER_CHANGE_REFUSED, RAFT_NOT_LEADER.
    */
   async decree(command: RosterCommand): Promise<void> {
     const answer = await this.#propose(command);
-    if (answer === undefined) throw unreached();
+    const { id: group, leader } = this.group;
+    if (answer === undefined) throw raftErrors.notLeader({ group, leader, reason: "not taken" });
     if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
   }
 

@@ -63,7 +63,7 @@ test("what a former leader of the roster has decided is not passed on to the nex
     .map(nodeOf)
     .find((each) => each.roster.group.role !== "leader")!;
   const placing = roster.decree({ kind: "place", shard: 1, nodes: [1] });
-  await expect(three.clock.complete(placing)).rejects.toThrow("no leader");
+  await expect(three.clock.complete(placing)).rejects.toMatchObject({ code: "RAFT_NOT_LEADER" });
   expect(roster.roster.placements.get(1)).toEqual([1, 2, 3]);
 });
 

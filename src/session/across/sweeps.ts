@@ -30,6 +30,8 @@ export type SweepParts = {
 type Led = { readonly sinceMs: number; duesMs: number[]; isBusy: boolean };
 
 const lookMs = 1_000;
+/** A new leader may have been away itself: so long it may take to reach the others. */
+const reachMsMax = 10_000;
 /** Looks that are planned; one covers all that has come until then. */
 const duesMax = 64;
 /** Marks of wills looked at a time: there are few at any moment. */
@@ -115,8 +117,7 @@ export class Sweeps {
   /** Never rejects. */
   async #sweep(shard: MapShard, led: Led, nowMs: number): Promise<void> {
     const { timers, timeline, context } = this.#parts;
-    // It may be this node that was away, and has not reached all others yet.
-    const isNew = nowMs - led.sinceMs < this.#graceMs / 3;
+    const isNew = nowMs - led.sinceMs < Math.min(reachMsMax, this.#graceMs / 3);
     const open = led.duesMs.filter((dueMs) => isNew || dueMs > nowMs);
     const isDue = open.length < led.duesMs.length;
     led.duesMs = open;

@@ -1,6 +1,7 @@
 import { expect, onTestFinished, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Controller, type ControllerParts } from "../../../src/cluster/controller.ts";
+import type { Site } from "../../../src/cluster/core/roster.ts";
 import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
 
 const shard = 1;
@@ -65,7 +66,8 @@ function leading() {
   const controller = new Controller({
     ...{ clock, logger: silentLogger, roster: client },
     host: { status: () => [{ ...status }], group: () => ({ changeMembership }) },
-    board: { views: () => [], isReady: () => true },
+    board: { isInUse: true, views: () => [], isReady: () => true },
+    ...{ isLog: () => false, isOpen: () => false },
   } as unknown as ControllerParts);
   onTestFinished(() => controller.close());
   return { clock, client, learner, status, changeMembership };
@@ -78,6 +80,14 @@ test("a learner that has stored nothing gets no vote, however short the log is",
   learner.match = 5;
   await clock.advance(500);
   expect(changeMembership).toHaveBeenCalledWith({ op: "promote", node: 4 });
+});
+
+test("a learner that is evacuated gets no vote in a map that it still needs", async () => {
+  const { clock, client, learner, changeMembership } = leading();
+  learner.match = 5;
+  client.roster.sites = new Map([[4, { state: "evacuating" } as Site]]);
+  await clock.advance(5_000);
+  expect(changeMembership).not.toHaveBeenCalled();
 });
 
 test("a step is chosen by the roster as it is behind a read", async () => {
