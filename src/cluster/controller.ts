@@ -11,6 +11,7 @@ import type { GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import type { Board } from "./board.ts";
 import { isHeldBack, isUnderWay } from "./core/moves.ts";
 import {
+  isKnown,
   isRidOf,
   isSettled,
   type LeadView,
@@ -157,7 +158,7 @@ export class Controller {
       return;
     }
     const { moves, placements } = client.roster;
-    const isAllKnown = [...placements.keys()].every((shard) => this.#isKnown(shard));
+    const isAllKnown = [...placements.keys()].every((shard) => isKnown(board.viewOf(shard)));
     for (const { group } of board.views()) {
       const { roster } = client;
       const wanted = wantedOf(roster, group, isLog);
@@ -234,24 +235,20 @@ export class Controller {
 
   /** Whether a node that is evacuated still needs this group. */
   #isKept(group: number, node: NodeId): boolean {
-    const { board, isLog } = this.#parts;
+    const { isLog } = this.#parts;
     if (!this.#isEvacuating(node)) return false;
     // It reads the roster for each step of a shard that it leads.
     if (group === rosterGroup) return !this.#isOutOf(node, (shard) => shard !== rosterGroup);
     // It does not start without the maps.
-    return board.isInUse && !isLog(group) && !this.#isOutOf(node, isLog);
+    return !isLog(group) && !this.#isOutOf(node, isLog);
   }
 
   /** For certain: nothing is known of a shard that is not open here yet, nor told of. */
   #isOutOf(node: NodeId, among: (shard: number) => boolean): boolean {
     const { board, roster, isOpen } = this.#parts;
-    const placed = [...roster.roster.placements.keys()];
-    if (!isOpen() || !placed.filter(among).every((shard) => this.#isKnown(shard))) return false;
-    return board.views().every((view) => !among(view.group) || isRidOf(view, node));
-  }
-
-  #isKnown(shard: number): boolean {
-    return (this.#parts.board.viewOf(shard)?.configuration.voters.length ?? 0) > 0;
+    const shards = [...roster.roster.placements.keys(), ...board.views().map(({ group }) => group)];
+    const views = shards.filter(among).map((shard) => board.viewOf(shard));
+    return isOpen() && views.every((view) => view !== undefined && isRidOf(view, node));
   }
 
   #isEvacuating(node: NodeId): boolean {

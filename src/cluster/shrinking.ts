@@ -9,6 +9,7 @@ import type { NodeId } from "../raft/index.ts";
 import type { GroupView } from "./board.ts";
 import type { ClusterNode } from "./cluster-node.ts";
 import { wantedOf } from "./controller.ts";
+import { isKnown } from "./core/placement.ts";
 import { applyCommand, type Roster } from "./core/roster.ts";
 import { clusterErrors } from "./errors.ts";
 import { rosterGroup } from "./roster-machine.ts";
@@ -22,6 +23,8 @@ type Look = {
   readonly answering: ReadonlySet<NodeId>;
   readonly isLog: (shard: number) => boolean;
 };
+
+const recover = "`flagstone cluster recover`";
 
 /**
  * A repeat passes, and so does what the roster refuses itself.
@@ -49,13 +52,18 @@ export async function checkShrinking(
   check();
 }
 
-function forgetFault({ group, configuration }: GroupView, look: Look): string | undefined {
+function forgetFault(view: GroupView, look: Look): string | undefined {
   const { roster, node, answering, isLog } = look;
-  const { voters, learners } = configuration;
+  const { group } = view;
+  const { voters, learners } = view.configuration;
+  // A spread shard goes on by `cluster recover --shard`, before or behind this.
+  if (!answering.has(node) && roster.spread !== "never" && isLog(group)) return undefined;
+  if (!isKnown(view)) {
+    const fault = `this node has no copy of ${nameOf(group)} yet, which node ${node} may hold alone`;
+    return `${fault}: ask a node that has one, or start it; if there is none, see ${recover}`;
+  }
   if (!answering.has(node)) {
-    // A spread shard goes on by `cluster recover --shard`, before or behind this.
-    const isSpread = roster.spread !== "never" && isLog(group);
-    return isSpread || !voters.includes(node) ? undefined : stalledFault(group, voters, look);
+    return voters.includes(node) ? stalledFault(group, voters, look) : undefined;
   }
   if (!voters.includes(node) && !learners.includes(node)) return undefined;
   // Until the leader hears of this it may give the node a vote, and let others go.
@@ -88,7 +96,7 @@ function stalledFault(group: number, voters: readonly NodeId[], look: Look): str
   if (isMajority(voters, look.answering)) return undefined;
   const silent = voters.filter((each) => !look.answering.has(each));
   const fault = `${nameOf(group)} has no majority of its voters (${voters.join(" ")})`;
-  return `${fault}: start ${nodesOf(silent)}, or see \`flagstone cluster recover\` if that cannot be`;
+  return `${fault}: start ${nodesOf(silent)}, or see ${recover} if that cannot be`;
 }
 
 /** Undefined where all of them answer that may come back. */

@@ -74,10 +74,15 @@ export function isSettled(standing: Standing, wanted: readonly NodeId[]): boolea
   return isFinal(standing) && learners.length === 0 && voters.join() === wanted.join();
 }
 
+/** Not before a new replica has its first copy: until then it names no member, of however many. */
+export function isKnown(standing: Standing | undefined): boolean {
+  return standing !== undefined && standing.configuration.voters.length > 0;
+}
+
 /** The node is no member, and no later leader makes it one again by taking a change back. */
 export function isRidOf(standing: Standing, node: NodeId): boolean {
   const { voters, learners } = standing.configuration;
-  return isFinal(standing) && !voters.includes(node) && !learners.includes(node);
+  return isKnown(standing) && isFinal(standing) && ![...voters, ...learners].includes(node);
 }
 
 /** A configuration holds from its append on, but goes with its entry until that is committed. */

@@ -177,7 +177,11 @@ async function look(member: ClusterNode): Promise<ClusterView> {
     ...answering.map((each) => roster.isReady(each)),
   ]);
   const { cluster, version, replicas, sites, spread, placements } = roster.roster;
-  const status = board.views();
+  // A replica without a vote never finds out that its leader has gone.
+  const status = board.views().map((view) => {
+    const isSure = view.configuration.voters.includes(node) || answering.includes(view.leader);
+    return isSure ? view : { ...view, leader: 0 };
+  });
   const databases = new Map(
     store.operator.shards().map(({ number, database }) => [number, database]),
   );
