@@ -48,6 +48,11 @@ function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]
     const message = `${member.label}: no leader of groups ${groups.join(", ")}, nothing is acked there`;
     return { name: "cluster", state: "failed", message };
   }
+  const uncopied = member.uncopied().join(", ");
+  if (uncopied !== "") {
+    const message = `${member.label}: no copy of groups ${uncopied} yet; see \`flagstone tasks\``;
+    return { name: "cluster", state: "failed", message };
+  }
   const lacking = member.underReplicated().join(", ");
   if (lacking === "") return { name: "cluster", state: "ok", message: member.label };
   const message = `${member.label}: fewer replicas than the replicationFactor of ${lacking}; see \`flagstone cluster replicas\``;

@@ -9,6 +9,7 @@ import {
   type ClusterNodeComponents,
   type ClusterNodeSettings,
   discoverFounding,
+  isKnown,
   openClusterNode,
 } from "../../cluster/index.ts";
 import type { AppendRequest } from "../../store/index.ts";
@@ -149,6 +150,7 @@ function memberOf(
         );
       }),
     leaderless: () => board.views().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
+    uncopied: () => board.views().flatMap((view) => (isKnown(view) ? [] : [view.group])),
     stalled: () => stalledGroups(member),
     underReplicated: () =>
       Object.entries(settings.databases)
