@@ -130,6 +130,12 @@ export const adminErrors = defineErrors({
     message: "{what}: this is a store node of a cluster (cluster.storeOnly), which serves no MQTT",
     help: "Clients, sessions, subscriptions, retained messages, users and rules are of nodes that serve MQTT.",
   },
+  noCopy: {
+    code: "ADMIN_NO_COPY",
+    kind: "retry",
+    message: "this node has no current copy of shard {shard}: ask another node, or later",
+    help: "It has joined or come back and is being sent the shard, or it is being evacuated.",
+  },
   notClustered: {
     code: "ADMIN_NOT_CLUSTERED",
     kind: "invalid",

@@ -8,11 +8,14 @@
 import type { Cancel, Clock, Logger } from "../base/index.ts";
 import type { GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import { decodeBoardNote, encodeBoardNote, type Standing } from "./core/board-codec.ts";
+import { isKnown } from "./core/placement.ts";
+import type { RaftLogs } from "./raft-logs.ts";
 import { type RosterMachine, rosterGroup } from "./roster-machine.ts";
 
 export type BoardParts = {
   readonly node: NodeId;
   readonly host: RaftHost;
+  readonly logs: Pick<RaftLogs, "lacksCopy">;
   readonly machine: RosterMachine;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -88,6 +91,17 @@ export class Board {
   isLasting(group: number): boolean {
     const word = this.#words.get(group);
     return word !== undefined && word.atMs - word.sinceMs >= holdsMs;
+  }
+
+  /**
+   * No leader tells of it, and the replica here says nothing of today: it is yet to get its first
+   * copy, is being sent one, or was taken out.
+   */
+  isOutOfDate(group: number): boolean {
+    if (this.wordOf(group) !== undefined) return false;
+    const { host, logs } = this.#parts;
+    const own = host.group(group)?.status();
+    return !isKnown(own) || own?.state === "removed" || logs.lacksCopy(group);
   }
 
   /** This node has no vote in it, and nobody keeps its replica up to date for certain. */

@@ -256,7 +256,7 @@ async function openInto(
   const founding = foundCommand(settings, host.members());
   let replicas: ShardGroups | undefined;
   const isGone = (shard: number): boolean => replicas?.isGone(shard) === true;
-  const board = new Board({ node, host, machine, clock, logger });
+  const board = new Board({ node, host, logs, machine, clock, logger });
   closer.defer(() => board.close());
   const spread = new Spread({ node, host, board, logs, machine, clock, logger });
   let isOpen = false;

@@ -82,6 +82,8 @@ export class RaftLog implements ShardLog, StateMachine {
   /** Its group is closed for a moment, which is no end of the shard. */
   #isClearing = false;
   #isCopying = false;
+  /** Of the last state that it was to copy. */
+  #offeredIndex = 0;
   /** Entries are on their way to the shard. */
   #isTaking = false;
   #proposals = 0;
@@ -207,6 +209,11 @@ export class RaftLog implements ShardLog, StateMachine {
     return undefined;
   }
 
+  /** The log of the others does not reach back to its state; also between two tries of a copy. */
+  get lacksCopy(): boolean {
+    return Math.max(this.#checkpointIndex, this.#group?.appliedIndex ?? 0) < this.#offeredIndex;
+  }
+
   /** Nothing is on its way in. */
   get mayClear(): boolean {
     const isBusy = this.#isEnded || this.#isCopying || this.#group?.isInstalling !== false;
@@ -247,6 +254,7 @@ export class RaftLog implements ShardLog, StateMachine {
     this.#takenIndex = 0;
     this.#checkpointIndex = 0;
     this.#releasedIndex = 0;
+    this.#offeredIndex = 0;
   }
 
   // ---------------------------------------------------------------- the group's side
@@ -315,6 +323,7 @@ export class RaftLog implements ShardLog, StateMachine {
    */
   async prepare({ meta }: SnapshotHead, from: number): Promise<void> {
     if (this.#checkpointIndex >= meta.index) return;
+    this.#offeredIndex = meta.index;
     const { counters, copyFrom } = this.#parts;
     const adopt = this.#handlers?.onAdopt;
     if (copyFrom === undefined || adopt === undefined || this.#isEnded) throw storeErrors.closed();

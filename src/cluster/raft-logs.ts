@@ -156,6 +156,10 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     return this.#settings.node;
   }
 
+  lacksCopy(shard: number): boolean {
+    return this.#logs.get(shard)?.lacksCopy === true;
+  }
+
   leaderOf(shard: number): number {
     return this.elsewhere?.leaderOf(shard) ?? this.#host?.group(shard)?.leader ?? 0;
   }

@@ -6,10 +6,9 @@
 // a look, not a lock: it knows nothing of a node that dies behind it, or of another order meanwhile.
 
 import type { NodeId } from "../raft/index.ts";
-import type { GroupView } from "./board.ts";
+import type { Board, GroupView } from "./board.ts";
 import type { ClusterNode } from "./cluster-node.ts";
 import { wantedOf } from "./controller.ts";
-import { isKnown } from "./core/placement.ts";
 import { applyCommand, type Roster } from "./core/roster.ts";
 import { clusterErrors } from "./errors.ts";
 import { rosterGroup } from "./roster-machine.ts";
@@ -22,6 +21,7 @@ type Look = {
   readonly node: NodeId;
   readonly answering: ReadonlySet<NodeId>;
   readonly isLog: (shard: number) => boolean;
+  readonly board: Pick<Board, "isOutOfDate">;
 };
 
 const recover = "`flagstone cluster recover`";
@@ -42,7 +42,7 @@ export async function checkShrinking(
     const { roster } = applyCommand(client.roster, command);
     if (roster.sites.get(node)?.state === client.roster.sites.get(node)?.state) return;
     for (const view of board.views().toSorted((one, other) => one.group - other.group)) {
-      const reason = faultOf(view, { roster, node, answering, isLog });
+      const reason = faultOf(view, { roster, node, answering, isLog, board });
       if (reason !== undefined) throw clusterErrors.refused({ reason });
     }
   };
@@ -52,14 +52,13 @@ export async function checkShrinking(
   check();
 }
 
-function forgetFault(view: GroupView, look: Look): string | undefined {
-  const { roster, node, answering, isLog } = look;
-  const { group } = view;
-  const { voters, learners } = view.configuration;
+function forgetFault({ group, configuration }: GroupView, look: Look): string | undefined {
+  const { roster, node, answering, isLog, board } = look;
+  const { voters, learners } = configuration;
   // A spread shard goes on by `cluster recover --shard`, before or behind this.
   if (!answering.has(node) && roster.spread !== "never" && isLog(group)) return undefined;
-  if (!isKnown(view)) {
-    const fault = `this node has no copy of ${nameOf(group)} yet, which node ${node} may hold alone`;
+  if (board.isOutOfDate(group)) {
+    const fault = `this node has no current copy of ${nameOf(group)}, which may need node ${node}`;
     return `${fault}: ask a node that has one, or start it; if there is none, see ${recover}`;
   }
   if (!answering.has(node)) {

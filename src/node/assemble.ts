@@ -99,8 +99,8 @@ export type StoreMember = {
   leaderless(): readonly number[];
   /** Those of them whose leader it would know: not where it has yet to come, or was let go. */
   stalled(): readonly number[];
-  /** Groups that it cannot read until their first copy has come. */
-  uncopied(): readonly number[];
+  /** Groups that it cannot read: a copy has yet to come, or its replica was taken out. */
+  outOfDate(): readonly number[];
   /** Databases whose `replicationFactor` is above what the cluster keeps. */
   underReplicated(): readonly string[];
   readonly counters: object;

@@ -1,8 +1,12 @@
-// A cluster of one grows, and a shard is still only at its first node: new replicas know no members.
+// The replica of a node that waits for its copy, or was taken out, says nothing of today.
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import { runningPartsOf } from "../../src/node/admin/running.ts";
+import type { StoreMember } from "../../src/node/assemble.ts";
 import { decodeMessage } from "../../src/raft/codec.ts";
 import { Group } from "../../src/raft/host/group.ts";
+import { storeErrors } from "../../src/store/errors.ts";
+import { Shard } from "../../src/store/shard.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
@@ -36,7 +40,7 @@ async function growing(seed: string) {
     await three.start();
   }
   await clock.advance(10_000);
-  return { three, d, shard, release };
+  return { three, d, e, shard, release };
 }
 
 test("the only holder of a shard is not forgotten by word of a node that has no copy yet", async () => {
@@ -49,9 +53,33 @@ test("the only holder of a shard is not forgotten by word of a node that has no 
   a.end("kill");
   await clock.advance(10_000);
   await expect(clock.complete(portOf(d, clock).steer("forget", 1))).rejects.toThrow(
-    `this node has no copy of shard ${shard} yet, which node 1 may hold alone`,
+    `this node has no current copy of shard ${shard}, which may need node 1`,
   );
   expect(await clock.complete(portOf(d, clock).look())).toMatchObject({ hasMajority: false });
+});
+
+test("nobody is forgotten by word of a node that was taken out of a shard", async () => {
+  const { three, e } = await growing("taken out");
+  const { a, clock } = three;
+  await clock.complete(portOf(a, clock).steer("evacuate", 1));
+  await clock.advance(20_000);
+  e.end("kill");
+  await clock.advance(5_000);
+  await expect(clock.complete(portOf(a, clock).steer("forget", 5))).rejects.toThrow(
+    "no current copy of shard",
+  );
+});
+
+test("history is refused where a copy has yet to come, and is not told to be empty", async () => {
+  const { three, d, release } = await growing("history");
+  const { store, board } = nodeOf(d);
+  const outOfDate = () => store.logShards.filter((shard) => board.isOutOfDate(shard));
+  const member = { outOfDate } as Partial<StoreMember> as StoreMember;
+  const running = runningPartsOf({ store, member, clock: three.clock });
+  expect(() => running.store.tail()).toThrow("this node has no current copy of shard");
+  release();
+  await three.until(() => outOfDate().length === 0);
+  expect(running.store.tail()).toEqual(store.tail());
 });
 
 test("the only holder of a shard starts again while it is evacuated, and hands the shard on", async () => {
@@ -68,4 +96,27 @@ test("the only holder of a shard starts again while it is evacuated, and hands t
   await three.until(() => nodeOf(d).roster.roster.sites.get(1)?.state === "left");
   a.end("kill");
   expect(await three.values(d)).toEqual(["only here"]);
+});
+
+test("a node that comes back is out of date until it has its copy, also between two tries", async () => {
+  const three = new ClusterThree("returning");
+  const { a, b, c, clock, world } = three;
+  world.keep = { keepMs: 0, keepBytesMax: 0 };
+  await three.start();
+  c.end("kill");
+  for (let round = 0; round < 10; round++) {
+    await three.append(a, "t", `${round}`, "one");
+    await clock.advance(500);
+    for (const each of [a, b]) await clock.complete(nodeOf(each).store.checkpoint());
+  }
+  const failing = vi.spyOn(Shard.prototype, "adopt");
+  failing.mockRejectedValue(storeErrors.copyGone({ what: "its state" }));
+  onTestFinished(() => failing.mockRestore());
+  await three.start();
+  const { store, board } = nodeOf(c);
+  const outOfDate = () => store.logShards.filter((shard) => board.isOutOfDate(shard));
+  expect(outOfDate()).toHaveLength(1);
+  failing.mockRestore();
+  await three.until(() => outOfDate().length === 0);
+  expect(await three.values(c)).toHaveLength(10);
 });

@@ -48,9 +48,9 @@ function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]
     const message = `${member.label}: no leader of groups ${groups.join(", ")}, nothing is acked there`;
     return { name: "cluster", state: "failed", message };
   }
-  const uncopied = member.uncopied().join(", ");
-  if (uncopied !== "") {
-    const message = `${member.label}: no copy of groups ${uncopied} yet; see \`flagstone tasks\``;
+  const outOfDate = member.outOfDate().join(", ");
+  if (outOfDate !== "") {
+    const message = `${member.label}: no current copy of groups ${outOfDate}; see \`flagstone tasks\``;
     return { name: "cluster", state: "failed", message };
   }
   const lacking = member.underReplicated().join(", ");

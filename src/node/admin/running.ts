@@ -41,13 +41,28 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     sessions: broker.sessions.inspector,
     sharedGroups: broker.sessions.sharedGroups,
     retained: broker.sessions.retained,
-    store,
+    store: member === undefined ? store : historyAt(member, store),
     operator: store.operator,
     owedIn: (shards) => owedReaders(store, shards),
     giveUp: (shards) => broker.sessions.inspector.giveUp(shards),
     tap: broker.tap,
     ...(member === undefined ? {} : { cluster: member.port }),
     publish: (message) => broker.publish(ownMessage(message)),
+  };
+}
+
+/** Each reading of history asks for its end: a replica without its copy would seem whole. */
+function historyAt(member: StoreMember, store: NodeParts["store"]): RunningParts["store"] {
+  return {
+    subscribe: (options) => store.subscribe(options),
+    tail: () => {
+      const shard = member.outOfDate().find((group) => store.logShards.includes(group));
+      if (shard !== undefined) throw adminErrors.noCopy({ shard });
+      return store.tail();
+    },
+    get logShards() {
+      return store.logShards;
+    },
   };
 }
 
@@ -82,7 +97,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     get tap() {
       return unserved("traces");
     },
-    store,
+    store: historyAt(member, store),
     operator: store.operator,
     owedIn: (shards) => owedReaders(store, shards),
     giveUp: async () => undefined,

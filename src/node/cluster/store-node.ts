@@ -9,7 +9,6 @@ import {
   type ClusterNodeComponents,
   type ClusterNodeSettings,
   discoverFounding,
-  isKnown,
   openClusterNode,
 } from "../../cluster/index.ts";
 import type { AppendRequest } from "../../store/index.ts";
@@ -150,7 +149,8 @@ function memberOf(
         );
       }),
     leaderless: () => board.views().flatMap(({ group, leader }) => (leader === 0 ? [group] : [])),
-    uncopied: () => board.views().flatMap((view) => (isKnown(view) ? [] : [view.group])),
+    outOfDate: () =>
+      board.views().flatMap(({ group }) => (board.isOutOfDate(group) ? [group] : [])),
     stalled: () => stalledGroups(member),
     underReplicated: () =>
       Object.entries(settings.databases)

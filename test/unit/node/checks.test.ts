@@ -80,11 +80,11 @@ test("a store that refuses, a clock that was never set and alarms are warnings t
   expect(found.alarms?.[1]).toContain(", 2 more");
 });
 
-const member = { label: "n1", leaderless: () => [], uncopied: () => [] };
+const member = { label: "n1", leaderless: () => [], outOfDate: () => [] };
 
 test("a member that waits for its first copy of a shard gets no clients", async () => {
-  const { cluster } = await checked({ member: { ...member, uncopied: () => [7] } });
-  expect(cluster).toEqual(["failed", expect.stringContaining("no copy of groups 7 yet")]);
+  const { cluster } = await checked({ member: { ...member, outOfDate: () => [7] } });
+  expect(cluster).toEqual(["failed", expect.stringContaining("no current copy of groups 7")]);
 });
 
 test("a cluster that keeps fewer replicas than a database needs is a warning", async () => {
