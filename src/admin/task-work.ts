@@ -80,7 +80,7 @@ export type TaskRun = {
 /** Ends early, without an error, when it is stopped. */
 export function workOff(run: TaskRun): Promise<void> {
   const { kind } = run.stored;
-  if (kind === "export") return exportAll(run);
+  if (kind === "export") return exportPatiently(run);
   if (kind === "drop") return dropGenerations(run);
   if (kind === "evacuate") return evacuateClients(run);
   return eachShard(run, kind);
@@ -229,6 +229,23 @@ async function evacuateClients({
 }
 
 // ---------------------------------------------------------------- exporting
+
+/** Between two looks at a replica that is being copied. */
+const copyWaitMs = 1_000;
+
+/** One that has begun goes on when the node has its copies again; a new one is refused. */
+async function exportPatiently(run: TaskRun): Promise<void> {
+  while (!run.isStopped()) {
+    try {
+      return await exportAll(run);
+    } catch (error) {
+      if (!isCodedError(error, "ADMIN_NO_COPY") || run.stored.position === undefined) throw error;
+      const { progress } = run.stored;
+      if (progress !== undefined) run.onProgress({ ...progress, what: "waiting for a copy" });
+      await sleep(run.clock, copyWaitMs);
+    }
+  }
+}
 
 /** Counts first, once: what streams hold says little of a filter and a range of time. */
 async function exportAll(run: TaskRun): Promise<void> {

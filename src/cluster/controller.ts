@@ -215,7 +215,10 @@ export class Controller {
 
   #steps(): Array<{ readonly status: GroupStatus; readonly step: PlacementStep }> {
     const led = this.#led();
-    let moves = led.filter(({ configuration }) => configuration.learners.length > 0).length;
+    // A learner that is kept waits for the very moves that it would hold up.
+    let moves = led.filter(({ group, configuration }) =>
+      configuration.learners.some((node) => !this.#isKept(group, node)),
+    ).length;
     return led.flatMap((status) => {
       const view = this.#viewOf(status);
       const { voters, learners } = status.configuration;

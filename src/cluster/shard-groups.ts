@@ -49,7 +49,7 @@ export class ShardGroups implements CatalogueReplicas {
 
   /**
    * The voters of `meta`: a majority of them is there, or the database is not made. One that is on
-   * its way out is waited for: it may never hear of the database.
+   * its way out may never hear of it: that is left out, as soon as the others are enough.
    * @throws CLUSTER_VOTER_LEAVING, CLUSTER_ROSTER_UNREACHED.
    */
   async origin(): Promise<Origin> {
@@ -60,12 +60,22 @@ export class ShardGroups implements CatalogueReplicas {
     for (;;) {
       const { configuration, epoch } = assertPresent(host.group(metaGroup), "it is open").status();
       const present = configuration.voters.filter((node) => stateOf(node) !== "left");
-      const voters = present.length > 0 ? present : [roster.group.node];
-      const node = voters.find((each) => stateOf(each) === "evacuating");
-      if (node === undefined) return epoch === 1 ? { voters } : { voters, epoch };
+      const all = present.length > 0 ? present : [roster.group.node];
+      const voters = all.filter((each) => stateOf(each) !== "evacuating");
+      const node = all.find((each) => !voters.includes(each));
+      if (node === undefined || (await this.#areEnough(voters))) {
+        return epoch === 1 ? { voters } : { voters, epoch };
+      }
       if (clock.elapsedMs() >= endMs) throw clusterErrors.voterLeaving({ node });
       await sleep(clock, leavingLookMs);
     }
+  }
+
+  async #areEnough(voters: readonly number[]): Promise<boolean> {
+    const { roster } = this.#parts;
+    if (voters.length < roster.roster.replicas) return false;
+    const answering = await roster.answering();
+    return 2 * voters.filter((node) => answering.includes(node)).length > voters.length;
   }
 
   expect(shards: readonly number[], origin: Origin): void {

@@ -24,7 +24,7 @@ type Look = {
   readonly board: Pick<Board, "isOutOfDate">;
 };
 
-const recover = "`flagstone cluster recover`";
+const recoverCommand = "`flagstone cluster recover`";
 
 /**
  * A repeat passes, and so does what the roster refuses itself.
@@ -59,7 +59,7 @@ function forgetFault({ group, configuration }: GroupView, look: Look): string | 
   if (!answering.has(node) && roster.spread !== "never" && isLog(group)) return undefined;
   if (board.isOutOfDate(group)) {
     const fault = `this node has no current copy of ${nameOf(group)}, which may need node ${node}`;
-    return `${fault}: ask a node that has one, or start it; if there is none, see ${recover}`;
+    return `${fault}: ask a node that has one, or start it; else see ${recoverCommand}`;
   }
   if (!answering.has(node)) {
     return voters.includes(node) ? stalledFault(group, voters, look) : undefined;
@@ -95,7 +95,7 @@ function stalledFault(group: number, voters: readonly NodeId[], look: Look): str
   if (isMajority(voters, look.answering)) return undefined;
   const silent = voters.filter((each) => !look.answering.has(each));
   const fault = `${nameOf(group)} has no majority of its voters (${voters.join(" ")})`;
-  return `${fault}: start ${nodesOf(silent)}, or see ${recover} if that cannot be`;
+  return `${fault}: start ${nodesOf(silent)}, or see ${recoverCommand} if that cannot be`;
 }
 
 /** Undefined where all of them answer that may come back. */

@@ -124,6 +124,7 @@ export class Spread implements Whereabouts {
     } catch (error) {
       // Its shard has heard of it, and ends the node unless that is on its way down.
       if (isCodedError(error) && error.kind === "closed") return;
+      // The drop takes the replica away.
       if (isCodedError(error, "STORE_DATABASE_DROPPED")) return;
       logger.error("cluster.replica_not_cleared", { shard, reason: toError(error).message });
     }

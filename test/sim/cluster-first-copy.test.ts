@@ -98,6 +98,20 @@ test("the only holder of a shard starts again while it is evacuated, and hands t
   expect(await three.values(d)).toEqual(["only here"]);
 });
 
+test("a database is made while an evacuation waits for a copy, without the node that leaves", async () => {
+  const { three, d, release } = await growing("database");
+  const { a, clock } = three;
+  const { store, host, roster } = nodeOf(d);
+  await clock.complete(portOf(a, clock).steer("evacuate", 1));
+  await clock.complete(store.operator.createDatabase({ name: "m", shards: 1, topics: ["m"] }));
+  const [made] = store.operator.shards("m");
+  expect(host.group(made!.number)?.status().configuration.voters).toEqual([4, 5]);
+  await three.append(d, "m", "meanwhile");
+  release();
+  await three.until(() => roster.roster.sites.get(1)?.state === "left");
+  expect(await three.values(d)).toEqual(["meanwhile", "only here"]);
+});
+
 test("a node that comes back is out of date until it has its copy, also between two tries", async () => {
   const three = new ClusterThree("returning");
   const { a, b, c, clock, world } = three;

@@ -1,5 +1,6 @@
-import { beforeAll, describe, expect, test } from "vitest";
+import { beforeAll, describe, expect, test, vi } from "vitest";
 import { Downloads } from "../../../src/admin/download.ts";
+import { adminErrors } from "../../../src/admin/errors.ts";
 import type { TaskStore } from "../../../src/admin/task-work.ts";
 import { Tasks } from "../../../src/admin/tasks.ts";
 import {
@@ -165,6 +166,25 @@ describe("an export", () => {
     expect(tasks.get(none.id)).toMatchObject({ done: 0, total: 0 });
     await clock.complete(tasks.close());
     expect((await open()).get(id)).toMatchObject({ done: count + 1, total: count + 1 });
+  });
+
+  test("waits where the node loses its copy meanwhile; a new one is refused there", async () => {
+    const { open, store, clock, pass, until, linesOf } = machine();
+    const tasks = await open();
+    tasks.begin(store);
+    const { id } = await clock.complete(tasks.start("export", { filter: "#" }));
+    while (tasks.get(id).done === 0) await pass(1);
+    const lacking = vi.spyOn(store.messages, "tail").mockImplementation(() => {
+      throw adminErrors.noCopy({ shard: 3 });
+    });
+    await pass(5_000);
+    expect(tasks.get(id)).toMatchObject({ state: "running", phase: "waiting for a copy" });
+    const late = await clock.complete(tasks.start("export", { filter: "#" }));
+    await until(tasks, late.id, "failed");
+    lacking.mockRestore();
+    await until(tasks, id, "done");
+    isEachOnce(await linesOf(tasks, id));
+    expect(tasks.get(id)).toMatchObject({ done: count + 1, total: count + 1 });
   });
 
   test("tells how many of the messages that it counted were gone before it came to them", async () => {
