@@ -46,6 +46,8 @@ export type RaftLogParts = {
   readonly readElsewhere?: (shard: number) => Promise<void> | undefined;
   /** The replica of the shard at another node. */
   readonly copyFrom?: (shard: number, node: number) => RemoteCopy;
+  /** The log had gone on behind the last copy, and another begins. */
+  readonly onOvertaken?: (shard: number) => void;
   readonly keep?: KeepSettings | undefined;
 };
 
@@ -323,6 +325,8 @@ export class RaftLog implements ShardLog, StateMachine {
    */
   async prepare({ meta }: SnapshotHead, from: number): Promise<void> {
     if (this.#checkpointIndex >= meta.index) return;
+    const isAgain = this.#offeredIndex > 0 && !this.lacksCopy;
+    if (isAgain && this.#takenIndex <= this.#offeredIndex) this.#parts.onOvertaken?.(this.shard);
     this.#offeredIndex = meta.index;
     const { counters, copyFrom } = this.#parts;
     const adopt = this.#handlers?.onAdopt;

@@ -51,11 +51,16 @@ export const metaGroup = 1;
 /** The other nodes have made a new group by then; else it has its election as any other. */
 const firstCampaignMs = [100, 400, 1_000];
 
+const overtakenHelp =
+  "more was written during the copy than the others keep of their log, and the current slab is " +
+  "copied whole again: raise cluster.copyRate (`flagstone tasks throttle` in a move) or log.keep";
+
 export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly counters: ClusterCounters = createClusterCounters();
   readonly #settings: RaftLogsSettings;
   readonly #clock: Clock;
   readonly #log: WriteAheadLog;
+  readonly #logger: Logger;
   readonly #logs = new Map<number, RaftLog>();
   readonly #origins = new Map<number, Origin>();
   readonly #copies: Copies;
@@ -69,6 +74,7 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   constructor(settings: RaftLogsSettings, parts: RaftLogsParts) {
     this.#settings = settings;
     this.#clock = parts.clock;
+    this.#logger = parts.logger;
     this.#log = parts.log;
     this.#copies = new Copies({
       clock: parts.clock,
@@ -106,6 +112,8 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
       },
       readElsewhere: (number) => this.elsewhere?.read(number),
       copyFrom: (number, node) => this.#copies.from(number, node),
+      onOvertaken: (number) =>
+        this.#logger.warn("cluster.copy_overtaken", { shard: number, help: overtakenHelp }),
       keep: this.#settings.keep,
     });
     this.#logs.set(shard, log);

@@ -1,6 +1,7 @@
 // The replica of a node that waits for its copy, or was taken out, says nothing of today.
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import { runningPartsOf } from "../../src/node/admin/running.ts";
 import type { StoreMember } from "../../src/node/assemble.ts";
 import { decodeMessage } from "../../src/raft/codec.ts";
@@ -112,17 +113,28 @@ test("a database is made while an evacuation waits for a copy, without the node 
   expect(await three.values(d)).toEqual(["meanwhile", "only here"]);
 });
 
-test("a node that comes back is out of date until it has its copy, also between two tries", async () => {
-  const three = new ClusterThree("returning");
-  const { a, b, c, clock, world } = three;
-  world.keep = { keepMs: 0, keepBytesMax: 0 };
-  await three.start();
-  c.end("kill");
+/** Ten messages, behind which a and b cut their logs. */
+async function writeOn(three: ClusterThree): Promise<void> {
+  const { a, b, clock } = three;
   for (let round = 0; round < 10; round++) {
     await three.append(a, "t", `${round}`, "one");
     await clock.advance(500);
     for (const each of [a, b]) await clock.complete(nodeOf(each).store.checkpoint());
   }
+}
+
+async function leftBehind(seed: string): Promise<ClusterThree> {
+  const three = new ClusterThree(seed);
+  three.world.keep = { keepMs: 0, keepBytesMax: 0 };
+  await three.start();
+  three.c.end("kill");
+  await writeOn(three);
+  return three;
+}
+
+test("a node that comes back is out of date until it has its copy, also between two tries", async () => {
+  const three = await leftBehind("returning");
+  const { c } = three;
   const failing = vi.spyOn(Shard.prototype, "adopt");
   failing.mockRejectedValue(storeErrors.copyGone({ what: "its state" }));
   onTestFinished(() => failing.mockRestore());
@@ -133,4 +145,27 @@ test("a node that comes back is out of date until it has its copy, also between 
   failing.mockRestore();
   await three.until(() => outOfDate().length === 0);
   expect(await three.values(c)).toHaveLength(10);
+});
+
+test("a copy that the log has overtaken is told of, with the way out", async () => {
+  const three = await leftBehind("overtaken");
+  const { a, b, c, clock } = three;
+  const { adopt } = Shard.prototype;
+  const slow = vi.spyOn(Shard.prototype, "adopt");
+  onTestFinished(() => slow.mockRestore());
+  slow.mockImplementationOnce(async function (this: Shard, ...given) {
+    await adopt.apply(this, given);
+    await sleep(clock, 30_000);
+  });
+  await three.start();
+  const heals = [a, b].map(({ name }) => three.world.network.silence(c.name, name));
+  await writeOn(three);
+  for (const heal of heals) heal();
+  const help = expect.stringContaining("cluster.copyRate");
+  await clock.advance(60_000);
+  expect(c.events).toContainEqual({
+    event: "cluster.copy_overtaken",
+    fields: expect.objectContaining({ help }),
+  });
+  expect(await three.values(c)).toHaveLength(20);
 });

@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import type mqtt from "mqtt";
 import { expect, test, vi } from "vitest";
 import { SimCalls } from "../../../../src/base/index.ts";
@@ -17,25 +18,37 @@ async function all(messages: AsyncIterable<InsideMessage>): Promise<InsideMessag
   return found;
 }
 
+/** The calls of a machine that come of `work`: other files of this process may still be busy. */
+async function operationsOf(work: () => Promise<unknown>): Promise<unknown[]> {
+  const own = new AsyncLocalStorage<unknown[]>();
+  const { start } = SimCalls.prototype;
+  const spy = vi.spyOn(SimCalls.prototype, "start");
+  spy.mockImplementation(function (this: SimCalls<string>, generation, call) {
+    own.getStore()?.push(call.operation);
+    start.call(this, generation, call);
+  });
+  const operations: unknown[] = [];
+  await own.run(operations, work);
+  own.disable();
+  spy.mockRestore();
+  return operations;
+}
+
 // What the first start of a process compiles is counted in test/integration/modules.test.ts; the time
 // itself is a figure of `npm run bench -- embed`.
 test("a start in memory makes few calls of its machine, and waits for few turns and no timer", async () => {
-  const calls = vi.spyOn(SimCalls.prototype, "start");
   const turns = vi.spyOn(ManualClock.prototype, "soon");
-  await open({ clock: "manual" });
-  const counts = { calls: calls.mock.calls.length, turns: turns.mock.calls.length };
-  vi.restoreAllMocks();
-  // Now 142 and 73.
-  expect(counts.calls).toBeLessThan(180);
-  expect(counts.turns).toBeLessThan(90);
+  const operations = await operationsOf(() => open({ clock: "manual" }));
+  const turnCount = turns.mock.calls.length;
+  turns.mockRestore();
+  // Now 126 and 73.
+  expect(operations.length).toBeGreaterThan(100);
+  expect(operations.length).toBeLessThan(180);
+  expect(turnCount).toBeLessThan(90);
 });
 
 test("a start in memory writes nothing", async () => {
-  const calls = vi.spyOn(SimCalls.prototype, "start");
-  await open();
-  const operations = calls.mock.calls.map(([, { operation }]) => operation);
-  vi.restoreAllMocks();
-  expect(operations).not.toContain("write");
+  expect(await operationsOf(open)).not.toContain("write");
 });
 
 test("brokers in memory have ports of their own", async () => {
