@@ -52,8 +52,8 @@ export const metaGroup = 1;
 const firstCampaignMs = [100, 400, 1_000];
 
 const overtakenHelp =
-  "more was written during the copy than the others keep of their log, and the current slab is " +
-  "copied whole again: raise cluster.copyRate (`flagstone tasks throttle` in a move) or log.keep";
+  "more was written during the copy than the others keep of their log, and that is copied " +
+  "next; if this goes on, raise cluster.copyRate (`flagstone tasks throttle` in a move) or log.keep";
 
 export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly counters: ClusterCounters = createClusterCounters();

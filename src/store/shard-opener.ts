@@ -231,9 +231,11 @@ export class ShardOpener {
       phase,
       load,
       state: await load(),
-      stage: (source, facts) => stageLog(source, facts, { ...place, generations: log.generations }),
+      stage: (source, facts) =>
+        stageLog(source, facts, { ...place, own, generations: log.generations }),
       onMoved: (tailUs) => context.onMoved(log, tailUs),
     });
+    const own = log.supply(store);
     closer.own(log);
     const shard = this.#makeShard(dir, store, log, member);
     log.attach(shard);

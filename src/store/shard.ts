@@ -346,29 +346,30 @@ export class Shard {
   ): Promise<void> {
     const { machine } = this.#parts;
     const facts = await source.facts();
-    const record = checkpointOf(facts);
-    const isWanted = (): boolean => record.index > this.#appliedIndex || source === noCopy;
-    const staged = isWanted() ? await machine.stage?.(source, facts) : undefined;
+    const isWanted = ({ index }: CheckpointRecord) =>
+      index > this.#appliedIndex || source === noCopy;
+    const staged = isWanted(checkpointOf(facts)) ? await machine.stage?.(source, facts) : undefined;
     await exclusively(async () => {
       while (this.#foreign !== undefined) await this.#foreign;
       while (this.#checkpointing !== undefined) await this.#checkpointing.catch(() => undefined);
-      if (staged === undefined || !isWanted() || this.#failure !== undefined) {
+      if (staged === undefined || !isWanted(staged.checkpoint) || this.#failure !== undefined) {
         await staged?.abandon();
         if (this.#failure !== undefined) throw this.#failure;
         return this.checkpointIndex;
       }
-      const moving = this.#moveTo(record, staged);
+      const moving = this.#moveTo(staged);
       this.#foreign = moving
         .catch(() => undefined) // told to whoever asked for it
         .finally(() => {
           this.#foreign = undefined;
         });
       await moving;
-      return record.index;
+      return staged.checkpoint.index;
     });
   }
 
-  async #moveTo(record: CheckpointRecord, staged: StagedState): Promise<void> {
+  async #moveTo(staged: StagedState): Promise<void> {
+    const record = staged.checkpoint;
     const { store, log, logger, phase, time } = this.#parts;
     let rows: readonly KvEntry[];
     try {

@@ -33,6 +33,7 @@ export const replicasCoverageHelp = {
   copies: "times that a replica took over a shard's state from another",
   slabsKept: "slabs that were here already",
   slabsCopied: "slabs that were copied",
+  slabsJoined: "of these, slabs that were here in part, and got the rest",
   slabsResumed: "slabs of which a copy went on",
   lossyMs: "time with a network that loses, repeats and delays",
   rotations: "generations ended",

@@ -17,6 +17,9 @@ export type SlabStoreName = "blocks" | "index";
 
 export type CopyPage = { readonly rows: readonly KvEntry[]; readonly isEnd: boolean };
 
+/** Of one slab of one replica. */
+export type SlabPages = (store: SlabStoreName, after: Uint8Array | undefined) => Promise<CopyPage>;
+
 /** The TTVs of a block, by what is the same at all replicas. */
 export type WantedBlock = Pick<BlockRow, "stream" | "firstTimeUs" | "lastTimeUs" | "count">;
 
@@ -69,6 +72,31 @@ export function readPage(kv: DurableKv, after: Uint8Array | undefined): Promise<
       await cursor.close();
     }
   });
+}
+
+/** All of one store; `nextAfter` may lead past rows that are not wanted. */
+export async function* pagesOf(
+  pages: SlabPages,
+  store: SlabStoreName,
+  nextAfter = ([key]: KvEntry): Uint8Array => key,
+): AsyncGenerator<readonly KvEntry[]> {
+  for (let after: Uint8Array | undefined; ; ) {
+    const { rows, isEnd } = await pages(store, after);
+    yield rows;
+    if (isEnd) return;
+    const last = rows.at(-1);
+    if (last !== undefined) after = nextAfter(last);
+  }
+}
+
+export function putRows(kv: DurableKv, rows: readonly KvEntry[]): Promise<void> {
+  return kv.write((batch) => {
+    for (const [key, value] of rows) batch.put(key, value);
+  });
+}
+
+export function sizeOfRows(rows: readonly KvEntry[]): number {
+  return rows.reduce((sum, [key, value]) => sum + key.length + value.length, 0);
 }
 
 /** Of a shard that has nothing of this kind. */

@@ -17,10 +17,11 @@ export class LogMove {
   /** Resolves when it is over; undefined while there is none. */
   over: Promise<void> | undefined;
 
-  to({ rows, counts }: StagedLog, parts: LogMoveParts): StagedState {
+  to({ checkpoint, rows, counts }: StagedLog, parts: LogMoveParts): StagedState {
     let end = (): void => undefined;
     const nothing = async (): Promise<void> => undefined;
     return {
+      checkpoint,
       rows,
       counts,
       settle: nothing,

@@ -16,7 +16,7 @@ import {
 } from "../map/map-folder.ts";
 import { type MendParts, verifyBytesMax } from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
-import type { CopySource } from "./copy-source.ts";
+import { type CopySource, putRows, sizeOfRows } from "./copy-source.ts";
 
 export type MapStagingParts = {
   readonly dir: string;
@@ -43,10 +43,8 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
     let bytes = 0;
     for (let after: Uint8Array | undefined; ; ) {
       const { rows, isEnd } = await source.map(after);
-      await kv.write((batch) => {
-        for (const [key, value] of rows) batch.put(key, value);
-      });
-      for (const [key, value] of rows) bytes += key.length + value.length;
+      await putRows(kv, rows);
+      bytes += sizeOfRows(rows);
       after = rows.at(-1)?.[0] ?? after;
       phase("copy.page");
       if (isEnd) break;

@@ -21,6 +21,8 @@ import type { SlabProofs } from "../slab/slab-parts.ts";
 import type { CopySource } from "./copy-source.ts";
 
 export type StagedState = {
+  /** Of the other replica: that of the rows it was begun with, or a later one. */
+  readonly checkpoint: CheckpointRecord;
   /** Of the shard store, as they will be: all but the checkpoint's. Asked for before `leave`. */
   rows(): Promise<readonly KvEntry[]>;
   /** What was kept and what was copied, for the log. */

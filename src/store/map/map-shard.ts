@@ -30,7 +30,7 @@ import type {
 import type { CopySource } from "../copies/copy-source.ts";
 import type { StagedMap } from "../copies/map-staging.ts";
 import { MapSupply } from "../copies/map-supply.ts";
-import type { StagedState } from "../copies/staged.ts";
+import { checkpointOf, type StagedState } from "../copies/staged.ts";
 import { putRecord, RecentWrites } from "../core/conflicts.ts";
 import { storeErrors } from "../errors.ts";
 import { asCodedError } from "../evidence.ts";
@@ -536,6 +536,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     const old = this.#slab;
     const copied = facts.filter(([key]) => key[0] === rowPrefix.writer);
     return {
+      checkpoint: checkpointOf(facts),
       rows: async () => [...staged.rows, ...copied],
       counts: staged.counts,
       leave: async () => undefined,

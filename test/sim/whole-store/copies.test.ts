@@ -1,6 +1,7 @@
 // A replica that was away for longer than its log reaches back copies what it lacks.
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import type { SeededRandom } from "../../../src/base/index.ts";
 import {
   type CopyAnswer,
   type CopyMessage,
@@ -9,9 +10,11 @@ import {
   encodeCopyMessage,
 } from "../../../src/cluster/core/copy-codec.ts";
 import { defaultKeepSettings, type KeepSettings, RaftLogs } from "../../../src/cluster/index.ts";
+import { defaultCopySettings } from "../../../src/cluster/remote-copy.ts";
 import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import type { Group } from "../../../src/raft/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { amount } from "../../support/amount.ts";
 import {
   createReplicaWorld,
   ReplicaMachine,
@@ -28,6 +31,8 @@ class Rig {
   readonly machines: ReplicaMachine[];
   #sent = 0;
   readonly values: string[] = [];
+  /** Of each value, at least. */
+  valueBytes = 0;
 
   constructor(seed: string) {
     this.world = createReplicaWorld(seed, nodes);
@@ -71,7 +76,7 @@ class Rig {
 
   async publish(count: number, expiryUs = 0): Promise<void> {
     for (let at = 0; at < count; at++) {
-      const value = `${++this.#sent}`;
+      const value = `${++this.#sent}`.padEnd(this.valueBytes);
       const topic = `t/${this.#sent % 5}/${this.#sent % 3}`;
       await this.run(
         append(this.leader, appendRequest(topic, value, { publisher: "p", expiryUs })),
@@ -154,7 +159,7 @@ class Rig {
   }
 }
 
-type Copied = Record<"slabsKept" | "slabsCopied" | "slabsResumed" | "shard", number>;
+type Copied = Record<"slabsJoined" | "slabsResumed" | "bytes" | "rounds" | "shard", number>;
 
 /** What a node said of the copies of its message shard. */
 function copiedBy(machine: ReplicaMachine): Copied[] {
@@ -192,8 +197,71 @@ test("a replica that was away for long gets only the slabs that it lacks", async
   await rig.run(rig.open(rig.node(3)));
   await rig.expectEqual();
   const [copied] = copiedBy(rig.node(3));
-  expect(copied).toMatchObject({ slabsKept: 1, slabsCopied: 2, slabsResumed: 0 });
+  expect(copied).toMatchObject({ slabsKept: 1, slabsCopied: 2, slabsJoined: 1, slabsResumed: 0 });
   expect(await rig.foldersOf(rig.node(3))).toHaveLength(3);
+});
+
+test("of the slab that was current, only what lies above its own checkpoint is sent", async () => {
+  const rig = await begin("copies 10");
+  const third = rig.node(3);
+  rig.valueBytes = 15_000;
+  await rig.publish(400);
+  await rig.settle();
+  // It alone takes a checkpoint here: the blocks of the others lie on both sides of it.
+  await rig.run(third.process!.store!.checkpoint());
+  await rig.run(third.stop());
+  await rig.publish(20);
+  await rig.cut();
+  await rig.run(rig.open(third));
+  await rig.expectEqual();
+  const [copied] = copiedBy(third);
+  expect(copied).toMatchObject({ slabsKept: 1, slabsCopied: 1, slabsJoined: 1 });
+  // Of 6 MB: 21 messages, and for each of 15 streams the first part of a block.
+  expect(copied?.bytes).toBeLessThan(21 * 15_500 + 15 * 46_000);
+  await rig.run(third.stop());
+  const store = await rig.run(rig.open(third));
+  const some = new StoreReader(store, ["t/1/+"]);
+  await rig.run(some.atTail());
+  expect(some.values).toEqual(rig.values.filter((value) => Number(value) % 5 === 1));
+  expect(await rig.run(store.operator.verify())).toMatchObject({ findings: [] });
+});
+
+test("a slab whose own part does not go with the other's is copied whole", async () => {
+  const rig = await begin("copies 11");
+  const third = rig.node(3);
+  await rig.run(third.stop());
+  await goOn(rig);
+  const kv = await rig.run(third.kv.attach().open("data/db/messages/s0003/g00000002/index"));
+  const [first] = await rig.run(kv.cursor({}).next(1));
+  await rig.run(kv.batch().delete(first![0]).write({ sync: true }));
+  await rig.run(kv.close());
+  await rig.run(rig.open(third));
+  await rig.expectEqual();
+  expect(copiedBy(third)).toMatchObject([{ slabsCopied: 2, slabsJoined: 0 }]);
+  expect(third.events.map(({ event }) => event)).toContain("store.slab_copied_whole");
+});
+
+test("a copy ends under steady writes, although each round of it outlasts the log", async () => {
+  const rig = new Rig("copies 12");
+  rig.world.copies = { ...defaultCopySettings, bytesPerSecondMax: 100_000 };
+  await rig.format();
+  await rig.leadElsewhere();
+  const third = rig.node(3);
+  await rig.run(third.stop());
+  rig.valueBytes = 4_000;
+  await rig.publish(500);
+  await rig.cut();
+  await rig.run(rig.open(third));
+  // Some 40 kB a second, for two minutes at most.
+  for (let second = 0; second < 120 && copiedBy(third).length === 0; second++) {
+    await rig.publish(9);
+    await rig.cut();
+  }
+  await rig.expectEqual();
+  const copies = copiedBy(third);
+  expect(copies[0]?.rounds).toBeGreaterThan(2);
+  const bytes = copies.reduce((sum, copy) => sum + copy.bytes, 0);
+  expect(bytes).toBeLessThan(1.2 * 4_000 * rig.values.length);
 });
 
 test("readers of a replica go on through a copy: each TTV once, in order", async () => {
@@ -251,6 +319,45 @@ test("a power cut at each step of a copy leaves the one state or the other", asy
   await rig.expectEqual();
   const store = third.process?.store as LocalStore;
   expect(await rig.foldersOf(third)).toHaveLength(store.operator.generations(messages).length);
+});
+
+/** Writes, between which each replica cuts and packs its blocks as it likes. */
+async function wander(rig: Rig, random: SeededRandom, machines = rig.machines): Promise<void> {
+  for (let step = random.between(2, 6); step > 0; step--) {
+    await rig.publish(random.between(1, 25));
+    const store = random.pick(machines).process?.store;
+    if (store !== undefined) await rig.run(store.checkpoint());
+    if (random.chance(0.15)) await rig.rotate();
+    if (store !== undefined && random.chance(0.3))
+      await rig.run(store.operator.repack({ all: true }));
+  }
+}
+
+const seeds = Array.from({ length: amount(2, 6, 300) }, (_, at) => at + 1);
+
+test.each(seeds)("slabs are joined however each replica has cut them, seed %i", async (seed) => {
+  const rig = await begin(`joined ${seed}`);
+  const [third, random] = [rig.node(3), rig.world.random.split("joined")];
+  for (let round = 0; round < 4; round++) {
+    await rig.leadElsewhere();
+    await wander(rig, random);
+    third.end(random.pick(["kill", "power"] as const));
+    await wander(rig, random);
+    await rig.cut();
+    let left = random.between(1, 20);
+    third.onPhase = (name) => {
+      if (!name.startsWith("copy.") || --left !== 0) return;
+      third.end("power");
+      rig.world.clock.schedule(50, () => void rig.open(third));
+    };
+    void rig.open(third);
+    await wander(rig, random, [rig.node(1), rig.node(2)]);
+    await rig.settle();
+    third.onPhase = () => undefined;
+  }
+  await rig.expectEqual();
+  expect(third.events.filter(({ event }) => event === "store.slab_copied_whole")).toEqual([]);
+  expect(copiedBy(third).some(({ slabsJoined }) => slabsJoined > 0)).toBe(true);
 });
 
 test("a copy that lost its source goes on at the next, and keeps the slabs that it has", async () => {
