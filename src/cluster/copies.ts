@@ -155,7 +155,9 @@ export class Copies {
         return { kind: "rows", ...(await supply.slab({ number, pack }, store, after)) };
       }
       case "map":
-        return { kind: "rows", ...(await supply.map(question.after)) };
+        return { kind: "rows", ...(await supply.map(question.after)), takesKnown: true };
+      case "rest":
+        return { kind: "rows", ...(await supply.map(question.after, question.known)) };
       case "hash":
         return this.#hash(supply, question.number);
       case "block": {

@@ -50,6 +50,8 @@ export class RemoteCopy implements CopySource {
   readonly #parts: RemoteCopyParts;
   #open: Open | undefined;
   #isClosed = false;
+  /** Said with the first page of a map, but not by former releases. */
+  #takesKnown = false;
   /** Of the other replica, at its first answer. */
   #incarnation: number | undefined;
   /** No question before: what was taken is paid for. */
@@ -89,8 +91,9 @@ export class RemoteCopy implements CopySource {
     return this.#page({ kind: "slab", number, pack, store, after });
   }
 
-  map(after: Uint8Array | undefined): Promise<CopyPage> {
-    return this.#page({ kind: "map", after });
+  map(after: Uint8Array | undefined, known: readonly Buffer[] = []): Promise<CopyPage> {
+    const isPlain = !this.#takesKnown || known.length === 0;
+    return this.#page(isPlain ? { kind: "map", after } : { kind: "rest", after, known });
   }
 
   async hash(number: number): Promise<string> {
@@ -125,6 +128,7 @@ export class RemoteCopy implements CopySource {
   async #page(question: CopyQuestion): Promise<CopyPage> {
     const answer = await this.#ask(question);
     if (answer.kind !== "rows") throw storeErrors.copyGone({ what: `its ${question.kind}` });
+    if (answer.takesKnown) this.#takesKnown = true;
     const { clock, settings } = this.#parts;
     let sizeBytes = 0;
     for (const [key, value] of answer.rows) sizeBytes += key.length + value.length;

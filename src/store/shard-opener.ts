@@ -126,7 +126,8 @@ export class ShardOpener {
       let place = folder;
       const stage: StageMap = async (source) => {
         const { phase } = this.#parts;
-        const staged = await stageMap(source, { dir, store, phase, kv: this.#mendParts });
+        const own = map.supply(store);
+        const staged = await stageMap(source, { dir, store, own, phase, kv: this.#mendParts });
         const settle = async (): Promise<void> => {
           place = staged.folder;
           await removeMaps(dir, place, this.#mendParts);
@@ -135,7 +136,7 @@ export class ShardOpener {
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
-      const map = new MapShard(makeSlab(kv), room, isLocal ? undefined : replica);
+      const map: MapShard = new MapShard(makeSlab(kv), room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);

@@ -15,13 +15,25 @@ export type CopyQuestion =
       readonly after: Uint8Array | undefined;
     }
   | { readonly kind: "map"; readonly after: Uint8Array | undefined }
+  /** The same, but for runs of rows with these digests. Only of one who has said `takesKnown`. */
+  | {
+      readonly kind: "rest";
+      readonly after: Uint8Array | undefined;
+      readonly known: readonly Buffer[];
+    }
   | { readonly kind: "hash"; readonly number: number }
   | { readonly kind: "block"; readonly wanted: WantedBlock };
 
 export type CopyRow = readonly [key: Buffer, value: Buffer];
 
 export type CopyAnswer =
-  | { readonly kind: "rows"; readonly rows: readonly CopyRow[]; readonly isEnd: boolean }
+  | {
+      readonly kind: "rows";
+      readonly rows: readonly CopyRow[];
+      readonly isEnd: boolean;
+      /** It answers `rest`. Not said with the last page. */
+      readonly takesKnown?: true;
+    }
   | { readonly kind: "hash"; readonly hash: string }
   | { readonly kind: "block"; readonly bytes: Buffer }
   /** It takes longer: ask again. */
@@ -34,8 +46,11 @@ export type CopyMessage =
 
 /** Above the kinds of forward-codec.ts. */
 const kinds = { question: 16, answer: 17 } as const;
-const questions = { facts: 1, slab: 2, map: 3, hash: 4, block: 5 } as const;
+const questions = { facts: 1, slab: 2, map: 3, hash: 4, block: 5, rest: 6 } as const;
 const answers = { rows: 1, hash: 2, busy: 3, gone: 4, block: 5 } as const;
+/** Former releases read all but 1 as "more". */
+const pageEnds = { more: 0, last: 1, takesKnown: 2 } as const;
+const digestBytes = 32;
 const stores: readonly SlabStoreName[] = ["blocks", "index"];
 /** Far above what a page holds. */
 const rowsMax = 1_000_000;
@@ -78,6 +93,11 @@ function writeQuestion(writer: ByteWriter, question: CopyQuestion): void {
       return writeAfter(writer, question.after);
     case "map":
       return writeAfter(writer, question.after);
+    case "rest":
+      writeAfter(writer, question.after);
+      writer.varint(question.known.length);
+      for (const digest of question.known) writer.raw(digest);
+      return;
     case "hash":
       writer.u32(question.number);
       return;
@@ -112,6 +132,14 @@ function readQuestion(reader: ByteReader): Read<"question"> | undefined {
       }
       case questions.map:
         return { kind: "map", after: readAfter(reader) };
+      case questions.rest: {
+        const after = readAfter(reader);
+        const known: Buffer[] = [];
+        for (let left = reader.varint(); left > 0; left--) {
+          known.push(Buffer.from(reader.raw(digestBytes)));
+        }
+        return { kind: "rest", after, known };
+      }
       case questions.hash:
         return { kind: "hash", number: reader.u32() };
       case questions.block: {
@@ -130,7 +158,8 @@ function writeAnswer(writer: ByteWriter, answer: CopyAnswer): void {
   if (answer.kind === "hash") writer.string(answer.hash);
   if (answer.kind === "block") writer.bytes(answer.bytes);
   if (answer.kind !== "rows") return;
-  writer.u8(answer.isEnd ? 1 : 0).varint(answer.rows.length);
+  const more = answer.takesKnown ? pageEnds.takesKnown : pageEnds.more;
+  writer.u8(answer.isEnd ? pageEnds.last : more).varint(answer.rows.length);
   for (const [key, value] of answer.rows) writer.bytes(key).bytes(value);
 }
 
@@ -138,14 +167,15 @@ function readAnswer(reader: ByteReader): Read<"answer"> | undefined {
   const answer = ((): CopyAnswer | undefined => {
     switch (reader.u8()) {
       case answers.rows: {
-        const isEnd = reader.u8() === 1;
+        const end = reader.u8();
         const count = reader.varint();
         if (count > rowsMax) return undefined;
         const rows: CopyRow[] = [];
         for (let left = count; left > 0; left--) {
           rows.push([Buffer.from(reader.bytes()), Buffer.from(reader.bytes())]);
         }
-        return { kind: "rows", rows, isEnd };
+        const page = { kind: "rows", rows, isEnd: end === pageEnds.last } as const;
+        return end === pageEnds.takesKnown ? { ...page, takesKnown: true } : page;
       }
       case answers.hash:
         return { kind: "hash", hash: reader.string() };

@@ -43,7 +43,8 @@ export interface CopySource {
   /** All rows of the shard store, as of one checkpoint. */
   facts(): Promise<readonly KvEntry[]>;
   slab(slab: SlabName, store: SlabStoreName, after: Uint8Array | undefined): Promise<CopyPage>;
-  map(after: Uint8Array | undefined): Promise<CopyPage>;
+  /** It may leave out runs of rows with these digests (known-rows.ts). */
+  map(after: Uint8Array | undefined, known?: readonly Buffer[]): Promise<CopyPage>;
   /** Of what a sealed slab holds: equal on all replicas, however their blocks are cut. */
   hash(generation: number): Promise<string>;
   /** Encoded; undefined where it is not whole there either. It rejects while that cannot be said. */

@@ -1,4 +1,5 @@
-// Copies the rows of a map shard, all of them, into a new store beside the one that is read.
+// Copies the rows of a map shard into a new store beside the one that is read; those that are the same
+// in that one are taken from there.
 //
 // Keeps: what a page was too new for is made good by the entries above the checkpoint, which hold
 // absolute values; a copy that was cut off begins anew, since its first pages may be older than the
@@ -6,6 +7,7 @@
 
 import { joinPath } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
+import { isDamage } from "../damage-codes.ts";
 import { DurableKv } from "../durable-kv.ts";
 import {
   encodeMapFolder,
@@ -17,11 +19,14 @@ import {
 import { type MendParts, verifyBytesMax } from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
 import { type CopySource, putRows, sizeOfRows } from "./copy-source.ts";
+import { fillInKnown, type Run, runsOf } from "./known-rows.ts";
 
 export type MapStagingParts = {
   readonly dir: string;
   readonly kv: MendParts;
   readonly store: ShardStore;
+  /** This replica, as it would give itself to another. */
+  readonly own: CopySource;
   readonly phase: (name: string) => void;
 };
 
@@ -42,12 +47,17 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
   try {
     let bytes = 0;
     for (let after: Uint8Array | undefined; ; ) {
-      const { rows, isEnd } = await source.map(after);
+      const known = await knownAfter(parts.own, after);
+      const page = await source.map(
+        after,
+        known.map(({ digest }) => digest),
+      );
+      const rows = fillInKnown(page.rows, known);
       await putRows(kv, rows);
-      bytes += sizeOfRows(rows);
+      bytes += sizeOfRows(page.rows);
       after = rows.at(-1)?.[0] ?? after;
       phase("copy.page");
-      if (isEnd) break;
+      if (page.isEnd) break;
     }
     const proof = Buffer.from(await kv.sync());
     phase("copy.synced");
@@ -59,5 +69,14 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
   } catch (error) {
     await kv.close();
     throw error;
+  }
+}
+
+async function knownAfter(own: CopySource, after: Uint8Array | undefined): Promise<Run[]> {
+  try {
+    return runsOf((await own.map(after)).rows);
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    return []; // then the other sends them
   }
 }

@@ -4,6 +4,7 @@ import type { KvEntry } from "../../kv/index.ts";
 import type { MapSlab } from "../map/map-slab.ts";
 import type { ShardStore } from "../shard-store.ts";
 import { type CopyPage, type CopySource, gone } from "./copy-source.ts";
+import { leaveOutKnown } from "./known-rows.ts";
 
 export class MapSupply implements CopySource {
   readonly id = "own";
@@ -23,8 +24,9 @@ export class MapSupply implements CopySource {
     return gone("a slab");
   }
 
-  map(after: Uint8Array | undefined): Promise<CopyPage> {
-    return this.#slab().page(after);
+  async map(after: Uint8Array | undefined, known?: readonly Buffer[]): Promise<CopyPage> {
+    const page = await this.#slab().page(after);
+    return known === undefined ? page : { ...page, rows: leaveOutKnown(page.rows, known) };
   }
 
   hash(generation: number): Promise<string> {

@@ -10,7 +10,7 @@ import {
   encodeCopyMessage,
 } from "../../../src/cluster/core/copy-codec.ts";
 import { defaultKeepSettings, type KeepSettings, RaftLogs } from "../../../src/cluster/index.ts";
-import { defaultCopySettings } from "../../../src/cluster/remote-copy.ts";
+import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-copy.ts";
 import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import type { Group } from "../../../src/raft/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
@@ -87,18 +87,22 @@ class Rig {
 
   async write(count: number): Promise<void> {
     for (let at = 0; at < count; at++) {
-      const key = `k/${at % 7}`;
-      const leads = this.machines.find(
-        ({ process }) => process?.host.group(state)?.role === "leader",
-      );
-      const map = leads?.process?.store?.state("owner");
-      const value = at % 5 === 4 ? undefined : Buffer.from(`${at}`);
-      await this.run(
-        new Promise<void>((resolve, reject) => {
-          map?.write([{ key, value }], [], (error) => (error ? reject(error) : resolve()));
-        }),
-      );
+      await this.put([
+        { key: `k/${at % 7}`, value: at % 5 === 4 ? undefined : Buffer.from(`${at}`) },
+      ]);
     }
+  }
+
+  async put(writes: Array<{ key: string; value: Buffer | undefined }>): Promise<void> {
+    const leads = this.machines.find(
+      ({ process }) => process?.host.group(state)?.role === "leader",
+    );
+    const map = leads?.process?.store?.state("owner");
+    await this.run(
+      new Promise<void>((resolve, reject) => {
+        map?.write(writes, [], (error) => (error ? reject(error) : resolve()));
+      }),
+    );
   }
 
   /** Everything is checkpointed and cut on those that are open. */
@@ -161,12 +165,12 @@ class Rig {
 
 type Copied = Record<"slabsJoined" | "slabsResumed" | "bytes" | "rounds" | "shard", number>;
 
-/** What a node said of the copies of its message shard. */
-function copiedBy(machine: ReplicaMachine): Copied[] {
+/** What a node said of the copies of a shard. */
+function copiedBy(machine: ReplicaMachine, of = messages): Copied[] {
   return machine.events
     .filter(({ event }) => event === "store.replica_copied")
     .map(({ fields }) => fields as Copied)
-    .filter(({ shard }) => shard === messages);
+    .filter(({ shard }) => shard === of);
 }
 
 async function begin(seed: string): Promise<Rig> {
@@ -239,6 +243,39 @@ test("a slab whose own part does not go with the other's is copied whole", async
   await rig.expectEqual();
   expect(copiedBy(third)).toMatchObject([{ slabsCopied: 2, slabsJoined: 0 }]);
   expect(third.events.map(({ event }) => event)).toContain("store.slab_copied_whole");
+});
+
+/** Of 20,000 rows, 4 MB, 60 change while it is away. Resolves with the bytes that it is sent. */
+async function returnToMap(): Promise<number | undefined> {
+  const rig = await begin("copies 13");
+  const row = (at: number, fill: number) => ({ key: `r/${at}`, value: Buffer.alloc(180, fill) });
+  for (let from = 0; from < 20_000; from += 500) {
+    await rig.put(Array.from({ length: 500 }, (_, at) => row(from + at, 1)));
+  }
+  await rig.settle();
+  await rig.cut();
+  await rig.run(rig.node(3).stop());
+  for (let at = 0; at < 20_000; at += 1_000) {
+    await rig.put([row(at, 2), row(at + 0.5, 3), { key: `r/${at + 300}`, value: undefined }]);
+  }
+  await rig.cut();
+  await rig.run(rig.open(rig.node(3)));
+  await rig.expectEqual();
+  return copiedBy(rig.node(3), state)[0]?.bytes;
+}
+
+test("of a map, behind its first page, only the rows around those that differ are sent", async () => {
+  expect(await returnToMap()).toBeLessThan(450_000);
+});
+
+test("a former release is not told which rows are known, and sends them all", async () => {
+  const { receive } = RemoteCopy.prototype;
+  const former = vi.spyOn(RemoteCopy.prototype, "receive");
+  onTestFinished(() => former.mockRestore());
+  former.mockImplementation(function (this: RemoteCopy, id, answer, incarnation) {
+    receive.call(this, id, { ...answer, takesKnown: undefined } as never, incarnation);
+  });
+  expect(await returnToMap()).toBeGreaterThan(3_900_000);
 });
 
 test("a copy ends under steady writes, although each round of it outlasts the log", async () => {
@@ -468,10 +505,12 @@ test("messages about copies come back as they were, and broken ones are refused"
     { kind: "facts", token: 7, from: 300 },
     { kind: "slab", number: 2, pack: 1, store: "index", after },
     { kind: "map", after: undefined },
+    { kind: "rest", after, known: [Buffer.alloc(32, 1), Buffer.alloc(32, 2)] },
     { kind: "hash", number: 9 },
   ];
   const answers: CopyAnswer[] = [
     { kind: "rows", rows, isEnd: true },
+    { kind: "rows", rows, isEnd: false, takesKnown: true },
     { kind: "hash", hash: "ab" },
     { kind: "busy" },
     { kind: "gone" },
