@@ -1,6 +1,10 @@
 import { expect, onTestFinished, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
-import { Controller, type ControllerParts } from "../../../src/cluster/controller.ts";
+import {
+  Controller,
+  type ControllerParts,
+  defaultControllerSettings,
+} from "../../../src/cluster/controller.ts";
 import type { Site } from "../../../src/cluster/core/roster.ts";
 import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
 
@@ -104,6 +108,44 @@ test("a read that began before another led the shard allows no step", async () =
   client.catchUp = async () => void status.term++;
   await clock.advance(5_000);
   expect(changeMembership).not.toHaveBeenCalled();
+});
+
+/** Leads `movesMax` maps with node 4 as their learner, and one more shard that lacks node 5. */
+async function stepsBesideLearners(fourth: Site["state"]): Promise<unknown[]> {
+  const clock = new SimClock();
+  const last = defaultControllerSettings.movesMax + 1;
+  const led = Array.from({ length: last }, (_, at) => ({
+    ...{ group: at + 1, id: 1, role: "leader", state: "up", term: 2, peers: [] },
+    ...{ commit: 5, configurationIndex: 5 },
+    configuration:
+      at + 1 < last ? { voters: [1], learners: [4] } : { voters: [1, 4], learners: [] },
+  }));
+  const wanted = (group: number) => (group === last ? [1, 5] : fourth === "active" ? [1, 4] : [1]);
+  const roster = {
+    ...emptyRoster,
+    sites: new Map([[4, { state: fourth }]]),
+    placements: new Map(led.map(({ group }) => [group, wanted(group)])),
+  };
+  const changeMembership = vi.fn();
+  const controller = new Controller({
+    ...{
+      clock,
+      logger: silentLogger,
+      isOpen: () => true,
+      isLog: (group: number) => group === last,
+    },
+    roster: { group: { node: 1 }, roster, catchUp: async () => undefined },
+    host: { status: () => led, group: () => ({ changeMembership }) },
+    board: { views: () => led, viewOf: (group: number) => led[group - 1] },
+  } as unknown as ControllerParts);
+  await clock.advance(500);
+  controller.close();
+  return changeMembership.mock.calls.flat();
+}
+
+test("learners that are being filled count against movesMax, those that are only kept do not", async () => {
+  expect(await stepsBesideLearners("active")).toEqual([]);
+  expect(await stepsBesideLearners("evacuating")).toEqual([{ op: "learner", node: 5 }]);
 });
 
 /** Leads the roster of five, of which node 4 is evacuated, and sees a shard with these voters. */
