@@ -16,6 +16,10 @@ const check: Command = {
   examples: ["config check config/flagstone.yaml", "config check --set mqtt.publishWait=15s"],
   run: async (input) => {
     const config = configOf(input, input.arguments[0] ?? input.options.text("config"));
+    if (config.settings.cluster.tls.cert !== "") {
+      const { checkMemberFiles } = await import("../../node/cluster/offline.ts");
+      await checkMemberFiles(config);
+    }
     const given = [...config.effective.values()].filter(({ place }) => place.kind !== "default");
     input.io.out(`configuration is good: ${given.length} of ${config.effective.size} keys given\n`);
     return exitCodes.ok;

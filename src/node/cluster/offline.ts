@@ -1,8 +1,8 @@
 // What becomes of the data directory of a stopped node: the first replica of a cluster, or the empty
 // disk of a site that joins; or a member that was moved, or goes on alone. Under the directory's
-// lock, so that no node runs on it.
+// lock, so that no node runs on it. And whether the files of its certificate would let it start.
 
-import { Closer, formatAddress } from "../../base/index.ts";
+import { Closer, formatAddress, isCodedError } from "../../base/index.ts";
 import {
   adoptMember as adoptDirectory,
   becomeFirstReplica,
@@ -19,9 +19,13 @@ import {
 } from "../../cluster/index.ts";
 import type { Components } from "../assemble.ts";
 import { parseHostPort } from "../config/cluster-rules.ts";
+import type { Config } from "../config/config.ts";
+import { type Fault, formatFaults } from "../config/fault.ts";
 import type { Settings } from "../config/keys.ts";
 import { openDataDir } from "../data-dir.ts";
+import { configErrors } from "../errors.ts";
 import { localComponents } from "../local.ts";
+import { readMemberMaterial } from "../security/certificates.ts";
 import { withCommands } from "./dir-advice.ts";
 import { checkDialable, kindOf, memberSettings, ownAddressOf } from "./settings.ts";
 
@@ -166,5 +170,20 @@ async function withMember<T>(
     throw withCommands(error, settings.data.dir);
   } finally {
     await closer.close();
+  }
+}
+
+/** Reads those of `cluster.tls`, as a start would. REQUIRES: it is set. @throws CONFIG_INVALID. */
+export async function checkMemberFiles({ settings, effective }: Config): Promise<void> {
+  const { tls } = settings.cluster;
+  try {
+    await readMemberMaterial(tls);
+  } catch (error) {
+    if (!isCodedError(error, "NODE_SECURITY_FILE_UNREADABLE")) throw error;
+    const key = (["cert", "key", "ca"] as const).find((each) => tls[each] === error.details.path);
+    const path = `cluster.tls.${key}`;
+    const place = effective.get(path)?.place ?? { kind: "default" };
+    const faults: Fault[] = [{ code: "CONFIG_VALUE_INVALID", place, path, message: error.message }];
+    throw configErrors.invalid({ text: formatFaults(faults), faults }, error);
   }
 }

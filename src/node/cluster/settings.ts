@@ -20,8 +20,7 @@ import {
   roomBytesOf,
   storeSettings,
 } from "../room-settings.ts";
-import { checkedExpiryMs } from "../security/certificates.ts";
-import { readSecurityFile } from "../security/files.ts";
+import { readMemberMaterial } from "../security/certificates.ts";
 
 export function memberSettings(
   settings: Settings,
@@ -92,13 +91,7 @@ function addressesOf(list: readonly string[]): Map<string, ListenAddress> {
 
 /** Of members: mutual TLS where there are certificates. @throws NODE_SECURITY_FILE_UNREADABLE. */
 export async function memberNetwork({ cluster }: Settings, plain: Network): Promise<Network> {
-  const { cert, key, ca } = cluster.tls;
-  if (cert === "") return plain;
-  const files = [cert, key, ca].map(readSecurityFile);
-  const [certificate = "", privateKey = "", authority = ""] = await Promise.all(files);
-  checkedExpiryMs(
-    { cert, key, clientCa: ca },
-    { cert: certificate, key: privateKey, ca: authority },
-  );
-  return createTlsNetwork({ certificate, key: privateKey, authority });
+  if (cluster.tls.cert === "") return plain;
+  const { cert: certificate, key, ca: authority = "" } = await readMemberMaterial(cluster.tls);
+  return createTlsNetwork({ certificate, key, authority });
 }

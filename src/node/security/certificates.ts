@@ -46,10 +46,20 @@ export const certificateWarnMs = 14 * 24 * 3600 * 1000;
 const dayMs = 24 * 3600 * 1000;
 
 /** @throws NODE_SECURITY_FILE_UNREADABLE. */
-export async function readMaterial(tls: Tls): Promise<TlsMaterial> {
+export async function readMaterial(
+  tls: Pick<Tls, "cert" | "key" | "clientCa">,
+): Promise<TlsMaterial> {
   const [cert, key] = [await readSecurityFile(tls.cert), await readSecurityFile(tls.key)];
   const ca = tls.clientCa === "" ? undefined : await readSecurityFile(tls.clientCa);
   return { cert, key, ca };
+}
+
+/** Of a member of a cluster, found to belong together. @throws NODE_SECURITY_FILE_UNREADABLE. */
+export async function readMemberMaterial({ cert, key, ca }: Settings["cluster"]["tls"]) {
+  const tls = { cert, key, clientCa: ca };
+  const material = await readMaterial(tls);
+  checkedExpiryMs(tls, material);
+  return material;
 }
 
 export class CertificateWatch {

@@ -1,4 +1,5 @@
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { expect, test } from "vitest";
 import { CodedError, diskErrors } from "../../../src/base/index.ts";
 import { commandRows } from "../../../src/cli/commands/rows.ts";
@@ -11,6 +12,13 @@ import { logErrors } from "../../../src/log/index.ts";
 import { configErrors, nodeErrors } from "../../../src/node/errors.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
+import {
+  authority,
+  node1Certificate,
+  node1Key,
+  node2Key,
+} from "../../support/raft-certificates.ts";
+import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 const root = new URL("../../../", import.meta.url);
 const read = (path: string): string => readFileSync(new URL(path, root), "utf8");
@@ -110,6 +118,27 @@ test("config check takes the file as argument, and says how much it gives", asyn
   expect(good).toMatchObject({ exit: 0, error: "" });
   expect(good.out).toMatch(/^configuration is good: 1 of \d+ keys given\n$/);
 });
+
+test.each([
+  ["good", {}, 0, "configuration is good"],
+  ["missing", { ca: undefined }, 3, "cluster.tls.ca: cannot use the file"],
+  ["no certificate", { cert: "text" }, 3, "it holds no certificate in PEM"],
+  ["of two pairs", { key: node2Key }, 3, "it is not the key of"],
+])("config check reads the files of cluster.tls: %s", (_, other, code, said) =>
+  withTemporaryFolder(async (folder) => {
+    const files = Object.entries({
+      cert: node1Certificate,
+      key: node1Key,
+      ca: authority,
+      ...other,
+    });
+    for (const [name, text] of files) if (text) writeFileSync(join(folder, name), text);
+    const keys = ["name=plant", "node=n1", ...files.map(([n]) => `tls.${n}=${join(folder, n)}`)];
+    const set = keys.flatMap((key) => ["--set", `cluster.${key}`]);
+    const { exit, out, error } = await cli("config", "check", ...set);
+    expect([exit, out + error]).toEqual([code, expect.stringContaining(said)]);
+  }),
+);
 
 test("a configuration file that is not there ends with 3", async () => {
   const { exit, error } = await cli("config", "check", "/nowhere.yaml");
