@@ -213,7 +213,8 @@ class Api {
       if (!isChange && !("always" in operation)) this.#needsReady();
       if (isChange) await this.#audit({ name, context, caller, body, error: undefined });
       return context.json(answer as object);
-    } catch (error) {
+    } catch (failure) {
+      const error = this.#parts.host.running()?.cluster?.explain(failure) ?? failure;
       if (isChange) await this.#audit({ name, context, caller, body, error });
       throw error;
     }

@@ -133,8 +133,18 @@ export const adminErrors = defineErrors({
   noCopy: {
     code: "ADMIN_NO_COPY",
     kind: "retry",
-    message: "this node has no current copy of shard {shard}: ask another node, or later",
+    message: "this node has no current copy of shard {shard}: ask {where}, or later",
     help: "It has joined or come back and is being sent the shard, or it is being evacuated.",
+  },
+  noMajority: {
+    code: "ADMIN_NO_MAJORITY",
+    kind: "retry",
+    message:
+      "this node reaches no majority of shard {shard}: start the nodes that are down, which " +
+      "`flagstone cluster status` shows, and ask again",
+    help:
+      "A node that is cut off says the same: ask another one. Where a majority is lost for good, " +
+      "see `flagstone cluster recover`.",
   },
   notClustered: {
     code: "ADMIN_NOT_CLUSTERED",

@@ -134,6 +134,8 @@ export interface ClusterPort {
   setReplicas(count: number, placement?: ClusterView["placement"]): Promise<void>;
   /** Resolves with the version that is in force then. */
   upgrade(): Promise<number>;
+  /** The failure of any request, with the way out where a shard has not answered here. */
+  explain(error: unknown): unknown;
 }
 
 /** What there is once a node is ready. */

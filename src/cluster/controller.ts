@@ -103,13 +103,16 @@ export class Controller {
   }
 
   /**
-   * Hands all leaderships over, and takes none. Resolves when this node leads nothing, or time is up.
+   * Hands all leaderships over, and takes none. Resolves when this node leads nothing but what only
+   * others that drain could take, or time is up.
    */
   async drain(withinMs: number): Promise<void> {
     this.#isDraining = true;
-    const { clock } = this.#parts;
+    const { clock, roster } = this.#parts;
+    roster.sayDraining();
     const endMs = clock.elapsedMs() + withinMs;
-    while (this.#led().length > 0 && clock.elapsedMs() < endMs && !this.#isClosed) {
+    const isDone = (): boolean => this.#led().every((status) => this.#endsWithOthers(status));
+    while (!isDone() && clock.elapsedMs() < endMs && !this.#isClosed) {
       this.#handOver();
       await new Promise<void>((resolve) => {
         clock.schedule(100, resolve);
@@ -122,9 +125,19 @@ export class Controller {
     this.#cancel?.();
   }
 
+  /** All other voters that answer drain too, and there is one. */
+  #endsWithOthers({ group, id, configuration }: GroupStatus): boolean {
+    const { host, roster } = this.#parts;
+    const others = configuration.voters.filter((node) => node !== id);
+    const staying = others.filter((node) => !roster.isDraining(node));
+    if (staying.length === others.length) return false;
+    return !staying.some((node) => host.group(group)?.isAnswering(node));
+  }
+
   #plan(): void {
     if (this.#isClosed) return;
     this.#cancel = this.#parts.clock.schedule(this.#settings.tickMs, () => {
+      if (this.#isDraining) this.#parts.roster.sayDraining();
       void this.#turn("move", () => this.#move());
       void this.#turn("lead", async () => {
         if (this.#parts.roster.group.role === "leader") await this.#govern();
@@ -225,6 +238,7 @@ export class Controller {
       const kept = [...voters, ...learners].filter((node) => this.#isKept(status.group, node));
       const step = nextStep({ ...view, wanted: [...view.wanted, ...kept] });
       if (step === undefined) return [];
+      if (step.kind === "transfer" && this.#parts.roster.isDraining(step.to)) return [];
       const change = step.kind === "change" ? step.change : undefined;
       if (change?.op === "promote" && kept.includes(change.node)) return [];
       if (change?.op === "learner") {
@@ -298,9 +312,10 @@ export class Controller {
   /** A node that has just died leads least, and a shard takes no write while its heir is waited for. */
   #leadViewOf(status: GroupStatus): LeadView {
     const { wanted, caughtUp } = this.#viewOf(status);
-    const group = this.#parts.host.group(status.group);
+    const { host, roster } = this.#parts;
+    const group = host.group(status.group);
     const heirs = [...caughtUp].filter(
-      (node) => group?.isAnswering(node) && !this.#isEvacuating(node),
+      (node) => group?.isAnswering(node) && !this.#isEvacuating(node) && !roster.isDraining(node),
     );
     return { shard: status.group, wanted, caughtUp: new Set(heirs) };
   }

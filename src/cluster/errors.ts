@@ -138,10 +138,11 @@ export const clusterErrors = defineErrors({
     message:
       '"{dir}" was formed under other names than {keys}: give this node its own directory, or an ' +
       "empty one if it has never been ready. If it is the right one, write the names of then, or " +
-      "leave out cluster.seeds and cluster.expect: a member starts under any name without them",
+      "leave out cluster.seeds and cluster.expect: a member starts under any name without them. " +
+      "`flagstone cluster status` at any member shows the names, also at this one once it runs",
     help:
       "Names in a list of first members tell a directory that was mounted by mistake. Hosts and " +
-      "ports in it may change.",
+      "ports in it may change. The identity of a directory holds only a hash of the names.",
   },
   dirDisplaced: {
     code: "CLUSTER_DIR_DISPLACED",

@@ -48,6 +48,8 @@ const slowAnswerMs = 4_000;
 const patienceMs = 15_000;
 /** Commands of others under way here; more are dropped, and come again. */
 const asksMax = 64;
+/** A node that drains says so twice a second; one that has started again says nothing. */
+const drainsHoldsMs = 2_000;
 
 function unreached(): Error {
   const advice = "start the nodes that are down, and ask again";
@@ -69,6 +71,8 @@ export class RosterClient {
   readonly #asks = new Set<string>();
   /** Own commands that a leader may have, by id. */
   readonly #offered = new Set<number>();
+  /** By node: when it last said that it drains. */
+  readonly #drainsAtMs = new Map<number, number>();
   #nextId: number;
   #isReady = false;
   #isClosed = false;
@@ -187,6 +191,31 @@ export class RosterClient {
     };
     await Promise.all(nodes.map(ask));
     return found;
+  }
+
+  /** By group, which of those nodes leads it, as far as they answer within a second. */
+  async leaders(nodes: readonly number[]): Promise<Map<number, number>> {
+    const found = new Map<number, number>();
+    const question = (id: number): RosterNote => ({ kind: "leads", id, groups: undefined });
+    const ask = async (node: number): Promise<void> => {
+      const note = await this.#exchange(node, question, answerMs);
+      if (note?.kind === "leads") for (const group of note.groups ?? []) found.set(group, node);
+    };
+    await Promise.all(nodes.map(ask));
+    return found;
+  }
+
+  /** To all other sites, for whom it holds a short while: this node takes no leadership. */
+  sayDraining(): void {
+    for (const { node, state } of this.roster.sites.values()) {
+      if (node !== this.group.node && state !== "left") this.#tell(node, { kind: "drains", id: 0 });
+    }
+  }
+
+  /** A former release does not say so. */
+  isDraining(node: number): boolean {
+    const atMs = this.#drainsAtMs.get(node);
+    return atMs !== undefined && this.#parts.clock.elapsedMs() - atMs < drainsHoldsMs;
   }
 
   /** This node has started, and has what it missed. */
@@ -312,8 +341,9 @@ export class RosterClient {
   #onTold(from: number, data: Uint8Array): void {
     const note = decodeRosterNote(data);
     if (note === undefined) return;
-    const { clock, agreed, kind } = this.#parts;
+    const { host, clock, agreed, kind } = this.#parts;
     if (note.kind === "ask") void this.#answer(from, note.id, note.command);
+    else if (note.kind === "drains") this.#drainsAtMs.set(from, clock.elapsedMs());
     else if ("wallUs" in note && note.wallUs === 0) {
       this.#tell(from, { ...note, wallUs: (note.kind === "clock" ? clock : agreed).wallUs() });
     } else if (note.kind === "serves" && note.what === undefined) {
@@ -323,6 +353,9 @@ export class RosterClient {
       this.#tell(from, { ...note, spoken: this.#spoken });
     } else if (note.kind === "ready" && note.isReady === undefined) {
       this.#tell(from, { ...note, isReady: this.#isReady });
+    } else if (note.kind === "leads" && note.groups === undefined) {
+      const led = host.status().filter(({ role, state }) => role === "leader" && state === "up");
+      this.#tell(from, { ...note, groups: led.map(({ group }) => group) });
     } else {
       this.#waiting.get(note.id)?.(note);
       this.#waiting.delete(note.id);

@@ -20,6 +20,7 @@ import {
 } from "./core/records.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import { groupPrefix, subscriptionPrefix } from "./keys.ts";
+import type { HasUnread, Want } from "./unread.ts";
 
 const sessionPrefix = "session/";
 const pageMax = 1_000;
@@ -27,6 +28,10 @@ const namesMax = 3;
 
 type ReaderKind = "sessions" | "groups";
 type Floors = Map<ShardNumber, number>;
+/** Hears of each filter of a reader, with how far that has read each shard of the floors. */
+type OnWant = (want: Want) => void;
+/** Lowers the floors by what a reader has in flight. */
+type LowerAll = (floors: Floors, onWant: OnWant) => void;
 
 export async function consumedFloors(
   store: Pick<Store, "stateShards" | "interest" | "tail">,
@@ -41,24 +46,32 @@ export async function consumedFloors(
   return floors;
 }
 
-/** Sessions and groups that keep the floor of one of these shards below its tail. */
+/**
+ * Sessions and groups that keep the floor of one of these shards below its tail. Without `hasUnread`
+ * a filter that may have matched has.
+ */
 export async function owedReaders(
   store: Pick<Store, "stateShards" | "interest" | "tail">,
   shards: readonly ShardNumber[],
+  hasUnread: HasUnread = async () => true,
 ): Promise<OwedReaders> {
   const { stateShards, interest } = store;
-  const tail = [...store.tail()].filter(([number]) => shards.includes(number));
+  const tail = new Map([...store.tail()].filter(([number]) => shards.includes(number)));
   const owed = { sessions: 0, groups: 0, names: [] as string[] };
-  const look = (
-    kind: ReaderKind,
-    rows: ClientEntries,
-    lowerAll: (floors: Floors) => void,
-  ): void => {
+  const isOwed = async (lowerAll: LowerAll): Promise<boolean> => {
     const floors: Floors = new Map(tail);
+    const wants: Want[] = [];
+    lowerAll(floors, (want) => {
+      if (want.positionUs < (tail.get(want.shard) ?? 0)) wants.push(want);
+    });
+    if ([...tail].some(([number, tailUs]) => floors.get(number) !== tailUs)) return true;
+    for (const want of wants) if (mayWait(want, interest) && (await hasUnread(want))) return true;
+    return false;
+  };
+  const look = async (kind: ReaderKind, rows: ClientEntries, lowerAll: LowerAll): Promise<void> => {
     let name = rows.client;
     try {
-      lowerAll(floors);
-      if (tail.every(([number, tailUs]) => floors.get(number) === tailUs)) return;
+      if (!(await isOwed(lowerAll))) return;
       name = nameOf(kind, rows);
     } catch {
       // A damaged record: counted, under its level in keys.
@@ -71,13 +84,24 @@ export async function owedReaders(
     const subscriptions = new Clients(shard, subscriptionPrefix);
     for await (const rows of new Clients(shard, sessionPrefix)) {
       const filters = await subscriptions.of(rows.client);
-      look("sessions", rows, (floors) => lowerBySession(rows.entries, filters, interest, floors));
+      await look("sessions", rows, (...to) => lowerBySession(rows.entries, filters, ...to));
     }
     for await (const rows of new Clients(shard, groupPrefix)) {
-      look("groups", rows, (floors) => lowerByGroup(rows.entries, interest, floors));
+      await look("groups", rows, (...to) => lowerByGroup(rows.entries, ...to));
     }
   }
   return owed;
+}
+
+function mayWait({ filter, shard, positionUs }: Want, interest: Store["interest"]): boolean {
+  const lastMatchUs = interest.lastMatchUs(filter, shard);
+  return lastMatchUs === undefined || lastMatchUs > positionUs;
+}
+
+function lowerByMatches(floors: Floors, interest: Store["interest"]): OnWant {
+  return (want) => {
+    if (mayWait(want, interest)) lower(floors, want.shard, want.positionUs);
+  };
 }
 
 function nameOf(kind: ReaderKind, { client, entries }: ClientEntries): string {
@@ -95,7 +119,7 @@ async function lowerByShard(
   for await (const session of new Clients(shard, sessionPrefix)) {
     const filters = await subscriptions.of(session.client);
     try {
-      lowerBySession(session.entries, filters, interest, floors);
+      lowerBySession(session.entries, filters, floors, lowerByMatches(floors, interest));
     } catch {
       // A damaged record: what it is owed is not known. The session room tells of it when it is met.
       for (const number of floors.keys()) floors.set(number, 0);
@@ -111,7 +135,7 @@ async function lowerByGroups(
 ): Promise<void> {
   for await (const { entries } of new Clients(shard, groupPrefix)) {
     try {
-      lowerByGroup(entries, interest, floors);
+      lowerByGroup(entries, floors, lowerByMatches(floors, interest));
     } catch {
       // As with a session that cannot be read.
       for (const number of floors.keys()) floors.set(number, 0);
@@ -120,11 +144,7 @@ async function lowerByGroups(
   }
 }
 
-function lowerByGroup(
-  entries: readonly MapEntry[],
-  interest: Store["interest"],
-  floors: Floors,
-): void {
+function lowerByGroup(entries: readonly MapEntry[], floors: Floors, onWant: OnWant): void {
   let cursor: ReadonlyMap<ShardNumber, number> = new Map();
   let filter: string | undefined;
   for (const { key, value } of entries) {
@@ -136,27 +156,15 @@ function lowerByGroup(
     lower(floors, ref.shard, ref.timeUs - 1);
   }
   // Without a claim it is on its way out.
-  if (filter !== undefined) lowerByFilter(filter, cursor, interest, floors);
-}
-
-function lowerByFilter(
-  filter: string,
-  positions: ReadonlyMap<ShardNumber, number>,
-  interest: Store["interest"],
-  floors: Floors,
-): void {
-  for (const number of floors.keys()) {
-    const positionUs = positions.get(number) ?? 0;
-    const lastMatchUs = interest.lastMatchUs(filter, number);
-    if (lastMatchUs === undefined || lastMatchUs > positionUs) lower(floors, number, positionUs);
-  }
+  if (filter === undefined) return;
+  for (const shard of floors.keys()) onWant({ filter, shard, positionUs: cursor.get(shard) ?? 0 });
 }
 
 function lowerBySession(
   entries: readonly MapEntry[],
   subscriptions: readonly MapEntry[],
-  interest: Store["interest"],
   floors: Floors,
+  onWant: OnWant,
 ): void {
   let cursor: ReadonlyMap<ShardNumber, number> = new Map();
   for (const { key, value } of entries) {
@@ -172,8 +180,7 @@ function lowerBySession(
     if (subscription.qos === 0 || sharedTopicFilter(subscription.filter) !== undefined) continue;
     for (const number of floors.keys()) {
       const positionUs = Math.max(cursor.get(number) ?? 0, start.get(number) ?? 0);
-      const lastMatchUs = interest.lastMatchUs(subscription.filter, number);
-      if (lastMatchUs === undefined || lastMatchUs > positionUs) lower(floors, number, positionUs);
+      onWant({ filter: subscription.filter, shard: number, positionUs });
     }
   }
 }

@@ -120,6 +120,7 @@ test("a member goes on under another path, and without its list under other name
     expect(stderr).toMatch(
       /formed under other names .* leave out cluster.seeds and cluster.expect/,
     );
+    expect(stderr).toContain("`flagstone cluster status` at any member shows the names");
     await (await startBroker({ dataDir, args: renamed })).stop();
   }));
 

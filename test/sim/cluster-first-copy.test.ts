@@ -59,6 +59,28 @@ test("the only holder of a shard is not forgotten by word of a node that has no 
   expect(await clock.complete(portOf(d, clock).look())).toMatchObject({ hasMajority: false });
 });
 
+test("a node that has yet to hear of a shard shows the majority that the others have", async () => {
+  const { three, d, shard } = await growing("joining");
+  const { clock } = three;
+  // Its turn has not come: no leader speaks to it.
+  const own = nodeOf(d).host.group(shard!)!;
+  const unled = { ...own.status(), leader: 0 };
+  vi.spyOn(own, "status").mockReturnValue(unled);
+  const { hasMajority, groups } = await clock.complete(portOf(d, clock).look());
+  expect(hasMajority).toBe(true);
+  expect(groups.find(({ group }) => group === shard)).toMatchObject({ leader: 1 });
+});
+
+test("a drop at a node that waits for its copy names the node to ask", async () => {
+  const { three, d, shard } = await growing("drop");
+  const { clock } = three;
+  const failure = nodeOf(d).store.barrier(shard!)?.catch(portOf(d, clock).explain);
+  expect(await clock.complete(failure!)).toMatchObject({
+    code: "ADMIN_NO_COPY",
+    message: `this node has no current copy of shard ${shard}: ask node 1, or later`,
+  });
+});
+
 test("nobody is forgotten by word of a node that was taken out of a shard", async () => {
   const { three, e } = await growing("taken out");
   const { a, clock } = three;

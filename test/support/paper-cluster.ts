@@ -31,6 +31,7 @@ export function paperCluster(note: Note): ClusterPort {
         },
       ],
     }),
+    explain: (error) => error,
     join: note("cluster.join", async () => ({ node: 4, members: [] })) as ClusterPort["join"],
     steer: note("cluster.steer", done) as ClusterPort["steer"],
     move: note("cluster.move", done) as ClusterPort["move"],

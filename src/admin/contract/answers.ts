@@ -451,7 +451,7 @@ export const cluster = v.object({
   replicas: v.pipe(whole, v.description("that shards need")),
   placement: v.optional(placement),
   isMoving: v.optional(v.pipe(flag, v.description("a move among the tasks has not ended"))),
-  hasMajority: v.pipe(flag, v.description("every group here has a leader")),
+  hasMajority: v.pipe(flag, v.description("every group has a leader, as far as this node hears")),
   sites: v.array(site),
   groups: v.array(raftGroup),
 });

@@ -92,19 +92,25 @@ function isSettled({ sites, groups, hasMajority, placement, replicas, isMoving }
 }
 
 function statusText(view: View): string {
-  const { name, node, version, replicas, placement, hasMajority, sites, groups } = view;
+  const { name, node, version, replicas, placement, sites, groups } = view;
   const facts = factsOf([
     ["cluster", name],
     ["asked", `node ${node}`],
     ["version", version],
     ["replicas", placement === "spread" ? `${replicas}, spread` : replicas],
-    ["majority", hasMajority ? "yes" : "NO: what has no leader acks nothing"],
+    ["majority", majorityText(view)],
   ]);
+  return `${facts}\n${tableOf(sites, siteColumns)}\n${tableOf(groups, groupColumns)}`;
+}
+
+function majorityText({ node, hasMajority, sites }: View): string {
+  if (hasMajority) return "yes";
   // Nobody speaks to a node that has left, not even to say so.
-  const isGoing = sites.some((site) => site.node === node && site.state === "evacuating");
-  const doubt =
-    isGoing && !hasMajority ? "\nThis node may have left by now: ask another one.\n" : "";
-  return `${facts}\n${tableOf(sites, siteColumns)}\n${tableOf(groups, groupColumns)}${doubt}`;
+  const isGoing = sites.some((site) => site.node === node && site.state !== "active");
+  const isHeard = sites.some((site) => site.node !== node && site.answers);
+  return isGoing && !isHeard
+    ? "not known here: this node may have left by now; ask another one"
+    : "NO: what has no leader acks nothing";
 }
 
 // ---------------------------------------------------------------- a stopped node

@@ -149,6 +149,10 @@ export type RosterNote =
   | { readonly kind: "speaks"; readonly id: number; readonly spoken: Spoken | undefined }
   /** Undefined asks for it. */
   | { readonly kind: "ready"; readonly id: number; readonly isReady: boolean | undefined }
+  /** Said unasked, again and again, by a node that stops. */
+  | { readonly kind: "drains"; readonly id: number }
+  /** Undefined asks for them. */
+  | { readonly kind: "leads"; readonly id: number; readonly groups: readonly number[] | undefined }
   | { readonly kind: "ask"; readonly id: number; readonly command: RosterCommand }
   | { readonly kind: "answer"; readonly id: number; readonly answer: RosterAnswer };
 
@@ -176,6 +180,12 @@ export function encodeRosterNote(note: RosterNote): Buffer {
   if (note.kind === "ready") {
     return new ByteWriter().u8(9).varint(note.id).u8(readiness.indexOf(note.isReady)).finish();
   }
+  if (note.kind === "drains") return new ByteWriter().u8(11).varint(note.id).finish();
+  if (note.kind === "leads") {
+    const writer = new ByteWriter().u8(note.groups === undefined ? 12 : 13).varint(note.id);
+    if (note.groups !== undefined) writeNumbers(writer, note.groups);
+    return writer.finish();
+  }
   const { answer, id } = note;
   const writer = new ByteWriter().u8(answer.ok ? 2 : 3).varint(id);
   return (answer.ok ? writer.varint(answer.node ?? 0) : writer.string(answer.reason)).finish();
@@ -194,6 +204,11 @@ export function decodeRosterNote(bytes: Uint8Array): RosterNote | undefined {
     if (kind === 5) return { kind: "serves", id, what: nodeKinds[reader.u8()] };
     if (kind === 6) return { kind: "speaks", id, spoken: readSpoken(reader) };
     if (kind === 9) return { kind: "ready", id, isReady: readiness[reader.u8()] };
+    if (kind === 11) return { kind: "drains", id };
+    if (kind === 12) return { kind: "leads", id, groups: undefined };
+    if (kind === 13) {
+      return { kind: "leads", id, groups: readList(reader, placementsMax, () => reader.varint()) };
+    }
     if (kind === 3) return { kind: "answer", id, answer: { ok: false, reason: reader.string() } };
     if (kind !== 2) return undefined;
     const node = reader.varint();

@@ -19,7 +19,7 @@ import {
   parseRuleFile,
 } from "../../broker/index.ts";
 import { createFrame, type Properties } from "../../mqtt/index.ts";
-import { owedReaders } from "../../session/index.ts";
+import { createUnreadLook, owedReaders } from "../../session/index.ts";
 import type { NodeParts, SecurityFace, StoreMember } from "../assemble.ts";
 
 type Secured = Pick<SecurityFace, "users" | "rules" | "replaceRules">;
@@ -43,7 +43,7 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     retained: broker.sessions.retained,
     store: member === undefined ? store : historyAt(member, store),
     operator: store.operator,
-    owedIn: (shards) => owedReaders(store, shards),
+    owedIn: (shards) => owedReaders(store, shards, member && createUnreadLook(store, clock)),
     giveUp: (shards) => broker.sessions.inspector.giveUp(shards),
     tap: broker.tap,
     ...(member === undefined ? {} : { cluster: member.port }),
@@ -57,7 +57,7 @@ function historyAt(member: StoreMember, store: NodeParts["store"]): RunningParts
     subscribe: (options) => store.subscribe(options),
     tail: () => {
       const shard = member.outOfDate().find((group) => store.logShards.includes(group));
-      if (shard !== undefined) throw adminErrors.noCopy({ shard });
+      if (shard !== undefined) throw adminErrors.noCopy({ shard, where: "another node" });
       return store.tail();
     },
     get logShards() {
@@ -99,7 +99,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     },
     store: historyAt(member, store),
     operator: store.operator,
-    owedIn: (shards) => owedReaders(store, shards),
+    owedIn: (shards) => owedReaders(store, shards, createUnreadLook(store, clock)),
     giveUp: async () => undefined,
     cluster: member.port,
     publish: async (message) => {

@@ -21,6 +21,7 @@ import { nodeErrors } from "../errors.ts";
 import type { ClientPlace } from "./client-places.ts";
 import { movesPort } from "./move-tasks.ts";
 import { NodeReports } from "./node-reports.ts";
+import { withWayOut } from "./refusals.ts";
 import { checkDialable } from "./settings.ts";
 
 type Shown = {
@@ -58,6 +59,7 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
       await roster.change({ kind: verb, node });
     },
     move: (node, address, zone) => move(member, node, { address, zone }),
+    explain: (error) => withWayOut(member, error),
     upgrade: () => raiseVersion(roster),
     setReplicas: (count, placement) => setReplicas(member, count, placement),
   };
@@ -172,16 +174,12 @@ async function look(member: ClusterNode): Promise<ClusterView> {
   const { roster, host, board, store, identity, node } = member;
   const heard = new Map((await roster.heard()).map((each) => [each.node, each.aheadMs]));
   const answering = [node, ...heard.keys()];
-  const [spoken, ...readies] = await Promise.all([
+  const [status, spoken, ...readies] = await Promise.all([
+    viewsOf(member, [...heard.keys()]),
     roster.spoken(answering),
     ...answering.map((each) => roster.isReady(each)),
   ]);
   const { cluster, version, replicas, sites, spread, placements } = roster.roster;
-  // A replica without a vote never finds out that its leader has gone.
-  const status = board.views().map((view) => {
-    const isSure = view.configuration.voters.includes(node) || answering.includes(view.leader);
-    return isSure ? view : { ...view, leader: 0 };
-  });
   const databases = new Map(
     store.operator.shards().map(({ number, database }) => [number, database]),
   );
@@ -232,6 +230,25 @@ async function look(member: ClusterNode): Promise<ClusterView> {
       })
       .sort((one, other) => one.group - other.group),
   };
+}
+
+/**
+ * A replica without a vote never finds out that its leader has gone, and no leader speaks to one that
+ * has yet to come or was taken out: there the others that answer are asked what they lead.
+ */
+async function viewsOf({ roster, board, node }: ClusterNode, others: readonly number[]) {
+  const isActive = roster.roster.sites.get(node)?.state === "active";
+  const views = board.views().map((view) => {
+    const { leader, configuration } = view;
+    const votes = configuration.voters.includes(node);
+    // One that is evacuated is not always told when it is taken out.
+    const isSure = leader === node || others.includes(leader) || (votes && isActive);
+    return { view, isSure };
+  });
+  const leaders = await roster.leaders(views.every(({ isSure }) => isSure) ? [] : others);
+  return views.map(({ view, isSure }) =>
+    isSure ? view : { ...view, leader: leaders.get(view.group) ?? 0 },
+  );
 }
 
 /** Behind the roster's own word: what was committed before is applied here. */

@@ -66,6 +66,24 @@ test.each([
   expect((await run("cluster status --wait 1")).code).toBe(code);
 });
 
+test.each([
+  [false, "majority  not known here: this node may have left by now"],
+  [true, "majority  NO"],
+])(
+  "an evacuated node says that there is no majority only if others answer: %s",
+  async (answers, said) => {
+    const cluster = world.node.parts.cluster!;
+    const view = await cluster.look();
+    const [own, other] = [view.sites[0]!, view.sites[1]!];
+    const sites = [
+      { ...own, state: "evacuating" as const },
+      { ...other, answers },
+    ];
+    vi.spyOn(cluster, "look").mockResolvedValue({ ...view, hasMajority: false, sites });
+    expect((await run("cluster status")).said).toContain(said);
+  },
+);
+
 test("a move to nowhere is refused over HTTP too", async () => {
   const answer = await world.ask("/api/v1/cluster/sites/3/address", { method: "PUT", body: {} });
   expect([answer.status, world.node.calls]).toEqual([400, []]);

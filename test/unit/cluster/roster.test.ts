@@ -235,6 +235,14 @@ describe("the bytes of the roster", () => {
     expect(decodeRosterNote(encodeRosterNote(ask))).toEqual(ask);
     const clock = { kind: "clock", id: 11, wallUs: 12 } as const;
     expect(decodeRosterNote(encodeRosterNote(clock))).toEqual(clock);
+    for (const [note, hex] of [
+      [{ kind: "drains", id: 0 }, "0b00"],
+      [{ kind: "leads", id: 7, groups: undefined }, "0c07"],
+      [{ kind: "leads", id: 7, groups: [0, 300] }, "0d070200ac02"],
+    ] as const) {
+      expect(encodeRosterNote(note).toString("hex")).toBe(hex);
+      expect(decodeRosterNote(Buffer.from(hex, "hex"))).toEqual(note);
+    }
     expect(decodeRosterNote(Buffer.from("no note"))).toBeUndefined();
   });
 });

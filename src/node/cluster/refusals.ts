@@ -1,0 +1,22 @@
+// What an operator is told where a shard does not answer a read at this node. Raft and the store say
+// only who leads; the way out depends on whether this node still has a part in the shard.
+
+import { adminErrors } from "../../admin/index.ts";
+import { isCodedError } from "../../base/index.ts";
+import type { ClusterNode } from "../../cluster/index.ts";
+
+const unledCodes = ["RAFT_NOT_LEADER", "RAFT_READ_TIMEOUT", "STORE_NOT_LEADER"];
+
+/** Any other error is given back as it is. */
+export function withWayOut({ board, roster, node }: ClusterNode, error: unknown): unknown {
+  if (!isCodedError(error)) return error;
+  if (error.code === "RAFT_HOST_CLOSED") return adminErrors.starting({ state: "stopping" }, error);
+  if (!unledCodes.includes(error.code)) return error;
+  const shard = Number(error.details.shard ?? error.details.group);
+  const leader = board.leaderOf(shard);
+  // One that is evacuated is not always told when it is taken out.
+  const isLeaving = roster.roster.sites.get(node)?.state === "evacuating";
+  if (!board.isOutOfDate(shard) && !isLeaving) return adminErrors.noMajority({ shard }, error);
+  const where = leader === 0 || leader === node ? "another node" : `node ${leader}`;
+  return adminErrors.noCopy({ shard, where }, error);
+}
