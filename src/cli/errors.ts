@@ -51,6 +51,14 @@ export const cliErrors = defineErrors({
     message: "{task} did not end well: {reason}",
     help: "`flagstone tasks show TASK` has what it found.",
   },
+  memberNotReady: {
+    code: "CLI_MEMBER_NOT_READY",
+    kind: "retry",
+    message:
+      "{reason}. A member does not get ready without a majority, and nobody is forgotten without " +
+      "one: start the others, or see `flagstone cluster recover` if they are lost for good",
+    help: "/startupz of that node says what it waits for.",
+  },
   replayOverflow: {
     code: "CLI_REPLAY_OVERFLOW",
     kind: "limit",

@@ -50,7 +50,9 @@ const patienceMs = 15_000;
 const asksMax = 64;
 
 function unreached(): Error {
-  const advice = "start the nodes that are down, and ask again";
+  const advice =
+    "start the nodes that are down, and ask again; if a majority is lost for good, see " +
+    "`flagstone cluster recover`";
   return clusterErrors.rosterUnreached({ waitedMs: patienceMs, advice });
 }
 

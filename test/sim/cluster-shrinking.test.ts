@@ -93,6 +93,14 @@ test("one of two is not forgotten, whether it answers or is dead", async () => {
   }
 });
 
+test("a forgetting that finds no majority names the recovery, also where too few sites would be left", async () => {
+  const three = new ClusterThree("too few");
+  await three.start();
+  for (const each of [three.b, three.c]) each.end("kill");
+  const forgetting = three.clock.complete(portOf(three.a, three.clock).steer("forget", 2));
+  await expect(forgetting).rejects.toThrow("`flagstone cluster recover`");
+});
+
 test("a voter that is being evacuated is no part of the majority that a forgetting leaves", async () => {
   const { three, steer } = await started("both");
   await steer("evacuate", 3);

@@ -3,6 +3,7 @@
 
 import type { AnswerOf } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
+import { isCodedError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
 import { type Column, factsOf, grouped, tableOf } from "../admin/output.ts";
 import { clientOf, targetOptions } from "../admin/target.ts";
@@ -238,7 +239,10 @@ const forget = askCommand({
   examples: ["cluster forget 3", "cluster forget 3 -o json"],
   show: async (input) => {
     const node = nodeOf(input);
-    const { sites } = await input.admin.getCluster();
+    const { sites } = await input.admin.getCluster().catch((error: unknown) => {
+      if (!isCodedError(error, "ADMIN_NODE_NOT_READY")) throw error;
+      throw cliErrors.memberNotReady({ reason: error.message }, error);
+    });
     const site = sites.find((each) => each.node === node);
     if (site?.answers === true && site.state !== "left" && !input.options.isOn("force")) {
       const reason = `node ${node} answers: evacuate it, or say --force`;

@@ -54,6 +54,12 @@ test.each([
   expect(await run(`cluster ${line}`)).toEqual(refused);
 });
 
+test("cluster forget at a member that waits for a majority names the recovery", async () => {
+  world.node.state.node = "starting";
+  const said = expect.stringMatching(/the node is starting.*`flagstone cluster recover`/);
+  expect(await run("cluster forget 2")).toEqual({ code: 1, said, asked: [] });
+});
+
 test.each([
   [{}, 0],
   [{ answers: false }, 1],
