@@ -5,12 +5,12 @@
 // on or none is begun with; whoever is cut off in between repeats it. Each group gets a new epoch, so
 // that nobody of before is led by what goes on here. What was acked and is on lost disks alone is lost.
 // Where shards are spread, some of them may go on by themselves; with the whole member, those that were
-// moved away from it begin empty, and no member of before ends it by calling it a copy.
+// moved away from it begin empty, and no member of before ends it by calling it a copy. The words name
+// replicas that are known to be old; one that would not start is refused.
 
 import { type Disk, joinPath, type Random } from "../base/index.ts";
 import { openLog } from "../log/index.ts";
 import {
-  type CommandEntry,
   findLifeFault,
   forceBeginning,
   forceRecovery,
@@ -20,19 +20,19 @@ import {
   type LifeFault,
   lossMarks,
   MemberTable,
+  type RecoveryPlace as Place,
   type ReplicaReport,
   readIdentity,
   recoveryConfirmation,
   reviveLife,
-  surveyReplicas,
 } from "../raft/index.ts";
 import { listLogShards } from "../store/index.ts";
 import type { ClusterNodeComponents, ClusterNodeSettings } from "./cluster-node.ts";
-import { decodeShardCommand } from "./core/claims.ts";
 import { clusterErrors } from "./errors.ts";
 import { raftDirOf } from "./founding.ts";
 import { isMemberDir } from "./joining.ts";
 import { rosterGroup } from "./roster-machine.ts";
+import { isAlone, type SurveyedReplica, surveyHoldings } from "./survey.ts";
 
 export type RecoverySettings = Pick<ClusterNodeSettings, "dir" | "log"> & {
   /** The name of the cluster, for the words to type. */
@@ -43,7 +43,7 @@ export type RecoverySettings = Pick<ClusterNodeSettings, "dir" | "log"> & {
 
 export type RecoveryComponents = Pick<
   ClusterNodeComponents,
-  "disk" | "clock" | "random" | "logger"
+  "disk" | "kv" | "clock" | "random" | "logger"
 >;
 
 /** What a stopped member holds. */
@@ -52,7 +52,7 @@ export type MemberSurvey = {
   readonly node: number;
   readonly name: string;
   /** By group; group 0 is the roster. */
-  readonly replicas: readonly ReplicaReport[];
+  readonly replicas: readonly SurveyedReplica[];
   /** Shards that lie at other nodes: they would begin anew, without their messages. */
   readonly empty: readonly number[];
   /** What must be typed, word for word, to go on with this member alone. */
@@ -70,7 +70,7 @@ export function surveyMember(
   settings: RecoverySettings,
   components: RecoveryComponents,
 ): Promise<MemberSurvey> {
-  return withLog(settings, components, (place) => survey(settings, place));
+  return withLog(settings, components, (place) => survey(settings, place, components));
 }
 
 /**
@@ -83,24 +83,22 @@ export function recoverMember(
   components: RecoveryComponents,
 ): Promise<MemberSurvey> {
   return withLog(settings, components, async (place) => {
-    const { confirmation, fault, replicas, node, empty } = await survey(settings, place);
+    const { confirmation, fault, replicas, empty } = await survey(settings, place, components);
     const refuse = (reason: string): Error =>
       clusterErrors.recoveryRefused({ dir: settings.dir, reason });
     if (fault !== undefined) throw refuse(fault);
     if (typed !== confirmation) throw refuse(`it takes the words "${confirmation}"`);
-    const epoch = nextEpoch(replicas, node);
+    const epoch = nextEpoch(replicas);
     for (const report of replicas) {
-      if (isAlone(report, node)) continue;
+      if (isAlone(report)) continue;
       if (empty.includes(report.group)) await forceBeginning(place, report.group, epoch);
       else await forceRecovery(place, report.group, recoveryConfirmation(report));
     }
     // Last: a copy that still votes with the others must heed them.
     if (settings.shards === undefined) await leaveMembersBehind(place, components.random);
-    return survey(settings, place);
+    return survey(settings, place, components);
   });
 }
-
-type Place = Parameters<typeof surveyReplicas>[0];
 
 async function leaveMembersBehind({ disk, dir }: Place, random: Random): Promise<void> {
   const members = (await MemberTable.open(disk, dir)).all();
@@ -136,14 +134,14 @@ async function withLog<T>(
   }
 }
 
-async function survey(settings: RecoverySettings, place: Place): Promise<MemberSurvey> {
+async function survey(
+  settings: RecoverySettings,
+  place: Place,
+  components: RecoveryComponents,
+): Promise<MemberSurvey> {
   const { dir, cluster, shards } = settings;
   const { node, name } = await selfOf(place.disk, dir);
-  const surveyed = await surveyReplicas(place, timeOf);
-  // What the roster's entries say has no time.
-  const all = surveyed.map((each) =>
-    each.group === rosterGroup ? { ...each, lastTime: undefined } : each,
-  );
+  const { replicas: all, roster } = await surveyHoldings(dir, place, components);
   const replicas = all.filter(({ group }) => shards?.includes(group) ?? true);
   const ofMessages = await listLogShards(place.disk, joinPath(dir, "db"));
   const isAway = (each: ReplicaReport) => ofMessages.has(each.group) && isBlankReplica(each);
@@ -153,21 +151,25 @@ async function survey(settings: RecoverySettings, place: Place): Promise<MemberS
   const what = shards === undefined ? cluster : `shards ${shards.join(" ")} of ${cluster}`;
   const at = `${last?.lastTerm ?? 0}/${last?.lastIndex ?? 0}`;
   const without = empty.length === 0 ? "" : `, shards ${empty.join(" ")} empty`;
-  const epoch = nextEpoch(replicas, node);
+  const epoch = nextEpoch(replicas);
   // So is that of a backup whose files were copied one after the other: it may be all there is.
   const isShort = await isLogBehind(place.disk, place.dir, place.log);
   const lacks = isShort ? `${without}, without the end of its log` : without;
-  const confirmation = `recover ${what} from node ${node} at ${at} as epoch ${epoch}${lacks}`;
+  const old = held.filter((each) => each.old !== undefined).map(({ group }) => group);
+  const aged = old.length === 0 ? "" : `, with old replicas of groups ${old.join(" ")}`;
+  const confirmation = `recover ${what} from node ${node} at ${at} as epoch ${epoch}${lacks}${aged}`;
   const isHeld = (shard: number) => held.some((each) => each.group === shard && !isAway(each));
   const lacking = shards?.find((shard) => !ofMessages.has(shard) || !isHeld(shard));
   const hasRoster = all.some(({ group }) => group === rosterGroup);
   const lifeFault = await findLifeFault(place.disk, place.dir);
   const barred = (lifeFault && startFaults[lifeFault]) ?? (isShort ? logShort : undefined);
-  const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each, node));
+  const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each));
   const fault =
     (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
     (shards === undefined ? undefined : barred) ??
+    (shards !== undefined && roster?.spread === "never" ? neverSpread : undefined) ??
+    aheadFault(replicas) ??
     faultOf(held, node) ??
     (isDone ? "it is the only voter of all its groups: start it" : undefined);
   return { cluster, node, name, replicas, empty, confirmation, fault };
@@ -183,8 +185,14 @@ const startFaults: Record<LifeFault, string> = {
 
 const logShort = "its log has lost its end, and a start would put it into repair";
 
-function nextEpoch(replicas: readonly ReplicaReport[], node: number): number {
-  return 1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each, node) ? 1 : 0)));
+/** Only leaders of shards that are spread tell the other nodes of a new epoch. */
+const neverSpread =
+  "as far as it has heard, the shards of this cluster were never spread, and the other nodes would " +
+  "not follow one that is recovered by itself; where a majority is lost for good, stop all that " +
+  "are left and say the same without --shard";
+
+function nextEpoch(replicas: readonly ReplicaReport[]): number {
+  return 1 + Math.max(0, ...replicas.map((each) => each.epoch - (isAlone(each) ? 1 : 0)));
 }
 
 async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: string }> {
@@ -197,26 +205,21 @@ async function selfOf(disk: Disk, dir: string): Promise<{ node: number; name: st
 
 const elsewhere = "say `flagstone cluster recover` at another node that is left, or on a backup";
 
+/** Also of one that would begin empty: it was giving up its state. */
+function aheadFault(replicas: readonly SurveyedReplica[]): string | undefined {
+  const ahead = replicas.find(({ isAhead }) => isAhead);
+  if (ahead === undefined) return undefined;
+  const cause = "log/ is older than db/, or it was just taking or giving up a copy";
+  const way = `${elsewhere} that was made of a stopped node`;
+  return `its replica of group ${ahead.group} would not start, for ${ahead.damage} (${cause}); ${way}`;
+}
+
 function faultOf(replicas: readonly ReplicaReport[], node: number): string | undefined {
   const damaged = replicas.find(({ damage }) => damage !== undefined);
   if (damaged !== undefined)
     return `its replica of group ${damaged.group} is damaged; ${elsewhere}`;
   const learner = replicas.find(({ configuration }) => !isVoter(configuration, node));
-  if (learner !== undefined)
-    return `its replica of group ${learner.group} was still being copied; ${elsewhere}`;
-  return undefined;
-}
-
-function isAlone({ configuration }: ReplicaReport, node: number): boolean {
-  return configuration.voters.length === 1 && configuration.voters[0] === node;
-}
-
-/** Of a shard: when the first item of the entry was decided. */
-function timeOf({ data }: CommandEntry): Date | undefined {
-  const command = decodeShardCommand(data);
-  if (command?.kind !== "batch" || command.payload.length < 8) return undefined;
-  const { payload } = command;
-  const timeUs = Buffer.from(payload.buffer, payload.byteOffset, 8).readBigUInt64BE();
-  const date = new Date(Number(timeUs / 1000n));
-  return Number.isNaN(date.getTime()) ? undefined : date;
+  if (learner === undefined) return undefined;
+  const why = "it was taken out, or was still being copied";
+  return `its replica of group ${learner.group} is old: ${why}; ${elsewhere}`;
 }

@@ -50,6 +50,7 @@ export {
   type ReplicaReport,
   rankReplicas,
   recoveryConfirmation,
+  replayReplica,
   surveyReplicas,
   type TimeOf,
 } from "./host/recovery.ts";

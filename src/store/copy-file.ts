@@ -83,6 +83,21 @@ export async function readCopy<T>(
   return "damaged";
 }
 
+/** As `readCopy`, and sets nothing aside: undefined where it is missing or damaged. */
+export async function peekCopy<T>(
+  disk: Disk,
+  path: string,
+  read: (reader: ByteReader) => T,
+): Promise<T | undefined> {
+  try {
+    return decodeCopy(await readFile(disk, path), read);
+  } catch (error) {
+    if (isCodedError(error, "DISK_NOT_FOUND") || isCodedError(error, "DISK_IO_FAILED"))
+      return undefined;
+    throw error;
+  }
+}
+
 /** By its checksum. */
 export function isWholeCopy(bytes: Buffer): boolean {
   const bodyBytes = bytes.length - crcBytes;

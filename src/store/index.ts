@@ -48,7 +48,7 @@ export {
   type SparseOptions,
   type SparseSubscription,
 } from "./sparse/dispatch.ts";
-export { checkCopies, listLogShards } from "./spot-check.ts";
+export { checkCopies, listCheckpoints, listLogShards } from "./spot-check.ts";
 export {
   type LocalStore,
   openStore,

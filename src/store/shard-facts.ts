@@ -5,8 +5,9 @@
 // It holds the same rows as the shard store, in which everything else is, and the proof of the shard
 // store itself. It is never ahead of the shard store.
 
+import { type ByteReader, type Disk, joinPath } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
-import { beginCopy, type CopyPlace, readCopy, readRows, writeCopy } from "./copy-file.ts";
+import { beginCopy, type CopyPlace, peekCopy, readCopy, readRows, writeCopy } from "./copy-file.ts";
 
 export type ShardFacts = {
   /** What the shard store held when the copy was written. */
@@ -21,10 +22,16 @@ export type FoundFacts = ShardFacts | "missing" | "damaged";
 export const factsName = "store.copy";
 
 export function readFacts(place: CopyPlace): Promise<FoundFacts> {
-  return readCopy(place, factsName, (reader) => ({
-    proof: reader.bytes(),
-    rows: readRows(reader),
-  }));
+  return readCopy(place, factsName, decodeFacts);
+}
+
+/** Changes nothing; undefined where they are missing or damaged. `dir`: of the shard. */
+export function peekFacts(disk: Disk, dir: string): Promise<ShardFacts | undefined> {
+  return peekCopy(disk, joinPath(dir, factsName), decodeFacts);
+}
+
+function decodeFacts(reader: ByteReader): ShardFacts {
+  return { proof: reader.bytes(), rows: readRows(reader) };
 }
 
 /** False when it could not be written, which is logged: the older copy stands. */

@@ -10,11 +10,11 @@
 // go. So do record and rows of a store that is known to have lost some, by itself or by a folder
 // that its table should have, without a copy that says which (rebuild.ts).
 
-import { ByteReader, isCodedError, joinPath } from "../base/index.ts";
-import type { DurableKv } from "./durable-kv.ts";
+import { ByteReader, type Disk, isCodedError, joinPath } from "../base/index.ts";
+import { DurableKv, type DurableKvParts } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { endMending, type MendParts, openMarked, verifyBytesMax } from "./mending.ts";
-import { readFacts, type ShardFacts } from "./shard-facts.ts";
+import { peekFacts, readFacts, type ShardFacts } from "./shard-facts.ts";
 import {
   type CheckpointRecord,
   checkpointKey,
@@ -102,6 +102,27 @@ export async function openShardStore(
   } catch (error) {
     await kv.close();
     throw error;
+  }
+}
+
+/** The index of the checkpoint that an opening would find. Damage is left for that to find. */
+export async function peekCheckpoint(
+  dir: string,
+  parts: DurableKvParts & { readonly disk: Disk },
+): Promise<number> {
+  const path = joinPath(dir, "store");
+  const facts = await peekFacts(parts.disk, dir);
+  const copiedIndex = facts === undefined ? 0 : indexOf(facts, path);
+  let kv: DurableKv | undefined;
+  try {
+    // Without the proof this opening would cover up a lost end.
+    kv = await DurableKv.open(path, { proof: facts?.proof, verifyBytesMax }, parts);
+    return Math.max(copiedIndex, (await readCheckpoint(kv)).index);
+  } catch (error) {
+    if (!isCodedError(error, "KV_CORRUPT")) throw error;
+    return copiedIndex;
+  } finally {
+    await kv?.close();
   }
 }
 

@@ -5,11 +5,13 @@
 import { type Disk, isCodedError, joinPath, parentDir, readFile } from "../base/index.ts";
 import { isWholeCopy } from "./copy-file.ts";
 import type { OpenDatabase } from "./databases.ts";
+import type { DurableKvParts } from "./durable-kv.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
 import type { LogShard } from "./log-shard.ts";
 import { mapCopyName } from "./map/map-copy.ts";
 import type { SpotCheck } from "./operator-api.ts";
 import { factsName } from "./shard-facts.ts";
+import { peekCheckpoint } from "./shard-store-open.ts";
 import { parseFolderName } from "./slab/slab-name.ts";
 
 /** One block for each log shard, past the cache. @throws codes of a volume that does not answer. */
@@ -67,6 +69,22 @@ export async function listLogShards(disk: Disk, dir: string): Promise<Set<number
   for await (const { shard, path } of copiesIn(disk, dir)) {
     const entries = await disk.list(parentDir(path));
     if (entries.some(({ name }) => parseFolderName(name) !== undefined)) found.add(shard);
+  }
+  return found;
+}
+
+/**
+ * By shard of a store that is closed: the index that a start would go on behind. Opens each shard
+ * store, and mends nothing. `dir`: of all databases.
+ * @throws DISK_*, KV_*, STORE_FORMAT_NEWER.
+ */
+export async function listCheckpoints(
+  dir: string,
+  parts: DurableKvParts & { readonly disk: Disk },
+): Promise<Map<number, number>> {
+  const found = new Map<number, number>();
+  for await (const { shard, path } of copiesIn(parts.disk, dir)) {
+    if (!found.has(shard)) found.set(shard, await peekCheckpoint(parentDir(path), parts));
   }
   return found;
 }

@@ -45,11 +45,19 @@ test("the last of three goes on alone with all it has, on typed words, and never
     await n3.kill();
     for (let at = 10; at < 30; at++) await take(n1, `of-two/${at}`);
     const [{ number: shard }] = (await n1.call("GET", "/shards?database=messages")).items;
+    // Only where shards are or were spread does one of them go on by itself.
+    for (const placement of ["spread", "everywhere"]) {
+      await n1.call("PUT", "/cluster/replicas", { count: 3, placement });
+    }
     await n2.kill();
     await n1.kill();
     const config = ["cluster", "recover", "--config", "n1.json.yaml"];
     const second = await flagstone(folder, ...config.with(3, "n2.json.yaml"), "-o", "json");
-    writeFileSync(join(folder, "n2.survey"), second);
+    const survey = JSON.parse(second);
+    survey.replicas[0].old = "its group has gone on without it";
+    writeFileSync(join(folder, "n2.survey"), JSON.stringify(survey));
+    const ofThird = [...config.with(3, "n3.json.yaml"), "--shard", `${shard}`];
+    expect(await flagstone(folder, ...ofThird)).toMatch(/cannot go on alone: .* never spread/);
     // Before its disk goes: one shard of it may go on by itself.
     const ofShard = [...config.with(3, "n2.json.yaml"), "--shard", `${shard}`];
     const { confirmation } = JSON.parse(await flagstone(folder, ...ofShard, "-o", "json"));
@@ -62,6 +70,7 @@ test("the last of three goes on alone with all it has, on typed words, and never
     const looked = await flagstone(folder, ...config, "--with", "n2.survey");
     expect(looked).toMatch(/GROUP +NODE +EPOCH +TERM +INDEX +WRITTEN +BEHIND/);
     expect(looked).toContain("Nothing is changed.");
+    expect(looked).toContain("OLD: group 0 at node 2: its group has gone on without it.");
     expect(looked).toMatch(/^UNSURE: .*\nMost of them were acknowledged/m);
     const words = /--confirm "(recover plant from node \d at \d+\/\d+ as epoch 2)"/.exec(
       looked,

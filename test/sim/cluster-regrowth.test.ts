@@ -2,33 +2,21 @@
 
 import { expect, test, vi } from "vitest";
 import { replaceFile } from "../../src/base/index.ts";
-import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
+import { recoverMember } from "../../src/cluster/index.ts";
 import { defaultLogSettings } from "../../src/log/index.ts";
 import { withCommands } from "../../src/node/cluster/dir-advice.ts";
 import { ClusterMachine } from "../support/cluster-machine.ts";
-import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
+import { ClusterThree, commandAt, nodeOf, portOf } from "../support/cluster-three.ts";
 
 const made = { name: "m", shards: 1, topics: ["m"] };
 
 const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
 const settings = { dir: "data", cluster: "sim", log };
 
-/** Of a command at a stopped machine. */
-function partsOf({ disk, logger }: ClusterMachine, { clock, world }: ClusterThree) {
-  return { disk: disk.attach(), clock: clock.createProcess(), random: world.random, logger };
-}
-
-/** With the words that a look shows. */
-async function recover(machine: ClusterMachine, three: ClusterThree): Promise<void> {
-  const parts = partsOf(machine, three);
-  const { confirmation } = await three.clock.complete(surveyMember(settings, parts));
-  await three.clock.complete(recoverMember(settings, confirmation, parts));
-}
-
 async function recoverFirst(three: ClusterThree): Promise<void> {
   const { a } = three;
   for (const each of three.machines) each.end("kill");
-  await recover(a, three);
+  await three.recover(a);
   three.machines = [a];
   await three.start();
 }
@@ -36,12 +24,12 @@ async function recoverFirst(three: ClusterThree): Promise<void> {
 /** All three have stored "before", and are dead; `look` surveys the first. */
 async function killedThree(seed: string) {
   const three = new ClusterThree(seed);
-  const { a, clock } = three;
+  const { a } = three;
   await three.start();
   await three.append(a, "t", "before");
   await three.values(a);
   for (const each of three.machines) each.end("kill");
-  return { three, look: () => clock.complete(surveyMember(settings, partsOf(a, three))) };
+  return { three, look: () => three.survey(a) };
 }
 
 test("a site that joins after a forced recovery gets every shard in its epoch, and can lead it", async () => {
@@ -120,15 +108,15 @@ test("a recovery that was cut off between two groups is finished by saying it ag
   const { three, look } = await killedThree("cut off");
   const { a, clock } = three;
   const { confirmation } = await look();
-  const parts = partsOf(a, three);
-  // The file of terms is opened for the survey, and then once for each group.
+  const parts = commandAt(a, three.world);
+  // The file of terms is opened twice for the survey, and then once for each group.
   const [open, seen] = [parts.disk.open.bind(parts.disk), { metas: 0 }];
   vi.spyOn(parts.disk, "open").mockImplementation((path, mode) => {
     if (path.endsWith("raft/meta")) seen.metas++;
     return open(path, mode);
   });
   void recoverMember(settings, confirmation, parts).catch(() => undefined);
-  await clock.runUntil(() => seen.metas === 4);
+  await clock.runUntil(() => seen.metas === 5);
   parts.clock.kill();
   a.end("power");
   const { replicas } = await look();
@@ -159,14 +147,14 @@ test("a member with a damaged replica, or with one that is half copied, does not
     code: "CLUSTER_RECOVERY_REFUSED",
     message: expect.stringMatching(reason),
   });
-  await expect(recover(d, three)).rejects.toMatchObject(
-    refusal(/group \d was still being copied; say `flagstone cluster recover` at another/),
+  await expect(three.recover(d)).rejects.toMatchObject(
+    refusal(/group \d is old: .* still being copied; say `flagstone cluster recover` at another/),
   );
   await clock.complete(a.disk.removeDir("data/log"));
   a.start();
   await clock.advance(1_000);
   a.end("kill");
-  await expect(recover(a, three)).rejects.toMatchObject(
+  await expect(three.recover(a)).rejects.toMatchObject(
     refusal(/group 0 is damaged; say `flagstone cluster recover` at another/),
   );
 });
@@ -208,7 +196,7 @@ test("a damaged directory is told with commands, and an only voter without its s
   await recoverFirst(three);
   expect(await three.values(a)).toEqual(["alone"]);
   a.end("kill");
-  await expect(recover(a, three)).rejects.toThrow("only voter of all its groups: start it");
+  await expect(three.recover(a)).rejects.toThrow("only voter of all its groups: start it");
   await clock.complete(a.disk.remove("data/raft/meta"));
   await expectRefused("cannot be read in data/raft/meta");
   for (const copy of "ab") await clock.complete(a.disk.remove(`data/raft/identity.${copy}`));

@@ -45,22 +45,38 @@ test("a log that was rolled back makes no majority with a member that was away",
   expect(told(c, "raft.log_behind")).toBe(1);
 });
 
-test("a recovered member whose stores are later than its log does not start", async () => {
-  const three = new ClusterThree("later stores");
-  const { a, c, clock } = three;
-  await three.start();
-  await three.append(a, "t", "1");
-  c.end("kill");
-  await clock.complete(copyFiles(c, "data/log", "old log"));
-  const meta = await clock.complete(readFile(c.disk, "data/raft/meta"));
-  await three.start();
-  for (const value of ["2", "3", "4", "5", "6"]) await three.append(c, "t", value, "one");
-  await three.values(c);
-  await clock.complete(nodeOf(c).store.checkpoint());
-  for (const each of three.machines) each.end("kill");
-  await clock.complete(copyFiles(c, "old log", "data/log"));
-  await clock.complete(replaceFile(c.disk, "data/raft/meta", meta));
-  await three.recover(c);
-  three.machines = [c];
-  await expect(three.start()).rejects.toMatchObject({ code: "CLUSTER_LOG_SHORT" });
-});
+test.each(["as late", "older"])(
+  "a member whose stores are later than its log is shown and refused, their copies %s",
+  async (copies) => {
+    const three = new ClusterThree("later stores");
+    const { a, c, clock } = three;
+    await three.start();
+    await three.append(a, "t", "1");
+    await three.values(c);
+    await clock.complete(nodeOf(c).store.checkpoint());
+    c.end("kill");
+    await clock.complete(copyFiles(c, "data/log", "old log"));
+    const meta = await clock.complete(readFile(c.disk, "data/raft/meta"));
+    const paths = ["s0003", "s0004"].map((name) => `data/db/messages/${name}/store.copy`);
+    const files = await clock.complete(Promise.all(paths.map((path) => readFile(c.disk, path))));
+    await three.start();
+    for (const value of ["2", "3", "4", "5", "6"]) await three.append(c, "t", value, "one");
+    await three.values(c);
+    await clock.complete(nodeOf(c).store.checkpoint());
+    for (const each of three.machines) each.end("kill");
+    await clock.complete(copyFiles(c, "old log", "data/log"));
+    await clock.complete(replaceFile(c.disk, "data/raft/meta", meta));
+    for (const [at, path] of copies === "older" ? paths.entries() : []) {
+      await clock.complete(replaceFile(c.disk, path, files[at]!));
+    }
+    const before = await three.survey(c);
+    expect(before.replicas.map(({ damage }) => damage)).toContainEqual(
+      expect.stringMatching(/^its state goes up to \d+, and its log ends at \d+$/),
+    );
+    await expect(three.recover(c)).rejects.toMatchObject({
+      code: "CLUSTER_RECOVERY_REFUSED",
+      message: expect.stringContaining("would not start"),
+    });
+    expect(await three.survey(c)).toEqual(before);
+  },
+);

@@ -3,8 +3,6 @@
 
 import { expect, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
-import { recoverMember, surveyMember } from "../../src/cluster/index.ts";
-import { defaultLogSettings } from "../../src/log/index.ts";
 import { movesPort } from "../../src/node/cluster/move-tasks.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
 import { nodeOf, portOf } from "../support/cluster-three.ts";
@@ -324,22 +322,6 @@ test("a move that is throttled copies no faster", async () => {
 
 // ---------------------------------------------------------------- a majority is lost
 
-async function recover(five: SpreadFive, machine: ClusterMachine, shards?: number[]) {
-  const { clock, world } = five;
-  machine.end("kill");
-  const log = { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 };
-  const settings = { dir: "data", cluster: "sim", log, shards };
-  const parts = {
-    disk: machine.disk.attach(),
-    clock,
-    random: world.random,
-    logger: machine.logger,
-  };
-  const { confirmation } = await five.complete(surveyMember(settings, parts));
-  await five.complete(recoverMember(settings, confirmation, parts));
-  return confirmation;
-}
-
 function lose(five: SpreadFive, lost: readonly ClusterMachine[]): number[] {
   return lost.map((machine) => {
     const { node } = nodeOf(machine);
@@ -357,7 +339,7 @@ test("a shard that has lost two of its three replicas for good goes on with the 
   await five.clock.advance(1_000);
   const [last, ...lost] = five.holders() as [ClusterMachine, ClusterMachine];
   const nodes = lose(five, lost);
-  expect(await recover(five, last, [shard])).toMatch(/^recover shards 3 of sim from node/);
+  expect(await five.recover(last, [shard])).toMatch(/^recover shards 3 of sim from node/);
   await five.start();
   for (const node of nodes) await five.complete(portOf(far, five.clock).steer("forget", node));
   await five.settle();
@@ -389,7 +371,7 @@ test("a node that has followed a tail which a recovery lost reads the rest befor
   last.end("kill");
   await five.append(far, "lost");
   lose(five, [leader, second]);
-  await recover(five, last, [shard]);
+  await five.recover(last, [shard]);
   await five.start();
   await five.clock.advance(12_000);
   const reader = new Reader(nodeOf(far).store, ["#"], new Map());
@@ -406,7 +388,7 @@ async function disputed(seed: string) {
   stale.end("kill");
   await five.settle();
   await five.append(far, "acked");
-  await recover(five, stale, [five.shard]);
+  await five.recover(stale, [five.shard]);
   await five.start();
   await five.clock.advance(12_000);
   return { five, stale, far };
@@ -445,7 +427,7 @@ test("a survivor without a shard goes on alone only on words that say it begins 
     five,
     five.machines.filter((each) => each !== far),
   );
-  expect(await recover(five, far)).toMatch(/ as epoch 2, shards 3 empty$/);
+  expect(await five.recover(far)).toMatch(/ as epoch 2, shards 3 empty$/);
   await five.start();
   await five.append(far, "anew");
   expect((await readAll(five, far)).values).toEqual(["anew"]);

@@ -27,6 +27,24 @@ export function portOf(machine: ClusterMachine, clock: SimClock) {
   return clusterPort(nodeOf(machine), { kind: "store", clock, clients: undefined });
 }
 
+/** Of a command at a stopped machine. */
+export function commandAt({ disk, kv, logger }: ClusterMachine, { clock, random }: ClusterWorld) {
+  return { disk: disk.attach(), kv: kv.attach(), clock: clock.createProcess(), random, logger };
+}
+
+/** REQUIRES: it is down. */
+export function surveyAt(machine: ClusterMachine, world: ClusterWorld, shards?: number[]) {
+  return world.clock.complete(surveyMember({ ...stopped, shards }, commandAt(machine, world)));
+}
+
+/** With the words that a look shows, with which it resolves. REQUIRES: it is down. */
+export async function recoverAt(machine: ClusterMachine, world: ClusterWorld, shards?: number[]) {
+  const { confirmation } = await surveyAt(machine, world, shards);
+  const parts = commandAt(machine, world);
+  await world.clock.complete(recoverMember({ ...stopped, shards }, confirmation, parts));
+  return confirmation;
+}
+
 export class ClusterThree {
   readonly world: ClusterWorld;
   readonly clock: SimClock;
@@ -69,19 +87,12 @@ export class ClusterThree {
 
   /** REQUIRES: it is down. */
   survey(machine: ClusterMachine, shards?: number[]): Promise<MemberSurvey> {
-    return this.clock.complete(surveyMember({ ...stopped, shards }, this.#commandAt(machine)));
+    return surveyAt(machine, this.world, shards);
   }
 
   /** With the words that a look shows. REQUIRES: it is down. */
   async recover(machine: ClusterMachine, shards?: number[]): Promise<void> {
-    const { confirmation } = await this.survey(machine, shards);
-    const parts = this.#commandAt(machine);
-    await this.clock.complete(recoverMember({ ...stopped, shards }, confirmation, parts));
-  }
-
-  #commandAt({ disk, logger }: ClusterMachine) {
-    const clock = this.clock.createProcess();
-    return { disk: disk.attach(), clock, random: this.world.random, logger };
+    await recoverAt(machine, this.world, shards);
   }
 
   /** All that the shards which are open there hold behind their barriers, sorted. */

@@ -4,8 +4,8 @@ import type { SimClock } from "../../src/base/index.ts";
 import { type ClusterNode, isUnderWay, type RosterCommand } from "../../src/cluster/index.ts";
 import type { AppendOutcome, AppendRequest } from "../../src/store/index.ts";
 import { ClusterMachine, ClusterWorld } from "./cluster-machine.ts";
-import { nodeOf } from "./cluster-three.ts";
-import { append, appendRequest } from "./store-calls.ts";
+import { nodeOf, recoverAt } from "./cluster-three.ts";
+import { append, appendRequest, Reader } from "./store-calls.ts";
 
 const limitMs = 120_000;
 const names = ["a", "b", "c", "d", "e"];
@@ -85,6 +85,21 @@ export class SpreadFive {
   append(at: ClusterMachine, value: string, over: Partial<AppendRequest> = {}) {
     const request = appendRequest("t/1", value, over);
     return this.complete<AppendOutcome>(append(nodeOf(at).store, request));
+  }
+
+  /** Stops it first. Resolves with the words that were typed. */
+  recover(machine: ClusterMachine, shards?: number[]): Promise<string> {
+    machine.end("kill");
+    return recoverAt(machine, this.world, shards);
+  }
+
+  /** All that is read there, behind the barriers of all shards. */
+  async values(machine: ClusterMachine): Promise<string[]> {
+    const { store } = nodeOf(machine);
+    await this.complete(Promise.all(store.logShards.map((shard) => store.barrier(shard))));
+    const reader = new Reader(store, ["#"], new Map());
+    await this.until(() => reader.subscriber.atTail);
+    return reader.values;
   }
 
   complete<T>(work: Promise<T>): Promise<T> {

@@ -103,7 +103,12 @@ function textOf(own: MemberSurvey, others: readonly MemberSurvey[]): string {
 take the node that is behind in no group. To go on with this one alone, say the same with
   --confirm "${confirmation}"\n`
       : `This node cannot go on alone: ${fault}.\n`;
-  return `${tableOf(rows, columns)}${legend}${way}`;
+  return `${tableOf(rows, columns)}${legend}${rows.map(warningOf).join("")}${way}`;
+}
+
+function warningOf({ group, node, old }: Replica): string {
+  if (old === undefined) return "";
+  return `OLD: group ${group} at node ${node}: ${old}. Going on with it cuts off what was acknowledged since.\n`;
 }
 
 /** The one that holds the most first. REQUIRES: of one group. */

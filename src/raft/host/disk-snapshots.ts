@@ -29,6 +29,8 @@ import {
 } from "./manifest.ts";
 import type { SnapshotReader, SnapshotReceiver, SnapshotStore } from "./ports.ts";
 
+const incomingName = "incoming.manifest";
+
 export function createDiskSnapshots(
   disk: Disk,
   dir: string,
@@ -40,6 +42,10 @@ export function createDiskSnapshots(
     write: (head, pieces) =>
       writeOwn(disk, folderOf(head.group), head, cutChunks(pieces, settings.chunkBytes)),
     receive: (manifest) => FileReceiver.open(disk, folderOf(manifest.group), manifest),
+    incoming: async (group) => {
+      const found = await readManifest(disk, joinPath(folderOf(group), incomingName));
+      return typeof found === "string" ? undefined : found;
+    },
     remove: async (group) => {
       if (await disk.exists(folderOf(group))) await disk.removeDir(folderOf(group));
     },
@@ -198,7 +204,7 @@ class FileReceiver implements SnapshotReceiver {
   static async open(disk: Disk, folder: string, manifest: SnapshotManifest): Promise<FileReceiver> {
     await disk.makeDir(folder);
     const wanted = encodeManifest(manifest);
-    const noted = joinPath(folder, "incoming.manifest");
+    const noted = joinPath(folder, incomingName);
     const path = joinPath(folder, "incoming");
     const isSame = (await disk.exists(noted)) && wanted.equals(await readFile(disk, noted));
     if (!isSame) {
@@ -234,7 +240,7 @@ class FileReceiver implements SnapshotReceiver {
     }
     const temporary = joinPath(this.#folder, "incoming");
     await complete(this.#disk, { folder: this.#folder, temporary, manifest: this.manifest });
-    await this.#disk.remove(joinPath(this.#folder, "incoming.manifest"));
+    await this.#disk.remove(joinPath(this.#folder, incomingName));
   }
 
   async close(): Promise<void> {

@@ -104,6 +104,8 @@ export interface SnapshotStore {
   ): Promise<SnapshotManifest>;
   /** Begins, or goes on with what was received of the same snapshot. */
   receive(manifest: SnapshotManifest): Promise<SnapshotReceiver>;
+  /** What was last being received and does not count, for stores that outlive the process. */
+  incoming?(group: number): Promise<SnapshotHead | undefined>;
   /** Of a group that was dropped, for stores that outlive the process. */
   remove?(group: number): Promise<void>;
 }

@@ -51,6 +51,8 @@ export type ReplicaReport = {
   readonly lastTime: string | undefined;
   /** Why it cannot be recovered from; undefined when it is whole. */
   readonly damage: string | undefined;
+  /** How it knows that others had more; undefined is no word that they had not. */
+  readonly old?: string | undefined;
 };
 
 /** Reads the moment of a command. */
@@ -71,13 +73,29 @@ export function surveyReplicas(place: RecoveryPlace, timeOf?: TimeOf): Promise<R
     for (const group of stores.metas.groups()) {
       try {
         const boot = await bootGroup(group, stores, createReader());
-        reports.push(reportOf(boot, siteId, timeOf));
+        const report = reportOf(boot, siteId, timeOf);
+        reports.push({ ...report, old: await whyOld(report, stores) });
       } catch (error) {
         // Its making was cut off: it holds nothing.
         if (!isCodedError(error, "RAFT_GROUP_UNKNOWN")) throw error;
       }
     }
     return reports;
+  });
+}
+
+/**
+ * Gives the machine all that the replica holds, as a recovery would commit it.
+ * @throws as `surveyReplicas`, and what the machine says.
+ */
+export function replayReplica(
+  place: RecoveryPlace,
+  group: number,
+  machine: StateMachine,
+): Promise<void> {
+  return withStores(place, async (stores) => {
+    const { raft } = await bootGroup(group, stores, machine);
+    await machine.apply(raft.entries.filter((entry) => entry.kind === "command"));
   });
 }
 
@@ -109,6 +127,7 @@ export function formatReplicas(reports: readonly ReplicaReport[]): string[] {
       `voters ${configuration.voters.join(",")}`,
     ];
     if (report.damage !== undefined) facts.push(`DAMAGED: ${report.damage}`);
+    if (report.old !== undefined) facts.push(`OLD: ${report.old}`);
     return facts.join("; ");
   });
 }
@@ -163,6 +182,16 @@ export function forceBeginning(place: RecoveryPlace, group: number, epoch: numbe
     const alone = { ...emptySnapshot, configuration: createConfiguration([meta.node]) };
     await stores.snapshots.write({ group, epoch, meta: alone, machineVersion: 0 }, []);
   });
+}
+
+async function whyOld(report: ReplicaReport, stores: GroupStores): Promise<string | undefined> {
+  const { group, epoch, lastIndex } = report;
+  const offered = await stores.snapshots.incoming?.(group);
+  // One that the log has overtaken since, or of an epoch gone by, is still there.
+  if (offered?.epoch === epoch && offered.meta.index > lastIndex) {
+    return `it was being sent a copy, and others had entries up to ${offered.meta.index} at least`;
+  }
+  return stores.metas.get(group)?.removed ? "its group has gone on without it" : undefined;
 }
 
 function checkRecoverable(report: ReplicaReport, typed: string): void {
