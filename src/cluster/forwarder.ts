@@ -244,7 +244,8 @@ export class Forwarder implements ShardFronts {
       const done = (error: Error | undefined, timeUs: number, refusal: number): void => {
         if (error === undefined) verdicts[at] = { timeUs, refusal };
         else this.#refused(error);
-        if (isCodedError(error, "STORE_WRITER_FENCED")) fenced = true;
+        if (isCodedError(error, "STORE_WRITER_FENCED") || (at === 0 && isAhead(error)))
+          fenced = true;
         if (--open === 0) answer();
       };
       try {
@@ -271,4 +272,13 @@ export class Forwarder implements ShardFronts {
       this.#plan();
     });
   }
+}
+
+/**
+ * Of the first of a batch: all before it was answered, so a recovery has lost that. Nobody sends it
+ * again, and the writer would wait behind the gap for ever.
+ */
+function isAhead(error: Error | undefined): boolean {
+  if (!isCodedError(error, "STORE_WRITER_GAP")) return false;
+  return Number(error.details.got) > Number(error.details.last);
 }
