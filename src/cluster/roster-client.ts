@@ -52,7 +52,9 @@ const asksMax = 64;
 const drainsHoldsMs = 2_000;
 
 function unreached(): Error {
-  const advice = "start the nodes that are down, and ask again";
+  const advice =
+    "start the nodes that are down, and ask again; if a majority is lost for good, see " +
+    "`flagstone cluster recover`";
   return clusterErrors.rosterUnreached({ waitedMs: patienceMs, advice });
 }
 
