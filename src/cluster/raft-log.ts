@@ -224,15 +224,17 @@ export class RaftLog implements ShardLog, StateMachine {
 
   /**
    * Gives up all that this replica holds: `clearGroup` its log, then the shard its state, so that no
-   * mark is ever above the checkpoint. Then it waits to be taken in anew. A failure ends the shard.
-   * REQUIRES: `mayClear`.
+   * mark is ever above the checkpoint. Only then it enters a later `epoch`: cut off before, it is
+   * cleared again. It waits to be taken in anew. A failure ends the shard. REQUIRES: `mayClear`.
    */
-  async clear(clearGroup: () => Promise<void>): Promise<void> {
+  async clear(epoch: number, clearGroup: (epoch: number) => Promise<void>): Promise<void> {
+    const ownEpoch = this.#group?.epoch ?? epoch;
     this.#isClearing = true;
     try {
       this.#depose();
-      await clearGroup();
+      await clearGroup(ownEpoch);
       await this.#handlers?.onAdopt?.(noCopy, (work) => this.#exclusively(work));
+      if (epoch !== ownEpoch) await clearGroup(epoch);
       this.#forgetAll();
       this.#isEnded = false;
       this.#group = await this.#parts.openGroup(this);

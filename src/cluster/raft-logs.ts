@@ -144,8 +144,8 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     const log = this.#logs.get(shard);
     if (log?.mayClear !== true) return false;
     const host = assertPresent(this.#host, "a shard is open behind its host");
-    const cleared = log.clear(async () => {
-      await host.clearGroup(shard, epoch);
+    const cleared = log.clear(epoch, async (into) => {
+      await host.clearGroup(shard, into);
       this.#copies.forget(shard);
     });
     this.clearing = cleared.catch(() => undefined); // told to whoever asked for it

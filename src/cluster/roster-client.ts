@@ -49,7 +49,7 @@ const patienceMs = 15_000;
 /** Commands of others under way here; more are dropped, and come again. */
 const asksMax = 64;
 /** A node that drains says so twice a second; one that has started again says nothing. */
-const drainsHoldsMs = 2_000;
+const drainingHeldMs = 2_000;
 
 function unreached(): Error {
   const advice =
@@ -217,7 +217,7 @@ export class RosterClient {
   /** A former release does not say so. */
   isDraining(node: number): boolean {
     const atMs = this.#drainsAtMs.get(node);
-    return atMs !== undefined && this.#parts.clock.elapsedMs() - atMs < drainsHoldsMs;
+    return atMs !== undefined && this.#parts.clock.elapsedMs() - atMs < drainingHeldMs;
   }
 
   /** This node has started, and has what it missed. */

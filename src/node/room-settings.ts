@@ -37,10 +37,20 @@ const recordSpareBytes = 1024 * 1024;
 /** Segments of a small volume are smaller, so that two dozen of them have room. */
 const segmentShare = 1 / 32;
 const segmentBytesMin = 1024 * 1024;
+/** A quarter of the least that `log.keep` takes. */
+const keptSegmentStepBytes = 256 * 1024;
 
 function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
   const share = Math.floor((totalBytes * segmentShare) / segmentBytesMin) * segmentBytesMin;
   return Math.min(wantedBytes, Math.max(segmentBytesMin, share));
+}
+
+/** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
+export function memberLogSettings(settings: Settings, space: DiskSpace): LogSettings {
+  const log = logSettings(settings, space);
+  const share =
+    Math.floor(settings.log.keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
+  return { ...log, segmentBytes: Math.min(log.segmentBytes, share) };
 }
 
 /** What the log has to fit into: it counts against quotas too. */

@@ -4,7 +4,7 @@ import fc from "fast-check";
 import { expect, test } from "vitest";
 import type { KvEntry } from "../../src/kv/index.ts";
 import { pagesOf, putRows, type SlabPages } from "../../src/store/copies/copy-source.ts";
-import { joinedBlocks, joinIndex, type SlabJoin } from "../../src/store/copies/joined-slab.ts";
+import { copyOwnBlocks, joinIndex, type SlabJoin } from "../../src/store/copies/joined-slab.ts";
 import type { Generation } from "../../src/store/core/generations.ts";
 import { decodeBlock } from "../../src/store/layout/block.ts";
 import {
@@ -82,7 +82,7 @@ function joinOf(steps: readonly Timed[], borderUs: number, untilUs: number, rows
   return {
     own: pagesFrom(slabOf(steps, "own", borderUs), rowsMax),
     other: pagesFrom(slabOf(steps, "other", untilUs), rowsMax),
-    generation: { streams: new Map(streams) } as unknown as Generation,
+    generation: { layout: "log-v2", streams: new Map(streams) } as unknown as Generation,
     borderUs,
     untilUs,
   };
@@ -94,7 +94,9 @@ async function joined(join: SlabJoin) {
   const blocks = await bench.openKv("blocks");
   const [first, index] = [await bench.openKv("first"), await bench.openKv("second")];
   const work = async () => {
-    for await (const rows of pagesOf(joinedBlocks(join), "blocks")) await putRows(blocks, rows);
+    const border = await copyOwnBlocks(join, blocks);
+    const above: SlabPages = (store, after) => join.other(store, after ?? border);
+    for await (const rows of pagesOf(above, "blocks")) await putRows(blocks, rows);
     await joinIndex(join, { blocks, index: first });
     await joinIndex(join, { blocks, index });
     const rows: BlockRow[] = [];
@@ -162,4 +164,19 @@ test("of the other's rows below the border hardly any are asked for", async () =
 test("slabs of two histories are not joined", async () => {
   const { own } = joinOf(plain.toSpliced(7, 1), 100, 200);
   await expect(joined({ ...joinOf(plain, 100, 200), own })).rejects.toThrow("stream 2 is off by");
+});
+
+test.each<[string, (own: ReturnType<typeof slabOf>) => unknown, string]>([
+  ["a block that is missing", ({ blocks }) => blocks.shift(), "blocks here are damaged"],
+  [
+    "a block that has rotted",
+    ({ blocks }) => blocks[0]![1].fill(7, 9, 12),
+    "blocks here are damaged",
+  ],
+  ["no window up to the border", ({ index }) => index.pop(), "the windows here"],
+])("an own part with %s is not joined", async (_, damage, reason) => {
+  const own = slabOf(plain, "own", 100);
+  damage(own);
+  const join = { ...joinOf(plain, 100, 200), own: pagesFrom(own, 5) };
+  await expect(joined(join)).rejects.toThrow(reason);
 });

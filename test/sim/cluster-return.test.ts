@@ -1,7 +1,8 @@
 // Nodes that were taken for lost come back behind the recovery of their shard at the third replica
 // (docs/decisions/105-placement.md).
 
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { Shard } from "../../src/store/shard.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
 import { nodeOf, portOf } from "../support/cluster-three.ts";
 import { SpreadFive } from "../support/spread-five.ts";
@@ -18,6 +19,7 @@ async function recovered(seed: string) {
   for (const _ of [1, 2, 3, 4, 5]) await five.append(far, "lost");
   await five.clock.advance(3_000);
   const nodes = [one, two].map((each) => nodeOf(each).node);
+  await five.complete(nodeOf(one).store.checkpoint());
   for (const each of [one, two]) each.end("power");
   await five.recover(last, [shard]);
   const start = async (...machines: ClusterMachine[]): Promise<void> => {
@@ -55,6 +57,25 @@ test.each(["with it", "later"])(
     }
   },
 );
+
+test("a power cut between giving up its log and its state does not take that state into the new epoch", async () => {
+  const { five, shard, one, last, start } = await recovered("cut while clearing");
+  await start(last);
+  await five.clock.advance(20_000);
+  await five.append(last, "after");
+  const cut = vi.spyOn(Shard.prototype, "adopt").mockImplementationOnce(() => {
+    one.end("power");
+    return new Promise(() => undefined);
+  });
+  onTestFinished(() => cut.mockRestore());
+  one.start();
+  await five.until(() => cut.mock.calls.length > 0);
+  await five.clock.advance(5_000);
+  await start(one);
+  const group = () => nodeOf(one).host.group(shard)?.status();
+  await five.until(() => group()?.epoch === 2 && group()?.configuration.voters.length === 2);
+  expect(await five.values(one)).toEqual(["kept", "after"]);
+});
 
 test("lost replicas that were forgotten ack nothing, also while the recovered one is down", async () => {
   const { five, far, one, two, last, nodes, start } = await recovered("forgotten");

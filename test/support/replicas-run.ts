@@ -193,10 +193,6 @@ export class ReplicasRun {
 
   #countCopies({ events }: ReplicaMachine): void {
     for (const { event, fields } of events.splice(0)) {
-      // It would hide a wrong cut: blocks are mended, and nothing else of a slab rots here.
-      if (event === "store.slab_copied_whole" && !/cannot be cut/.test(`${fields?.reason}`)) {
-        this.#fault ??= new Error(`${event}: ${fields?.reason}`);
-      }
       if (event !== "store.replica_copied") continue;
       this.#coverage.copies++;
       for (const name of ["slabsKept", "slabsCopied", "slabsJoined", "slabsResumed"] as const) {

@@ -16,7 +16,10 @@ export function withWayOut({ board, roster, node }: ClusterNode, error: unknown)
   const leader = board.leaderOf(shard);
   // One that is evacuated is not always told when it is taken out.
   const isLeaving = roster.roster.sites.get(node)?.state === "evacuating";
-  if (!board.isOutOfDate(shard) && !isLeaving) return adminErrors.noMajority({ shard }, error);
-  const where = leader === 0 || leader === node ? "another node" : `node ${leader}`;
+  // With a leader elsewhere it is only behind.
+  const isLed = leader !== 0 && leader !== node;
+  if (!isLed && !isLeaving && !board.isOutOfDate(shard))
+    return adminErrors.noMajority({ shard }, error);
+  const where = isLed ? `node ${leader}` : "another node";
   return adminErrors.noCopy({ shard, where }, error);
 }

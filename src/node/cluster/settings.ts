@@ -15,7 +15,7 @@ import type { DataDir } from "../data-dir.ts";
 import { nodeErrors } from "../errors.ts";
 import {
   dataPaths,
-  logSettings,
+  memberLogSettings,
   publishWaitMsOf,
   roomBytesOf,
   storeSettings,
@@ -46,7 +46,7 @@ export function memberSettings(
     raft: { ...defaultHostSettings, logBytesMax },
     writeWaitMs: publishWaitMsOf(settings),
     kind: kindOf(settings),
-    log: logSettings(settings, space),
+    log: memberLogSettings(settings, space),
     store,
   };
 }

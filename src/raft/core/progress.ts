@@ -95,6 +95,9 @@ export function noteSent(progress: Progress, lastIndex: number, bytes: number): 
 
 /** An append up to `index` was accepted; `cutIndex` is where our log begins. */
 export function noteAccepted(progress: Progress, index: number, cutIndex: number): void {
+  // It may have installed a snapshot that our log has left behind since. Then nothing is on its way to
+  // it, and to wait on would leave it behind the next one too.
+  if (progress.state === "snapshot" && index > progress.match) progress.snapshotElapsed = Infinity;
   progress.match = Math.max(progress.match, index);
   progress.next = Math.max(progress.next, progress.match + 1);
   if (progress.state === "probe" && progress.match === index) becomeReplicate(progress);

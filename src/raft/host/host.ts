@@ -288,17 +288,20 @@ export class RaftHost {
 
   /**
    * Closes the replica here and gives up what it holds, but for term and vote; it may be opened again,
-   * and taken in as a learner. REQUIRES: it is open, not `isInstalling`, and its group has let it go.
+   * and taken in as a learner. REQUIRES: it is not `isInstalling`, and its group has let it go.
    */
   async clearGroup(group: number, epoch: number): Promise<void> {
     this.#checkOpen();
-    const open = assertPresent(this.#groups.get(group), "a group that is cleared is open");
+    const open = this.#groups.get(group);
     this.#groups.delete(group);
-    await open.drop(raftErrors.groupDropped({ group }));
+    await open?.drop(raftErrors.groupDropped({ group }));
     // What it has written is durable, and whatever followed from that is on its way.
     await this.#components.log.prove();
     this.#checkOpen();
-    const found = assertPresent(this.#metas.get(group), "an open group has term and vote");
+    const found = assertPresent(
+      this.#metas.get(group),
+      "a group that was opened has term and vote",
+    );
     await clearReplica(this.#groupHost, found, epoch);
   }
 

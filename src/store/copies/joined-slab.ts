@@ -9,12 +9,13 @@ import { isCodedError } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
 import type { Generation } from "../core/generations.ts";
 import type { DurableKv } from "../durable-kv.ts";
-import { decodeBlock } from "../layout/block.ts";
+import { decodeBlock, isBlockIntact } from "../layout/block.ts";
 import { type BlockRow, encodeBlockKey, gapOf, writeBlock } from "../layout/index-row.ts";
 import { OpenBlock } from "../layout/open-block.ts";
 import { indexAfter, type TtvBatch, ttvAt } from "../layout/ttv-view.ts";
 import { decodeWindowPart, encodeWindow } from "../layout/window.ts";
 import { rowCorrupt } from "../rows.ts";
+import { hasWindows } from "../slab/layouts.ts";
 import {
   blockRowKey,
   parseBlockRow,
@@ -36,15 +37,28 @@ export type SlabJoin = {
   readonly generation: Generation;
 };
 
-/** The store `blocks` of the two, as one; those that lie on both sides are still whole. */
-export function joinedBlocks({ own, other, borderUs }: SlabJoin): SlabPages {
+/**
+ * Puts the blocks that are here into `blocks`, unsynced. Resolves with the key behind which those of
+ * the other begin. @throws STORE_ROW_CORRUPT: one is damaged or missing; what pages and stores throw.
+ */
+export async function copyOwnBlocks(join: SlabJoin, blocks: DurableKv): Promise<Buffer> {
+  const { own, borderUs } = join;
   const border = encodeBlockKey(borderUs, 0xffff_ffff);
-  return async (store, after) => {
-    if (after !== undefined && border.compare(after) < 0) return other(store, after);
-    const { rows } = await own(store, after);
-    const below = rows.filter(([key]) => border.compare(key) > 0);
-    return below.length > 0 ? { rows: below, isEnd: false } : other(store, border);
-  };
+  let missing = 0;
+  for await (const rows of pagesOf(own, "index")) {
+    for (const [key, value] of rows) {
+      if (key[0] === slabPrefix.block && parseBlockRow(key, value).lastTimeUs <= borderUs)
+        missing++;
+    }
+  }
+  for await (const page of pagesOf(own, "blocks")) {
+    const rows = page.filter(([key]) => border.compare(key) > 0);
+    await putRows(blocks, rows);
+    missing -= rows.filter(([, value]) => isBlockIntact(value)).length;
+    if (rows.length < page.length) break;
+  }
+  if (missing !== 0) throw misfit("blocks here are damaged, or not those that their rows say");
+  return border;
 }
 
 /**
@@ -67,6 +81,8 @@ class IndexJoin {
   readonly #straddling: BlockRow[] = [];
   /** Those that list such a row, or one below the border. */
   readonly #parts: WindowPart[] = [];
+  /** Own rows that are in no own window. */
+  #unlisted = 0;
 
   constructor(join: SlabJoin, { blocks, index }: SlabPair) {
     this.#join = join;
@@ -76,12 +92,15 @@ class IndexJoin {
   }
 
   async run(): Promise<void> {
-    const { own, other } = this.#join;
+    const { own, other, generation } = this.#join;
     for await (const rows of pagesOf(own, "index")) {
       await putRows(
         this.#index,
         rows.filter((row) => this.#takeOwn(row)),
       );
+    }
+    if (hasWindows(generation.layout) && this.#unlisted !== 0) {
+      throw misfit("the windows here do not list just the blocks up to the border");
     }
     for await (const rows of pagesOf(other, "index", (key) => this.#skipFrom(key))) {
       await putRows(
@@ -99,11 +118,15 @@ class IndexJoin {
 
   #takeOwn([key, value]: KvEntry): boolean {
     const { borderUs } = this.#join;
-    if (key[0] === slabPrefix.window) return parseWindowKey(key).untilUs <= borderUs;
+    if (key[0] === slabPrefix.window) {
+      const { untilUs } = parseWindowKey(key);
+      if (untilUs <= borderUs) this.#unlisted -= decodeWindowPart(untilUs, value).length;
+      return untilUs <= borderUs;
+    }
     if (key[0] !== slabPrefix.block) return false;
     const row = parseBlockRow(key, value);
     if (row.lastTimeUs > borderUs) return false;
-    if (gapOf(row) !== undefined) throw misfit(`stream ${row.stream} has lost TTVs here`);
+    this.#unlisted++;
     this.#count(row);
     return true;
   }
@@ -166,14 +189,14 @@ class IndexJoin {
 
   async #cutBlock({ stream, lastTimeUs }: BlockRow): Promise<BlockRow> {
     const key = encodeBlockKey(lastTimeUs, stream);
-    const whole = decodeWhole(await this.#blocks.get(key));
+    const block = decodeIntact(await this.#blocks.get(key));
     const structure = this.#join.generation.streams.get(stream)?.structure;
-    if (structure === undefined || whole?.timeUs(whole.count - 1) !== lastTimeUs) {
+    if (structure === undefined || block?.timeUs(block.count - 1) !== lastTimeUs) {
       throw misfit(`the block of stream ${stream} up to ${lastTimeUs} cannot be cut`);
     }
     const rest = new OpenBlock();
-    for (let at = indexAfter(whole, this.#join.borderUs); at < whole.count; at++) {
-      rest.append(ttvAt(whole, structure, at), whole.varying(whole.topicId(at)));
+    for (let at = indexAfter(block, this.#join.borderUs); at < block.count; at++) {
+      rest.append(ttvAt(block, structure, at), block.varying(block.topicId(at)));
     }
     const { row, value } = writeBlock(stream, rest);
     await putRows(this.#blocks, [[key, value]]);
@@ -193,7 +216,7 @@ class IndexJoin {
   }
 }
 
-function decodeWhole(bytes: Buffer | undefined): TtvBatch | undefined {
+function decodeIntact(bytes: Buffer | undefined): TtvBatch | undefined {
   try {
     return bytes === undefined ? undefined : decodeBlock(bytes);
   } catch (error) {

@@ -28,9 +28,9 @@ import {
   type SlabStoreName,
   sizeOfRows,
 } from "./copy-source.ts";
-import { joinedBlocks, joinIndex, type SlabJoin } from "./joined-slab.ts";
-import { damagedMark } from "./log-supply.ts";
-import { checkpointOf, readNote, type StagedSlab, writeNote } from "./staged.ts";
+import { copyOwnBlocks, joinIndex, type SlabJoin } from "./joined-slab.ts";
+import { damagedMark, hashLasting } from "./log-supply.ts";
+import { checkpointOf, readNote, removeNote, type StagedSlab, writeNote } from "./staged.ts";
 
 export type LogStagingParts = {
   readonly dir: string;
@@ -64,6 +64,8 @@ type Origin = { readonly id: string; readonly other: SlabPages; readonly join?: 
 
 /** Far above what packing anew reaches meanwhile. */
 const packStep = 1_000;
+/** Each is shorter than the one before: so many mean that little is gained. */
+const roundsMax = 32;
 /** Bytes after which what is copied is synced and noted. */
 const noteBytes = 16 * 1024 * 1024;
 /** Rows of a checkpoint that are the same on all replicas. */
@@ -87,25 +89,37 @@ export async function stageLog(
   parts: LogStagingParts,
 ): Promise<StagedLog> {
   const { clock } = parts.kv;
+  const slabs = [...((await readNote({ dir: parts.dir, ...parts.kv }))?.slabs ?? [])];
   const round = async (asOf: readonly KvEntry[]) => {
     const beganMs = clock.elapsedMs();
-    const staged = await new LogStaging(source, asOf, parts).run();
+    const staged = await new LogStaging(source, asOf, parts, slabs).run();
     return { ...staged, tookMs: clock.elapsedMs() - beganMs };
   };
   let last = await round(facts);
-  for (let isGaining = true; isGaining; ) {
-    const newer = await source.facts();
-    if (checkpointOf(newer).index <= last.checkpoint.index) break;
+  for (let isGaining = true; isGaining && last.counts.rounds < roundsMax; ) {
+    const newer = await factsAbove(source, last.checkpoint.index);
+    if (newer === undefined) break;
     const next = await round(newer);
-    next.counts.slabsResumed = last.counts.slabsResumed;
-    next.counts.bytes += last.counts.bytes;
-    next.counts.rounds += last.counts.rounds;
+    const { slabsResumed, bytes, rounds } = last.counts;
+    const counts = { slabsResumed, bytes: bytes + next.counts.bytes, rounds: rounds + 1 };
     isGaining = next.tookMs < last.tookMs;
-    last = next;
+    last = { ...next, counts: { ...next.counts, ...counts } };
   }
   return last;
 }
 
+/** Undefined also where the other is gone: what is staged is whole without it. */
+async function factsAbove(source: CopySource, index: number) {
+  try {
+    const facts = await source.facts();
+    return checkpointOf(facts).index > index ? facts : undefined;
+  } catch (error) {
+    if (!isCodedError(error, "STORE_COPY_GONE")) throw error;
+    return undefined;
+  }
+}
+
+/** One round. */
 class LogStaging {
   readonly #source: CopySource;
   readonly #facts: readonly KvEntry[];
@@ -113,10 +127,17 @@ class LogStaging {
   readonly #place;
   readonly #folders: SlabFolders;
   readonly #counts = noCounts();
-  readonly #staged: StagedSlab[] = [];
+  /** As in the note; the next round goes on with it. */
+  readonly #staged: StagedSlab[];
   readonly #checkpoint: CheckpointRecord;
 
-  constructor(source: CopySource, facts: readonly KvEntry[], parts: LogStagingParts) {
+  constructor(
+    source: CopySource,
+    facts: readonly KvEntry[],
+    parts: LogStagingParts,
+    staged: StagedSlab[],
+  ) {
+    this.#staged = staged;
     this.#source = source;
     this.#facts = facts;
     this.#parts = parts;
@@ -129,7 +150,6 @@ class LogStaging {
     const copied = this.#facts.filter(([key]) => sharedPrefixes.includes(key[0] ?? 0));
     const kept: number[] = [];
     const wanted = generationRows(this.#facts);
-    this.#staged.push(...((await readNote(this.#place))?.slabs ?? []));
     for (const slab of [...this.#staged]) {
       if (wanted.every(({ number }) => number !== slab.number)) await this.#forget(slab);
     }
@@ -156,8 +176,12 @@ class LogStaging {
     const own = generations.list.find((each) => each.number === number);
     if (own?.state !== "sealed" || toUs === undefined) return false;
     if (own.fromUs !== fromUs || own.toUs !== toUs) return false;
-    if ((await generations.slabOf(number)) === undefined) return false;
-    const [here, there] = [await this.#parts.own.hash(number), await this.#source.hash(number)];
+    const slab = await generations.slabOf(number);
+    if (slab === undefined) return false;
+    const known = await this.#parts.own.hash(number);
+    // It may have been mended since that was taken.
+    const here = known.startsWith(damagedMark) ? await hashLasting(slab) : known;
+    const there = await this.#source.hash(number);
     return here === there || (there.startsWith(damagedMark) && !here.startsWith(damagedMark));
   }
 
@@ -175,7 +199,7 @@ class LogStaging {
   async #copy(generation: Generation): Promise<{ slab: StagedSlab; proofs: SlabProofs }> {
     const whole = this.#whole(generation);
     const known = this.#staged.find((each) => each.number === generation.number);
-    const joined = known?.origin === whole.id ? undefined : this.#joined(generation, whole);
+    const joined = this.#joined(generation, whole, known?.origin ?? "");
     if (joined === undefined) return this.#copyFrom(whole, generation);
     try {
       return await this.#copyFrom(joined, generation);
@@ -187,25 +211,32 @@ class LogStaging {
     }
   }
 
-  #whole({ number, pack }: Generation): Origin {
+  #whole({ number, pack, layout }: Generation): Origin {
     const other: SlabPages = async (store, after) => {
       const page = await this.#source.slab({ number, pack }, store, after);
       this.#counts.bytes += sizeOfRows(page.rows);
       return page;
     };
-    return { id: `${this.#source.id}/${pack}`, other };
+    return { id: `${layout} ${this.#source.id}/${pack}`, other };
   }
 
-  /** Undefined unless it is the slab that was current at the checkpoint here. */
-  #joined(generation: Generation, { id, other }: Origin): Origin | undefined {
+  /**
+   * Undefined unless it is the slab that was current at the checkpoint here. A try goes on as the one
+   * `before` began, whole or at its border, though there may be a later checkpoint by now.
+   */
+  #joined(generation: Generation, { id, other }: Origin, before: string): Origin | undefined {
     const { generations, store } = this.#parts;
     const here = generations.readable.find((each) => each.number === generation.number);
-    const [borderUs, untilUs] = [store.checkpoint.timeUs, this.#checkpoint.timeUs];
-    if (here === undefined || here.state === "sealed" || !beginAlike(here, generation)) return;
-    if (borderUs < here.fromUs || borderUs > untilUs) return;
+    if (here === undefined || here.state === "sealed" || before === id) return undefined;
+    const stem = `${id} above ${here.pack}/`;
+    const borderUs = before.startsWith(stem)
+      ? Number(before.slice(stem.length))
+      : store.checkpoint.timeUs;
+    const untilUs = this.#checkpoint.timeUs;
+    const isWithin = borderUs >= here.fromUs && borderUs <= untilUs;
+    if (!isWithin || !beginAlike(here, generation)) return undefined;
     const own: SlabPages = (name, after) => this.#parts.own.slab(here, name, after);
-    const join = { own, other, borderUs, untilUs, generation };
-    return { id: `${id} above ${here.pack}/${borderUs}`, other, join };
+    return { id: stem + borderUs, other, join: { own, other, borderUs, untilUs, generation } };
   }
 
   async #copyFrom(
@@ -232,7 +263,9 @@ class LogStaging {
 
   #copyStores({ other, join }: Origin, slab: StagedSlab): Promise<SlabProofs> {
     return this.#inStore(slab, "blocks", async (blocks) => {
-      await this.#copyBlocks(join === undefined ? other : joinedBlocks(join), slab, blocks);
+      const isBegun = join === undefined || slab.after.length > 0;
+      const after = isBegun ? slab.after : await copyOwnBlocks(join, blocks);
+      await this.#copyBlocks(other, { ...slab, after }, blocks);
       await this.#parts.kv.driver.destroy(this.#pathOf(slab, "index"));
       return this.#inStore(slab, "index", async (index) => {
         if (join !== undefined) await joinIndex(join, { blocks, index });
@@ -284,10 +317,11 @@ class LogStaging {
 
   /** What there is of it from a try before, or nothing. */
   async #begin(origin: string, generation: Generation): Promise<StagedSlab> {
-    const { number, pack, fromUs, toUs = 0 } = generation;
+    const { number, pack, layout, fromUs, toUs = 0 } = generation;
     const known = this.#staged.find((each) => each.number === number);
     const isSame = known?.fromUs === fromUs && known.toUs === toUs;
-    if (isSame && known.proofs !== undefined) return known;
+    // Whoever gave it; but packing anew may have changed the layout that its row will say.
+    if (isSame && known.proofs !== undefined && known.origin.startsWith(`${layout} `)) return known;
     // It may have ended since: its blocks stay what they were.
     const goesOn = known?.fromUs === fromUs && known.origin === origin;
     if (goesOn && known.proofs === undefined) return { ...known, toUs };
@@ -300,9 +334,8 @@ class LogStaging {
     await disk.makeDir(joinPath(this.#parts.dir, folderName(name)));
     await disk.syncDir(this.#parts.dir);
     const slab = { ...name, fromUs, toUs, origin, proofs: undefined, after };
-    // The note never names a folder that is gone.
+    if (known !== undefined) await this.#forget(known);
     await this.#note(slab);
-    if (known !== undefined) await this.#folders.remove(known);
     return slab;
   }
 
@@ -318,10 +351,12 @@ class LogStaging {
     await writeNote(this.#place, { index: this.#checkpoint.index, slabs: this.#staged });
   }
 
+  /** The note never names a folder that is gone. */
   async #forget(slab: StagedSlab): Promise<void> {
     const at = this.#staged.findIndex((each) => each.number === slab.number);
     if (at >= 0) this.#staged.splice(at, 1);
-    await writeNote(this.#place, { index: this.#checkpoint.index, slabs: this.#staged });
+    const note = { index: this.#checkpoint.index, slabs: this.#staged };
+    if (!(await writeNote(this.#place, note))) await removeNote(this.#place);
     await this.#folders.remove(slab);
   }
 

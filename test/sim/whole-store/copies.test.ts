@@ -284,7 +284,13 @@ test("a copy ends under steady writes, although each round of it outlasts the lo
   await rig.format();
   await rig.leadElsewhere();
   const third = rig.node(3);
-  await rig.run(third.stop());
+  await rig.publish(5);
+  await rig.cut();
+  await rig.publish(5);
+  await rig.settle();
+  // What it applies again behind its start is checkpointed while it copies.
+  third.end("kill");
+  rig.world.clock.schedule(15_000, () => void third.process?.store?.checkpoint());
   rig.valueBytes = 4_000;
   await rig.publish(500);
   await rig.cut();

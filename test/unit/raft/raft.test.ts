@@ -465,6 +465,14 @@ describe("a peer whose window was full while the log was cut beyond it", () => {
     expect(sentTo2(cutAhead())).toEqual(["snapshot"]);
   });
 
+  test("and that has installed an older one meanwhile is offered it again at the next tick", () => {
+    const raft = cutAhead();
+    finish(raft);
+    accept(raft, 2, 3, 3);
+    raft.tick();
+    expect(sentTo2(raft)).toContain("snapshot");
+  });
+
   test("and that fell silent is probed until it gives a sign of life, and sent none", () => {
     const raft = cutAhead();
     for (let ticks = 0; ticks < settings.electionTicks; ticks++) raft.tick();

@@ -100,8 +100,10 @@ test.each([
   [{ log: { keep: "8GiB" }, groups: { default: { quota: "1GiB" } } }, 128, 600_000],
 ])("with %j a member keeps %i MiB of log for %i ms", (config, mib, keepMs) => {
   const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
-  const { raft, keep } = memberSettings(createSettings({ cluster: own, ...config }), dir);
+  const { raft, keep, log } = memberSettings(createSettings({ cluster: own, ...config }), dir);
   expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
+  // With fewer segments in it, the log would be cut at each tick.
+  expect(log?.segmentBytes).toBeLessThanOrEqual((mib / 4) * 2 ** 20);
 });
 
 test("a member copies as fast as it is told", () => {
