@@ -16,7 +16,7 @@ async function recovered(seed: string) {
   await five.append(far, "kept");
   await five.clock.advance(1_000);
   last.end("kill");
-  for (const _ of [1, 2, 3, 4, 5]) await five.append(far, "lost");
+  for (let lost = 0; lost < 20; lost++) await five.append(far, "lost");
   await five.clock.advance(3_000);
   const nodes = [one, two].map((each) => nodeOf(each).node);
   await five.complete(nodeOf(one).store.checkpoint());

@@ -205,7 +205,9 @@ class LogStaging {
       return await this.#copyFrom(joined, generation);
     } catch (error) {
       if (!isDamage(error)) throw error;
-      const fields = { slab: folderName(generation), reason: toError(error).message };
+      const isMisfit = isCodedError(error, "STORE_ROW_CORRUPT");
+      const reason = isMisfit ? `${error.details.reason}` : toError(error).message;
+      const fields = { slab: folderName(generation), reason };
       this.#parts.kv.logger.warn("store.slab_copied_whole", { dir: this.#parts.dir, ...fields });
       return this.#copyFrom(whole, generation);
     }
