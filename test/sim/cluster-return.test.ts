@@ -74,7 +74,11 @@ test("a power cut between giving up its log and its state does not take that sta
   await start(one);
   const group = () => nodeOf(one).host.group(shard)?.status();
   await five.until(() => group()?.epoch === 2 && group()?.configuration.voters.length === 2);
+  // Until then it reads the replica of the other.
+  await five.clock.advance(10_000);
   expect(await five.values(one)).toEqual(["kept", "after"]);
+  const hashAt = (each: ClusterMachine) => nodeOf(each).store.operator.logicalHash(shard);
+  expect(await five.complete(hashAt(one))).toBe(await five.complete(hashAt(last)));
 });
 
 test("lost replicas that were forgotten ack nothing, also while the recovered one is down", async () => {
