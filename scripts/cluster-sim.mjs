@@ -40,7 +40,7 @@ async function main() {
   if (![undefined, "rich", "light", "slow"].includes(weight)) usage(`unknown weight ${weight}`);
   const histories = await bundle();
   const { kinds, play } = await import(histories);
-  const { help, rare } = kinds[name];
+  const { help } = kinds[name];
   const report = async ({ kind }, { seed, message }) => {
     const [, weight] = kind.split(" ");
     const { failure } = await play(name, seed, weight);
@@ -49,7 +49,7 @@ async function main() {
     console.log(`  repeat: npm run cluster:sim -- ${name} --from ${seed} --seeds 1${more}`);
   };
   const kind = weight === undefined ? name : `${name} ${weight}`;
-  const judged = { help, rare, coverageSeedsMin, report };
+  const judged = { help, coverageSeedsMin, report };
   await runSeeds(import.meta.url, { ...options, kind, name, histories }, judged);
 }
 

@@ -49,10 +49,10 @@ export function parseWords(words, { numbers, texts = {}, switches, usage }) {
 
 /**
  * The whole of a run, or the sum of earlier ones: prints what is asked for, and ends the process.
- * `help` has the states to be reached by `coverageSeedsMin` seeds, but for the `rare` ones; `report`
+ * `help` has the states to be reached by `coverageSeedsMin` seeds; `report`
  * tells of a failure.
  */
-export async function runSeeds(script, options, { help, rare = [], coverageSeedsMin, report }) {
+export async function runSeeds(script, options, { help, coverageSeedsMin, report }) {
   const tallies = options.sum ? readTallies(options.sum) : [];
   if (!options.sum) {
     for await (const tally of runPieces(script, options)) {
@@ -68,7 +68,7 @@ export async function runSeeds(script, options, { help, rare = [], coverageSeeds
     }
   }
   for (const failure of total.failures.slice(0, failuresShownMax)) await report(total, failure);
-  const missing = missingStates(total, help, coverageSeedsMin).filter((n) => !rare.includes(n));
+  const missing = missingStates(total, help, coverageSeedsMin);
   for (const name of missing) console.log(`never reached: ${name} (${help[name]})`);
   console.log(formatTally(total, missing));
   process.exit(total.failed > 0 || missing.length > 0 ? 1 : 0);

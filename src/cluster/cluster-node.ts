@@ -78,6 +78,8 @@ export type ClusterNodeSettings = {
   readonly founding: Founding | undefined;
   /** Members of one cluster are of one kind; undefined: nobody is told, and nobody asked. */
   readonly kind?: NodeKind;
+  /** Entered in the roster at a start, where that has none for this node. */
+  readonly zone?: string;
   /** Versions of a cluster that this node speaks. Default: all of this release. */
   readonly versions?: Versions;
   /** A clock further off those of a majority refuses a start, and later is not followed. 10 s. */

@@ -8,11 +8,14 @@ import { type Clock, type CodedError, isCodedError, type Logger, sleep } from ".
 import type { AgreedClock } from "./agreed-clock.ts";
 import type { Roster } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
+import { versionOf } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import type { ClockOffset, MemberKind, RosterClient } from "./roster-client.ts";
 import { checkVersion } from "./upgrade.ts";
 
 type Components = { readonly clock: Clock; readonly stop: AbortSignal; readonly logger: Logger };
+
+type Own = { readonly clockOffMsMax: number; readonly kind?: NodeKind; readonly zone?: string };
 
 type Taking = {
   readonly roster: RosterClient;
@@ -24,7 +27,7 @@ type Taking = {
 
 /** Waits until the roster has this site, looks at the clock and at the others, and becomes active. */
 export async function takePart(
-  { clockOffMsMax, kind }: { readonly clockOffMsMax: number; readonly kind?: NodeKind },
+  { clockOffMsMax, kind, zone = "" }: Own,
   { roster, node, agreed, failure }: Taking,
   { clock, stop, logger }: Components,
 ): Promise<void> {
@@ -70,12 +73,31 @@ export async function takePart(
       if (kind !== undefined && found !== undefined)
         throw kindMixed(kind, roster.roster, found.node);
       if (site.state === "joining") await roster.change({ kind: "activate", node });
+      if (zone !== "" && zone !== site.zone) await tellZone(roster, { node, zone }, logger);
       return;
     } catch (error) {
       if (!isCodedError(error, "CLUSTER_ROSTER_UNREACHED")) throw error;
       logger.warn("cluster.roster_unreached", { reason: error.message, help: unreachedHelp });
     }
   }
+}
+
+/** First members are entered without a zone, and get their own. One that is there is not changed. */
+async function tellZone(
+  roster: RosterClient,
+  { node, zone }: { readonly node: number; readonly zone: string },
+  logger: Logger,
+): Promise<void> {
+  await roster.catchUp();
+  const { sites, version } = roster.roster;
+  const site = sites.get(node);
+  if (site === undefined || site.zone === zone) return;
+  if (site.zone === "" && site.state === "active" && version >= versionOf.placement) {
+    await roster.change({ kind: "moved", node, address: site.address, zone });
+    return;
+  }
+  const help = `change cluster.zone, or say \`flagstone cluster move ${node} --zone ${zone}\``;
+  logger.warn("cluster.zone_differs", { configured: zone, inForce: site.zone, help });
 }
 
 /**

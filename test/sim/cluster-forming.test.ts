@@ -4,6 +4,7 @@
 import { expect, test } from "vitest";
 import { syncFully, writeFully } from "../../src/base/index.ts";
 import { ClusterMachine, ClusterWorld } from "../support/cluster-machine.ts";
+import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
 const another = "this is another cluster";
 const limitMs = 120_000;
@@ -132,3 +133,22 @@ for (const who of ["a first member", "a site that joins"] as const) {
     }
   });
 }
+
+test("first members tell their zones; a later one in the configuration changes nothing, and is warned of", async () => {
+  const three = new ClusterThree("zones");
+  const { a, b, c } = three;
+  [a.zone, b.zone] = ["north", "south"];
+  await three.start();
+  await three.clock.advance(1_000);
+  const zones = () => [...nodeOf(c).roster.roster.sites.values()].map(({ zone }) => zone);
+  expect(zones()).toEqual(["north", "south", ""]);
+  a.end("kill");
+  a.zone = "west";
+  await three.start();
+  expect(zones()).toEqual(["north", "south", ""]);
+  const help = expect.stringContaining("cluster move 1 --zone west");
+  expect(a.events).toContainEqual({
+    event: "cluster.zone_differs",
+    fields: { configured: "west", inForce: "north", help },
+  });
+});

@@ -20,8 +20,6 @@ type History = { readonly coverage: Record<string, number>; run(): Promise<strin
 type Kind = {
   /** Of all counters. */
   readonly help: CounterHelp;
-  /** Counters that may stay at zero. */
-  readonly rare: readonly string[];
   weightOf(seed: number): Weight;
   create(seed: number, weight: Weight): History;
   /** What each history has so much of at least. The first are its events. */
@@ -31,9 +29,6 @@ type Kind = {
 export const kinds = {
   replicas: {
     help: replicasCoverageHelp,
-    // In cluster-claims.test.ts batches of a claim gone by do reach the log; a whole store hardly does
-    // it. Copies of small slabs are over before they are cut off.
-    rare: ["batchesRefused", "slabsKept", "slabsResumed"],
     weightOf: (seed) => (seed % 44 === 0 ? "rich" : "light"),
     create(seed, weight) {
       const coverage = createReplicasCoverage();
@@ -47,7 +42,6 @@ export const kinds = {
   },
   takeovers: {
     help: takeoverCoverageHelp,
-    rare: [],
     weightOf: (seed) => (seed % 75 !== 0 ? "light" : seed % 2 === 0 ? "slow" : "rich"),
     create: (seed, weight) => new TakeoverRun(seed, createTakeoverCoverage(), weight),
     least: (coverage: ReturnType<typeof createTakeoverCoverage>) => [

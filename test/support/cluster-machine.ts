@@ -67,6 +67,7 @@ export class ClusterMachine {
   /** `cluster.node` and the port of its next start. */
   configured: { name: string; port: number };
   peers: ClusterNodeSettings["peers"];
+  zone = "";
   /** Of its wall clock, at once. */
   clockAheadMs = 0;
   /** Of the release of its next start. */
@@ -123,6 +124,7 @@ export class ClusterMachine {
         listen: address,
         address,
         peers: this.peers,
+        zone: this.zone,
         log: { ...defaultLogSettings, segmentBytes: 64 * 1024, zeroFillBytes: 16 * 1024 },
         store: {
           ...{ shards: 2, stateShards: 1, databases: this.databases },

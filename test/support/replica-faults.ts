@@ -6,6 +6,7 @@
 // nobody can tell from a tear, is among them (docs/decisions/108-last-flush.md).
 
 import { type Cancel, isCodedError, type SeededRandom } from "../../src/base/index.ts";
+import { encodeShardCommand } from "../../src/cluster/core/claims.ts";
 import type { Group } from "../../src/raft/index.ts";
 import { layoutOf } from "./log-layout.ts";
 import { MemoryDisk } from "./memory-disk.ts";
@@ -15,6 +16,7 @@ import type { ReplicasCoverage } from "./replicas-coverage.ts";
 export const faultNames = [
   ...(["kill", "power", "cut", "oneWay", "link", "transfer", "lossy", "rotate"] as const),
   ...(["checkpoint", "drop", "slow", "full", "clock", "rot", "wipe", "move", "away"] as const),
+  ...(["behind", "stale"] as const),
 ];
 export type FaultName = (typeof faultNames)[number];
 
@@ -82,6 +84,10 @@ export class ReplicaFaults {
         return stop(machine, name, random.between(20, 800));
       case "away":
         return stop(machine, "power", random.between(800, 1_800));
+      case "behind":
+        return this.#leaveBehind(machine);
+      case "stale":
+        return this.#enterStale();
       case "cut":
         return this.#partition(machine);
       case "oneWay":
@@ -121,6 +127,48 @@ export class ReplicaFaults {
     this.#host.world.clock.schedule(ms, () => {
       if (this.#undo.has(end)) end();
     });
+  }
+
+  /** Away for long with a sealed slab and part of the next; its copy is cut off once. */
+  #leaveBehind(machine: ReplicaMachine): void {
+    const { world, random, upkeep, stop } = this.#host;
+    upkeep(machine, "rotate");
+    const steps = [
+      () => upkeep(machine, "checkpoint"),
+      () => stop(machine, "power", random.between(800, 1_400)),
+      ...[1, 2, 3].map(() => () => {
+        for (const other of this.#others(machine)) upkeep(other, "checkpoint");
+      }),
+    ];
+    const cancels = steps.map((step, at) => world.clock.schedule(60 * (at + 1), step));
+    this.#for(400, () => {
+      for (const cancel of cancels) cancel();
+    });
+    let left = random.between(1, 8);
+    machine.onPhase = (name) => {
+      if (name.startsWith("copy.") && --left === 0) stop(machine, "power", random.between(20, 100));
+    };
+  }
+
+  /**
+   * A batch of a claim gone by, which a leader that is deposed in time never proposes. It is no entry
+   * of a shard: a replica that applied it would fail.
+   */
+  #enterStale(): void {
+    const { machines, groups, random } = this.#host;
+    const number = random.pick(groups);
+    for (const { process } of machines()) {
+      const group = process?.host.group(number);
+      if (group?.role !== "leader") continue;
+      const fence = { epoch: group.epoch, term: group.status().term - 1, claimIndex: 0 };
+      const payload = Buffer.from("stale");
+      const data = encodeShardCommand({ kind: "batch", fence, entryKind: 1, payload });
+      try {
+        group.enter([{ version: 1, data }]).applied.catch(() => undefined); // another may lead by then
+      } catch (error) {
+        if (!isCodedError(error)) throw error; // it hands over
+      }
+    }
   }
 
   /** Symmetric: the machine is cut off both ways, of five or more at times together with another. */

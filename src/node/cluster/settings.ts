@@ -46,6 +46,7 @@ export function memberSettings(
     raft: { ...defaultHostSettings, logBytesMax },
     writeWaitMs: publishWaitMsOf(settings),
     kind: kindOf(settings),
+    zone: settings.cluster.zone,
     log: memberLogSettings(settings, space),
     store,
   };

@@ -92,7 +92,7 @@ export const cluster = group(
       expected: "a host and a port such as node1.example.org:7400",
     }),
     zone: text({
-      doc: "Rack, room or region of this node, told when it joins.",
+      doc: "Rack, room or region of this node. Once it has one, `cluster move --zone` changes it.",
       reload: "restart",
       fallback: "",
       pattern: /^[^\0]{0,64}$/,
