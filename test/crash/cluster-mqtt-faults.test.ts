@@ -1,15 +1,12 @@
 // MQTT at three real processes of a cluster: the clients of cluster-crowd.ts under the faults of
 // siege.ts. The closing lines say what ran.
 
-import { join } from "node:path";
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../src/base/index.ts";
 import { isLong } from "../support/amount.ts";
 import { Crowd } from "../support/cluster-crowd.ts";
 import { MqttProcesses } from "../support/mqtt-processes.ts";
-import { NamespaceLinks } from "../support/raft-links.ts";
-import { faultsEach, grounds, Siege, seed } from "../support/siege.ts";
-import { SmallVolume } from "../support/strikes.ts";
+import { faultsEach, grounds, openField, Siege, seed } from "../support/siege.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const config = {
@@ -23,16 +20,14 @@ test.concurrent.each(grounds)(
   "clients of three processes %s lose, double and reorder nothing that was acked",
   (ground) =>
     withTemporaryFolder(async (folder) => {
-      const spaces = ground === "behind proxies" ? undefined : NamespaceLinks.open();
-      const size = isLong ? "256m" : "96m";
-      using volume = spaces === undefined ? SmallVolume.mount(join(folder, "n1"), size) : undefined;
-      await using cluster = await MqttProcesses.prepare(folder, config, spaces);
+      using field = openField(ground, folder, isLong ? "256m" : "96m");
+      await using cluster = await MqttProcesses.prepare(folder, config, field.links);
       const random = new SeededRandom(`cluster mqtt ${ground} ${seed}`);
       using crowd = new Crowd(cluster, random);
       const siege = new Siege();
       await cluster.start();
       await crowd.begin();
-      await siege.run(crowd, random, volume, () => crowd.life.faults.length > 0);
+      await siege.run(crowd, random, field, () => crowd.life.faults.length > 0);
       await crowd.end();
       await cluster.compareReplicas();
       const { p99Ms, limitMs, told } = siege.failovers(crowd.waits());

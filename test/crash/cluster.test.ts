@@ -8,10 +8,9 @@ import { nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { readIdentity } from "../../src/raft/index.ts";
 import { isLong } from "../support/amount.ts";
 import { ClusterProcesses, shardGroups } from "../support/cluster-processes.ts";
-import { NamespaceLinks, ProxyLinks } from "../support/raft-links.ts";
+import { ProxyLinks } from "../support/raft-links.ts";
 import type { KvNode } from "../support/raft-processes.ts";
-import { faultsEach, gapsOf, grounds, Siege, seed } from "../support/siege.ts";
-import { SmallVolume } from "../support/strikes.ts";
+import { faultsEach, gapsOf, grounds, openField, Siege, seed } from "../support/siege.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const publishers = ["p1", "p2", "p3", "p4"];
@@ -20,16 +19,14 @@ test.concurrent.each(grounds)(
   "three processes %s lose no acked append, and hold the same",
   (ground) =>
     withTemporaryFolder(async (folder) => {
-      const spaces = ground === "behind proxies" ? undefined : NamespaceLinks.open();
-      const size = isLong ? "256m" : "48m";
-      using volume = spaces === undefined ? SmallVolume.mount(join(folder, "n1"), size) : undefined;
-      await using cluster = await ClusterProcesses.start(folder, 3, spaces);
+      using field = openField(ground, folder, isLong ? "256m" : "48m");
+      await using cluster = await ClusterProcesses.start(folder, 3, field.links);
       const siege = new Siege();
       let isOver = false;
       const sending = publishers.map((name) => cluster.publish(name, () => isOver));
       try {
         await cluster.served();
-        await siege.run(cluster, new SeededRandom(`cluster ${ground} ${seed}`), volume);
+        await siege.run(cluster, new SeededRandom(`cluster ${ground} ${seed}`), field);
       } finally {
         isOver = true;
       }

@@ -224,7 +224,11 @@ export class MqttProcesses {
   /** A new node joins; this one is evacuated while that is still being filled, and then stopped. */
   async replace(old: Struck): Promise<void> {
     const by = this.nodes.find((node) => node !== old) as ServingProcess;
-    const heir = this.add();
+    // Behind proxies the others tell an address at which nobody listens.
+    const peers = this.nodes.map(
+      ({ node }) => `n${node}=${formatAddress(this.links.listen(node))}`,
+    );
+    const heir = this.add(this.links instanceof ProxyLinks ? { peers } : {});
     await heir.join(by);
     heir.start();
     const stateOf = async ({ node }: Struck) =>

@@ -5,6 +5,7 @@ import { spawnSync } from "node:child_process";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 import { join } from "node:path";
 import type { ListenAddress } from "../../src/base/index.ts";
+import { goWithout } from "./privileges.ts";
 
 export interface Links {
   /** Where `node` listens. */
@@ -160,10 +161,11 @@ export class NamespaceLinks implements Links {
   /** What `mend` has to run: a program, and its words. */
   readonly #mends = new Set<string>();
 
-  /** Undefined without root or without namespaces. */
+  /** Undefined without root or without namespaces, as `goWithout` has it. */
   static open(): NamespaceLinks | undefined {
-    if (process.getuid?.() !== 0 || spawnSync("ip", ["netns", "list"]).status !== 0)
-      return undefined;
+    const without = (reason: string) => goWithout("network namespaces", reason);
+    if (process.getuid?.() !== 0) return without("not root");
+    if (spawnSync("ip", ["netns", "list"]).status !== 0) return without("`ip netns` does not run");
     for (let tries = 0; tries < subnetsMax; tries++) {
       const links = new NamespaceLinks((process.pid + tries) % subnetsMax);
       // Who makes the switch has the subnet.
@@ -171,12 +173,12 @@ export class NamespaceLinks implements Links {
       try {
         links.#createSwitch();
         return links;
-      } catch {
+      } catch (error) {
         links.close();
-        return undefined;
+        return without(String(error));
       }
     }
-    return undefined;
+    return without("`ip netns add` is refused");
   }
 
   private constructor(subnet: number) {

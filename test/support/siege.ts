@@ -1,10 +1,12 @@
 // Faults, one after the other, at a cluster of real processes under load. A test besieges two clusters
 // side by side, since both wait most of the time: one behind byte-level proxies, with a small volume,
-// and one in network namespaces, which is also restarted and moved. Without root both are behind proxies.
+// and one in network namespaces, which is also restarted and moved. Without root that one is behind
+// proxies too, and says so.
 //
 // FLAGSTONE_FAULTS is the number for both together; FLAGSTONE_SEED chooses victims and times;
 // FLAGSTONE_TELL=1 prints each fault as it ends.
 
+import { join } from "node:path";
 import type { SeededRandom } from "../../src/base/index.ts";
 import { isLong } from "./amount.ts";
 import type { Pace } from "./pace.ts";
@@ -23,7 +25,7 @@ import {
   killAll,
   type Named,
   pause,
-  type SmallVolume,
+  SmallVolume,
   type Strike,
   type Struck,
   unplug,
@@ -34,6 +36,23 @@ export const faultsEach = Math.ceil(
   Number(process.env.FLAGSTONE_FAULTS ?? (isLong ? 500 : 40)) / 2,
 );
 export const grounds = ["behind proxies", "in network namespaces"] as const;
+type Ground = (typeof grounds)[number];
+
+/** What a cluster stands on: as much of its ground as can be had here. */
+export type Field = Disposable & {
+  readonly ground: Ground;
+  /** Undefined: proxies. The cluster closes them. */
+  readonly links: NamespaceLinks | undefined;
+  /** Of node 1. */
+  readonly volume: SmallVolume | undefined;
+};
+
+export function openField(ground: Ground, folder: string, volumeSize: string): Field {
+  const isProxies = ground === "behind proxies";
+  const links = isProxies ? undefined : NamespaceLinks.open();
+  const volume = isProxies ? SmallVolume.mount(join(folder, "n1"), volumeSize) : undefined;
+  return { ground, links, volume, [Symbol.dispose]: () => volume?.[Symbol.dispose]() };
+}
 
 /** An election takes 2 to 4 s, a client notices silence after 3 s. */
 const failoverMsMax = 8_000;
@@ -95,21 +114,30 @@ const common = {
   cutForLong: ["cut until others serve", cutForLong],
   oneWay: ["one-way cut", cutOneWay],
   oneLink: ["cut of one link", cutOne],
+  restart: ["rolling restart", restartInTurn],
+  moved: ["move to a new node", move],
 } as const;
 
 /** Twenty, so that CI has each of them. */
-function strikesOf(links: Links, volume: SmallVolume | undefined): ReadonlyArray<Named<Besieged>> {
-  const { kill, killForLong, pause, cut, cutForLong, oneWay, oneLink } = common;
+function strikesOf(links: Links, { ground, volume }: Field): ReadonlyArray<Named<Besieged>> {
+  const { kill, killForLong, pause, cut, cutForLong, oneWay, oneLink, restart, moved } = common;
   if (links instanceof NamespaceLinks) {
     const unplugged = ["unplugged", unplug(links)] as const;
     const impaired = ["impaired", impair(links)] as const;
     return [
-      ...[killForLong, cut, unplugged, pause, ["move to a new node", move] as const],
-      ...[oneWay, impaired, kill, cutForLong, oneLink, ["rolling restart", restartInTurn] as const],
+      ...[killForLong, cut, unplugged, pause, moved],
+      ...[oneWay, impaired, kill, cutForLong, oneLink, restart],
       ...[unplugged, cut, pause, killForLong, oneWay, impaired, unplugged, pause, cut],
     ];
   }
   const held = ["held links", holdUp(links as ProxyLinks)] as const;
+  if (ground !== "behind proxies") {
+    // The move is the last: no proxy stands before the new node, so nothing would cut it off.
+    return [
+      ...[killForLong, cut, held, pause, oneWay, kill, cutForLong, oneLink, restart],
+      ...[held, cut, pause, killForLong, oneWay, kill, held, oneLink, pause, cut, moved],
+    ];
+  }
   const full = volume === undefined ? kill : (["full disk", fillUp(volume)] as const);
   return [
     ...[kill, cut, pause, oneWay, killForLong, held, oneLink, ["kill -9 of all", killAll] as const],
@@ -131,10 +159,10 @@ export class Siege {
   async run(
     cluster: Besieged,
     random: SeededRandom,
-    volume: SmallVolume | undefined,
+    field: Field,
     isLost = (): boolean => false,
   ): Promise<void> {
-    const strikes = strikesOf(cluster.links, volume);
+    const strikes = strikesOf(cluster.links, field);
     for (let fault = 0; fault < faultsEach && !isLost(); fault++) {
       const own = random.split(`fault ${fault}`);
       const [name, strike] = strikes[fault % strikes.length] as Named<Besieged>;

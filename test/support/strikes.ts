@@ -4,12 +4,14 @@ import { spawnSync } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import type { SeededRandom } from "../../src/base/index.ts";
+import { goWithout } from "./privileges.ts";
 import type { Links, NamespaceLinks, ProxyLinks } from "./raft-links.ts";
 import { sleep } from "./raft-processes.ts";
 
 /** A process that can be struck. */
 export interface Struck {
   readonly node: number;
+  readonly isUp: boolean;
   /** Nothing, where it is up. */
   start(): void;
   stop(signal: NodeJS.Signals): Promise<void>;
@@ -117,12 +119,13 @@ export class SmallVolume {
     this.#path = path;
   }
 
-  /** Makes the folder; undefined without root, and it is a plain one. */
+  /** Makes the folder; undefined without root, as `goWithout` has it, and it is a plain one. */
   static mount(path: string, size: string): SmallVolume | undefined {
     mkdirSync(path);
     const words = ["-t", "tmpfs", "-o", `size=${size}`, "tmpfs", path];
-    const isMounted = process.getuid?.() === 0 && spawnSync("mount", words).status === 0;
-    return isMounted ? new SmallVolume(path) : undefined;
+    if (process.getuid?.() !== 0) return goWithout("a tmpfs", "not root");
+    const { status, error, stderr } = spawnSync("mount", words, { encoding: "utf8" });
+    return status === 0 ? new SmallVolume(path) : goWithout("a tmpfs", error?.message ?? stderr);
   }
 
   /** Somebody else writes until it takes no more. */
@@ -151,13 +154,14 @@ export class SmallVolume {
   }
 }
 
-/** Of whoever has its data there. */
+/** Of whoever has its data there. @throws where a node has ended: each has to wait for room. */
 export const fillUp =
   (volume: SmallVolume): Strike<Linked> =>
   async ({ nodes }, _victim, random) => {
     volume.fill();
     await sleep(random.between(1_000, 4_000));
     volume.free();
-    for (const node of nodes) node.start();
+    const ended = nodes.find(({ isUp }) => !isUp);
+    if (ended !== undefined) throw new Error(`node ${ended.node} has ended on a full disk`);
     return undefined;
   };
