@@ -73,3 +73,14 @@ test("a paced client loses nothing beside a drain, a compaction and a drop", asy
   expect(code).toBe(0);
   expect(lines).toHaveLength(5);
 });
+
+test("bench cluster measures three nodes, and one that comes back", async () => {
+  const short = ["--seconds", "0.3", "--away", "0.5"];
+  const { code, lines } = await bench("cluster", ["--parts", "store", "--nodes", "3", ...short]);
+  expect(code).toBe(0);
+  expect(lines.slice(1)).toMatchObject([
+    { scenario: "appends", nodes: 3 },
+    { scenario: "comes back" },
+    { scenario: "judged", doubled: 0 },
+  ]);
+});

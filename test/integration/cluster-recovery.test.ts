@@ -27,6 +27,7 @@ const publish = (node: LaunchedMember, topic: string): Promise<unknown> =>
 
 test("the last of three goes on alone with all it has, on typed words, and never by itself", () =>
   withTemporaryFolder(async (folder) => {
+    const beganMs = Date.now();
     const seeds = names.map((name, at) => `${name}=127.0.0.1:${base + at}`);
     const keysOf = (name: string) => {
       const port = base + names.indexOf(name);
@@ -69,6 +70,9 @@ test("the last of three goes on alone with all it has, on typed words, and never
 
     const looked = await flagstone(folder, ...config, "--with", "n2.survey");
     expect(looked).toMatch(/GROUP +NODE +EPOCH +TERM +INDEX +WRITTEN +BEHIND/);
+    const written = looked.match(/\d{4}-\d\d-\d\dT[\d:.]+Z/g)?.map(Date.parse) ?? [];
+    expect(written, looked).not.toEqual([]);
+    expect(written.filter((atMs) => !(beganMs <= atMs && atMs <= Date.now()))).toEqual([]);
     expect(looked).toContain("Nothing is changed.");
     expect(looked).toContain("OLD: group 0 at node 2: its group has gone on without it.");
     expect(looked).toMatch(/^UNSURE: .*\nMost of them were acknowledged/m);

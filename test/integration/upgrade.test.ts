@@ -66,6 +66,15 @@ test("R107: a cluster of the former release is upgraded node by node under load,
     expect(await first.admin.upgradeCluster()).toEqual({ version: releaseVersions.max });
     await crowd.served();
     await crowd.end();
+
+    // The way back is shut now, and trying it does the directory no harm.
+    await third.stop("SIGTERM");
+    third.launcher = old;
+    third.start();
+    await cluster.until("ended", () => !third.isUp || third.mqttPort !== undefined);
+    expect(third.crashes).toEqual([expect.stringMatching(/^exit 4: .*CLUSTER_RELEASE_TOO_OLD/s)]);
+    third.launcher = today;
+    await cluster.start();
     await expectGoldenContents(third.mqttPort ?? 0);
     await cluster.compareReplicas();
     console.log(`upgrade from ${former.commit.slice(0, 7)}: ${crowd}`);

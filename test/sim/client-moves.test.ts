@@ -101,7 +101,7 @@ test("a node that stops hands its leaderships over, then sends its clients to th
     clients.push(await SimClient.connect(first, `client ${number}`));
   }
   const leads = async () => (await memberOf(first).port.look()).sites[0]?.leads;
-  // Whoever leads: the first has to lead something for the test to see it given up.
+  expect(await first.clock.complete(leads())).toBeGreaterThan(0);
   const closed = first.node?.close();
   await first.clock.runUntil(() =>
     clients.some(({ received }) => received.at(-1)?.type === "disconnect"),
@@ -118,6 +118,20 @@ test("a node that stops hands its leaderships over, then sends its clients to th
   ]);
   first.die("kill");
   for (const machine of [second, third]) expect(memberOf(machine).leaderless()).toEqual([]);
+});
+
+test("a store node that stops has handed its leaderships over: nobody waits for an election", async () => {
+  const [first, ...others] = await start("store node", { cluster: { storeOnly: true } });
+  expect(first.parts?.broker).toBeUndefined();
+  const view = await first.clock.complete(memberOf(first).port.look());
+  const groups = view.groups.map(({ group }) => group);
+  const ledBy = (machine: MqttMachine) =>
+    groups.filter((group) => memberOf(machine).host.group(group)?.status().role === "leader");
+  await first.clock.runUntil(() => ledBy(first).length > 0, 60_000);
+  await first.stop();
+  // Far less than an election waits.
+  await first.clock.advance(100);
+  expect(others.flatMap(ledBy)).toHaveLength(groups.length);
 });
 
 test.each([

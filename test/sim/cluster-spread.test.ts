@@ -320,6 +320,13 @@ test("a move that is throttled copies no faster", async () => {
   await five.until(() => moves().get("move-2").state === "done");
 });
 
+test("the same move without a throttle is done by then", async () => {
+  const { five, moves } = await pausedEvacuation("throttled", 80);
+  await five.complete(moves().steer("move-2", "resume"));
+  await five.clock.advance(7_000);
+  expect(moves().get("move-2").state).toBe("done");
+});
+
 // ---------------------------------------------------------------- a majority is lost
 
 function lose(five: SpreadFive, lost: readonly ClusterMachine[]): number[] {

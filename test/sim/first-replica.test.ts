@@ -1,8 +1,10 @@
 // A local data directory becomes the first replica of a cluster, in place: cut off at each of its
 // file-system steps, on a simulated disk.
 
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { MemoryKv } from "../../src/kv/memory-store.ts";
 import { FirstReplicaRun, type Strike } from "../support/first-replica-run.ts";
+import { append, appendRequest } from "../support/store-calls.ts";
 
 const one = process.env.FLAGSTONE_SIM_STEP;
 const isLong = process.env.FLAGSTONE_LONG === "1";
@@ -36,6 +38,42 @@ test("a node of a cluster serves all that the local node had, and goes on behind
   const second = await run.heldByMember();
   expect(second.held).not.toEqual(before);
   expect(second.timeUs).toBeGreaterThan(first.timeUs);
+});
+
+test("no message is copied: less is written than one of them has", async () => {
+  const run = new FirstReplicaRun("no copy");
+  const { machine } = run;
+  let putBytes = 0;
+  const { batch } = MemoryKv.prototype;
+  const batches = vi.spyOn(MemoryKv.prototype, "batch").mockImplementation(function (
+    this: MemoryKv,
+  ) {
+    const made = batch.call(this);
+    const put = made.put.bind(made);
+    made.put = (key, value) => {
+      putBytes += value.length;
+      return put(key, value);
+    };
+    return made;
+  });
+  onTestFinished(() => batches.mockRestore());
+  const { store } = await machine.boot();
+  const [count, frameBytes] = [40, 50_000];
+  for (let at = 0; at < count; at++) {
+    // Drawn, so that it does not pack.
+    const frame = Buffer.alloc(frameBytes).map(() => machine.random.between(0, 255)) as Buffer;
+    await machine.clock.complete(append(store, appendRequest(`t/${at}`, "", { frame })));
+    if (at === count / 2) await machine.clock.complete(store.rotate());
+  }
+  await machine.clock.complete(store.checkpoint());
+  machine.kill();
+  expect(putBytes).toBeGreaterThan(count * frameBytes);
+
+  const writtenBytes = () => putBytes + machine.disk.counters.writtenBytes;
+  const before = writtenBytes();
+  await run.become();
+  await run.heldByMember();
+  expect(writtenBytes() - before).toBeLessThan(frameBytes);
 });
 
 test("cut off at any step it is the old directory or a member, and a rerun finishes", async () => {

@@ -19,6 +19,7 @@ import {
 import { MemoryDriver } from "../../src/kv/index.ts";
 import type { NodeParts } from "../../src/node/assemble.ts";
 import { assembleServingNode } from "../../src/node/cluster/serving-node.ts";
+import { assembleStoreNode } from "../../src/node/cluster/store-node.ts";
 import { createSettings } from "../../src/node/config/config.ts";
 import type { Settings } from "../../src/node/config/keys.ts";
 import { composeNode, type RunningNode } from "../../src/node/node.ts";
@@ -39,7 +40,7 @@ export type ClusterEvent = {
 function settingsOf(
   name: string,
   names: readonly string[],
-  { cluster: own, ...config }: { readonly cluster?: object },
+  { cluster: own, ...config }: { readonly cluster?: { readonly storeOnly?: boolean } },
 ): Settings {
   const served = createSettings({
     authentication: { chain: ["anonymous"] },
@@ -58,7 +59,7 @@ function settingsOf(
       ...own,
     },
   });
-  return { ...served, cluster: { ...cluster, storeOnly: false } };
+  return { ...served, cluster: { ...cluster, storeOnly: own?.storeOnly ?? false } };
 }
 
 export class MqttCluster {
@@ -98,7 +99,10 @@ export class MqttCluster {
     await this.clock.runUntil(
       () =>
         alive().some(({ failure }) => failure !== undefined) ||
-        alive().every(({ node, peers }) => node && peers.length === alive().length - 1),
+        alive().every(({ node, parts, peers }) => {
+          // A store node opens no channel to the others.
+          return node && (parts?.broker === undefined || peers.length === alive().length - 1);
+        }),
       limitMs,
     );
     for (const { failure } of alive()) if (failure !== undefined) throw failure;
@@ -236,7 +240,8 @@ export class MqttMachine {
         logger: this.#logger(isAlive),
       },
       async (context) => {
-        const assembled = await assembleServingNode(context);
+        const { storeOnly } = this.#settings.cluster;
+        const assembled = await (storeOnly ? assembleStoreNode : assembleServingNode)(context);
         if (isAlive()) this.parts = assembled.parts;
         return assembled;
       },

@@ -43,6 +43,33 @@ test.each([
 });
 
 test.each([
+  ["pause move-1", ["move-1", "pause"], "move-1: running\n"],
+  ["resume move-1", ["move-1", "resume"], "move-1: running\n"],
+  ["cancel move-1", ["move-1", "cancel"], "move-1: running\n"],
+  [
+    "throttle move-1 --rate 8",
+    ["move-1", "throttle", 8 * 2 ** 20],
+    "move-1: each shard is copied at 8.0 MiB/s at most\n",
+  ],
+  [
+    "throttle move-1 --rate 0",
+    ["move-1", "throttle", 0],
+    "move-1: each shard is copied as configured\n",
+  ],
+])("tasks %s is passed on, and the node's answer is told", async (line, args, said) => {
+  expect(await run(`tasks ${line}`)).toEqual({ code: 0, said, asked: [args] });
+});
+
+test.each([
+  ["throttle move-1", "--rate is missing"],
+  ["throttle move-1 --rate fast", "--rate"],
+  ["pause", "the task is missing"],
+])("tasks %s is refused, and nothing is changed", async (line, said) => {
+  const refused = { code: 2, said: expect.stringContaining(said), asked: [] };
+  expect(await run(`tasks ${line}`)).toEqual(refused);
+});
+
+test.each([
   ["move 3", "--address or --zone is missing"],
   ["forget 2", "node 2 answers: evacuate it, or say --force"],
   [

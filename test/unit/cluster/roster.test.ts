@@ -118,6 +118,16 @@ describe("the roster", () => {
     expect(run([{ kind: "evacuate", node: 3 }], shrunk).told).toBe("ok");
   });
 
+  test("more replicas than there are active sites are refused", () => {
+    const five: RosterCommand = { kind: "replicas", count: 5 };
+    const joining = run([{ kind: "join", site: siteOf(5) }], four).roster;
+    expect(run([five], joining)).toMatchObject({
+      roster: joining,
+      told: "5 replicas need 5 active sites, and there are 4: join more first",
+    });
+    expect(run([{ kind: "activate", node: 5 }, five], joining).roster.replicas).toBe(5);
+  });
+
   test("a site leaves when nothing is placed on it, and stays if it is told so before", () => {
     const placed = run([{ kind: "place", shard: 7, nodes: [4, 1, 2] }], four).roster;
     expect(placed.placements.get(7)).toEqual([1, 2, 4]);
