@@ -46,8 +46,11 @@ export function onHeartbeat(state: RaftState, message: Heartbeat): void {
   const { log } = state;
   const { from, commit, round } = message;
   heardLeader(state, from);
-  if (commit <= log.lastIndex) log.commitTo(commit);
-  else {
+  if (commit <= log.lastIndex) {
+    // Only a log that ends in this term is known to be the leader's: where the disk has lost what was
+    // acknowledged, entries that it had replaced may be back. Appends bring the commit index too.
+    if (log.lastTerm === state.term) log.commitTo(commit);
+  } else {
     // The leader never names more than we acknowledged: our disk has lost it, and nobody else knows.
     const hint = { hintIndex: log.lastIndex, hintTerm: log.lastTerm };
     answer(state, from, { rejected: true, index: commit, ...hint });

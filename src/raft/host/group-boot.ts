@@ -8,7 +8,8 @@
 import { type Disk, isCodedError } from "../../base/index.ts";
 import type { LogComponents, LogGap, WriteAheadLog } from "../../log/index.ts";
 import { decodeEntryPayload } from "../codec.ts";
-import type { Entry, RaftBoot, SnapshotMeta } from "../core/types.ts";
+import { reaches } from "../core/doubt.ts";
+import type { Entry, EntryPosition, RaftBoot, SnapshotMeta } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
 import { cutKind } from "./disk-queue.ts";
 import { markCut } from "./doubt.ts";
@@ -75,8 +76,10 @@ export async function bootGroup(
   // Cleared: the record that made its log void would keep the shared one for ever.
   const isVoid = found.removed && base.index === 0 && entries.length === 0;
   if (isVoid && damage === undefined) log.forget(group);
-  const meta = damage === undefined ? found : await markRepairing(metas, found);
-  const lastIndex = entries.at(-1)?.index ?? base.index;
+  const marked = damage === undefined ? found : await markRepairing(metas, found);
+  const last = entries.at(-1) ?? base;
+  const meta = await distrustCommit(metas, marked, last);
+  const lastIndex = last.index;
   const applied = Math.max(base.index, Math.min(machine.durableIndex, lastIndex));
   const raft = {
     hardState: meta.hardState,
@@ -186,6 +189,19 @@ function gapAbove(gaps: readonly LogGap[], index: number): string | undefined {
 function lossWithoutTrace({ hardState: { commit } }: GroupMeta, lastIndex: number) {
   if (commit <= lastIndex) return undefined;
   return `the log ends at ${lastIndex}, ${commit} was committed here`;
+}
+
+/**
+ * Records that are lost may have replaced entries of an earlier term, which stand in the log again, and
+ * below the commit index. What is committed of them a leader has to say.
+ */
+async function distrustCommit(metas: MetaFile, found: GroupMeta, last: EntryPosition) {
+  const { hardState, repairing, lost } = found;
+  const hasLost = repairing || (lost !== undefined && !reaches(last, lost));
+  if (!hasLost || last.term >= hardState.term || hardState.commit === 0) return found;
+  const meta = { ...found, hardState: { ...hardState, commit: 0 } };
+  await metas.saved(meta);
+  return meta;
 }
 
 /**

@@ -43,6 +43,8 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
   const number = await mapCopyNumber(store);
   await removeMaps(dir, mapFolder(number), { ...parts.kv });
   const folder = mapFolder(number + 1);
+  // Rows of a try before would outlive their deletion.
+  await parts.kv.driver.destroy(joinPath(dir, folder));
   const kv = await DurableKv.open(joinPath(dir, folder), { verifyBytesMax }, parts.kv);
   try {
     let bytes = 0;

@@ -14,6 +14,7 @@ import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-cop
 import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import type { Group } from "../../../src/raft/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { ShardStore } from "../../../src/store/shard-store.ts";
 import { amount } from "../../support/amount.ts";
 import {
   createReplicaWorld,
@@ -266,6 +267,24 @@ async function returnToMap(): Promise<number | undefined> {
 
 test("of a map, behind its first page, only the rows around those that differ are sent", async () => {
   expect(await returnToMap()).toBeLessThan(450_000);
+});
+
+test("a row that a copy had staged before it was cut off does not outlive its deletion", async () => {
+  const rig = await begin("copies 14");
+  const third = rig.node(3);
+  await rig.run(third.stop());
+  await rig.put([{ key: "goes", value: Buffer.from("x") }]);
+  await rig.cut();
+  const replace = vi.spyOn(ShardStore.prototype, "replace").mockReturnValue(new Promise(() => {}));
+  onTestFinished(() => replace.mockRestore());
+  void rig.open(third);
+  await rig.world.clock.advance(10_000);
+  third.end("kill");
+  replace.mockRestore();
+  await rig.put([{ key: "goes", value: undefined }]);
+  await rig.cut();
+  await rig.run(rig.open(third));
+  await rig.expectEqual();
 });
 
 test("a former release is not told which rows are known, and sends them all", async () => {

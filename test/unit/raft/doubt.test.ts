@@ -74,3 +74,14 @@ test("a doubt holds a group up once anybody is heard, who may be a voter by a lo
   raft.dropDoubt();
   expect([backs(raft, 3, 2), raft.isHeldByDoubt]).toEqual([true, false]);
 });
+
+test("a heartbeat does not commit an entry that is back because its successor was lost", () => {
+  const found = {
+    hardState: { term: 2, vote: 0, commit: 1 },
+    entries: [empty(1, 1), empty(2, 1)],
+    lost: { term: 2, index: 2 },
+  };
+  const raft = new Raft(1, settings, longest, boot([1, 2, 3], found));
+  raft.step({ type: "heartbeat", from: 2, to: 1, term: 2, commit: 2, round: 0 });
+  expect(raft.commit).toBe(1);
+});

@@ -2,12 +2,15 @@
 
 import { expect, test } from "vitest";
 import { doubtElectionsMax } from "../../../../src/raft/host/doubt.ts";
+import { metaPath } from "../../../../src/raft/host/identity.ts";
+import { MetaFile } from "../../../../src/raft/host/meta-file.ts";
 import { layoutOf, type PlacedFlush } from "../../../support/log-layout.ts";
 import { MemoryDisk } from "../../../support/memory-disk.ts";
 import {
   hostOf,
   logDir,
   RaftCluster,
+  raftDir,
   type Station,
   testSettings,
 } from "../../../support/raft-cluster.ts";
@@ -97,4 +100,25 @@ test("a doubt about an unreadable header ends in an idle group whose leader has 
   await cluster.restart(spoilt);
   expect(cluster.group(spoilt.node).status().doubting).toBe(true);
   await cluster.until(() => !cluster.group(spoilt.node).status().doubting, doubtMs / 2);
+});
+
+test("an entry that a lost flush had replaced is not applied by the commit index of its successor", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  const spoilt = cluster.station(leader.node);
+  for (const each of cluster.stations) if (each !== spoilt) cluster.stop(each, "kill");
+  cluster.propose(leader, "replaced").catch(() => undefined); // no majority has it
+  await cluster.clock.advance(100);
+  const { lastIndex: index, term } = leader.status();
+  cluster.stop(spoilt, "kill");
+  // As if the next leader's entry had stood in its place, committed, in a flush that was cut.
+  const metas = await cluster.complete(MetaFile.open(spoilt.disk.attach(), metaPath(raftDir)));
+  const hardState = { term: term + 1, vote: 0, commit: index };
+  const lost = { term: term + 1, index };
+  await cluster.complete(metas.saved({ ...metas.get(1)!, hardState, lost }));
+  await cluster.complete(metas.close());
+  await cluster.restart(spoilt);
+  await cluster.clock.advance(1_000);
+  expect(cluster.texts(spoilt.node)).toEqual([]);
 });
