@@ -14,7 +14,6 @@ import { defaultCopySettings, RemoteCopy } from "../../../src/cluster/remote-cop
 import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import type { Group } from "../../../src/raft/index.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
-import { ShardStore } from "../../../src/store/shard-store.ts";
 import { amount } from "../../support/amount.ts";
 import {
   createReplicaWorld,
@@ -274,14 +273,18 @@ test("a row that a copy had staged before it was cut off does not outlive its de
   const third = rig.node(3);
   await rig.run(third.stop());
   await rig.put([{ key: "goes", value: Buffer.from("x") }]);
+  await goOn(rig);
   await rig.cut();
-  const replace = vi.spyOn(ShardStore.prototype, "replace").mockReturnValue(new Promise(() => {}));
-  onTestFinished(() => replace.mockRestore());
+  third.onPhase = (name) => {
+    const isStaged = third.kv.paths.some((path) => /state.*map-1$/.test(path));
+    if (name === "copy.staged" && isStaged) third.end("kill");
+  };
   void rig.open(third);
   await rig.world.clock.advance(10_000);
-  third.end("kill");
-  replace.mockRestore();
+  expect(third.process).toBeUndefined();
+  third.onPhase = () => undefined;
   await rig.put([{ key: "goes", value: undefined }]);
+  await goOn(rig);
   await rig.cut();
   await rig.run(rig.open(third));
   await rig.expectEqual();
