@@ -24,13 +24,17 @@ type Site = {
   send(to: Site): boolean;
 };
 
-async function site(number: number, certificates?: PeerCertificates): Promise<Site> {
+async function site(
+  number: number,
+  certificates?: PeerCertificates,
+  stuckMs = defaultStreamSettings.stuckMs,
+): Promise<Site> {
   const siteId = String(number).padStart(32, "0");
   const identity = { clusterId: "c1".repeat(16), siteId, diskId: siteId };
   const network = certificates ? createTlsNetwork(certificates) : nodeNetwork;
   const listen = { host: "127.0.0.1", port: 0 };
   const transport = new StreamTransport(
-    { ...defaultStreamSettings, listen },
+    { ...defaultStreamSettings, listen, stuckMs },
     { network, clock: systemClock, logger: silentLogger, identity },
   );
   const frames: string[] = [];
@@ -67,6 +71,17 @@ test("two members of one authority talk", async () => {
   expect(two.frames[0]).toBe("from 1");
   await one.transport.close();
   await two.transport.close();
+});
+
+test("a connection that carries only small frames is not taken for stuck", async () => {
+  const stuckMs = 1_000;
+  const [one, two] = [await site(1, ofNode1, stuckMs), await site(2, ofNode2, stuckMs)];
+  await meet(one, two);
+  expect(await until(() => one.send(two) && two.send(one))).toBe(true);
+  const isCut = await until(() => !one.send(two) || !two.send(one), 2 * stuckMs);
+  await one.transport.close();
+  await two.transport.close();
+  expect([isCut, one.transport.counters.stuck]).toEqual([false, 0]);
 });
 
 test("a certificate of another authority, of another member, or none at all is refused", async () => {

@@ -110,6 +110,11 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
   const remote = socket.remoteAddress
     ? formatAddress({ host: socket.remoteAddress, port: socket.remotePort ?? 0 })
     : "unix";
+  // Under TLS every write is unsent for a moment, and node's own "drain" comes only behind a full
+  // buffer: a queue of small frames would never be seen to move.
+  const flushed = (): void => {
+    if (socket.writableLength === 0 && !socket.destroyed) handlers.onDrain();
+  };
   const connection: NamedConnection = {
     remote,
     peerNames: namesOf(socket),
@@ -117,7 +122,7 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
       return socket.writableLength;
     },
     write: (bytes) => {
-      if (!isClosing && socket.writable && bytes.length > 0) socket.write(bytes);
+      if (!isClosing && socket.writable && bytes.length > 0) socket.write(bytes, flushed);
     },
     pause: () => {
       socket.pause();
@@ -138,7 +143,6 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
   socket.on("data", (bytes: Buffer) => {
     if (!socket.destroyed) handlers.onData(bytes);
   });
-  socket.on("drain", () => handlers.onDrain());
   socket.on("error", (cause) => {
     error = networkErrors.failed({ address: remote, errno: toError(cause).message }, cause);
   });
