@@ -136,6 +136,13 @@ export const adminErrors = defineErrors({
     message: "this node has no current copy of shard {shard}: ask {where}, or later",
     help: "It has joined or come back and is being sent the shard, or it is being evacuated.",
   },
+  behind: {
+    code: "ADMIN_BEHIND",
+    kind: "retry",
+    message:
+      "this node is behind in shard {shard}, or does not reach its leader: ask node {leader}, or later",
+    help: "If it lasts, look for `raft.peer_away` in the logs of both nodes, and at the network between them.",
+  },
   noMajority: {
     code: "ADMIN_NO_MAJORITY",
     kind: "retry",

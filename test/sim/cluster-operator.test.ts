@@ -3,6 +3,7 @@
 import { afterEach, expect, test, vi } from "vitest";
 import { runningPartsOf } from "../../src/node/admin/running.ts";
 import type { SecurityFace } from "../../src/node/assemble.ts";
+import { raftErrors } from "../../src/raft/index.ts";
 import { adminWorld } from "../support/admin-world.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -52,6 +53,18 @@ test.each([
   expect(await askAt(a, method, path, body)).toMatchObject({
     code: "ADMIN_NO_MAJORITY",
     detail: expect.stringContaining("start the nodes that are down"),
+  });
+});
+
+test("a node that has its copy and only does not reach the leader is not said to lack one", async () => {
+  const { shard } = await start("behind");
+  const { member } = cluster.machines
+    .map(({ parts }) => parts!)
+    .find((parts) => parts.member!.host.group(shard)!.status().role !== "leader")!;
+  const timeout = raftErrors.readTimeout({ group: shard });
+  expect(member!.port.explain(timeout)).toMatchObject({
+    code: "ADMIN_BEHIND",
+    message: expect.stringContaining(`is behind in shard ${shard}, or does not reach its leader`),
   });
 });
 

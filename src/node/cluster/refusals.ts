@@ -16,10 +16,11 @@ export function withWayOut({ board, roster, node }: ClusterNode, error: unknown)
   const leader = board.leaderOf(shard);
   // One that is evacuated is not always told when it is taken out.
   const isLeaving = roster.roster.sites.get(node)?.state === "evacuating";
-  // With a leader elsewhere it is only behind.
   const isLed = leader !== 0 && leader !== node;
-  if (!isLed && !isLeaving && !board.isOutOfDate(shard))
+  if (!isLeaving && !board.isOutOfDate(shard)) {
+    if (isLed) return adminErrors.behind({ shard, leader }, error);
     return adminErrors.noMajority({ shard }, error);
+  }
   const where = isLed ? `node ${leader}` : "another node";
   return adminErrors.noCopy({ shard, where }, error);
 }

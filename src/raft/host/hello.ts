@@ -13,7 +13,7 @@ export const versionMax = frameVersion;
 /** Whole frame; all that a stranger may send. */
 export const helloBytesMax = 1024;
 const refusalBytesMax = 512;
-const [placeTag, selfTag] = [1, 2];
+const [placeTag, selfTag, unheardTag] = [1, 2, 3];
 
 export type Hello = {
   readonly versionMin: number;
@@ -31,6 +31,8 @@ export type Said = {
   /** For a peer that has not heard of the sender yet. */
   readonly self?: Self | undefined;
   readonly places: Places;
+  /** Nothing of the site that was dialled has arrived for long. Last: former releases stop at it. */
+  readonly isUnheard?: boolean | undefined;
 };
 
 export type Self = Pick<Member, "node" | "name" | "address">;
@@ -42,7 +44,7 @@ export function encodeHello(
   refusal: string,
   life: Life | undefined,
   to?: Uuid,
-  { self, places }: Said = { places: new Map() },
+  { self, places, isUnheard }: Said = { places: new Map() },
 ): Buffer {
   const text = refusal.slice(0, refusalBytesMax / 4);
   const writer = new ByteWriter().u8(versionMin).u8(versionMax).string(text);
@@ -55,9 +57,10 @@ export function encodeHello(
   for (const [site, address] of places) {
     const place = new ByteWriter().raw(Buffer.from(site, "hex"));
     writePlace(place, address);
-    if (writer.length + place.length > helloBytesMax - frameOverheadBytes - 1) break;
+    if (writer.length + place.length > helloBytesMax - frameOverheadBytes - 2) break;
     writer.u8(placeTag).raw(place.finish());
   }
+  if (isUnheard) writer.u8(unheardTag);
   return writer.finish();
 }
 
@@ -71,13 +74,15 @@ export function decodeHello(body: Buffer): Hello | undefined {
     const to = reader.remaining > 0 ? readUuid(reader) : undefined;
     const places = new Map<Uuid, ListenAddress>();
     let self: Self | undefined;
+    let isUnheard = false;
     while (reader.remaining > 0) {
       const tag = reader.u8();
       if (tag === placeTag) places.set(readUuid(reader), readPlace(reader));
+      else if (tag === unheardTag) isUnheard = true;
       else if (tag !== selfTag) break;
       else self = { node: reader.varint(), name: reader.string(), address: readPlace(reader) };
     }
-    return { versionMin: min, versionMax: max, refusal, life, to, self, places };
+    return { versionMin: min, versionMax: max, refusal, life, to, self, places, isUnheard };
   } catch (error) {
     if (isCodedError(error) && error.kind === "corrupt") return undefined;
     throw error;

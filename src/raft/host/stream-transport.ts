@@ -5,8 +5,8 @@
 // Keeps: nothing is taken from a stranger but one small frame; a site is let in by the allow-list,
 // and under mTLS only with a certificate that names it; every frame of a connection is of the disk
 // that said hello; a member's disk speaks on one connection, the newest meant for this site, and copies
-// of it on none; a queue is bounded, and what does not move or is not answered for long, or goes to an
-// earlier start of a peer than the one that speaks, is cut off and dialled anew.
+// of it on none; a queue is bounded, and what does not move or is not answered for long, or is said
+// not to arrive, or goes to an earlier start of a peer than the one that speaks, is cut off and dialled anew.
 
 import {
   type ByteConnection,
@@ -36,6 +36,7 @@ import {
 } from "./hello.ts";
 import type { Identity, Uuid } from "./identity.ts";
 import { copyRefusal, type Life, type OwnLife, Speakers } from "./life.ts";
+import { LinkWatch } from "./link-watch.ts";
 import type { Member } from "./members.ts";
 import { PeerAddresses } from "./peer-addresses.ts";
 import type { Transport, TransportEvents } from "./ports.ts";
@@ -104,7 +105,7 @@ export const streamCounterHelp = {
   malformed: "Connections cut off over a frame that cannot be",
   crowded: "Connections closed at the limit",
   queuesFull: "Frames not taken for a full queue",
-  stuck: "Connections given up since nothing moved, or nothing was answered",
+  stuck: "Connections given up since nothing moved, arrived or was answered",
 } as const;
 
 /** Of one peer: the table's address, the configured one, and a few that it has said. */
@@ -124,9 +125,9 @@ type Dial = {
   life: Life | undefined;
   isUp: boolean;
   waitMs: number;
-  stuckSinceMs: number | undefined;
-  /** From when to when the peer has been spoken to, without a pause and without a word from it. */
-  unanswered: { readonly fromMs: number; toMs: number } | undefined;
+  readonly watch: LinkWatch;
+  /** Why the connection was given up by this side. */
+  fault: string | undefined;
   cancel: Cancel | undefined;
   isClosed: boolean;
   /** By address. Told once a state lasts, not at each attempt. */
@@ -190,7 +191,8 @@ export class StreamTransport implements Transport {
     for (const [siteId, peer] of wanted) {
       if (this.#dials.has(siteId) || this.#isClosed) continue;
       const none = { connection: undefined, life: undefined };
-      const rest = { ...none, stuckSinceMs: undefined, unanswered: undefined, cancel: undefined };
+      const watch = new LinkWatch(this.#settings.stuckMs, this.#components.clock.elapsedMs());
+      const rest = { ...none, watch, fault: undefined, cancel: undefined };
       const [waitMs] = this.#settings.redialMs;
       const addresses = new PeerAddresses(peer.address, this.#settings.peers?.get(peer.name));
       const reasons = new Map<string, string>();
@@ -267,23 +269,16 @@ export class StreamTransport implements Transport {
     }
   }
 
-  // Heartbeats never fill the kernel's buffer, and TCP waits twice as long behind each try: left to it,
-  // a network that was silent for a minute would be used again up to a minute after it is mended.
-  #checkStuck(dial: Dial, connection: ByteConnection): void {
-    const nowMs = this.#components.clock.elapsedMs();
-    const { stuckMs } = this.#settings;
-    if (connection.unsentBytes === 0) dial.stuckSinceMs = undefined;
-    else dial.stuckSinceMs ??= nowMs;
-    // What was followed by a pause needed no answer.
-    if (dial.unanswered === undefined || nowMs - dial.unanswered.toMs > stuckMs / 2) {
-      dial.unanswered = { fromMs: nowMs, toMs: nowMs };
-    }
-    dial.unanswered.toMs = nowMs;
-    if (nowMs - Math.min(dial.stuckSinceMs ?? nowMs, dial.unanswered.fromMs) <= stuckMs) return;
+  #checkStuck(dial: Dial, { unsentBytes }: ByteConnection): void {
+    const fault = dial.watch.noteSend(this.#components.clock.elapsedMs(), unsentBytes);
+    if (fault !== undefined) this.#giveUp(dial, fault);
+  }
+
+  #giveUp(dial: Dial, fault: string): void {
+    if (dial.fault !== undefined) return;
     this.counters.stuck++;
-    dial.stuckSinceMs = undefined;
-    dial.unanswered = undefined;
-    connection.destroy();
+    dial.fault = `the connection was given up: ${fault}`;
+    dial.connection?.destroy();
   }
 
   #endDial(siteId: Uuid, dial: Dial): void {
@@ -346,9 +341,7 @@ export class StreamTransport implements Transport {
         this.counters.refused++;
         connection.destroy();
       },
-      onDrain: () => {
-        dial.stuckSinceMs = undefined;
-      },
+      onDrain: () => dial.watch.noteDrain(),
       onClose: (error) => {
         cancel();
         const wasUp = dial.isUp;
@@ -356,7 +349,8 @@ export class StreamTransport implements Transport {
         dial.connection = undefined;
         dial.life = undefined;
         if (wasUp) this.#events?.onDown(dial.peer.siteId);
-        this.#dialLater(dial, error?.message ?? reason);
+        this.#dialLater(dial, dial.fault ?? error?.message ?? reason);
+        dial.fault = undefined;
         if (!wasUp) dial.addresses.fail();
       },
     };
@@ -364,7 +358,7 @@ export class StreamTransport implements Transport {
 
   #reached(dial: Dial): void {
     dial.isUp = true;
-    dial.unanswered = undefined;
+    dial.watch.begin();
     dial.reasons.clear();
     dial.addresses.said = undefined;
     [dial.waitMs] = this.#settings.redialMs;
@@ -416,17 +410,18 @@ export class StreamTransport implements Transport {
         cutter.frameBytesMax = frameBytesMax;
         sender = Buffer.from(senderOf(frame));
         siteId = sender.toString("hex", 0, 16);
+        this.#dials.get(siteId)?.watch.noteBytes(clock.elapsedMs());
         return true;
       }
       if (!senderOf(frame).equals(sender)) return false;
       if (isHello(frame)) return this.#noteRenewal(frame);
-      const dial = this.#dials.get(siteId);
-      if (dial !== undefined) dial.unanswered = undefined;
+      this.#dials.get(siteId)?.watch.noteAnswer();
       this.#events?.onFrame(frame);
       return true;
     };
     return {
       onData: (bytes) => {
+        this.#dials.get(siteId)?.watch.noteBytes(clock.elapsedMs());
         if (cutter.add(bytes, onFrame)) return;
         this.counters.malformed++;
         // What was written of a refusal still leaves.
@@ -469,13 +464,15 @@ export class StreamTransport implements Transport {
   }
 
   #hello(refusal: string, to?: Uuid): Buffer {
-    const { identity, self } = this.#components;
+    const { identity, self, clock } = this.#components;
     const { address } = this.#settings;
     const places = new Map(address === undefined ? [] : [[identity.siteId, address]]);
     for (const { peer, addresses } of this.#welcomed()) {
       if (addresses.isElsewhere) places.set(peer.siteId, addresses.current);
     }
-    return encodeFrame(identity, "hello", encodeHello(refusal, this.#life, to, { self, places }));
+    const isUnheard = to !== undefined && this.#dials.get(to)?.watch.isSilent(clock.elapsedMs());
+    const said = { self, places, isUnheard };
+    return encodeFrame(identity, "hello", encodeHello(refusal, this.#life, to, said));
   }
 
   #welcomed(): Dial[] {
@@ -536,7 +533,12 @@ export class StreamTransport implements Transport {
     return undefined;
   }
 
-  #hear(sender: Uuid, { places }: Hello): void {
+  #hear(sender: Uuid, { places, isUnheard }: Hello): void {
+    // Its frames pass for answers here, so only the peer can tell that ours are lost.
+    const own = this.#dials.get(sender);
+    if (isUnheard && own?.isUp && own.watch.shouldBeHeard(this.#components.clock.elapsedMs())) {
+      this.#giveUp(own, "it says that nothing of ours arrives");
+    }
     for (const [siteId, address] of places) {
       const dial = this.#dials.get(siteId);
       if (dial === undefined || dial.isUp) continue;

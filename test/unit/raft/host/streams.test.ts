@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import {
   type ByteConnection,
   type Logger,
@@ -170,6 +170,51 @@ test("a connection stays while its peer answers, and behind a last word that nee
   send(one, two, "a vote, please");
   await streams.clock.runUntil(() => two.frames.includes("a vote, please"));
   expect(one.downs).toEqual([]);
+});
+
+/** Two sites that beat for half a minute. `carry` is the way of what the second writes at first. */
+async function beatOver(carry: (bytes: Uint8Array, out: ByteConnection) => void) {
+  const streams = new Streams();
+  const lifeOf = (number: number) => ({ life: { start: 1, mark: `0${number}`.repeat(16) } });
+  const one = await streams.site(1, lifeOf(1));
+  const host = streams.network.host("node2");
+  const dialled: ByteConnection[] = [];
+  const connect: typeof host.connect = (address, open) =>
+    host.connect(address, (out) => {
+      dialled.push(out);
+      return open(out);
+    });
+  vi.spyOn(streams.network, "host").mockReturnValue({ ...host, connect });
+  const two = await streams.site(2, lifeOf(2));
+  one.transport.setPeers([two.member]);
+  two.transport.setPeers([one.member]);
+  await streams.clock.advance(1_000);
+  const first = dialled[0]!;
+  const out = { write: first.write.bind(first) } as ByteConnection;
+  first.write = (bytes) => carry(bytes, out);
+  for (let count = 0; count < 30; count++) {
+    send(one, two, "beat");
+    send(two, one, `beat ${count}`);
+    await streams.clock.advance(1_000);
+  }
+  return { said: streams.said.join("\n"), one, two };
+}
+
+test("a connection on which nothing arrives is given up, though its peer is heard on the other", async () => {
+  const { said, one, two } = await beatOver(() => undefined);
+  expect(two.downs).toEqual([one.member.siteId]);
+  expect(one.frames).toContain("beat 13");
+  expect(said).toMatch(/2 raft.peer_away .*it says that nothing of ours arrives/);
+  expect(said).toMatch(/1 raft.peer_away .*it does not answer/);
+});
+
+test("a connection stays while bytes arrive on it, however long a frame takes", async () => {
+  const queue: number[] = [];
+  const { one, two } = await beatOver((bytes, out) => {
+    queue.push(...bytes);
+    out.write(Uint8Array.from(queue.splice(0, 1)));
+  });
+  expect([one.frames, two.downs]).toEqual([[], []]);
 });
 
 test("a site that is no member, another cluster or another site at the address is refused by name", async () => {
