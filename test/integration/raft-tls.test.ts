@@ -100,3 +100,12 @@ test("a certificate of another authority, of another member, or none at all is r
     await two.transport.close();
   }
 });
+
+test("a name that is both the common name and a DNS name is told once", async () => {
+  const two = await site(2, ofNode2);
+  const handlers = { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
+  const connection = await createTlsNetwork(ofNode1).connect(two.member.address, () => handlers);
+  connection.destroy();
+  await two.transport.close();
+  expect(connection).toMatchObject({ peerNames: ["node2"] });
+});

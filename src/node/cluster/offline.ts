@@ -26,6 +26,7 @@ import { openDataDir } from "../data-dir.ts";
 import { configErrors } from "../errors.ts";
 import { localComponents } from "../local.ts";
 import { readMemberMaterial } from "../security/certificates.ts";
+import { memberCertificateFaults } from "../security/member-certificate.ts";
 import { withCommands } from "./dir-advice.ts";
 import { checkDialable, kindOf, memberSettings, ownAddressOf } from "./settings.ts";
 
@@ -173,17 +174,26 @@ async function withMember<T>(
   }
 }
 
-/** Reads those of `cluster.tls`, as a start would. REQUIRES: it is set. @throws CONFIG_INVALID. */
+/**
+ * Reads those of `cluster.tls`, as a start would, and refuses what a start warns of.
+ * REQUIRES: it is set. @throws CONFIG_INVALID.
+ */
 export async function checkMemberFiles({ settings, effective }: Config): Promise<void> {
   const { tls } = settings.cluster;
-  try {
-    await readMemberMaterial(tls);
-  } catch (error) {
-    if (!isCodedError(error, "NODE_SECURITY_FILE_UNREADABLE")) throw error;
-    const key = (["cert", "key", "ca"] as const).find((each) => tls[each] === error.details.path);
+  const refusal = (key: string | undefined, messages: string[], cause?: unknown): Error => {
     const path = `cluster.tls.${key}`;
     const place = effective.get(path)?.place ?? { kind: "default" };
-    const faults: Fault[] = [{ code: "CONFIG_VALUE_INVALID", place, path, message: error.message }];
-    throw configErrors.invalid({ text: formatFaults(faults), faults }, error);
-  }
+    const faults = messages.map(
+      (message): Fault => ({ code: "CONFIG_VALUE_INVALID", place, path, message }),
+    );
+    return configErrors.invalid({ text: formatFaults(faults), faults }, cause);
+  };
+  const material = await readMemberMaterial(tls).catch((error: unknown) => {
+    if (!isCodedError(error, "NODE_SECURITY_FILE_UNREADABLE")) throw error;
+    const key = (["cert", "key", "ca"] as const).find((each) => tls[each] === error.details.path);
+    throw refusal(key, [error.message], error);
+  });
+  const nowMs = localComponents().clock.wallUs() / 1000;
+  const messages = memberCertificateFaults(settings.cluster, material, nowMs);
+  if (messages.length > 0) throw refusal("cert", messages);
 }

@@ -1,6 +1,12 @@
 // The configuration of a member of a cluster as the settings of the cluster's room.
 
-import { formatAddress, type ListenAddress, type Network } from "../../base/index.ts";
+import {
+  type Clock,
+  formatAddress,
+  type ListenAddress,
+  type Logger,
+  type Network,
+} from "../../base/index.ts";
 import {
   type ClusterNodeSettings,
   defaultCopySettings,
@@ -21,6 +27,7 @@ import {
   storeSettings,
 } from "../room-settings.ts";
 import { readMemberMaterial } from "../security/certificates.ts";
+import { memberCertificateFaults } from "../security/member-certificate.ts";
 
 export function memberSettings(
   settings: Settings,
@@ -90,9 +97,20 @@ function addressesOf(list: readonly string[]): Map<string, ListenAddress> {
   return new Map(named.map(({ name, address }) => [name, address]));
 }
 
-/** Of members: mutual TLS where there are certificates. @throws NODE_SECURITY_FILE_UNREADABLE. */
-export async function memberNetwork({ cluster }: Settings, plain: Network): Promise<Network> {
-  if (cluster.tls.cert === "") return plain;
-  const { cert: certificate, key, ca: authority = "" } = await readMemberMaterial(cluster.tls);
+/**
+ * Of members: mutual TLS where there are certificates. One that the others would refuse is only
+ * warned of: they judge it, by their own clocks and authorities.
+ * @throws NODE_SECURITY_FILE_UNREADABLE.
+ */
+export async function memberNetwork(
+  { cluster }: Settings,
+  { network, clock, logger }: { network: Network; clock: Clock; logger: Logger },
+): Promise<Network> {
+  if (cluster.tls.cert === "") return network;
+  const material = await readMemberMaterial(cluster.tls);
+  for (const reason of memberCertificateFaults(cluster, material, clock.wallUs() / 1000)) {
+    logger.warn("cluster.certificate_unfit", { reason });
+  }
+  const { cert: certificate, key, ca: authority = "" } = material;
   return createTlsNetwork({ certificate, key, authority });
 }

@@ -72,7 +72,7 @@ export async function openMember(
       random,
       logger,
       syncTimes,
-      network: await memberNetwork(settings, components.network),
+      network: await memberNetwork(settings, components),
       prepare,
       onFull: (full) => full && context.spendBallast(),
       onPhase,

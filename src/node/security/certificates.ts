@@ -188,7 +188,8 @@ export function checkedExpiryMs(
   return Math.min(...chain.map(({ validTo }) => Date.parse(validTo)));
 }
 
-function certificatesIn(path: string, text: string): readonly X509Certificate[] {
+/** @throws NODE_SECURITY_FILE_UNREADABLE. */
+export function certificatesIn(path: string, text: string): readonly X509Certificate[] {
   const found = text.match(pem) ?? [];
   if (found.length === 0) throw unreadable(path, "it holds no certificate in PEM");
   return readable(path, "it holds a broken certificate", () =>

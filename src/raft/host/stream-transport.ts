@@ -6,7 +6,8 @@
 // and under mTLS only with a certificate that names it; every frame of a connection is of the disk
 // that said hello; a member's disk speaks on one connection, the newest meant for this site, and copies
 // of it on none; a queue is bounded, and what does not move or is not answered for long, or is said
-// not to arrive, or goes to an earlier start of a peer than the one that speaks, is cut off and dialled anew.
+// not to arrive, or goes to an earlier start of a peer than the one that speaks, is cut off
+// and dialled anew.
 
 import {
   type ByteConnection,

@@ -159,5 +159,5 @@ function namesOf(socket: tls.TLSSocket): string[] {
   const names = (subjectaltname ?? "").split(", ").filter((item) => item.startsWith("DNS:"));
   const common: unknown = subject?.CN;
   const found = names.map((item) => item.slice("DNS:".length));
-  return typeof common === "string" ? [common, ...found] : found;
+  return [...new Set(typeof common === "string" ? [common, ...found] : found)];
 }

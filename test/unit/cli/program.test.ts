@@ -16,6 +16,7 @@ import {
   authority,
   node1Certificate,
   node1Key,
+  node2Certificate,
   node2Key,
 } from "../../support/raft-certificates.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -123,6 +124,7 @@ test.each([
   ["good", {}, 0, "configuration is good"],
   ["missing", { ca: undefined }, 3, "cluster.tls.ca: cannot use the file"],
   ["no certificate", { cert: "text" }, 3, "it holds no certificate in PEM"],
+  ["of another node", { cert: node2Certificate, key: node2Key }, 3, "names node2, not node1"],
   ["of two pairs", { key: node2Key }, 3, "it is not the key of"],
 ])("config check reads the files of cluster.tls: %s", (_, other, code, said) =>
   withTemporaryFolder(async (folder) => {
@@ -133,7 +135,7 @@ test.each([
       ...other,
     });
     for (const [name, text] of files) if (text) writeFileSync(join(folder, name), text);
-    const keys = ["name=plant", "node=n1", ...files.map(([n]) => `tls.${n}=${join(folder, n)}`)];
+    const keys = ["name=plant", "node=node1", ...files.map(([n]) => `tls.${n}=${join(folder, n)}`)];
     const set = keys.flatMap((key) => ["--set", `cluster.${key}`]);
     const { exit, out, error } = await cli("config", "check", ...set);
     expect([exit, out + error]).toEqual([code, expect.stringContaining(said)]);
