@@ -90,7 +90,7 @@ export class PublishEffects {
     else this.#owner.refuse(token, message.topic, error as CodedError);
   }
 
-  /** Held when its client went: it was never given to the store. */
+  /** It was waiting when its client went, and is not in the log. */
   abandoned({ message, packetId }: Publish): void {
     this.#parts.counters.publishesAbandoned++;
     if (message.qos === 2) this.#parts.inbox.forget(packetId);

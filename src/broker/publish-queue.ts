@@ -9,7 +9,9 @@
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
 // - Else plain publishes go by the read (stored-batch.ts); whatever else comes is behind a batch.
 // - `blocked` says that the client must not be read.
-// What was given to the store goes on when the connection ends; what was only held is dropped.
+// - Nothing is given to the store behind a message that has failed until its client is told so.
+// What was given to the store goes on when the connection ends. What was only held is dropped, and with
+// it, as with one that is refused then, all that waits behind: the client sends them again, in order.
 
 import { assert, type CodedError } from "../base/index.ts";
 import {
@@ -26,7 +28,7 @@ import type { RecordDone } from "./publish-path.ts";
 import type { PublishPlan } from "./publish-plan.ts";
 import { type Publish, type Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
-import { isOnItsWay, isStored, type Step, StepLine } from "./step-line.ts";
+import { hasPassed, isOnItsWay, isWaiting, type Step, StepLine } from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
 import { StoredBatch } from "./stored-batch.ts";
 
@@ -164,10 +166,6 @@ export class PublishQueue implements StoreWaitOwner {
     this.flush();
     if (this.#isEnded) return;
     this.#isEnded = true;
-    for (const step of this.#steps.publishesIn("held")) {
-      this.#effects.abandoned(step);
-      this.#steps.move(step, "dropped");
-    }
     this.#drain();
   }
 
@@ -188,7 +186,7 @@ export class PublishQueue implements StoreWaitOwner {
     const { path } = this.#parts;
     if (this.#batch?.admits(run) === false) this.flush();
     if (run.qos === 0 || !path.takesBatches || this.#isStuck() || this.#isEnded) return false;
-    if (path.store.refusalOf(run.topic.text) !== undefined) return false;
+    if (this.#steps.isUnsettled || path.store.refusalOf(run.topic.text) !== undefined) return false;
     const token = this.#owner.oweRun(run);
     if (token === undefined) return false;
     let batch = this.#batch;
@@ -230,12 +228,9 @@ export class PublishQueue implements StoreWaitOwner {
       if (error === undefined) continue;
       if (index < batch.untriedFrom || !this.#mayPass(error, step.message.topic)) {
         this.#fail(step, error);
-        continue;
+      } else {
+        this.#hold(step);
       }
-      this.#hold(step);
-      if (!this.#isEnded) continue;
-      this.#effects.abandoned(step);
-      this.#steps.move(step, "dropped");
     }
   }
 
@@ -267,7 +262,14 @@ export class PublishQueue implements StoreWaitOwner {
 
   #mayWrite(step: Publish): boolean {
     if (this.#isStuck()) return false;
-    return !writes(step) || this.#parts.path.refusalOf(step.message.topic, step.plan) === undefined;
+    if (!writes(step)) return true;
+    const plan = step.plan?.retained === "put" ? this.#putToWaitFor(step) : step.plan;
+    return this.#parts.path.refusalOf(step.message.topic, plan) === undefined;
+  }
+
+  /** Not one that is made. One whose time is over fails by itself: those behind may need no row. */
+  #putToWaitFor({ plan, isDecided }: Publish): PublishPlan | undefined {
+    return plan?.retained === "put" && !isDecided && this.#wait.restMs > 0 ? plan : undefined;
   }
 
   #write(step: Publish): void {
@@ -275,7 +277,7 @@ export class PublishQueue implements StoreWaitOwner {
     const plan = step.plan as PublishPlan;
     if (!step.isDecided && path.mustDecide(step.message, plan)) {
       this.#decide(step, plan);
-    } else if (this.#steps.deciding > 0 || this.#steps.behind > 0) {
+    } else if (this.#steps.isUnsettled) {
       this.#steps.move(step, "behind");
     } else {
       this.#record(step, plan);
@@ -315,8 +317,8 @@ export class PublishQueue implements StoreWaitOwner {
     for (const step of this.#steps.list()) {
       if (step.kind !== "publish") continue;
       const { state, plan } = step;
-      if (state === "deciding" || state === "held" || state === "failed") break;
-      if (state !== "behind") continue;
+      if (state === "writing" || state === "done" || state === "dropped") continue;
+      if (state !== "behind") break;
       moved = true;
       if (plan?.append === undefined && step.isDecided) this.#steps.move(step, "done");
       else if (this.#mayWrite(step)) this.#record(step, plan as PublishPlan);
@@ -356,6 +358,7 @@ export class PublishQueue implements StoreWaitOwner {
   // -------------------------------------------------------------- out, in order
 
   #drain(): void {
+    if (this.#isEnded) this.#drop(this.#steps.listFromHeld());
     if (this.#isDraining) return;
     this.#isDraining = true;
     let settled = 0;
@@ -405,7 +408,7 @@ export class PublishQueue implements StoreWaitOwner {
     return this.#steps.held > 0 || this.#hasFailed();
   }
 
-  /** Where other nodes write too, what failed is tried again behind what was decided: nobody waits. */
+  /** Where other nodes write too, the client is read on: what comes is decided, and stays `behind`. */
   #hasFailed(): boolean {
     return this.#steps.failed > 0 && !this.#parts.path.isShared;
   }
@@ -427,23 +430,36 @@ export class PublishQueue implements StoreWaitOwner {
     }
     // It stays in the line as long as this drain goes on: it is not to be held with another.
     this.#steps.move(step, "refused");
-    this.#effects.refused(step, this.#isEnded);
-    if (this.#isEnded || isUnheard(step.error)) this.#refuseBehind(step);
+    this.#effects.refused(step, !this.isOpen);
+    // Asked anew: a refusal may be the end of the connection. Nobody sends QoS 0 again.
+    if (!this.isOpen && step.message.qos > 0) this.#drop(this.#steps.listBehind(step));
+    else if (isUnheard(step.error)) this.#refuse(this.#steps.listBehind(step), step.error);
     return true;
   }
 
+  /** Those that wait, of a client that is gone. QoS 0 that was not held is still delivered. */
+  #drop(steps: readonly Step[]): void {
+    for (const step of steps.filter(isWaiting)) {
+      if (step.message.qos > 0 || step.state === "held") {
+        this.#effects.abandoned(step);
+        this.#steps.move(step, "dropped");
+      } else if (step.state !== "done") {
+        this.#leaveUnstored(step);
+      }
+    }
+  }
+
   /**
-   * The client may never hear that this one was refused, and send it again to another node, behind
-   * which those that came after it shall be.
+   * Those that wait, with one that has waited in vain. The client may have left unnoticed, and send
+   * that one again to another node, behind which those that came after it shall be.
    */
-  #refuseBehind(step: Publish): void {
-    if (this.#steps.behind + this.#steps.deciding === 0) return;
-    for (const other of this.#steps.listBehind(step)) {
-      if (other.kind !== "publish") continue;
-      if (other.state !== "behind" && other.state !== "deciding") continue;
-      other.error = step.error;
-      this.#steps.move(other, "refused");
-      if (other.message.qos === 0) this.#leaveUnstored(other);
+  #refuse(steps: readonly Step[], error: CodedError | undefined): void {
+    if (this.#steps.behind + this.#steps.deciding + this.#steps.held === 0) return;
+    for (const step of steps) {
+      if (!isWaiting(step) || step.state === "done") continue;
+      step.error = error;
+      this.#steps.move(step, "refused");
+      if (step.message.qos === 0) this.#leaveUnstored(step);
     }
   }
 
@@ -451,7 +467,7 @@ export class PublishQueue implements StoreWaitOwner {
   #mayTryAgain(step: Publish): boolean {
     if (this.#isEnded || this.#wait.restMs <= 0) return false;
     // Those before it may be here still, as long as this drain goes on.
-    return !this.#steps.listBehind(step).some(isStored);
+    return !this.#steps.listBehind(step).some((later) => hasPassed(later, step));
   }
 
   #holdAgain(): void {
@@ -475,10 +491,9 @@ export class PublishQueue implements StoreWaitOwner {
     this.#wait.end();
     this.#isResuming = true;
     for (const step of this.#steps.publishesIn("held")) {
-      // A retained put whose time is over fails by itself: those behind it may need no row.
-      const mayWait = step.plan?.retained === "put" && this.#wait.restMs > 0;
-      const plan = mayWait ? step.plan : undefined;
-      if (this.#parts.path.refusalOf(step.message.topic, plan) !== undefined) {
+      // It has gone with one before it, which was refused at once.
+      if (step.state !== "held") continue;
+      if (this.#parts.path.refusalOf(step.message.topic, this.#putToWaitFor(step)) !== undefined) {
         this.#wait.refused();
         this.#awaitStore();
       }
@@ -497,11 +512,7 @@ export class PublishQueue implements StoreWaitOwner {
       this.tryAgain();
       return;
     }
-    for (const step of this.#steps.publishesIn("held")) {
-      step.error = refusal;
-      this.#steps.move(step, "refused");
-      if (step.message.qos === 0) this.#leaveUnstored(step);
-    }
+    this.#refuse(this.#steps.listFromHeld(), refusal);
     this.#drain();
   }
 

@@ -15,6 +15,7 @@ export class StepLine {
   #deciding = 0;
   #behind = 0;
   #failed = 0;
+  #refused = 0;
 
   get length(): number {
     return this.#steps.length;
@@ -44,6 +45,11 @@ export class StepLine {
   /** Steps that have failed and are neither held again nor refused yet. */
   get failed(): number {
     return this.#failed;
+  }
+
+  /** Some step may yet come to nothing, or has and its client is not told: none shall pass it. */
+  get isUnsettled(): boolean {
+    return this.#deciding + this.#behind + this.#failed + this.#refused > 0;
   }
 
   at(index: number): Step | undefined {
@@ -108,11 +114,18 @@ export class StepLine {
     return this.#steps.slice(this.#steps.indexOf(step) + 1);
   }
 
+  /** The first that is held, and all behind it. */
+  listFromHeld(): Step[] {
+    const first = this.firstHeld();
+    return first === undefined ? [] : this.#steps.slice(this.#steps.indexOf(first));
+  }
+
   #count(state: StepState, by: 1 | -1): void {
     if (state === "held") this.#held += by;
     else if (state === "deciding") this.#deciding += by;
     else if (state === "behind") this.#behind += by;
     else if (state === "failed") this.#failed += by;
+    else if (state === "refused") this.#refused += by;
   }
 }
 
@@ -121,12 +134,28 @@ function isPublishIn(step: Step, state: StepState): step is Publish {
 }
 
 /** Stored, or all of it that was to be written is. */
-export function isStored(step: Step): boolean {
+function isStored(step: Step): boolean {
   if (step.state !== "done") return false;
   return step.kind === "batch" || (step.kind === "publish" && writes(step));
 }
 
+/** It waits for its turn: it is neither in the log nor on its way there, and nobody has got it. */
+export function isWaiting(step: Step): step is Publish {
+  if (step.kind !== "publish") return false;
+  const { state } = step;
+  if (state === "done") return !writes(step);
+  return state === "held" || state === "deciding" || state === "behind";
+}
+
+/** Tried again, `step` would come behind `later`: in the log, or as what its topic retains. */
+export function hasPassed(later: Step, step: Publish): boolean {
+  if (isStored(later)) return true;
+  if (later.kind !== "publish" || !later.isDecided || step.isDecided) return false;
+  const { message } = step;
+  return message.retain && later.message.retain && later.message.topic === message.topic;
+}
+
 /** The store, or the inbox, has still to answer. */
 export function isOnItsWay({ kind, state }: Step): boolean {
-  return state === "writing" || (kind === "batch" && state === "failed");
+  return state === "writing" || state === "deciding" || (kind === "batch" && state === "failed");
 }

@@ -39,6 +39,8 @@ export type Fate = { readonly error: CodedError; readonly when: "at_once" | "lat
 export class ControlledStore implements Store {
   readonly inner: Store;
   #refusal: CodedError | undefined;
+  /** Set: there is room for messages, and none for new rows. */
+  refusesGrowth: CodedError | undefined;
   /** Set: appends fail with it when they are made. */
   failAppends: CodedError | undefined;
   /** Decides about each append; undefined: it is taken. */
@@ -68,7 +70,7 @@ export class ControlledStore implements Store {
   }
 
   get growthRefusal(): CodedError | undefined {
-    return this.inner.growthRefusal;
+    return this.refusesGrowth ?? this.inner.growthRefusal;
   }
 
   expectGrowth(writes: readonly MapWrite[]): () => void {
