@@ -66,6 +66,7 @@ import type { CheckpointImage, Item, ShardMachine } from "./machine.ts";
 import { allAfter, MissedSpans } from "./missed-spans.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import type { ShardSource } from "./pools/source.ts";
+import type { WithRoom } from "./room-wait.ts";
 import type { Shard } from "./shard.ts";
 import type { ShardStore } from "./shard-store.ts";
 import type { Generations } from "./slab/generations.ts";
@@ -91,6 +92,7 @@ export type LogShardParts = {
   readonly stage: (source: CopySource, facts: readonly KvEntry[]) => Promise<StagedLog>;
   /** The state is another, later one: readers at the tail, which was at `tailUs`, are behind. */
   readonly onMoved: (tailUs: number) => void;
+  readonly withRoom: WithRoom;
   readonly interest: UseTable;
   readonly phase: (name: string) => void;
 };
@@ -103,7 +105,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   readonly counters: Counters<typeof logShardCounterHelp> = createCounters(logShardCounterHelp);
   readonly #parts: LogShardParts;
   #state: LogState;
-  readonly #interest: UseTable;
   /** Another one once this process was deposed: what an earlier reign decided is forgotten. */
   #reign: CookingReign;
   readonly #phase: (name: string) => void;
@@ -121,7 +122,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     this.ordinal = parts.ordinal;
     this.#parts = parts;
     this.#state = parts.state;
-    this.#interest = parts.interest;
     this.live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
     this.#reign = this.#newReign();
     this.#phase = parts.phase;
@@ -466,7 +466,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   beforeReplay(kind: number, body: ByteReader): Promise<void> | undefined {
     if (kind === logItemKind.rotate) {
-      return this.generations.prepareNext(body.u32()).then(() => undefined);
+      const number = body.u32();
+      return this.#parts.withRoom(async () => void (await this.generations.prepareNext(number)));
     }
     if (this.generations.memoryBytes < replayMemoryBytesMax) return undefined;
     return this.generations.current.flush();
@@ -510,7 +511,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   capture(): CheckpointImage {
     const { ordinal, appliedUs } = this;
-    return captureLog(this.#state, this.#interest, { ordinal, appliedUs });
+    return captureLog(this.#state, this.#parts.interest, { ordinal, appliedUs });
   }
 
   #applyAppend(item: AppendItem, timeUs: number): void {

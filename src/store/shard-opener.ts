@@ -39,6 +39,7 @@ import { endMending, type MendParts, markDamaged } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
+import { createRoomWait } from "./room-wait.ts";
 import { Shard } from "./shard.ts";
 import { LocalLog, LogSender, type ShardLog, type ShardLogs } from "./shard-log.ts";
 import type { ShardStore } from "./shard-store.ts";
@@ -226,11 +227,14 @@ export class ShardOpener {
     const load = (): Promise<LogState> => this.#loadLog(dir, store, context, () => log);
     const { phase } = this.#parts;
     const place = { dir, store, phase, kv: this.#mendParts };
+    const mayWait = (): boolean => this.#hasOthers && log.shard.failure === undefined;
+    const withRoom = createRoomWait({ dir, ...this.#mendParts, mayWait });
     const log: LogShard = new LogShard({
       ordinal,
       interest,
       phase,
-      load,
+      withRoom,
+      load: () => withRoom(load),
       state: await load(),
       stage: (source, facts) =>
         stageLog(source, facts, { ...place, own, generations: log.generations }),

@@ -257,9 +257,8 @@ export class ReplicaFaults {
     coverage.fullDisks++;
     disk.setCapacity(roomy - disk.freeBytes + random.between(0, 4_096));
     const times = Number.POSITIVE_INFINITY;
-    const rules = random.chance(0.5)
-      ? [kv.inject({ on: "write", fails: "ENOSPC", times })]
-      : [kv.inject({ on: "sync", fails: "ENOSPC", times })];
+    const calls = [random.pick(["write", "sync"] as const), "open"] as const;
+    const rules = calls.map((on) => kv.inject({ on, fails: "ENOSPC", times }));
     this.#for(random.between(100, 600), () => {
       disk.setCapacity(roomy);
       for (const cancel of rules) cancel();
