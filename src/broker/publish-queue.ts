@@ -9,7 +9,7 @@
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
 // - Else plain publishes go by the read (stored-batch.ts); whatever else comes is behind a batch.
 // - `blocked` says that the client must not be read.
-// - Nothing is given to the store behind a message that has failed until its client is told so.
+// - Nothing is appended behind a message that has failed until its client is told so.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
 // it, as with one that is refused then, all that waits behind: the client sends them again, in order.
 
@@ -267,7 +267,10 @@ export class PublishQueue implements StoreWaitOwner {
     return this.#parts.path.refusalOf(step.message.topic, plan) === undefined;
   }
 
-  /** Not one that is made. One whose time is over fails by itself: those behind may need no row. */
+  /**
+   * The plan, while its retained put has yet to be made and may wait for room. Once its time is over it
+   * fails by itself: those behind it may need no row.
+   */
   #putToWaitFor({ plan, isDecided }: Publish): PublishPlan | undefined {
     return plan?.retained === "put" && !isDecided && this.#wait.restMs > 0 ? plan : undefined;
   }
@@ -325,8 +328,9 @@ export class PublishQueue implements StoreWaitOwner {
       else {
         this.#hold(step);
         this.#awaitStore();
-        break;
       }
+      // Held, or refused by the store at once.
+      if (step.state !== "writing" && step.state !== "done") break;
     }
     return moved;
   }

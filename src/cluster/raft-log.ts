@@ -67,6 +67,7 @@ export class RaftLog implements ShardLog, StateMachine {
   readonly durableIndex = 0;
   readonly gaps = [];
   readonly pins = false;
+  lacksSpace = false;
   readonly #parts: RaftLogParts;
   readonly #fence = new AppliedFence();
   readonly #fates = new Fates(openMax, (_, fate, index) => this.#tell(fate, index));

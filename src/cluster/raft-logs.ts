@@ -125,6 +125,11 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
     return voters?.length !== 1 || voters[0] !== this.node;
   }
 
+  noteWaiting(shard: number, isWaiting: boolean): void {
+    const log = this.#logs.get(shard);
+    if (log !== undefined) log.lacksSpace = isWaiting;
+  }
+
   blocksOf(shard: number): FetchBlock {
     return async (wanted, isWhole) => {
       const group = this.#host?.group(shard);

@@ -169,6 +169,7 @@ async function survey(
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??
     (shards === undefined ? undefined : barred) ??
     (shards !== undefined && roster?.spread === "never" ? neverSpread : undefined) ??
+    (shards !== undefined && roster === undefined ? rosterDamaged : undefined) ??
     aheadFault(replicas) ??
     faultOf(held, node) ??
     (isDone ? "it is the only voter of all its groups: start it" : undefined);
@@ -184,6 +185,10 @@ const startFaults: Record<LifeFault, string> = {
 };
 
 const logShort = "its log has lost its end, and a start would put it into repair";
+
+const rosterDamaged =
+  "its replica of the roster is damaged or in repair: start it, let the others repair that, and " +
+  "stop it again";
 
 /** Only leaders of shards that are spread tell the other nodes of a new epoch. */
 const neverSpread =

@@ -58,7 +58,9 @@ export function isAlone({ configuration, node }: ReplicaReport): boolean {
 }
 
 function whyOld(report: ReplicaReport, roster: Roster | undefined): string | undefined {
-  if (report.old !== undefined || isAlone(report) || isBlankReplica(report)) return report.old;
+  // It holds nothing, old or new.
+  if (isBlankReplica(report)) return undefined;
+  if (report.old !== undefined || isAlone(report)) return report.old;
   const placed = roster?.placements.get(report.group);
   if (placed === undefined || placed.includes(report.node)) return undefined;
   return `it was being moved to nodes ${placed.join(" ")}, which may have gone on without it`;

@@ -62,6 +62,8 @@ export interface ShardLogs {
   open(shard: number): ShardLog;
   /** This node is not the one voter of its cluster: others may hold what a replica here loses. */
   readonly hasOthers?: boolean;
+  /** While the replica here waits for room to apply an entry, it is no leader for the shard. */
+  noteWaiting?(shard: number, isWaiting: boolean): void;
   /** For blocks of the shard that are damaged here. */
   blocksOf?(shard: number): FetchBlock;
 }

@@ -228,7 +228,8 @@ export class ShardOpener {
     const { phase } = this.#parts;
     const place = { dir, store, phase, kv: this.#mendParts };
     const mayWait = (): boolean => this.#hasOthers && log.shard.failure === undefined;
-    const withRoom = createRoomWait({ dir, ...this.#mendParts, mayWait });
+    const onWaiting = (is: boolean) => this.#parts.shardLogs?.noteWaiting?.(store.shard, is);
+    const withRoom = createRoomWait({ dir, ...this.#mendParts, mayWait, onWaiting });
     const log: LogShard = new LogShard({
       ordinal,
       interest,

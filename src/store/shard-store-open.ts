@@ -119,7 +119,7 @@ export async function peekCheckpoint(
     kv = await DurableKv.open(path, { proof: facts?.proof, verifyBytesMax }, parts);
     return Math.max(copiedIndex, (await readCheckpoint(kv)).index);
   } catch (error) {
-    if (!isCodedError(error, "KV_CORRUPT")) throw error;
+    if (!isCodedError(error, "KV_CORRUPT") && !isCodedError(error, "KV_DISK_FULL")) throw error;
     return copiedIndex;
   } finally {
     await kv?.close();

@@ -119,3 +119,32 @@ test("a node whose roster has failed ends", async () => {
   nodeOf(three.b).roster.group.fail(new Error("broken"));
   expect(three.b.failure).toMatchObject({ code: "RAFT_GROUP_FAILED" });
 });
+
+test("a replica without room for the slab of a rotation waits, and leaves the shard to the others", async () => {
+  const three = new ClusterThree("rotation");
+  await three.start();
+  const { a, c, clock } = three;
+  await clock.advance(10_000);
+  const groupsAt = (machine: ClusterMachine) =>
+    nodeOf(a).store.logShards.map((shard) => nodeOf(machine).host.group(shard)!);
+  const handOver = (from: ClusterMachine[], to: number): void => {
+    for (const group of from.flatMap(groupsAt)) if (group.role === "leader") group.transfer(to);
+  };
+  handOver([c], 1);
+  await clock.advance(100);
+  const free = c.kv.inject({ on: "open", fails: "ENOSPC", times: Number.POSITIVE_INFINITY });
+  await clock.complete(nodeOf(a).store.rotate());
+  await clock.advance(1_000);
+  expect(c.events.map(({ event }) => event)).toContain("store.replica_waits");
+  handOver([a, three.b], 3);
+  await clock.advance(3_000);
+  const beganMs = clock.elapsedMs();
+  for (let at = 0; at < 300; at++) {
+    await three.append(a, "t", `${at}`, `p${at % 5}`);
+    await clock.advance(200);
+  }
+  expect(clock.elapsedMs() - beganMs).toBeLessThan(70_000);
+  free();
+  await clock.advance(2_000);
+  expect(await three.values(c)).toHaveLength(300);
+});

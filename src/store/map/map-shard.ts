@@ -532,7 +532,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   async stage(source: CopySource, facts: readonly KvEntry[]): Promise<StagedState> {
     const { stage, loadWriters } = assertPresent(this.#replica, "a replica can copy");
-    const [staged, old] = [await stage(source), this.#slab];
+    const [old, staged] = [this.#slab, await stage(source)];
     const copied = facts.filter(([key]) => key[0] === rowPrefix.writer);
     return {
       checkpoint: checkpointOf(facts),

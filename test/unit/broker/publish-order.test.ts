@@ -1,7 +1,7 @@
 // A publish that has come to nothing, and whose client was not told, is sent again: nothing that came
 // behind it on that connection takes effect before.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type FakeStore, storeError } from "../../support/fake-store.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
@@ -162,4 +162,23 @@ test("who has waited for room in vain takes those behind it along: its link may 
   await world.advance(16_000);
   expect(p.take()).toEqual(["puback #1 0x97", "puback #2 0x97"]);
   expect(appended(world)).toBe("");
+});
+
+test("of those that waited for a decision, none is stored behind one that the store refuses at once", async () => {
+  const world = await start(shared);
+  const { store } = world;
+  const p = await world.connect("p", { level: 4 });
+  const append = store.append.bind(store);
+  vi.spyOn(store, "append").mockImplementation((request, done) => {
+    if (request.frame.at(-1) === 0x32) return done(tooMany, undefined);
+    // The first is still on its way when the second is refused.
+    world.clock.schedule(10, () => append(request, done));
+  });
+  p.say(
+    publishing("t", "1", { id: 1, retain: true }),
+    ...[2, 3].map((id) => publishing("t", `${id}`, { id })),
+  );
+  await world.advance(500);
+  expect(p.isClosed).toBe(true);
+  expect(appended(world)).toBe("1");
 });
