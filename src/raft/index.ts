@@ -62,7 +62,7 @@ export {
   type StreamSettings,
   StreamTransport,
 } from "./host/stream-transport.ts";
-export { createTlsNetwork, type PeerCertificates } from "./host/tls-network.ts";
+export { certificateNames, createTlsNetwork, type PeerCertificates } from "./host/tls-network.ts";
 export * from "./script/conversation.ts";
 export { Checker, Violation } from "./sim/checker.ts";
 export * from "./sim/coverage.ts";

@@ -3,6 +3,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { TlsMaterial } from "../../base/index.ts";
+import { certificateNames } from "../../raft/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { certificatesIn } from "./certificates.ts";
 
@@ -36,14 +37,10 @@ function timeFault({ validFrom, validTo }: X509Certificate, nowMs: number): stri
   return nowMs < from.getTime() ? `is not valid before ${from.toISOString()}` : undefined;
 }
 
-// As the transport compares them: letter by letter, without wildcards.
 function nameFault(own: X509Certificate, node: string): string | undefined {
-  const common: unknown = own.toLegacyObject().subject?.CN;
-  const others = (own.subjectAltName ?? "").split(", ").filter((item) => item.startsWith("DNS:"));
-  const dns = others.map((item) => item.slice("DNS:".length));
-  const names = new Set(typeof common === "string" ? [common, ...dns] : dns);
-  if (names.has(node)) return undefined;
-  return `names ${[...names].join(", ") || "nobody"}, not ${node} (cluster.node)`;
+  const names = certificateNames(own.toLegacyObject());
+  if (names.includes(node)) return undefined;
+  return `names ${names.join(", ") || "nobody"}, not ${node} (cluster.node)`;
 }
 
 // `keyUsage` is the extended key usage; a certificate without one is good for everything.

@@ -117,7 +117,7 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
   };
   const connection: NamedConnection = {
     remote,
-    peerNames: namesOf(socket),
+    peerNames: certificateNames(socket.getPeerCertificate()),
     get unsentBytes() {
       return socket.writableLength;
     },
@@ -153,9 +153,8 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
   return connection;
 }
 
-/** The common name and the DNS names of a verified certificate. */
-function namesOf(socket: tls.TLSSocket): string[] {
-  const { subject, subjectaltname } = socket.getPeerCertificate();
+/** Whom it may stand for: its common name and DNS names, letter by letter, without wildcards. */
+export function certificateNames({ subject, subjectaltname }: tls.PeerCertificate): string[] {
   const names = (subjectaltname ?? "").split(", ").filter((item) => item.startsWith("DNS:"));
   const common: unknown = subject?.CN;
   const found = names.map((item) => item.slice("DNS:".length));
