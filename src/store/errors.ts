@@ -69,7 +69,7 @@ export const storeErrors = defineErrors({
     code: "STORE_FAILED",
     kind: "internal",
     message: "the store has failed and takes no writes: {reason}",
-    help: "The node ends with exit code 5. Look at the volume, then start again.",
+    help: "The node ends with exit code 5. Mend what the reason names, mostly the volume, then start again.",
   },
   full: {
     code: "STORE_DISK_FULL",

@@ -21,19 +21,25 @@ function firstOf(count: number): string[] {
 }
 
 /** The first of three, of which no other comes. */
-async function stopWhileWaiting(dataDir: string): Promise<void> {
-  const args = ["start", "--data", dataDir, "--port", "0", "--admin-port", "0", ...firstOf(3)];
+function stopWhileWaiting(dataDir: string): Promise<string> {
+  return stopWhenSaid(dataDir, firstOf(3), "cluster.starting");
+}
+
+/** Resolves with its log. */
+async function stopWhenSaid(dataDir: string, keys: string[], event: string): Promise<string> {
+  const args = ["start", "--data", dataDir, "--port", "0", "--admin-port", "0", ...keys];
   const child = spawn(process.execPath, [launcherPath(), ...args]);
   onTestFinished(() => void child.kill("SIGKILL"));
   let said = "";
   await new Promise<void>((resolve) => {
     child.stderr.on("data", (chunk) => {
       said += chunk;
-      if (said.includes("cluster.starting")) resolve();
+      if (said.includes(event)) resolve();
     });
   });
   child.kill("SIGTERM");
   await once(child, "exit");
+  return said;
 }
 
 test("a member that is stopped while it waits for the others has made no key that nobody saw", () =>
@@ -121,7 +127,18 @@ test("a member goes on under another path, and without its list under other name
       /formed under other names .* leave out cluster.seeds and cluster.expect/,
     );
     expect(stderr).toContain("`flagstone cluster status` at any member shows the names");
-    await (await startBroker({ dataDir, args: renamed })).stop();
+    const broker = await startBroker({ dataDir, args: renamed });
+    await broker.stop();
+    expect(broker.stderr()).toMatch(/"m1 of works".*"n1 of plant".*cluster.names_differ/);
+  }));
+
+test("an empty directory whose list names a member of a formed cluster is told to join", () =>
+  withTemporaryFolder(async (folder) => {
+    await using formed = await startBroker({ dataDir: join(folder, "n1"), args: firstOf(1) });
+    const second = [...firstOf(2), ...set("node=n2", `port=${port + 1}`)];
+    const said = await stopWhenSaid(join(folder, "n2"), second, "raft.peer_away");
+    expect(said).toMatch(/of another cluster: .* by a join, under a new name/);
+    expect(formed.stderr()).not.toContain("cluster.names_differ");
   }));
 
 test("a key that is not that of the member's certificate is told in a sentence", () =>

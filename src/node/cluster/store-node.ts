@@ -83,11 +83,24 @@ export async function openMember(
       stop,
     }).catch(refuse),
   );
+  warnOfOtherNames(member, context);
   const { store, log } = member;
   closer.defer(() => (isFailed ? undefined : lastCheckpoint(store, clock, logger)));
   closer.defer(() => (isFailed || isAlone(member) ? undefined : member.controller.drain(drainMs)));
   const parts = { log, store, syncTimes, member: memberOf(member, context, clients) };
   return { member, parts };
+}
+
+/** A member is its directory, whatever it is called: but that may have been mounted by mistake. */
+function warnOfOtherNames(
+  { node, roster: { roster } }: ClusterNode,
+  { settings: { cluster }, components }: AssembleContext,
+): void {
+  const configured = `${cluster.node} of ${cluster.name}`;
+  const inForce = `${roster.sites.get(node)?.name} of ${roster.cluster}`;
+  if (configured === inForce) return;
+  const help = "if data.dir is the right one, write these names into cluster.node and cluster.name";
+  components.logger.warn("cluster.names_differ", { configured, inForce, help });
 }
 
 /** With the first members that SRV records name, where the seeds are such. */

@@ -117,6 +117,9 @@ const endedUnderTls =
   "the connection ended behind the handshake: the certificate of this node has to be valid now, of " +
   "the authority of the cluster, and good for clients as well as for servers";
 const otherSite = "another site answers at this address";
+const otherCluster =
+  "it is of another cluster: look at its address, and compare the names of cluster and first members " +
+  "at both. An empty directory comes into a cluster that is formed by a join, under a new name";
 
 type Dial = {
   peer: Member;
@@ -377,6 +380,7 @@ export class StreamTransport implements Transport {
   #judge(dial: Dial, bytes: Buffer, connection: NamedConnection): string | undefined {
     const { peer } = dial;
     const frame = this.#openHello(bytes);
+    if (frame === "cluster") return otherCluster;
     if (typeof frame === "string") return `its hello has a wrong ${frame}`;
     const hello = frame.kind === "hello" ? decodeHello(frame.body) : undefined;
     if (hello === undefined) return "it does not say hello";
