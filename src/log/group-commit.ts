@@ -389,7 +389,7 @@ export class GroupCommit {
     this.#counters.records += count;
     const offset = segment.endOffset;
     segment.endOffset += sizeBytes;
-    this.#pool.noteWritten(segment.endOffset);
+    this.#pool.noteWritten(segment);
     this.#nextFlush++;
     // This flush proves those before it; an empty one has nothing of its own to prove.
     const formerCount = this.#syncedCount;

@@ -5,8 +5,9 @@
 // made durable by a directory sync, is the moment of use and of retirement. Retirement is oldest
 // first and one at a time, each durable before the next, so the `.wal` files never have a hole that
 // is not damage. A failed fdatasync is never repeated on the same file. Filling with zeros runs in
-// the background in small synced steps. A segment never takes the last room of a volume: where there is
-// not twice its size, a small one is made. Which segment may go is left to log.ts.
+// the background in small synced steps, at the pace of the log (fill-pace.ts). A segment never takes the
+// last room of a volume: where there is not twice its size, a small one is made. Which segment may go is
+// left to log.ts.
 
 import {
   assert,
@@ -22,6 +23,7 @@ import {
 } from "../base/index.ts";
 import type { LogCounterHelp } from "./counters.ts";
 import { logErrors } from "./errors.ts";
+import { FillPace, unpacedSteps } from "./fill-pace.ts";
 import { encodeSegmentHeader, idBytes, seedOf, segmentHeaderBytes } from "./format.ts";
 import type { LogComponents, LogSettings } from "./types.ts";
 
@@ -121,6 +123,8 @@ export class SegmentPool {
   #fileNumber = 0;
   #ready: Spare | undefined;
   #preparing: Promise<void> | undefined;
+  /** Of the segment that is being prepared. */
+  #pace: FillPace | undefined;
   #retiring: Promise<void> = Promise.resolve();
   #full = false;
   #probeDelayMs = probeDelayMsMin;
@@ -182,6 +186,7 @@ export class SegmentPool {
     this.#isFillPutOff = false;
     if (this.#stopped || this.#ready !== undefined || this.#preparing !== undefined) return;
     this.#cancelTimer?.();
+    this.#pace = this.#full ? undefined : new FillPace(this.#components.clock);
     this.#preparing = this.#makeReady().then(
       () => {
         this.#preparing = undefined;
@@ -219,9 +224,10 @@ export class SegmentPool {
     }
   }
 
-  /** The current segment is written up to here. */
-  noteWritten(endOffset: number): void {
+  /** A flush has gone into the current segment. */
+  noteWritten({ endOffset, sizeBytes }: Segment): void {
     if (this.#isFillPutOff && endOffset > firstFillBytes) this.prepare();
+    this.#pace?.noteFlush(endOffset / sizeBytes);
   }
 
   /** Gives a segment back that nobody needs. Call oldest first. */
@@ -243,7 +249,7 @@ export class SegmentPool {
   async #removeFree(): Promise<void> {
     for (;;) {
       // Before each: the log goes on meanwhile, and may be opening the very file that is next here.
-      while (this.#preparing !== undefined) await this.#preparing;
+      while (this.#preparing !== undefined) await this.#preparedSoon();
       const file = this.#stopped ? undefined : this.#free.pop();
       if (file === undefined) return;
       try {
@@ -267,6 +273,12 @@ export class SegmentPool {
   stop(): void {
     this.#stopped = true;
     this.#cancelTimer?.();
+    this.#pace?.hurry();
+  }
+
+  #preparedSoon(): Promise<void> | undefined {
+    this.#pace?.hurry();
+    return this.#preparing;
   }
 
   #prepareLater(): void {
@@ -304,7 +316,7 @@ export class SegmentPool {
     if (this.#ready === undefined) {
       if (this.#full && this.#preparing === undefined) throw this.#noSpace();
       this.prepare();
-      await this.#preparing;
+      await this.#preparedSoon();
     }
     const spare = this.#ready;
     if (spare === undefined) throw this.#noSpace();
@@ -348,7 +360,7 @@ export class SegmentPool {
   async #makeReady(): Promise<void> {
     const free = this.#free.at(-1);
     if (free === undefined) {
-      this.#ready = await this.#create(await this.#sizeThatFits());
+      this.#ready = await this.#create(await this.#sizeThatFits(), this.#pace);
       return;
     }
     const file = await this.#openFree(free.path);
@@ -384,14 +396,14 @@ export class SegmentPool {
     }
   }
 
-  async #create(sizeBytes: number): Promise<Spare> {
+  async #create(sizeBytes: number, pace?: FillPace): Promise<Spare> {
     this.#fileNumber++;
     const path = joinPath(this.#dir, segmentFileName(this.#fileNumber));
     const file = await this.#components.disk.open(path, "create");
     const spare = { path, sizeBytes, file };
     this.#fileBytes += sizeBytes;
     try {
-      await this.#fill(spare);
+      await this.#fill(spare, pace);
     } catch (error) {
       await this.#discard(spare);
       throw error;
@@ -401,8 +413,9 @@ export class SegmentPool {
   }
 
   // Each step is synced by itself: many dirty pages at once would make the syncs of flushes wait.
-  async #fill(spare: Spare): Promise<void> {
+  async #fill(spare: Spare, pace: FillPace | undefined): Promise<void> {
     for (let at = 0; at < spare.sizeBytes; at += this.#zeros.length) {
+      if (at >= unpacedSteps * this.#zeros.length) await pace?.due(at / spare.sizeBytes);
       if (this.#stopped) throw logErrors.closed({ path: this.#dir });
       const size = Math.min(this.#zeros.length, spare.sizeBytes - at);
       await writeFully(spare.file, this.#zeros.subarray(0, size), at);
@@ -458,6 +471,7 @@ export class SegmentPool {
 
   #noteFull(): void {
     this.#counters.spaceWaits++;
+    this.#pace?.hurry();
     this.#cancelTimer?.();
     this.#cancelTimer = this.#components.clock.schedule(this.#probeDelayMs, () => this.#probe());
     this.#probeDelayMs = Math.min(this.#probeDelayMs * 2, probeDelayMsMax);
