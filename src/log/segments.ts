@@ -100,6 +100,9 @@ const firstFillBytes = 16 * 1024;
 const probeDelayMsMin = 250;
 const probeDelayMsMax = 10_000;
 
+/** Ends a filling that is not wanted any more; it never leaves this file. */
+const fillGivenUp = new Error("the filling of a segment was given up");
+
 type Spare = { readonly path: string; readonly sizeBytes: number; readonly file: DiskFile };
 
 export type PoolHooks = {
@@ -360,7 +363,13 @@ export class SegmentPool {
   async #makeReady(): Promise<void> {
     const free = this.#free.at(-1);
     if (free === undefined) {
-      this.#ready = await this.#create(await this.#sizeThatFits(), this.#pace);
+      const { sizeBytes, pace } = await this.#fillThatFits();
+      try {
+        this.#ready = await this.#create(sizeBytes, pace);
+      } catch (error) {
+        if (error !== fillGivenUp) throw error;
+        await this.#makeReady();
+      }
       return;
     }
     const file = await this.#openFree(free.path);
@@ -377,13 +386,13 @@ export class SegmentPool {
   }
 
   /** @throws DISK_FULL rather than to fill the volume: slabs need room to give room back. */
-  async #sizeThatFits(): Promise<number> {
+  async #fillThatFits(): Promise<{ sizeBytes: number; pace: FillPace | undefined }> {
     const { segmentBytes } = this.#settings;
     const { freeBytes } = await this.#components.disk.space(this.#dir);
-    if (freeBytes >= 2 * segmentBytes) return segmentBytes;
+    if (freeBytes >= 2 * segmentBytes) return { sizeBytes: segmentBytes, pace: this.#pace };
     const sizeBytes = Math.min(segmentBytes, Math.max(starterBytes, this.#needBytes));
     if (freeBytes < sizeBytes) throw diskErrors.full({ path: this.#dir });
-    return sizeBytes;
+    return { sizeBytes, pace: undefined };
   }
 
   // Nothing is lost with a free file that somebody removed.
@@ -415,12 +424,22 @@ export class SegmentPool {
   // Each step is synced by itself: many dirty pages at once would make the syncs of flushes wait.
   async #fill(spare: Spare, pace: FillPace | undefined): Promise<void> {
     for (let at = 0; at < spare.sizeBytes; at += this.#zeros.length) {
-      if (at >= unpacedSteps * this.#zeros.length) await pace?.due(at / spare.sizeBytes);
+      if (pace !== undefined && at >= unpacedSteps * this.#zeros.length) {
+        await pace.due(at / spare.sizeBytes);
+        if (!(await this.#isFillWanted(spare.sizeBytes - at))) throw fillGivenUp;
+      }
       if (this.#stopped) throw logErrors.closed({ path: this.#dir });
       const size = Math.min(this.#zeros.length, spare.sizeBytes - at);
       await writeFully(spare.file, this.#zeros.subarray(0, size), at);
       await syncFully(spare.file);
     }
+  }
+
+  /** Hours may have passed: a segment may have come back, or the volume have become scarce. */
+  async #isFillWanted(restBytes: number): Promise<boolean> {
+    if (this.#stopped) throw logErrors.closed({ path: this.#dir });
+    const { freeBytes } = await this.#components.disk.space(this.#dir);
+    return this.#free.length === 0 && freeBytes >= restBytes + this.#settings.segmentBytes;
   }
 
   async #discard(spare: Spare): Promise<void> {
@@ -451,6 +470,7 @@ export class SegmentPool {
     }
     await disk.syncDir(this.#dir);
     this.#free.push({ path, sizeBytes: segment.sizeBytes });
+    this.#pace?.hurry();
     return true;
   }
 

@@ -141,7 +141,7 @@ export interface WriteAheadLog {
   /** Bytes queued and not yet synced. */
   readonly pendingBytes: number;
   /**
-   * No space for the next segment. What is left of the current one, about a whole segment, is the
+   * No space for the next segment. What is left of the current one, about half or more, is the
    * reserve: the owner refuses new writes and goes on with progress writes. Appends are still
    * taken, wait when the reserve is used up, and go on by themselves when there is space.
    */

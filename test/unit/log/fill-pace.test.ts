@@ -78,6 +78,28 @@ test("a volume that fills meanwhile is told while the log has room, and so is th
   expect(harness.fullChanges).toEqual([true, false]);
 });
 
+test("a volume that has become scarce is not taken to its last byte by the rest of the filling", async () => {
+  const { harness, log } = await busyLog();
+  const { disk, clock } = harness;
+  disk.setCapacity(2 ** 40 - disk.freeBytes + 40 * KiB);
+  const { writes } = disk.counters;
+  await clock.advance(400);
+  expect(disk.counters.writes).toBe(writes);
+  expect(disk.freeBytes).toBeGreaterThan(40 * KiB);
+  expect(log.full).toBe(true);
+});
+
+test("a segment that comes back takes the place of the one that is being filled", async () => {
+  const { harness, log, writeUpTo } = await busyLog();
+  await writeUpTo(segmentBytes + segmentBytes / 8);
+  expect(await harness.names()).toContain("00000003.free");
+  log.release(1, log.range(1)!.lastIndex);
+  await writeUpTo(segmentBytes + segmentBytes / 4);
+  expect(log.counters).toMatchObject({ segmentsCreated: 2, segmentsRecycled: 1 });
+  expect(await harness.names()).not.toContain("00000003.free");
+  expect(log.sizeBytes).toBe(2 * segmentBytes);
+});
+
 test("a power cut in the middle of it loses nothing, and leaves no short file", async () => {
   const { harness, log } = await busyLog();
   const { records } = log.counters;
