@@ -1,8 +1,8 @@
-// When the next step of filling a segment with zeros is taken. A step holds up the flushes beside it for
-// milliseconds: sixty in a row are the whole tail of latency, spread over a segment they are hardly seen.
+// When the next step of filling a segment with zeros is taken. A step holds up the flushes beside it
+// for milliseconds, so the sixty steps of a segment are spread out instead of taken in a row.
 //
-// Keeps: the next segment is whole when the current one is half used, and at once where the log is quiet
-// or somebody waits for it.
+// Keeps: the next segment is whole when the current one is half used, and at once where the log is
+// quiet or somebody waits for it.
 
 import type { Clock } from "../base/index.ts";
 

@@ -5,9 +5,9 @@
 // made durable by a directory sync, is the moment of use and of retirement. Retirement is oldest
 // first and one at a time, each durable before the next, so the `.wal` files never have a hole that
 // is not damage. A failed fdatasync is never repeated on the same file. Filling with zeros runs in
-// the background in small synced steps, at the pace of the log (fill-pace.ts). A segment never takes the
-// last room of a volume: where there is not twice its size, a small one is made. Which segment may go is
-// left to log.ts.
+// the background in small synced steps, at the pace of the log (fill-pace.ts). A segment never takes
+// the last room of a volume: where there is not twice its size, a small one is made. Which segment may
+// go is left to log.ts.
 
 import {
   assert,
