@@ -1,4 +1,4 @@
-// Sums up a run of .ci/run: a table of steps with their time and counts, the names of what failed,
+// Sums up a run of .ci/run: a table of steps with their time and counts, what failed and why,
 // and last, alone on its line, "N passed, N failed".
 //
 // Usage: ci-summary.mjs FOLDER SECONDS. The folder holds steps.tsv (name, seconds, exit code) and, for
@@ -13,6 +13,8 @@ import { pathToFileURL } from "node:url";
 
 /** Steps whose vitest report must exist. */
 const suites = new Set(["test", "sim", "integration", "crash"]);
+const reasonLinesMax = 8;
+const reasonCharsMax = 300;
 
 export function parseSteps(text) {
   return text
@@ -32,7 +34,7 @@ export function countReport(report) {
       if (test.status === "passed") counts.passed++;
       else if (test.status === "failed") {
         counts.failed++;
-        counts.problems.push(`failed: ${test.fullName}`);
+        counts.problems.push(`failed: ${test.fullName}`, ...reasonOf(test));
       } else {
         counts.skipped++;
         counts.problems.push(`did not run (${test.status}): ${test.fullName}`);
@@ -48,6 +50,15 @@ export function countReport(report) {
 }
 
 const isFailed = (test) => test.status === "failed";
+
+/** Of a long log often only the end is kept: so it says how the failure begins, and where it was thrown. */
+function reasonOf({ failureMessages = [] }) {
+  const lines = failureMessages.join("\n").split("\n").filter(Boolean);
+  const isFrame = (line) => /^\s+at /.test(line);
+  const words = lines.filter((line) => !isFrame(line)).slice(0, reasonLinesMax);
+  const frames = lines.filter((line) => isFrame(line) && line.includes("/test/")).slice(0, 3);
+  return [...words, ...frames].map((line) => `  ${line.trim().slice(0, reasonCharsMax)}`);
+}
 
 /** `reports` maps the name of a step to its vitest report. */
 export function summarize(steps, reports) {

@@ -60,3 +60,13 @@ test("the table has a row a step, and names what failed", () => {
   expect(text).toMatch(/^total +45$/m);
   expect(text).toContain("failed: store > a rule holds");
 });
+
+test("below a failed test stand the first lines of its failure, and its place in the tests", () => {
+  const frames = ["    at run (node:internal/x:1:1)", "    at /repo/test/a.test.ts:7:3"];
+  const message = ["Error: not whole", ...Array(100).fill("x".repeat(9_000)), ...frames].join("\n");
+  const reports = new Map([["test", report({ ...one("failed"), failureMessages: [message] })]]);
+  const text = formatSummary(summarize([step("test", 1)], reports), 3) as string;
+  expect(text).toContain("failed: a rule holds\n  Error: not whole\n");
+  expect(text).toContain("x\n  at /repo/test/a.test.ts:7:3\n0 passed, 1 failed");
+  expect(text.length).toBeLessThan(3_000);
+});
