@@ -72,7 +72,9 @@ test("R107: a cluster of the former release is upgraded node by node under load,
     third.launcher = old;
     third.start();
     await cluster.until("ended", () => !third.isUp || third.mqttPort !== undefined);
-    expect(third.crashes).toEqual([expect.stringMatching(/^exit 4: .*CLUSTER_RELEASE_TOO_OLD/s)]);
+    // Its peers tell it, or it meets the raise in its log: only the sentence is the same either way.
+    const sentence = `at version ${releaseVersions.max}, and this release speaks versions 1 to 3`;
+    expect(third.crashes).toEqual([expect.stringMatching(`^exit 4: [^]*${sentence}`)]);
     third.launcher = today;
     await cluster.start();
     await expectGoldenContents(third.mqttPort ?? 0);
