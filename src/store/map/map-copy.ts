@@ -36,6 +36,8 @@ export const mapCopySizesDefault: MapCopySizes = {
 };
 /** Keys changed since the last copy that are remembered; beyond it all rows are written. */
 const changedKeysMax = 100_000;
+/** Asked together, they share trips to the store; so few leave the log a thread of the pool. */
+const lookupsMax = 32;
 /** Parts of changes between two copies of all rows. */
 const changePartsMax = 240;
 
@@ -45,6 +47,8 @@ export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
 /** By key, as latin1; undefined for a row that was deleted. */
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
 export type MapCopy = MapCopyPoint & { readonly rows: MapCopyRows };
+
+type Change = readonly [key: Buffer, value: Buffer | undefined];
 
 type Head = MapCopyPoint &
   ({ readonly rows: MapCopyRows } | { readonly group: number; readonly parts: number });
@@ -139,13 +143,8 @@ export class MapCopier {
     point: MapCopyPoint,
   ): Promise<boolean> {
     if (changed.size > 0) {
-      const rows: Array<readonly [Buffer, Buffer | undefined]> = [];
-      for (const key of changed) {
-        const name = encodeMapKey(key);
-        const value = await kv.get(name);
-        rows.push([name, value]);
-        this.#changesBytes += name.length + (value?.length ?? 0);
-      }
+      const rows = await changesOf(kv, [...changed]);
+      for (const [key, value] of rows) this.#changesBytes += key.length + (value?.length ?? 0);
       // Where all rows have become too many for a copy is found by counting them.
       if (this.#rowsBytes + this.#changesBytes > this.#sizes.bytesMax) {
         return this.#writeAll(kv, point);
@@ -157,11 +156,7 @@ export class MapCopier {
     return this.#writeHead(point, []);
   }
 
-  async #writePart(
-    group: number,
-    part: number,
-    rows: ReadonlyArray<readonly [Buffer, Buffer | undefined]>,
-  ): Promise<boolean> {
+  async #writePart(group: number, part: number, rows: readonly Change[]): Promise<boolean> {
     const body = beginCopy().varint(rows.length);
     for (const [key, value] of rows) {
       body.bytes(key).u8(value === undefined ? 0 : 1);
@@ -204,6 +199,16 @@ export class MapCopier {
       });
     }
   }
+}
+
+async function changesOf(kv: DurableKv, keys: readonly string[]): Promise<Change[]> {
+  const read = async (key: Buffer): Promise<Change> => [key, await kv.get(key)];
+  const changes: Change[] = [];
+  for (let at = 0; at < keys.length; at += lookupsMax) {
+    const some = keys.slice(at, at + lookupsMax).map(encodeMapKey);
+    changes.push(...(await Promise.all(some.map(read))));
+  }
+  return changes;
 }
 
 async function* rowsOf(kv: DurableKv): AsyncGenerator<Row> {
@@ -263,7 +268,7 @@ export async function restoreMapCopy(
   copy: MapCopy,
   isExact: boolean,
 ): Promise<{ readonly rowsRestored: number }> {
-  const changes: Array<readonly [key: Buffer, value: Buffer | undefined]> = [];
+  const changes: Change[] = [];
   const there = new Map<string, number>();
   await kv.scan({}, (key, value) => {
     const name = key.toString("latin1");

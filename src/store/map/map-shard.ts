@@ -58,6 +58,7 @@ import {
   readRecords,
   writesBytesMax,
 } from "./map-writes.ts";
+import { ProposedRows } from "./proposed-rows.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
 import type { Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
@@ -93,7 +94,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   readonly #stamping = new Stamping(mapItemKind.stamped);
   /** Kept from the first transaction on, and where other nodes may ask for one. */
   #recent: RecentWrites | undefined;
-  readonly #proposed = new Map<string, Version>();
+  readonly #proposed = new ProposedRows();
   readonly #queue = new Queue<Decision>();
   readonly #transactions = new TransactionRunner({
     get: (key) => this.get(key),
@@ -249,7 +250,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   /** All that can overtake what is read from now on. */
   #proposedWrites(): RecentWrites {
     const recent = new RecentWrites(this.appliedUs);
-    const writes = [...this.#proposed].map(([key, { timeUs }]) => putRecord(key, timeUs));
+    const writes = [...this.#proposed.entries()].map(([key, { timeUs }]) => putRecord(key, timeUs));
     for (const write of writes.sort((a, b) => a.timeUs - b.timeUs)) recent.record(write);
     return recent;
   }
@@ -265,7 +266,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   /** Resolves when what is proposed now has been applied: only then can a read see it. */
   #afterConflict(): Promise<void> {
     this.counters.conflicts++;
-    if (this.#proposed.size === 0 || this.shard.refusal !== undefined) return Promise.resolve();
+    if (this.#proposed.isEmpty || this.shard.refusal !== undefined) return Promise.resolve();
     const untilUs = this.#proposedUs;
     return new Promise((resolve) => this.#onApplied.push({ untilUs, resolve }));
   }
@@ -436,7 +437,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   /** Writes nothing. What it was decided on may not be durable yet: then neither is the answer. */
   #answer({ needs, done }: Decision): void {
-    if (!needs.some((key) => this.#proposed.has(key))) return done(undefined, this.appliedUs);
+    const isDurable = needs.every((key) => this.#proposed.get(key) === undefined);
+    if (isDurable) return done(undefined, this.appliedUs);
     const resolve = (): void => done(this.shard.refusal, this.appliedUs);
     this.#onApplied.push({ untilUs: this.#proposedUs, resolve });
   }
@@ -452,8 +454,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     // Deposed within it, by an entry that was refused: it never happens.
     if (reign !== this.#reign) return;
     this.#proposedUs = timeUs;
+    this.#proposed.add(timeUs, item.rows);
     for (const { key, version } of item.rows) {
-      this.#proposed.set(key, version);
       this.room.proposed(key, version.value);
       this.#recent?.record(putRecord(key, timeUs));
     }
@@ -498,11 +500,13 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       const value = body.u8() === 0 ? undefined : Buffer.from(body.bytes());
       this.#applyRow(key, { timeUs, value });
     }
+    this.#proposed.applied(timeUs);
   }
 
-  applyCooked(item: Item): boolean {
+  applyCooked(item: Item, timeUs: number): boolean {
     if (!(item instanceof CookedWrites)) return false;
     for (const { key, version } of item.rows) this.#applyRow(key, version);
+    this.#proposed.applied(timeUs);
     return true;
   }
 
@@ -510,7 +514,6 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.#slab.set(key, version);
     this.room.applied(key, version.value);
     this.#watches.applied(key, version.value);
-    if (this.#proposed.get(key)?.timeUs === version.timeUs) this.#proposed.delete(key);
     this.counters.keysWritten++;
   }
 

@@ -3,7 +3,8 @@
 //
 // Applied writes go to the overlay at once and to the store in batches, for which they wait a moment:
 // many rows are replaced or deleted by then. After a crash the log brings back what the store lost.
-// A key is answered by overlay, then cache, then store.
+// An overlay is sealed when its writing begins, and thrown away when that ends (why not emptied:
+// proposed-rows.ts). A key is answered by overlay, sealed overlay, cache, store, in this order.
 
 import {
   type Cancel,
@@ -52,11 +53,13 @@ export class MapSlab {
   readonly #clock: Clock;
   readonly #onMemory: (deltaBytes: number) => void;
   readonly #copier: MapCopier | undefined;
-  readonly #overlay = new Map<string, Version>();
+  #overlay = new Map<string, Version>();
+  #sealed = noRows;
   readonly #cache: Lru<Cached> = createLru(cacheBytesMax, bytesOf);
   readonly #absent = createLru<Version>(absentBytesMax, bytesOf);
   readonly #loads = new Map<string, Load>();
   #overlayBytes = 0;
+  #sealedBytes = 0;
   #gathering: Cancel | undefined;
   #writing: Promise<void> | undefined;
   #closed = false;
@@ -86,7 +89,9 @@ export class MapSlab {
     const before = this.#overlay.get(key);
     const beforeBytes = before === undefined ? 0 : bytesOf(before, key);
     this.#overlay.set(key, version);
-    this.#count(bytesOf(version, key) - beforeBytes);
+    const deltaBytes = bytesOf(version, key) - beforeBytes;
+    this.#overlayBytes += deltaBytes;
+    this.#onMemory(deltaBytes);
     const load = this.#loads.get(key);
     if (load !== undefined) load.overtaken = true;
     this.#gather();
@@ -94,7 +99,8 @@ export class MapSlab {
 
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
-    return this.#overlay.get(key) ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
+    const unwritten = this.#overlay.get(key) ?? this.#sealed.get(key);
+    return unwritten ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
   }
 
   /** The applied version. Of an empty store it is not worth a place in the cache. */
@@ -180,7 +186,7 @@ export class MapSlab {
 
   /** Resolves when the overlay is small enough for more; undefined when it is. */
   room(): Promise<void> | undefined {
-    return this.#overlay.size < overlayKeysMax ? undefined : this.#settled();
+    return this.#overlay.size + this.#sealed.size < overlayKeysMax ? undefined : this.#settled();
   }
 
   /** Everything set before the call is in the store and synced; resolves with the proof of it. */
@@ -216,7 +222,9 @@ export class MapSlab {
     this.#gathering?.();
     await this.#kv.close();
     await this.#writing;
-    for (const [key, version] of this.#overlay) this.#count(-bytesOf(version, key));
+    this.#dropSealed();
+    this.#onMemory(-this.#overlayBytes);
+    this.#overlayBytes = 0;
     for (const known of [this.#overlay, this.#cache, this.#absent]) known.clear();
   }
 
@@ -250,11 +258,6 @@ export class MapSlab {
     if (!this.#closed) this.#onFailure(error);
   }
 
-  #count(deltaBytes: number): void {
-    this.#overlayBytes += deltaBytes;
-    this.#onMemory(deltaBytes);
-  }
-
   #gather(): void {
     if (this.#overlayBytes >= gatherBytesMax) return this.#kick();
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
@@ -272,7 +275,7 @@ export class MapSlab {
     // Begins after the current turn's applies, so that they share a batch.
     await Promise.resolve();
     try {
-      await this.#writeBatch();
+      await this.#writeOverlay();
     } catch (error) {
       this.#fail(toError(error));
     }
@@ -280,21 +283,23 @@ export class MapSlab {
     if (this.#overlay.size > 0) this.#gather();
   }
 
-  async #writeBatch(): Promise<void> {
-    const taken: Array<[string, Version]> = [];
-    for (const entry of this.#overlay) if (taken.push(entry) >= batchKeysMax) break;
-    await this.#kv.write((batch) => addVersions(batch, taken));
-    for (const [key, version] of taken) {
+  async #writeOverlay(): Promise<void> {
+    [this.#sealed, this.#sealedBytes] = [this.#overlay, this.#overlayBytes];
+    [this.#overlay, this.#overlayBytes] = [new Map(), 0];
+    const rows = [...this.#sealed];
+    for (let at = 0; at < rows.length; at += batchKeysMax) {
+      const taken = rows.slice(at, at + batchKeysMax);
+      await this.#kv.write((batch) => addVersions(batch, taken));
+      this.#written(taken);
+    }
+    this.#dropSealed();
+  }
+
+  #written(versions: ReadonlyArray<[string, Version]>): void {
+    for (const [key, version] of versions) {
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
-      const newest = this.#overlay.get(key);
-      this.#overlay.delete(key);
-      if (newest !== version) {
-        // To the end of the line: rows that are set all the time hold up no others.
-        if (newest !== undefined) this.#overlay.set(key, newest);
-        continue;
-      }
-      this.#count(-bytesOf(version, key));
+      if (this.#overlay.has(key)) continue;
       this.#absent.delete(key);
       // A key that was deleted is seldom asked for again: what has ended costs no memory.
       if (version.value === undefined) this.#cache.delete(key);
@@ -302,27 +307,33 @@ export class MapSlab {
     }
   }
 
+  #dropSealed(): void {
+    this.#onMemory(-this.#sealedBytes);
+    [this.#sealed, this.#sealedBytes] = [noRows, 0];
+  }
+
   /** Of every row with this prefix the store has the version of now, or a later one. */
   async #settled(prefix = ""): Promise<void> {
     if (!this.#hasUnwritten(prefix)) return;
-    // That batch may have taken its rows earlier. Those behind it go through the line once.
+    // That write may have sealed its rows earlier. The next one takes all others.
     if (this.#writing !== undefined) await this.#writing;
-    for (let left = this.#overlay.size; left > 0; left -= batchKeysMax) {
-      if (!this.#hasUnwritten(prefix)) break;
+    if (this.#hasUnwritten(prefix)) {
       this.#kick();
       await this.#writing;
-      if (this.#closed || this.#failure !== undefined) break;
     }
     if (this.#closed) throw storeErrors.closed();
     if (this.#failure !== undefined) throw this.#failure;
   }
 
   #hasUnwritten(prefix: string): boolean {
-    for (const key of this.#overlay.keys()) if (key.startsWith(prefix)) return true;
+    for (const rows of [this.#overlay, this.#sealed]) {
+      for (const key of rows.keys()) if (key.startsWith(prefix)) return true;
+    }
     return false;
   }
 }
 
+const noRows: ReadonlyMap<string, Version> = new Map();
 const absent: Version = { timeUs: 0, value: undefined };
 
 function toCached(version: Version): Cached {

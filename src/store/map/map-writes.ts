@@ -8,7 +8,7 @@ import type { ReadRecord } from "../core/conflicts.ts";
 import type { Item } from "../machine.ts";
 import { mapKeyError } from "./keys.ts";
 import type { Commit } from "./transaction.ts";
-import type { Version } from "./value.ts";
+import type { Row } from "./value.ts";
 
 /** All but the first are of replicas alone. */
 export const mapItemKind = { write: 1, stamped: 2, openWriter: 3 } as const;
@@ -65,7 +65,7 @@ export class CookedWrites implements Item {
   readonly sizeBytes: number;
   readonly done: Item["done"];
   /** Once it is encoded. Values are copies: those of the caller are the caller's. */
-  rows: ReadonlyArray<{ readonly key: string; readonly version: Version }> = [];
+  rows: readonly Row[] = [];
   readonly #writes: readonly MapWrite[];
 
   constructor(writes: readonly MapWrite[], done: Item["done"]) {

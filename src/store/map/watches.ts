@@ -31,8 +31,13 @@ export class MapWatches {
 
   applied(key: string, value: Buffer | undefined): void {
     for (const { prefix, watcher } of this.#watches) {
-      if (key.startsWith(prefix)) this.#callSafely(() => watcher.applied(key, value));
+      if (key.startsWith(prefix)) this.#tell(watcher, key, value);
     }
+  }
+
+  /** Apart from `applied`: what a closure holds is allocated for every row, told or not. */
+  #tell(watcher: MapWatcher, key: string, value: Buffer | undefined): void {
+    this.#callSafely(() => watcher.applied(key, value));
   }
 
   /** All rows are others now. */
