@@ -247,7 +247,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** True: the message is dealt with and the cursor may pass it. */
   #take(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { clientId, jobs, outbound, reservation } = this.#parts;
-    const { shard } = ttv.ref;
+    const { shard, generation, stream, timeUs } = ttv.ref;
     if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
       this.#passedForGood = true;
       return true;
@@ -265,11 +265,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
     if (choice.qos === 0 && choice.owed && inDoubt) return true;
     if (choice.owed && choice.qos < 2 && !reservation.allows(shard, ttv.timeUs)) return false;
     // At QoS 2 too: before its options changed it may have been sent at QoS 1.
-    const source = { kind: "log", ref: { ...ttv.ref } } as const;
+    const source = { kind: "log", ref: { shard, generation, stream, timeUs } } as const;
     if (outbound.dispatch({ message: ttv, choice, source, dup: inDoubt }) === "wait") {
       if (choice.qos !== 0 || outbound.blocked) return false;
       this.#context.counters.qos0Dropped++;
-    } else jobs.noteLive(ttv, { bringsNext: matches.some(bringsAll), ...ttv.ref });
+    } else jobs.noteLive(ttv, { shard, timeUs, bringsNext: matches.some(bringsAll) });
     this.#taken(choice);
     return true;
   }

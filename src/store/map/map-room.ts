@@ -8,6 +8,7 @@ import type { Cancel, CodedError } from "../../base/index.ts";
 import type { MapWrite } from "../api.ts";
 import type { Group } from "../group.ts";
 import type { Membership } from "../membership.ts";
+import type { Row } from "./value.ts";
 
 /** Log, store and copy. */
 const placesOfRow = 3;
@@ -45,20 +46,20 @@ export class MapRoom {
     return puts ? this.#member.group.putRefusal : undefined;
   }
 
-  proposed(key: string, value: Uint8Array | undefined): void {
-    const sizeBytes = bytesOf(key, value);
+  proposed(rows: readonly Row[]): void {
+    const sizeBytes = bytesOfAll(rows);
     this.#proposedBytes += sizeBytes;
     this.#member.expect(placesOfRow * sizeBytes);
   }
 
-  /** Log and store count it from here on. It may have been proposed by another process. */
-  applied(key: string, value: Uint8Array | undefined): void {
-    const sizeBytes = bytesOf(key, value);
+  /** Log and store count them from here on. They may have been proposed by another process. */
+  applied(rows: readonly Row[]): void {
+    const sizeBytes = bytesOfAll(rows);
     const ownBytes = Math.min(sizeBytes, this.#proposedBytes);
     this.#proposedBytes -= ownBytes;
     this.#uncopiedBytes += sizeBytes;
     this.churn.writtenBytes += sizeBytes;
-    if (value === undefined) this.churn.hasDeleted = true;
+    this.churn.hasDeleted ||= rows.some(({ version }) => version.value === undefined);
     this.#member.expect(sizeBytes - placesOfRow * ownBytes);
   }
 
@@ -88,6 +89,12 @@ export function expectRows(group: Group, writes: readonly MapWrite[]): Cancel {
   for (const { key, value } of writes) sizeBytes += placesOfRow * bytesOf(key, value);
   group.expect(sizeBytes);
   return () => group.expect(-sizeBytes);
+}
+
+function bytesOfAll(rows: readonly Row[]): number {
+  let sizeBytes = 0;
+  for (const { key, version } of rows) sizeBytes += bytesOf(key, version.value);
+  return sizeBytes;
 }
 
 function bytesOf(key: string, value: Uint8Array | undefined): number {

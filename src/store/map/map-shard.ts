@@ -53,6 +53,7 @@ import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
 import {
   CookedWrites,
+  decodeRows,
   malformedError,
   mapItemKind,
   readRecords,
@@ -60,7 +61,7 @@ import {
 } from "./map-writes.ts";
 import { ProposedRows } from "./proposed-rows.ts";
 import { type Commit, TransactionRunner } from "./transaction.ts";
-import type { Version } from "./value.ts";
+import type { Row, Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
 
 export const mapCounterHelp = {
@@ -455,10 +456,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     if (reign !== this.#reign) return;
     this.#proposedUs = timeUs;
     this.#proposed.add(timeUs, item.rows);
-    for (const { key, version } of item.rows) {
-      this.room.proposed(key, version.value);
-      this.#recent?.record(putRecord(key, timeUs));
-    }
+    for (const { key } of item.rows) this.#recent?.record(putRecord(key, timeUs));
+    this.room.proposed(item.rows);
     // Proposed at once: a store append of the same turn must come behind it in the log.
     this.shard.flush();
   }
@@ -494,27 +493,23 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     if (kind !== mapItemKind.write) {
       throw storeErrors.shardCorrupt({ shard: this.number, reason: `item of kind ${kind}` });
     }
-    for (let left = body.varint(); left > 0; left--) {
-      const key = body.string();
-      // Copied: the entry's bytes go back to the log when it has been applied.
-      const value = body.u8() === 0 ? undefined : Buffer.from(body.bytes());
-      this.#applyRow(key, { timeUs, value });
-    }
-    this.#proposed.applied(timeUs);
+    this.#applyRows(decodeRows(body, timeUs), timeUs);
   }
 
   applyCooked(item: Item, timeUs: number): boolean {
     if (!(item instanceof CookedWrites)) return false;
-    for (const { key, version } of item.rows) this.#applyRow(key, version);
-    this.#proposed.applied(timeUs);
+    this.#applyRows(item.rows, timeUs);
     return true;
   }
 
-  #applyRow(key: string, version: Version): void {
-    this.#slab.set(key, version);
-    this.room.applied(key, version.value);
-    this.#watches.applied(key, version.value);
-    this.counters.keysWritten++;
+  #applyRows(rows: readonly Row[], timeUs: number): void {
+    for (const { key, version } of rows) {
+      this.#slab.set(key, version);
+      this.#watches.applied(key, version.value);
+    }
+    this.#proposed.applied(timeUs);
+    this.room.applied(rows);
+    this.counters.keysWritten += rows.length;
   }
 
   dispatch(timeUs: number): void {

@@ -1,6 +1,6 @@
 // What a map shard's writes look like in an entry, and what a transaction's reads are judged by.
 
-import type { ByteWriter, CodedError } from "../../base/index.ts";
+import type { ByteReader, ByteWriter, CodedError } from "../../base/index.ts";
 import { parseTopicFilter } from "../../topic/index.ts";
 import type { MapWrite } from "../api.ts";
 import { invalid } from "../arguments.ts";
@@ -57,6 +57,17 @@ export function encodeWrites(writer: ByteWriter, writes: readonly MapWrite[]): v
     if (value === undefined) writer.u8(0);
     else writer.u8(1).bytes(value);
   }
+}
+
+/** Values are copies: the entry's bytes go back to the log when it has been applied. */
+export function decodeRows(reader: ByteReader, timeUs: number): Row[] {
+  const rows: Row[] = [];
+  for (let left = reader.varint(); left > 0; left--) {
+    const key = reader.string();
+    const value = reader.u8() === 0 ? undefined : Buffer.from(reader.bytes());
+    rows.push({ key, version: { timeUs, value } });
+  }
+  return rows;
 }
 
 /** Writes between their decision and their `done`. What is applied is what was encoded, undecoded. */
