@@ -71,9 +71,9 @@ export class StoredBatch implements AppendRun {
   }
 
   /** True when it was the last that was missing. */
-  tell(error: CodedError | undefined, span: AppendRunSpan): boolean {
-    this.told.push({ ...span, error });
-    this.#toldCount += span.count;
+  tell(error: CodedError | undefined, { from, count, timeUs }: AppendRunSpan): boolean {
+    this.told.push({ from, count, timeUs, error });
+    this.#toldCount += count;
     if (this.#toldCount < this.count) return false;
     this.told.sort((a, b) => a.from - b.from);
     return true;

@@ -26,9 +26,9 @@ export type GroupCaps = { readonly bytesMax: number; readonly recordsMax: number
 
 /** Records of one flush to be. Reused: `clear` starts the next one. */
 export class RecordGroup {
-  readonly records: LogRecord[] = [];
-  readonly blockSizes: number[] = [];
-  readonly spans = new Map<number, ShardSpan>();
+  records: LogRecord[] = [];
+  blockSizes: number[] = [];
+  spans = new Map<number, ShardSpan>();
   readonly #caps: GroupCaps;
   #bodyBytes = 0;
   #openBlockBytes = 0;
@@ -68,9 +68,9 @@ export class RecordGroup {
   }
 
   clear(): void {
-    this.records.length = 0;
-    this.blockSizes.length = 0;
-    this.spans.clear();
+    this.records = [];
+    this.blockSizes = [];
+    this.spans = new Map();
     this.#bodyBytes = 0;
     this.#openBlockBytes = 0;
     this.#lastSpan = undefined;

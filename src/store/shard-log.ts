@@ -249,7 +249,9 @@ export class LocalLog implements ShardLog {
 
   #append(proposal: Proposal): void {
     if (this.#failed) return; // its owner knows already
-    const record = { shard: this.shard, epoch: this.#parts.epoch(), term: 1, ...proposal };
+    const { index, kind, version, payload } = proposal;
+    const epoch = this.#parts.epoch();
+    const record = { shard: this.shard, epoch, term: 1, index, kind, version, payload };
     const onWritten = this.#handlers?.onWritten;
     this.#parts.log.append(
       record,

@@ -115,7 +115,7 @@ export class LocalStore implements Store {
   readonly #interest: InterestTable<FilterUse>;
   readonly #databases: Databases;
   readonly #groups: Groups;
-  readonly #turn = new Set<Shard>();
+  #turn = new Set<Shard>();
   readonly #subscribers = new Set<SubscriberState>();
   /** By ordinal. */
   readonly #sources: ShardSource[] = [];
@@ -581,8 +581,8 @@ export class LocalStore implements Store {
     this.#turn.add(shard);
     if (this.#turn.size > 1) return;
     this.#components.clock.soon(() => {
-      const shards = [...this.#turn];
-      this.#turn.clear();
+      const shards = this.#turn;
+      this.#turn = new Set();
       for (const each of shards) each.flush();
     });
   }

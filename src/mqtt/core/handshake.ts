@@ -142,7 +142,7 @@ export function subscribeRequest(
     const options = asked.qos > maximumQos ? { ...asked, qos: maximumQos } : asked;
     const requested = requestedFilter(filter, limits);
     const plain = requested.filter?.group === undefined;
-    return { ...requested, options: bridge && plain ? bridgeOptions(options) : options };
+    return { options: bridge && plain ? bridgeOptions(options) : options, ...requested };
   });
   const subscriptionId = packet.properties.subscriptionIdentifiers?.[0];
   return { packetId: packet.packetId, subscriptionId, filters, properties: packet.properties };

@@ -540,10 +540,10 @@ export class Generations {
           this.#memoryBytes += deltaBytes;
           onMemory(deltaBytes);
         },
-        onSealed: (stream, added) => {
-          const count = { ...added, ...slab.lts.originOf(stream) };
-          this.#table.count(span.generation, stream, count, added.firstUs);
-          this.#parts.onSealed(added.sizeBytes);
+        onSealed: (stream, { ttvs, sizeBytes, firstUs }) => {
+          const count = { ttvs, sizeBytes, ...slab.lts.originOf(stream) };
+          this.#table.count(span.generation, stream, count, firstUs);
+          this.#parts.onSealed(sizeBytes);
         },
         onUsed: () => {
           if (this.#table.find(span.generation)?.state === "sealed") openSlabs.used(slab);

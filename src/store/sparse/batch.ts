@@ -95,7 +95,7 @@ function readTtv(reader: ByteReader): DeliverableTtv {
     frame: reader.bytes(),
   };
   if (!areFlags(ttv.flags)) throw malformed(`flags ${ttv.flags} of a TTV`);
-  return toDeliverable(ttv, { ...place, timeUs: ttv.timeUs });
+  return toDeliverable(ttv, { timeUs: ttv.timeUs, ...place });
 }
 
 function readShare(reader: ByteReader, ttvCount: number): SparseShare {

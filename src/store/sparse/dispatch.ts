@@ -211,7 +211,7 @@ export class SparseDispatch {
     const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, ref } = offered;
     const frame = Buffer.from(offered.frame);
     const facts = { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset };
-    this.#ttvs.push({ ...facts, frame, ref });
+    this.#ttvs.push({ frame, ref, ...facts });
     this.#sizeBytes += Buffer.byteLength(topic) + Buffer.byteLength(publisher) + frame.length;
     this.#indexes.set(ref.shard, (this.#indexes.get(ref.shard) ?? new Map()).set(timeUs, index));
     return index;
