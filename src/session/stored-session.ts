@@ -318,9 +318,10 @@ async function markRemoving({ writer, session, dropsWill }: Removal): Promise<nu
 /** Puts of in-flight records first and deletes last: such a write may be cut off anywhere. */
 export function changeWrites(keys: SessionKeys, changed: ChangedState): MapWrite[] {
   const { changes, jobs, ids, cursor } = changed;
-  const writes: MapWrite[] = changes.puts.map(({ entry, record }) => ({
+  const writes: MapWrite[] = changes.puts.map(({ entry, record, isNew }) => ({
     key: keys.out(entry.sendNumber),
     value: encodeInFlight(record),
+    isNew,
   }));
   writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
   if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });

@@ -164,7 +164,15 @@ export type MapEntry = {
 };
 
 /** An absolute write. `value` undefined deletes. */
-export type MapWrite = { readonly key: string; readonly value: Uint8Array | undefined };
+export type MapWrite = {
+  readonly key: string;
+  readonly value: Uint8Array | undefined;
+  /**
+   * The writer is certain that the key is absent: a row that is deleted again soon then costs the log
+   * alone. Not checked, and not logged. Where it is wrong the older row may come back with that delete.
+   */
+  readonly isNew?: boolean;
+};
 
 /** Must hold when the writes are decided; `timeUs` undefined = the key is absent. */
 export type MapGuard = { readonly key: string; readonly timeUs: number | undefined };

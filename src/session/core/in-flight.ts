@@ -47,8 +47,11 @@ export type InFlight = {
   awaitsGroup: boolean;
 };
 
+/** `isNew`: no write has had its record before, not even one that failed. */
+type Put = { readonly entry: InFlight; readonly record: InFlightRecord; readonly isNew: boolean };
+
 export type CollectedChanges = {
-  readonly puts: ReadonlyArray<{ readonly entry: InFlight; readonly record: InFlightRecord }>;
+  readonly puts: readonly Put[];
   readonly deletes: readonly number[];
 };
 
@@ -140,9 +143,10 @@ export class InFlightTable {
   collect(): CollectedChanges {
     const puts = [...this.#dirty].map((entry) => {
       const record = recordOf(entry);
+      const isNew = !entry.stored;
       entry.stored = true;
       entry.storedSent = record.sent;
-      return { entry, record };
+      return { entry, record, isNew };
     });
     const deletes = [...this.#deletes];
     this.#dirty = new Set();

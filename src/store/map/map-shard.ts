@@ -503,9 +503,9 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   }
 
   #applyRows(rows: readonly Row[], timeUs: number): void {
-    for (const { key, version } of rows) {
-      this.#slab.set(key, version);
-      this.#watches.applied(key, version.value);
+    for (const row of rows) {
+      this.#slab.set(row);
+      this.#watches.applied(row.key, row.version.value);
     }
     this.#proposed.applied(timeUs);
     this.room.applied(rows);

@@ -2,7 +2,8 @@
 // bounded cache of versions, also of keys that were looked for and are absent.
 //
 // Applied writes go to the overlay at once and to the store in batches, for which they wait a moment:
-// many rows are replaced or deleted by then. After a crash the log brings back what the store lost.
+// many rows are replaced or deleted by then, and of a new row that is deleted the store never hears.
+// After a crash the log brings back what the store lost.
 // An overlay is sealed when its writing begins, and thrown away when that ends (why not emptied:
 // proposed-rows.ts). A key is answered by overlay, sealed overlay, cache, store, in this order.
 
@@ -23,7 +24,7 @@ import { prefixEnd } from "../shard-store.ts";
 import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { scanMatching } from "./match.ts";
-import { decodeMapValue, encodeMapValue, type Version } from "./value.ts";
+import { decodeMapValue, encodeMapValue, type Row, type Version } from "./value.ts";
 
 /** Read cache of a shard. Offline sessions do not stay in it for long. */
 const cacheBytesMax = 16 * 1024 * 1024;
@@ -53,7 +54,7 @@ export class MapSlab {
   readonly #clock: Clock;
   readonly #onMemory: (deltaBytes: number) => void;
   readonly #copier: MapCopier | undefined;
-  #overlay = new Map<string, Version>();
+  #overlay = new Map<string, Row>();
   #sealed = noRows;
   readonly #cache: Lru<Cached> = createLru(cacheBytesMax, bytesOf);
   readonly #absent = createLru<Version>(absentBytesMax, bytesOf);
@@ -85,11 +86,18 @@ export class MapSlab {
     this.#onFailure = listener;
   }
 
-  set(key: string, version: Version): void {
+  set(row: Row): void {
+    const { key, version } = row;
     const before = this.#overlay.get(key);
-    const beforeBytes = before === undefined ? 0 : bytesOf(before, key);
-    this.#overlay.set(key, version);
-    const deltaBytes = bytesOf(version, key) - beforeBytes;
+    // The first write of an overlay knows whether the store has the key.
+    const { isNew } = before ?? row;
+    let deltaBytes = before === undefined ? 0 : -bytesOf(before.version, key);
+    if (isNew && version.value === undefined) {
+      this.#overlay.delete(key);
+    } else {
+      this.#overlay.set(key, isNew === row.isNew ? row : { key, version, isNew });
+      deltaBytes += bytesOf(version, key);
+    }
     this.#overlayBytes += deltaBytes;
     this.#onMemory(deltaBytes);
     const load = this.#loads.get(key);
@@ -100,7 +108,7 @@ export class MapSlab {
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
     const unwritten = this.#overlay.get(key) ?? this.#sealed.get(key);
-    return unwritten ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
+    return unwritten?.version ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
   }
 
   /** The applied version. Of an empty store it is not worth a place in the cache. */
@@ -286,24 +294,23 @@ export class MapSlab {
   async #writeOverlay(): Promise<void> {
     [this.#sealed, this.#sealedBytes] = [this.#overlay, this.#overlayBytes];
     [this.#overlay, this.#overlayBytes] = [new Map(), 0];
-    const rows = [...this.#sealed];
+    const rows = [...this.#sealed.values()];
     for (let at = 0; at < rows.length; at += batchKeysMax) {
       const taken = rows.slice(at, at + batchKeysMax);
-      await this.#kv.write((batch) => addVersions(batch, taken));
+      await this.#kv.write((batch) => addRows(batch, taken));
       this.#written(taken);
     }
     this.#dropSealed();
   }
 
-  #written(versions: ReadonlyArray<[string, Version]>): void {
-    for (const [key, version] of versions) {
+  #written(rows: readonly Row[]): void {
+    for (const { key, version } of rows) {
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
-      if (this.#overlay.has(key)) continue;
       this.#absent.delete(key);
       // A key that was deleted is seldom asked for again: what has ended costs no memory.
       if (version.value === undefined) this.#cache.delete(key);
-      else this.#cache.set(key, toCached(version));
+      else if (!this.#overlay.has(key)) this.#cache.set(key, toCached(version));
     }
   }
 
@@ -333,7 +340,7 @@ export class MapSlab {
   }
 }
 
-const noRows: ReadonlyMap<string, Version> = new Map();
+const noRows: ReadonlyMap<string, Row> = new Map();
 const absent: Version = { timeUs: 0, value: undefined };
 
 function toCached(version: Version): Cached {
@@ -356,8 +363,9 @@ function toEntry(key: string, row: Buffer): MapEntry {
   return { key, timeUs, value: value ?? Buffer.alloc(0) };
 }
 
-function addVersions(batch: KvBatch, versions: ReadonlyArray<[string, Version]>): void {
-  for (const [key, { timeUs, value }] of versions) {
+function addRows(batch: KvBatch, rows: readonly Row[]): void {
+  for (const { key, version } of rows) {
+    const { timeUs, value } = version;
     const name = encodeMapKey(key);
     if (value === undefined) batch.delete(name);
     else batch.put(name, encodeMapValue(timeUs, value));

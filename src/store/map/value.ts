@@ -9,7 +9,8 @@ const headerBytes = 9;
 /** What is known of a key. `value` undefined: absent since `timeUs` (0: as far as is known). */
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
-export type Row = { readonly key: string; readonly version: Version };
+/** `isNew`: as of a `MapWrite`. */
+export type Row = { readonly key: string; readonly version: Version; readonly isNew: boolean };
 
 export function encodeMapValue(timeUs: number, value: Uint8Array): Buffer {
   const bytes = Buffer.allocUnsafe(headerBytes + value.length);

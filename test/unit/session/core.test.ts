@@ -185,6 +185,14 @@ describe("in-flight records", () => {
     expect(table.collect().deletes).toEqual([1]);
   });
 
+  test("a record is new to its first write alone, whatever became of that", () => {
+    const table = new InFlightTable();
+    table.add({ ...entryOf(1, record, true), stored: false });
+    const first = table.collect();
+    table.failed(first);
+    expect([first, table.collect()].map(({ puts }) => puts[0]?.isNew)).toEqual([true, false]);
+  });
+
   test("of two records under one id the older one was finished", () => {
     const table = new InFlightTable();
     table.restore(entryOf(1, record, true));

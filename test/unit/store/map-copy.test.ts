@@ -36,7 +36,8 @@ async function fill(m: StoreMachine): Promise<Record<string, string>> {
   for (let round = 0; round < 3; round++) {
     await write(m, store, `k/${round}`, `changed ${round}`);
     await write(m, store, `k/${10 + round}`, undefined);
-    await write(m, store, `k/new${round}`, "new");
+    // More than are looked up together.
+    for (let n = 0; n < 40; n++) await write(m, store, `k/new${round}-${n}`, "new");
     await m.clock.complete(store.checkpoint());
   }
   // The log lets go of what is checkpointed: only the copies have it then.

@@ -16,7 +16,7 @@ async function slabWith(keys: Iterable<string>): Promise<{ bench: KvBench; slab:
   const bench = new KvBench();
   const slab = new MapSlab(await bench.openKv(), bench.clock);
   let timeUs = 0;
-  for (const key of keys) slab.set(key, { timeUs: ++timeUs, value });
+  for (const key of keys) slab.set({ key, version: { timeUs: ++timeUs, value }, isNew: false });
   await bench.run(slab.sync());
   return { bench, slab };
 }
@@ -50,7 +50,7 @@ describe("keys", () => {
 
 test("a key that was deleted is in memory only once it is looked for", async () => {
   const { bench, slab } = await slabWith(["ended", "lasts"]);
-  slab.set("ended", { timeUs: 3, value: undefined });
+  slab.set({ key: "ended", version: { timeUs: 3, value: undefined }, isNew: false });
   expect(slab.peek("ended")?.timeUs).toBe(3);
   await bench.run(slab.sync());
   expect([slab.peek("ended"), slab.peek("lasts")?.timeUs]).toEqual([undefined, 2]);
@@ -135,7 +135,11 @@ test("few absent keys are remembered, and none that has come since", async () =>
   expect(slab.peek(absent(299))).toEqual({ timeUs: 0, value: undefined });
   expect(slab.peek("there")?.value).toEqual(value);
   // Too large for the cache of rows, which would hide an absence that was kept.
-  slab.set(absent(299), { timeUs: 2, value: Buffer.alloc(16 * 2 ** 20) });
+  slab.set({
+    key: absent(299),
+    version: { timeUs: 2, value: Buffer.alloc(16 * 2 ** 20) },
+    isNew: false,
+  });
   await bench.run(slab.sync());
   expect(slab.peek(absent(299))).toBeUndefined();
 });

@@ -1,3 +1,4 @@
+import fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import { MapSlab } from "../../../src/store/map/map-slab.ts";
 import { KvBench } from "../../support/store-parts.ts";
@@ -5,10 +6,14 @@ import { KvBench } from "../../support/store-parts.ts";
 async function rig() {
   const bench = new KvBench();
   const kv = await bench.openKv();
-  const slab = new MapSlab(kv, bench.clock);
+  const memory = { heldBytes: 0 };
+  const slab = new MapSlab(kv, bench.clock, (deltaBytes) => {
+    memory.heldBytes += deltaBytes;
+  });
   let timeUs = 0;
-  const set = (key: string, value?: Buffer): void => slab.set(key, { timeUs: ++timeUs, value });
-  return { bench, slab, set, writes: vi.spyOn(kv, "write") };
+  const set = (key: string, value?: Buffer, isNew = false): void =>
+    slab.set({ key, version: { timeUs: ++timeUs, value }, isNew });
+  return { bench, slab, set, memory, writes: vi.spyOn(kv, "write") };
 }
 
 const value = Buffer.from([0, 0x80, 0xff]);
@@ -84,8 +89,70 @@ test("a row that still waits while a copy is made is among the changes of the ne
   const changed = new Set<string>();
   const copier = { changed: (key: string) => changed.add(key), write: () => changed.clear() };
   const slab = new MapSlab(await bench.openKv(), bench.clock, undefined, copier as never);
-  slab.set("k", { timeUs: 1, value });
+  slab.set({ key: "k", version: { timeUs: 1, value }, isNew: false });
   await slab.copy({ index: 1, timeUs: 0 });
   await bench.run(slab.sync());
   expect([...changed]).toEqual(["k"]);
+});
+
+test("of a new row that is deleted soon the store never hears", async () => {
+  const { bench, slab, set, memory, writes } = await rig();
+  set("k", value, true);
+  set("k", Buffer.alloc(9));
+  set("k");
+  expect(memory.heldBytes).toBe(0);
+  await bench.clock.advance(100);
+  expect(writes).not.toHaveBeenCalled();
+  expect((await bench.run(slab.load("k"))).value).toBeUndefined();
+});
+
+test("a row that comes and goes while the delete of an older one is written stays gone", async () => {
+  const { bench, slab, set, writes } = await rig();
+  set("k", value);
+  await bench.run(slab.sync());
+  set("k");
+  set("large", Buffer.alloc(1024 * 1024));
+  await bench.clock.runUntil(() => writes.mock.calls.length === 2);
+  set("k", value, true);
+  await bench.clock.advance(10);
+  set("k");
+  expect((await bench.run(slab.load("k"))).value).toBeUndefined();
+});
+
+test("whatever is set, and whenever it is written, rows read as they were set last", async () => {
+  const key = fc.constantFrom("a/1", "a/2", "b/1");
+  const step = fc.oneof(
+    fc.record({ put: key, saysNew: fc.boolean() }),
+    fc.record({ delete: key }),
+    fc.record({ get: key }),
+    fc.record({ list: fc.constantFrom("a/", "b/") }),
+    fc.record({ waitMs: fc.constantFrom(0, 1, 49, 50, 51) }),
+  );
+  const property = fc.asyncProperty(
+    fc.array(step, { maxLength: 60, size: "max" }),
+    async (steps) => {
+      const { bench, slab, set, memory } = await rig();
+      const model = new Map<string, Buffer>();
+      const expectListed = async (prefix: string): Promise<void> => {
+        const listed = await bench.run(slab.list(prefix, { countMax: 9 }));
+        const wanted = [...model].filter(([name]) => name.startsWith(prefix));
+        expect(new Map(listed.map((row) => [row.key, row.value]))).toEqual(new Map(wanted));
+      };
+      for (const [at, each] of steps.entries()) {
+        if ("put" in each) {
+          set(each.put, Buffer.of(at), each.saysNew && !model.has(each.put));
+          model.set(each.put, Buffer.of(at));
+        } else if ("delete" in each) {
+          set(each.delete);
+          model.delete(each.delete);
+        } else if ("get" in each) {
+          expect((await bench.run(slab.load(each.get))).value).toEqual(model.get(each.get));
+        } else if ("list" in each) await expectListed(each.list);
+        else await bench.clock.advance(each.waitMs);
+      }
+      await expectListed("");
+      expect(memory.heldBytes).toBe(0);
+    },
+  );
+  await fc.assert(property);
 });
