@@ -1,5 +1,7 @@
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
+import type { DurableKv } from "../../../src/store/durable-kv.ts";
 import { MapSlab } from "../../../src/store/map/map-slab.ts";
 import { KvBench } from "../../support/store-parts.ts";
 
@@ -155,4 +157,17 @@ test("whatever is set, and whenever it is written, rows read as they were set la
     },
   );
   await fc.assert(property);
+});
+
+test("a row on its way to a slow store is read from memory, and a listing waits for it", async () => {
+  const { bench, slab, set, writes } = await rig();
+  writes.mockImplementationOnce(async function (this: DurableKv, fill) {
+    await sleep(bench.clock, 500);
+    return this.write(fill);
+  });
+  set("a/1", value);
+  await bench.clock.advance(100);
+  expect(writes).toHaveBeenCalledTimes(1);
+  expect(slab.peek("a/1")?.value).toEqual(value);
+  expect(await bench.run(slab.list("a/", { countMax: 9 }))).toMatchObject([{ key: "a/1", value }]);
 });
