@@ -84,7 +84,7 @@ export function decodeSparseBatch(bytes: Uint8Array): SparseBatch {
 }
 
 function readTtv(reader: ByteReader): DeliverableTtv {
-  const place = { shard: reader.varint(), generation: reader.varint(), stream: reader.varint() };
+  const [shard, generation, stream] = [reader.varint(), reader.varint(), reader.varint()];
   const ttv = {
     timeUs: reader.varint(),
     topic: reader.string(),
@@ -95,7 +95,7 @@ function readTtv(reader: ByteReader): DeliverableTtv {
     frame: reader.bytes(),
   };
   if (!areFlags(ttv.flags)) throw malformed(`flags ${ttv.flags} of a TTV`);
-  return toDeliverable(ttv, { timeUs: ttv.timeUs, ...place });
+  return toDeliverable(ttv, { shard, generation, stream, timeUs: ttv.timeUs });
 }
 
 function readShare(reader: ByteReader, ttvCount: number): SparseShare {
