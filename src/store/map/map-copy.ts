@@ -6,7 +6,8 @@
 // file `map.copy` names the parts that count; parts that it does not name are removed.
 // The copy holds at least what was applied at its index. It is read only when the store was damaged.
 
-import { type ByteReader, joinPath, toError } from "../../base/index.ts";
+import { ByteReader, ByteWriter, joinPath, toError } from "../../base/index.ts";
+import type { KvEntry } from "../../kv/index.ts";
 import {
   beginCopy,
   type CopyPlace,
@@ -34,8 +35,12 @@ export const mapCopySizesDefault: MapCopySizes = {
   partBytes: 4 * mib,
   bytesMax: 1024 * mib,
 };
-/** Keys changed since the last copy that are remembered; beyond it all rows are written. */
-const changedKeysMax = 100_000;
+/**
+ * Keys changed since the last copy that are remembered: so many, or this share of all. Beyond it all rows
+ * are written, which then costs a few rows for each change, however many there are.
+ */
+const changedKeysMin = 100_000;
+const changedShareMax = 1 / 4;
 /** Asked together, they share trips to the store; so few leave the log a thread of the pool. */
 const lookupsMax = 32;
 /** Parts of changes between two copies of all rows. */
@@ -48,8 +53,6 @@ export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
 export type MapCopy = MapCopyPoint & { readonly rows: MapCopyRows };
 
-type Change = readonly [key: Buffer, value: Buffer | undefined];
-
 type Head = MapCopyPoint &
   ({ readonly rows: MapCopyRows } | { readonly group: number; readonly parts: number });
 
@@ -59,14 +62,13 @@ const batchRowsMax = 1_000;
 const partPattern = /^map\.copy-(\d+)-(\d+)$/;
 const partName = (group: number, part: number): string => `${mapCopyName}-${group}-${part}`;
 
-type Row = readonly [key: Buffer, value: Buffer];
-
 /** Writes the copy of one shard. One write at a time. */
 export class MapCopier {
   readonly #place: CopyPlace;
   readonly #sizes: MapCopySizes;
   /** Since the last copy; undefined when there were too many, or none was written by this process. */
   #changed: Set<string> | undefined;
+  #changedMax = changedKeysMin;
   #group = 0;
   #parts = 0;
   #changeParts = 0;
@@ -82,7 +84,7 @@ export class MapCopier {
   changed(key: string): void {
     if (this.#changed === undefined) return;
     this.#changed.add(key);
-    if (this.#changed.size > changedKeysMax) this.#changed = undefined;
+    if (this.#changed.size > this.#changedMax) this.#changed = undefined;
   }
 
   /** The next copy is of all rows: what the last ones say of deleted rows goes. */
@@ -107,26 +109,29 @@ export class MapCopier {
   }
 
   async #writeAll(kv: DurableKv, point: MapCopyPoint): Promise<boolean> {
-    const group = this.#group + 1;
-    let rows: Row[] = [];
-    let [rowsBytes, waitingBytes, parts] = [0, 0, 0];
-    for await (const row of rowsOf(kv)) {
-      rows.push(row);
-      const rowBytes = row[0].length + row[1].length;
-      rowsBytes += rowBytes;
-      waitingBytes += rowBytes;
-      if (rowsBytes > this.#sizes.bytesMax) {
-        await this.#giveUp();
-        return false;
+    const { wholeBytesMax, partBytes, bytesMax } = this.#sizes;
+    // Above those of the process before too: they count until the head names others.
+    const group = 1 + Math.max(0, ...(await this.#listParts()).map((part) => part.group));
+    let rows = new PartRows();
+    let [rowsCount, rowsBytes, parts] = [0, 0, 0];
+    for await (const page of pagesOf(kv)) {
+      for (const [key, value] of page) {
+        rows.add(key, value);
+        rowsCount++;
+        rowsBytes += key.length + value.length;
+        if (rowsBytes > bytesMax) {
+          await this.#giveUp();
+          return false;
+        }
+        if (rowsBytes <= wholeBytesMax || rows.sizeBytes < partBytes) continue;
+        if (!(await this.#writePart(group, parts++, rows))) return false;
+        rows = new PartRows();
       }
-      if (rowsBytes <= this.#sizes.wholeBytesMax || waitingBytes < this.#sizes.partBytes) continue;
-      if (!(await this.#writePart(group, parts++, rows))) return false;
-      rows = [];
-      waitingBytes = 0;
     }
-    if (parts > 0 && rows.length > 0) {
+    if (parts > 0 && rows.sizeBytes > 0) {
       if (!(await this.#writePart(group, parts++, rows))) return false;
     }
+    this.#changedMax = Math.max(changedKeysMin, rowsCount * changedShareMax);
     this.#rowsBytes = rowsBytes;
     this.#changesBytes = 0;
     this.#changeParts = 0;
@@ -142,9 +147,9 @@ export class MapCopier {
     changed: ReadonlySet<string>,
     point: MapCopyPoint,
   ): Promise<boolean> {
+    const rows = await changesOf(kv, [...changed]);
     if (changed.size > 0) {
-      const rows = await changesOf(kv, [...changed]);
-      for (const [key, value] of rows) this.#changesBytes += key.length + (value?.length ?? 0);
+      this.#changesBytes += rows.sizeBytes;
       // Where all rows have become too many for a copy is found by counting them.
       if (this.#rowsBytes + this.#changesBytes > this.#sizes.bytesMax) {
         return this.#writeAll(kv, point);
@@ -153,27 +158,18 @@ export class MapCopier {
       this.#parts++;
       this.#changeParts++;
     }
-    return this.#writeHead(point, []);
+    return this.#writeHead(point, rows);
   }
 
-  async #writePart(group: number, part: number, rows: readonly Change[]): Promise<boolean> {
-    const body = beginCopy().varint(rows.length);
-    for (const [key, value] of rows) {
-      body.bytes(key).u8(value === undefined ? 0 : 1);
-      if (value !== undefined) body.bytes(value);
-    }
-    return writeCopy(this.#place, partName(group, part), body);
+  #writePart(group: number, part: number, rows: PartRows): Promise<boolean> {
+    return writeCopy(this.#place, partName(group, part), rows.asPart(beginCopy()));
   }
 
   /** `rows` are written where there are no parts. */
-  async #writeHead({ index, timeUs }: MapCopyPoint, rows: readonly Row[]): Promise<boolean> {
+  #writeHead({ index, timeUs }: MapCopyPoint, rows: PartRows): Promise<boolean> {
     const body = beginCopy().u64(index).u64(timeUs);
-    if (this.#parts > 0) {
-      body.varint(0).varint(this.#group).varint(this.#parts);
-    } else {
-      body.varint(rows.length);
-      for (const [key, value] of rows) body.bytes(key).bytes(value);
-    }
+    if (this.#parts > 0) body.varint(0).varint(this.#group).varint(this.#parts);
+    else rows.asWhole(body);
     return writeCopy(this.#place, mapCopyName, body);
   }
 
@@ -188,36 +184,72 @@ export class MapCopier {
   /** Parts of older groups, of this process or others. */
   async #removeOthers(): Promise<void> {
     const { disk, dir } = this.#place;
-    for (const { name } of await disk.list(dir)) {
-      const match = partPattern.exec(name);
-      if (match === null) continue;
-      const isNamed = Number(match[1]) === this.#group && Number(match[2]) < this.#parts;
-      if (isNamed) continue;
+    for (const { name, group, number } of await this.#listParts()) {
+      if (group === this.#group && number < this.#parts) continue;
       // One that stays is removed behind the next copy of all rows.
       await disk.remove(joinPath(dir, name)).catch((error: unknown) => {
         this.#place.logger.warn("store.copy_failed", { name, reason: toError(error).message });
       });
     }
   }
+
+  async #listParts(): Promise<Array<{ name: string; group: number; number: number }>> {
+    const entries = await this.#place.disk.list(this.#place.dir);
+    return entries.flatMap(({ name }) => {
+      const match = partPattern.exec(name);
+      return match === null ? [] : [{ name, group: Number(match[1]), number: Number(match[2]) }];
+    });
+  }
 }
 
-async function changesOf(kv: DurableKv, keys: readonly string[]): Promise<Change[]> {
-  const read = async (key: Buffer): Promise<Change> => [key, await kv.get(key)];
-  const changes: Change[] = [];
+/** Encoded as they come: to keep two buffers for each would cost more than all else of a copy. */
+class PartRows {
+  /** Of keys and values. */
+  sizeBytes = 0;
+  #count = 0;
+  readonly #encoded = new ByteWriter();
+
+  /** `value` undefined: it was deleted. */
+  add(key: Buffer, value: Buffer | undefined): void {
+    this.#encoded.bytes(key).u8(value === undefined ? 0 : 1);
+    if (value !== undefined) this.#encoded.bytes(value);
+    this.#count++;
+    this.sizeBytes += key.length + (value?.length ?? 0);
+  }
+
+  asPart(body: ByteWriter): ByteWriter {
+    return body.varint(this.#count).raw(this.#encoded.finish());
+  }
+
+  /** REQUIRES: none was deleted. */
+  asWhole(body: ByteWriter): void {
+    const reader = new ByteReader(this.#encoded.finish());
+    body.varint(this.#count);
+    while (reader.remaining > 0) {
+      body.bytes(reader.bytes());
+      reader.skip(1);
+      body.bytes(reader.bytes());
+    }
+  }
+}
+
+async function changesOf(kv: DurableKv, keys: readonly string[]): Promise<PartRows> {
+  const rows = new PartRows();
   for (let at = 0; at < keys.length; at += lookupsMax) {
     const some = keys.slice(at, at + lookupsMax).map(encodeMapKey);
-    changes.push(...(await Promise.all(some.map(read))));
+    const values = await Promise.all(some.map((key) => kv.get(key)));
+    for (const [index, key] of some.entries()) rows.add(key, values[index]);
   }
-  return changes;
+  return rows;
 }
 
-async function* rowsOf(kv: DurableKv): AsyncGenerator<Row> {
+async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry[]> {
   const cursor = await kv.cursor({});
   try {
     for (;;) {
       const entries = await cursor.next(batchRowsMax);
       if (entries.length === 0) return;
-      yield* entries;
+      yield entries;
     }
   } finally {
     await cursor.close();
@@ -268,7 +300,7 @@ export async function restoreMapCopy(
   copy: MapCopy,
   isExact: boolean,
 ): Promise<{ readonly rowsRestored: number }> {
-  const changes: Change[] = [];
+  const changes: Array<readonly [key: Buffer, value: Buffer | undefined]> = [];
   const there = new Map<string, number>();
   await kv.scan({}, (key, value) => {
     const name = key.toString("latin1");

@@ -115,6 +115,26 @@ describe("the copy of many rows", () => {
     expect(await all(m, again)).toEqual(expected);
   });
 
+  test("of the process before stays whole when the first one of the next is cut short", async () => {
+    const m = machine(6);
+    const first = (await m.boot()).store;
+    for (let n = 0; n < 100; n++) await write(m, first, `k/${n}`, "a".repeat(200));
+    await m.clock.complete(first.checkpoint());
+    const expected = await all(m, first);
+    m.kill();
+    const second = (await m.boot()).store;
+    // They fill the first part, and the log lets go of the others.
+    for (let n = 0; n < 60; n++) await write(m, second, `before/${n}`, "b".repeat(1_000));
+    m.disk.inject({ on: "write", path: "-1.new", fails: "ENOSPC" });
+    await m.clock.complete(second.checkpoint());
+    await m.clock.advance(1_000);
+    expect(m.events.map(({ event }) => event)).toContain("store.copy_failed");
+    m.kill();
+    m.disk.heal();
+    m.kv.hollow(`${dir}/map`);
+    expect(await all(m, (await m.boot()).store)).toEqual(expected);
+  });
+
   test("above the limit there is none, and what was there goes", async () => {
     const m = machine(5);
     const { store } = await m.boot();
