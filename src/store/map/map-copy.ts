@@ -27,6 +27,8 @@ export type MapCopySizes = {
   readonly partBytes: number;
   /** Bytes of rows of which there is a copy: mending holds them in memory. */
   readonly bytesMax: number;
+  /** So many changed keys are remembered at least; of many rows `changedShareMax`. */
+  readonly changedKeysMin: number;
 };
 
 const mib = 1024 * 1024;
@@ -34,12 +36,9 @@ export const mapCopySizesDefault: MapCopySizes = {
   wholeBytesMax: 16 * mib,
   partBytes: 4 * mib,
   bytesMax: 1024 * mib,
+  changedKeysMin: 100_000,
 };
-/**
- * Keys changed since the last copy that are remembered: so many, or this share of all. Beyond it all rows
- * are written, which then costs a few rows for each change, however many there are.
- */
-const changedKeysMin = 100_000;
+/** Where more have changed all rows are written: a look-up costs as much as some four rows of a scan. */
 const changedShareMax = 1 / 4;
 /** Asked together, they share trips to the store; so few leave the log a thread of the pool. */
 const lookupsMax = 32;
@@ -68,7 +67,7 @@ export class MapCopier {
   readonly #sizes: MapCopySizes;
   /** Since the last copy; undefined when there were too many, or none was written by this process. */
   #changed: Set<string> | undefined;
-  #changedMax = changedKeysMin;
+  #rowsCount = 0;
   #group = 0;
   #parts = 0;
   #changeParts = 0;
@@ -84,7 +83,8 @@ export class MapCopier {
   changed(key: string): void {
     if (this.#changed === undefined) return;
     this.#changed.add(key);
-    if (this.#changed.size > this.#changedMax) this.#changed = undefined;
+    const keysMax = Math.max(this.#sizes.changedKeysMin, this.#rowsCount * changedShareMax);
+    if (this.#changed.size > keysMax) this.#changed = undefined;
   }
 
   /** The next copy is of all rows: what the last ones say of deleted rows goes. */
@@ -131,7 +131,7 @@ export class MapCopier {
     if (parts > 0 && rows.sizeBytes > 0) {
       if (!(await this.#writePart(group, parts++, rows))) return false;
     }
-    this.#changedMax = Math.max(changedKeysMin, rowsCount * changedShareMax);
+    this.#rowsCount = rowsCount;
     this.#rowsBytes = rowsBytes;
     this.#changesBytes = 0;
     this.#changeParts = 0;

@@ -5,7 +5,7 @@ import { StoreMachine } from "../../support/store-machine.ts";
 
 const dir = "data/db/state/s0002";
 /** A tenth of a megabyte stands for gigabytes. */
-const small = { wholeBytesMax: 4_000, partBytes: 2_000, bytesMax: 100_000 };
+const small = { wholeBytesMax: 4_000, partBytes: 2_000, bytesMax: 100_000, changedKeysMin: 100 };
 
 const machine = (seed: number) =>
   new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes: small } });
@@ -56,6 +56,19 @@ describe("the copy of many rows", () => {
     expect(names.length).toBeGreaterThan(4);
     const groups = new Set(names.flatMap((name) => /-(\d+)-/.exec(name)?.[1] ?? []));
     expect(groups.size).toBe(1);
+  });
+
+  test.each([
+    { changed: 200, group: 1 },
+    { changed: 201, group: 2 },
+  ])("of 800 is group $group when $changed have changed", async ({ changed, group }) => {
+    const m = machine(7);
+    const { store } = await m.boot();
+    for (const count of [800, changed]) {
+      for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, "a");
+      await m.clock.complete(store.checkpoint());
+    }
+    expect(await copies(m)).toContain(`map.copy-${group}-0`);
   });
 
   test("is written anew by a compaction: what was deleted is in no part of it", async () => {
