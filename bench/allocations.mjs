@@ -3,6 +3,7 @@
 // Bytes of JavaScript heap allocated by message handled, summed up from the garbage collector's trace of
 // the launched broker. A count and not a time: it says the same on a busy machine. Each scenario has a
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
+// Where objects are made, a second bound is on what outlives minor collections (docs/decisions/053-shapes.md).
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
@@ -35,6 +36,13 @@ const scenarios = [
   },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
   { name: "replay", of: "store", fan: 3, bytesMax: 200 },
+  {
+    name: "qos2",
+    args: ["pubsub", "-q", "2", "-c", "0", ...four],
+    fan: 4,
+    bytesMax: 12_000,
+    survivingMax: 1000,
+  },
   // By connection, from its accept to its close.
   { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
 ];
@@ -42,6 +50,8 @@ const scenarios = [
 /** Adds up what lies between the end of a collection and the begin of the next. */
 class HeapTrace {
   allocatedMib = 0;
+  /** What minor collections have left more than the collection before them. */
+  survivingMib = 0;
   #afterMib;
   #rest = "";
 
@@ -52,32 +62,36 @@ class HeapTrace {
       const found = /(\d+(?:\.\d+)?) \([\d.]+\) -> (\d+(?:\.\d+)?) \(/.exec(line);
       if (found === null) continue;
       const [before, after] = [Number(found[1]), Number(found[2])];
-      if (this.#afterMib !== undefined) this.allocatedMib += Math.max(0, before - this.#afterMib);
+      const leftMib = this.#afterMib ?? before;
+      this.allocatedMib += Math.max(0, before - leftMib);
+      if (line.includes("Scavenge")) this.survivingMib += Math.max(0, after - leftMib);
       this.#afterMib = after;
     }
   }
 }
 
 async function measured(trace, run) {
-  const before = trace.allocatedMib;
+  const { allocatedMib, survivingMib } = trace;
   const result = await run();
   // The trace of the last collection may be on its way.
   await new Promise((resolve) => {
     setTimeout(resolve, 300);
   });
-  const bytes = ((trace.allocatedMib - before) * 2 ** 20) / handledBy(result);
-  return { bytes: Number(bytes.toFixed(1)), result };
+  const each = (mib) => Number(((mib * 2 ** 20) / handledBy(result)).toFixed(1));
+  const surviving = each(trace.survivingMib - survivingMib);
+  return { bytes: each(trace.allocatedMib - allocatedMib), surviving, result };
 }
 
-function tell(name, bytesMax, { bytes, result }) {
+function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
   const faults = faultsOf([result]);
-  const isWrong = bytes > bytesMax || Object.keys(faults).length > 0;
-  if (isWrong) process.exitCode = 1;
+  const isAbove = bytes > bytesMax || surviving > (survivingMax ?? bytesMax);
+  if (isAbove || Object.keys(faults).length > 0) process.exitCode = 1;
   const line = { scenario: name, bytesPerMessage: bytes, bytesMax, handled: handledBy(result) };
-  process.stdout.write(`${JSON.stringify({ ...line, ...faults })}\n`);
+  process.stdout.write(`${JSON.stringify({ ...line, surviving, survivingMax, ...faults })}\n`);
 }
 
-async function measure({ name, args, next, countFlag = "-n", fan = 1, bytesMax }) {
+async function measure(scenario) {
+  const { name, args, next, countFlag = "-n", fan = 1 } = scenario;
   const trace = new HeapTrace();
   const broker = await startBroker(brokerOf("flagstone"), {
     dir: values.dir,
@@ -90,10 +104,10 @@ async function measure({ name, args, next, countFlag = "-n", fan = 1, bytesMax }
     await runLoad([...args, countFlag, warm], { broker, name: "warm" });
     if (next !== undefined) await runLoad([...next, countFlag, warm], { broker, name: "warm" });
     const run = (given) => () => runLoad([...given, countFlag, count], { broker, name: "run" });
-    tell(name, bytesMax, await measured(trace, run(args)));
+    tell(scenario, await measured(trace, run(args)));
     if (next === undefined) return;
     const behind = scenarios.find(({ of }) => of === name);
-    tell(behind.name, behind.bytesMax, await measured(trace, run(next)));
+    tell(behind, await measured(trace, run(next)));
   } finally {
     await broker.stop();
     rmSync(values.dir, { recursive: true, force: true });

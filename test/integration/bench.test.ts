@@ -56,6 +56,11 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
   expect(code, JSON.stringify(lines)).toBe(0);
 });
 
+test("what is made for a message at QoS 2 dies young", { timeout: 300_000 }, async () => {
+  const { code, lines } = await bench("allocations", ["--messages", "400000", "--only", "qos2"]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 1]);
+});
+
 test("a connection that only logs in makes little", { timeout: 300_000 }, async () => {
   const { code, lines } = await bench("allocations", ["--messages", "300000", "--only", "connect"]);
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 1]);
