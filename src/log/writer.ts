@@ -67,6 +67,7 @@ export class RecordGroup {
     if (this.#openBlockBytes > 0) this.#closeBlock();
   }
 
+  /** New ones cost less than emptied ones (docs/decisions/053-shapes.md). */
   clear(): void {
     this.records = [];
     this.blockSizes = [];

@@ -27,7 +27,7 @@ export type MapCopySizes = {
   readonly partBytes: number;
   /** Bytes of rows of which there is a copy: mending holds them in memory. */
   readonly bytesMax: number;
-  /** So many changed keys are remembered at least; of many rows `changedShareMax`. */
+  /** Changed keys that are remembered where `changedShareMax` of the rows are fewer. */
   readonly changedKeysMin: number;
 };
 
@@ -38,7 +38,7 @@ export const mapCopySizesDefault: MapCopySizes = {
   bytesMax: 1024 * mib,
   changedKeysMin: 100_000,
 };
-/** Where more have changed all rows are written: a look-up costs as much as some four rows of a scan. */
+/** Where more have changed all rows are written: a look-up costs some four rows of a scan. */
 const changedShareMax = 1 / 4;
 /** Asked together, they share trips to the store; so few leave the log a thread of the pool. */
 const lookupsMax = 32;
@@ -101,17 +101,20 @@ export class MapCopier {
       this.#parts === 0 ||
       this.#changeParts >= changePartsMax ||
       this.#changesBytes >= this.#rowsBytes;
-    const isWritten = wantsAll
-      ? await this.#writeAll(kv, point)
-      : await this.#writeChanges(kv, changed, point);
-    // What was taken of the changes is in no copy: all rows are.
-    if (!isWritten) this.#changed = undefined;
+    let isWritten = false;
+    try {
+      isWritten = await (wantsAll
+        ? this.#writeAll(kv, point)
+        : this.#writeChanges(kv, changed, point));
+    } finally {
+      // What was taken of the changes is in no copy: all rows are.
+      if (!isWritten) this.#changed = undefined;
+    }
   }
 
   async #writeAll(kv: DurableKv, point: MapCopyPoint): Promise<boolean> {
     const { wholeBytesMax, partBytes, bytesMax } = this.#sizes;
-    // Above those of the process before too: they count until the head names others.
-    const group = 1 + Math.max(0, ...(await this.#listParts()).map((part) => part.group));
+    const group = (await this.#namedGroup()) + 1;
     let rows = new PartRows();
     let [rowsCount, rowsBytes, parts] = [0, 0, 0];
     for await (const page of pagesOf(kv)) {
@@ -191,6 +194,16 @@ export class MapCopier {
         this.#place.logger.warn("store.copy_failed", { name, reason: toError(error).message });
       });
     }
+  }
+
+  /** Whose parts count until the head names others, whichever process wrote them; 0 for none. */
+  async #namedGroup(): Promise<number> {
+    const groups = (await this.#listParts()).map(({ group }) => group);
+    if (groups.length === 0) return 0;
+    const head = await readMapCopyHead(this.#place);
+    // It may be readable again tomorrow.
+    if (head === "damaged") return Math.max(...groups);
+    return head !== "missing" && "group" in head ? head.group : 0;
   }
 
   async #listParts(): Promise<Array<{ name: string; group: number; number: number }>> {

@@ -9,7 +9,7 @@ const headerBytes = 9;
 /** What is known of a key. `value` undefined: absent since `timeUs` (0: as far as is known). */
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
-/** `isNew`: as of a `MapWrite`. */
+/** A write with its commit time. `isNew`: see `MapWrite`. */
 export type Row = { readonly key: string; readonly version: Version; readonly isNew: boolean };
 
 export function encodeMapValue(timeUs: number, value: Uint8Array): Buffer {

@@ -1,4 +1,5 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { mapCopySizesDefault } from "../../../src/store/map/map-copy.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -145,6 +146,34 @@ describe("the copy of many rows", () => {
     m.kill();
     m.disk.heal();
     m.kv.hollow(`${dir}/map`);
+    expect(await all(m, (await m.boot()).store)).toEqual(expected);
+  });
+
+  test("cut short again and again takes the room of one more at most", async () => {
+    const m = machine(8);
+    const { store } = await m.boot();
+    for (let round = 0; round < 5; round++) {
+      for (let n = 0; n < 110; n++) await write(m, store, `k/${n}`, "a".repeat(200));
+      await m.clock.complete(store.checkpoint());
+      if (round === 0) m.disk.inject({ on: "write", path: "-2.new", times: 99, fails: "ENOSPC" });
+    }
+    const groups = (await copies(m)).flatMap((name) => /-(\d+)-/.exec(name)?.[1] ?? []);
+    expect(new Set(groups)).toEqual(new Set(["1", "2"]));
+  });
+
+  test("has the changes of a checkpoint that failed on its way", async () => {
+    const m = machine(10);
+    const { store } = await m.boot();
+    for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
+    await m.clock.complete(store.checkpoint());
+    for (let n = 0; n < 110; n++) await write(m, store, `k/new${n}`, "b".repeat(200));
+    vi.spyOn(DurableKv.prototype, "cursor").mockRejectedValueOnce(new Error("opened anew"));
+    await expect(m.clock.complete(store.checkpoint())).rejects.toThrow();
+    await write(m, store, "k/1", "c");
+    await m.clock.complete(store.checkpoint());
+    const expected = await all(m, store);
+    m.kill();
+    m.kv.damage(`${dir}/map`);
     expect(await all(m, (await m.boot()).store)).toEqual(expected);
   });
 
