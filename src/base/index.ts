@@ -26,3 +26,4 @@ export * from "./sim-network.ts";
 export type { SimDiskOperation } from "./sim-process-disk.ts";
 export { describeSize } from "./sizes.ts";
 export { Slices } from "./slices.ts";
+export { SlimMap, SlimSet } from "./slim.ts";

@@ -4,6 +4,7 @@
 // Invariants: a target appears once in a match, with all of its subscriptions that match; a match never
 // names a target that has left.
 
+import { SlimMap } from "../base/index.ts";
 import type { LiveSubscriptions, LiveTarget, Subscription } from "../session/index.ts";
 import {
   CachedTrie,
@@ -25,7 +26,7 @@ const anyFilter: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" }
 
 export class LiveTrie implements LiveSubscriptions {
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
-  readonly #targets = new Map<LiveTarget, Map<string, Held>>();
+  readonly #targets = new Map<LiveTarget, SlimMap<string, Held>>();
   #storedTakers = 0;
 
   constructor(topicCacheMax: number) {
@@ -54,7 +55,7 @@ export class LiveTrie implements LiveSubscriptions {
   set(target: LiveTarget, subscription: Subscription): boolean {
     let held = this.#targets.get(target);
     if (held === undefined) {
-      held = new Map();
+      held = new SlimMap();
       this.#targets.set(target, held);
       if (target.takes !== "unstored") this.#storedTakers++;
     }

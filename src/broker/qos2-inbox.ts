@@ -5,7 +5,7 @@
 // beside the messages; what is kept here is a view of it that knows at once whether the other
 // effects of a publish (a retained write) have been had before.
 
-import type { CodedError } from "../base/index.ts";
+import { type CodedError, SlimSet } from "../base/index.ts";
 import { InboundQos2, type ReasonCode, reason } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
 import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
@@ -61,14 +61,14 @@ class DurableInbox implements Qos2Inbox {
   readonly #evidence: Store["evidence"];
   readonly #publisher: string;
   readonly #claim: PublisherClaim;
-  readonly #taken: Set<number>;
+  readonly #taken = new SlimSet<number>();
 
   /** REQUIRES: the evidence is open. */
   constructor(evidence: Store["evidence"], publisher: string, claim: PublisherClaim) {
     this.#evidence = evidence;
     this.#publisher = publisher;
     this.#claim = claim;
-    this.#taken = new Set(evidence.list(publisher, claim));
+    for (const packetId of evidence.list(publisher, claim)) this.#taken.add(packetId);
   }
 
   take(packetId: number): "new" | "repeat" {

@@ -8,6 +8,7 @@
 // - Owed messages come first, then live and retained ones in turn.
 // - Nothing is taken before `open` and after `stop`.
 
+import { SlimSet } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -25,25 +26,29 @@ import type { Outbound } from "./core/outbound.ts";
 import type { CursorRecord } from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
 import { Pump } from "./pump.ts";
-import type { Resends } from "./resends.ts";
+import { Resends } from "./resends.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
 
-export type DispatchParts = {
+/** The session, as its dispatch sees it. */
+export interface DispatchHost {
   readonly clientId: string;
+  /** What the session reads with now. */
+  filters(): SubscriberFilter<Subscription>[];
+  /** Slots may have become free. */
+  freed(): void;
+  /** So many messages were gone before they were taken. */
+  lost(count: number): void;
+  /** Records have changed. `urgent`: sending waits for them. */
+  changed(urgent: boolean): void;
+  /** The reservation wants a new record. */
+  renew(): void;
+}
+
+export type DispatchParts = {
+  readonly host: DispatchHost;
   readonly outbound: Outbound;
   readonly reservation: Reservation;
-  readonly resends: Resends;
   readonly jobs: RetainedJobs;
-  /** What the session reads with now. */
-  readonly filters: () => SubscriberFilter<Subscription>[];
-  /** Slots may have become free. */
-  readonly freed: () => void;
-  /** So many messages were gone before they were taken. */
-  readonly lost: (count: number) => void;
-  /** Records have changed. `urgent`: sending waits for them. */
-  readonly changed: (urgent: boolean) => void;
-  /** The reservation wants a new record. */
-  readonly renew: () => void;
 };
 
 /** Room for a run is judged by its stored bytes, to which each identifier adds up to five a message. */
@@ -57,8 +62,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
   readonly #pumps: Pump;
   readonly #cursor: Map<number, number>;
   /** Records above the stored cursor, as "shard:time": dispatched already. */
-  readonly #recovered = new Set<string>();
+  readonly #recovered = new SlimSet<string>();
   #subscriber: Subscriber<Subscription> | undefined;
+  #resends: Resends | undefined;
   #dropped: number;
   #trim: BacklogTrim | undefined;
   #mayTrim: boolean;
@@ -192,10 +198,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** What goes at QoS 1 and alike, at once; all else, and what needs a second look, one by one. */
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
-    const { clientId, outbound, jobs, reservation } = this.#parts;
+    const { host, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
     if (run.qos !== 1 || run.retain || matches.some(({ noLocal }) => noLocal)) return 0;
-    const choice = chooseDelivery(anyMessage, matches, clientId);
+    const choice = chooseDelivery(anyMessage, matches, host.clientId);
     if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
     const { shard } = run.ref;
     const lastUs = run.timeUs(run.count - 1);
@@ -230,13 +236,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const { counters, logger } = this.#context;
     counters.missed += report.count;
     this.#lost(report.count);
-    logger.warn("session.messages_missed", { clientId: this.#parts.clientId, ...report });
+    logger.warn("session.messages_missed", { clientId: this.#parts.host.clientId, ...report });
   }
 
   /** A retained message, from a job. */
   retained(message: Ttv, subscription: Subscription, dup: boolean): "taken" | "wait" {
-    const { clientId, outbound } = this.#parts;
-    if (subscription.noLocal && message.publisher === clientId) return "taken";
+    const { host, outbound } = this.#parts;
+    if (subscription.noLocal && message.publisher === host.clientId) return "taken";
     const choice = chooseRetained(message, subscription);
     const source = { kind: "retained", message } as const;
     const outcome = outbound.dispatch({ message, choice, source, dup });
@@ -246,13 +252,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** True: the message is dealt with and the cursor may pass it. */
   #take(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
-    const { clientId, jobs, outbound, reservation } = this.#parts;
+    const { host, jobs, outbound, reservation } = this.#parts;
     const { shard, generation, stream, timeUs } = ttv.ref;
     if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
       this.#passedForGood = true;
       return true;
     }
-    const choice = chooseDelivery(ttv, matches, clientId);
+    const choice = chooseDelivery(ttv, matches, host.clientId);
     if (choice === undefined) return true;
     // Two system clocks are read for the wall time: not for messages that never expire.
     if (ttv.expiryUs !== 0 && isExpired(ttv, this.#context.clock.wallUs())) {
@@ -286,18 +292,18 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #lost(count: number): void {
     this.#dropped += count;
     this.#passedForGood = true;
-    this.#parts.lost(count);
+    this.#parts.host.lost(count);
     this.#moved();
   }
 
   #moved(): void {
     this.#cursorChanged = true;
-    this.#parts.changed(false);
+    this.#parts.host.changed(false);
   }
 
   renewIfWanted(): void {
-    const { reservation, renew } = this.#parts;
-    if (reservation.wanted) renew();
+    const { reservation, host } = this.#parts;
+    if (reservation.wanted) host.renew();
   }
 
   // -------------------------------------------------------------- going on
@@ -310,15 +316,16 @@ export class Dispatch implements SubscriberPort<Subscription> {
       return;
     }
     this.#pumps.run();
-    this.#parts.freed();
+    this.#parts.host.freed();
   }
 
   #pumpOnce(): void {
     if (this.#state === "stopped") return;
-    const { outbound, resends, jobs } = this.#parts;
+    const { outbound, jobs } = this.#parts;
     outbound.pump(this.#context.clock.wallUs());
     if (outbound.resuming) {
-      resends.read();
+      this.#resends ??= this.#createResends();
+      this.#resends.read();
       return;
     }
     if (this.#trim !== undefined) return;
@@ -342,16 +349,26 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#subscriber.wake();
   }
 
+  #createResends(): Resends {
+    const { host, outbound } = this.#parts;
+    const ready = (): void => this.pump();
+    return new Resends(this.#context, { clientId: host.clientId, outbound, ready });
+  }
+
   #startLive(): Subscriber<Subscription> {
-    const filters = this.#parts.filters();
+    const filters = this.#parts.host.filters();
     return this.#context.store.subscribe({ filters, positions: new Map(this.#cursor), port: this });
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */
   #startTrim(): void {
     this.#mayTrim = false;
-    const { clientId, filters } = this.#parts;
-    const backlog = { clientId, filters: filters(), positions: new Map(this.#cursor) };
+    const { host } = this.#parts;
+    const backlog = {
+      clientId: host.clientId,
+      filters: host.filters(),
+      positions: new Map(this.#cursor),
+    };
     this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped }) => {
       this.#trim = undefined;
       if (this.#state === "stopped") return;

@@ -12,39 +12,35 @@
 // what is retained is taken for older than the subscription only behind a barrier that follows its row.
 // A write of unknown fate is made again: to take it back here alone would part session and store.
 
-import { type Clock, type CodedError, isCodedError } from "../base/index.ts";
-import type { MapWrite, Positions, Store, SubscriberFilter } from "../store/index.ts";
+import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
+import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates } from "./barriers.ts";
+import type { SessionContext } from "./context.ts";
 import { encodeJob, encodeSubscription, type SubscriptionRecord } from "./core/records.ts";
-import { FilterBudget, type FilterLimits } from "./filter-budget.ts";
-import type { Interest } from "./groups/interest.ts";
+import { sessionErrors } from "./errors.ts";
+import { FilterBudget, filterLimits } from "./filter-budget.ts";
+import { type Interest, interestOf } from "./groups/interest.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import type { SessionKeys } from "./keys.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
-import type { SessionCounters } from "./settings.ts";
-import type { BuiltWrites, StateWriter } from "./state-writer.ts";
+import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import { deleteKey, guarded } from "./stored-session.ts";
 
-export type DurableSubscriptionsOptions = {
-  readonly store: Store;
-  readonly interest: Interest;
-  readonly writer: Pick<StateWriter, "submit">;
+/** The session, as its subscriptions see it. */
+export interface SubscriptionsHost {
+  readonly clientId: string;
   readonly keys: SessionKeys;
   readonly epoch: number;
-  readonly limits: FilterLimits;
-  readonly counters: SessionCounters;
-  readonly jobs: RetainedJobs;
+  readonly isStopped: boolean;
+  submit(operation: StateOperation): void;
   /** A new filter, whose write is under way: it is read with from now on. */
-  readonly asked: (record: SubscriptionRecord) => void;
+  filterAsked(record: SubscriptionRecord): void;
   /** Comes into effect: durable now. */
-  readonly added: (record: SubscriptionRecord) => void;
+  filterAdded(record: SubscriptionRecord): void;
   /** No longer in effect, or never was. */
-  readonly removed: (filter: string) => void;
-  readonly clock: Clock;
-  readonly isStopped: () => boolean;
-  readonly stoppedError: () => CodedError;
-};
+  filterRemoved(filter: string): void;
+}
 
 type Change = {
   readonly filter: string;
@@ -52,26 +48,36 @@ type Change = {
   readonly after: SubscriptionRecord | undefined;
 };
 
+const nothingAsked = Promise.resolve();
 const quotaExceeded = 0x97;
 const unspecifiedError = 0x83;
 
 export class DurableSubscriptions {
-  readonly #options: DurableSubscriptionsOptions;
+  readonly #context: SessionContext;
+  readonly #host: SubscriptionsHost;
+  readonly #jobs: RetainedJobs;
+  readonly #interest: Interest;
   /** As asked for: writes may be under way. */
-  readonly #wanted = new Map<string, SubscriptionRecord>();
+  readonly #wanted = new SlimMap<string, SubscriptionRecord>();
   /** In effect. */
-  readonly #current = new Map<string, SubscriptionRecord>();
+  readonly #current = new SlimMap<string, SubscriptionRecord>();
   /** What was asked for so far has been written, or not; where other nodes write too. */
-  #turn: Promise<unknown> = Promise.resolve();
+  #turn: Promise<unknown> = nothingAsked;
 
-  constructor(options: DurableSubscriptionsOptions, records: readonly SubscriptionRecord[]) {
-    this.#options = options;
-    const tail = options.store.tail();
+  constructor(
+    context: SessionContext,
+    host: SubscriptionsHost,
+    jobs: RetainedJobs,
+    records: readonly SubscriptionRecord[],
+  ) {
+    this.#context = context;
+    this.#host = host;
+    this.#jobs = jobs;
+    this.#interest = interestOf(context, host.clientId);
     for (const record of records) {
       const { subscription } = record;
       // What was published while the session was away is skipped at QoS 0.
-      const start = subscription.qos === 0 ? tail : record.start;
-      const known = { subscription, start };
+      const known = subscription.qos === 0 ? { subscription, start: context.store.tail() } : record;
       this.#wanted.set(subscription.filter, known);
       this.#current.set(subscription.filter, known);
     }
@@ -92,11 +98,13 @@ export class DurableSubscriptions {
   /** What messages are read with: in effect, or asked for. */
   *read(): Iterable<SubscriptionRecord> {
     yield* this.#wanted.values();
-    for (const [filter, record] of this.#current) if (!this.#wanted.has(filter)) yield record;
+    for (const record of this.#current.values()) {
+      if (!this.#wanted.has(record.subscription.filter)) yield record;
+    }
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    if (!this.#options.store.isShared) return this.#subscribe(subscriptions);
+    if (!this.#context.store.isShared) return this.#subscribe(subscriptions);
     return this.#inTurn(async () => {
       await reachLogs(this.#barrierParts);
       this.#throwIfStopped();
@@ -107,7 +115,7 @@ export class DurableSubscriptions {
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
-    if (!this.#options.store.isShared) return this.#unsubscribe(filters);
+    if (!this.#context.store.isShared) return this.#unsubscribe(filters);
     return this.#inTurn(() => this.#unsubscribe(filters));
   }
 
@@ -122,34 +130,35 @@ export class DurableSubscriptions {
   }
 
   get #barrierParts(): BarrierParts {
-    const { store, clock } = this.#options;
+    const { store, clock } = this.#context;
     return { store, clock, throwIfStopped: () => this.#throwIfStopped() };
   }
 
   #throwIfStopped(): void {
-    if (this.#options.isStopped()) throw this.#options.stoppedError();
+    const { isStopped, clientId } = this.#host;
+    if (isStopped) throw sessionErrors.stopped({ clientId: JSON.stringify(clientId) });
   }
 
   #subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    const tail = this.#options.store.tail();
+    const tail = this.#context.store.tail();
     const changes: Change[] = [];
     const jobs: MapWrite[] = [];
-    const budget = new FilterBudget(this.#options.limits, this.#wanted.keys());
-    const mayGrow = this.#options.store.growthRefusal === undefined;
+    const budget = new FilterBudget(filterLimits(this.#context.settings), this.#wanted.keys());
+    const mayGrow = this.#context.store.growthRefusal === undefined;
     const results = subscriptions.map((subscription) => {
       const { filter } = subscription;
       const before = this.#wanted.get(filter);
       if (before === undefined && !(mayGrow && budget.take(filter))) {
-        this.#options.counters.subscriptionsRefused++;
+        this.#context.counters.subscriptionsRefused++;
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
       const isNew = before === undefined;
       const record = { subscription, start: before?.start ?? tail };
       changes.push(this.#want(filter, record));
-      if (isNew) this.#options.asked(record);
+      if (isNew) this.#host.filterAsked(record);
       if (asksRetained(subscription, isNew)) {
-        const job = this.#options.jobs.create(filter);
-        jobs.push({ key: this.#options.keys.job(filter), value: encodeJob(job) });
+        const job = this.#jobs.create(filter);
+        jobs.push({ key: this.#host.keys.job(filter), value: encodeJob(job) });
       }
       return { subscription, reasonCode: subscription.qos, isNew };
     });
@@ -174,11 +183,11 @@ export class DurableSubscriptions {
         const record = this.#current.get(filter);
         if (record === undefined) return false;
         leaving.set(filter, record);
-        jobs.push(deleteKey(this.#options.keys.sub(filter)));
+        jobs.push(deleteKey(this.#host.keys.sub(filter)));
         return false;
       }
       changes.push(this.#want(filter, undefined));
-      if (this.#options.jobs.remove(filter)) jobs.push(deleteKey(this.#options.keys.job(filter)));
+      if (this.#jobs.remove(filter)) jobs.push(deleteKey(this.#host.keys.job(filter)));
       return true;
     });
     return new Promise((resolve, reject) => {
@@ -206,9 +215,8 @@ export class DurableSubscriptions {
     if (after === undefined) this.#wanted.delete(filter);
     else this.#wanted.set(filter, after);
     if (isLasting(after)) {
-      const { interest } = this.#options;
-      interest.hold(filter, after.start);
-      if (!isLasting(before)) interest.join(filter, after.start);
+      this.#interest.hold(filter, after.start);
+      if (!isLasting(before)) this.#interest.join(filter, after.start);
     }
     return { filter, before, after };
   }
@@ -220,19 +228,19 @@ export class DurableSubscriptions {
   ): void {
     const built = this.#build(changes, jobs);
     const grows = changes.some(({ before }) => before === undefined);
-    const endWait = grows ? this.#options.store.expectGrowth?.(built.writes) : undefined;
-    this.#options.writer.submit({
+    const endWait = grows ? this.#context.store.expectGrowth?.(built.writes) : undefined;
+    this.#host.submit({
       build: () => {
         endWait?.();
         return built;
       },
       done: (error) => {
-        const { interest, isStopped } = this.#options;
-        if (isCodedError(error, "STORE_FATE_UNKNOWN") && !isStopped()) {
+        if (isCodedError(error, "STORE_FATE_UNKNOWN") && !this.#host.isStopped) {
           this.#submit(changes, jobs, then);
           return;
         }
-        for (const { filter, after } of changes) if (isLasting(after)) interest.release(filter);
+        for (const { filter, after } of changes)
+          if (isLasting(after)) this.#interest.release(filter);
         if (error !== undefined) {
           this.#undo(changes);
           then(error);
@@ -249,13 +257,13 @@ export class DurableSubscriptions {
    * the shared groups that the subscriptions need are durable.
    */
   #whenCounted(changes: readonly Change[], then: (error: CodedError | undefined) => void): void {
-    const { interest, store } = this.#options;
+    const { store } = this.#context;
     const done = (): void => then(undefined);
     if (store.isShared) {
       this.#startJobs(changes).then(done, done);
       return;
     }
-    const waits = changes.flatMap(({ filter }) => interest.settled(filter) ?? []);
+    const waits = changes.flatMap(({ filter }) => this.#interest.settled(filter) ?? []);
     if (waits.length === 0) done();
     else Promise.all(waits).then(done, done);
   }
@@ -283,7 +291,7 @@ export class DurableSubscriptions {
   async #groupMade(filter: string): Promise<void> {
     for (;;) {
       try {
-        return await this.#options.interest.settled(filter);
+        return await this.#interest.settled(filter);
       } catch (error) {
         if (!isCodedError(error, "SESSION_GROUP_UNSETTLED")) throw error;
         this.#throwIfStopped();
@@ -292,7 +300,7 @@ export class DurableSubscriptions {
   }
 
   #build(changes: readonly Change[], jobs: readonly MapWrite[]): BuiltWrites {
-    const { keys, epoch } = this.#options;
+    const { keys, epoch } = this.#host;
     const writes = changes.map(({ filter, after }) => ({
       key: keys.sub(filter),
       value: after === undefined ? undefined : encodeSubscription(after),
@@ -301,37 +309,35 @@ export class DurableSubscriptions {
   }
 
   #apply(changes: readonly Change[]): void {
-    const { interest, store, added, removed } = this.#options;
     for (const { filter, before, after } of changes) {
       // Who has asked for it again meanwhile has joined anew, and stays.
       const leaves = !isLasting(after) && !isLasting(this.#wanted.get(filter));
-      if (isLasting(before) && leaves) interest.leave(filter);
+      if (isLasting(before) && leaves) this.#interest.leave(filter);
       if (after === undefined) {
         this.#current.delete(filter);
         // Asked for again meanwhile: it is the new one that is read with.
-        if (!this.#wanted.has(filter)) removed(filter);
+        if (!this.#wanted.has(filter)) this.#host.filterRemoved(filter);
       } else {
         this.#current.set(filter, after);
-        added(after);
+        this.#host.filterAdded(after);
       }
     }
-    if (!store.isShared) this.#noteStarts(changes);
+    if (!this.#context.store.isShared) this.#noteStarts(changes);
   }
 
   async #startJobs(changes: readonly Change[]): Promise<void> {
-    const { jobs } = this.#options;
-    if (!changes.some(({ filter, after }) => after !== undefined && jobs.has(filter))) return;
+    if (!changes.some(({ filter, after }) => after !== undefined && this.#jobs.has(filter))) return;
     await Promise.all([reachStates(this.#barrierParts), reachLogs(this.#barrierParts)]);
     this.#noteStarts(changes);
   }
 
   /** Everything that is retained from now on comes live. */
   #noteStarts(changes: readonly Change[]): void {
-    const { jobs, store } = this.#options;
+    const { store } = this.#context;
     const start = this.#stateTail();
     const tail = store.tail();
     for (const { filter, after } of changes) {
-      if (after !== undefined) jobs.subscribed(filter, start, tail);
+      if (after !== undefined) this.#jobs.subscribed(filter, start, tail);
     }
   }
 
@@ -340,17 +346,17 @@ export class DurableSubscriptions {
     for (const { filter, before, after } of [...changes].reverse()) {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
-      if (isLasting(after) && !isLasting(before)) this.#options.interest.leave(filter);
+      if (isLasting(after) && !isLasting(before)) this.#interest.leave(filter);
       if (before === undefined) {
         this.#wanted.delete(filter);
-        this.#options.removed(filter);
+        this.#host.filterRemoved(filter);
       } else this.#wanted.set(filter, before);
-      if (after !== undefined) this.#options.jobs.remove(filter);
+      if (after !== undefined) this.#jobs.remove(filter);
     }
   }
 
   #stateTail(): Positions {
-    const shards = this.#options.store.stateShards;
+    const shards = this.#context.store.stateShards;
     return new Map(shards.map((shard) => [shard.number, shard.appliedUs]));
   }
 }

@@ -36,18 +36,15 @@ import {
   type SubscriptionRecord,
 } from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
-import { Dispatch } from "./dispatch.ts";
-import { DurableSubscriptions, readerOf } from "./durable-subscriptions.ts";
+import { Dispatch, type DispatchHost } from "./dispatch.ts";
+import { DurableSubscriptions, readerOf, type SubscriptionsHost } from "./durable-subscriptions.ts";
 import { sessionErrors } from "./errors.ts";
-import { filterLimits } from "./filter-budget.ts";
-import { interestOf } from "./groups/interest.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import type { ClosedState } from "./inspect/closed-state.ts";
 import type { ConnectedState } from "./inspect/table.ts";
 import type { SessionKeys } from "./keys.ts";
-import { Resends } from "./resends.ts";
-import type { CollectedJobs, RetainedJobs } from "./retained-jobs.ts";
-import { createJobs, createOutbound, sendQos0 } from "./sending.ts";
+import { type CollectedJobs, type JobHost, RetainedJobs } from "./retained-jobs.ts";
+import { createOutbound, type SendingHost, sendQos0 } from "./sending.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import { type ChangedState, changeWrites, guarded, type StoredSession } from "./stored-session.ts";
 
@@ -69,8 +66,10 @@ export type DetachDurable = (session: DurableSession, cause: DetachCause) => Pro
 type Settle = (error: CodedError | undefined) => void;
 /** How far a checkpoint says that the session has come. */
 type Progress = Pick<ChangedState, "changes" | "cursor">;
+/** Its parts call it as it is: closures for them would be a sixth of what a connection weighs. */
+type Host = SendingHost & JobHost & DispatchHost & SubscriptionsHost;
 
-export class DurableSession implements Session, LiveTarget, Checkpointed, ConnectedState {
+export class DurableSession implements Session, LiveTarget, Checkpointed, ConnectedState, Host {
   readonly clientId: string;
   readonly durable = true;
   readonly takes = "unstored";
@@ -86,11 +85,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly #link: SessionLink;
   readonly #reservation: Reservation;
   readonly #outbound: Outbound;
-  readonly #resends: Resends;
   readonly #jobs: RetainedJobs;
   readonly #subscriptions: DurableSubscriptions;
-  readonly #shared: SharedMember;
   readonly #dispatch: Dispatch;
+  /** From its first shared subscription on. */
+  #shared: SharedMember | undefined;
   /** Looks after what the last checkpoint has left out. */
   #followUp: Cancel | undefined;
   #opened = false;
@@ -102,7 +101,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     link: SessionLink,
     detach: DetachDurable,
   ) {
-    const { stored } = claimed;
+    const { stored, reservation } = claimed;
     this.#context = context;
     const { keys, claim, epoch, incarnation } = stored;
     this.#stored = { keys, claim, epoch, incarnation };
@@ -114,51 +113,14 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.will = claimed.will;
     this.claim = { incarnation: stored.incarnation, ownerEpoch: stored.epoch };
     this.#checkpointer = context.checkpointer(context.store.state(this.clientId));
-    this.#reservation = claimed.reservation;
-    const host = {
-      link,
-      durable: true,
-      isStopped: () => this.#stopped,
-      changed: (urgent: boolean) => this.#changed(urgent),
-    };
-    this.#outbound = createOutbound(context, host, this.#reservation);
-    this.#shared = new SharedMember({
-      clientId: this.clientId,
-      durable: true,
-      link,
-      outbound: this.#outbound,
-      sessionEpoch: stored.epoch,
-      mayTake: () => this.#opened && !this.#stopped,
-      ownWaits: () => this.#dispatch.waits,
-      took: () => this.#dispatch.renewIfWanted(),
-      pump: () => this.#dispatch.pump(),
-    });
-    const ready = (): void => this.#dispatch.pump();
-    this.#resends = new Resends(context, {
-      clientId: this.clientId,
-      outbound: this.#outbound,
-      ready,
-    });
-    this.#jobs = createJobs(context, host, {
-      subscription: (filter) => this.#subscriptions.get(filter),
-      send: (message, subscription, dup) => this.#dispatch.retained(message, subscription, dup),
-      ready,
-    });
-    const parts = {
-      clientId: this.clientId,
-      outbound: this.#outbound,
-      reservation: this.#reservation,
-      resends: this.#resends,
-      jobs: this.#jobs,
-      filters: () => this.#filters(),
-      freed: () => this.#shared.freed(),
-      lost: (count: number) => link.lost?.(count),
-      renew: () => this.#renew(),
-      changed: (urgent: boolean) => this.#changed(urgent),
-    };
+    const outbound = createOutbound(context, this, link, reservation);
+    const jobs = new RetainedJobs(context, this);
+    this.#reservation = reservation;
+    this.#outbound = outbound;
+    this.#jobs = jobs;
     const from = { positions: stored.cursor, dropped: stored.dropped };
-    this.#dispatch = new Dispatch(context, parts, from);
-    this.#subscriptions = this.#createSubscriptions(stored.subscriptions);
+    this.#dispatch = new Dispatch(context, { host: this, outbound, reservation, jobs }, from);
+    this.#subscriptions = new DurableSubscriptions(context, this, jobs, stored.subscriptions);
     this.#restore(stored);
   }
 
@@ -198,7 +160,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const cursor = { key: this.keys.cursor, value: encodeCursor(this.#dispatch.cursor) };
     // Behind it nothing older is on its way.
     return new Promise((resolve, reject) => {
-      this.#submit({
+      this.submit({
         build: () => guarded(this.keys, this.epoch, [cursor]),
         done: (error) => (error === undefined ? resolve() : reject(error)),
       });
@@ -210,7 +172,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   /** What is refused for a newer claim ends the connection. */
-  #submit({ build, done }: StateOperation): void {
+  submit({ build, done }: StateOperation): void {
     this.#checkpointer.writer.submit({
       build,
       done: (error, timeUs) => {
@@ -265,7 +227,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const { live, groups } = this.#context;
     const { filter } = subscription;
     if (sharedTopicFilter(filter) === undefined) live.set(this, subscription);
-    else this.#shared.join(groups.group(filter), subscription);
+    else this.#member().join(groups.group(filter), subscription);
   }
 
   get subscriptionCount(): number {
@@ -323,7 +285,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#followUp?.();
     this.#checkpointer.forget(this);
     this.#context.live.removeAll(this);
-    this.#shared.stop();
+    this.#shared?.stop();
   }
 
   /** A write behind the closing one would leave records that a removal does not know. */
@@ -376,7 +338,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const { clock, settings } = this.#context;
     const { table, plain } = this.#outbound;
     const { positions, dropped } = this.#dispatch.cursor;
-    this.#followUp = clock.schedule(settings.checkpointDelayMs, () => this.#changed(plain.lingers));
+    this.#followUp = clock.schedule(settings.checkpointDelayMs, () => this.changed(plain.lingers));
     return { changes: table.collect(), cursor: { positions: plain.leaveOut(positions), dropped } };
   }
 
@@ -409,45 +371,70 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#link.end(serverTakenOver);
   }
 
-  // -------------------------------------------------------------- making the parts
+  // -------------------------------------------------------------- what its parts ask
 
-  #createSubscriptions(records: readonly SubscriptionRecord[]): DurableSubscriptions {
-    const { store, clock, settings, counters, live } = this.#context;
-    return new DurableSubscriptions(
-      {
-        store,
-        clock,
-        isStopped: () => this.#stopped,
-        stoppedError: () => this.#stoppedError(),
-        interest: interestOf(this.#context, this.clientId),
-        counters,
-        writer: { submit: (operation) => this.#submit(operation) },
-        keys: this.#stored.keys,
-        epoch: this.epoch,
-        limits: filterLimits(settings),
-        jobs: this.#jobs,
-        asked: (record) => this.#readWith(record),
-        added: (record) => {
-          this.#readWith(record);
-          this.#listen(record.subscription);
-        },
-        removed: (filter) => {
-          if (this.#stopped) return;
-          if (sharedTopicFilter(filter) !== undefined) {
-            this.#shared.leave(filter);
-            return;
-          }
-          this.#dispatch.removeFilter(filter);
-          live.remove(this, filter);
-        },
-      },
-      records,
-    );
+  subscription(filter: string): Subscription | undefined {
+    return this.#subscriptions.get(filter);
   }
 
-  #readWith(record: SubscriptionRecord): void {
+  filters(): SubscriberFilter<Subscription>[] {
+    const own = [...this.#subscriptions.read()].filter(
+      ({ subscription }) => sharedTopicFilter(subscription.filter) === undefined,
+    );
+    return own.map(readerOf);
+  }
+
+  filterAsked(record: SubscriptionRecord): void {
     if (this.#stopped || sharedTopicFilter(record.subscription.filter) !== undefined) return;
     this.#dispatch.setFilter(readerOf(record));
+  }
+
+  filterAdded(record: SubscriptionRecord): void {
+    this.filterAsked(record);
+    this.#listen(record.subscription);
+  }
+
+  filterRemoved(filter: string): void {
+    if (this.#stopped) return;
+    if (sharedTopicFilter(filter) !== undefined) {
+      this.#shared?.leave(filter);
+      return;
+    }
+    this.#dispatch.removeFilter(filter);
+    this.#context.live.remove(this, filter);
+  }
+
+  offerRetained(message: Ttv, subscription: Subscription, inDoubt: boolean): "taken" | "wait" {
+    return this.#dispatch.retained(message, subscription, inDoubt);
+  }
+
+  pump(): void {
+    this.#dispatch.pump();
+  }
+
+  freed(): void {
+    this.#shared?.freed();
+  }
+
+  lost(count: number): void {
+    this.#link.lost?.(count);
+  }
+
+  // -------------------------------------------------------------- making the parts
+
+  #member(): SharedMember {
+    this.#shared ??= new SharedMember({
+      clientId: this.clientId,
+      durable: true,
+      link: this.#link,
+      outbound: this.#outbound,
+      sessionEpoch: this.epoch,
+      mayTake: () => this.#opened && !this.#stopped,
+      ownWaits: () => this.#dispatch.waits,
+      took: () => this.#dispatch.renewIfWanted(),
+      pump: () => this.#dispatch.pump(),
+    });
+    return this.#shared;
   }
 
   #restore({ ids, jobs, inFlight }: StoredSession): void {
@@ -466,13 +453,6 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     }
   }
 
-  #filters(): SubscriberFilter<Subscription>[] {
-    const own = [...this.#subscriptions.read()].filter(
-      ({ subscription }) => sharedTopicFilter(subscription.filter) === undefined,
-    );
-    return own.map(readerOf);
-  }
-
   #acked(fault: number | undefined): number | undefined {
     if (fault === undefined) this.#dispatch.pump();
     return fault;
@@ -480,18 +460,18 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   // -------------------------------------------------------------- changes of state
 
-  #changed(urgent: boolean): void {
+  changed(urgent: boolean): void {
     if (!this.#stopped) this.#checkpointer.mark(this, urgent);
   }
 
   /** By itself where a checkpoint would record many messages that are about to be acked. */
-  #renew(): void {
+  renew(): void {
     const { plain } = this.#outbound;
     if (plain.size < unrecordedMany || this.#checkpointer.writer.failing) {
-      this.#changed(this.#reservation.urgent);
+      this.changed(this.#reservation.urgent);
     } else if (plain.hasStraggler) {
       // Its id needs a record before the reservation comes round to it.
-      this.#changed(true);
+      this.changed(true);
     } else {
       this.#renewAlone();
     }
@@ -501,7 +481,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     // No cursor is written with it: no doubt is settled.
     const ids = this.#renewal(new Map());
     const writes = [{ key: this.keys.ids, value: encodeIds(ids) }];
-    this.#submit({
+    this.submit({
       build: () => (this.#stopped ? undefined : guarded(this.keys, this.epoch, writes)),
       done: (error) => {
         if (this.#stopped) return;
@@ -510,7 +490,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
           this.#dispatch.pump();
         } else {
           this.#reservation.failed();
-          this.#changed(true);
+          this.changed(true);
         }
       },
     });

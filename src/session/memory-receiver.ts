@@ -4,7 +4,7 @@
 // ends with 0x97: a message must not vanish without a word, and a session that ends with its
 // connection can say so only that way. QoS 0 never waits and never ends a connection.
 
-import { Queue } from "../base/index.ts";
+import { Queue, SlimMap } from "../base/index.ts";
 import type { Ttv } from "../store/index.ts";
 import type { LiveTarget, MessageRun, SessionLink, SubscribeResult, Subscription } from "./api.ts";
 import { reachStates } from "./barriers.ts";
@@ -19,8 +19,8 @@ import { sessionErrors } from "./errors.ts";
 import { FilterBudget, filterLimits } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
-import type { RetainedJobs } from "./retained-jobs.ts";
-import { createJobs, createOutbound } from "./sending.ts";
+import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
+import { createOutbound, type SendingHost } from "./sending.ts";
 
 const quotaExceeded = 0x97;
 
@@ -32,16 +32,18 @@ const nowhere: InFlightSource = {
 
 type Waiting = { readonly message: Ttv; readonly choice: Choice };
 
-export class MemoryReceiver implements LiveTarget {
+export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   readonly clientId: string;
+  readonly durable = false;
   readonly takes = "all";
   readonly #context: SessionContext;
   readonly #link: SessionLink;
   readonly #outbound: Outbound;
   readonly #jobs: RetainedJobs;
-  readonly #shared: SharedMember;
+  /** From its first shared subscription on. */
+  #shared: SharedMember | undefined;
   readonly #pumps: Pump;
-  readonly #subscriptions = new Map<string, Subscription>();
+  readonly #subscriptions = new SlimMap<string, Subscription>();
   #waiting = new Queue<Waiting>();
   #waitingBytes = 0;
   #turn: "live" | "retained" = "live";
@@ -56,30 +58,17 @@ export class MemoryReceiver implements LiveTarget {
     this.#context = context;
     this.clientId = clientId;
     this.#link = link;
-    const host = {
-      link,
-      durable: false,
-      isStopped: () => this.#stopped,
-      changed: () => undefined,
-    };
-    this.#outbound = createOutbound(context, host, new PacketIds());
+    this.#outbound = createOutbound(context, this, link, new PacketIds());
     this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
-    this.#shared = new SharedMember({
-      clientId: this.clientId,
-      durable: false,
-      link,
-      outbound: this.#outbound,
-      sessionEpoch: 0,
-      mayTake: () => !this.#stopped && this.#waiting.size === 0,
-      ownWaits: () => this.#jobs.ready,
-      took: () => undefined,
-      pump: () => this.#pump(),
-    });
-    this.#jobs = createJobs(context, host, {
-      subscription: (filter) => this.#subscriptions.get(filter),
-      send: (message, subscription) => this.#retained(message, subscription),
-      ready: () => this.#pump(),
-    });
+    this.#jobs = new RetainedJobs(context, this);
+  }
+
+  get isStopped(): boolean {
+    return this.#stopped;
+  }
+
+  subscription(filter: string): Subscription | undefined {
+    return this.#subscriptions.get(filter);
   }
 
   subscriptions(): Iterable<Subscription> {
@@ -130,7 +119,7 @@ export class MemoryReceiver implements LiveTarget {
     const existed = filters.map((filter) => {
       if (!this.#subscriptions.delete(filter)) return false;
       if (sharedTopicFilter(filter) === undefined) this.#context.live.remove(this, filter);
-      else this.#shared.leave(filter);
+      else this.#shared?.leave(filter);
       this.#jobs.remove(filter);
       return true;
     });
@@ -141,7 +130,22 @@ export class MemoryReceiver implements LiveTarget {
     const { filter } = subscription;
     this.#mayHaveMore = true;
     if (sharedTopicFilter(filter) === undefined) this.#context.live.set(this, subscription);
-    else this.#shared.join(this.#context.groups.group(filter), subscription);
+    else this.#member().join(this.#context.groups.group(filter), subscription);
+  }
+
+  #member(): SharedMember {
+    this.#shared ??= new SharedMember({
+      clientId: this.clientId,
+      durable: false,
+      link: this.#link,
+      outbound: this.#outbound,
+      sessionEpoch: 0,
+      mayTake: () => !this.#stopped && this.#waiting.size === 0,
+      ownWaits: () => this.#jobs.ready,
+      took: () => undefined,
+      pump: () => this.pump(),
+    });
+    return this.#shared;
   }
 
   sendRetained(results: readonly SubscribeResult[]): void {
@@ -154,7 +158,7 @@ export class MemoryReceiver implements LiveTarget {
 
   pubacks(packetIds: Uint16Array, count: number): number | undefined {
     const fault = this.#outbound.pubacks(packetIds, count);
-    this.#pump();
+    this.pump();
     return fault;
   }
 
@@ -167,7 +171,7 @@ export class MemoryReceiver implements LiveTarget {
   }
 
   drained(): void {
-    this.#pump();
+    this.pump();
   }
 
   /** Idempotent. */
@@ -177,7 +181,7 @@ export class MemoryReceiver implements LiveTarget {
     this.#jobs.stop();
     this.#waiting = new Queue();
     this.#context.live.removeAll(this);
-    this.#shared.stop();
+    this.#shared?.stop();
   }
 
   deliver(message: Ttv, subscriptions: readonly Subscription[], _stored: boolean): void {
@@ -236,22 +240,26 @@ export class MemoryReceiver implements LiveTarget {
     return outcome;
   }
 
-  #retained(message: Ttv, subscription: Subscription): "taken" | "wait" {
+  changed(): void {
+    // It has no records.
+  }
+
+  offerRetained(message: Ttv, subscription: Subscription): "taken" | "wait" {
     if (subscription.noLocal && message.publisher === this.clientId) return "taken";
     return this.#send(message, chooseRetained(message, subscription));
   }
 
   #acked(fault: number | undefined): number | undefined {
-    if (fault === undefined) this.#pump();
+    if (fault === undefined) this.pump();
     return fault;
   }
 
-  #pump(): void {
+  pump(): void {
     if (this.#stopped || !this.#mayHaveMore) return;
     this.#pumps.run();
-    this.#shared.freed();
+    this.#shared?.freed();
     const isWaiting = this.#waiting.size > 0 || this.#outbound.blocked;
-    this.#mayHaveMore = isWaiting || !this.#jobs.isIdle || this.#shared.hasGroups;
+    this.#mayHaveMore = isWaiting || !this.#jobs.isIdle || this.#shared?.hasGroups === true;
   }
 
   #pumpOnce(): void {

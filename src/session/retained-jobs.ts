@@ -9,13 +9,13 @@
 // place of. A live message without RETAIN replaces nothing
 // (docs/decisions/024-retained-beside-live.md).
 
-import { type CodedError, isCodedError, type Logger } from "../base/index.ts";
+import { type CodedError, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import type { Positions, Ttv, TtvRef } from "../store/index.ts";
 import type { Subscription } from "./api.ts";
+import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs } from "./core/records.ts";
-import type { RetainedEntry, RetainedStore } from "./retained.ts";
-import type { SessionCounters } from "./settings.ts";
+import type { RetainedEntry } from "./retained.ts";
 
 /** Retained messages held in memory for one session, about; one is read whatever its size. */
 const pageBytesMax = 1024 * 1024;
@@ -24,26 +24,14 @@ const firstPageCount = 10;
 
 /** The session, as its jobs see it. */
 export interface JobHost {
+  readonly durable: boolean;
   subscription(filter: string): Subscription | undefined;
-  sendRetained(message: Ttv, subscription: Subscription, inDoubt: boolean): "taken" | "wait";
+  offerRetained(message: Ttv, subscription: Subscription, inDoubt: boolean): "taken" | "wait";
   /** A page has become ready to be sent. */
-  ready(): void;
+  pump(): void;
   /** Records of jobs have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
 }
-
-export type JobOptions = {
-  readonly retained: RetainedStore;
-  readonly host: JobHost;
-  readonly logger: Logger;
-  readonly counters: SessionCounters;
-  readonly pageMax: number;
-  readonly liveTopicsMax: number;
-  readonly durable: boolean;
-  readonly nowUs: () => number;
-  /** Runs `task` later, to read again after a failure. */
-  readonly retry: (task: () => void) => void;
-};
 
 type Job = {
   readonly filter: string;
@@ -87,15 +75,17 @@ export type CollectedJobs = ReadonlyArray<{
 const usualTopicLength = 256;
 
 export class RetainedJobs {
-  readonly #options: JobOptions;
-  readonly #jobs = new Map<string, Job>();
-  #dirty = new Set<string>();
+  readonly #context: SessionContext;
+  readonly #host: JobHost;
+  readonly #jobs = new SlimMap<string, Job>();
+  readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
-  readonly #recovered = new Set<string>();
+  readonly #recovered = new SlimSet<string>();
   #stopped = false;
 
-  constructor(options: JobOptions) {
-    this.#options = options;
+  constructor(context: SessionContext, host: JobHost) {
+    this.#context = context;
+    this.#host = host;
   }
 
   get running(): boolean {
@@ -176,9 +166,9 @@ export class RetainedJobs {
    */
   noteLive({ topic, retain }: Pick<Ttv, "topic" | "retain">, place?: LivePlace): void {
     if (!retain) return;
-    const { liveTopicsMax, counters } = this.#options;
+    const { settings, counters } = this.#context;
     // Fewer of long ones: clients would choose how much memory.
-    let room = liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
+    let room = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
     for (const { sentLive } of this.#jobs.values()) room -= sentLive.size;
     for (const { tail, sentLive } of this.#jobs.values()) {
       const isKnown = sentLive.has(topic);
@@ -196,12 +186,11 @@ export class RetainedJobs {
       if (job === undefined || !job.pageBound) return false;
       const entry = job.page[0];
       if (entry === undefined) return false;
-      const subscription = this.#options.host.subscription(job.filter);
+      const subscription = this.#host.subscription(job.filter);
       const wanted = subscription !== undefined && !this.#isSkipped(job, entry, subscription);
       if (wanted) {
         const inDoubt = job.inheritedDoubt !== undefined;
-        const host = this.#options.host;
-        if (host.sendRetained(entry.message, subscription, inDoubt) === "wait") return false;
+        if (this.#host.offerRetained(entry.message, subscription, inDoubt) === "wait") return false;
       }
       this.#passed(job, entry);
       if (wanted) return true;
@@ -214,8 +203,8 @@ export class RetainedJobs {
     if (this.#stopped || job === undefined || job.state === "reading") return;
     if (job.page.length > 0) return;
     job.state = "reading";
-    const { retained, pageMax } = this.#options;
-    const countMax = job.isCareful ? 1 : Math.min(pageMax, job.pageCount);
+    const { retained, settings } = this.#context;
+    const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
     retained.readPage(job.filter, job.after, countMax).then(
       (page) => {
         if (this.#stopped || this.#jobs.get(job.filter) !== job) return;
@@ -234,8 +223,9 @@ export class RetainedJobs {
       this.#passDamage(job, error);
       return;
     }
-    this.#options.logger.warn("session.retained_read_failed", { filter, error });
-    this.#options.retry(() => {
+    const { clock, logger, settings } = this.#context;
+    logger.warn("session.retained_read_failed", { filter, error });
+    clock.schedule(settings.retryDelayMs, () => {
       if (this.#jobs.get(filter) !== job) return;
       job.state = "start";
       job.after = after;
@@ -255,7 +245,7 @@ export class RetainedJobs {
       this.advance();
       return;
     }
-    const { retained, counters, logger } = this.#options;
+    const { retained, counters, logger } = this.#context;
     const { filter, after } = job;
     counters.retainedShardsSkipped++;
     logger.error("session.retained_skipped", { filter, after, error });
@@ -265,13 +255,11 @@ export class RetainedJobs {
   }
 
   collect(): CollectedJobs {
-    const collected = [...this.#dirty].map((filter) => {
+    return this.#dirty.takeAll().map((filter) => {
       const job = this.#jobs.get(filter);
       const record = job === undefined ? undefined : recordOf(job);
       return { filter, record, pageTopic: job?.pageTopic };
     });
-    this.#dirty = new Set();
-    return collected;
   }
 
   committed(collected: CollectedJobs): void {
@@ -279,7 +267,7 @@ export class RetainedJobs {
       const job = this.#jobs.get(filter);
       if (job === undefined || job.pageBound || job.pageTopic !== pageTopic) continue;
       job.pageBound = true;
-      this.#options.host.ready();
+      this.#host.pump();
     }
   }
 
@@ -300,6 +288,7 @@ export class RetainedJobs {
   }
 
   #current(): Job | undefined {
+    if (this.isIdle) return undefined;
     for (const job of this.#jobs.values()) if (job.active) return job;
     return undefined;
   }
@@ -311,15 +300,15 @@ export class RetainedJobs {
     }
     job.state = "sending";
     job.pageTopic = job.page.at(-1)?.message.topic;
-    const granted = this.#options.host.subscription(job.filter)?.qos ?? 0;
+    const granted = this.#host.subscription(job.filter)?.qos ?? 0;
     const acked = granted > 0 && job.page.some((entry) => entry.message.qos > 0);
-    job.pageBound = !(this.#options.durable && acked);
+    job.pageBound = !(this.#host.durable && acked);
     if (job.pageBound) {
-      this.#options.host.ready();
+      this.#host.pump();
       return;
     }
     this.#dirty.add(job.filter);
-    this.#options.host.changed(true);
+    this.#host.changed(true);
   }
 
   #passed(job: Job, entry: RetainedEntry): void {
@@ -344,21 +333,21 @@ export class RetainedJobs {
   }
 
   #changedLazily(filter: string): void {
-    if (!this.#options.durable) return;
+    if (!this.#host.durable) return;
     this.#dirty.add(filter);
-    this.#options.host.changed(false);
+    this.#host.changed(false);
   }
 
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
     const { message, shard } = entry;
-    if (isExpired(message, this.#options.nowUs())) return true;
+    if (isExpired(message, this.#context.clock.wallUs())) return true;
     if (this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
     const sentLive = job.sentLive.get(message.topic);
     if (sentLive === "newer") return true;
     // The cursor brings, surely, what was put after the SUBSCRIBE and is stored, and what was put and
     // stored after a message that the cursor brought.
     const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
-    const isStored = this.#options.durable && message.qos > 0 && subscription.qos > 0;
+    const isStored = this.#host.durable && message.qos > 0 && subscription.qos > 0;
     return isStored && (isNewer || sentLive === "unknown");
   }
 }

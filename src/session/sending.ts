@@ -1,82 +1,69 @@
-// The parts that every session sends with, whether it outlives its connection or not: what goes out
-// in a window, and the jobs that page retained messages.
+// How every session sends, whether it outlives its connection or not: through a window, and QoS 0
+// beside it.
 
-import type { Ttv } from "../store/index.ts";
-import type { SessionLink, Subscription } from "./api.ts";
+import type { Ttv, TtvRun } from "../store/index.ts";
+import type { Delivery, MessageRun, RunDelivery, SessionLink } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import type { Choice } from "./core/choose.ts";
 import { Outbound } from "./core/outbound.ts";
+import type { OutboundEvent, Outlet, SendResult } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
-import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
+import type { SessionCounters } from "./settings.ts";
 
-/** The session, as its parts see it. */
-export type SendingHost = {
-  readonly link: SessionLink;
+/** The session, as its window sees it. */
+export interface SendingHost {
   readonly durable: boolean;
   /** Nothing is sent any more. */
-  isStopped(): boolean;
+  readonly isStopped: boolean;
   /** Records have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
-};
+}
 
 export function createOutbound(
-  context: SessionContext,
+  { settings, counters }: SessionContext,
   host: SendingHost,
+  link: SessionLink,
   ids: IdSource,
 ): Outbound {
-  const { settings, counters } = context;
-  const { link, durable } = host;
   return new Outbound({
-    outlet: {
-      publish: (message, delivery) => (host.isStopped() ? "full" : link.publish(message, delivery)),
-      publishRun: (run, count, delivery) =>
-        !host.isStopped() && link.publishRun?.(run, count, delivery) === true,
-      pubrel: (packetId, reasonCode) => {
-        if (!host.isStopped()) link.pubrel(packetId, reasonCode);
-      },
-      changed: (urgent) => host.changed(urgent),
-      count: (event, times = 1) => {
-        counters[event] += times;
-      },
-    },
+    outlet: new LinkOutlet(host, link, counters),
     ids,
     countMax: Math.min(settings.inflightMax, link.receiveMaximum),
     bytesMax: settings.inflightBytesMax,
-    durable,
+    durable: host.durable,
   });
 }
 
-export type JobsOptions = {
-  readonly subscription: (filter: string) => Subscription | undefined;
-  readonly send: JobHost["sendRetained"];
-  /** A page has become ready to be sent. */
-  readonly ready: () => void;
-};
+class LinkOutlet implements Outlet {
+  readonly #host: SendingHost;
+  readonly #link: SessionLink;
+  readonly #counters: SessionCounters;
 
-export function createJobs(
-  context: SessionContext,
-  host: SendingHost,
-  options: JobsOptions,
-): RetainedJobs {
-  const { retained, settings, clock, counters, logger } = context;
-  return new RetainedJobs({
-    retained,
-    logger,
-    counters,
-    pageMax: settings.retainedPageMax,
-    liveTopicsMax: settings.liveTopicsMax,
-    durable: host.durable,
-    nowUs: () => clock.wallUs(),
-    retry: (task) => {
-      clock.schedule(settings.retryDelayMs, task);
-    },
-    host: {
-      subscription: options.subscription,
-      sendRetained: options.send,
-      ready: options.ready,
-      changed: (urgent) => host.changed(urgent),
-    },
-  });
+  constructor(host: SendingHost, link: SessionLink, counters: SessionCounters) {
+    this.#host = host;
+    this.#link = link;
+    this.#counters = counters;
+  }
+
+  publish(message: Ttv, delivery: Delivery): SendResult {
+    return this.#host.isStopped ? "full" : this.#link.publish(message, delivery);
+  }
+
+  publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean {
+    return !this.#host.isStopped && this.#link.publishRun?.(run, count, delivery) === true;
+  }
+
+  pubrel(packetId: number, reasonCode: number): void {
+    if (!this.#host.isStopped) this.#link.pubrel(packetId, reasonCode);
+  }
+
+  changed(urgent: boolean): void {
+    this.#host.changed(urgent);
+  }
+
+  count(event: OutboundEvent, times = 1): void {
+    this.#counters[event] += times;
+  }
 }
 
 /** Straight from the publisher: what finds no room is dropped and counted, and the answer is false. */

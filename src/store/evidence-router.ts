@@ -8,7 +8,7 @@
 // routed goes to the database that has it, wherever its topic leads by then; where none has it, it is
 // stored as a new one. So before a database goes, its evidence becomes that of `messages`.
 
-import { type CodedError, isCodedError } from "../base/index.ts";
+import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
 import { type EvidenceItem, itemOf } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
@@ -38,7 +38,7 @@ const coversMax = 512;
 export class EvidenceRouter implements EvidenceFace {
   readonly #parts: EvidenceRouterParts;
   /** Publishers that are open, to open them in databases that are made later. */
-  readonly #claims = new Map<string, Map<number, Claimed>>();
+  readonly #claims = new Map<string, SlimMap<number, Claimed>>();
 
   /** By publisher, while evidence is on its way: bounded by what the publisher may have in flight. */
   readonly #queues = new Map<string, Step[]>();
@@ -228,7 +228,7 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   #note(publisher: string, claim: PublisherClaim): void {
-    const claims = this.#claims.get(publisher) ?? new Map<number, Claimed>();
+    const claims = this.#claims.get(publisher) ?? new SlimMap<number, Claimed>();
     this.#claims.set(publisher, claims);
     const claimed = claims.get(claim.incarnation);
     if (claimed === undefined) claims.set(claim.incarnation, { claim, opens: 1 });

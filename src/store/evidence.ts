@@ -8,7 +8,13 @@
 // Of a replicated shard, owners are claims of the log: whoever leads next refuses those before them.
 // Evidence has no time limit and is never evicted: it ends with its release or its incarnation.
 
-import { assertPresent, type ByteReader, type ByteWriter, CodedError } from "../base/index.ts";
+import {
+  assertPresent,
+  type ByteReader,
+  type ByteWriter,
+  CodedError,
+  SlimMap,
+} from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import type { PublisherClaim } from "./api.ts";
 import { storeErrors } from "./errors.ts";
@@ -33,7 +39,7 @@ type Taking = { applied: boolean; readonly routed: boolean; waiters: Waiter[] };
 type Owner = {
   readonly incarnation: number;
   ownerEpoch: number;
-  readonly ids: Map<number, Taking>;
+  readonly ids: SlimMap<number, Taking>;
   /** A claim of this incarnation stands in the log, or is proposed. */
   claimed: boolean;
   /** Connections that opened it and have not closed it. */
@@ -112,7 +118,7 @@ export class EvidenceTable {
     const owner: Owner = {
       incarnation,
       ownerEpoch,
-      ids: new Map(),
+      ids: new SlimMap(),
       claimed,
       opens: 1,
       proposed: 0,

@@ -12,8 +12,6 @@ import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
 import { TailRun } from "./pools/tail-run.ts";
 import type { RunSpan, TtvRunSource, TtvSource } from "./types.ts";
 
-const none: readonly never[] = [];
-
 type Offer = {
   readonly offered: DeliverableTtv | TailRun;
   readonly entries: readonly UseEntry[];
@@ -100,7 +98,7 @@ export class LiveOffers {
   #isAlike({ firstUs, lastUs }: TailRun, entries: readonly UseEntry[]): boolean {
     const shard = this.#number();
     for (const { uses } of entries) {
-      for (const use of uses ?? none) {
+      for (const use of uses) {
         const startUs = use.startUs(shard);
         if (startUs >= firstUs && startUs < lastUs) return false;
       }
@@ -126,7 +124,7 @@ export class LiveOffers {
     const shard = this.#number();
     const receivers: UseOwner[] = [];
     for (const entry of entries) {
-      for (const use of entry.uses ?? none) {
+      for (const use of entry.uses) {
         if (use.subscriber.collect(use, shard, timeUs)) receivers.push(use.subscriber);
       }
     }
@@ -134,6 +132,6 @@ export class LiveOffers {
   }
 }
 
-function isRead({ uses }: UseEntry): boolean {
-  return (uses?.size ?? 0) > 0;
+function isRead(entry: UseEntry): boolean {
+  return entry.isRead;
 }

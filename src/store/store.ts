@@ -61,7 +61,12 @@ import type { FilterUse } from "./pools/filter-use.ts";
 import { InterestTable } from "./pools/interest.ts";
 import { ReadAhead } from "./pools/read-ahead.ts";
 import type { ShardSource } from "./pools/source.ts";
-import { type PoolState, poolCounterHelp, SubscriberState } from "./pools/subscriber.ts";
+import {
+  type PoolParts,
+  type PoolState,
+  poolCounterHelp,
+  SubscriberState,
+} from "./pools/subscriber.ts";
 import { type RetainedDatabase, RetentionKeeper, retentionCounterHelp } from "./retention.ts";
 import { defaultDatabase } from "./routes.ts";
 import type { StoreSettings } from "./settings.ts";
@@ -124,6 +129,7 @@ export class LocalStore implements Store {
   readonly #announced: DatabaseRecord[] = [];
   #retention: RetentionKeeper | undefined;
   #consumed: (() => Promise<ConsumedFloors>) | undefined;
+  #poolParts: PoolParts | undefined;
   #identity: StoreIdentity | undefined;
   #failure: CodedError | undefined;
 
@@ -471,24 +477,19 @@ export class LocalStore implements Store {
 
   #subscribe<T>(sources: readonly ShardSource[], options: SubscriberOptions<T>): Subscriber<T> {
     const { clock, logger } = this.#components;
-    const parts = {
-      sources,
+    this.#poolParts ??= {
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,
-      identity: this.#identity,
+      identity: () => this.#identity,
       wideStreamsMin: this.#settings.wideStreamsMin,
       logger,
       nowMs: () => clock.elapsedMs(),
       nextTurn: () => new Promise<void>((resolve) => clock.soon(resolve)),
-      later: (task: () => void) => {
-        clock.schedule(readRetryMs, task);
-      },
-      onClosed: (closed: SubscriberState) => {
-        this.#subscribers.delete(closed);
-      },
+      later: (task) => clock.schedule(readRetryMs, task),
+      onClosed: (closed) => this.#subscribers.delete(closed),
     };
-    const subscriber = new SubscriberState(parts, options as SubscriberOptions<unknown>);
+    const subscriber = new SubscriberState(this.#poolParts, sources, options);
     this.#subscribers.add(subscriber);
     // Not at once: the caller has to know the subscriber before it is offered anything.
     clock.soon(() => subscriber.wake());

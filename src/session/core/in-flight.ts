@@ -4,6 +4,7 @@
 // of a record is wanted only if its key may exist. `collect` hands the changes to a write; until it
 // is settled with `committed` or `failed`, later changes gather for the next one.
 
+import { SlimMap, SlimSet } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { Dealt } from "./dealt.ts";
 import type { InFlightRecord, InFlightSource } from "./records.ts";
@@ -56,11 +57,11 @@ export type CollectedChanges = {
 };
 
 export class InFlightTable {
-  readonly #byId = new Map<number, InFlight>();
-  #dirty = new Set<InFlight>();
-  #deletes = new Set<number>();
+  readonly #byId = new SlimMap<number, InFlight>();
+  readonly #dirty = new SlimSet<InFlight>();
+  readonly #deletes = new SlimSet<number>();
   /** Finished; their records stay until their groups have forgotten them. */
-  readonly #awaiting = new Set<InFlight>();
+  readonly #awaiting = new SlimSet<InFlight>();
   #nextSendNumber = 1;
 
   /** No record is there, or none that is to stay. */
@@ -100,7 +101,7 @@ export class InFlightTable {
   }
 
   /** In send order. */
-  values(): IterableIterator<InFlight> {
+  values(): Iterable<InFlight> {
     return this.#byId.values();
   }
 
@@ -141,17 +142,14 @@ export class InFlightTable {
   }
 
   collect(): CollectedChanges {
-    const puts = [...this.#dirty].map((entry) => {
+    const puts = this.#dirty.takeAll().map((entry) => {
       const record = recordOf(entry);
       const isNew = !entry.stored;
       entry.stored = true;
       entry.storedSent = record.sent;
       return { entry, record, isNew };
     });
-    const deletes = [...this.#deletes];
-    this.#dirty = new Set();
-    this.#deletes = new Set();
-    return { puts, deletes };
+    return { puts, deletes: this.#deletes.takeAll() };
   }
 
   /** As `collect`, with every record exact about what was sent. */

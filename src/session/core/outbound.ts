@@ -51,7 +51,7 @@ export class Outbound {
   #queuedQos0Bytes = 0;
   #resendsLeft = 0;
   /** Messages whose groups have not said yet that they may be bound. */
-  readonly #unassigned = new Map<Dealt, InFlight>();
+  #unassigned: Map<Dealt, InFlight> | undefined;
   /** PUBRELs that wait for their record, in the order of the PUBRECs (4.6.0-4). */
   #releases: InFlight[] = [];
 
@@ -280,8 +280,8 @@ export class Outbound {
 
   /** Its group has it durably that this client holds it: it may be bound, or sent. */
   assigned(dealt: Dealt): void {
-    const entry = this.#unassigned.get(dealt);
-    this.#unassigned.delete(dealt);
+    const entry = this.#unassigned?.get(dealt);
+    this.#unassigned?.delete(dealt);
     if (entry === undefined || !this.#isCurrent(entry)) return;
     if (!this.#durable) {
       entry.bound = true;
@@ -294,7 +294,7 @@ export class Outbound {
 
   /** The connection has ended: what shared groups have dealt and nobody else holds goes back. */
   takeBack(): void {
-    this.#unassigned.clear();
+    this.#unassigned = undefined;
     for (const entry of [...this.table.values()]) {
       const { dealt } = entry;
       if (dealt === undefined) continue;
@@ -348,7 +348,10 @@ export class Outbound {
       return "wait";
     }
     const entry = this.#newEntry(outgoing, packetId, qos);
-    if (qos === 2 && dealt?.waitsForGroup) this.#unassigned.set(dealt, entry);
+    if (qos === 2 && dealt?.waitsForGroup) {
+      this.#unassigned ??= new Map();
+      this.#unassigned.set(dealt, entry);
+    }
     this.#enterWindow(entry);
     if (this.blocked || !this.#mayLeave(entry)) {
       entry.message = keepMessage(outgoing.message);

@@ -24,8 +24,11 @@ export type ReservationSettings = {
   readonly sentAheadUs: number;
 };
 
+/** Commit times by shard. */
+type Times = ReadonlyMap<number, number>;
+
 /** Where the shards stand now. */
-export type Horizon = { readonly tail: ReadonlyMap<number, number>; readonly wallUs: number };
+export type Horizon = { readonly tail: Times; readonly wallUs: number };
 
 export class Reservation {
   readonly ids: PacketIds;
@@ -34,7 +37,7 @@ export class Reservation {
   /** Durable: a message at or below may be sent. */
   readonly #sentUntil: Map<number, number>;
   /** From owners that ended without notice. */
-  readonly #doubtUntil: Map<number, number>;
+  readonly #doubtUntil: Times;
   #reservedEnd: number;
   #wanted = false;
   #urgent = false;
@@ -49,11 +52,7 @@ export class Reservation {
     this.ids = new PacketIds(start, start);
     this.#reservedEnd = start;
     this.#sentUntil = new Map();
-    this.#doubtUntil = new Map(last.doubtUntil);
-    for (const [shard, timeUs] of last.exact ? [] : last.sentUntil) {
-      const known = this.#doubtUntil.get(shard) ?? 0;
-      this.#doubtUntil.set(shard, Math.max(known, timeUs));
-    }
+    this.#doubtUntil = doubtBehind(last);
   }
 
   /** A record should be written soon; `urgent` when sending waits for it. */
@@ -109,7 +108,7 @@ export class Reservation {
   }
 
   /** The record that reserves anew from here. */
-  renewal(at: Horizon, cursor: ReadonlyMap<number, number>): IdsRecord {
+  renewal(at: Horizon, cursor: Times): IdsRecord {
     this.#wanted = false;
     this.#urgent = false;
     this.#renewing = true;
@@ -138,10 +137,10 @@ export class Reservation {
   }
 
   /** The record of an orderly end: no id in doubt, nothing sent above the cursor. */
-  exact(cursor: ReadonlyMap<number, number>): IdsRecord {
+  exact(cursor: Times): IdsRecord {
     const next = this.ids.next;
     const doubtUntil = this.#doubt(cursor);
-    return { exact: true, next, reservedEnd: next, sentUntil: new Map(), doubtUntil };
+    return { exact: true, next, reservedEnd: next, sentUntil: noTimes, doubtUntil };
   }
 
   #want(urgent: boolean): void {
@@ -151,7 +150,8 @@ export class Reservation {
   }
 
   /** Doubt that the cursor has passed is settled. */
-  #doubt(cursor: ReadonlyMap<number, number>): Map<number, number> {
+  #doubt(cursor: Times): Times {
+    if (this.#doubtUntil.size === 0) return noTimes;
     const open = new Map<number, number>();
     for (const [shard, timeUs] of this.#doubtUntil) {
       if (timeUs > (cursor.get(shard) ?? 0)) open.set(shard, timeUs);
@@ -160,13 +160,24 @@ export class Reservation {
   }
 }
 
+const noTimes: Times = new Map();
+
 const newIds: IdsRecord = {
   exact: true,
   next: 1,
   reservedEnd: 1,
-  sentUntil: new Map(),
-  doubtUntil: new Map(),
+  sentUntil: noTimes,
+  doubtUntil: noTimes,
 };
+
+/** What the owner of this record has inherited, and all that it may have sent without a word. */
+function doubtBehind({ exact, sentUntil, doubtUntil }: IdsRecord): Times {
+  if (exact) return doubtUntil.size === 0 ? noTimes : doubtUntil;
+  const doubt = new Map(doubtUntil);
+  for (const [shard, timeUs] of sentUntil)
+    doubt.set(shard, Math.max(doubt.get(shard) ?? 0, timeUs));
+  return doubt;
+}
 
 function reservedIds(windowMax: number): number {
   return Math.min(reservedMax, Math.max(reservedMin, windowMax * reservedWindows));

@@ -9,7 +9,7 @@
 // A shard to which nothing is published takes no checkpoints, however many filters come and go: what
 // never got a row leaves nothing behind that would wait for one.
 
-import { assert } from "../../base/index.ts";
+import { assert, SlimSet } from "../../base/index.ts";
 import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
@@ -37,7 +37,7 @@ export class FilterEntry<Use> {
   /** Durable subscriptions of this text. */
   refs = 0;
   /** While somebody reads with it. Most filters are of clients that are away: they keep no words. */
-  #read: { readonly filter: TopicFilter; readonly uses: Set<Use> } | undefined;
+  #read: { readonly filter: TopicFilter; readonly uses: SlimSet<Use> } | undefined;
 
   constructor(text: string, row: FilterRow) {
     this.text = text;
@@ -49,13 +49,17 @@ export class FilterEntry<Use> {
     return this.#read?.filter ?? parseTopicFilter(this.text, topicLimits);
   }
 
-  /** Subscribers that read with it now; undefined: none. */
-  get uses(): ReadonlySet<Use> | undefined {
-    return this.#read?.uses;
+  get isRead(): boolean {
+    return this.#read !== undefined;
+  }
+
+  /** Subscribers that read with it now. */
+  get uses(): Iterable<Use> {
+    return this.#read?.uses.values() ?? none;
   }
 
   addUse(use: Use): void {
-    this.#read ??= { filter: this.filter, uses: new Set() };
+    this.#read ??= { filter: this.filter, uses: new SlimSet() };
     this.#read.uses.add(use);
   }
 
@@ -378,7 +382,7 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   #release(entry: FilterEntry<Use>): void {
-    if (entry.refs > 0 || entry.uses !== undefined) return;
+    if (entry.refs > 0 || entry.isRead) return;
     this.#trie.remove(entry.filter, entry);
     this.#entries.delete(entry.text);
     this.#rows[entry.row] = undefined;

@@ -6,7 +6,7 @@
 // offered by exactly one of the two pools: realtime skips readers that are behind and times at or
 // below the position.
 
-import { isCodedError, type Logger, toError } from "../../base/index.ts";
+import { isCodedError, type Logger, SlimMap, toError } from "../../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -27,11 +27,10 @@ import type { TailRun } from "./tail-run.ts";
 
 /** What subscribers share: the pools' view of the store. */
 export type PoolParts = {
-  readonly sources: readonly ShardSource[];
   readonly interest: UseTable;
   readonly counters: PoolCounters;
   readonly readAhead: ReadAhead;
-  readonly identity?: StoreIdentity | undefined;
+  readonly identity: () => StoreIdentity | undefined;
   readonly wideStreamsMin: number;
   readonly logger: Logger;
   /** Resolves in a later turn of the event loop: long backlogs must not hold up the others. */
@@ -98,6 +97,17 @@ const sliceTtvs = 64;
 /** Slices in one turn of the event loop. */
 const slicesPerTurn = 16;
 
+function createReader(source: ShardSource, positionUs: number): Reader {
+  return {
+    source,
+    positionUs,
+    mode: "behind",
+    cursor: undefined,
+    blockedMs: undefined,
+    singles: 0,
+  };
+}
+
 /** What its cursor has read ahead is for others. */
 function letGo(reader: Reader): void {
   reader.cursor?.close();
@@ -109,9 +119,9 @@ type Step = "blocked" | "idle" | "more" | Promise<void>;
 export class SubscriberState implements Subscriber, UseOwner {
   readonly #parts: PoolParts;
   readonly #port: SubscriberPort;
-  readonly #uses = new Map<string, FilterUse>();
-  readonly #readers: Reader[] = [];
-  readonly #byOrdinal: Array<Reader | undefined> = [];
+  readonly #uses = new SlimMap<string, FilterUse>();
+  readonly #readers: Reader[];
+  readonly #byOrdinal: Array<Reader | undefined>;
   #nextReader = 0;
   #pumping = false;
   #wakePending = false;
@@ -119,15 +129,21 @@ export class SubscriberState implements Subscriber, UseOwner {
   /** Matches of the TTV that is being dispatched. */
   readonly #matched: unknown[] = [];
 
-  constructor(parts: PoolParts, options: SubscriberOptions<unknown>) {
-    parts.identity?.check(options.positions, ...options.filters.map(({ start }) => start));
+  constructor(
+    parts: PoolParts,
+    sources: readonly ShardSource[],
+    options: SubscriberOptions<unknown>,
+  ) {
+    parts.identity()?.check(options.positions, ...options.filters.map(({ start }) => start));
     this.#parts = parts;
     this.#port = options.port;
-    for (const source of parts.sources) {
-      // A position above what is applied names TTVs that were lost: their times may come again.
-      const positionUs = Math.min(options.positions.get(source.number) ?? 0, source.appliedUs);
-      this.#addReader(source, positionUs);
-    }
+    // A position above what is applied names TTVs that were lost: their times may come again.
+    this.#readers = sources.map((source) =>
+      createReader(source, Math.min(options.positions.get(source.number) ?? 0, source.appliedUs)),
+    );
+    // Of their final lengths: an array that has grown has room for sixteen more.
+    this.#byOrdinal = new Array(sources.length);
+    for (const reader of this.#readers) this.#byOrdinal[reader.source.ordinal] = reader;
     for (const filter of options.filters) this.#addUse(filter);
   }
 
@@ -145,7 +161,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     for (const reader of this.#readers) {
       positions.set(reader.source.number, this.#positionOf(reader));
     }
-    return this.#parts.identity?.mark(positions) ?? positions;
+    return this.#parts.identity()?.mark(positions) ?? positions;
   }
 
   /** Adds its readers to what is counted. */
@@ -166,7 +182,9 @@ export class SubscriberState implements Subscriber, UseOwner {
   /** A shard that has just been made: read from its beginning. */
   addSource(source: ShardSource): void {
     if (this.#closed) return;
-    this.#addReader(source, 0);
+    const reader = createReader(source, 0);
+    this.#readers.push(reader);
+    this.#byOrdinal[source.ordinal] = reader;
     this.wake();
   }
 
@@ -217,7 +235,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   /** A replaced filter keeps the positions: they are the subscriber's, not the filter's. */
   setFilter(filter: SubscriberFilter): void {
     if (this.#closed) return;
-    this.#parts.identity?.check(filter.start);
+    this.#parts.identity()?.check(filter.start);
     const replaced = this.#uses.get(filter.filter);
     this.#addUse(filter);
     // After the new use was added, so that the shared entry keeps what it knows.
@@ -497,19 +515,6 @@ export class SubscriberState implements Subscriber, UseOwner {
   #positionOf(reader: Reader): number {
     if (reader.mode !== "tail") return reader.positionUs;
     return Math.max(reader.positionUs, reader.source.dispatchedUs);
-  }
-
-  #addReader(source: ShardSource, positionUs: number): void {
-    const reader: Reader = {
-      source,
-      positionUs,
-      mode: "behind",
-      cursor: undefined,
-      blockedMs: undefined,
-      singles: 0,
-    };
-    this.#readers.push(reader);
-    this.#byOrdinal[source.ordinal] = reader;
   }
 
   #addUse(filter: SubscriberFilter): void {
