@@ -13,6 +13,7 @@ import type { DurableSession } from "./durable.ts";
 import { interestOf } from "./groups/interest.ts";
 import {
   deleteKey,
+  eraseStoredSession,
   guarded,
   guardsOf,
   readSessionOf,
@@ -87,6 +88,18 @@ export class Closing {
     context.table.removed(clientId);
     await context.groups.resolve(clientId, []);
     if (fire !== undefined) await wills.publish(fire.marked);
+  }
+
+  /** Removes what damage has left of a session. `why`: for the log. */
+  async erase(clientId: string, why: { error: Error } | { reason: string }): Promise<void> {
+    const { context, removed } = this.#options;
+    context.counters.recordsCorrupt++;
+    context.logger.error("session.discarded_corrupt", { clientId, ...why });
+    await eraseStoredSession(interestOf(context, clientId), this.#writer(clientId), clientId);
+    await context.groups.resolve(clientId, []);
+    // One that is known by its filters alone was never counted.
+    if (context.table.get(clientId)?.clientId !== "") removed();
+    context.table.removed(clientId);
   }
 
   /**

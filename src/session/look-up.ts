@@ -22,6 +22,12 @@ export class SessionLookUp {
     return this.#isTableWhole && this.#context.table.get(clientId) === undefined;
   }
 
+  /** Rows of it have been met. False on a cluster, whose table may be behind. */
+  isKnown(clientId: string): boolean {
+    const { owner, table } = this.#context;
+    return owner === undefined && table.get(clientId) !== undefined;
+  }
+
   /** The store has, or may have, a session that the table lacks. */
   doubt(): void {
     this.#isDoubted = true;

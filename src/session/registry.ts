@@ -28,7 +28,6 @@ import { decodeDue, decodeLive } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
 import { type NodeGroups, SharedGroups } from "./groups/groups.ts";
-import { interestOf } from "./groups/interest.ts";
 import type { Groups } from "./groups/member.ts";
 import { Inspector } from "./inspect/inspector.ts";
 import { readLeftStates } from "./inspect/left-states.ts";
@@ -44,12 +43,7 @@ import { createSessionCounters, type SessionCounters, type SessionSettings } fro
 import { settlesWithin } from "./settles-within.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
-import {
-  eachEntry,
-  eraseStoredSession,
-  readSessionOf,
-  type StoredSession,
-} from "./stored-session.ts";
+import { eachEntry, readSessionOf, type StoredSession } from "./stored-session.ts";
 import { Timeline } from "./timeline.ts";
 import { SessionTimers } from "./timers.ts";
 import { Turnstile } from "./turnstile.ts";
@@ -462,22 +456,17 @@ export class SessionRegistry implements Sessions {
     });
   }
 
-  /** A clean start discards what cannot be read too. */
-  async #readOrErase(request: ConnectRequest): Promise<StoredSession | undefined> {
-    const { clientId } = request;
+  /** What cannot be read is discarded by a clean start; what has lost its claim, by any. */
+  async #readOrErase({ clientId, cleanStart }: ConnectRequest): Promise<StoredSession | undefined> {
     try {
-      return await this.#readCurrent(clientId);
+      const stored = await this.#readCurrent(clientId);
+      if (stored !== undefined || !this.#lookUp.isKnown(clientId)) return stored;
+      await this.#closing.erase(clientId, { reason: "its claim is missing" });
     } catch (error) {
-      if (!request.cleanStart || !isCodedError(error) || error.kind !== "corrupt") throw error;
-      this.counters.recordsCorrupt++;
-      this.#context.logger.error("session.discarded_corrupt", { clientId, error });
-      const interest = interestOf(this.#context, clientId);
-      await eraseStoredSession(interest, this.#writer(clientId), clientId);
-      await this.#groups.resolve(clientId, []);
-      this.#durableCount--;
-      this.#table.removed(clientId);
-      return undefined;
+      if (!cleanStart || !isCodedError(error) || error.kind !== "corrupt") throw error;
+      await this.#closing.erase(clientId, { error });
     }
+    return undefined;
   }
 
   /** The stored session, after what has fallen due for it. */
@@ -564,10 +553,6 @@ export class SessionRegistry implements Sessions {
     const checkpointer = new Checkpointer(writer, components, settings);
     this.#checkpointers.set(shard, checkpointer);
     return checkpointer;
-  }
-
-  #writer(clientId: string): StateWriter {
-    return this.#checkpointer(this.#context.store.state(clientId)).writer;
   }
 }
 

@@ -23,7 +23,7 @@ import { decodeMapValue } from "./value.ts";
 export type MapCopySizes = {
   /** Bytes of rows that are one file. */
   readonly wholeBytesMax: number;
-  /** Bytes of rows of one part of all rows. */
+  /** Bytes of rows of one part. */
   readonly partBytes: number;
   /** Bytes of rows of which there is a copy: mending holds them in memory. */
   readonly bytesMax: number;
@@ -140,7 +140,7 @@ export class MapCopier {
     this.#changeParts = 0;
     this.#group = group;
     this.#parts = parts;
-    if (!(await this.#writeHead(point, rows))) return false;
+    if (!(await this.#writeHead(point, parts === 0 ? rows : undefined))) return false;
     await this.#removeOthers();
     return true;
   }
@@ -150,8 +150,7 @@ export class MapCopier {
     changed: ReadonlySet<string>,
     point: MapCopyPoint,
   ): Promise<boolean> {
-    const rows = await changesOf(kv, [...changed]);
-    if (changed.size > 0) {
+    for await (const rows of changesOf(kv, [...changed], this.#sizes.partBytes)) {
       this.#changesBytes += rows.sizeBytes;
       // Where all rows have become too many for a copy is found by counting them.
       if (this.#rowsBytes + this.#changesBytes > this.#sizes.bytesMax) {
@@ -161,18 +160,18 @@ export class MapCopier {
       this.#parts++;
       this.#changeParts++;
     }
-    return this.#writeHead(point, rows);
+    return this.#writeHead(point);
   }
 
   #writePart(group: number, part: number, rows: PartRows): Promise<boolean> {
     return writeCopy(this.#place, partName(group, part), rows.asPart(beginCopy()));
   }
 
-  /** `rows` are written where there are no parts. */
-  #writeHead({ index, timeUs }: MapCopyPoint, rows: PartRows): Promise<boolean> {
+  /** `whole`: all rows, where there are no parts. */
+  #writeHead({ index, timeUs }: MapCopyPoint, whole?: PartRows): Promise<boolean> {
     const body = beginCopy().u64(index).u64(timeUs);
-    if (this.#parts > 0) body.varint(0).varint(this.#group).varint(this.#parts);
-    else rows.asWhole(body);
+    if (whole === undefined) body.varint(0).varint(this.#group).varint(this.#parts);
+    else whole.asWhole(body);
     return writeCopy(this.#place, mapCopyName, body);
   }
 
@@ -246,14 +245,23 @@ class PartRows {
   }
 }
 
-async function changesOf(kv: DurableKv, keys: readonly string[]): Promise<PartRows> {
-  const rows = new PartRows();
+async function* changesOf(
+  kv: DurableKv,
+  keys: readonly string[],
+  partBytes: number,
+): AsyncGenerator<PartRows> {
+  let rows = new PartRows();
   for (let at = 0; at < keys.length; at += lookupsMax) {
     const some = keys.slice(at, at + lookupsMax).map(encodeMapKey);
     const values = await Promise.all(some.map((key) => kv.get(key)));
-    for (const [index, key] of some.entries()) rows.add(key, values[index]);
+    for (const [index, key] of some.entries()) {
+      rows.add(key, values[index]);
+      if (rows.sizeBytes < partBytes) continue;
+      yield rows;
+      rows = new PartRows();
+    }
   }
-  return rows;
+  if (rows.sizeBytes > 0) yield rows;
 }
 
 async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry[]> {

@@ -100,3 +100,22 @@ test("behind a start that met a damaged row every client is looked for", async (
   await world.client("s").connect({ clean: true, expiryS: 0 });
   expect(world.store.state("s").keys()).toEqual([]);
 });
+
+test("a new session inherits nothing of one whose claim damage has taken", async () => {
+  const world = await World.start();
+  const old = await world.client("s").connect();
+  await old.subscribe("a");
+  old.autoAck = false;
+  await world.publish("p", "a", "m");
+  await old.disconnect();
+  await overwrite(world, "session/s/claim", undefined);
+  await world.crash();
+  const s = await world.client("s").connect();
+  expect(s.sessionPresent).toBe(false);
+  await s.disconnect();
+  await s.connect();
+  await world.advance(100);
+  expect([...s.session!.subscriptions()]).toEqual([]);
+  expect(s.take().filter((line) => line.endsWith(" a m"))).toEqual([]);
+  expect(world.sessions.counts().durable).toBe(1);
+});

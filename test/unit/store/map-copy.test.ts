@@ -72,6 +72,22 @@ describe("the copy of many rows", () => {
     expect(await copies(m)).toContain(`map.copy-${group}-0`);
   });
 
+  test("cuts much that has changed into parts too", async () => {
+    const m = machine(8);
+    const { store } = await m.boot();
+    const partsAfter = async (count: number, letter: string): Promise<number> => {
+      for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, letter.repeat(200));
+      await m.clock.complete(store.checkpoint());
+      return (await copies(m)).length;
+    };
+    const before = await partsAfter(200, "a");
+    expect((await partsAfter(50, "b")) - before).toBe(5);
+    const expected = await all(m, store);
+    m.kill();
+    m.kv.hollow(`${dir}/map`);
+    expect(await all(m, (await m.boot()).store)).toEqual(expected);
+  });
+
   test("is written anew by a compaction: what was deleted is in no part of it", async () => {
     const m = machine(9);
     const { store } = await m.boot();
