@@ -9,7 +9,7 @@
 //
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
 // comes back at once: pages are kept under a byte budget until something is put into their shard, by
-// whichever node.
+// whichever node. A shard that has nothing in the branch of a filter is not read (retained-branches.ts).
 
 import { type CodedError, createLru, isCodedError, type Lru, toError } from "../base/index.ts";
 import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
@@ -20,6 +20,7 @@ import { decodeMessage, encodeMessage } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
+import { RetainedBranches } from "./retained-branches.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -87,6 +88,7 @@ export class RetainedStore implements Retained {
   readonly #reading = new Map<string, { revision: number; page: Promise<RetainedPage> }>();
   /** Counts what was put, as it is applied, by state shard: a page is of one count. */
   readonly #revisions = new Map<number, number>();
+  readonly #branches = new Map<number, RetainedBranches>();
   readonly owned: OwnedPuts;
 
   constructor(store: Store, options: RetainedOptions) {
@@ -100,6 +102,7 @@ export class RetainedStore implements Retained {
         this.#revisions.set(shard.number, (this.#revisions.get(shard.number) ?? 0) + 1);
       };
       shard.watch(retainedPrefix, { applied: changed, replaced: changed });
+      this.#branches.set(shard.number, new RetainedBranches(shard));
     }
   }
 
@@ -167,8 +170,24 @@ export class RetainedStore implements Retained {
   /** As `page`, with the position of each entry. What has expired since it was read may be in it. */
   readPage(filter: string, after: string | undefined, countMax: number): Promise<RetainedPage> {
     if (!hasWildcard(filter)) return this.#readOne(filter, after);
-    const shard = this.#store.stateShards[parsePosition(after).index];
+    const shards = this.#store.stateShards;
+    const { index } = parsePosition(after);
+    const first = shards.findIndex((one, at) => at >= index && this.#mayHave(one, filter));
+    const shard = shards[first];
     if (shard === undefined) return Promise.resolve({ entries: [], next: undefined });
+    return this.#readShared(shard, filter, first === index ? after : `${first}`, countMax);
+  }
+
+  #mayHave(shard: MapShard, filter: string): boolean {
+    return this.#branches.get(shard.number)?.mayHave(filter) ?? true;
+  }
+
+  #readShared(
+    shard: MapShard,
+    filter: string,
+    after: string | undefined,
+    countMax: number,
+  ): Promise<RetainedPage> {
     const revision = this.#revisions.get(shard.number) ?? 0;
     const name = `${countMax} ${filter} ${after ?? ""}`;
     const kept = this.#reading.get(name) ?? this.#pages.get(name);
@@ -214,8 +233,9 @@ export class RetainedStore implements Retained {
   }
 
   async #readOne(topic: string, after: string | undefined): Promise<RetainedPage> {
-    if (after !== undefined) return { entries: [], next: undefined };
     const shard = this.#store.state(topic);
+    if (after !== undefined || !this.#mayHave(shard, topic))
+      return { entries: [], next: undefined };
     const entry = await shard.get(retainedPrefix + topic);
     const found = entry === undefined ? [] : [entry];
     return { entries: this.#live(shard, found, 0), next: undefined };

@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SeededRandom, SimClock } from "../../../src/base/index.ts";
 import { encodeJob } from "../../../src/session/core/records.ts";
 import { RetainedStore } from "../../../src/session/retained.ts";
@@ -448,15 +448,19 @@ test("pages go over all shards, in any size, and leave nothing out", async () =>
 
 test("pages of filters that nothing matches count against the cache with the length of the filter", async () => {
   const clock = new SimClock({ random: new SeededRandom(1) });
-  const retained = new RetainedStore(new FakeStore(clock, { stateShards: 1 }), {
+  const store = new FakeStore(clock, { stateShards: 1 });
+  const retained = new RetainedStore(store, {
     clock,
     onCorrupt: () => undefined,
     cacheBytesMax: 1024 * 1024,
     owns: async () => true,
   });
+  // A shard without any is not read.
+  store.state("t").write([{ key: "retained/t", value: Buffer.alloc(1) }], [], () => undefined);
+  await clock.advance(100);
   const readAll = async (level: string): Promise<void> => {
     for (let n = 0; n < 5000; n++) {
-      await clock.complete(retained.readPage(`${n}/${level}/+`, undefined, 10));
+      await clock.complete(retained.readPage(`+/${n}/${level}`, undefined, 10));
     }
   };
   await readAll("x");
@@ -465,6 +469,32 @@ test("pages of filters that nothing matches count against the cache with the len
   expect(retained.pageCount).toBeLessThan(3000);
   await readAll("x".repeat(10_000));
   expect(retained.pageCount).toBeLessThan(60);
+});
+
+test("a SUBSCRIBE reads only the shards that have something retained in its branch", async () => {
+  const world = await World.start();
+  await world.publish("p", "fleet/1/state", "before", { retain: true });
+  await world.crash();
+  const s = await world.client("s").connect({ expiryS: 0 });
+  await s.subscribe("+/first");
+  await world.advance(50);
+  await world.publish("p", "fleet/2/state", "since", { retain: true });
+  const matches = world.store.stateShards.map((shard) => vi.spyOn(shard, "match"));
+  const gets = world.store.stateShards.map((shard) => vi.spyOn(shard, "get"));
+  s.take();
+  for (const filter of ["fleet/1/orders/#", "fleet/3/+", "fleet/3", "fleet/1/#", "fleet/2/+"]) {
+    await s.subscribe(filter);
+    await world.advance(50);
+  }
+  expect(matches.flatMap(({ mock }) => mock.calls.map(([, filter]) => filter)).sort()).toEqual([
+    "fleet/1/#",
+    "fleet/2/+",
+  ]);
+  expect(gets.flatMap(({ mock }) => mock.calls)).toEqual([]);
+  expect(s.take().filter((line) => line.startsWith("publish"))).toEqual([
+    "publish 1 q1 retain fleet/1/state before",
+    "publish 2 q1 retain fleet/2/state since",
+  ]);
 });
 
 async function putMany(world: World, count: number, qos: 1 | 2 = 2): Promise<void> {

@@ -1,0 +1,109 @@
+// Which branches of the topic tree may have retained messages in one state shard, so that a SUBSCRIBE
+// for a branch that has none reads nothing (docs/decisions/116-retained-branches.md).
+//
+// A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c". It may say "perhaps"
+// of an empty branch, never "no" of one with a row. Rows that are applied are noted at once; those from
+// before are listed when it is first asked, and until that is done everything may be there. Nothing is
+// taken out: a shard with very many topics, or very many that came and went, says "perhaps" of most.
+
+import type { MapShard } from "../store/index.ts";
+import { retainedPrefix } from "./keys.ts";
+
+/** 256 KiB, from the first row on. With 100,000 branches one of 120 that are empty is read in vain. */
+const bitCount = 2 ** 21;
+/** Deeper levels count as the branch above them. */
+const levelsMax = 8;
+/** A listing gives up behind so much: the filter would be too full, or the reading too long. */
+const surveyRowsMax = 250_000;
+const surveyBytesMax = 128 * 1024 * 1024;
+const surveyPageMax = 100;
+
+const slash = 0x2f;
+/** FNV-1a. */
+const hashBasis = 0x811c9dc5;
+const hashPrime = 0x01000193;
+
+export class RetainedBranches {
+  readonly #shard: Pick<MapShard, "list">;
+  #bits: Uint8Array | undefined;
+  /** Of the rows that the shard has now; undefined before somebody has asked. */
+  #survey: { isWhole: boolean } | undefined;
+
+  constructor(shard: Pick<MapShard, "list" | "watch">) {
+    this.#shard = shard;
+    shard.watch(retainedPrefix, {
+      applied: (key, value) => {
+        if (value !== undefined) this.#note(key);
+      },
+      replaced: (): undefined => {
+        this.#survey = undefined;
+      },
+    });
+  }
+
+  /** False only when no retained message of the shard matches the filter. */
+  mayHave(filter: string): boolean {
+    if (this.#survey === undefined) void this.#list();
+    if (this.#survey?.isWhole !== true) return true;
+    const bits = this.#bits;
+    if (bits === undefined) return false;
+    const hash = branchHashes(filter, 0).at(-1);
+    return hash === undefined || bitsOf(hash).every((bit) => isSet(bits, bit));
+  }
+
+  #note(key: string): void {
+    this.#bits ??= new Uint8Array(bitCount / 8);
+    const bits = this.#bits;
+    for (const hash of branchHashes(key, retainedPrefix.length)) {
+      for (const bit of bitsOf(hash))
+        bits[bit >>> 3] = (bits[bit >>> 3] as number) | (1 << (bit & 7));
+    }
+  }
+
+  async #list(): Promise<void> {
+    const survey = { isWhole: false };
+    this.#survey = survey;
+    let [rows, bytes] = [0, 0];
+    let from: { afterKey?: string } = {};
+    while (this.#survey === survey && rows < surveyRowsMax && bytes < surveyBytesMax) {
+      // What cannot be listed is read for each subscriber, whose job tells of it.
+      const page = await this.#shard
+        .list(retainedPrefix, { countMax: surveyPageMax, ...from })
+        .catch(() => undefined);
+      if (page === undefined) return;
+      for (const { key, value } of page) {
+        this.#note(key);
+        rows++;
+        bytes += value.length;
+      }
+      const last = page[surveyPageMax - 1];
+      if (last === undefined) {
+        survey.isWhole = true;
+        return;
+      }
+      from = { afterKey: last.key };
+    }
+  }
+}
+
+/** Of the first level, the first two and so on, of a topic or filter at `from`, up to a wildcard. */
+function branchHashes(text: string, from: number): number[] {
+  const hashes: number[] = [];
+  let hash = hashBasis;
+  for (let at = from; at <= text.length && hashes.length < levelsMax; at++) {
+    if (text[at] === "+" || text[at] === "#") break;
+    const unit = at < text.length ? text.charCodeAt(at) : slash;
+    hash = Math.imul(hash ^ unit, hashPrime);
+    if (unit === slash) hashes.push(hash);
+  }
+  return hashes;
+}
+
+function bitsOf(hash: number): readonly number[] {
+  const mixed = Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
+  return [(hash >>> 0) % bitCount, (mixed >>> 11) % bitCount];
+}
+
+function isSet(bits: Uint8Array, bit: number): boolean {
+  return ((bits[bit >>> 3] as number) & (1 << (bit & 7))) !== 0;
+}

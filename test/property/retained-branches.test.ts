@@ -1,0 +1,99 @@
+// A shard is passed over only where nothing in it matches: through listings that take their time, writes
+// beside them, and exchanges for the rows of another replica.
+
+import { setImmediate as turn } from "node:timers/promises";
+import fc from "fast-check";
+import { expect, test } from "vitest";
+import { RetainedBranches } from "../../src/session/retained-branches.ts";
+import { matches, parseTopicFilter } from "../../src/topic/index.ts";
+import { amount } from "../support/amount.ts";
+import { PagedRows } from "../support/paged-rows.ts";
+
+const word = fc.constantFrom("a", "ab", "", "$s", "é😀");
+const topic = fc
+  .array(word, { minLength: 1, maxLength: 10 })
+  .map((words) => words.join("/"))
+  .filter((name) => name !== "");
+const topics = fc.array(topic, { maxLength: 4 });
+const step = fc.oneof(
+  fc.record({ put: topic }),
+  fc.record({ remove: fc.nat() }),
+  fc.record({ exchange: topics }),
+  fc.constant({ page: true }),
+);
+
+const rowsOf = (all: readonly string[]) => new Map(all.map((one) => [`retained/${one}`, "m"]));
+
+/** Itself, each level as "+", and "#" behind each level. */
+function filtersFor(name: string): string[] {
+  const words = name.split("/");
+  const each = words.flatMap((_, at) => [
+    words.map((one, level) => (level === at ? "+" : one)),
+    [...words.slice(0, at + 1), "#"],
+  ]);
+  const all = [name, "#", ...each.map((one) => one.join("/"))];
+  return all.filter(
+    (filter) => filter !== "" && matches(parseTopicFilter(filter), name.split("/")),
+  );
+}
+
+async function surveyed(shard: PagedRows): Promise<RetainedBranches> {
+  const branches = new RetainedBranches(shard);
+  branches.mayHave("#");
+  while (shard.handOut()) await turn();
+  return branches;
+}
+
+test("no filter is turned away that matches a row", async () => {
+  const property = fc.asyncProperty(
+    topics,
+    fc.array(step, { maxLength: 12 }),
+    async (before, steps) => {
+      const shard = new PagedRows();
+      shard.rows = rowsOf(before);
+      const branches = new RetainedBranches(shard);
+      for (const one of steps) {
+        const keys = [...shard.rows.keys()];
+        if ("put" in one) shard.write(`retained/${one.put}`, "m");
+        else if ("remove" in one) shard.write(keys[one.remove % keys.length] ?? "", undefined);
+        else if ("exchange" in one) await shard.exchange(rowsOf(one.exchange));
+        else if (shard.handOut()) await turn();
+        const filters = [...shard.rows.keys()].flatMap((key) =>
+          filtersFor(key.slice("retained/".length)),
+        );
+        expect(filters.filter((filter) => !branches.mayHave(filter))).toEqual([]);
+      }
+    },
+  );
+  await fc.assert(property, { numRuns: amount(500, 20_000) });
+});
+
+test("of 2,000 devices all that have a state are found, and hardly one for orders", async () => {
+  const shard = new PagedRows();
+  const devices = Array.from({ length: 2_000 }, (_, n) => `fleet/${n}`);
+  shard.rows = rowsOf(devices.map((device) => `${device}/state`));
+  const branches = await surveyed(shard);
+  expect(devices.filter((device) => !branches.mayHave(`${device}/#`))).toEqual([]);
+  expect(devices.filter((device) => branches.mayHave(`${device}/orders/#`)).length).toBeLessThan(3);
+});
+
+test("a shard that cannot be listed may have everything", async () => {
+  const shard = new PagedRows();
+  shard.list = () => Promise.reject(new Error("rotten"));
+  const branches = await surveyed(shard);
+  await turn();
+  expect(branches.mayHave("a")).toBe(true);
+});
+
+test("a listing that would read too much gives up, and everything may be there", async () => {
+  const shard = new PagedRows();
+  const value = Buffer.alloc(1024 * 1024);
+  let pages = 0;
+  shard.list = async (_, { countMax }) => {
+    pages++;
+    return Array.from({ length: countMax }, () => ({ key: "retained/a", timeUs: 1, value }));
+  };
+  const branches = await surveyed(shard);
+  await turn();
+  expect([pages, branches.mayHave("b")]).toEqual([2, true]);
+});
