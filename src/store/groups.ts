@@ -166,7 +166,9 @@ export class Groups {
 
   /** Where a generation of one shard ends, so that quota and retention can go in eighths. */
   generationBytes(group: Group, retention: Retention): number {
-    const shards = this.shardsOf(group).filter(({ log }) => log !== undefined).length;
+    // Asked for each block that is sealed: a list of all shards would cost more than the sealing.
+    let shards = 0;
+    for (const database of this.databasesOf(group)) shards += database.logs.length;
     const bounds = [group.quotaBytes, ...(retention.bytes > 0 ? [retention.bytes] : [])];
     const share = Math.min(...bounds) / generationsPerRetention / Math.max(1, shards);
     return Math.max(generationBytesMin, share);

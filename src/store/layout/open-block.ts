@@ -45,13 +45,7 @@ export class OpenBlock implements TtvBatch {
   #frames: Buffer;
   /** Of the same memory. */
   #view: DataView;
-  #times: Float64Array;
-  #expiries: Float64Array;
-  #starts: Uint32Array;
-  #expiryOffsets: Uint32Array;
-  #topicIds: Uint16Array;
-  #publisherIdOf: Uint16Array;
-  #flags: Uint8Array;
+  #rows: Rows;
 
   constructor(settings: OpenBlockSettings = openBlockSettingsDefault, hint?: OpenBlockHint) {
     this.#settings = settings;
@@ -62,13 +56,7 @@ export class OpenBlock implements TtvBatch {
     const bytes = isShared ? Math.max(framesInitialBytes, framesBytes) : framesInitialBytes;
     this.#frames = Buffer.allocUnsafeSlow(bytes);
     this.#view = viewOf(this.#frames);
-    this.#times = new Float64Array(rows);
-    this.#expiries = new Float64Array(rows);
-    this.#starts = new Uint32Array(rows + 1);
-    this.#expiryOffsets = new Uint32Array(rows);
-    this.#topicIds = new Uint16Array(rows);
-    this.#publisherIdOf = new Uint16Array(rows);
-    this.#flags = new Uint8Array(rows);
+    this.#rows = allocateRows(rows);
   }
 
   get count(): number {
@@ -93,12 +81,12 @@ export class OpenBlock implements TtvBatch {
 
   /** Bytes of frames held. */
   get framesBytes(): number {
-    return this.#starts[this.#count] as number;
+    return this.#rows.starts[this.#count] as number;
   }
 
   /** Memory held, for the write buffer of the group; changes with `append` only. */
   get memoryBytes(): number {
-    return this.#frames.length + rowBytes * this.#times.length + this.#dictionaryBytes;
+    return this.#frames.length + rowBytes * this.#rows.times.length + this.#dictionaryBytes;
   }
 
   get isFull(): boolean {
@@ -147,7 +135,7 @@ export class OpenBlock implements TtvBatch {
     const firstUs = run.firstUs + from;
     assert(!this.#sealed, "a sealed block takes no more TTVs");
     assert(first === 0 || firstUs > this.timeUs(first - 1), "times in a block grow strictly");
-    while (first + to - from > this.#times.length) this.#growTables();
+    while (first + to - from > this.#rows.times.length) this.#growTables();
     const { bytes, starts, topics, places } = run;
     const begin = starts[from] as number;
     const start = this.framesBytes;
@@ -155,12 +143,13 @@ export class OpenBlock implements TtvBatch {
     const end = (starts[to] as number) + shift;
     if (end > this.#frames.length) this.#growFrames(end);
     bytes.copy(this.#frames, start, begin, starts[to]);
+    const rows = this.#rows;
     for (let at = from, index = first; at < to; at++, index++) {
-      this.#starts[index + 1] = (starts[at + 1] as number) + shift;
-      this.#times[index] = run.firstUs + at;
-      this.#flags[index] = run.flags;
-      this.#topicIds[index] = this.#topicIdAt(topics[at] as string, places[at] as Place);
-      this.#publisherIdOf[index] = publisherId;
+      rows.starts[index + 1] = (starts[at + 1] as number) + shift;
+      rows.times[index] = run.firstUs + at;
+      rows.flags[index] = run.flags;
+      rows.topicIds[index] = this.#topicIdAt(topics[at] as string, places[at] as Place);
+      rows.publisherIds[index] = publisherId;
     }
     this.#count = first + to - from;
   }
@@ -170,18 +159,18 @@ export class OpenBlock implements TtvBatch {
     const { timeUs, from, to } = ttv;
     assert(!this.#sealed, "a sealed block takes no more TTVs");
     assert(index === 0 || timeUs > this.timeUs(index - 1), "times in a block grow strictly");
-    if (index === this.#times.length) this.#growTables();
+    if (index === this.#rows.times.length) this.#growTables();
     const start = this.framesBytes;
     const end = start + to - from;
     if (end > this.#frames.length) this.#growFrames(end);
     ttv.bytes.copy(from, to, this.#frames, this.#view, start);
-    this.#starts[index + 1] = end;
-    this.#times[index] = timeUs;
-    this.#flags[index] = ttv.flags;
-    this.#expiries[index] = ttv.expiryUs;
-    this.#expiryOffsets[index] = ttv.expiryOffset;
-    this.#topicIds[index] = topicId;
-    this.#publisherIdOf[index] = this.#publisherIdFor(ttv.publisher);
+    this.#rows.starts[index + 1] = end;
+    this.#rows.times[index] = timeUs;
+    this.#rows.flags[index] = ttv.flags;
+    this.#rows.expiries[index] = ttv.expiryUs;
+    this.#rows.expiryOffsets[index] = ttv.expiryOffset;
+    this.#rows.topicIds[index] = topicId;
+    this.#rows.publisherIds[index] = this.#publisherIdFor(ttv.publisher);
     this.#count = index + 1;
   }
 
@@ -192,31 +181,31 @@ export class OpenBlock implements TtvBatch {
   }
 
   timeUs(index: number): number {
-    return this.#times[index] as number;
+    return this.#rows.times[index] as number;
   }
 
   flags(index: number): number {
-    return this.#flags[index] as number;
+    return this.#rows.flags[index] as number;
   }
 
   topicId(index: number): number {
-    return this.#topicIds[index] as number;
+    return this.#rows.topicIds[index] as number;
   }
 
   publisherId(index: number): number {
-    return this.#publisherIdOf[index] as number;
+    return this.#rows.publisherIds[index] as number;
   }
 
   expiryUs(index: number): number {
-    return this.#expiries[index] as number;
+    return this.#rows.expiries[index] as number;
   }
 
   expiryOffset(index: number): number {
-    return this.#expiryOffsets[index] as number;
+    return this.#rows.expiryOffsets[index] as number;
   }
 
   frameStart(index: number): number {
-    return this.#starts[index] as number;
+    return this.#rows.starts[index] as number;
   }
 
   frames(): Buffer {
@@ -291,21 +280,28 @@ export class OpenBlock implements TtvBatch {
   }
 
   #growTables(): void {
-    const rows = Math.min(2 * this.#times.length, Math.max(this.#settings.ttvsMax, ttvsInitial));
-    const size = Math.max(rows, this.#times.length + 1);
-    this.#times = grow(this.#times, new Float64Array(size));
-    this.#expiries = grow(this.#expiries, new Float64Array(size));
-    this.#starts = grow(this.#starts, new Uint32Array(size + 1));
-    this.#expiryOffsets = grow(this.#expiryOffsets, new Uint32Array(size));
-    this.#topicIds = grow(this.#topicIds, new Uint16Array(size));
-    this.#publisherIdOf = grow(this.#publisherIdOf, new Uint16Array(size));
-    this.#flags = grow(this.#flags, new Uint8Array(size));
+    const rows = Math.min(
+      2 * this.#rows.times.length,
+      Math.max(this.#settings.ttvsMax, ttvsInitial),
+    );
+    const grown = allocateRows(Math.max(rows, this.#rows.times.length + 1));
+    for (const name of Object.keys(grown) as Array<keyof Rows>) grown[name].set(this.#rows[name]);
+    this.#rows = grown;
   }
 }
 
-type Table = Float64Array | Uint32Array | Uint16Array | Uint8Array;
+type Rows = ReturnType<typeof allocateRows>;
 
-function grow<T extends Table>(old: Table, larger: T): T {
-  larger.set(old);
-  return larger;
+/** In one piece of memory: each piece by itself costs more than what it holds. */
+function allocateRows(count: number) {
+  const memory = new ArrayBuffer(rowBytes * count + 4);
+  return {
+    times: new Float64Array(memory, 0, count),
+    expiries: new Float64Array(memory, 8 * count, count),
+    expiryOffsets: new Uint32Array(memory, 16 * count, count),
+    starts: new Uint32Array(memory, 20 * count, count + 1),
+    topicIds: new Uint16Array(memory, 24 * count + 4, count),
+    publisherIds: new Uint16Array(memory, 26 * count + 4, count),
+    flags: new Uint8Array(memory, 28 * count + 4, count),
+  };
 }
