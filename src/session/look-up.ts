@@ -7,7 +7,7 @@
 
 import type { SessionContext } from "./context.ts";
 import { filtersIn } from "./inspect/table.ts";
-import { readBareSession, readStoredSession, type StoredSession } from "./stored-session.ts";
+import { readKnownSession, readStoredSession, type StoredSession } from "./stored-session.ts";
 
 export class SessionLookUp {
   readonly #context: SessionContext;
@@ -38,10 +38,11 @@ export class SessionLookUp {
     const { store, table } = this.#context;
     const shard = store.state(clientId);
     const entry = table.get(clientId);
-    if (!this.#isTableWhole || entry?.isBare !== true) return readStoredSession(shard, clientId);
+    if (!this.#isTableWhole || entry === undefined) return readStoredSession(shard, clientId);
+    const { isBare } = entry;
     // Whoever reads is about to write.
     entry.isBare = false;
-    return readBareSession(shard, clientId, filtersIn(entry));
+    return readKnownSession(shard, clientId, { filters: filtersIn(entry), isBare });
   }
 
   get #isTableWhole(): boolean {

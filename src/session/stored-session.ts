@@ -152,18 +152,27 @@ export async function readSessionOf(
   throw storeErrors.guardFailed({ key: stored.keys.claim });
 }
 
-/** The same by keys alone. REQUIRES: it has these filters, no will, no job and nothing in flight. */
-export async function readBareSession(
+/**
+ * The same by keys, as far as they are known. `isBare`: it has no will, no job and nothing in flight.
+ * REQUIRES: it has these filters, and nobody writes to it.
+ */
+export async function readKnownSession(
   shard: MapShard,
   clientId: string,
-  filters: Iterable<string>,
+  known: { readonly filters: Iterable<string>; readonly isBare: boolean },
 ): Promise<StoredSession | undefined> {
   const keys = sessionKeys(clientId);
-  const own = [keys.claim, keys.closed, keys.cursor, keys.ids];
-  const subs = [...filters].map((filter) => keys.sub(filter)).sort();
-  const found = await Promise.all([...own, ...subs].map((key) => shard.get(key)));
-  const subEntries = found.splice(own.length);
-  return sessionIn(keys, found.filter(isThere), subEntries.filter(isThere));
+  const [entries, subEntries] = await Promise.all([
+    known.isBare
+      ? getAll(shard, [keys.claim, keys.closed, keys.cursor, keys.ids])
+      : listAll(shard, keys.prefix),
+    getAll(shard, [...known.filters].map((filter) => keys.sub(filter)).sort()),
+  ]);
+  return sessionIn(keys, entries, subEntries);
+}
+
+async function getAll(shard: MapShard, keys: readonly string[]): Promise<MapEntry[]> {
+  return (await Promise.all(keys.map((key) => shard.get(key)))).filter(isThere);
 }
 
 function isThere(entry: MapEntry | undefined): entry is MapEntry {

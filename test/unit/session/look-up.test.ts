@@ -84,6 +84,18 @@ test("a session whose will waits is listed", async () => {
   expect(reads.prefixes).toContain("session/s/");
 });
 
+test("behind a start its own rows are listed, and its filters read by their keys", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  await s.subscribe("b", { qos: 0 });
+  await world.crash();
+  const reads = noteReads(world);
+  const again = await world.client("s").connect();
+  expect(reads.prefixes).toEqual(["session/s/"]);
+  expect([...again.session!.subscriptions()].map(({ filter }) => filter)).toEqual(["a", "b"]);
+});
+
 test("a session is resumed that damage has taken out of the table", async () => {
   const world = await World.start();
   await world.client("s").connect();
