@@ -3,7 +3,8 @@
 // Bytes of JavaScript heap allocated by message handled, summed up from the garbage collector's trace of
 // the launched broker. A count and not a time: it says the same on a busy machine. Each scenario has a
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
-// Where objects are made, a second bound is on what outlives minor collections (docs/decisions/053-shapes.md).
+// Where objects are made, a second bound is on what outlives minor collections
+// (docs/decisions/053-shapes.md).
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 

@@ -49,11 +49,12 @@ function tell(scenario, count, { before, after }, bytesAsked) {
   process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib })}\n`);
 }
 
-async function idleConnections(count) {
+async function idleConnections(scenario, count, args) {
   await withBroker(async (broker) => {
-    await rssWith(broker, 1000);
-    const before = await rssWith(broker, 1000);
-    tell("idle connections", count, { before, after: await rssWith(broker, 1000 + count) }, 12_000);
+    await rssWith(broker, 1000, args);
+    const before = await rssWith(broker, 1000, args);
+    const after = await rssWith(broker, 1000 + count, args);
+    tell(scenario, count, { before, after }, 12_000);
   });
 }
 
@@ -72,7 +73,10 @@ async function sessionsAway(count) {
 buildLoad();
 mkdirSync(values.dir, { recursive: true });
 try {
-  await idleConnections(Number(values.connections));
+  const count = Number(values.connections);
+  await idleConnections("idle connections", count, []);
+  await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
+  rmSync(values.dir, { recursive: true, force: true });
   await sessionsAway(Number(values.sessions));
 } finally {
   rmSync(values.dir, { recursive: true, force: true });

@@ -15,7 +15,7 @@ import { parseArgs } from "node:util";
 import { createAdminClient } from "flagstone/admin";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
-import { conditions, settle } from "./support/machine.mjs";
+import { conditions, settle, watchStolen } from "./support/machine.mjs";
 
 const { values } = parseArgs({
   options: {
@@ -62,6 +62,7 @@ async function lateTurns() {
 async function beside(scenario, work) {
   await settle();
   const lateBefore = await lateTurns();
+  const stolen = watchStolen();
   let isOver = false;
   const stretches = [];
   const pace = async () => {
@@ -77,7 +78,8 @@ async function beside(scenario, work) {
   };
   const [workMs] = await Promise.all([timed(), pace()]);
   const [latencyUs] = stretches.sort((a, b) => b.p99 - a.p99);
-  say({ scenario, workMs, latencyUs, pausesOver50Ms: (await lateTurns()) - lateBefore });
+  const pausesOver50Ms = (await lateTurns()) - lateBefore;
+  say({ scenario, workMs, latencyUs, pausesOver50Ms, stolenPercent: stolen() });
 }
 
 async function compact(admin) {

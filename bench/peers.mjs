@@ -20,7 +20,7 @@ import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
 import { installPeers } from "./support/install-peers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
-import { conditions, has, loadNow, settle } from "./support/machine.mjs";
+import { conditions, has, loadNow, settle, watchStolen } from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
 import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
@@ -78,7 +78,9 @@ function argsOf(scenario, count) {
 async function measuredCall(scenario, broker, core, name, count) {
   const disk = diskCounters(broker.data);
   const syncs = await logSyncs(broker);
+  const stolen = watchStolen();
   const result = await runLoad(argsOf(scenario, count), { broker, core, name });
+  result.stolenPercent = stolen();
   const syncsAfter = await logSyncs(broker);
   const work = diskWork(disk, diskCounters(broker.data));
   return { ...result, ...work, syncs: syncs === undefined ? undefined : syncsAfter - syncs };
@@ -145,6 +147,7 @@ function report(scenario, broker, place, found, profile) {
     ackUs: latencyOf(middle.ack_us),
     ...faults,
     loadAverage: loadNow(),
+    stolenPercent: middle.stolenPercent,
     profile,
   });
 }

@@ -25,6 +25,28 @@ export function loadNow() {
   return Number(loadavg()[0].toFixed(1));
 }
 
+/**
+ * Begins to watch a virtual machine's host. The answer gives the percent of all cores' time since then
+ * in which they had work and the host ran something else; undefined where the system does not say.
+ */
+export function watchStolen() {
+  const before = cpuTicks();
+  return () => {
+    const after = cpuTicks();
+    if (before === undefined || after === undefined || after.all === before.all) return undefined;
+    return Math.round((100 * (after.stolen - before.stolen)) / (after.all - before.all));
+  };
+}
+
+function cpuTicks() {
+  try {
+    const ticks = readFileSync("/proc/stat", "utf8").split(/\s+/, 9).slice(1).map(Number);
+    return { all: ticks.reduce((sum, one) => sum + one), stolen: ticks[7] };
+  } catch {
+    return undefined;
+  }
+}
+
 /** What earlier runs wrote should be on disk before the next is measured. */
 export async function settle(withinMs = 5000) {
   const until = performance.now() + withinMs;

@@ -33,6 +33,7 @@ export function verdict(lines, scenario, place) {
       isMet: parts.every((part) => part.isMet),
     };
   }
+  if (scenario.atLeast === undefined) return undefined;
   const { ratio, peer, of = scenario.name } = scenario.atLeast;
   const theirs = find(lines, of, peer, place);
   if (theirs === undefined) return undefined;
@@ -59,7 +60,7 @@ export function peersTable(lines) {
 function tableOf(lines, place) {
   const names = [...new Set(lines.map((line) => line.broker).filter(Boolean))];
   const title = place === "pinned" ? "Broker on one core, load on the other" : "Both cores free";
-  const head = `| scenario | ${names.join(" | ")} | asked | met | Flagstone, each | p99 | RSS MiB |`;
+  const head = `| scenario | ${names.join(" | ")} | asked | met | Flagstone, each | p99 | RSS MiB | stolen % |`;
   const rows = peerScenarios
     .filter(({ name }) => names.some((broker) => find(lines, name, broker, place)))
     .map((scenario) => {
@@ -72,9 +73,9 @@ function tableOf(lines, place) {
       const asked = verdict(lines, scenario, place);
       const met = asked === undefined ? "-" : asked.isMet ? "yes" : "no";
       const cells = [scenario.name, ...rates, asked?.text ?? "-", met, costText(ours)];
-      return `| ${[...cells, inMs(ours?.latencyUs?.p99), ours?.rssMib ?? "-"].join(" | ")} |`;
+      return `| ${[...cells, inMs(ours?.latencyUs?.p99), ours?.rssMib ?? "-", ours?.stolenPercent ?? "-"].join(" | ")} |`;
     });
-  const rule = `|${"---|".repeat(names.length + 6)}`;
+  const rule = `|${"---|".repeat(names.length + 7)}`;
   return `${title}, per second:\n\n${[head, rule, ...rows].join("\n")}\n`;
 }
 

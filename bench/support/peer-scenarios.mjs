@@ -115,6 +115,15 @@ export const peerScenarios = [
     atLeast: { ratio: 0.5, peer: "mosquitto" },
   },
   {
+    name: "connect-filter",
+    about: "the same, each with a wildcard filter of its own",
+    args: ["connect", "-j", "50", "-f", "%RUN/%i/#"],
+    rate: "conn_per_s",
+    countFlag: "-S",
+    countMin: 3000,
+    countMax: 3000,
+  },
+  {
     name: "connect-durable",
     about: "new durable sessions, each with a filter",
     args: ["connect", "-j", "50", "-c", "0", "-f", "%RUN/%i"],

@@ -212,6 +212,25 @@ describe("crowds", () => {
     await p.expectBytes("40 03 0001 10");
   });
 
+  test("an idle connection with a durable session and a filter holds little", async () => {
+    await using own = await LaunchedBroker.open([], withInspector);
+    const count = 400;
+    const come = async (n: number): Promise<void> => {
+      const { client } = await own.resume(`idle ${n}`, { level: 4 });
+      client.send(subscribe4(1, [[`idle/${n}/#`, 1]]));
+      await client.expect("suback");
+    };
+    const heapBehind = async (from: number): Promise<number> => {
+      for (let at = from; at < from + count; at += 25) {
+        await Promise.all(Array.from({ length: 25 }, (_, n) => come(at + n)));
+      }
+      return collectedHeapBytes(own.process);
+    };
+    const before = await heapBehind(0);
+    // Some 10 KB; its rows in the cache, and the code that was compiled meanwhile, count too.
+    expect(((await heapBehind(count)) - before) / count).toBeLessThan(16_500);
+  });
+
   // In memory, and on disk, which takes longer.
   test.each(isLong ? [true, false] : [true])(
     "R97: filters that are given up leave the tree as small and quick as before: clean %s",

@@ -89,6 +89,7 @@ test("behind a start its own rows are listed, and its filters read by their keys
   const s = await world.client("s").connect();
   await s.subscribe("a");
   await s.subscribe("b", { qos: 0 });
+  await world.advance(200);
   await world.crash();
   const reads = noteReads(world);
   const again = await world.client("s").connect();
