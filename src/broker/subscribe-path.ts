@@ -5,7 +5,7 @@
 // the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
 // its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
 
-import type { Cancel, Clock } from "../base/index.ts";
+import { type Cancel, type Clock, SlimMap, SlimSet } from "../base/index.ts";
 import {
   noProperties,
   type Properties,
@@ -57,9 +57,9 @@ type RequestedFilter = SubscribeRequest["filters"][number];
 export class SubscribePath {
   readonly #parts: SubscribePathParts;
   /** The last request under way that names a filter. */
-  readonly #lastAsked = new Map<string, object>();
+  readonly #lastAsked = new SlimMap<string, object>();
   /** Subscribed by a request that was answered as a failure. */
-  readonly #unwanted = new Set<string>();
+  readonly #unwanted = new SlimSet<string>();
   #underWay = 0;
   /** While what the client says next waits. */
   #cancelHold: Cancel | undefined;

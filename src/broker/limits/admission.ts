@@ -37,14 +37,44 @@ export interface Ticket {
 export type Refusal = { readonly event: string; readonly fields: Record<string, unknown> };
 
 class Address {
+  readonly key: string;
   connections = 0;
   undecided = 0;
   readonly messages: Rate | undefined;
   readonly bytes: Rate | undefined;
 
-  constructor(settings: AdmissionSettings, nowMs: number) {
+  constructor(key: string, settings: AdmissionSettings, nowMs: number) {
+    this.key = key;
     this.messages = createRate(settings.messagesPerSPerAddress, nowMs);
     this.bytes = createRate(settings.bytesPerSPerAddress, nowMs);
+  }
+}
+
+type Leave = (listener: string, address: Address | undefined) => void;
+
+class Admitted implements Ticket {
+  readonly traffic: Traffic;
+  readonly #listener: string;
+  readonly #address: Address | undefined;
+  readonly #leave: Leave;
+  #isDecided = false;
+
+  constructor(traffic: Traffic, listener: string, address: Address | undefined, leave: Leave) {
+    this.traffic = traffic;
+    this.#listener = listener;
+    this.#address = address;
+    this.#leave = leave;
+  }
+
+  decided(): void {
+    if (this.#isDecided) return;
+    this.#isDecided = true;
+    if (this.#address !== undefined) this.#address.undecided--;
+  }
+
+  closed(): void {
+    this.decided();
+    this.#leave(this.#listener, this.#address);
   }
 }
 
@@ -151,31 +181,25 @@ export class Admission {
       address.connections++;
       address.undecided++;
     }
-    let isDecided = false;
-    const decided = (): void => {
-      if (isDecided) return;
-      isDecided = true;
-      if (address !== undefined) address.undecided--;
-    };
-    const closed = (): void => {
-      decided();
-      this.#connections--;
-      this.#listenerCounts.set(name, (this.#listenerCounts.get(name) ?? 1) - 1);
-      if (key === undefined || address === undefined) return;
-      address.connections--;
-      if (address.connections === 0) this.#addresses.delete(key);
-    };
     const { messagesPerS, bytesPerS } = limits;
     const messages = [createRate(messagesPerS, nowMs), address?.messages, this.#messages];
     const bytes = [createRate(bytesPerS, nowMs), address?.bytes, this.#bytes];
     const traffic = new Traffic(messages, bytes);
-    return { traffic: traffic.isLimited ? traffic : unlimited, decided, closed };
+    return new Admitted(traffic.isLimited ? traffic : unlimited, name, address, this.#leave);
   }
+
+  readonly #leave: Leave = (listener, address) => {
+    this.#connections--;
+    this.#listenerCounts.set(listener, (this.#listenerCounts.get(listener) ?? 1) - 1);
+    if (address === undefined) return;
+    address.connections--;
+    if (address.connections === 0) this.#addresses.delete(address.key);
+  };
 
   #addressOf(key: string, nowMs: number): Address {
     const known = this.#addresses.get(key);
     if (known !== undefined) return known;
-    const address = new Address(this.#settings, nowMs);
+    const address = new Address(key, this.#settings, nowMs);
     this.#addresses.set(key, address);
     return address;
   }
