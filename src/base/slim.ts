@@ -2,8 +2,8 @@
 // empty Map 184 bytes and a Set 152; a connection has some twenty, and the collector copies each twice.
 // These keep a single entry in place, and make the built-in one for a second.
 //
-// Order is that of insertion. Unlike the built-in ones, an iteration may not see what is added or deleted
-// while it goes on. REQUIRES: no key is undefined or NaN.
+// Order is that of insertion. Unlike the built-in ones, an iteration may not see what is added or
+// deleted while it goes on. REQUIRES: no key is undefined or NaN.
 
 export class SlimMap<K, V> {
   #key: K | undefined;

@@ -95,10 +95,13 @@ export class Closing {
     const { context, removed } = this.#options;
     context.counters.recordsCorrupt++;
     context.logger.error("session.discarded_corrupt", { clientId, ...why });
-    await eraseStoredSession(interestOf(context, clientId), this.#writer(clientId), clientId);
+    const wasCounted = await eraseStoredSession(
+      interestOf(context, clientId),
+      this.#writer(clientId),
+      clientId,
+    );
     await context.groups.resolve(clientId, []);
-    // One that is known by its filters alone was never counted.
-    if (context.table.get(clientId)?.clientId !== "") removed();
+    if (wasCounted) removed();
     context.table.removed(clientId);
   }
 

@@ -123,6 +123,7 @@ export class SessionRegistry implements Sessions {
         this.counters.recordsCorrupt++;
         logger.error("session.record_corrupt", { key, error });
       },
+      onUnlisted: (shard, reason) => logger.info("session.retained_unlisted", { shard, reason }),
       cacheBytesMax: settings.retainedCacheBytesMax,
       owns: (clientId) => this.#owns(clientId),
       afterWills: (clientId) => this.#across?.afterWills(clientId),

@@ -1,11 +1,13 @@
 // Which branches of the topic tree may have retained messages in one state shard, so that a SUBSCRIBE
 // for a branch that has none reads nothing (docs/decisions/116-retained-branches.md).
 //
-// A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c". It may say "perhaps"
-// of an empty branch, never "no" of one with a row. Rows that are applied are noted at once; those from
-// before are listed when it is first asked, and until that is done everything may be there. Nothing is
-// taken out: a shard with very many topics, or very many that came and went, says "perhaps" of most.
+// A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c". It may say
+// "perhaps" of an empty branch, never "no" of one with a row. Rows that are applied are noted at once;
+// those from before are listed when it is first asked, and until that is done everything may be there.
+// Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
+// of most.
 
+import { isCodedError, toError } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
 import { retainedPrefix } from "./keys.ts";
 
@@ -14,9 +16,12 @@ const bitCount = 2 ** 21;
 /** Deeper levels count as the branch above them. */
 const levelsMax = 8;
 /** A listing gives up behind so much: the filter would be too full, or the reading too long. */
-const surveyRowsMax = 250_000;
-const surveyBytesMax = 128 * 1024 * 1024;
-const surveyPageMax = 100;
+const listedRowsMax = 250_000;
+const listedBytesMax = 128 * 1024 * 1024;
+/** Pages come with their messages: of about so many bytes, by the sizes of those before. */
+const pageBytes = 1024 * 1024;
+const pageCountFirst = 4;
+const pageCountMax = 256;
 
 const slash = 0x2f;
 /** FNV-1a. */
@@ -25,26 +30,33 @@ const hashPrime = 0x01000193;
 
 export class RetainedBranches {
   readonly #shard: Pick<MapShard, "list">;
+  readonly #onGivenUp: (reason: string) => void;
   #bits: Uint8Array | undefined;
   /** Of the rows that the shard has now; undefined before somebody has asked. */
-  #survey: { isWhole: boolean } | undefined;
+  #listing: { isWhole: boolean } | undefined;
 
-  constructor(shard: Pick<MapShard, "list" | "watch">) {
+  constructor(shard: Pick<MapShard, "list" | "watch">, onGivenUp: (reason: string) => void) {
     this.#shard = shard;
+    this.#onGivenUp = onGivenUp;
     shard.watch(retainedPrefix, {
       applied: (key, value) => {
         if (value !== undefined) this.#note(key);
       },
       replaced: (): undefined => {
-        this.#survey = undefined;
+        this.#listing = undefined;
       },
     });
   }
 
   /** False only when no retained message of the shard matches the filter. */
   mayHave(filter: string): boolean {
-    if (this.#survey === undefined) void this.#list();
-    if (this.#survey?.isWhole !== true) return true;
+    if (this.#listing === undefined) {
+      this.#list().catch((error: unknown) => {
+        if (!isCodedError(error) || error.kind !== "closed")
+          this.#onGivenUp(toError(error).message);
+      });
+    }
+    if (this.#listing?.isWhole !== true) return true;
     const bits = this.#bits;
     if (bits === undefined) return false;
     const hash = branchHashes(filter, 0).at(-1);
@@ -61,28 +73,26 @@ export class RetainedBranches {
   }
 
   async #list(): Promise<void> {
-    const survey = { isWhole: false };
-    this.#survey = survey;
+    const listing = { isWhole: false };
+    this.#listing = listing;
     let [rows, bytes] = [0, 0];
-    let from: { afterKey?: string } = {};
-    while (this.#survey === survey && rows < surveyRowsMax && bytes < surveyBytesMax) {
-      // What cannot be listed is read for each subscriber, whose job tells of it.
-      const page = await this.#shard
-        .list(retainedPrefix, { countMax: surveyPageMax, ...from })
-        .catch(() => undefined);
-      if (page === undefined) return;
-      for (const { key, value } of page) {
-        this.#note(key);
-        rows++;
-        bytes += value.length;
-      }
-      const last = page[surveyPageMax - 1];
+    let next: { afterKey?: string; countMax: number } = { countMax: pageCountFirst };
+    while (rows < listedRowsMax && bytes < listedBytesMax) {
+      const page = await this.#shard.list(retainedPrefix, next);
+      if (this.#listing !== listing) return;
+      for (const { key } of page) this.#note(key);
+      const last = page[next.countMax - 1];
       if (last === undefined) {
-        survey.isWhole = true;
+        listing.isWhole = true;
         return;
       }
-      from = { afterKey: last.key };
+      const sizeBytes = page.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+      rows += page.length;
+      bytes += sizeBytes;
+      const count = Math.ceil((pageBytes * page.length) / sizeBytes);
+      next = { afterKey: last.key, countMax: Math.min(count, 2 * page.length, pageCountMax) };
     }
+    this.#onGivenUp(`it has more than ${rows} retained messages of ${bytes} bytes`);
   }
 }
 

@@ -9,7 +9,8 @@
 //
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
 // comes back at once: pages are kept under a byte budget until something is put into their shard, by
-// whichever node. A shard that has nothing in the branch of a filter is not read (retained-branches.ts).
+// whichever node. A shard that has nothing in the branch of a filter is not read
+// (retained-branches.ts).
 
 import { type CodedError, createLru, isCodedError, type Lru, toError } from "../base/index.ts";
 import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
@@ -39,6 +40,8 @@ export type RetainedPage = {
 export type RetainedOptions = PutOwners & {
   /** Hears of each entry that is passed over. */
   readonly onCorrupt: (key: string, error: CodedError) => void;
+  /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
+  readonly onUnlisted?: (shard: number, reason: string) => void;
   readonly cacheBytesMax: number;
 };
 
@@ -102,7 +105,10 @@ export class RetainedStore implements Retained {
         this.#revisions.set(shard.number, (this.#revisions.get(shard.number) ?? 0) + 1);
       };
       shard.watch(retainedPrefix, { applied: changed, replaced: changed });
-      this.#branches.set(shard.number, new RetainedBranches(shard));
+      this.#branches.set(
+        shard.number,
+        new RetainedBranches(shard, (reason) => options.onUnlisted?.(shard.number, reason)),
+      );
     }
   }
 
@@ -175,7 +181,9 @@ export class RetainedStore implements Retained {
     const first = shards.findIndex((one, at) => at >= index && this.#mayHave(one, filter));
     const shard = shards[first];
     if (shard === undefined) return Promise.resolve({ entries: [], next: undefined });
-    return this.#readShared(shard, filter, first === index ? after : `${first}`, countMax);
+    // A page is of the shard that its position names: who fails to read it passes that one.
+    if (first > index) return Promise.resolve({ entries: [], next: `${first}` });
+    return this.#readShared(shard, filter, after, countMax);
   }
 
   #mayHave(shard: MapShard, filter: string): boolean {

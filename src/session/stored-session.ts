@@ -41,7 +41,14 @@ import {
 } from "./core/records.ts";
 import type { Interest } from "./groups/interest.ts";
 import type { Groups } from "./groups/member.ts";
-import { type SessionKeys, sendNumberOfKey, sessionKeys } from "./keys.ts";
+import {
+  clientOfDue,
+  duePrefix,
+  keyLevel,
+  type SessionKeys,
+  sendNumberOfKey,
+  sessionKeys,
+} from "./keys.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
 
@@ -268,20 +275,22 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
 /**
  * Removes a session whose records cannot be read, key by key; what its subscriptions say is taken as
  * far as it can be read. QoS 2 evidence of the lost incarnation stays behind, unused.
+ * Resolves with whether it had a row under `live/` or `due/`, by which sessions are counted.
  */
 export async function eraseStoredSession(
   interest: Interest,
   writer: StateWriter,
   clientId: string,
-): Promise<void> {
+): Promise<boolean> {
   const { shard } = writer;
   const keys = sessionKeys(clientId);
   const subEntries = await listAll(shard, keys.subPrefix);
   const entries = [...(await listAll(shard, keys.prefix)), ...subEntries];
+  const counting = await countingKeys(shard, clientId);
   // The claim goes last: until then the session is there, and whoever reads it sees the damage.
   const order = [
     ...entries.map((entry) => entry.key).filter((key) => key !== keys.claim),
-    keys.live,
+    ...counting,
   ];
   while (order.length > 0) {
     const part = order.splice(0, deletesMax).map(deleteKey);
@@ -292,6 +301,19 @@ export async function eraseStoredSession(
     const filter = readableFilter(entry.value);
     if (filter !== undefined) interest.leave(filter);
   }
+  return counting.length > 0;
+}
+
+/** All deadlines are gone through: the record that names its own may be what is damaged. */
+async function countingKeys(shard: MapShard, clientId: string): Promise<string[]> {
+  const { live } = sessionKeys(clientId);
+  if ((await shard.get(live)) !== undefined) return [live];
+  const level = keyLevel(clientId);
+  const found: string[] = [];
+  await eachEntry(shard, duePrefix, ({ key }) => {
+    if (clientOfDue(key) === level) found.push(key);
+  });
+  return found;
 }
 
 /** The filter of a subscription that counts as interest; undefined where it cannot be read. */

@@ -14,7 +14,7 @@ const topic = fc
   .array(word, { minLength: 1, maxLength: 10 })
   .map((words) => words.join("/"))
   .filter((name) => name !== "");
-const topics = fc.array(topic, { maxLength: 4 });
+const topics = fc.array(topic, { maxLength: 6 });
 const step = fc.oneof(
   fc.record({ put: topic }),
   fc.record({ remove: fc.nat() }),
@@ -37,8 +37,8 @@ function filtersFor(name: string): string[] {
   );
 }
 
-async function surveyed(shard: PagedRows): Promise<RetainedBranches> {
-  const branches = new RetainedBranches(shard);
+async function listed(shard: PagedRows, reasons: string[] = []): Promise<RetainedBranches> {
+  const branches = new RetainedBranches(shard, (reason) => reasons.push(reason));
   branches.mayHave("#");
   while (shard.handOut()) await turn();
   return branches;
@@ -51,7 +51,7 @@ test("no filter is turned away that matches a row", async () => {
     async (before, steps) => {
       const shard = new PagedRows();
       shard.rows = rowsOf(before);
-      const branches = new RetainedBranches(shard);
+      const branches = new RetainedBranches(shard, expect.unreachable);
       for (const one of steps) {
         const keys = [...shard.rows.keys()];
         if ("put" in one) shard.write(`retained/${one.put}`, "m");
@@ -72,7 +72,7 @@ test("of 2,000 devices all that have a state are found, and hardly one for order
   const shard = new PagedRows();
   const devices = Array.from({ length: 2_000 }, (_, n) => `fleet/${n}`);
   shard.rows = rowsOf(devices.map((device) => `${device}/state`));
-  const branches = await surveyed(shard);
+  const branches = await listed(shard);
   expect(devices.filter((device) => !branches.mayHave(`${device}/#`))).toEqual([]);
   expect(devices.filter((device) => branches.mayHave(`${device}/orders/#`)).length).toBeLessThan(3);
 });
@@ -80,20 +80,23 @@ test("of 2,000 devices all that have a state are found, and hardly one for order
 test("a shard that cannot be listed may have everything", async () => {
   const shard = new PagedRows();
   shard.list = () => Promise.reject(new Error("rotten"));
-  const branches = await surveyed(shard);
+  const reasons: string[] = [];
+  const branches = await listed(shard, reasons);
   await turn();
-  expect(branches.mayHave("a")).toBe(true);
+  expect([branches.mayHave("a"), reasons]).toEqual([true, ["rotten"]]);
 });
 
 test("a listing that would read too much gives up, and everything may be there", async () => {
   const shard = new PagedRows();
   const value = Buffer.alloc(1024 * 1024);
-  let pages = 0;
+  const counts: number[] = [];
   shard.list = async (_, { countMax }) => {
-    pages++;
+    counts.push(countMax);
     return Array.from({ length: countMax }, () => ({ key: "retained/a", timeUs: 1, value }));
   };
-  const branches = await surveyed(shard);
+  const reasons: string[] = [];
+  const branches = await listed(shard, reasons);
   await turn();
-  expect([pages, branches.mayHave("b")]).toEqual([2, true]);
+  expect(counts).toEqual([4, ...new Array(124).fill(1)]);
+  expect([branches.mayHave("b"), reasons.length]).toEqual([true, 1]);
 });

@@ -21,9 +21,9 @@ import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
 import { prefixEnd } from "../shard-store.ts";
-import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts";
+import { decodeMapKey, encodeMapKey } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
-import { scanMatching } from "./match.ts";
+import { branchOf, scanMatching } from "./match.ts";
 import { decodeMapValue, encodeMapValue, type Row, type Version } from "./value.ts";
 
 /** Read cache of a shard. Offline sessions do not stay in it for long. */
@@ -176,12 +176,13 @@ export class MapSlab {
     const { afterKey, countMax } = options;
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
-    const from =
-      afterKey === undefined ? { gte: childrenOf(level) } : { gt: encodeMapKey(afterKey) };
-    const cursor = await this.#kv.cursor({ lt: afterSubtree(level), ...from });
+    const words = filter.split("/");
+    const { gte, lt } = branchOf(level, words);
+    const range = afterKey === undefined ? { gte, lt } : { gt: encodeMapKey(afterKey), lt };
+    const cursor = await this.#kv.cursor(range);
     const entries: MapEntry[] = [];
     try {
-      const keysRead = await scanMatching(cursor, level, filter.split("/"), (key, value) => {
+      const keysRead = await scanMatching(cursor, level, words, (key, value) => {
         entries.push(toEntry(key, value));
         return entries.length < countMax;
       });

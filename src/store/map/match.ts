@@ -2,7 +2,7 @@
 // mismatch at a level says where to jump to. Keys read stay near keys returned.
 
 import type { KvCursor, KvEntry } from "../../kv/index.ts";
-import { afterSubtree, childrenOf, decodeMapKey } from "./keys.ts";
+import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts";
 
 /** What to do after a key: go on to the next one, or jump. */
 type Verdict = { readonly matched: boolean; readonly seek: Buffer | undefined };
@@ -15,10 +15,20 @@ const afterDollar = "%";
 
 export type MatchVisit = (key: string, value: Buffer) => boolean;
 
+/** Keys outside of it do not match: each that is met would cost a trip to the store. */
+export function branchOf(
+  prefix: string,
+  filterWords: readonly string[],
+): { gte: Buffer; lt: Buffer } {
+  const open = filterWords.findIndex((word) => word === "+" || word === "#");
+  const branch = path(prefix, open < 0 ? filterWords : filterWords.slice(0, open));
+  return { gte: open === 0 ? childrenOf(prefix) : encodeMapKey(branch), lt: afterSubtree(branch) };
+}
+
 /**
  * Visits the entries below `prefix` whose remaining levels match `filterWords`, in key order, until
  * `visit` returns false. Returns the number of keys read.
- * REQUIRES: `cursor` covers the children of `prefix`.
+ * REQUIRES: `cursor` covers the `branchOf` the filter, and only children of `prefix`.
  */
 export async function scanMatching(
   cursor: KvCursor,

@@ -114,14 +114,20 @@ test("behind a start that met a damaged row every client is looked for", async (
   expect(world.store.state("s").keys()).toEqual([]);
 });
 
-test("a new session inherits nothing of one whose claim damage has taken", async () => {
+test.each([
+  ["claim", ["session/s/claim"]],
+  ["claim and end", ["session/s/claim", "session/s/closed"]],
+  ["claim and deadline", ["session/s/claim", "due/"]],
+])("a new session inherits nothing of one whose %s damage has taken", async (_, lost) => {
   const world = await World.start();
   const old = await world.client("s").connect();
   await old.subscribe("a");
   old.autoAck = false;
   await world.publish("p", "a", "m");
   await old.disconnect();
-  await overwrite(world, "session/s/claim", undefined);
+  for (const key of world.store.state("s").keys()) {
+    if (lost.some((prefix) => key.startsWith(prefix))) await overwrite(world, key, undefined);
+  }
   await world.crash();
   const s = await world.client("s").connect();
   expect(s.sessionPresent).toBe(false);
@@ -130,5 +136,7 @@ test("a new session inherits nothing of one whose claim damage has taken", async
   await world.advance(100);
   expect([...s.session!.subscriptions()]).toEqual([]);
   expect(s.take().filter((line) => line.endsWith(" a m"))).toEqual([]);
+  expect(world.sessions.counts().durable).toBe(1);
+  await world.crash();
   expect(world.sessions.counts().durable).toBe(1);
 });

@@ -93,6 +93,12 @@ describe("match", () => {
     expect(found.entries.map(({ key }) => key)).toEqual(["a/x"]);
   });
 
+  test("nor what lies beside the levels before the first wildcard", async () => {
+    const { bench, slab } = await slabWith(["r/a/0/x", "r/a/1", "r/a/1/x", "r/a/10/x", "r/b"]);
+    const { entries, keysRead } = await bench.run(slab.match("r", "a/1/#", { countMax: 10 }));
+    expect([entries.map(({ key }) => key), keysRead]).toEqual([["r/a/1", "r/a/1/x"], 2]);
+  });
+
   const elsewhere = amount(20_000, 20_000, 1_000_000);
 
   test(`a/+/b reads three times what it returns at most, with ${elsewhere} keys elsewhere`, async () => {
