@@ -227,6 +227,7 @@ export class Inspector implements SessionInspector {
   }
 
   async removeSubscription(clientId: string, filter: string): Promise<boolean | undefined> {
+    await this.#closeUnderWay(clientId);
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return (await attached.unsubscribe([filter]))[0] ?? false;
     const there = await this.#operate({ what: "unsubscribe", clientId, filter });
@@ -368,7 +369,14 @@ export class Inspector implements SessionInspector {
     return { clientIds: clientIds.filter((clientId) => !spared.has(clientId)), next };
   }
 
+  /** A session that has stopped takes no orders: it is soon a stored one, or another connection's. */
+  async #closeUnderWay(clientId: string): Promise<void> {
+    const { attached, turnstile } = this.#parts;
+    if (attached(clientId)?.isStopped) await turnstile.run(clientId, () => Promise.resolve());
+  }
+
   async #purgeOne(clientId: string): Promise<void> {
+    await this.#closeUnderWay(clientId);
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) {
       await attached.skipBacklog();
@@ -433,16 +441,26 @@ export class Inspector implements SessionInspector {
 
   async #endOne(clientId: string): Promise<void> {
     const attached = this.#parts.attached(clientId);
-    if (attached !== undefined) {
-      const done = attached.detach({ kind: "lost", expiryS: 0 });
-      attached.endLink(administrativeAction);
-      await done;
-      return;
-    }
+    if (attached !== undefined) return this.#endAttached(attached);
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
     await this.#inTurn(clientId, (stored) => this.#parts.closing.remove(stored, true));
+  }
+
+  /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
+  async #endAttached(session: DurableSession): Promise<void> {
+    const { attached, closing } = this.#parts;
+    const { clientId } = session;
+    const { incarnation } = session.claim;
+    const done = session.detach({ kind: "lost", expiryS: 0 });
+    session.endLink(administrativeAction);
+    await done;
+    await this.#inTurn(clientId, async (stored) => {
+      if (stored.incarnation === incarnation) await closing.remove(stored, true);
+    });
+    const next = attached(clientId);
+    if (next?.claim.incarnation === incarnation) await this.#endAttached(next);
   }
 
   /** Undefined when the session is gone, or its client has connected since. */

@@ -462,6 +462,46 @@ describe("changing sessions", () => {
     expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
   });
 
+  describe("an order that meets a session whose connection has just ended", () => {
+    async function leaving() {
+      const world = await World.start();
+      const s = await world.client("s").connect();
+      await s.subscribe("t");
+      const left = s.session!.detach({ kind: "disconnect", expiryS: undefined });
+      const complete = async <T>(order: Promise<T>): Promise<T> =>
+        (await world.clock.complete(Promise.all([order, left])))[0];
+      return { world, inspector: world.sessions.inspector, complete };
+    }
+
+    test("ends it", async () => {
+      const { world, inspector, complete } = await leaving();
+      expect((await complete(inspector.end({}, everything))).clientIds).toEqual(["s"]);
+      expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
+    });
+
+    test("purges it", async () => {
+      const { inspector, complete } = await leaving();
+      expect((await complete(inspector.purge({}, everything))).clientIds).toEqual(["s"]);
+    });
+
+    test("takes its filter", async () => {
+      const { inspector, complete } = await leaving();
+      expect(await complete(inspector.removeSubscription("s", "t"))).toBe(true);
+    });
+  });
+
+  test("end ends a session that another connection is taking over", async () => {
+    const world = await World.start();
+    await world.client("s").connect();
+    const again = world.client("s");
+    const connected = again.connect();
+    const ended = world.sessions.inspector.end({}, everything);
+    await connected;
+    expect((await world.clock.complete(ended)).clientIds).toEqual(["s"]);
+    expect(again.take().at(-1)).toBe("end 0x98");
+    expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
+  });
+
   test("who has come back since it was found among those that are away is let alone", async () => {
     const world = await World.start();
     const ids = Array.from({ length: 40 }, (_, n) => `c${String(n).padStart(2, "0")}`);
