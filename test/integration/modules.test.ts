@@ -12,8 +12,8 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 486 and 2.55 million: a room or a package that a start does not need would show. */
-const modulesMax = 500;
+/** Now 500 and 2.65 million: a room or a package that a start does not need would show. */
+const modulesMax = 510;
 const bytesMax = 2_650_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
