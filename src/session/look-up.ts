@@ -1,9 +1,9 @@
 // The stored session of a client that connects, read with as little of the disk as will do.
 //
 // At a node by itself the table has every durable session, and knows which of them have left no more
-// than their few fixed rows: of most clients nothing is read, or those rows by their keys; of the
-// others the filters are. It is believed until damage shows; from then on, and on a cluster, all rows
-// are listed (docs/decisions/057-connections.md).
+// than their few fixed rows: of most clients nothing is read, or those rows by their keys. Filters are
+// always read by their keys. It is believed until damage shows; from then on, and on a cluster, all
+// rows are listed (docs/decisions/057-connections.md).
 
 import type { SessionContext } from "./context.ts";
 import { filtersIn } from "./inspect/table.ts";

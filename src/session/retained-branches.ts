@@ -7,7 +7,7 @@
 // Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
 // of most.
 
-import { isCodedError, toError } from "../base/index.ts";
+import { hash32, isCodedError, toError } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
 import { retainedPrefix } from "./keys.ts";
 
@@ -22,11 +22,6 @@ const listedBytesMax = 128 * 1024 * 1024;
 const pageBytes = 1024 * 1024;
 const pageCountFirst = 4;
 const pageCountMax = 256;
-
-const slash = 0x2f;
-/** FNV-1a. */
-const hashBasis = 0x811c9dc5;
-const hashPrime = 0x01000193;
 
 export class RetainedBranches {
   readonly #shard: Pick<MapShard, "list">;
@@ -52,21 +47,21 @@ export class RetainedBranches {
   mayHave(filter: string): boolean {
     if (this.#listing === undefined) {
       this.#list().catch((error: unknown) => {
-        if (!isCodedError(error) || error.kind !== "closed")
-          this.#onGivenUp(toError(error).message);
+        if (isCodedError(error) && error.kind === "closed") return;
+        this.#onGivenUp(toError(error).message);
       });
     }
     if (this.#listing?.isWhole !== true) return true;
     const bits = this.#bits;
     if (bits === undefined) return false;
-    const hash = branchHashes(filter, 0).at(-1);
+    const hash = branchHashes(filter).at(-1);
     return hash === undefined || bitsOf(hash).every((bit) => isSet(bits, bit));
   }
 
   #note(key: string): void {
     this.#bits ??= new Uint8Array(bitCount / 8);
     const bits = this.#bits;
-    for (const hash of branchHashes(key, retainedPrefix.length)) {
+    for (const hash of branchHashes(key.slice(retainedPrefix.length))) {
       for (const bit of bitsOf(hash))
         bits[bit >>> 3] = (bits[bit >>> 3] as number) | (1 << (bit & 7));
     }
@@ -96,22 +91,18 @@ export class RetainedBranches {
   }
 }
 
-/** Of the first level, the first two and so on, of a topic or filter at `from`, up to a wildcard. */
-function branchHashes(text: string, from: number): number[] {
+/** Of the first level, the first two and so on, of a topic or filter, up to a wildcard. */
+function branchHashes(text: string): number[] {
   const hashes: number[] = [];
-  let hash = hashBasis;
-  for (let at = from; at <= text.length && hashes.length < levelsMax; at++) {
-    if (text[at] === "+" || text[at] === "#") break;
-    const unit = at < text.length ? text.charCodeAt(at) : slash;
-    hash = Math.imul(hash ^ unit, hashPrime);
-    if (unit === slash) hashes.push(hash);
+  for (const word of text.split("/", levelsMax)) {
+    if (word === "+" || word === "#") break;
+    hashes.push(hash32(word, hashes.at(-1)));
   }
   return hashes;
 }
 
 function bitsOf(hash: number): readonly number[] {
-  const mixed = Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
-  return [(hash >>> 0) % bitCount, (mixed >>> 11) % bitCount];
+  return [hash % bitCount, hash32("", hash) % bitCount];
 }
 
 function isSet(bits: Uint8Array, bit: number): boolean {
