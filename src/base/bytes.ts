@@ -46,12 +46,19 @@ export class ByteSource {
       return;
     }
     this.#view ??= viewOf(this.bytes);
-    const source = this.#view;
-    let left = from;
-    let put = at;
-    for (; left <= to - 4; left += 4, put += 4) view.setInt32(put, source.getInt32(left));
-    for (; left < to; left++, put++) view.setInt8(put, source.getInt8(left));
+    copyShort(this.#view, from, to, view, at);
   }
+}
+
+/** In the byte order of most processors: no word is turned round. */
+function copyShort(source: DataView, from: number, to: number, target: DataView, at: number): void {
+  const shift = at - from;
+  let left = from;
+  for (; left <= to - 8; left += 8) {
+    target.setInt32(left + shift, source.getInt32(left, true), true);
+    target.setInt32(left + shift + 4, source.getInt32(left + 4, true), true);
+  }
+  for (; left < to; left++) target.setInt8(left + shift, source.getInt8(left));
 }
 
 export function viewOf(bytes: Uint8Array): DataView {
@@ -112,6 +119,13 @@ export class ByteWriter {
   }
 
   varint(value: number): this {
+    if (value !== (value & 0x7f)) return this.#longVarint(value);
+    this.#reserve(1);
+    this.#buffer[this.#length++] = value;
+    return this;
+  }
+
+  #longVarint(value: number): this {
     if (!isUint53(value)) outOfRange("varint", value);
     this.#reserve(8);
     let rest = value;
@@ -141,11 +155,12 @@ export class ByteWriter {
     return this;
   }
 
-  /** Bytes written before, once more. */
+  /** A few bytes written before, once more. */
   again(from: number, to: number): this {
     assert(from <= to && to <= this.#length, "bytes not written yet");
     this.#reserve(to - from);
-    this.#buffer.copyWithin(this.#length, from, to);
+    this.#view ??= viewOf(this.#buffer);
+    copyShort(this.#view, from, to, this.#view, this.#length);
     this.#length += to - from;
     return this;
   }
@@ -188,9 +203,12 @@ export class ByteWriter {
     return true;
   }
 
+  // Apart from the growing, so that the compiler puts it into every caller.
   #reserve(size: number): void {
-    const need = this.#length + size;
-    if (need <= this.#buffer.length) return;
+    if (this.#length + size > this.#buffer.length) this.#grow(this.#length + size);
+  }
+
+  #grow(need: number): void {
     const grown = Buffer.allocUnsafe(Math.max(need, this.#buffer.length * 2));
     this.#buffer.copy(grown, 0, 0, this.#length);
     this.#buffer = grown;

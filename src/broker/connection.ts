@@ -10,6 +10,7 @@ import {
   type ConnectionEnd,
   type ConnectPacket,
   type InboundPublish,
+  type KnownTopic,
   type PublishRun,
   type ReasonCode,
   reason,
@@ -385,7 +386,7 @@ export class ClientConnection
     return qos > 0 || !this.#parts.isSheddingQos0();
   }
 
-  wayOf(topic: string, qos: 0 | 1): object | undefined {
+  wayOf(topic: KnownTopic, qos: 0 | 1): object | undefined {
     return this.#parts.path.wayOf(this.client, topic, qos);
   }
 

@@ -22,6 +22,7 @@ import type {
   AppendRequest,
   AppendRun,
   AppendRunDone,
+  NotedTopic,
   Store,
   WriterStamp,
 } from "../store/index.ts";
@@ -97,15 +98,16 @@ export class PublishPath implements WillPublisher {
   }
 
   /** Whether a plain publish would be stored. */
-  isWanted(topic: string, qos: Qos): boolean {
+  isWanted(topic: string | NotedTopic, qos: Qos): boolean {
     const { store, storeQos0 } = this.#parts;
     return (qos > 0 || storeQos0) && store.interest.wants(topic);
   }
 
   /** One object for all that is stored, else its subscribers; undefined for what is refused. */
-  wayOf(client: Client, topic: string, qos: Qos): object | undefined {
+  wayOf(client: Client, known: NotedTopic, qos: Qos): object | undefined {
+    const topic = known.text;
     if (!this.mayPublish(client, topic)) return undefined;
-    if (!this.isWanted(topic, qos)) return this.match(topic);
+    if (!this.isWanted(known, qos)) return this.match(topic);
     return this.#parts.store.refusalOf(topic) === undefined ? intoStore : undefined;
   }
 

@@ -122,7 +122,7 @@ export class PublishQueue implements StoreWaitOwner {
    */
   publishRun(run: PublishRun): boolean {
     const { path } = this.#parts;
-    if (path.isWanted(run.topic.text, run.qos)) return this.#collect(run);
+    if (path.isWanted(run.topic, run.qos)) return this.#collect(run);
     if (this.#steps.length > 0 || path.isUnsure(run.qos)) return false;
     this.#effects.runNow(run);
     if (path.isCrowded) this.#update();

@@ -4,7 +4,7 @@
 
 import type { CodedError } from "../base/index.ts";
 import type { AckToken, MqttVersion, PublishRun } from "../mqtt/index.ts";
-import type { AppendRun, AppendRunSpan } from "../store/index.ts";
+import type { AppendRun, AppendRunSpan, NotedTopic } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
 import type { Publish, StepState } from "./publish-step.ts";
 
@@ -23,6 +23,7 @@ export class StoredBatch implements AppendRun {
   readonly form: "v4" | "v5";
   readonly qos = 1;
   readonly topics: string[] = [];
+  readonly noted: NotedTopic[] = [];
   readonly starts: number[] = [0];
   /** Of the first; those of the others follow. */
   readonly token: AckToken;
@@ -65,7 +66,9 @@ export class StoredBatch implements AppendRun {
       const id = (run.idOffsets[index] as number) + shift;
       this.bytes[id] = 0;
       this.bytes[id + 1] = 0;
-      this.topics.push(run.topicAt(index).text);
+      const topic = run.topicAt(index);
+      this.topics.push(topic.text);
+      this.noted.push(topic);
       this.starts.push((run.starts[index + 1] as number) + shift);
     }
   }

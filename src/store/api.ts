@@ -86,6 +86,12 @@ export type AppendRequest = {
 };
 
 /**
+ * A topic that its owner meets again and again. `note` begins as undefined, and is for one store
+ * alone to read and write: some hundred bytes, which keep no message in memory.
+ */
+export type NotedTopic = { readonly text: string; note: unknown };
+
+/**
  * Appends of one publisher that differ in topic and bytes alone: kept, never expiring, without RETAIN
  * and evidence. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
  * What is refused at once, and may pass, is refused with all that is behind it.
@@ -96,6 +102,8 @@ export type AppendRun = {
   readonly qos: 0 | 1 | 2;
   /** One for each. */
   readonly topics: readonly string[];
+  /** The same topics, where the caller keeps an object for each: none is looked up by its text then. */
+  readonly noted?: readonly NotedTopic[];
   /** Their frames back to back: that of the nth goes from `starts[n]` to `starts[n + 1]`. */
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array | readonly number[];
@@ -348,7 +356,7 @@ export type SubscriberOptions<T> = {
 /** Filters that make a message worth keeping; counted by filter text, without sessions. */
 export interface InterestFace {
   /** True when somebody durable wants this topic. */
-  wants(topic: string): boolean;
+  wants(topic: string | NotedTopic): boolean;
   /**
    * Counts one durable subscription of `filter` that wants what is newer than `start`. At start-up
    * called for every stored subscription before `Store.start`, so that replay sees the filters.

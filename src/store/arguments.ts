@@ -38,6 +38,7 @@ const wants = {
   writer: "undefined, or a name with whole numbers for epoch and sequence",
   positions: "a Map of whole numbers: commit times by shard",
   topics: "a list of one or more",
+  noted: "undefined, or an object with the text of each topic",
   starts: "ascending offsets in the bytes, one more than there are topics",
 };
 
@@ -57,7 +58,7 @@ export function appendError(request: AppendRequest): CodedError | undefined {
 
 /** The same for a run, which is refused as a whole. */
 export function runError(run: AppendRun): CodedError | undefined {
-  const { topics, bytes, starts } = run;
+  const { topics, noted, bytes, starts } = run;
   if (topics.length === 0) return invalid("topics", "topics");
   if (!(bytes instanceof Uint8Array)) return invalid("bytes", "bytes");
   let from = starts?.[0];
@@ -65,8 +66,11 @@ export function runError(run: AppendRun): CodedError | undefined {
   for (let at = 0; at < topics.length; at++) {
     const to: unknown = starts[at + 1];
     if (!isWhole(to) || to < from || to > bytes.length) return invalid("starts", "starts");
-    const isSame = at > 0 && topics[at] === topics[at - 1];
-    if (!isSame && !isText(topics[at])) return invalid("topic", "text");
+    const topic = topics[at];
+    const known = noted?.[at];
+    if (noted !== undefined && known?.text !== topic) return invalid("noted", "noted");
+    const isChecked = known?.note !== undefined || (at > 0 && topic === topics[at - 1]);
+    if (!isChecked && !isText(topic)) return invalid("topic", "text");
     from = to;
   }
   return originError(run);

@@ -30,6 +30,12 @@ const stuckBytesMax = 1024 * 1024 * 1024;
 const stuckMsMax = 5 * 60_000;
 
 const lookIntervalMs = 1_000;
+/**
+ * While the log takes `busyBytesPerS`, or more. Seconds late, checkpoints would give
+ * back more segments at once than are kept, and others would have to be filled with zeros.
+ */
+const busyLookIntervalMs = 100;
+const busyBytesPerS = 8 * 1024 * 1024;
 /** Time after which the next shard has its turn while a checkpoint is still under way. */
 const turnMsMax = 10_000;
 
@@ -87,10 +93,15 @@ export class Checkpointer {
     this.#endTurn?.();
   }
 
-  #arm(): void {
-    this.#cancel = this.#clock.schedule(lookIntervalMs, () => {
+  #arm(delayMs = lookIntervalMs): void {
+    const bytesBefore = this.#log.counters.bytes;
+    this.#cancel = this.#clock.schedule(delayMs, () => {
+      const bytesPerS = ((this.#log.counters.bytes - bytesBefore) * 1000) / delayMs;
+      const isBusy = bytesPerS >= busyBytesPerS;
       void this.#look().finally(() => {
-        if (!this.#closed) this.#arm();
+        // One that fails is not tried ten times as often.
+        const hurries = isBusy && this.#dueSinceMs.size === 0;
+        if (!this.#closed) this.#arm(hurries ? busyLookIntervalMs : lookIntervalMs);
       });
     });
   }

@@ -9,7 +9,7 @@ import type { AppendRequest, AppendRun, AppendRunDone } from "./api.ts";
 import type { Lts } from "./core/lts.ts";
 import { writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
-import type { Place } from "./core/place.ts";
+import { notedPlace, type Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
 import type { LiveOffers } from "./live-offers.ts";
 import { logItemKind, namesBytesMax, runBodyFlags, topicBytesMax } from "./log-items.ts";
@@ -58,6 +58,7 @@ export class CookedRun implements Item {
   readonly count: number;
   readonly sizeBytes: number;
   readonly isEarly = true;
+  readonly hasOwnBytes = true;
   readonly lts: Lts;
   readonly #run: AppendRun;
   readonly #flags: number;
@@ -89,7 +90,7 @@ export class CookedRun implements Item {
     let at = from;
     for (; at < max; at++) {
       const topic = topics[at] as string;
-      const place = at > from && topic === topics[at - 1] ? places[at - 1] : lts.lookup(topic);
+      const place = at > from && isSameTopic(run, at) ? places[at - 1] : placeOf(run, at, lts);
       const topicBytes = place === undefined ? topicBytesMax(topic) : topic.length * utf8BytesMax;
       const bytes = (starts[at + 1] as number) - (starts[at] as number) + topicBytes + namesBytes;
       if (at > from && sizeBytes + bytes > itemBytesMax) break;
@@ -144,25 +145,18 @@ export class CookedRun implements Item {
 
   encode(writer: ByteWriter, timeUs: number): void {
     this.#firstUs = timeUs;
-    const { topics, publisher, bytes, starts } = this.#run;
+    const { bytes, starts } = this.#run;
     const places = this.#places;
     const source = new ByteSource(bytes);
     /** Where the last one wrote what the next one of its topic writes too. */
     let headFrom = 0;
     let headTo = 0;
     for (let at = this.#from; at < this.#to; at++) {
-      // Their times follow each other.
-      if (at > this.#from) writer.u8(this.kind).u8(1);
       if (headTo > 0 && places[at] === places[at - 1]) {
         writer.again(headFrom, headTo);
       } else {
-        const learned = this.#learned?.get(at) ?? nothingLearned;
         headFrom = writer.length;
-        writer.u8(runBodyFlags(learned));
-        if (learned.length > 0) writeLtsRecords(writer, learned);
-        writer.varint((places[at] as Place).stream).string(topics[at] as string);
-        writer.string(publisher).u8(this.#flags).u8(0).u8(0);
-        headTo = learned.length > 0 ? 0 : writer.length;
+        headTo = this.#encodeHead(writer, at) ? writer.length : 0;
       }
       const from = starts[at] as number;
       const to = starts[at + 1] as number;
@@ -170,11 +164,41 @@ export class CookedRun implements Item {
     }
   }
 
+  /** All before the frame. True when the next one of its topic begins with the same bytes. */
+  #encodeHead(writer: ByteWriter, at: number): boolean {
+    const { topics, publisher } = this.#run;
+    const learned = this.#learned?.get(at) ?? nothingLearned;
+    // Their times follow each other.
+    if (at > this.#from) writer.u8(this.kind).u8(1);
+    writer.u8(runBodyFlags(learned));
+    if (learned.length > 0) writeLtsRecords(writer, learned);
+    writer.varint((this.#places[at] as Place).stream).string(topics[at] as string);
+    writer.string(publisher).u8(this.#flags).u8(0).u8(0);
+    return at > this.#from && learned.length === 0;
+  }
+
   done(error: CodedError | undefined): void {
     const { count } = this;
     const timeUs = error === undefined ? this.#firstUs : 0;
     this.#done(error, { from: this.#from, count, timeUs });
   }
+}
+
+/** Objects are compared where there are any: texts that differ are compared letter by letter. */
+function isSameTopic({ topics, noted }: AppendRun, at: number): boolean {
+  return noted === undefined ? topics[at] === topics[at - 1] : noted[at] === noted[at - 1];
+}
+
+/** Undefined where the topic has yet to be learned. */
+function placeOf({ topics, noted }: AppendRun, at: number, lts: Lts): Place | undefined {
+  const topic = noted?.[at];
+  if (topic === undefined) return lts.lookup(topics[at] as string);
+  const known = notedPlace(topic);
+  if (known !== undefined && lts.isCurrent(known)) return known;
+  const place = lts.lookup(topic.text);
+  // Not of a long topic, whose words may be thousands.
+  if (place?.words !== undefined) topic.note = place;
+  return place;
 }
 
 /** The same as an append by itself. */

@@ -81,7 +81,7 @@ export class LiveOffers {
   }
 
   #entriesAt({ topics, places }: TtvRunSource, at: number): readonly UseEntry[] {
-    return this.#interest.entriesAt(topics[at] as string, places[at] as Place);
+    return this.#interest.entriesAt(topics[at] as string, places[at]);
   }
 
   #offerAll(): void {

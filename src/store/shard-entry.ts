@@ -1,6 +1,6 @@
 // Entries of a shard on their way through its log, and who is told of their items.
 
-import { type ByteWriter, type Counters, createCounters } from "../base/index.ts";
+import { ByteWriter, type Counters, createCounters } from "../base/index.ts";
 import type { Item } from "./machine.ts";
 
 export type OpenEntry = {
@@ -18,6 +18,7 @@ export type WaitingEntry = {
   readonly index: number;
   /** What was proposed: other bytes under this index are somebody else's. */
   readonly payload: Buffer | undefined;
+  readonly writer: ByteWriter;
   readonly items: readonly Item[];
   readonly ends: readonly number[];
   told: number;
@@ -26,7 +27,8 @@ export type WaitingEntry = {
 };
 
 /** Nobody will ever see it in the log. */
-export const neverProposed = ({ items, ends }: OpenEntry): WaitingEntry => ({
+export const neverProposed = ({ writer, items, ends }: OpenEntry): WaitingEntry => ({
+  writer,
   items,
   ends,
   payload: undefined,
@@ -34,6 +36,35 @@ export const neverProposed = ({ items, ends }: OpenEntry): WaitingEntry => ({
   told: 0,
   isEarlyTold: false,
 });
+
+/** An entry is proposed early at this size: readers of the log hold one entry in memory. */
+export const entryBytesMax = 256 * 1024;
+const writerBytesMin = 512;
+/** One entry is synced while the next is filled. */
+const sparesMax = 2;
+
+/**
+ * What entries are written into. Memory that nobody has a view of is used again: the processor has it
+ * in its cache, and new memory it has not.
+ */
+export class EntryMemory {
+  readonly #spares: ByteWriter[] = [];
+  /** What the last entry took: a new writer begins with about as much. */
+  lastBytes = 0;
+
+  /** For an entry that begins with this item. One whose bytes readers may keep gets no large spare. */
+  writerFor({ hasOwnBytes }: Item): ByteWriter {
+    const spare = hasOwnBytes === true ? this.#spares.pop() : undefined;
+    return spare ?? new ByteWriter(Math.max(writerBytesMin, this.lastBytes));
+  }
+
+  /** REQUIRES: nobody reads what it holds any more. */
+  giveBack(writer: ByteWriter): void {
+    if (this.#spares.length >= sparesMax || writer.length > entryBytesMax) return;
+    writer.reset();
+    this.#spares.push(writer);
+  }
+}
 
 const shardCounterHelp = {
   itemsCooked: "items decided by this leader",

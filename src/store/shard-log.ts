@@ -43,6 +43,8 @@ export interface ShardLog {
    */
   propose(kind: number, version: number, payload: Buffer): void;
   readonly payloadBytesMax: number;
+  /** Once it has handed an entry on as committed, it reads its payload no more. */
+  readonly returnsPayloads?: boolean;
   /** Entries up to `index` are in the shard's checkpoint. */
   release(index: number): void;
   readonly bytesSinceRelease: number;
@@ -172,6 +174,7 @@ type Proposal = Pick<LogRecord, "index" | "kind" | "version"> & { readonly paylo
 
 export class LocalLog implements ShardLog {
   readonly shard: number;
+  readonly returnsPayloads = true;
   readonly #parts: LocalLogParts;
   #handlers: ShardLogHandlers | undefined;
   #lastIndex = 0;

@@ -12,7 +12,6 @@ import {
   assert,
   ByteReader,
   ByteSource,
-  ByteWriter,
   type CodedError,
   isCodedError,
   type Logger,
@@ -26,7 +25,7 @@ import type { CopySource } from "./copies/copy-source.ts";
 import { checkpointOf, noCopy, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
-import { neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
+import { EntryMemory, entryBytesMax, neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
 import { applyNext, checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
 import {
@@ -51,11 +50,8 @@ export type ShardParts = {
   readonly onFailure: (error: CodedError) => void;
 };
 
-/** An entry is proposed early at this size: readers of the log hold one entry in memory. */
-const entryBytesMax = 256 * 1024;
 /** The first item's time, its kind and its distance stand before its body. */
 const itemOverheadBytes = 8 + 1 + 8;
-const writerBytesMin = 512;
 
 export class Shard {
   readonly number: number;
@@ -65,8 +61,7 @@ export class Shard {
   readonly #parts: ShardParts;
   readonly #waiting: WaitingEntry[] = [];
   #open: OpenEntry | undefined;
-  /** Memory that the next entry begins with: about what the last one took. */
-  #writerBytes = writerBytesMin;
+  readonly #memory = new EntryMemory();
   #appliedIndex: number;
   #appliedUs: number;
   #epoch: number;
@@ -213,7 +208,7 @@ export class Shard {
     const openBytes = this.#open?.writer.length ?? 0;
     const isTooMany = (this.#open?.count ?? 0) + count > entryItemsMax;
     if (isTooMany || openBytes + item.sizeBytes > entryBytesMax) this.flush();
-    const entry = this.#open ?? this.#begin();
+    const entry = this.#open ?? this.#begin(item);
     const { writer, items } = entry;
     const { time, member } = this.#parts;
     const timeUs = items.length === 0 ? entry.lastUs : time.following();
@@ -237,9 +232,9 @@ export class Shard {
     return timeUs;
   }
 
-  #begin(): OpenEntry {
+  #begin(first: Item): OpenEntry {
     const timeUs = this.#parts.time.next();
-    const writer = new ByteWriter(this.#writerBytes).u64(timeUs);
+    const writer = this.#memory.writerFor(first).u64(timeUs);
     this.#open = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
     this.#parts.endTurn(this);
     return this.#open;
@@ -253,9 +248,9 @@ export class Shard {
     const { log } = this.#parts;
     const { writer, items, ends } = entry;
     const payload = writer.finish();
-    this.#writerBytes = Math.max(writerBytesMin, payload.length);
+    this.#memory.lastBytes = payload.length;
     const index = log.lastIndex + 1;
-    this.#waiting.push({ index, payload, items, ends, told: 0, isEarlyTold: false });
+    this.#waiting.push({ index, payload, writer, items, ends, told: 0, isEarlyTold: false });
     this.counters.entriesProposed++;
     log.propose(entryKind.items, entryVersion, payload);
     // A log that had failed before says nothing more of what it is given.
@@ -465,11 +460,12 @@ export class Shard {
   }
 
   #applyEntry({ index, payload }: ShardEntry, waiting: WaitingEntry | undefined): void {
-    const { machine } = this.#parts;
+    const { machine, log } = this.#parts;
     // What was proposed here need not be decoded: who cooked it has it still.
     const cooked = waiting?.payload === payload ? waiting : undefined;
     const reader = new ByteReader(payload);
     const source = new ByteSource(payload);
+    let isFree = log.returnsPayloads === true;
     let timeUs = reader.u64();
     for (let at = 0; reader.remaining > 0; at++) {
       const kind = reader.u8();
@@ -481,7 +477,9 @@ export class Shard {
       if (item !== undefined && machine.applyCooked?.(item, timeUs, source, endsAt) === true) {
         reader.skip(endsAt - reader.offset);
         timeUs += left;
+        isFree &&= item.hasOwnBytes === true;
       } else {
+        isFree = false;
         for (machine.apply(kind, timeUs, reader); left > 0; left--) {
           timeUs = applyNext(machine, reader, timeUs);
         }
@@ -490,6 +488,7 @@ export class Shard {
       if (waiting !== undefined && waiting.told === at) this.#tell(waiting, undefined);
       machine.dispatch(timeUs);
     }
+    if (isFree && cooked !== undefined) this.#memory.giveBack(cooked.writer);
     this.#appliedIndex = index;
     this.counters.entriesApplied++;
     this.#tellApplied();

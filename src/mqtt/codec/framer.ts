@@ -124,6 +124,8 @@ export class PacketFramer {
     const packet = this.#pending as Buffer;
     this.#pending = undefined;
     this.#pendingLength = 0;
+    // By itself it would end the run that the rest of the chunk is, in every read of a busy client.
+    if (this.#sink.onMany?.(packet.subarray(0, end), 0) === end) return used;
     return this.#sink.onFrame(packet, 0, bodyStart, end) ? used : -used;
   }
 

@@ -97,7 +97,7 @@ export function isPlainPublish(firstByte: number): boolean {
 
 export interface RunWays {
   /** The same object for topics for which all is decided alike; undefined: it goes with no other. */
-  wayOf?(topic: string, qos: 0 | 1): object | undefined;
+  wayOf?(topic: KnownTopic, qos: 0 | 1): object | undefined;
 }
 
 /** Reads runs, for all connections of an owner: topics are known by their bytes to all of them. */
@@ -149,8 +149,8 @@ export class RunReader {
       const { count } = run;
       const topic = this.#topicAt(bytes, run.end, context, undefined);
       if (topic === undefined) return;
-      way ??= ways.wayOf?.(run.topic.text, qos);
-      if (way === undefined || ways.wayOf?.(topic.text, qos) !== way) return;
+      way ??= ways.wayOf?.(run.topic, qos);
+      if (way === undefined || ways.wayOf?.(topic, qos) !== way) return;
       collect(run, topic, sizeBytesMax);
       if (run.count === count) return;
       run.isMixed = true;

@@ -14,6 +14,8 @@ export class KnownTopic {
   readonly bytes: string;
   /** 0 of one that no table has seen. */
   readonly hash: number;
+  /** For the owner of the table: what it has found out about the topic. */
+  note: unknown = undefined;
 
   constructor(text: string, bytes: string, hash: number) {
     this.text = text;
@@ -35,15 +37,18 @@ export class KnownTopic {
 }
 
 /** FNV-1a. */
-const hashBasis = 0x811c9dc5;
+const hashBasis = 0x811c9dc5 | 0;
 const hashPrime = 0x01000193;
 const slotsMin = 64;
 /** Slots that a look-up tries. At half load hardly a topic needs more by chance. */
 const probesMax = 16;
 
+/** Two places for each: the hash and its topic. Other topics on the way are not fetched from memory. */
+type Slots = Array<number | KnownTopic | undefined>;
+
 export class TopicTable {
   readonly #countMax: number;
-  #slots: Array<KnownTopic | undefined> = new Array(slotsMin);
+  #slots: Slots = new Array(2 * slotsMin);
   #count = 0;
 
   /** Forgets all when more than `countMax` topics are known. Default 16,384: some megabytes. */
@@ -57,12 +62,12 @@ export class TopicTable {
 
   find(bytes: Uint8Array, start: number, end: number): KnownTopic | undefined {
     const slots = this.#slots;
-    const mask = slots.length - 1;
     const hash = hashOf(bytes, start, end);
     for (let probe = 0; probe < probesMax; probe++) {
-      const entry = slots[(hash + probe) & mask];
-      if (entry === undefined) break;
-      if (entry.hash === hash && entry.equals(bytes, start, end)) return entry;
+      const at = slotAt(slots, hash + probe);
+      if (slots[at] === undefined) break;
+      const entry = slots[at + 1] as KnownTopic;
+      if (slots[at] === hash && entry.equals(bytes, start, end)) return entry;
     }
     return undefined;
   }
@@ -76,19 +81,19 @@ export class TopicTable {
     );
     if (text.length > rememberedTopicMax) return entry;
     if (this.#count >= this.#countMax) this.#clear();
-    if (2 * this.#count >= this.#slots.length) this.#grow();
+    if (4 * this.#count >= this.#slots.length) this.#grow();
     if (place(this.#slots, entry)) this.#count++;
     return entry;
   }
 
   #clear(): void {
-    this.#slots = new Array(slotsMin);
+    this.#slots = new Array(2 * slotsMin);
     this.#count = 0;
   }
 
   #grow(): void {
-    const grown: Array<KnownTopic | undefined> = new Array(2 * this.#slots.length);
-    for (const entry of this.#slots) if (entry !== undefined) place(grown, entry);
+    const grown: Slots = new Array(2 * this.#slots.length);
+    for (const entry of this.#slots) if (entry instanceof KnownTopic) place(grown, entry);
     this.#slots = grown;
   }
 }
@@ -108,11 +113,16 @@ function latin1Of(text: string, bytes: Uint8Array, start: number, end: number): 
   return isAscii ? text : Buffer.from(bytes.subarray(start, end)).toString("latin1");
 }
 
-function place(slots: Array<KnownTopic | undefined>, entry: KnownTopic): boolean {
+function slotAt(slots: Slots, hash: number): number {
+  return (hash << 1) & (slots.length - 1);
+}
+
+function place(slots: Slots, entry: KnownTopic): boolean {
   for (let probe = 0; probe < probesMax; probe++) {
-    const at = (entry.hash + probe) & (slots.length - 1);
+    const at = slotAt(slots, entry.hash + probe);
     if (slots[at] !== undefined) continue;
-    slots[at] = entry;
+    slots[at] = entry.hash;
+    slots[at + 1] = entry;
     return true;
   }
   return false;

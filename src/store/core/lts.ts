@@ -147,6 +147,11 @@ export class Lts {
     return this.#placeAt(node, topic, words);
   }
 
+  /** Whether a place that somebody has kept is of this trie, and still what `lookup` would say. */
+  isCurrent(place: Place): boolean {
+    return this.#words.hasMade(place);
+  }
+
   /** Records of a committed entry: adds them, or confirms them where they were learned. */
   apply(records: readonly LtsRecord[]): void {
     for (const record of records) {
@@ -171,7 +176,7 @@ export class Lts {
       assert(last !== undefined && sameRecord(last, record), "undo goes last first");
       this.#take(record);
     }
-    this.#cache.clear();
+    this.forgetPlaces();
   }
 
   /** On step-down: forgets all that no committed entry has confirmed. */
@@ -234,7 +239,7 @@ export class Lts {
     }
   }
 
-  /** No topic will be placed here any more: what is remembered of them is let go. */
+  /** What is remembered of topics is let go, and no place from before is current. */
   forgetPlaces(): void {
     this.#cache.clear();
     this.#words.clear();

@@ -30,6 +30,11 @@ export type Place = {
   matchesVersion: number;
 };
 
+/** What the store has left with a topic of its caller (`NotedTopic`); of whichever shard and slab. */
+export function notedPlace({ note }: { readonly note: unknown }): Place | undefined {
+  return note as Place | undefined;
+}
+
 /** Longer words are seldom the same. */
 const wordMax = 64;
 const noWords: readonly never[] = [];
@@ -66,6 +71,11 @@ export class WordTable {
       matches: noWords,
       matchesVersion: -1,
     };
+  }
+
+  /** It was made here, and nothing was cleared since. */
+  hasMade(place: Place): boolean {
+    return place.table === this.#number;
   }
 
   clear(): void {

@@ -63,6 +63,16 @@ export function writeBlock(stream: number, batch: TtvBatch, writer?: ByteWriter)
   return { row, value };
 }
 
+/** For the blocks of all slabs, but those of one large frame: it stays in the processor's cache. */
+const lentWriter = new ByteWriter();
+const lentBytesMax = 128 * 1024;
+
+/** The value is valid until the next call, by anybody. */
+export function lendBlock(stream: number, batch: TtvBatch): BlockWrite {
+  const isUsual = batch.frameStart(batch.count) <= lentBytesMax;
+  return writeBlock(stream, batch, isUsual ? lentWriter : undefined);
+}
+
 /** `lastTime u64 | stream u32`. */
 export function encodeBlockKey(lastTimeUs: number, stream: number): Buffer {
   return new ByteWriter(blockKeyBytes).u64(lastTimeUs).u32(stream).finish();

@@ -5,7 +5,7 @@
 // or at a checkpoint, it is sealed: from then on it never changes, and is read like any other block
 // until its bytes are on disk and after.
 
-import { assert, viewOf } from "../../base/index.ts";
+import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { nextNumber, type Place } from "../core/place.ts";
 import { type ResidualPattern, residualMatches } from "../core/structure.ts";
 import { sourceOf, type Ttv, type TtvRunSource, type TtvSource } from "../types.ts";
@@ -32,12 +32,12 @@ export type OpenBlockHint = { readonly ttvs: number; readonly framesBytes: numbe
 
 export class OpenBlock implements TtvBatch {
   readonly #settings: OpenBlockSettings;
-  readonly #topics = new Map<string, number>();
+  readonly #topics = new SlimMap<string, number>();
   readonly #varying: Array<readonly string[]> = [];
   /** Places of all topics, as long as their words are of one table. */
   #places: Place[] | undefined = [];
   readonly #number = nextNumber();
-  readonly #publisherIds = new Map<string, number>();
+  readonly #publisherIds = new SlimMap<string, number>();
   readonly #publishers: string[] = [];
   #count = 0;
   #sealed = false;

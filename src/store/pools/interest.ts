@@ -11,9 +11,9 @@
 
 import { assert, SlimSet } from "../../base/index.ts";
 import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
-import type { FilterRow, InterestFace, Positions, ShardNumber } from "../api.ts";
+import type { FilterRow, InterestFace, NotedTopic, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
-import type { Place } from "../core/place.ts";
+import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import type { FillInSteps } from "../durable-kv.ts";
 import { rowPrefix, type ShardStore } from "../shard-store.ts";
@@ -154,8 +154,10 @@ export class InterestTable<Use> implements InterestFace {
     return this.#trie.cachedCount;
   }
 
-  wants(topic: string): boolean {
-    for (const entry of this.#entriesOf(topic)) if (entry.refs > 0) return true;
+  wants(topic: string | NotedTopic): boolean {
+    const entries =
+      typeof topic === "string" ? this.#entriesOf(topic) : this.entriesAt(topic.text, notedPlace(topic));
+    for (const entry of entries) if (entry.refs > 0) return true;
     return false;
   }
 
@@ -247,11 +249,11 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   /** The first half of `match`, without a look-up while the filters stay the same. */
-  entriesAt(topic: string, place: Place): ReadonlyArray<FilterEntry<Use>> {
+  entriesAt(topic: string, place: Place | undefined): ReadonlyArray<FilterEntry<Use>> {
     const { version } = this.#trie;
-    if (place.matchesVersion === version) return place.matches as ReadonlyArray<FilterEntry<Use>>;
+    if (place?.matchesVersion === version) return place.matches as ReadonlyArray<FilterEntry<Use>>;
     const entries = this.#entriesOf(topic);
-    if (entries.length > placedEntriesMax) return entries;
+    if (place === undefined || entries.length > placedEntriesMax) return entries;
     place.matches = entries;
     place.matchesVersion = version;
     return entries;

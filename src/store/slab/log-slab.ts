@@ -8,7 +8,6 @@
 
 import {
   assert,
-  ByteWriter,
   type Cancel,
   type Clock,
   isCodedError,
@@ -23,7 +22,7 @@ import type { LtsRecord } from "../core/lts-trie.ts";
 import type { Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import { storeErrors } from "../errors.ts";
-import { type BlockRow, gapOf, unreadableSize, writeBlock } from "../layout/index-row.ts";
+import { type BlockRow, gapOf, lendBlock, unreadableSize } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
 import { OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
@@ -390,8 +389,7 @@ export class LogSlab implements SlabSource {
     const topics = this.#topics;
     this.#topics = [];
     for (const { block } of sealed) this.#queuedBytes -= block.framesBytes;
-    const writer = new ByteWriter();
-    const blocks = sealed.map((each) => () => writeBlock(each.stream, each.block, writer));
+    const blocks = sealed.map((each) => () => lendBlock(each.stream, each.block));
     const rows = await this.#parts.stores.write(blocks, topics);
     this.#queue.splice(0, sealed.length);
     for (const [at, item] of sealed.entries()) this.#settle(item, rows[at] as BlockRow);
