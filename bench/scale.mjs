@@ -1,13 +1,14 @@
 // Cost by message against what may grow: `npm run bench:scale`.
 //
 //   --only backlog,topics   some series      --max 1000000   points up to this
-//   --runs 3                the cheapest of so many runs counts
+//   --runs 9                the median of so many runs counts
 //   --dir bench-data        a folder on a real disk; tmpfs is refused
 //   --save NAME             keeps the lines, tables and plots under this name in bench/results
 //   --smoke                 the first point of each series, once and small: shows that the bench works
 //
 // Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own,
-// warmed up by the same load. A growth above what a series allows is printed, not an error: machines
+// warmed up by the same load. Those of a series take turns run by run, so that a machine whose speed
+// drifts treats them alike. A growth above what a series allows is printed, not an error: machines
 // differ. Lost, doubled or reordered messages are an error.
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -16,7 +17,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
-import { buildLoad, faultsOf, handledBy, runLoad } from "./support/load.mjs";
+import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, settle } from "./support/machine.mjs";
 import { linePlot } from "./support/plot.mjs";
 import { scaleSeries } from "./support/scale-series.mjs";
@@ -25,7 +26,7 @@ const { values } = parseArgs({
   options: {
     only: { type: "string" },
     max: { type: "string", default: "1000000" },
-    runs: { type: "string", default: "3" },
+    runs: { type: "string", default: "9" },
     dir: { type: "string", default: "bench-data" },
     save: { type: "string" },
     smoke: { type: "boolean", default: false },
@@ -38,6 +39,8 @@ const cores = isPinned ? { broker: 0, load: 1 } : {};
 const results = fileURLToPath(new URL("results", import.meta.url));
 /** Slow points take their time: a million sessions, ten million messages. */
 const timeoutS = 600;
+/** A compiler that shares the one core with the broker takes seconds to finish. */
+const warmMs = isSmoke ? 0 : 6000;
 const smokeCountMax = 2000;
 const lines = [];
 let isWrong = false;
@@ -82,42 +85,69 @@ function nextName() {
   return `r${runNumber}`;
 }
 
-/** The cheapest of the runs: what disturbs a run makes it dearer. A replay can be had once. */
-async function costOf(broker, { args, same }, prepared) {
-  const found = [];
-  for (let left = same ? 1 : runs; left > 0; left--) {
-    if (!isSmoke) await settle();
-    const result = await run(broker, args, same ? prepared : nextName());
-    found.push((result.broker_cpu_s * 1e6) / handledBy(result));
-  }
-  return Number(Math.min(...found).toFixed(2));
-}
-
 function rssKib({ pid }) {
   return Number(/^VmRSS:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1]);
 }
 
-async function measure(series, n, dir) {
-  const extra = series.settings?.(n) ?? [];
-  const broker = await startBroker(brokerOf("flagstone"), { dir, core: cores.broker, extra });
-  try {
-    const warm = series.costs(series.points[0]).filter(({ same }) => !same);
-    if (!isSmoke) for (const { args } of warm) await run(broker, args, nextName());
-    const rssBefore = rssKib(broker);
-    let prepared;
-    for (const args of series.prepare(n)) {
-      prepared = nextName();
-      await run(broker, args, prepared);
+/** Resolves with the run name of its last call. */
+async function prepare(broker, series, n) {
+  let name;
+  for (const args of series.prepare(n)) {
+    name = nextName();
+    await run(broker, args, name);
+  }
+  return name;
+}
+
+async function warmUp(broker, series) {
+  const [n] = series.points;
+  for (const untilMs = performance.now() + warmMs; performance.now() < untilMs; ) {
+    for (const { args, same } of series.costs(n)) {
+      await run(broker, args, same ? await prepare(broker, series, n) : nextName());
     }
-    const rss = rssKib(broker);
-    const costUs = {};
-    for (const cost of series.costs(n)) costUs[cost.name] = await costOf(broker, cost, prepared);
-    const each = Math.round(((rss - rssBefore) * 1024) / n);
-    const rssEach = series.perUnitRss ? { rssBytesEach: each } : {};
-    emit({ series: series.name, n, costUs, ...rssEach, rssMib: Math.round(rss / 1024) });
+  }
+}
+
+/** A broker that has grown to `n`, and what that took of memory. */
+async function pointAt(broker, series, n) {
+  await warmUp(broker, series);
+  const rssBefore = rssKib(broker);
+  const prepared = await prepare(broker, series, n);
+  const rss = rssKib(broker);
+  const rssBytesEach = series.perUnitRss ? Math.round(((rss - rssBefore) * 1024) / n) : undefined;
+  const memory = { rssBytesEach, rssMib: Math.round(rss / 1024) };
+  const costs = series.costs(n).map((cost) => ({ ...cost, found: [] }));
+  return { n, broker, prepared, memory, costs };
+}
+
+/** One run of each of its costs. A replay can be had once, and ends the backlog: it comes last. */
+async function takeTurn({ broker, prepared, costs }, turnsLeft) {
+  for (const { args, same, found } of costs) {
+    if (same && turnsLeft > 1) continue;
+    if (!isSmoke) await settle();
+    const result = await run(broker, args, same ? prepared : nextName());
+    found.push({ us: Number(((result.broker_cpu_s * 1e6) / handledBy(result)).toFixed(2)) });
+  }
+}
+
+async function measure(series, dir) {
+  const [brokers, points] = [[], []];
+  try {
+    for (const n of pointsOf(series)) {
+      const place = { dir: join(dir, String(n)), core: cores.broker, extra: series.settings?.(n) };
+      brokers.push(await startBroker(brokerOf("flagstone"), place));
+      points.push(await pointAt(brokers.at(-1), series, n));
+    }
+    for (let left = runs; left > 0; left--) for (const point of points) await takeTurn(point, left);
   } finally {
-    await broker.stop();
+    for (const broker of brokers) await broker.stop();
     rmSync(dir, { recursive: true, force: true });
+  }
+  for (const { n, costs, memory } of points) {
+    const byName = (of) => Object.fromEntries(costs.map(({ name, found }) => [name, of(found)]));
+    const costUs = byName((found) => median(found, "us").us);
+    const runsUs = byName((found) => found.map(({ us }) => us));
+    emit({ series: series.name, n, costUs, runsUs, ...memory });
   }
 }
 
@@ -184,9 +214,7 @@ try {
   }
   emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
   const done = chosen();
-  for (const series of done) {
-    for (const n of pointsOf(series)) await measure(series, n, join(values.dir, series.name));
-  }
+  for (const series of done) await measure(series, join(values.dir, series.name));
   process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
   if (values.save !== undefined) save(values.save, done);
 } finally {

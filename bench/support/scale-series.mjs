@@ -47,7 +47,7 @@ export const scaleSeries = [
     perUnitRss: true,
     settings: () => ["sessions.perUserMax=0"],
     prepare: sessionBatches,
-    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "60000"] }],
+    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "100000"] }],
   },
   {
     name: "topics",
@@ -71,7 +71,7 @@ export const scaleSeries = [
     growthMax: 1.3,
     prepare: () => [],
     costs: (n) => {
-      const count = String(Math.max(60, Math.round(300_000 / n)));
+      const count = String(Math.max(200, Math.round(300_000 / n)));
       const args = ["fanout", "-q", "1", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
       return [{ name: "fan-out", args: [...args, "-S", String(n), "-n", count] }];
     },
