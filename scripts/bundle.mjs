@@ -11,6 +11,8 @@ await build({
   input: "./dist/cli/entry.js",
   platform: "node",
   external: (name) => !name.startsWith(".") && !isAbsolute(name),
+  // The global one is a getter, which the compiler calls at each use.
+  transform: { inject: { Buffer: ["node:buffer", "Buffer"] } },
   checks: { pluginTimings: false },
   output: {
     // As deep as dist/node: src/node/version.ts finds package.json from there.

@@ -18,6 +18,7 @@ import {
 import { type Horizon, Reservation } from "./core/reservation.ts";
 import { type DetachDurable, DurableSession } from "./durable.ts";
 import { type SessionKeys, sessionKeys } from "./keys.ts";
+import type { SessionLookUp } from "./look-up.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
 import { deleteKey, guarded, guardsOf, type StoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
@@ -27,6 +28,7 @@ export type ClaimingParts = {
   readonly context: SessionContext;
   readonly timeline: Timeline;
   readonly wills: WillFirer;
+  readonly lookUp: SessionLookUp;
   readonly detach: DetachDurable;
   readonly created: () => void;
 };
@@ -50,7 +52,7 @@ export class Claiming {
   }
 
   async create(request: ConnectRequest, link: SessionLink): Promise<DurableSession> {
-    const { context, created } = this.#parts;
+    const { context, created, lookUp } = this.#parts;
     const keys = sessionKeys(request.clientId);
     const claim = this.#claimRecord(request, 0);
     const cursor = context.store.tail();
@@ -59,10 +61,13 @@ export class Claiming {
     const writes: MapWrite[] = [
       { key: keys.cursor, value: encodeCursor({ positions: cursor, dropped: 0 }) },
       { key: keys.ids, value: encodeIds(ids) },
-      ...this.#ownerWrites(request, keys),
+      this.#liveWrite(request, keys),
+      willWrite(request, keys),
       { key: keys.claim, value: encodeClaim(claim) },
     ];
-    const guards = [{ key: keys.claim, timeUs: undefined }];
+    const guards = lookUp.isSurelyAbsent(request.clientId)
+      ? []
+      : [{ key: keys.claim, timeUs: undefined }];
     const epoch = await this.#claim(request.clientId, { writes, guards });
     reservation.committed(ids);
     created();
@@ -94,18 +99,20 @@ export class Claiming {
   ): Promise<Resumed> {
     const { context, wills } = this.#parts;
     const { keys } = stored;
-    await this.#reachLogs(stored);
+    if (context.store.isShared) await this.#reachLogs(stored);
     await context.groups.resolve(request.clientId, stored.inFlight);
     const claim = this.#claimRecord(request, stored.incarnation);
     const reservation = this.#createReservation(link, stored);
     const ids = reservation.renewal(this.#horizon(context.store.tail()), stored.cursor);
     const fire =
       willToFire === undefined ? undefined : wills.mark(stored.claim, stored.epoch, willToFire);
+    const hasWill = request.will !== undefined || stored.will !== undefined;
     const writes: MapWrite[] = [
       { key: keys.ids, value: encodeIds(ids) },
       ...(stored.closed === undefined ? [] : [deleteKey(keys.due(stored.closed.dueUs))]),
       ...(fire === undefined ? [] : [fire.write]),
-      ...this.#ownerWrites(request, keys),
+      this.#liveWrite(request, keys),
+      ...(hasWill ? [willWrite(request, keys)] : []),
       // Last: a write that is cut in parts (a huge will) takes effect with what it is guarded by.
       { key: keys.claim, value: encodeClaim(claim) },
       deleteKey(keys.closed),
@@ -120,7 +127,6 @@ export class Claiming {
   /** What another node has dispatched is applied here too before it is read on or sent again. */
   async #reachLogs({ cursor, inFlight }: StoredSession): Promise<void> {
     const { store } = this.#parts.context;
-    if (!store.isShared) return;
     const tail = store.tail();
     const behind = new Set<number>();
     const note = (shard: number, timeUs: number): void => {
@@ -192,13 +198,10 @@ export class Claiming {
     return { clientId, user, owner, protocol, expiryS, incarnation, bootUs, removing: false };
   }
 
-  #ownerWrites({ clientId, user, will }: ConnectRequest, keys: SessionKeys): MapWrite[] {
+  #liveWrite({ clientId, user }: ConnectRequest, keys: SessionKeys): MapWrite {
     const { owner } = this.#parts.context;
     const bootUs = this.#parts.timeline.startedUs;
-    return [
-      { key: keys.live, value: encodeLive({ clientId, user, owner, bootUs }) },
-      { key: keys.will, value: will === undefined ? undefined : encodeWill(will) },
-    ];
+    return { key: keys.live, value: encodeLive({ clientId, user, owner, bootUs }) };
   }
 
   #horizon(tail: Horizon["tail"]): Horizon {
@@ -215,4 +218,8 @@ export class Claiming {
     const { context } = this.#parts;
     return context.checkpointer(context.store.state(clientId)).writer;
   }
+}
+
+function willWrite({ will }: ConnectRequest, keys: SessionKeys): MapWrite {
+  return { key: keys.will, value: will && encodeWill(will) };
 }

@@ -357,7 +357,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   #startLive(): Subscriber<Subscription> {
     const filters = this.#parts.host.filters();
-    return this.#context.store.subscribe({ filters, positions: new Map(this.#cursor), port: this });
+    return this.#context.store.subscribe({ filters, positions: this.#cursor, port: this });
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */

@@ -96,11 +96,12 @@ export class DurableSubscriptions {
   }
 
   /** What messages are read with: in effect, or asked for. */
-  *read(): Iterable<SubscriptionRecord> {
-    yield* this.#wanted.values();
+  read(): SubscriptionRecord[] {
+    const records = [...this.#wanted.values()];
     for (const record of this.#current.values()) {
-      if (!this.#wanted.has(record.subscription.filter)) yield record;
+      if (!this.#wanted.has(record.subscription.filter)) records.push(record);
     }
+    return records;
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
@@ -156,10 +157,8 @@ export class DurableSubscriptions {
       const record = { subscription, start: before?.start ?? tail };
       changes.push(this.#want(filter, record));
       if (isNew) this.#host.filterAsked(record);
-      if (asksRetained(subscription, isNew)) {
-        const job = this.#jobs.create(filter);
-        jobs.push({ key: this.#host.keys.job(filter), value: encodeJob(job) });
-      }
+      const job = asksRetained(subscription, isNew) ? this.#jobs.create(filter) : undefined;
+      if (job !== undefined) jobs.push({ key: this.#host.keys.job(filter), value: encodeJob(job) });
       return { subscription, reasonCode: subscription.qos, isNew };
     });
     return new Promise((resolve) => {

@@ -378,9 +378,9 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   filters(): SubscriberFilter<Subscription>[] {
-    const own = [...this.#subscriptions.read()].filter(
-      ({ subscription }) => sharedTopicFilter(subscription.filter) === undefined,
-    );
+    const own = this.#subscriptions
+      .read()
+      .filter(({ subscription }) => sharedTopicFilter(subscription.filter) === undefined);
     return own.map(readerOf);
   }
 

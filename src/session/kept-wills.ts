@@ -17,10 +17,11 @@ import type { SessionContext } from "./context.ts";
 import { decodeKeptWill, encodeKeptWill, type KeptWill, type Owner } from "./core/records.ts";
 import { keptWillPrefix, keptWillsOf, keyLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
+import { eachEntry } from "./listing.ts";
 import type { MemorySession } from "./memory.ts";
 import { settlesWithin } from "./settles-within.ts";
 import type { BuiltWrites } from "./state-writer.ts";
-import { deleteKey, eachEntry } from "./stored-session.ts";
+import { deleteKey } from "./stored-session.ts";
 import { Turnstile } from "./turnstile.ts";
 import type { WillFirer } from "./wills.ts";
 

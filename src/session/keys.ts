@@ -170,6 +170,12 @@ export function clientLevelOf(key: string): string {
   return key.slice(subscriptionPrefix.length, key.indexOf("/", subscriptionPrefix.length));
 }
 
+/** The client's level in a key under `session/`, if it is that of a claim. */
+export function clientOfClaim(key: string): string | undefined {
+  const end = key.indexOf("/", sessionPrefix.length);
+  return key.slice(end) === "/claim" ? key.slice(sessionPrefix.length, end) : undefined;
+}
+
 /** The filter's level in a key under `sub/`. */
 export function filterLevelOf(key: string): string {
   return key.slice(key.indexOf("/", subscriptionPrefix.length) + 1);

@@ -5,21 +5,29 @@
 // always read by their keys. It is believed until damage shows; from then on, and on a cluster, all
 // rows are listed (docs/decisions/057-connections.md).
 
+import { ClaimSurvey } from "./claim-survey.ts";
 import type { SessionContext } from "./context.ts";
 import { filtersIn } from "./inspect/table.ts";
 import { readKnownSession, readStoredSession, type StoredSession } from "./stored-session.ts";
 
 export class SessionLookUp {
   readonly #context: SessionContext;
+  readonly #survey: ClaimSurvey;
   #isDoubted = false;
 
   constructor(context: SessionContext) {
     this.#context = context;
+    this.#survey = new ClaimSurvey(context);
   }
 
   /** Nothing has to be read to know that this client has no durable session. */
   isAbsent(clientId: string): boolean {
     return this.#isTableWhole && this.#context.table.get(clientId) === undefined;
+  }
+
+  /** Not even damage has hidden one from the table. REQUIRES: the client's turn at the turnstile. */
+  isSurelyAbsent(clientId: string): boolean {
+    return this.isAbsent(clientId) && !this.#survey.mayHaveClaim(clientId);
   }
 
   /** Rows of it have been met. False on a cluster, whose table may be behind. */

@@ -35,6 +35,7 @@ import { SessionTable } from "./inspect/table.ts";
 import { KeptWills } from "./kept-wills.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
 import { LeftWills } from "./left-wills.ts";
+import { eachEntry } from "./listing.ts";
 import { SessionLookUp } from "./look-up.ts";
 import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
@@ -43,7 +44,7 @@ import { createSessionCounters, type SessionCounters, type SessionSettings } fro
 import { settlesWithin } from "./settles-within.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
-import { eachEntry, readSessionOf, type StoredSession } from "./stored-session.ts";
+import { readSessionOf, type StoredSession } from "./stored-session.ts";
 import { Timeline } from "./timeline.ts";
 import { SessionTimers } from "./timers.ts";
 import { Turnstile } from "./turnstile.ts";
@@ -177,6 +178,7 @@ export class SessionRegistry implements Sessions {
       context: this.#context,
       timeline: this.#timeline,
       wills: this.#wills,
+      lookUp: this.#lookUp,
       detach: this.#detachDurable,
       created: () => {
         this.#durableCount++;

@@ -2,7 +2,7 @@
 // for a branch that has none reads nothing (docs/decisions/116-retained-branches.md).
 //
 // A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c". It may say
-// "perhaps" of an empty branch, never "no" of one with a row. Rows that are applied are noted at once;
+// "perhaps" of an empty branch, never "no" of one with a row. Rows are noted when put or applied;
 // those from before are listed when it is first asked, and until that is done everything may be there.
 // Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
 // of most.
@@ -10,6 +10,7 @@
 import { hash32, isCodedError, toError } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
 import { retainedPrefix } from "./keys.ts";
+import { pagesOf } from "./listing.ts";
 
 /** 256 KiB, from the first row on. With 100,000 branches one of 120 that are empty is read in vain. */
 const bitCount = 2 ** 21;
@@ -18,10 +19,6 @@ const levelsMax = 8;
 /** A listing gives up behind so much: the filter would be too full, or the reading too long. */
 const listedRowsMax = 250_000;
 const listedBytesMax = 128 * 1024 * 1024;
-/** Pages come with their messages: of about so many bytes, by the sizes of those before. */
-const pageBytes = 1024 * 1024;
-const pageCountFirst = 4;
-const pageCountMax = 256;
 
 export class RetainedBranches {
   readonly #shard: Pick<MapShard, "list">;
@@ -35,7 +32,7 @@ export class RetainedBranches {
     this.#onGivenUp = onGivenUp;
     shard.watch(retainedPrefix, {
       applied: (key, value) => {
-        if (value !== undefined) this.#note(key);
+        if (value !== undefined) this.note(key);
       },
       replaced: (): undefined => {
         this.#listing = undefined;
@@ -58,7 +55,8 @@ export class RetainedBranches {
     return hash === undefined || bitsOf(hash).every((bit) => isSet(bits, bit));
   }
 
-  #note(key: string): void {
+  /** A row is there, or on its way. */
+  note(key: string): void {
     this.#bits ??= new Uint8Array(bitCount / 8);
     const bits = this.#bits;
     for (const hash of branchHashes(key.slice(retainedPrefix.length))) {
@@ -71,21 +69,14 @@ export class RetainedBranches {
     const listing = { isWhole: false };
     this.#listing = listing;
     let [rows, bytes] = [0, 0];
-    let next: { afterKey?: string; countMax: number } = { countMax: pageCountFirst };
-    while (rows < listedRowsMax && bytes < listedBytesMax) {
-      const page = await this.#shard.list(retainedPrefix, next);
+    for await (const { entries, sizeBytes, isLast } of pagesOf(this.#shard, retainedPrefix)) {
       if (this.#listing !== listing) return;
-      for (const { key } of page) this.#note(key);
-      const last = page[next.countMax - 1];
-      if (last === undefined) {
-        listing.isWhole = true;
-        return;
-      }
-      const sizeBytes = page.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-      rows += page.length;
+      for (const { key } of entries) this.note(key);
+      listing.isWhole = isLast;
+      if (isLast) return;
+      rows += entries.length;
       bytes += sizeBytes;
-      const count = Math.ceil((pageBytes * page.length) / sizeBytes);
-      next = { afterKey: last.key, countMax: Math.min(count, 2 * page.length, pageCountMax) };
+      if (rows >= listedRowsMax || bytes >= listedBytesMax) break;
     }
     this.#onGivenUp(`it has more than ${rows} retained messages of ${bytes} bytes`);
   }

@@ -37,6 +37,8 @@ type Job = {
   readonly filter: string;
   /** Empty until the subscription is durable: nothing counts as newer. */
   start: Positions;
+  /** Its record is in the store, or on its way there. */
+  hasRow: boolean;
   active: boolean;
   after: string | undefined;
   /** Up to this topic messages may have been sent by an owner that ended without notice. */
@@ -71,6 +73,7 @@ export type CollectedJobs = ReadonlyArray<{
   readonly pageTopic: string | undefined;
 }>;
 
+const noPositions: Positions = new Map();
 /** `liveTopicsMax` is of topics up to this length. */
 const usualTopicLength = 256;
 
@@ -102,12 +105,16 @@ export class RetainedJobs {
     return job?.pageBound === true && job.page.length > 0;
   }
 
-  /** A SUBSCRIBE asks for the retained messages of a filter, from the beginning. */
-  create(filter: string): JobRecord {
-    const job = newJob(filter, new Map());
-    this.#jobs.delete(filter);
+  /**
+   * A SUBSCRIBE asks for the retained messages of a filter, from the beginning. Gives the record to be
+   * written with the subscription: none where nothing can be owed, until the job finds something.
+   */
+  create(filter: string): JobRecord | undefined {
+    const job = newJob(filter, noPositions);
+    const replaces = this.#jobs.delete(filter);
     this.#jobs.set(filter, job);
-    return recordOf(job);
+    job.hasRow = this.#host.durable && (replaces || this.#context.retained.mayMatch(filter));
+    return job.hasRow ? recordOf(job) : undefined;
   }
 
   /** The subscription is durable: what is put after `start` surely comes live. */
@@ -116,7 +123,7 @@ export class RetainedJobs {
     if (job === undefined || job.start.size > 0) return;
     job.start = start;
     job.tail = tail;
-    this.#changedLazily(filter);
+    this.#changedLazily(job);
   }
 
   /** The SUBACK is out: sending may begin. */
@@ -257,6 +264,7 @@ export class RetainedJobs {
   collect(): CollectedJobs {
     return this.#dirty.takeAll().map((filter) => {
       const job = this.#jobs.get(filter);
+      if (job !== undefined) job.hasRow = true;
       const record = job === undefined ? undefined : recordOf(job);
       return { filter, record, pageTopic: job?.pageTopic };
     });
@@ -299,6 +307,7 @@ export class RetainedJobs {
       return;
     }
     job.state = "sending";
+    job.hasRow = this.#host.durable;
     job.pageTopic = job.page.at(-1)?.message.topic;
     const granted = this.#host.subscription(job.filter)?.qos ?? 0;
     const acked = granted > 0 && job.page.some((entry) => entry.message.qos > 0);
@@ -315,7 +324,7 @@ export class RetainedJobs {
     job.page.shift();
     job.after = entry.position;
     if (job.inheritedDoubt === entry.message.topic) job.inheritedDoubt = undefined;
-    this.#changedLazily(job.filter);
+    this.#changedLazily(job);
     if (job.page.length === 0) this.#pageDone(job);
   }
 
@@ -327,13 +336,13 @@ export class RetainedJobs {
     if (job.next === undefined) {
       job.state = "done";
       this.#jobs.delete(job.filter);
-      this.#changedLazily(job.filter);
+      this.#changedLazily(job);
     }
     this.advance();
   }
 
-  #changedLazily(filter: string): void {
-    if (!this.#host.durable) return;
+  #changedLazily({ filter, hasRow }: Job): void {
+    if (!hasRow) return;
     this.#dirty.add(filter);
     this.#host.changed(false);
   }
@@ -364,6 +373,7 @@ function newJob(filter: string, start: Positions): Job {
   return {
     filter,
     start,
+    hasRow: true,
     active: false,
     after: undefined,
     inheritedDoubt: undefined,
@@ -373,7 +383,7 @@ function newJob(filter: string, start: Positions): Job {
     next: undefined,
     pageCount: firstPageCount,
     isCareful: false,
-    tail: new Map(),
+    tail: noPositions,
     sentLive: new Map(),
     state: "start",
   };

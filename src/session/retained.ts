@@ -152,6 +152,7 @@ export class RetainedStore implements Retained {
       return undefined;
     }
     const key = retainedPrefix + message.topic;
+    if (!isEmpty) this.#branches.get(this.#store.state(message.topic).number)?.note(key);
     return { key, value: isEmpty ? undefined : encodeMessage(message) };
   }
 
@@ -184,6 +185,13 @@ export class RetainedStore implements Retained {
     // A page is of the shard that its position names: who fails to read it passes that one.
     if (first > index) return Promise.resolve({ entries: [], next: `${first}` });
     return this.#readShared(shard, filter, after, countMax);
+  }
+
+  /** False only where nothing that matches is retained, or on its way there from any node. */
+  mayMatch(filter: string): boolean {
+    if (this.#store.isShared) return true;
+    if (!hasWildcard(filter)) return this.#mayHave(this.#store.state(filter), filter);
+    return this.#store.stateShards.some((shard) => this.#mayHave(shard, filter));
   }
 
   #mayHave(shard: MapShard, filter: string): boolean {

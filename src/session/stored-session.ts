@@ -49,6 +49,7 @@ import {
   sendNumberOfKey,
   sessionKeys,
 } from "./keys.ts";
+import { eachEntry, listAll } from "./listing.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
 
@@ -77,40 +78,8 @@ export type StoredSession = {
   readonly allKeys: readonly string[];
 };
 
-const pageMax = 1000;
 /** Deletes of one write of a removal: below the store's limit with what goes along. */
 const deletesMax = 900;
-
-export async function listAll(shard: MapShard, prefix: string): Promise<MapEntry[]> {
-  const all: MapEntry[] = [];
-  let afterKey: string | undefined;
-  for (;;) {
-    const from = afterKey === undefined ? {} : { afterKey };
-    const page = await shard.list(prefix, { countMax: pageMax, ...from });
-    for (const entry of page) all.push(entry);
-    if (page.length < pageMax) return all;
-    afterKey = (page[page.length - 1] as MapEntry).key;
-  }
-}
-
-/** Visits page by page and keeps nothing: what lies in the store may be much. */
-export async function eachEntry(
-  shard: MapShard,
-  prefix: string,
-  visit: (entry: MapEntry) => void | Promise<void>,
-): Promise<void> {
-  let from: { afterKey?: string } = {};
-  for (;;) {
-    const page = await shard.list(prefix, { countMax: pageMax, ...from });
-    for (const entry of page) {
-      const waiting = visit(entry);
-      if (waiting !== undefined) await waiting;
-    }
-    const last = page.at(-1);
-    if (last === undefined || page.length < pageMax) return;
-    from = { afterKey: last.key };
-  }
-}
 
 /** What has changed of an attached session. */
 export type ChangedState = {
@@ -166,20 +135,23 @@ export async function readSessionOf(
 export async function readKnownSession(
   shard: MapShard,
   clientId: string,
-  known: { readonly filters: Iterable<string>; readonly isBare: boolean },
+  known: { readonly filters: readonly string[]; readonly isBare: boolean },
 ): Promise<StoredSession | undefined> {
   const keys = sessionKeys(clientId);
-  const [entries, subEntries] = await Promise.all([
-    known.isBare
-      ? getAll(shard, [keys.claim, keys.closed, keys.cursor, keys.ids])
-      : listAll(shard, keys.prefix),
-    getAll(shard, [...known.filters].map((filter) => keys.sub(filter)).sort()),
-  ]);
+  const own = known.isBare
+    ? getAll(shard, [keys.claim, keys.closed, keys.cursor, keys.ids])
+    : listAll(shard, keys.prefix);
+  const subs = getAll(shard, known.filters.map((filter) => keys.sub(filter)).sort());
+  if (Array.isArray(own) && Array.isArray(subs)) return sessionIn(keys, own, subs);
+  const [entries, subEntries] = await Promise.all([own, subs]);
   return sessionIn(keys, entries, subEntries);
 }
 
-async function getAll(shard: MapShard, keys: readonly string[]): Promise<MapEntry[]> {
-  return (await Promise.all(keys.map((key) => shard.get(key)))).filter(isThere);
+function getAll(shard: MapShard, keys: readonly string[]): MapEntry[] | Promise<MapEntry[]> {
+  return (
+    shard.peek?.(keys) ??
+    Promise.all(keys.map((key) => shard.get(key))).then((found) => found.filter(isThere))
+  );
 }
 
 function isThere(entry: MapEntry | undefined): entry is MapEntry {
@@ -191,12 +163,12 @@ function sessionIn(
   entries: readonly MapEntry[],
   subEntries: readonly MapEntry[],
 ): StoredSession | undefined {
-  const byKey = new Map(entries.map((entry) => [entry.key, entry]));
-  const claimEntry = byKey.get(keys.claim);
+  const entryOf = (key: string) => entries.find((entry) => entry.key === key);
+  const claimEntry = entryOf(keys.claim);
   if (claimEntry === undefined) return undefined;
   const claim = decodeClaim(claimEntry.value);
   const read = <T>(key: string, decode: (bytes: Uint8Array) => T): T | undefined => {
-    const entry = byKey.get(key);
+    const entry = entryOf(key);
     return entry === undefined ? undefined : decode(entry.value);
   };
   const cursor = read(keys.cursor, decodeCursor);
@@ -207,7 +179,7 @@ function sessionIn(
     epoch: claimEntry.timeUs,
     incarnation: claim.incarnation === 0 ? claimEntry.timeUs : claim.incarnation,
     closed: read(keys.closed, decodeClosed),
-    closedAtUs: byKey.get(keys.closed)?.timeUs,
+    closedAtUs: entryOf(keys.closed)?.timeUs,
     will: read(keys.will, decodeWill),
     cursor: cursor?.positions ?? new Map(),
     dropped: cursor?.dropped ?? 0,

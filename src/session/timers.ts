@@ -17,8 +17,9 @@ import { decodeDue, decodeLive, type LiveRecord, neverUs } from "./core/records.
 import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
 import type { LeftWills } from "./left-wills.ts";
+import { eachEntry } from "./listing.ts";
 import { RetainedSweep } from "./retained-sweep.ts";
-import { deleteKey, eachEntry, readStoredSession } from "./stored-session.ts";
+import { deleteKey, readStoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
 import type { Turnstile } from "./turnstile.ts";
 import type { WillFirer } from "./wills.ts";

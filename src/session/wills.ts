@@ -18,8 +18,9 @@ import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
+import { eachEntry } from "./listing.ts";
 import type { StateWriter } from "./state-writer.ts";
-import { deleteKey, eachEntry } from "./stored-session.ts";
+import { deleteKey } from "./stored-session.ts";
 import type { Turnstile } from "./turnstile.ts";
 
 /** A will that lives in memory only is not kept for ever. */

@@ -220,6 +220,8 @@ export interface MapShard {
   /** Commit time of the last applied write. */
   readonly appliedUs: number;
   get(key: string): Promise<MapEntry | undefined>;
+  /** Those of these keys that are there, where memory knows of all; else undefined. */
+  peek?(keys: readonly string[]): MapEntry[] | undefined;
   /** Entries in key order whose key begins with `prefix`, after `afterKey` when given. */
   list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]>;
   /**

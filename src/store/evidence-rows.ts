@@ -38,9 +38,11 @@ export class EvidenceRows {
   #flushing: DirtyRows | undefined;
   /** Checkpoints that went into the store: whoever scans it meanwhile scans again. */
   #committedCount = 0;
-  readonly #mayHaveRows = new Uint8Array(ownerBits / 8);
+  /** From the first owner on. */
+  #mayHaveRows: Uint8Array | undefined;
   /** Resolves when the owners that an earlier process has left have their bits. */
   #surveyed: Promise<void> | undefined;
+  #isSurveyed = false;
 
   constructor(store: ShardStore) {
     this.#store = store;
@@ -54,13 +56,20 @@ export class EvidenceRows {
     this.#noteOwner(name);
   }
 
+  /** Without the store: true only where it has no row. */
+  isBlank(owner: RowOwner): boolean {
+    if (!this.#isSurveyed) return false;
+    if (this.#mayHaveRows === undefined) return true;
+    const bit = hash32(ownerName(owner)) % ownerBits;
+    return ((this.#mayHaveRows[bit >>> 3] as number) & (1 << (bit & 7))) === 0;
+  }
+
   async load(owner: RowOwner): Promise<OwnerRows> {
     this.#surveyed ??= this.#survey();
     await this.#surveyed;
     const name = ownerName(owner);
     const found: OwnerRows = { ids: new Map(), claimUs: 0 };
-    const bit = hash32(name) % ownerBits;
-    if (((this.#mayHaveRows[bit >>> 3] as number) & (1 << (bit & 7))) === 0) return found;
+    if (this.isBlank(owner)) return found;
     const { ids } = found;
     for (let count = -1; count !== this.#committedCount; ) {
       count = this.#committedCount;
@@ -137,6 +146,7 @@ export class EvidenceRows {
       await this.#store.scan(allRows, (key) => {
         this.#noteOwner(key.toString("latin1", 0, key.length - idBytes));
       });
+      this.#isSurveyed = true;
     } catch (error) {
       this.#surveyed = undefined;
       throw error;
@@ -144,6 +154,7 @@ export class EvidenceRows {
   }
 
   #noteOwner(name: string): void {
+    this.#mayHaveRows ??= new Uint8Array(ownerBits / 8);
     const bit = hash32(name) % ownerBits;
     this.#mayHaveRows[bit >>> 3] = (this.#mayHaveRows[bit >>> 3] as number) | (1 << (bit & 7));
   }

@@ -105,14 +105,21 @@ export class EvidenceTable {
   /** Loads the taken ids of an incarnation. Must have resolved before `decide`. */
   async open(publisher: string, claim: PublisherClaim): Promise<void> {
     if (this.#reopen(publisher, claim)) return;
-    const { ids, claimUs } = await this.#rows.load({ publisher, incarnation: claim.incarnation });
+    const owner = { publisher, incarnation: claim.incarnation };
+    if (this.#rows.isBlank(owner)) return this.#enter(publisher, claim, [], 0);
+    const { ids, claimUs } = await this.#rows.load(owner);
     // Somebody else may have opened it meanwhile, and decided since.
     if (this.#reopen(publisher, claim)) return;
     if (claim.ownerEpoch < claimUs) throw storeErrors.ownerFenced({ publisher });
     this.#enter(publisher, claim, ids, claimUs);
   }
 
-  #enter(publisher: string, claim: PublisherClaim, ids: Map<number, boolean>, claimUs: number) {
+  #enter(
+    publisher: string,
+    claim: PublisherClaim,
+    ids: Iterable<[number, boolean]>,
+    claimUs: number,
+  ) {
     const { incarnation, ownerEpoch } = claim;
     const claimed = claimUs > 0;
     const owner: Owner = {

@@ -39,6 +39,8 @@ export const neverProposed = ({ writer, items, ends }: OpenEntry): WaitingEntry 
 
 /** An entry is proposed early at this size: readers of the log hold one entry in memory. */
 export const entryBytesMax = 256 * 1024;
+/** The first item's time, its kind and its distance stand before its body. */
+export const itemOverheadBytes = 8 + 1 + 8;
 const writerBytesMin = 512;
 /** One entry is synced while the next is filled. */
 const sparesMax = 2;

@@ -25,7 +25,15 @@ import type { CopySource } from "./copies/copy-source.ts";
 import { checkpointOf, noCopy, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
 import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
-import { EntryMemory, entryBytesMax, neverProposed, type OpenEntry, shardCounters, type WaitingEntry } from "./shard-entry.ts";
+import {
+  EntryMemory,
+  entryBytesMax,
+  itemOverheadBytes,
+  neverProposed,
+  type OpenEntry,
+  shardCounters,
+  type WaitingEntry,
+} from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
 import { applyNext, checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
 import {
@@ -49,9 +57,6 @@ export type ShardParts = {
   /** The shard will never take an entry again. */
   readonly onFailure: (error: CodedError) => void;
 };
-
-/** The first item's time, its kind and its distance stand before its body. */
-const itemOverheadBytes = 8 + 1 + 8;
 
 export class Shard {
   readonly number: number;

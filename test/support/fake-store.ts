@@ -351,7 +351,8 @@ class FakeInterest implements InterestFace {
     this.#data = data;
   }
 
-  wants(topic: string): boolean {
+  wants(asked: string | { text: string }): boolean {
+    const topic = typeof asked === "string" ? asked : asked.text;
     return [...this.counts.keys()].some((filter) => topicMatches(filter, topic));
   }
 

@@ -3,7 +3,7 @@
 // its appends must be stored exactly once, may be, or must not.
 
 import type { CodedError, SeededRandom } from "../../src/base/index.ts";
-import type { AppendOutcome, LocalStore } from "../../src/store/index.ts";
+import type { AppendOutcome, LocalStore, NotedTopic } from "../../src/store/index.ts";
 import { appendRequest } from "./store-calls.ts";
 
 const packetIdMax = 12;
@@ -114,7 +114,8 @@ export class Publisher {
     for (const frame of frames) starts.push(starts.at(-1)! + frame.length);
     const shards = topics.map((each) => store.shardOf(each, this.name));
     for (const [at, sent] of sents.entries()) sent.shards.add(shards[at]!);
-    const run = { publisher: this.name, form: "raw", qos: 1, topics, starts } as const;
+    const noted = topics.map((text) => notedTopic(store, text));
+    const run = { publisher: this.name, form: "raw", qos: 1, topics, noted, starts } as const;
     const life = this.#life;
     let left = sents.length;
     this.#inFlight++;
@@ -254,4 +255,14 @@ export class Publisher {
     sent.acked = true;
     this.#hooks.onAcked(sent, timeUs, shard);
   }
+}
+
+const notedTopics = new WeakMap<LocalStore, Map<string, NotedTopic>>();
+
+/** One object for all publishers of a store, as a broker has it. */
+function notedTopic(store: LocalStore, text: string): NotedTopic {
+  const known = notedTopics.get(store) ?? new Map<string, NotedTopic>();
+  notedTopics.set(store, known);
+  if (!known.has(text)) known.set(text, { text, note: undefined });
+  return known.get(text)!;
 }

@@ -14,7 +14,8 @@ import {
   encodeIds,
 } from "../core/records.ts";
 import { groupKeys } from "../keys.ts";
-import { deleteKey, eachEntry } from "../stored-session.ts";
+import { eachEntry } from "../listing.ts";
+import { deleteKey } from "../stored-session.ts";
 
 type OnCorrupt = (key: string, error: unknown) => void;
 

@@ -13,7 +13,7 @@ import {
   type InFlightSource,
 } from "../core/records.ts";
 import { groupKeys, groupPrefix, sendNumberOfKey, sessionKeys } from "../keys.ts";
-import { eachEntry } from "../stored-session.ts";
+import { eachEntry } from "../listing.ts";
 
 export type StoredGroup = {
   /** The whole shared filter. */

@@ -79,6 +79,10 @@ const lanesMax = 16;
 const pageLanesMax = 8;
 const behindShownMax = 3;
 
+/** Nothing was done: the client of a session that was away has connected meanwhile. */
+const cameBack = Symbol("came back");
+type CameBack = typeof cameBack;
+
 export class Inspector implements SessionInspector {
   readonly #parts: InspectorParts;
 
@@ -232,7 +236,7 @@ export class Inspector implements SessionInspector {
     if (attached !== undefined) return (await attached.unsubscribe([filter]))[0] ?? false;
     const there = await this.#operate({ what: "unsubscribe", clientId, filter });
     if (there !== undefined) return there;
-    return this.#inTurn(clientId, async (stored) => {
+    const existed = await this.#inTurn(clientId, async (stored) => {
       const known = stored.subscriptions.find(({ subscription }) => subscription.filter === filter);
       if (known === undefined) return false;
       const { keys, epoch } = stored;
@@ -241,14 +245,15 @@ export class Inspector implements SessionInspector {
       if (known.subscription.qos > 0) interestOf(this.#parts.context, clientId).leave(filter);
       return true;
     });
+    return existed === cameBack ? this.removeSubscription(clientId, filter) : existed;
   }
 
   /** Of a session that this node serves; undefined where it does not. */
   async operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
     if (this.#parts.attached(clientId) === undefined) return undefined;
     if (what === "unsubscribe") return this.removeSubscription(clientId, filter);
-    await (what === "end" ? this.#endOne(clientId) : this.#purgeOne(clientId));
-    return true;
+    const outcome = await (what === "end" ? this.#endOne(clientId) : this.#purgeOne(clientId));
+    return outcome === cameBack ? this.operateHere({ what, clientId, filter }) : true;
   }
 
   async #operate(operation: Operation): Promise<boolean | undefined> {
@@ -339,7 +344,7 @@ export class Inspector implements SessionInspector {
   async #change(
     query: SessionQuery,
     request: ChangeRequest,
-    changeOne: (clientId: string) => Promise<void>,
+    changeOne: (clientId: string) => Promise<CameBack | undefined>,
   ): Promise<SessionsChanged> {
     const { found, next } = await this.#find(query, request);
     const clientIds = found.map(({ clientId }) => clientId);
@@ -349,20 +354,21 @@ export class Inspector implements SessionInspector {
     const lanes = new Lanes(lanesMax);
     const spared = new Set<string>();
     let failure: unknown;
+    const change = async (clientId: string): Promise<void> => {
+      // Who has come back, or has read on, since it was found may not be what was asked for.
+      const entry = table.get(clientId);
+      if (entry === undefined || !isMatch(entry, query, { store, nowUs: clock.wallUs() })) {
+        spared.add(clientId);
+      } else if ((await changeOne(clientId)) === cameBack) {
+        await change(clientId);
+      }
+    };
     for (const clientId of clientIds) {
-      await lanes.run(async () => {
-        // Who has come back, or has read on, since it was found is not what was asked for.
-        const entry = table.get(clientId);
-        if (entry === undefined || !isMatch(entry, query, { store, nowUs: clock.wallUs() })) {
-          spared.add(clientId);
-          return;
-        }
-        try {
-          await changeOne(clientId);
-        } catch (error) {
+      await lanes.run(() =>
+        change(clientId).catch((error: unknown) => {
           failure ??= error;
-        }
-      });
+        }),
+      );
     }
     await lanes.idle();
     if (failure !== undefined) throw failure;
@@ -375,7 +381,7 @@ export class Inspector implements SessionInspector {
     if (attached(clientId)?.isStopped) await turnstile.run(clientId, () => Promise.resolve());
   }
 
-  async #purgeOne(clientId: string): Promise<void> {
+  async #purgeOne(clientId: string): Promise<CameBack | undefined> {
     await this.#closeUnderWay(clientId);
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) {
@@ -386,7 +392,7 @@ export class Inspector implements SessionInspector {
       (await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined;
     if (await isHandedOver()) return;
     const { context, table } = this.#parts;
-    await this.#inTurn(clientId, async (stored) => {
+    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
       const { keys, dropped } = stored;
       // Its client may have come to another node since.
       if (stored.closed === undefined && (await isHandedOver())) return;
@@ -439,17 +445,19 @@ export class Inspector implements SessionInspector {
     attached(clientId)?.giveUp(shards);
   }
 
-  async #endOne(clientId: string): Promise<void> {
+  async #endOne(clientId: string): Promise<CameBack | undefined> {
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return this.#endAttached(attached);
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    await this.#inTurn(clientId, (stored) => this.#parts.closing.remove(stored, true));
+    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
+      await this.#parts.closing.remove(stored, true);
+    });
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
-  async #endAttached(session: DurableSession): Promise<void> {
+  async #endAttached(session: DurableSession): Promise<undefined> {
     const { attached, closing } = this.#parts;
     const { clientId } = session;
     const { incarnation } = session.claim;
@@ -463,14 +471,14 @@ export class Inspector implements SessionInspector {
     if (next?.claim.incarnation === incarnation) await this.#endAttached(next);
   }
 
-  /** Undefined when the session is gone, or its client has connected since. */
+  /** Undefined when the session is gone. */
   #inTurn<T>(
     clientId: string,
     task: (stored: StoredSession) => Promise<T>,
-  ): Promise<T | undefined> {
+  ): Promise<T | CameBack | undefined> {
     const { turnstile, attached } = this.#parts;
     return turnstile.run(clientId, async () => {
-      if (attached(clientId) !== undefined) return undefined;
+      if (attached(clientId) !== undefined) return cameBack;
       const stored = await this.#read(clientId);
       return stored === undefined || stored.claim.removing ? undefined : task(stored);
     });

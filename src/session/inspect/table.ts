@@ -144,7 +144,7 @@ export class SessionTable {
   *filtersOf(shard: number): Iterable<{ readonly level: string; readonly filter: string }> {
     for (const [level, entry] of this.#entries) {
       if (entry.shard !== shard) continue;
-      for (const filter of [...filtersIn(entry)]) yield { level, filter };
+      for (const filter of filtersIn(entry)) yield { level, filter };
     }
   }
 
@@ -291,9 +291,8 @@ export function countOf({ filters, others }: TableEntry): number {
   return filters.size + (others?.size ?? 0);
 }
 
-export function* filtersIn({ filters, others }: TableEntry): Iterable<string> {
-  yield* filters.keys();
-  if (others !== undefined) yield* others;
+export function filtersIn({ filters, others }: TableEntry): string[] {
+  return others === undefined ? [...filters.keys()] : [...filters.keys(), ...others];
 }
 
 type Counted = { readonly user: string; count: number };

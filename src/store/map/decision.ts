@@ -27,6 +27,11 @@ export type Asked = {
   readonly decided: Decided;
 };
 
+/** Whether it needs, or writes, one of these keys. */
+export function touches({ needs, writes }: Decision, keys: ReadonlySet<string>): boolean {
+  return needs.some((key) => keys.has(key)) || writes.some(({ key }) => keys.has(key));
+}
+
 export function guardsError(guards: readonly MapGuard[], newest: Newest): CodedError | undefined {
   for (const { key, timeUs } of guards) {
     const version = newest(key);

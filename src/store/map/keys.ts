@@ -14,13 +14,23 @@ const separator = "\0";
 /** Greater than the separator and smaller than any character a level may begin with. */
 const afterSeparator = "\x01";
 
+/** By character; none is above the slash. */
+const escapes = new Map(
+  [...Buffer.from("%/+#\0")].map((unit) => [unit, `%${unit.toString(16).padStart(2, "0")}`]),
+);
+
 /** Foreign text as one level without "/", U+0000 or wildcards; "%" marks what was replaced. */
 export function escapeLevel(text: string): string {
-  if (!/[%/+#\0]/.test(text)) return text;
-  return text.replace(
-    /[%/+#\0]/g,
-    (char) => `%${char.charCodeAt(0).toString(16).padStart(2, "0")}`,
-  );
+  let level = "";
+  let from = 0;
+  for (let at = 0; at < text.length; at++) {
+    const unit = text.charCodeAt(at);
+    const escaped = unit <= slash ? escapes.get(unit) : undefined;
+    if (escaped === undefined) continue;
+    level += text.slice(from, at) + escaped;
+    from = at + 1;
+  }
+  return from === 0 ? text : level + text.slice(from);
 }
 
 export function unescapeLevel(level: string): string {
@@ -41,8 +51,13 @@ export function mapKeyError(key: string): CodedError | undefined {
 
 /** REQUIRES: `mapKeyError` had nothing to say, or the key is only looked for. */
 export function encodeMapKey(key: string): Buffer {
-  const bytes = Buffer.from(key, "utf8");
-  for (let at = 0; at < bytes.length; at++) if (bytes[at] === slash) bytes[at] = 0;
+  // Most are short ASCII, for which a call out of JavaScript costs more than the loop.
+  const bytes = Buffer.allocUnsafe(key.length);
+  for (let at = 0; at < key.length; at++) {
+    const unit = key.charCodeAt(at);
+    if (unit >= 0x80) return Buffer.from(key.replaceAll("/", separator), "utf8");
+    bytes[at] = unit === slash ? 0 : unit;
+  }
   return bytes;
 }
 

@@ -65,7 +65,7 @@ const partName = (group: number, part: number): string => `${mapCopyName}-${grou
 export class MapCopier {
   readonly #place: CopyPlace;
   readonly #sizes: MapCopySizes;
-  /** Since the last copy; undefined when there were too many, or none was written by this process. */
+  /** Since the last copy; undefined where the next one is of all rows. */
   #changed: Set<string> | undefined;
   #rowsCount = 0;
   #group = 0;
@@ -98,7 +98,6 @@ export class MapCopier {
     this.#changed = new Set();
     const wantsAll =
       changed === undefined ||
-      this.#parts === 0 ||
       this.#changeParts >= changePartsMax ||
       this.#changesBytes >= this.#rowsBytes;
     let isWritten = false;
@@ -108,7 +107,8 @@ export class MapCopier {
         : this.#writeChanges(kv, changed, point));
     } finally {
       // What was taken of the changes is in no copy: all rows are.
-      if (!isWritten) this.#changed = undefined;
+      // So are they, each time, as long as they fit the head: nobody asks which have changed.
+      if (!isWritten || this.#parts === 0) this.#changed = undefined;
     }
   }
 

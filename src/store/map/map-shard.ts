@@ -48,6 +48,7 @@ import {
   guardsError,
   type Newest,
   preconditionsError,
+  touches,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapSlab } from "./map-slab.ts";
@@ -182,6 +183,10 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return version.value === undefined
       ? undefined
       : { key, timeUs: version.timeUs, value: version.value };
+  }
+
+  peek(keys: readonly string[]): MapEntry[] | undefined {
+    return this.#slab.peekAll(keys);
   }
 
   list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]> {
@@ -349,10 +354,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     // Those of another node are decided in its order.
     if (needs.length > 0 || asked !== undefined) return false;
     const keys = new Set(writes.map(({ key }) => key));
-    return !this.#queue.some(
-      (other) =>
-        other.needs.some((key) => keys.has(key)) || other.writes.some(({ key }) => keys.has(key)),
-    );
+    return !this.#queue.some((other) => touches(other, keys));
   }
 
   #areKnown(keys: readonly string[]): boolean {

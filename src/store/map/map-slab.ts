@@ -7,14 +7,7 @@
 // An overlay is sealed when its writing begins, and thrown away when that ends (why not emptied:
 // proposed-rows.ts). A key is answered by overlay, sealed overlay, cache, store, in this order.
 
-import {
-  type Cancel,
-  type Clock,
-  createLru,
-  isCodedError,
-  type Lru,
-  toError,
-} from "../../base/index.ts";
+import { type Cancel, type Clock, createLru, isCodedError, toError } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry } from "../api.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
@@ -24,13 +17,11 @@ import { prefixEnd } from "../shard-store.ts";
 import { decodeMapKey, encodeMapKey } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
-import { decodeMapValue, encodeMapValue, type Row, type Version } from "./value.ts";
+import { RowCache } from "./row-cache.ts";
+import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } from "./value.ts";
 
-/** Read cache of a shard. Offline sessions do not stay in it for long. */
-const cacheBytesMax = 16 * 1024 * 1024;
 /** Of keys that are not there. Clients make them up without end: they push out no row that is. */
 const absentBytesMax = 256 * 1024;
-const versionOverheadBytes = 128;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
 /** Writes wait so long for others, or until they are so many. */
@@ -39,10 +30,6 @@ const gatherBytesMax = 512 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
-
-/** A small value is kept as latin1: a buffer is larger, and holds the 8 KiB it was cut from. */
-type Cached = { readonly timeUs: number; readonly value: Buffer | string | undefined };
-const textBytesMax = 512;
 
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
@@ -56,8 +43,8 @@ export class MapSlab {
   readonly #copier: MapCopier | undefined;
   #overlay = new Map<string, Row>();
   #sealed = noRows;
-  readonly #cache: Lru<Cached> = createLru(cacheBytesMax, bytesOf);
-  readonly #absent = createLru<Version>(absentBytesMax, bytesOf);
+  readonly #cache = new RowCache();
+  readonly #absent = createLru<Version>(absentBytesMax, versionBytes);
   readonly #loads = new Map<string, Load>();
   #overlayBytes = 0;
   #sealedBytes = 0;
@@ -91,12 +78,12 @@ export class MapSlab {
     const before = this.#overlay.get(key);
     // The first write of an overlay knows whether the store has the key.
     const { isNew } = before ?? row;
-    let deltaBytes = before === undefined ? 0 : -bytesOf(before.version, key);
+    let deltaBytes = before === undefined ? 0 : -versionBytes(before.version, key);
     if (isNew && version.value === undefined) {
       this.#overlay.delete(key);
     } else {
       this.#overlay.set(key, isNew === row.isNew ? row : { key, version, isNew });
-      deltaBytes += bytesOf(version, key);
+      deltaBytes += versionBytes(version, key);
     }
     this.#overlayBytes += deltaBytes;
     this.#onMemory(deltaBytes);
@@ -108,7 +95,19 @@ export class MapSlab {
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
     const unwritten = this.#overlay.get(key) ?? this.#sealed.get(key);
-    return unwritten?.version ?? fromCached(this.#cache.get(key)) ?? this.#absent.get(key);
+    return unwritten?.version ?? this.#cache.get(key) ?? this.#absent.get(key);
+  }
+
+  /** Those that are there; undefined when only the disk knows of one. */
+  peekAll(keys: readonly string[]): MapEntry[] | undefined {
+    const entries: MapEntry[] = [];
+    for (const key of keys) {
+      const version = this.peek(key);
+      if (version === undefined) return undefined;
+      const { timeUs, value } = version;
+      if (value !== undefined) entries.push({ key, timeUs, value });
+    }
+    return entries;
   }
 
   /** The applied version. Of an empty store it is not worth a place in the cache. */
@@ -249,7 +248,7 @@ export class MapSlab {
       if (load.overtaken) continue;
       const version: Version = row === undefined ? absent : decodeMapValue(row);
       if (row === undefined) this.#absent.set(key, version);
-      else this.#cache.set(key, toCached(version));
+      else this.#cache.set(key, version);
       return version;
     }
   }
@@ -270,15 +269,15 @@ export class MapSlab {
   #gather(): void {
     if (this.#overlayBytes >= gatherBytesMax) return this.#kick();
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
-    this.#gathering ??= this.#clock.schedule(gatherMs, () => this.#kick());
+    this.#gathering ??= this.#clock.schedule(gatherMs, this.#kick);
   }
 
-  #kick(): void {
+  readonly #kick = (): void => {
     this.#gathering?.();
     this.#gathering = undefined;
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
     this.#writing = this.#write();
-  }
+  };
 
   async #write(): Promise<void> {
     // Begins after the current turn's applies, so that they share a batch.
@@ -309,9 +308,7 @@ export class MapSlab {
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
       this.#absent.delete(key);
-      // A key that was deleted is seldom asked for again: what has ended costs no memory.
-      if (version.value === undefined) this.#cache.delete(key);
-      else if (!this.#overlay.has(key)) this.#cache.set(key, toCached(version));
+      this.#cache.set(key, this.#overlay.has(key) ? absent : version);
     }
   }
 
@@ -343,21 +340,6 @@ export class MapSlab {
 
 const noRows: ReadonlyMap<string, Row> = new Map();
 const absent: Version = { timeUs: 0, value: undefined };
-
-function toCached(version: Version): Cached {
-  const { timeUs, value } = version;
-  if (value === undefined || value.length > textBytesMax) return version;
-  return { timeUs, value: value.toString("latin1") };
-}
-
-function fromCached(cached: Cached | undefined): Version | undefined {
-  if (typeof cached?.value !== "string") return cached as Version | undefined;
-  return { timeUs: cached.timeUs, value: Buffer.from(cached.value, "latin1") };
-}
-
-function bytesOf(version: Cached, key: string): number {
-  return versionOverheadBytes + key.length + (version.value?.length ?? 0);
-}
 
 function toEntry(key: string, row: Buffer): MapEntry {
   const { timeUs, value } = decodeMapValue(row);

@@ -5,12 +5,18 @@ import { storeErrors } from "../errors.ts";
 
 const formatVersion = 1;
 const headerBytes = 9;
+const versionOverheadBytes = 128;
 
 /** What is known of a key. `value` undefined: absent since `timeUs` (0: as far as is known). */
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
 /** A write with its commit time. `isNew`: see `MapWrite`. */
 export type Row = { readonly key: string; readonly version: Version; readonly isNew: boolean };
+
+/** What it takes in memory, about. */
+export function versionBytes(version: Version, key: string): number {
+  return versionOverheadBytes + key.length + (version.value?.length ?? 0);
+}
 
 export function encodeMapValue(timeUs: number, value: Uint8Array): Buffer {
   const bytes = Buffer.allocUnsafe(headerBytes + value.length);

@@ -156,7 +156,9 @@ export class InterestTable<Use> implements InterestFace {
 
   wants(topic: string | NotedTopic): boolean {
     const entries =
-      typeof topic === "string" ? this.#entriesOf(topic) : this.entriesAt(topic.text, notedPlace(topic));
+      typeof topic === "string"
+        ? this.#entriesOf(topic)
+        : this.entriesAt(topic.text, notedPlace(topic));
     for (const entry of entries) if (entry.refs > 0) return true;
     return false;
   }

@@ -227,7 +227,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   }
 
   wake(): void {
-    if (this.#closed) return;
+    if (this.#closed || this.#readers.every(({ mode }) => mode === "tail")) return;
     this.#wakePending = true;
     if (!this.#pumping) void this.#pump();
   }

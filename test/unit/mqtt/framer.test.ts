@@ -40,6 +40,22 @@ describe("framing", () => {
     }
   });
 
+  test("a packet that was cut is offered to who takes many, without a byte behind it", () => {
+    const taken: string[] = [];
+    const framer = new PacketFramer(1000, {
+      onMany: (bytes, offset) => {
+        if (bytes.length - offset < 5) return offset;
+        taken.push(bytes.toString("hex", offset));
+        return bytes.length;
+      },
+      onFrame: () => expect.unreachable(),
+      onHeader: () => undefined,
+      onFault: () => expect.unreachable(),
+    });
+    for (const chunk of ["300300", "0161 3003000162"]) framer.push(hex(chunk));
+    expect(taken).toEqual(["3003000161", "3003000162"]);
+  });
+
   test.each([
     ["30 7f 0003 612f62", "a/b"],
     ["30 7f 0003 612f", undefined],

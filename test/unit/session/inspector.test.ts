@@ -490,6 +490,44 @@ describe("changing sessions", () => {
     });
   });
 
+  describe("an order that meets a session whose client is just coming back", () => {
+    async function coming<T>(order: (inspector: World["sessions"]["inspector"]) => Promise<T>) {
+      const world = await World.start();
+      const s = await world.client("s").connect();
+      await s.subscribe("t");
+      await s.disconnect();
+      for (const text of ["1", "2", "3"]) await world.publish("p", "t", text);
+      const connected = s.connect({ receiveMaximum: 1 });
+      const ordered = order(world.sessions.inspector);
+      await connected;
+      return { world, s, answer: await world.clock.complete(ordered) };
+    }
+
+    test("ends it", async () => {
+      const { world, answer } = await coming((inspector) => inspector.end({}, everything));
+      expect(answer.clientIds).toEqual(["s"]);
+      expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
+    });
+
+    test("purges it", async () => {
+      const { world, s } = await coming((inspector) => inspector.purge({}, everything));
+      s.take();
+      s.puback(1);
+      await world.advance(100);
+      expect(s.take()).toEqual([]);
+    });
+
+    test("takes its filter", async () => {
+      const { s, answer } = await coming((inspector) => inspector.removeSubscription("s", "t"));
+      expect([answer, s.session!.subscriptionCount]).toEqual([true, 0]);
+    });
+
+    test("spares it, and says so, where it was for those that are away", async () => {
+      const { s, answer } = await coming((all) => all.end({ state: "offline" }, everything));
+      expect([answer.clientIds, s.connected]).toEqual([[], true]);
+    });
+  });
+
   test("end ends a session that another connection is taking over", async () => {
     const world = await World.start();
     await world.client("s").connect();

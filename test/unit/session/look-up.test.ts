@@ -1,6 +1,6 @@
 // What is read of the store when a client connects.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { Will } from "../../../src/session/index.ts";
 import { World } from "../../support/session-world.ts";
 
@@ -103,6 +103,41 @@ test("a session is resumed that damage has taken out of the table", async () => 
   await overwrite(world, "live/s", undefined);
   await world.crash();
   expect((await world.client("s").connect()).sessionPresent).toBe(true);
+});
+
+/** Enough for a survey of the claims. */
+async function connectCrowd(world: World): Promise<void> {
+  for (let n = 0; n < 150; n++) await world.client(`c${n}`).connect();
+  await world.advance(100);
+}
+
+async function guardsOfNew(world: World, clientId: string) {
+  const write = vi.spyOn(world.store.state(clientId), "write");
+  await world.client(clientId).connect();
+  return write.mock.calls.at(-1)![1].map(({ key }) => key);
+}
+
+test("behind a crowd of new sessions the claim of one more is not looked up", async () => {
+  const world = await World.start();
+  expect(await guardsOfNew(world, "first")).toEqual(["session/first/claim"]);
+  await connectCrowd(world);
+  expect(await guardsOfNew(world, "last")).toEqual([]);
+});
+
+test("behind such a crowd a session is still resumed that damage has taken out of the table", async () => {
+  const world = await World.start();
+  await world.client("s").connect();
+  await overwrite(world, "live/s", undefined);
+  await world.crash();
+  await connectCrowd(world);
+  expect((await world.client("s").connect()).sessionPresent).toBe(true);
+});
+
+test("where the claims cannot be listed each is looked up as before", async () => {
+  const world = await World.start();
+  vi.spyOn(world.store.stateShards.at(-1)!, "list").mockRejectedValue(new Error("rot"));
+  await connectCrowd(world);
+  expect(await guardsOfNew(world, "last")).toEqual(["session/last/claim"]);
 });
 
 test("behind a start that met a damaged row every client is looked for", async () => {

@@ -45,3 +45,16 @@ test("a quiet shard does not keep the log of a busy one from being used again", 
   }
   expect(log.counters.segmentsCreated).toBeLessThan(12);
 });
+
+test("beside a fast log a checkpoint does not wait for the next second", async () => {
+  const checkpoint = { bytesMax: 2_000_000, ageMsMax: 60_000 };
+  const m = new StoreMachine({ seed: 14, store: { checkpoint } });
+  const { store } = await m.boot();
+  const request = appendRequest("a/b", "v".repeat(2_000_000));
+  const untilMs = m.clock.elapsedMs() + 2900;
+  while (m.clock.elapsedMs() < untilMs) {
+    store.append(request, () => undefined);
+    await m.clock.advance(100);
+  }
+  expect(m.phases.get("checkpoint.released")).toBeGreaterThan(4);
+});

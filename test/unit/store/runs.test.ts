@@ -1,5 +1,5 @@
-import { describe, expect, test } from "vitest";
-import type { AppendRun, AppendRunSpan, LocalStore } from "../../../src/store/index.ts";
+import { describe, expect, test, vi } from "vitest";
+import type { AppendRun, AppendRunSpan, LocalStore, NotedTopic } from "../../../src/store/index.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -114,6 +114,65 @@ describe("a run", () => {
       [2, 1, undefined],
     ]);
     expect((await readAll(m, store)).received.map(({ value }) => value)).toEqual(["1", "3"]);
+  });
+
+  test("of noted topics finds its places in each shard and generation", async () => {
+    const m = new StoreMachine({ seed: 7 });
+    const store = await boot(m);
+    const [a, b] = ["a/x", "b/y"].map((text): NotedTopic => ({ text, note: undefined }));
+    const wanted: string[] = [];
+    // Each slab numbers its streams in the order in which they come.
+    for (let round = 0; round < 12; round++) {
+      const noted = round % 3 === 0 ? [a!, b!, b!] : [b!, b!, a!];
+      const texts = noted.map(({ text }) => text);
+      const run = { ...runOf(texts, texts), noted, publisher: `p${round % 4}` };
+      for (const _ of ["learned", "noted", "found by its note"]) {
+        await m.clock.complete(appendRun(store, run));
+        wanted.push(...texts.map((text) => `${text} ${text}`));
+      }
+      if (round === 5) await m.clock.complete(store.operator.rotate("messages"));
+    }
+    const read = async (from: LocalStore) =>
+      seen(await readAll(m, from)).map(([topic, value]) => `${topic} ${value}`);
+    expect((await read(store)).sort()).toEqual(wanted.sort());
+    m.kill();
+    expect((await read(await boot(m))).sort()).toEqual(wanted);
+  });
+
+  test("leaves notes by which a topic is wanted just as long as by its text", async () => {
+    const m = new StoreMachine({ seed: 8, ...oneShard });
+    const store = await boot(m);
+    const topic: NotedTopic = { text: "a/x", note: undefined };
+    const run = { ...runOf(["a/x"], ["v"]), noted: [topic] };
+    for (const _ of ["learned", "noted"]) await m.clock.complete(appendRun(store, run));
+    expect(topic.note).toBeDefined();
+    expect(store.interest.wants(topic)).toBe(false);
+    store.interest.add("a/+", new Map());
+    expect(store.interest.wants(topic)).toBe(true);
+    store.interest.remove("a/+");
+    expect(store.interest.wants(topic)).toBe(false);
+    const [told] = await m.clock.complete(appendRun(store, { ...run, topics: ["other"] }));
+    expect(told?.code).toBe("STORE_ARGUMENT_INVALID");
+  });
+
+  test("does not write over what a reader has kept of an earlier entry", async () => {
+    const m = new StoreMachine({ seed: 9, ...oneShard });
+    const store = await boot(m);
+    const frames: Uint8Array[] = [];
+    const filters = [{ filter: "#", start: new Map(), durable: false, context: 0 }];
+    store
+      .subscribe({
+        filters,
+        positions: new Map(),
+        port: { offer: ({ frame }) => frames.push(frame) > 0, moved: vi.fn(), missed: vi.fn() },
+      })
+      .wake();
+    for (const n of [1, 2, 3, 4, 5]) {
+      const run = appendRun(store, runOf(["t"], [`r${n}`]));
+      const single = n === 1 ? undefined : append(store, appendRequest("t", `s${n}`));
+      await m.clock.complete(Promise.all([run, single]));
+    }
+    expect(frames.map(String).join(" ")).toBe("r1 r2 s2 r3 s3 r4 s4 r5 s5");
   });
 
   test("hears of the failure of its log", async () => {
