@@ -8,6 +8,7 @@
 // - `nats`: Debian's nats-server with JetStream on disk and room for 20,000 unacked messages;
 // - `aedes`: in memory; `aedes-level`: with aedes-persistence-level, which writes to LevelDB;
 //   `aedes-flagstone`: with `flagstone/aedes`, which syncs before its acks.
+// `relay` is no broker but a floor, for the scenario `paced` alone (bare-relay.mjs).
 
 import { spawn } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
@@ -20,7 +21,8 @@ const launcher = fileURLToPath(new URL("../../dist/cli/main.js", import.meta.url
 
 const programs = { mosquitto: "/usr/sbin/mosquitto", nats: "/usr/sbin/nats-server" };
 const aedesProgram = fileURLToPath(new URL("aedes-broker.mjs", import.meta.url));
-const nodePeers = ["aedes", "aedes-level", "aedes-flagstone"];
+const relayProgram = fileURLToPath(new URL("bare-relay.mjs", import.meta.url));
+const nodePeers = ["aedes", "aedes-level", "aedes-flagstone", "relay"];
 
 /** Names that `--brokers` takes. */
 export const brokerNames = ["flagstone", ...Object.keys(programs), ...nodePeers];
@@ -99,6 +101,7 @@ function flagstoneCommand(main, { data, port, metricsPort, profileDir, extra, no
 async function peerCommand(name, data, port) {
   if (name === "mosquitto") return mosquittoCommand(data, port);
   if (name === "nats") return natsCommand(data, port);
+  if (name === "relay") return [process.execPath, relayProgram, String(port), join(data, "log")];
   const [, kind] = name.split("-");
   const place = kind === undefined ? [] : [kind, join(data, kind)];
   return [process.execPath, aedesProgram, String(port), ...place];
