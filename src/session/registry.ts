@@ -236,14 +236,17 @@ export class SessionRegistry implements Sessions {
   }
 
   async load(): Promise<void> {
+    const { stateShards } = this.#context.store;
+    const across = this.#across;
+    // Sessions first: an entry that a filter had made would keep all of that row's key as its own.
+    if (across === undefined) await Promise.all(stateShards.map((one) => this.#loadShard(one)));
     await this.#rows.load();
-    await Promise.all(this.#context.store.stateShards.map((shard) => this.#loadShard(shard)));
+    if (across !== undefined) await Promise.all(stateShards.map((one) => across.follow(one)));
     await this.#groups.load();
     await this.#wills.load();
   }
 
   async #loadShard(shard: MapShard): Promise<void> {
-    if (this.#across !== undefined) return this.#across.follow(shard);
     await Promise.all([this.#loadDurable(shard), this.#leftWills.load(shard)]);
   }
 

@@ -5,11 +5,13 @@
 // filters that match prefixes of the topic, not on the number of filters.
 // A value under several matching filters is visited once for each: merging is the caller's.
 
+import { SlimMap } from "../base/index.ts";
 import type { TopicFilter } from "./filter.ts";
 import { firstLevelOf, isDollarTopic, splitTopic } from "./words.ts";
 
 type Node<V> = {
-  children: Map<string, Node<V>> | undefined;
+  /** Below the name of a device there is mostly one. */
+  children: SlimMap<string, Node<V>> | undefined;
   plus: Node<V> | undefined;
   /** Values of filters that end here. */
   here: Held<V>;
@@ -150,7 +152,7 @@ export class FilterTrie<V> {
         if (word === "+") {
           node.plus = next;
         } else {
-          node.children ??= new Map();
+          node.children ??= new SlimMap();
           node.children.set(word, next);
         }
       }

@@ -1,6 +1,7 @@
 // What a closed session leaves behind, and the form in which the table keeps it of each of very many:
-// one list of numbers, a third of an object with a Map of times.
+// one short string, a sixth of an object with a Map of times, which the collector does not look into.
 
+import { ByteWriter } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
 
 export type ClosedState = {
@@ -14,30 +15,43 @@ export type StateView = Omit<ClosedState, "cursor"> & { readonly cursor: Pick<Po
 
 declare const packed: unique symbol;
 
-/** In flight, dropped, then shard and time of each position, in order of the shards. */
-export type PackedState = readonly number[] & { readonly [packed]: true };
+/** Varints, as latin1: in flight, dropped, then shard and time of each position, by shard. */
+export type PackedState = string & { readonly [packed]: true };
 
 const headCount = 2;
+/** Scratch of one call. */
+const writer = new ByteWriter();
 
 export function packState({ cursor, inFlight, dropped }: ClosedState): PackedState {
-  // Of its final length: one that has grown has room to spare.
-  const numbers = new Array<number>(headCount + 2 * cursor.size);
-  let at = 0;
-  numbers[at++] = inFlight;
-  numbers[at++] = dropped;
+  writer.reset();
+  writer.varint(inFlight).varint(dropped);
   for (const [shard, timeUs] of [...cursor].sort(([a], [b]) => a - b)) {
-    numbers[at++] = shard;
-    numbers[at++] = timeUs;
+    writer.varint(shard).varint(timeUs);
   }
-  return numbers as readonly number[] as PackedState;
+  return writer.finish().toString("latin1") as PackedState;
 }
 
 export function viewState(state: PackedState): StateView {
-  const cursor = { get: (shard: number) => timeOf(state, shard) };
-  return { cursor, inFlight: state[0] as number, dropped: state[1] as number };
+  const numbers = numbersOf(state);
+  const cursor = { get: (shard: number) => timeOf(numbers, shard) };
+  return { cursor, inFlight: numbers[0] as number, dropped: numbers[1] as number };
 }
 
-function timeOf(state: PackedState, shard: number): number | undefined {
+/** Without a buffer in between: an operator's search asks for those of all sessions. */
+function numbersOf(state: PackedState): number[] {
+  const numbers: number[] = [];
+  for (let at = 0; at < state.length; ) {
+    let value = 0;
+    for (let scale = 1, byte = 0x80; byte >= 0x80; scale *= 0x80) {
+      byte = state.charCodeAt(at++);
+      value += (byte & 0x7f) * scale;
+    }
+    numbers.push(value);
+  }
+  return numbers;
+}
+
+function timeOf(state: readonly number[], shard: number): number | undefined {
   let from = 0;
   let to = (state.length - headCount) / 2;
   while (from < to) {
