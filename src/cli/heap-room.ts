@@ -12,8 +12,13 @@ import type { Clock } from "../base/index.ts";
 const roomBytesMin = 64 * 1024 * 1024;
 /** The larger the heap, the longer a collection. */
 const roomPercentMin = 50;
-/** A heap that grows fast has too much room for this long. */
 const lookIntervalMs = 1000;
+/**
+ * While the heap grows, as in a start. The share that was right for 15 MiB would give one of 100 MiB
+ * room for 400, until the collection behind that.
+ */
+const growingLookIntervalMs = 50;
+const growingFactor = 1.05;
 
 export type Heap = {
   readonly oldBytes: () => number;
@@ -31,6 +36,12 @@ const processHeap: Heap = {
 
 /** For as long as the process runs. */
 export function keepHeapRoom(clock: Clock, heap = processHeap): void {
-  heap.growBy(Math.max(roomPercentMin, Math.round((100 * roomBytesMin) / heap.oldBytes())));
-  clock.schedule(lookIntervalMs, () => keepHeapRoom(clock, heap));
+  const look = (bytesBefore: number, lastDelayMs: number): void => {
+    const bytes = heap.oldBytes();
+    heap.growBy(Math.max(roomPercentMin, Math.round((100 * roomBytesMin) / bytes)));
+    const isGrowing = bytes > bytesBefore * growingFactor;
+    const delayMs = isGrowing ? growingLookIntervalMs : Math.min(2 * lastDelayMs, lookIntervalMs);
+    clock.schedule(delayMs, () => look(bytes, delayMs));
+  };
+  look(0, lookIntervalMs);
 }

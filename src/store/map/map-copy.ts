@@ -52,8 +52,7 @@ export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
 export type MapCopy = MapCopyPoint & { readonly rows: MapCopyRows };
 
-type Head = MapCopyPoint &
-  ({ readonly rows: MapCopyRows } | { readonly group: number; readonly parts: number });
+type Parted = MapCopyPoint & { readonly group: number; readonly parts: number };
 
 export const mapCopyName = "map.copy";
 /** Rows of one batch. */
@@ -279,7 +278,7 @@ async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry[]> {
 
 /** "missing" where none was ever written, or the rows are too many. A damaged part ends the copy. */
 export async function readMapCopy(place: CopyPlace): Promise<MapCopy | "missing" | "damaged"> {
-  const head = await readMapCopyHead(place);
+  const head = await readCopy(place, mapCopyName, readHead);
   if (typeof head === "string" || "rows" in head) return head;
   const rows = new Map<string, Buffer | undefined>();
   for (let part = 0; part < head.parts; part++) {
@@ -290,16 +289,26 @@ export async function readMapCopy(place: CopyPlace): Promise<MapCopy | "missing"
   return { index: head.index, timeUs: head.timeUs, rows };
 }
 
-/** Only whether there is one, and how far it goes: parts are read when they are needed. */
-export function readMapCopyHead(place: CopyPlace): Promise<Head | "missing" | "damaged"> {
-  return readCopy(place, mapCopyName, readHead);
+/** Only whether there is one, and how far it goes: no row is decoded, and no part read. */
+export function readMapCopyHead(
+  place: CopyPlace,
+): Promise<MapCopyPoint | Parted | "missing" | "damaged"> {
+  return readCopy(place, mapCopyName, (reader) => {
+    const point = { index: reader.u64(), timeUs: reader.u64() };
+    if (reader.varint() === 0 && reader.remaining > 0) return readParted(reader, point);
+    return point;
+  });
 }
 
-function readHead(reader: ByteReader): Head {
+function readHead(reader: ByteReader): MapCopy | Parted {
   const point = { index: reader.u64(), timeUs: reader.u64() };
   const rows = readRows(reader);
   // Parts stand behind a count of no rows.
   if (rows.size > 0 || reader.remaining === 0) return { ...point, rows };
+  return readParted(reader, point);
+}
+
+function readParted(reader: ByteReader, point: MapCopyPoint): Parted {
   return { ...point, group: reader.varint(), parts: reader.varint() };
 }
 

@@ -9,7 +9,7 @@
 // A shard to which nothing is published takes no checkpoints, however many filters come and go: what
 // never got a row leaves nothing behind that would wait for one.
 
-import { assert, SlimSet } from "../../base/index.ts";
+import { assert, readU64, SlimSet } from "../../base/index.ts";
 import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, NotedTopic, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
@@ -17,7 +17,7 @@ import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import type { FillInSteps } from "../durable-kv.ts";
 import { rowPrefix, type ShardStore } from "../shard-store.ts";
-import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
+import { MatchTimesTable, type RowTimes, rowState, timesAt } from "./match-times.ts";
 
 /** Topics were checked at the door; here only memory is at stake. */
 const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
@@ -304,31 +304,39 @@ export class InterestTable<Use> implements InterestFace {
 
   /** Before a shard is replayed: the saved times of the filters that exist by now. */
   async load(ordinal: number, store: ShardStore): Promise<void> {
-    const saved = new Map<string, RowTimes>();
+    // Lists, and no object for each: there may be a million, in each shard.
+    const texts: string[] = [];
+    const times: number[] = [];
     await store.scan(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
-      saved.set(key.toString("utf8", 1), decodeRow(value));
+      const { lastMatchUs, lastLastingUs, expiredUs } = decodeRow(value);
+      texts.push(key.toString("utf8", 1));
+      times.push(lastMatchUs, lastLastingUs, expiredUs);
     });
-    const checkpointUs = store.checkpoint.timeUs;
-    for (const [text, { row, refs }] of this.#entries) {
-      const latestUs = Math.max(this.#times.lastMatchUs(ordinal, row), checkpointUs);
-      const found = saved.get(text);
-      this.#times.set(ordinal, row, found ?? matchedAt(latestUs));
-      if (refs === 0) continue;
-      // A filter without a row gets one, so that the next start knows it exactly.
-      if (found === undefined) this.#times.mark(ordinal, row, rowState.missing);
-      else if (this.#times.state(ordinal, row) !== rowState.current) {
+    const isSaved = new Uint8Array(this.#rows.length);
+    for (const [at, text] of texts.entries()) {
+      const entry = this.#entries.get(text);
+      if (entry === undefined || entry.refs === 0) this.#gone[ordinal]?.add(text);
+      if (entry === undefined) continue;
+      const { row, refs } = entry;
+      isSaved[row] = 1;
+      this.#times.set(ordinal, row, timesAt(times, 3 * at));
+      if (refs > 0 && this.#times.state(ordinal, row) !== rowState.current) {
         this.#times.mark(ordinal, row, rowState.stale);
       }
     }
-    for (const text of saved.keys()) {
-      if ((this.#entries.get(text)?.refs ?? 0) === 0) this.#gone[ordinal]?.add(text);
+    for (const { row, refs } of this.#entries.values()) {
+      if (isSaved[row] === 1) continue;
+      const latestUs = Math.max(this.#times.lastMatchUs(ordinal, row), store.checkpoint.timeUs);
+      this.#times.set(ordinal, row, matchedAt(latestUs));
+      // A filter without a row gets one, so that the next start knows it exactly.
+      if (refs > 0) this.#times.mark(ordinal, row, rowState.missing);
     }
   }
 
   /** Only numbers are copied now: rows are made of them step by step, as they are put. */
   capture(ordinal: number): FillInSteps {
     const rows = this.#times.takeDirty(ordinal);
-    const timesAt = this.#times.copy(ordinal, rows);
+    const timesOf = this.#times.copy(ordinal, rows);
     const entries = rows.map((row) => {
       const entry = this.#rows[row];
       assert(entry !== undefined, "a row of no filter waits for a checkpoint");
@@ -339,7 +347,7 @@ export class InterestTable<Use> implements InterestFace {
     this.#flushing[ordinal] = { entries, gone };
     return function* (batch) {
       for (const [at, { text }] of entries.entries()) {
-        batch.put(keyOf(text), encodeRow(timesAt(at)));
+        batch.put(keyOf(text), encodeRow(timesOf(at)));
         if ((at + 1) % rowsPerStepMax === 0) yield;
       }
       for (const [at, text] of gone.entries()) {
@@ -413,7 +421,7 @@ function encodeRow({ lastMatchUs, lastLastingUs, expiredUs }: RowTimes): Buffer 
 
 /** A row of one time says nothing of expiries: all may last. */
 function decodeRow(bytes: Buffer): RowTimes {
-  const time = (at: number): number => Number(bytes.readBigUInt64BE(8 * at));
+  const time = (at: number): number => readU64(bytes, 8 * at);
   const lastMatchUs = time(0);
   if (bytes.length < 24) return { lastMatchUs, lastLastingUs: lastMatchUs, expiredUs: 0 };
   return { lastMatchUs, lastLastingUs: time(1), expiredUs: time(2) };

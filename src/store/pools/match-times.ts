@@ -156,7 +156,8 @@ export class MatchTimesTable {
   }
 }
 
-function timesAt(times: Float64Array, at: number): RowTimes {
+/** Of three numbers in a row. */
+export function timesAt(times: ArrayLike<number>, at: number): RowTimes {
   return {
     lastMatchUs: times[at] as number,
     lastLastingUs: times[at + 1] as number,
