@@ -80,6 +80,10 @@ export class ByteWriter {
     return this.#length;
   }
 
+  get capacityBytes(): number {
+    return this.#buffer.length;
+  }
+
   /** Bytes written so far, as a view that the next write may invalidate. */
   finish(): Buffer {
     return this.#buffer.subarray(0, this.#length);

@@ -107,13 +107,13 @@ export class RetainedJobs {
 
   /**
    * A SUBSCRIBE asks for the retained messages of a filter, from the beginning. Gives the record to be
-   * written with the subscription: none where nothing can be owed, until the job finds something.
+   * written with the subscription: none where nothing can be owed, as long as that is so.
    */
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
     const replaces = this.#jobs.delete(filter);
     this.#jobs.set(filter, job);
-    job.hasRow = this.#host.durable && (replaces || this.#context.retained.mayMatch(filter));
+    job.hasRow = (replaces && this.#host.durable) || this.#needsRow(filter);
     return job.hasRow ? recordOf(job) : undefined;
   }
 
@@ -123,6 +123,8 @@ export class RetainedJobs {
     if (job === undefined || job.start.size > 0) return;
     job.start = start;
     job.tail = tail;
+    // Something may have been put meanwhile, and its turn may be far off.
+    job.hasRow ||= this.#needsRow(filter);
     this.#changedLazily(job);
   }
 
@@ -293,6 +295,10 @@ export class RetainedJobs {
 
   stop(): void {
     this.#stopped = true;
+  }
+
+  #needsRow(filter: string): boolean {
+    return this.#host.durable && this.#context.retained.mayMatch(filter);
   }
 
   #current(): Job | undefined {

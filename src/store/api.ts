@@ -87,7 +87,7 @@ export type AppendRequest = {
 
 /**
  * A topic that its owner meets again and again. `note` begins as undefined, and is for one store
- * alone to read and write: some hundred bytes, which keep no message in memory.
+ * alone to read and write: 2 KB at most, which keep no message in memory.
  */
 export type NotedTopic = { readonly text: string; note: unknown };
 

@@ -24,6 +24,8 @@ const nothingLearned: readonly LtsRecord[] = [];
 const itemAppendsMax = 256;
 const itemBytesMax = 128 * 1024;
 const utf8BytesMax = 3;
+/** A note keeps its place beyond the bounds of the cache of places. */
+const notedWordsMax = 8;
 
 export type CookRunParts = {
   readonly run: AppendRun;
@@ -196,8 +198,8 @@ function placeOf({ topics, noted }: AppendRun, at: number, lts: Lts): Place | un
   const known = notedPlace(topic);
   if (known !== undefined && lts.isCurrent(known)) return known;
   const place = lts.lookup(topic.text);
-  // Not of a long topic, whose words may be thousands.
-  if (place?.words !== undefined) topic.note = place;
+  const isSmall = place?.words !== undefined && place.words.length <= notedWordsMax;
+  topic.note = isSmall ? place : undefined;
   return place;
 }
 

@@ -62,7 +62,7 @@ export class EntryMemory {
 
   /** REQUIRES: nobody reads what it holds any more. */
   giveBack(writer: ByteWriter): void {
-    if (this.#spares.length >= sparesMax || writer.length > entryBytesMax) return;
+    if (this.#spares.length >= sparesMax || writer.capacityBytes > 2 * entryBytesMax) return;
     writer.reset();
     this.#spares.push(writer);
   }

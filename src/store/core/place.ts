@@ -57,7 +57,7 @@ export class WordTable {
     this.#wordsMax = wordsMax;
   }
 
-  /** `isKept`: the place is remembered, so that the topic has no other meanwhile. */
+  /** `isKept`: the place is remembered, so that the topic seldom has another meanwhile. */
   place(stream: number, varying: readonly string[], isKept: boolean): Place {
     const words = isKept ? this.#wordsOf(varying) : undefined;
     return {

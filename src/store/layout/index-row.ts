@@ -63,14 +63,16 @@ export function writeBlock(stream: number, batch: TtvBatch, writer?: ByteWriter)
   return { row, value };
 }
 
-/** For the blocks of all slabs, but those of one large frame: it stays in the processor's cache. */
-const lentWriter = new ByteWriter();
-const lentBytesMax = 128 * 1024;
+/** For the blocks of all slabs: it stays in the processor's cache. */
+let lentWriter = new ByteWriter();
+/** What a huge frame has made of it is not kept. */
+const lentBytesMax = 256 * 1024;
 
 /** The value is valid until the next call, by anybody. */
 export function lendBlock(stream: number, batch: TtvBatch): BlockWrite {
-  const isUsual = batch.frameStart(batch.count) <= lentBytesMax;
-  return writeBlock(stream, batch, isUsual ? lentWriter : undefined);
+  const block = writeBlock(stream, batch, lentWriter);
+  if (lentWriter.capacityBytes > lentBytesMax) lentWriter = new ByteWriter();
+  return block;
 }
 
 /** `lastTime u64 | stream u32`. */

@@ -1,4 +1,4 @@
-// The rows of a map shard that were written or read last.
+// The rows of a map shard that were written, or fetched from its store, last.
 //
 // Small rows are packed into a few pieces of memory that the collector does not look into. As objects,
 // those of sessions would be most of the heap, and each be copied twice and marked ever after
