@@ -37,7 +37,7 @@ type Job = {
   readonly filter: string;
   /** Empty until the subscription is durable: nothing counts as newer. */
   start: Positions;
-  /** Its record is in the store, or on its way there. */
+  /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
   active: boolean;
   after: string | undefined;

@@ -22,7 +22,7 @@ export interface Item {
    * heads of all but the first. Default 1.
    */
   readonly count?: number;
-  /** Where `applyCooked` takes it, no view of the entry is made. */
+  /** Where `applyCooked` takes it, no view of the entry is made: that may be written over then. */
   readonly hasOwnBytes?: boolean;
   encode(writer: ByteWriter, timeUs: number): void;
   /** Runs once when it was applied, or with the error that keeps it from ever being so. */

@@ -54,7 +54,7 @@ export class EntryMemory {
   /** What the last entry took: a new writer begins with about as much. */
   lastBytes = 0;
 
-  /** For an entry that begins with this item. One whose bytes readers may keep gets no large spare. */
+  /** For an entry that begins with this item. A spare is lost where readers see a later one in it. */
   writerFor({ hasOwnBytes }: Item): ByteWriter {
     const spare = hasOwnBytes === true ? this.#spares.pop() : undefined;
     return spare ?? new ByteWriter(Math.max(writerBytesMin, this.lastBytes));
