@@ -41,7 +41,7 @@ import { DurableSubscriptions, readerOf, type SubscriptionsHost } from "./durabl
 import { sessionErrors } from "./errors.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import type { ClosedState } from "./inspect/closed-state.ts";
-import type { ConnectedState } from "./inspect/table.ts";
+import type { ConnectedState } from "./inspect/columns.ts";
 import type { SessionKeys } from "./keys.ts";
 import { type CollectedJobs, type JobHost, RetainedJobs } from "./retained-jobs.ts";
 import { createOutbound, type SendingHost, sendQos0 } from "./sending.ts";

@@ -7,7 +7,6 @@
 
 import { ClaimSurvey } from "./claim-survey.ts";
 import type { SessionContext } from "./context.ts";
-import { filtersIn } from "./inspect/table.ts";
 import { readKnownSession, readStoredSession, type StoredSession } from "./stored-session.ts";
 
 export class SessionLookUp {
@@ -47,10 +46,8 @@ export class SessionLookUp {
     const shard = store.state(clientId);
     const entry = table.get(clientId);
     if (!this.#isTableWhole || entry === undefined) return readStoredSession(shard, clientId);
-    const { isBare } = entry;
-    // Whoever reads is about to write.
-    entry.isBare = false;
-    return readKnownSession(shard, clientId, { filters: filtersIn(entry), isBare });
+    const isBare = table.takeBare(clientId);
+    return readKnownSession(shard, clientId, { filters: entry.listFilters(), isBare });
   }
 
   get #isTableWhole(): boolean {

@@ -93,7 +93,7 @@ export class SessionRegistry implements Sessions {
   readonly #turnstile = new Turnstile();
   readonly inspector: SessionInspector;
   readonly sharedGroups: GroupInspector;
-  readonly #table = new SessionTable();
+  readonly #table: SessionTable;
   readonly #wills: WillFirer;
   readonly #keptWills: KeptWills;
   readonly #leftWills: LeftWills;
@@ -115,6 +115,7 @@ export class SessionRegistry implements Sessions {
   constructor(settings: SessionSettings, components: SessionComponents) {
     const { store, clock, logger, live, wills, nodes } = components;
     this.counters = createSessionCounters();
+    this.#table = new SessionTable(store.interest);
     this.#phase = components.phase ?? (() => undefined);
     this.#userLimit = new UserLimit(settings.sessionsPerUserMax, this.#table, this.counters);
     this.#timeline = new Timeline(clock, settings.restartGraceMs);
@@ -238,10 +239,12 @@ export class SessionRegistry implements Sessions {
   async load(): Promise<void> {
     const { stateShards } = this.#context.store;
     const across = this.#across;
-    // Sessions first: an entry that a filter had made would keep all of that row's key as its own.
-    if (across === undefined) await Promise.all(stateShards.map((one) => this.#loadShard(one)));
-    await this.#rows.load();
-    if (across !== undefined) await Promise.all(stateShards.map((one) => across.follow(one)));
+    if (across === undefined) {
+      await Promise.all([this.#rows.load(), ...stateShards.map((one) => this.#loadShard(one))]);
+    } else {
+      await this.#rows.load();
+      await Promise.all(stateShards.map((one) => across.follow(one)));
+    }
     await this.#groups.load();
     await this.#wills.load();
   }

@@ -70,10 +70,9 @@ export class StoredRows {
     const { interest } = context.store;
     const wasCounted = this.#table.isCounted(level, filter);
     if (wasCounted === isCounted) return;
-    if (isCounted) interest.add(filter, record.start);
-    else if (wasCounted === true) interest.remove(filter);
-    const row = isCounted ? interest.rowOf(filter) : undefined;
-    this.#table.setFilter(shard.number, level, filter, row);
+    if (wasCounted !== undefined) this.#drop(level, filter);
+    const row = isCounted ? interest.add(filter, record.start) : undefined;
+    this.#table.addFilter(shard.number, level, filter, row);
   }
 
   #gone(key: string): void {
@@ -87,8 +86,9 @@ export class StoredRows {
 
   #drop(level: string, filter: string): void {
     const wasCounted = this.#table.isCounted(level, filter);
+    if (wasCounted === undefined) return;
     this.#table.deleteFilter(level, filter);
-    if (wasCounted === true) this.#parts.context.store.interest.remove(filter);
+    if (wasCounted) this.#parts.context.store.interest.remove(filter);
   }
 
   async #followGroups(shard: MapShard): Promise<void> {

@@ -363,7 +363,7 @@ export interface InterestFace {
    * Counts one durable subscription of `filter` that wants what is newer than `start`. At start-up
    * called for every stored subscription before `Store.start`, so that replay sees the filters.
    */
-  add(filter: string, start: Positions): void;
+  add(filter: string, start: Positions): FilterRow;
   remove(filter: string): void;
   /** Time of the last TTV that matched, by shard; undefined when it has to be scanned for. */
   lastMatchUs(filter: string, shard: ShardNumber): number | undefined;
@@ -372,21 +372,19 @@ export interface InterestFace {
    * certain; undefined when it has to be scanned for.
    */
   mayWait(
-    filter: string,
+    filter: string | FilterRow,
     shard: ShardNumber,
     when: { readonly afterUs: number; readonly nowUs: number },
   ): boolean | undefined;
   /** Of a filter that is counted, for as long as it is: what `anyWaits` judges by. */
   rowOf(filter: string): FilterRow | undefined;
+  /** Its text, made anew. REQUIRES: it is counted. */
+  filterAt(row: FilterRow): string;
   /**
    * `mayWait` of any filter on any shard, for readers and filters in very great numbers: nothing is
-   * looked up for a filter, and the positions once. An unknown filter has to be scanned for: true.
+   * looked up for a filter, and the positions once.
    */
-  anyWaits(
-    rows: ReadonlyArray<FilterRow | undefined>,
-    after: Pick<Positions, "get">,
-    nowUs: number,
-  ): boolean;
+  anyWaits(rows: readonly FilterRow[], after: Pick<Positions, "get">, nowUs: number): boolean;
 }
 
 /**

@@ -5,7 +5,7 @@
 // Where a shard is followed at another node too, a time counts from whichever has it first.
 
 import { assert } from "../base/index.ts";
-import type { DeliverableTtv, ShardNumber } from "./api.ts";
+import type { DeliverableTtv, FilterRow, ShardNumber } from "./api.ts";
 import type { Place } from "./core/place.ts";
 import { sourceToDeliverable } from "./deliverable.ts";
 import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
@@ -39,7 +39,7 @@ export class LiveOffers {
     const { timeUs } = ttv;
     if (timeUs <= this.dispatchedUs) return;
     const entries = this.#interest.match(this.#ordinal, ttv, timeUs);
-    if (this.tap === undefined && !entries.some(isRead)) return;
+    if (this.tap === undefined && entries.length === 0) return;
     const offered = sourceToDeliverable(ttv, { shard: this.#number(), generation, stream, timeUs });
     this.tap?.(offered);
     this.#waiting.push({ offered, entries });
@@ -59,15 +59,15 @@ export class LiveOffers {
     const { places } = run;
     const { stream } = places[span.from] as Place;
     for (let from = span.from, to = from; from < span.to; from = to) {
-      const entries = this.#entriesAt(run, from);
+      const rows = this.#rowsAt(run, from);
       let isMixed = false;
       for (to++; to < span.to; to++) {
         if (places[to] === places[to - 1]) continue;
-        if (this.#entriesAt(run, to) !== entries) break;
+        if (this.#rowsAt(run, to) !== rows) break;
         isMixed = true;
       }
-      this.#interest.matched(this.#ordinal, entries, run.firstUs + to - 1, 0);
-      if (!entries.some(isRead)) continue;
+      const entries = this.#interest.matched(this.#ordinal, rows, run.firstUs + to - 1, 0);
+      if (entries.length === 0) continue;
       const ref = { shard: this.#number(), generation, stream };
       const offered = new TailRun(run, from, { count: to - from, isMixed, ref });
       this.#waiting.push({ offered, entries });
@@ -80,8 +80,8 @@ export class LiveOffers {
     if (timeUs > this.dispatchedUs) this.dispatchedUs = timeUs;
   }
 
-  #entriesAt({ topics, places }: TtvRunSource, at: number): readonly UseEntry[] {
-    return this.#interest.entriesAt(topics[at] as string, places[at]);
+  #rowsAt({ topics, places }: TtvRunSource, at: number): readonly FilterRow[] {
+    return this.#interest.rowsAt(topics[at] as string, places[at]);
   }
 
   #offerAll(): void {
@@ -98,7 +98,7 @@ export class LiveOffers {
   #isAlike({ firstUs, lastUs }: TailRun, entries: readonly UseEntry[]): boolean {
     const shard = this.#number();
     for (const { uses } of entries) {
-      for (const use of uses) {
+      for (const use of uses.values()) {
         const startUs = use.startUs(shard);
         if (startUs >= firstUs && startUs < lastUs) return false;
       }
@@ -124,14 +124,10 @@ export class LiveOffers {
     const shard = this.#number();
     const receivers: UseOwner[] = [];
     for (const entry of entries) {
-      for (const use of entry.uses) {
+      for (const use of entry.uses.values()) {
         if (use.subscriber.collect(use, shard, timeUs)) receivers.push(use.subscriber);
       }
     }
     return receivers;
   }
-}
-
-function isRead(entry: UseEntry): boolean {
-  return entry.isRead;
 }

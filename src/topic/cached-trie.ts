@@ -9,7 +9,7 @@
 
 import type { TopicFilter } from "./filter.ts";
 import { HitRate } from "./hit-rate.ts";
-import { FilterTrie } from "./trie.ts";
+import { FilterTrie, type Trie } from "./trie.ts";
 import { firstLevelOf, rememberedTopicMax } from "./words.ts";
 
 /** Values in all results, for each topic that may be remembered. */
@@ -19,7 +19,7 @@ const valuesPerTopic = 8;
 type Shared<R> = { result: R | undefined; next: Map<unknown, Shared<R>> | undefined };
 
 export class CachedTrie<V, R extends object> {
-  readonly #trie = new FilterTrie<V>();
+  readonly #trie: Trie<V>;
   readonly #topicsMax: number;
   readonly #resultOf: (values: V[]) => R;
   readonly #results = new Map<string, R>();
@@ -32,8 +32,9 @@ export class CachedTrie<V, R extends object> {
   #topicsTaken = 0;
   #valuesTaken = 0;
 
-  /** `resultOf` gets the values of all filters that match, and may keep the list. */
-  constructor(topicsMax: number, resultOf: (values: V[]) => R) {
+  /** `resultOf` gets, and may keep, the values of all that match. `trie` is changed only here. */
+  constructor(topicsMax: number, resultOf: (values: V[]) => R, trie: Trie<V> = new FilterTrie()) {
+    this.#trie = trie;
     this.#topicsMax = topicsMax;
     this.#resultOf = resultOf;
   }

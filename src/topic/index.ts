@@ -18,6 +18,7 @@ export {
   topicFilterFault,
 } from "./filter.ts";
 export { HitRate } from "./hit-rate.ts";
+export { PackedTrie } from "./packed-trie.ts";
 export { TopicIndex } from "./topic-index.ts";
 export { FilterTrie, type Visit } from "./trie.ts";
 export {

@@ -7,7 +7,7 @@
 
 import { SlimMap } from "../base/index.ts";
 import type { TopicFilter } from "./filter.ts";
-import { firstLevelOf, isDollarTopic, splitTopic } from "./words.ts";
+import { firstLevelOf, isDollarTopic, levelEnd, splitTopic } from "./words.ts";
 
 type Node<V> = {
   /** Below the name of a device there is mostly one. */
@@ -30,11 +30,15 @@ class Several<V> {
   }
 }
 
-const slash = 0x2f;
-
 export type Visit<V> = (value: V) => void;
 
-type Step<A> = (before: A, mark: unknown) => A;
+export type Step<A, Mark = unknown> = (before: A, mark: Mark) => A;
+
+/** What a cache of matches asks of a trie. */
+export type Trie<V> = Pick<
+  FilterTrie<V>,
+  "filterCount" | "valueCount" | "add" | "remove" | "match" | "foldMarks"
+>;
 
 /** REQUIRES: no value is undefined. */
 export class FilterTrie<V> {
@@ -235,8 +239,7 @@ function fold<V, A>(node: Node<V>, topic: string, from: number, start: A, step: 
   if (from > topic.length) return node.here === undefined ? folded : step(folded, node.here);
   const { children, plus } = node;
   if (children === undefined && plus === undefined) return folded;
-  let end = from;
-  while (end < topic.length && topic.charCodeAt(end) !== slash) end++;
+  const end = levelEnd(topic, from);
   const exact = children?.get(topic.slice(from, end));
   if (exact !== undefined) folded = fold(exact, topic, end + 1, folded, step);
   return plus === undefined ? folded : fold(plus, topic, end + 1, folded, step);

@@ -128,3 +128,10 @@ export function wildcardFault(text: string): TopicFault | undefined {
   }
   return undefined;
 }
+
+/** Where the level ends that begins at `from`. */
+export function levelEnd(text: string, from: number): number {
+  let end = from;
+  while (end < text.length && text.charCodeAt(end) !== slash) end++;
+  return end;
+}

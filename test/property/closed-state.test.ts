@@ -9,9 +9,9 @@ test("the packed state of a closed session says what the state said, of every sh
     fc.property(positions, fc.nat(), fc.maxSafeNat(), (pairs, inFlight, dropped) => {
       const cursor = new Map(pairs);
       const view = viewState(packState({ cursor, inFlight, dropped }));
-      expect([view.inFlight, view.dropped]).toEqual([inFlight, dropped]);
+      expect([view?.inFlight, view?.dropped]).toEqual([inFlight, dropped]);
       for (let shard = 0; shard <= 21; shard++)
-        expect(view.cursor.get(shard)).toBe(cursor.get(shard));
+        expect(view?.cursor.get(shard)).toBe(cursor.get(shard));
     }),
     { numRuns: amount(100, 1000) },
   );

@@ -58,8 +58,9 @@ const step = fc.oneof(
 class Counts {
   readonly refs = new Map<string, number>();
 
-  add(filter: string): void {
+  add(filter: string): number {
     this.refs.set(filter, (this.refs.get(filter) ?? 0) + 1);
+    return this.rowOf(filter) as number;
   }
 
   remove(filter: string): void {
@@ -69,8 +70,12 @@ class Counts {
     else this.refs.set(filter, left);
   }
 
-  rowOf(): number {
-    return 0;
+  rowOf(filter: string): number | undefined {
+    return this.refs.has(filter) ? filters.indexOf(filter) + 1 : undefined;
+  }
+
+  filterAt(row: number): string {
+    return filters[row - 1] as string;
   }
 }
 
@@ -101,7 +106,7 @@ test("interest is what the rows of all nodes say, each counted once", async () =
       const shard = new PagedRows();
       shard.rows = rowsOf(before);
       const counts = new Counts();
-      const table = new SessionTable();
+      const table = new SessionTable(counts);
       const stateShards = [shard as unknown as MapShard];
       const parts = { isShared: true, stateShards, interest: counts } as unknown as Store;
       const quiet = (): undefined => undefined;

@@ -7,6 +7,7 @@ import {
   filterTextMatches,
   intersects,
   matches,
+  PackedTrie,
   parseTopicFilter,
   splitTopic,
   type TopicFilter,
@@ -57,6 +58,30 @@ test("a trie that remembers answers as one that does not, whatever is added and 
         });
         expect(names.map((name) => cached.match(name))).toEqual(wanted);
       }
+    }),
+    { numRuns: amount(50, 200, 5000) },
+  );
+});
+
+test("a packed trie answers as one of objects, and is one node again when it is emptied", () => {
+  const steps = fc.array(fc.tuple(fc.nat(7), fc.boolean()), { minLength: 20 });
+  const filters = fc.uniqueArray(filter, { minLength: 8, selector: ({ text }) => text });
+  fc.assert(
+    fc.property(filters, fc.array(topic, { minLength: 8 }), steps, (f, t, changes) => {
+      const [plain, packed] = [new FilterTrie<number>(), new PackedTrie()];
+      const names = [...t, ...f.map(({ text }) => text.replace(/[+#]/g, "a"))];
+      const answersOf = (trie: typeof plain | PackedTrie) =>
+        names.map((name) => trie.foldMarks(name, "", (all, mark) => `${all} ${mark}`));
+      for (const [index, isAdded] of changes) {
+        const [one, value] = [f[index] as TopicFilter, index + 1];
+        const change = isAdded ? "add" : "remove";
+        expect(packed[change](one, value)).toBe(plain[change](one, value));
+        expect(packed.find(one.text)).toBe(isAdded ? value : undefined);
+        expect(packed.wordsOf(value)).toEqual(isAdded ? one.words : []);
+        expect(answersOf(packed)).toEqual(answersOf(plain));
+      }
+      for (const [index, one] of f.entries()) packed.remove(one, index + 1);
+      expect([packed.nodeCount, packed.filterCount]).toEqual([1, 0]);
     }),
     { numRuns: amount(50, 200, 5000) },
   );

@@ -345,7 +345,7 @@ class FakeInterest implements InterestFace {
   readonly counts = new Map<string, number>();
   readonly #data: FakeData;
   /** Every filter that a row was asked for. */
-  readonly #rows: string[] = [];
+  readonly #rows = [""];
 
   constructor(data: FakeData) {
     this.#data = data;
@@ -356,8 +356,9 @@ class FakeInterest implements InterestFace {
     return [...this.counts.keys()].some((filter) => topicMatches(filter, topic));
   }
 
-  add(filter: string): void {
+  add(filter: string): FilterRow {
     this.counts.set(filter, (this.counts.get(filter) ?? 0) + 1);
+    return this.rowOf(filter);
   }
 
   remove(filter: string): void {
@@ -378,26 +379,26 @@ class FakeInterest implements InterestFace {
     return row === -1 ? this.#rows.push(filter) - 1 : row;
   }
 
-  anyWaits(
-    rows: ReadonlyArray<FilterRow | undefined>,
-    after: Pick<Positions, "get">,
-    nowUs: number,
-  ): boolean {
+  filterAt(row: FilterRow): string {
+    return this.#rows[row]!;
+  }
+
+  anyWaits(rows: readonly FilterRow[], after: Pick<Positions, "get">, nowUs: number): boolean {
     const shards = [...this.#data.logs.keys()];
     return [...rows].some((row) =>
       shards.some((shard) => {
         const when = { afterUs: after.get(shard) ?? 0, nowUs };
-        const filter = row === undefined ? undefined : this.#rows[row];
-        return filter === undefined || this.mayWait(filter, shard, when);
+        return this.mayWait(row, shard, when);
       }),
     );
   }
 
   mayWait(
-    filter: string,
+    asked: string | FilterRow,
     shard: ShardNumber,
     { afterUs, nowUs }: { readonly afterUs: number; readonly nowUs: number },
   ): boolean | undefined {
+    const filter = typeof asked === "string" ? asked : this.filterAt(asked);
     if (!this.counts.has(filter)) return undefined;
     const rows = this.#data.logs.get(shard) ?? [];
     return rows.some(

@@ -1,83 +1,75 @@
-// Sessions in the order of their client ids, kept while sessions come and go: what changed since the
-// last look is sorted and merged in, so that a look at very many sessions does not sort all of them
+// Rows of sessions in the order of their client ids, kept while they come and go: what changed since
+// the last look is sorted and merged in, so that a look at very many sessions does not sort all of them
 // again because one has come.
 
-type Named = { readonly clientId: string };
+import { NumberColumn } from "../../base/index.ts";
 
-/** Changes that are remembered: with more of them all are sorted anew. */
-const changesMax = 10_000;
+export interface NamedRows {
+  /** All rows are below it. */
+  readonly rowsEnd: number;
+  /** "" where it is no session's. */
+  clientOf(row: number): string;
+}
 
-export class ClientOrder<T extends Named> {
-  /** Never changed: whoever reads it goes on with what was there. Undefined before the first look. */
-  #sorted: readonly T[] | undefined;
-  readonly #came = new Set<T>();
-  readonly #left = new Set<T>();
+export class ClientOrder {
+  readonly #rows: NamedRows;
+  /** Never changed: whoever reads it goes on with what was there. */
+  #sorted = new Int32Array(0);
+  #sortings = 0;
+  /** By row: how many sortings there had been when it last got or lost its session. */
+  readonly #changedAt = new NumberColumn();
+  #hasChanged = false;
 
-  came(one: T): void {
-    if (this.#sorted === undefined) return;
-    this.#came.add(one);
-    this.#limitChanges();
+  constructor(rows: NamedRows) {
+    this.#rows = rows;
   }
 
-  left(one: T): void {
-    if (this.#sorted === undefined || this.#came.delete(one)) return;
-    this.#left.add(one);
-    this.#limitChanges();
+  /** It has got a session, or lost it. */
+  changed(row: number): void {
+    this.#changedAt.set(row, this.#sortings);
+    this.#hasChanged = true;
   }
 
-  /** `all` is read when there was no look yet, or too much has changed since. */
-  list(all: Iterable<T>): readonly T[] {
-    if (this.#sorted === undefined) {
-      this.#sorted = [...all].sort(byClientId);
-    } else if (this.#came.size + this.#left.size > 0) {
-      const kept =
-        this.#left.size === 0 ? this.#sorted : this.#sorted.filter((one) => !this.#left.has(one));
-      this.#sorted = merged(kept, [...this.#came].sort(byClientId));
-      this.#forgetChanges();
+  /** From the first that `isBehind` is true of; without those that come or go meanwhile. */
+  *from(isBehind: (clientId: string) => boolean): Iterable<number> {
+    if (this.#hasChanged) this.#sort();
+    const sortings = this.#sortings;
+    for (const row of this.#sorted.subarray(this.#firstIn(this.#sorted, isBehind))) {
+      if (this.#changedAt.get(row) < sortings) yield row;
     }
-    return this.#sorted;
   }
 
-  #limitChanges(): void {
-    if (this.#came.size + this.#left.size <= changesMax) return;
-    this.#sorted = undefined;
-    this.#forgetChanges();
+  /** Compares each of the few that came with some of the many, and the many not with each other. */
+  #sort(): void {
+    const isKept = (row: number): boolean => this.#changedAt.get(row) < this.#sortings;
+    const came: Array<{ row: number; clientId: string }> = [];
+    for (let row = 0; row < this.#rows.rowsEnd; row++) {
+      const clientId = isKept(row) ? "" : this.#rows.clientOf(row);
+      if (clientId !== "") came.push({ row, clientId });
+    }
+    came.sort((a, b) => (a.clientId < b.clientId ? -1 : 1));
+    const kept = this.#sorted.filter(isKept);
+    this.#sorted = new Int32Array(kept.length + came.length);
+    let [at, to] = [0, 0];
+    for (const { row, clientId } of came) {
+      const end = this.#firstIn(kept, (other) => other > clientId, at);
+      while (at < end) this.#sorted[to++] = kept[at++] as number;
+      this.#sorted[to++] = row;
+    }
+    this.#sorted.set(kept.subarray(at), to);
+    this.#sortings++;
+    this.#hasChanged = false;
   }
 
-  #forgetChanges(): void {
-    this.#came.clear();
-    this.#left.clear();
+  /** In steps that double, then halve: where very many came, the place of the next one is near. */
+  #firstIn(list: Int32Array, isBehind: (clientId: string) => boolean, fromIndex = 0): number {
+    let low = fromIndex;
+    let high = list.length;
+    while (low < high) {
+      const middle = Math.min((low + high) >>> 1, 2 * low - fromIndex);
+      if (isBehind(this.#rows.clientOf(list[middle] as number))) high = middle;
+      else low = middle + 1;
+    }
+    return low;
   }
-}
-
-const byClientId = (a: Named, b: Named): number => (a.clientId < b.clientId ? -1 : 1);
-
-/** Compares each of the few that are added with some of the many, and the many not with each other. */
-function merged<T extends Named>(many: readonly T[], few: readonly T[]): readonly T[] {
-  if (few.length === 0) return many;
-  const all: T[] = [];
-  let at = 0;
-  for (const one of few) {
-    const end = firstFrom(many, ({ clientId }) => clientId > one.clientId, at);
-    for (; at < end; at++) all.push(many[at] as T);
-    all.push(one);
-  }
-  for (; at < many.length; at++) all.push(many[at] as T);
-  return all;
-}
-
-/** Where those begin that `isBehind` is true of: they are the last ones of the list. */
-export function firstFrom<T>(
-  list: readonly T[],
-  isBehind: (one: T) => boolean,
-  fromIndex = 0,
-): number {
-  let low = fromIndex;
-  let high = list.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (isBehind(list[middle] as T)) high = middle;
-    else low = middle + 1;
-  }
-  return low;
 }

@@ -1,5 +1,5 @@
 // What a closed session leaves behind, and the form in which the table keeps it of each of very many:
-// one short string, a sixth of an object with a Map of times, which the collector does not look into.
+// varints as latin1, of in flight, dropped, then shard and time of each position, by shard.
 
 import { ByteWriter } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
@@ -13,32 +13,31 @@ export type ClosedState = {
 /** The same for who only asks for the times of shards. */
 export type StateView = Omit<ClosedState, "cursor"> & { readonly cursor: Pick<Positions, "get"> };
 
-declare const packed: unique symbol;
-
-/** Varints, as latin1: in flight, dropped, then shard and time of each position, by shard. */
-export type PackedState = string & { readonly [packed]: true };
-
 const headCount = 2;
 /** Scratch of one call. */
 const writer = new ByteWriter();
 
-export function packState({ cursor, inFlight, dropped }: ClosedState): PackedState {
+/** "" of one that is not known. */
+export function packState(state: ClosedState | undefined): string {
+  if (state === undefined) return "";
+  const { cursor, inFlight, dropped } = state;
   writer.reset();
   writer.varint(inFlight).varint(dropped);
   for (const [shard, timeUs] of [...cursor].sort(([a], [b]) => a - b)) {
     writer.varint(shard).varint(timeUs);
   }
-  return writer.finish().toString("latin1") as PackedState;
+  return writer.finish().toString("latin1");
 }
 
-export function viewState(state: PackedState): StateView {
+export function viewState(state: string): StateView | undefined {
+  if (state === "") return undefined;
   const numbers = numbersOf(state);
   const cursor = { get: (shard: number) => timeOf(numbers, shard) };
   return { cursor, inFlight: numbers[0] as number, dropped: numbers[1] as number };
 }
 
 /** Without a buffer in between: an operator's search asks for those of all sessions. */
-function numbersOf(state: PackedState): number[] {
+function numbersOf(state: string): number[] {
   const numbers: number[] = [];
   for (let at = 0; at < state.length; ) {
     let value = 0;

@@ -44,21 +44,11 @@ import {
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
-import { type ClosedState, packState } from "./closed-state.ts";
+import type { ClosedState } from "./closed-state.ts";
+import { hasBacklog, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
 import { readLeftStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
-import {
-  countOf,
-  filtersIn,
-  hasBacklog,
-  isConnectedSomewhere,
-  isMatch,
-  isUnknown,
-  type SessionTable,
-  stateOf,
-  type TableEntry,
-  waitingBehind,
-} from "./table.ts";
+import type { SessionTable } from "./table.ts";
 import { gentleSlices, searchSlices } from "./turns.ts";
 
 export type InspectorParts = {
@@ -145,14 +135,14 @@ export class Inspector implements SessionInspector {
 
   filtersOf(clientId: string): Iterable<string> {
     const entry = this.#parts.table.get(clientId);
-    return entry === undefined ? [] : filtersIn(entry);
+    return entry === undefined ? [] : entry.listFilters();
   }
 
   async subscriptionCount(prefix: string): Promise<number> {
     const slices = gentleSlices(this.#parts.context.clock);
     let count = 0;
     for (const entry of this.#parts.table.behind(prefix, "")) {
-      count += countOf(entry);
+      count += entry.filterCount;
       const pause = slices.looked(1);
       if (pause !== undefined) await pause;
     }
@@ -166,7 +156,7 @@ export class Inspector implements SessionInspector {
     let count = 0;
     const slices = gentleSlices(clock);
     for (const entry of table.behind("", "")) {
-      const pause = slices.looked(1 + entry.filters.size);
+      const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
       const waiting = waitingBehind(entry, store, clock.wallUs());
       const isBehind = [...waiting].some(([shard, atUs]) => atUs < (untilUs.get(shard) ?? 0));
@@ -211,7 +201,7 @@ export class Inspector implements SessionInspector {
     const lanes = new Lanes(lanesMax);
     let failure: unknown;
     for (const entry of table.behind("", "")) {
-      const pause = slices.looked(1 + entry.filters.size);
+      const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
       await this.#learn([entry]);
       const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
@@ -275,7 +265,7 @@ export class Inspector implements SessionInspector {
     const slices = searchSlices(clock);
     const at = { store, nowUs: clock.wallUs() };
     for (const entry of table.among(query)) {
-      const pause = slices.looked(1 + entry.filters.size);
+      const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) {
         await pause;
         at.nowUs = clock.wallUs();
@@ -292,13 +282,12 @@ export class Inspector implements SessionInspector {
   /** Reads what only the store knows: of a session at another node each time, else once. */
   async #learn(entries: readonly TableEntry[]): Promise<void> {
     const lanes = new Lanes(lanesMax);
-    const unknown = entries.filter(isUnknown);
+    const unknown = entries.filter((entry) => entry.isUnknown);
     if (unknown.length === 0) return;
     for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
       await lanes.run(async () => {
         const stored = await this.#read(entry.clientId).catch(() => undefined);
-        if (stored !== undefined && isUnknown(entry))
-          entry.closed = packState(closedStateOf(stored));
+        if (stored !== undefined) entry.learned(closedStateOf(stored));
       });
     }
     await lanes.idle();
@@ -316,8 +305,7 @@ export class Inspector implements SessionInspector {
     const closed = closedEntry === undefined ? undefined : decodeClosed(closedEntry.value);
     const countMax = this.#parts.context.settings.subscriptionsMax;
     const subs = await shard.list(keys.subPrefix, { countMax });
-    const { connected } = entry;
-    const state = stateOf(entry);
+    const { connected, state } = entry;
     const nowUs = clock.wallUs();
     const createdUs = claim.incarnation === 0 ? claimEntry.timeUs : claim.incarnation;
     const waiting = [...waitingBehind(entry, store, nowUs).values()];
@@ -326,7 +314,7 @@ export class Inspector implements SessionInspector {
     return {
       clientId,
       user: claim.user,
-      state: isConnectedSomewhere(entry) ? "connected" : "offline",
+      state: entry.isConnectedSomewhere ? "connected" : "offline",
       node: entry.elsewhere?.node,
       createdUs,
       closedUs: connected === undefined ? closed?.closedUs : undefined,

@@ -9,8 +9,8 @@ import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapShard, Store } from "../../store/index.ts";
 import { decodeCursor } from "../core/records.ts";
 import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
-import { type ClosedState, packState } from "./closed-state.ts";
-import { isUnknown, type TableEntry } from "./table.ts";
+import type { ClosedState } from "./closed-state.ts";
+import type { TableEntry } from "./entry.ts";
 
 /** Some thirty sessions at rest; little beside the cost of a call where only one is wanted. */
 const pageKeysMax = 128;
@@ -19,7 +19,7 @@ const pageKeysMax = 128;
 const laneSessionsMin = 64;
 
 /**
- * Gives entries without a connection here their `closed`; resolves with those that still lack it.
+ * Gives entries without a connection here their state; resolves with those that still lack it.
  * `lanesMax`: pages of one shard that are read at the same time. Each waits for several turns of the
  * loop, which the checkpoint behind a replay makes long.
  */
@@ -52,11 +52,10 @@ async function readLane(shard: MapShard, entries: readonly TableEntry[]): Promis
   const left: TableEntry[] = [];
   for (const [prefix, entry] of wanted) {
     // The start and a search read the same ones.
-    if (!isUnknown(entry)) continue;
+    if (!entry.isUnknown) continue;
     for (const [found, state] of await readPage(shard, prefix, wanted)) {
-      const owner = wanted.get(found) as TableEntry;
+      wanted.get(found)?.learned(state);
       wanted.delete(found);
-      if (isUnknown(owner)) owner.closed = packState(state);
     }
     if (wanted.delete(prefix)) left.push(entry);
   }

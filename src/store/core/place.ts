@@ -26,7 +26,7 @@ export type Place = {
   /** What summaries hold of the topic, made with the first. */
   keys: readonly number[] | undefined;
   /** The filters that match the topic, as of this version of them. */
-  matches: readonly unknown[];
+  matches: readonly number[];
   matchesVersion: number;
 };
 

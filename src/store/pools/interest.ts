@@ -1,23 +1,24 @@
 // Durable interest and the trie of all filters that somebody reads with.
 //
-// One entry per filter text, shared by every subscriber of that text. An entry knows, per log
+// One row per filter text, shared by every subscriber of that text. A row knows, per log
 // shard, the commit time of the last TTV that matched it: a reader at or past it has nothing left
 // to read, so that going to the tail is a comparison and not a scan. Beside it stands how long what
 // matched lasts, so that what has expired unread is not counted as waiting.
-// The times are saved by checkpoints and brought up to date by replay; where an entry is younger
+// The times are saved by checkpoints and brought up to date by replay; where a filter is younger
 // than the saved rows, the checkpoint's own time is an upper bound.
 // A shard to which nothing is published takes no checkpoints, however many filters come and go: what
 // never got a row leaves nothing behind that would wait for one.
+// Most filters are of clients that are away: only one that somebody reads with has an object.
 
-import { assert, readU64, SlimSet } from "../../base/index.ts";
-import { CachedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
+import { assert, NumberColumn, readU64, SlimSet } from "../../base/index.ts";
+import { CachedTrie, PackedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
 import type { FilterRow, InterestFace, NotedTopic, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
 import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import type { FillInSteps } from "../durable-kv.ts";
 import { rowPrefix, type ShardStore } from "../shard-store.ts";
-import { MatchTimesTable, type RowTimes, rowState, timesAt } from "./match-times.ts";
+import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
 
 /** Topics were checked at the door; here only memory is at stake. */
 const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
@@ -25,52 +26,22 @@ const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 /** Topics whose matches are remembered; all are forgotten when one more comes. */
 const knownTopicsMax = 10_000;
 /** A place keeps its list beyond the bounds of the trie, also one that is out of date. */
-const placedEntriesMax = 8;
+const placedRowsMax = 8;
 const none: readonly never[] = [];
 /** Rows of a checkpoint that are made in one turn, some 300 us of work: messages go on meanwhile. */
 export const rowsPerStepMax = 100;
 
-export class FilterEntry<Use> {
-  readonly text: string;
-  /** Where its times stand, in each shard. */
+/** A filter while somebody reads with it. */
+export type FilterEntry<Use> = {
+  readonly filter: TopicFilter;
   readonly row: FilterRow;
-  /** Durable subscriptions of this text. */
-  refs = 0;
-  /** While somebody reads with it. Most filters are of clients that are away: they keep no words. */
-  #read: { readonly filter: TopicFilter; readonly uses: SlimSet<Use> } | undefined;
+  readonly uses: SlimSet<Use>;
+};
 
-  constructor(text: string, row: FilterRow) {
-    this.text = text;
-    this.row = row;
-  }
-
-  /** Parsed anew where nobody reads with it. */
-  get filter(): TopicFilter {
-    return this.#read?.filter ?? parseTopicFilter(this.text, topicLimits);
-  }
-
-  get isRead(): boolean {
-    return this.#read !== undefined;
-  }
-
-  /** Subscribers that read with it now. */
-  get uses(): Iterable<Use> {
-    return this.#read?.uses.values() ?? none;
-  }
-
-  addUse(use: Use): void {
-    this.#read ??= { filter: this.filter, uses: new SlimSet() };
-    this.#read.uses.add(use);
-  }
-
-  removeUse(use: Use): void {
-    this.#read?.uses.delete(use);
-    if (this.#read?.uses.size === 0) this.#read = undefined;
-  }
-}
-
-type Flushed<Use> = {
-  readonly entries: ReadonlyArray<FilterEntry<Use>>;
+type Flushed = {
+  readonly rows: readonly FilterRow[];
+  /** Whose they were, of rows that have become free since. */
+  readonly released: Map<FilterRow, string>;
   readonly gone: readonly string[];
 };
 
@@ -87,19 +58,23 @@ export type LostIn = {
 export class InterestTable<Use> implements InterestFace {
   readonly #shards: ShardNumber[] = [];
   readonly #ordinals = new Map<ShardNumber, number>();
-  readonly #entries = new Map<string, FilterEntry<Use>>();
-  readonly #trie = new CachedTrie(knownTopicsMax, (entries: Array<FilterEntry<Use>>) => entries);
+  readonly #filters = new PackedTrie();
+  readonly #trie = new CachedTrie(knownTopicsMax, (rows: FilterRow[]) => rows, this.#filters);
+  /** Durable subscriptions of each. */
+  readonly #refs = new NumberColumn();
+  readonly #entries = new Map<FilterRow, FilterEntry<Use>>();
   readonly #times = new MatchTimesTable();
   /**
    * By shard ordinal: filters without a subscription any more, whose rows are to be deleted. Undefined
    * once the shard is gone.
    */
   readonly #gone: Array<Set<string> | undefined> = [];
-  /** By row; undefined where it is free. */
-  readonly #rows: Array<FilterEntry<Use> | undefined> = [];
+  #rowsEnd = 1;
   readonly #freeRows: number[] = [];
   /** By shard ordinal: filters whose rows a checkpoint is writing or deleting. */
-  readonly #flushing: Array<Flushed<Use> | undefined> = [];
+  readonly #flushing: Array<Flushed | undefined> = [];
+  /** Of each load that is under way: 1 for the filters that it has met. */
+  readonly #loads = new Set<NumberColumn>();
   /** By shard ordinal, for one call of `anyWaits`, which asks for millions of filters. */
   readonly #readTo: number[] = [];
   readonly #appliedUs: (ordinal: number) => number;
@@ -137,7 +112,7 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   get filterCount(): number {
-    return this.#entries.size;
+    return this.#filters.filterCount;
   }
 
   /** Rows that wait for checkpoints, over all shards. */
@@ -155,42 +130,38 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   wants(topic: string | NotedTopic): boolean {
-    const entries =
-      typeof topic === "string"
-        ? this.#entriesOf(topic)
-        : this.entriesAt(topic.text, notedPlace(topic));
-    for (const entry of entries) if (entry.refs > 0) return true;
+    const rows =
+      typeof topic === "string" ? this.#rowsOf(topic) : this.rowsAt(topic.text, notedPlace(topic));
+    for (const row of rows) if (this.#isCounted(row)) return true;
     return false;
   }
 
-  add(filter: string, start: Positions): void {
-    const entry = this.#entryFor(filter, start);
-    entry.refs++;
-    if (entry.refs !== 1) return;
+  add(filter: string, start: Positions): FilterRow {
+    const row = this.rowOf(filter) ?? this.#enter(filter, start);
+    if (this.#refs.add(row, 1) !== 1) return row;
     // Its row was removed with the last subscription, or never was; unless that is still to be done.
     for (const [ordinal, gone] of this.#gone.entries()) {
-      const state = gone?.delete(filter) ? rowState.stale : rowState.missing;
-      this.#times.mark(ordinal, entry.row, state);
+      this.#times.mark(ordinal, row, gone?.delete(filter) ? rowState.stale : rowState.missing);
     }
+    return row;
   }
 
   remove(filter: string): void {
-    const entry = this.#entries.get(filter);
-    assert(entry !== undefined && entry.refs > 0, `interest in ${filter} was not counted`);
-    entry.refs--;
-    if (entry.refs > 0) return;
+    const row = this.rowOf(filter);
+    assert(row !== undefined && this.#isCounted(row), `interest in ${filter} was not counted`);
+    if (this.#refs.add(row, -1) > 0) return;
     for (const [ordinal, gone] of this.#gone.entries()) {
-      if (this.#times.state(ordinal, entry.row) !== rowState.missing) gone?.add(filter);
-      this.#times.mark(ordinal, entry.row, rowState.current);
+      if (this.#times.state(ordinal, row) !== rowState.missing) gone?.add(filter);
+      this.#times.mark(ordinal, row, rowState.current);
     }
-    this.#release(entry);
+    this.#release(row, filter);
   }
 
   lastMatchUs(filter: string, shard: ShardNumber): number | undefined {
     const ordinal = this.#ordinals.get(shard);
-    const entry = this.#entries.get(filter);
-    if (ordinal === undefined || entry === undefined) return undefined;
-    return this.lastMatchOf(entry, ordinal);
+    const row = this.rowOf(filter);
+    if (ordinal === undefined || row === undefined) return undefined;
+    return this.#times.lastMatchUs(ordinal, row);
   }
 
   /** The same of an entry that somebody uses. */
@@ -199,79 +170,91 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   mayWait(
-    filter: string,
+    filter: string | FilterRow,
     shard: ShardNumber,
     { afterUs, nowUs }: { readonly afterUs: number; readonly nowUs: number },
   ): boolean | undefined {
     const ordinal = this.#ordinals.get(shard);
-    const entry = this.#entries.get(filter);
-    if (ordinal === undefined || entry === undefined) return undefined;
-    return this.#times.mayWait(ordinal, entry.row, afterUs, nowUs);
+    const row = typeof filter === "string" ? this.rowOf(filter) : filter;
+    if (ordinal === undefined || row === undefined) return undefined;
+    return this.#times.mayWait(ordinal, row, afterUs, nowUs);
   }
 
   rowOf(filter: string): FilterRow | undefined {
-    return this.#entries.get(filter)?.row;
+    return this.#filters.find(filter);
   }
 
-  anyWaits(
-    rows: ReadonlyArray<FilterRow | undefined>,
-    after: Pick<Positions, "get">,
-    nowUs: number,
-  ): boolean {
+  filterAt(row: FilterRow): string {
+    assert(this.#filters.has(row), "a row of no filter is asked for");
+    return this.#filters.wordsOf(row).join("/");
+  }
+
+  anyWaits(rows: readonly FilterRow[], after: Pick<Positions, "get">, nowUs: number): boolean {
     const readTo = this.#readTo;
     readTo.fill(Number.POSITIVE_INFINITY);
     for (const [shard, ordinal] of this.#ordinals) readTo[ordinal] = after.get(shard) ?? 0;
-    for (const row of rows) {
-      if (row === undefined || this.#times.anyWaits(row, readTo, nowUs)) return true;
-    }
+    for (const row of rows) if (this.#times.anyWaits(row, readTo, nowUs)) return true;
     return false;
   }
 
   /** A subscriber reads with this filter from now on. */
   addUse(filter: string, start: Positions, use: Use): FilterEntry<Use> {
-    const entry = this.#entryFor(filter, start);
-    entry.addUse(use);
+    const row = this.rowOf(filter) ?? this.#enter(filter, start);
+    let entry = this.#entries.get(row);
+    if (entry === undefined) {
+      entry = { filter: parseTopicFilter(filter, topicLimits), row, uses: new SlimSet() };
+      this.#entries.set(row, entry);
+    }
+    entry.uses.add(use);
     return entry;
   }
 
-  removeUse(entry: FilterEntry<Use>, use: Use): void {
-    entry.removeUse(use);
-    this.#release(entry);
+  removeUse({ filter, row, uses }: FilterEntry<Use>, use: Use): void {
+    if (!uses.delete(use) || uses.size > 0) return;
+    this.#entries.delete(row);
+    this.#release(row, filter.text);
   }
 
-  /** A TTV is applied: notes its time in the entries that it matches. Topics share their list. */
+  /** A TTV is applied: notes its time for the filters that it matches; gives those that are read. */
   match(
     ordinal: number,
     { topic, expiryUs }: Matchable,
     timeUs: number,
   ): ReadonlyArray<FilterEntry<Use>> {
-    const entries = this.#entriesOf(topic);
-    this.matched(ordinal, entries, timeUs, expiryUs);
-    return entries;
+    return this.matched(ordinal, this.#rowsOf(topic), timeUs, expiryUs);
   }
 
-  /** The first half of `match`, without a look-up while the filters stay the same. */
-  entriesAt(topic: string, place: Place | undefined): ReadonlyArray<FilterEntry<Use>> {
+  /**
+   * The first half of `match`, without a look-up while the filters stay the same; it holds as long.
+   * Topics share their list.
+   */
+  rowsAt(topic: string, place: Place | undefined): readonly FilterRow[] {
     const { version } = this.#trie;
-    if (place?.matchesVersion === version) return place.matches as ReadonlyArray<FilterEntry<Use>>;
-    const entries = this.#entriesOf(topic);
-    if (place === undefined || entries.length > placedEntriesMax) return entries;
-    place.matches = entries;
+    if (place?.matchesVersion === version) return place.matches;
+    const rows = this.#rowsOf(topic);
+    if (place === undefined || rows.length > placedRowsMax) return rows;
+    place.matches = rows;
     place.matchesVersion = version;
-    return entries;
+    return rows;
   }
 
   /** The second half: enough for the last one of several that match the same. */
   matched(
     ordinal: number,
-    entries: ReadonlyArray<FilterEntry<Use>>,
+    rows: readonly FilterRow[],
     timeUs: number,
     expiryUs: number,
-  ): void {
-    for (const entry of entries) {
-      this.#times.matched(ordinal, entry.row, timeUs, expiryUs);
-      if (entry.refs > 0) this.#times.outdate(ordinal, entry.row);
+  ): ReadonlyArray<FilterEntry<Use>> {
+    let read: Array<FilterEntry<Use>> | undefined;
+    for (const row of rows) {
+      this.#times.matched(ordinal, row, timeUs, expiryUs);
+      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
+      const entry = this.#entries.get(row);
+      if (entry === undefined) continue;
+      if (read === undefined) read = [entry];
+      else read.push(entry);
     }
+    return read ?? none;
   }
 
   /**
@@ -279,57 +262,52 @@ export class InterestTable<Use> implements InterestFace {
    * nobody who may have wanted them has read all: it counts as the last match.
    */
   lost(ordinal: number, streams: readonly LostIn[]): void {
-    for (const { filter, row, refs } of this.#entries.values()) {
+    for (const row of this.#rows()) {
+      let words: string[] | undefined;
       for (const stream of streams) {
         if (this.#times.lastMatchUs(ordinal, row) >= stream.untilUs) continue;
-        if (coverOf(stream, filter.words) === "none") continue;
-        this.#times.matched(ordinal, row, stream.untilUs, 0);
-        if (refs > 0) this.#times.outdate(ordinal, row);
+        words ??= this.#filters.wordsOf(row);
+        if (coverOf(stream, words) !== "none") this.matched(ordinal, [row], stream.untilUs, 0);
       }
     }
   }
 
   /** Nobody has matched what was applied up to here: any filter may have matched last there. */
   mayHaveMatched(ordinal: number, untilUs: number): void {
-    for (const { row, refs } of this.#entries.values()) {
+    for (const row of this.#rows()) {
       const { lastMatchUs, lastLastingUs, expiredUs } = this.#times.get(ordinal, row);
       this.#times.set(ordinal, row, {
         lastMatchUs: Math.max(lastMatchUs, untilUs),
         lastLastingUs: Math.max(lastLastingUs, untilUs),
         expiredUs,
       });
-      if (refs > 0) this.#times.outdate(ordinal, row);
+      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
     }
   }
 
-  /** Before a shard is replayed: the saved times of the filters that exist by now. */
+  /** Before a shard is replayed: the saved times of the filters, which may come and go meanwhile. */
   async load(ordinal: number, store: ShardStore): Promise<void> {
-    // Lists, and no object for each: there may be a million, in each shard.
-    const texts: string[] = [];
-    const times: number[] = [];
-    await store.scan(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
-      const { lastMatchUs, lastLastingUs, expiredUs } = decodeRow(value);
-      texts.push(key.toString("utf8", 1));
-      times.push(lastMatchUs, lastLastingUs, expiredUs);
-    });
-    const isSaved = new Uint8Array(this.#rows.length);
-    for (const [at, text] of texts.entries()) {
-      const entry = this.#entries.get(text);
-      if (entry === undefined || entry.refs === 0) this.#gone[ordinal]?.add(text);
-      if (entry === undefined) continue;
-      const { row, refs } = entry;
-      isSaved[row] = 1;
-      this.#times.set(ordinal, row, timesAt(times, 3 * at));
-      if (refs > 0 && this.#times.state(ordinal, row) !== rowState.current) {
-        this.#times.mark(ordinal, row, rowState.stale);
-      }
+    const met = new NumberColumn();
+    this.#loads.add(met);
+    try {
+      await store.scan(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
+        const text = key.toString("utf8", 1);
+        const row = this.rowOf(text);
+        if (row === undefined || !this.#isCounted(row)) this.#gone[ordinal]?.add(text);
+        if (row === undefined) return;
+        met.set(row, 1);
+        this.#times.set(ordinal, row, decodeRow(value));
+        this.#times.mark(ordinal, row, rowState.current);
+      });
+    } finally {
+      this.#loads.delete(met);
     }
-    for (const { row, refs } of this.#entries.values()) {
-      if (isSaved[row] === 1) continue;
+    for (const row of this.#rows()) {
+      if (met.get(row) === 1) continue;
       const latestUs = Math.max(this.#times.lastMatchUs(ordinal, row), store.checkpoint.timeUs);
       this.#times.set(ordinal, row, matchedAt(latestUs));
       // A filter without a row gets one, so that the next start knows it exactly.
-      if (refs > 0) this.#times.mark(ordinal, row, rowState.missing);
+      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
     }
   }
 
@@ -337,17 +315,14 @@ export class InterestTable<Use> implements InterestFace {
   capture(ordinal: number): FillInSteps {
     const rows = this.#times.takeDirty(ordinal);
     const timesOf = this.#times.copy(ordinal, rows);
-    const entries = rows.map((row) => {
-      const entry = this.#rows[row];
-      assert(entry !== undefined, "a row of no filter waits for a checkpoint");
-      return entry;
-    });
     const gone = [...(this.#gone[ordinal] ?? none)];
     this.#gone[ordinal]?.clear();
-    this.#flushing[ordinal] = { entries, gone };
+    const released = new Map<FilterRow, string>();
+    this.#flushing[ordinal] = { rows, released, gone };
+    const textOf = (row: FilterRow): string => released.get(row) ?? this.filterAt(row);
     return function* (batch) {
-      for (const [at, { text }] of entries.entries()) {
-        batch.put(keyOf(text), encodeRow(timesOf(at)));
+      for (const [at, row] of rows.entries()) {
+        batch.put(keyOf(textOf(row)), encodeRow(timesOf(at)));
         if ((at + 1) % rowsPerStepMax === 0) yield;
       }
       for (const [at, text] of gone.entries()) {
@@ -362,43 +337,48 @@ export class InterestTable<Use> implements InterestFace {
     this.#flushing[ordinal] = undefined;
     if (committed || flushed === undefined) return;
     // Part of them may have been written.
-    for (const text of [...flushed.entries.map((entry) => entry.text), ...flushed.gone]) {
-      const entry = this.#entries.get(text);
-      const isCounted = entry !== undefined && entry.refs > 0;
-      if (isCounted) this.#times.mark(ordinal, entry.row, rowState.stale);
+    const texts = flushed.rows.map((row) => flushed.released.get(row) ?? this.filterAt(row));
+    for (const text of [...texts, ...flushed.gone]) {
+      const row = this.rowOf(text);
+      if (row !== undefined && this.#isCounted(row)) this.#times.mark(ordinal, row, rowState.stale);
       else this.#gone[ordinal]?.add(text);
     }
   }
 
-  /** Every message asks twice, when it is cooked and when it is applied. */
-  #entriesOf(topic: string): ReadonlyArray<FilterEntry<Use>> {
-    return this.#entries.size === 0 ? none : this.#trie.match(topic);
+  #isCounted(row: FilterRow): boolean {
+    return this.#refs.get(row) > 0;
   }
 
-  #entryFor(text: string, start: Positions): FilterEntry<Use> {
-    const known = this.#entries.get(text);
-    if (known !== undefined) return known;
-    const row = this.#freeRows.pop() ?? this.#rows.length;
+  *#rows(): Iterable<FilterRow> {
+    for (let row = 1; row < this.#rowsEnd; row++) if (this.#filters.has(row)) yield row;
+  }
+
+  /** Every message asks twice, when it is cooked and when it is applied. */
+  #rowsOf(topic: string): readonly FilterRow[] {
+    return this.filterCount === 0 ? none : this.#trie.match(topic);
+  }
+
+  #enter(text: string, start: Positions): FilterRow {
     const filter = parseTopicFilter(text, topicLimits);
-    const entry = new FilterEntry<Use>(text, row);
-    this.#rows[row] = entry;
-    this.#entries.set(text, entry);
+    const row = this.#freeRows.pop() ?? this.#rowsEnd++;
     this.#times.reach(row);
     for (const [ordinal, shard] of this.#shards.entries()) {
       // What was applied before nobody has matched with this filter: it may have matched, and last.
       const latestUs = Math.max(start.get(shard) ?? 0, this.#appliedUs(ordinal));
       this.#times.set(ordinal, row, matchedAt(latestUs));
     }
-    this.#trie.add(filter, entry);
-    return entry;
+    this.#trie.add(filter, row);
+    return row;
   }
 
-  #release(entry: FilterEntry<Use>): void {
-    if (entry.refs > 0 || entry.isRead) return;
-    this.#trie.remove(entry.filter, entry);
-    this.#entries.delete(entry.text);
-    this.#rows[entry.row] = undefined;
-    this.#freeRows.push(entry.row);
+  #release(row: FilterRow, text: string): void {
+    if (this.#isCounted(row) || this.#entries.has(row)) return;
+    this.#trie.remove(parseTopicFilter(text, topicLimits), row);
+    this.#freeRows.push(row);
+    for (const met of this.#loads) met.set(row, 0);
+    for (const flushed of this.#flushing) {
+      if (flushed?.released.has(row) === false) flushed.released.set(row, text);
+    }
   }
 }
 

@@ -2,12 +2,13 @@
 // filters: arrays of their own would be most of what a filter costs, and a walk over all filters would
 // miss the processor's cache for each shard of each.
 //
-// Beside the times stands whether the filter's row in the shard store is out of date.
+// Beside the times stands whether the filter's row in the shard store is out of date. Where nothing
+// that expires has matched, which is mostly so, the last match says all.
 
 /** Rows come in blocks of so many, so that growing never copies what is there. */
 const blockBits = 10;
 const blockRows = 1 << blockBits;
-/** Of a row and shard: last match, last match that never expires, expiry of the others. */
+/** Of a copy: last match, last match that never expires, expiry of the others. */
 const columns = 3;
 /** Room for so many shards at a time: with more of them all rows are copied once. */
 const shardsStep = 4;
@@ -33,7 +34,14 @@ export type RowTimes = {
   readonly expiredUs: number;
 };
 
-type Block = { readonly times: Float64Array; readonly states: Uint8Array };
+/** Each by row, then shard. */
+type Block = {
+  readonly states: Uint8Array;
+  readonly lastMatchUs: Float64Array;
+  /** The very same as `lastMatchUs` until there is `expiredUs`. */
+  lastLastingUs: Float64Array;
+  expiredUs: Float64Array | undefined;
+};
 
 export class MatchTimesTable {
   #blocks: Block[] = [];
@@ -61,44 +69,48 @@ export class MatchTimesTable {
   }
 
   get(ordinal: number, row: number): RowTimes {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    return timesAt(times, this.#at(ordinal, row) * columns);
+    const block = this.#blockOf(row);
+    const at = this.#at(ordinal, row);
+    return {
+      lastMatchUs: block.lastMatchUs[at] as number,
+      lastLastingUs: block.lastLastingUs[at] as number,
+      expiredUs: block.expiredUs?.[at] ?? 0,
+    };
   }
 
   set(ordinal: number, row: number, { lastMatchUs, lastLastingUs, expiredUs }: RowTimes): void {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    const at = this.#at(ordinal, row) * columns;
-    times[at] = lastMatchUs;
-    times[at + 1] = lastLastingUs;
-    times[at + 2] = expiredUs;
+    const block = this.#blockOf(row);
+    const at = this.#at(ordinal, row);
+    const isLasting = expiredUs === 0 && lastLastingUs === lastMatchUs;
+    if (!isLasting || block.expiredUs !== undefined) expiriesOf(block)[at] = expiredUs;
+    block.lastMatchUs[at] = lastMatchUs;
+    block.lastLastingUs[at] = lastLastingUs;
   }
 
   lastMatchUs(ordinal: number, row: number): number {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    return times[this.#at(ordinal, row) * columns] as number;
+    return this.#blockOf(row).lastMatchUs[this.#at(ordinal, row)] as number;
   }
 
   /** Something matched at `timeUs`, which never expires, or at `expiryUs`. */
   matched(ordinal: number, row: number, timeUs: number, expiryUs: number): void {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    const at = this.#at(ordinal, row) * columns;
-    times[at] = timeUs;
-    if (expiryUs === 0) times[at + 1] = timeUs;
-    else if (expiryUs > (times[at + 2] as number)) times[at + 2] = expiryUs;
+    const block = this.#blockOf(row);
+    const at = this.#at(ordinal, row);
+    if (expiryUs === 0) block.lastLastingUs[at] = timeUs;
+    else expiriesOf(block)[at] = Math.max(expiryUs, block.expiredUs?.[at] ?? 0);
+    block.lastMatchUs[at] = timeUs;
   }
 
   /** Something that matched after `afterUs` may still wait, not expired at `nowUs`. */
   mayWait(ordinal: number, row: number, afterUs: number, nowUs: number): boolean {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    return waits(times, this.#at(ordinal, row) * columns, afterUs, nowUs);
+    return waits(this.#blockOf(row), this.#at(ordinal, row), afterUs, nowUs);
   }
 
   /** The same in any shard; `readTo` is by ordinal. */
   anyWaits(row: number, readTo: readonly number[], nowUs: number): boolean {
-    const { times } = this.#blocks[row >>> blockBits] as Block;
-    let at = this.#at(0, row) * columns;
-    for (let ordinal = 0; ordinal < readTo.length; ordinal++, at += columns) {
-      if (waits(times, at, readTo[ordinal] as number, nowUs)) return true;
+    const block = this.#blockOf(row);
+    const at = this.#at(0, row);
+    for (let ordinal = 0; ordinal < readTo.length; ordinal++) {
+      if (waits(block, at + ordinal, readTo[ordinal] as number, nowUs)) return true;
     }
     return false;
   }
@@ -111,12 +123,12 @@ export class MatchTimesTable {
   }
 
   state(ordinal: number, row: number): RowState {
-    const { states } = this.#blocks[row >>> blockBits] as Block;
+    const { states } = this.#blockOf(row);
     return states[this.#at(ordinal, row)] as RowState;
   }
 
   mark(ordinal: number, row: number, state: RowState): void {
-    const { states } = this.#blocks[row >>> blockBits] as Block;
+    const { states } = this.#blockOf(row);
     const at = this.#at(ordinal, row);
     const wasDirty = states[at] === rowState.current ? 0 : 1;
     const isDirty = state === rowState.current ? 0 : 1;
@@ -144,11 +156,16 @@ export class MatchTimesTable {
     const copied = new Float64Array(rows.length * columns);
     let to = 0;
     for (const row of rows) {
-      const { times } = this.#blocks[row >>> blockBits] as Block;
-      const at = this.#at(ordinal, row) * columns;
-      for (let column = 0; column < columns; column++) copied[to++] = times[at + column] as number;
+      const { lastMatchUs, lastLastingUs, expiredUs } = this.get(ordinal, row);
+      copied[to++] = lastMatchUs;
+      copied[to++] = lastLastingUs;
+      copied[to++] = expiredUs;
     }
     return (place) => timesAt(copied, place * columns);
+  }
+
+  #blockOf(row: number): Block {
+    return this.#blocks[row >>> blockBits] as Block;
   }
 
   #at(ordinal: number, row: number): number {
@@ -157,7 +174,7 @@ export class MatchTimesTable {
 }
 
 /** Of three numbers in a row. */
-export function timesAt(times: ArrayLike<number>, at: number): RowTimes {
+function timesAt(times: ArrayLike<number>, at: number): RowTimes {
   return {
     lastMatchUs: times[at] as number,
     lastLastingUs: times[at + 1] as number,
@@ -165,23 +182,34 @@ export function timesAt(times: ArrayLike<number>, at: number): RowTimes {
   };
 }
 
-function waits(times: Float64Array, at: number, afterUs: number, nowUs: number): boolean {
-  if ((times[at] as number) <= afterUs) return false;
-  return (times[at + 1] as number) > afterUs || (times[at + 2] as number) > nowUs;
+function waits(block: Block, at: number, afterUs: number, nowUs: number): boolean {
+  if ((block.lastMatchUs[at] as number) <= afterUs) return false;
+  return (block.lastLastingUs[at] as number) > afterUs || (block.expiredUs?.[at] ?? 0) > nowUs;
 }
 
 function createBlock(room: number): Block {
-  const count = blockRows * room;
-  return { times: new Float64Array(count * columns), states: new Uint8Array(count) };
+  const lastMatchUs = new Float64Array(blockRows * room);
+  const states = new Uint8Array(blockRows * room);
+  return { states, lastMatchUs, lastLastingUs: lastMatchUs, expiredUs: undefined };
 }
 
-function widened({ times, states }: Block, before: number, room: number): Block {
+function expiriesOf(block: Block): Float64Array {
+  if (block.expiredUs === undefined) {
+    block.lastLastingUs = block.lastMatchUs.slice();
+    block.expiredUs = new Float64Array(block.lastMatchUs.length);
+  }
+  return block.expiredUs;
+}
+
+function widened(narrow: Block, before: number, room: number): Block {
   const block = createBlock(room);
-  for (let row = 0; row < blockRows; row++) {
-    const from = row * before;
-    block.states.set(states.subarray(from, from + before), row * room);
-    const values = times.subarray(from * columns, (from + before) * columns);
-    block.times.set(values, row * room * columns);
+  if (narrow.expiredUs !== undefined) expiriesOf(block);
+  for (const column of ["states", "lastMatchUs", "lastLastingUs", "expiredUs"] as const) {
+    const [from, to] = [narrow[column], block[column]];
+    if (from === undefined || to === undefined) continue;
+    for (let at = 0; at < from.length; at++) {
+      to[Math.floor(at / before) * room + (at % before)] = from[at] as number;
+    }
   }
   return block;
 }

@@ -216,7 +216,40 @@ test("a place keeps the filters of its topic until they change, and never a long
   const topic = "a/b/c/d/e/f/g/h/i";
   for (let levels = 1; levels <= 9; levels++) {
     table.add(`${topic.slice(0, 2 * levels - 1)}/#`, nowhere);
-    expect(table.entriesAt(topic, place)).toHaveLength(levels);
+    expect(table.rowsAt(topic, place)).toHaveLength(levels);
     expect(place.matches).toHaveLength(Math.min(levels, 8));
   }
+});
+
+test("a start writes no row again that it has read", async () => {
+  const rows = new Rows();
+  const [before, table] = [createTable(), createTable()];
+  before.add("a", nowhere);
+  rows.takeFrom(before);
+  for (const filter of ["a", "new"]) table.add(filter, nowhere);
+  await table.load(0, rows.store);
+  expect(table.dirtyCount).toBe(1);
+});
+
+test("a filter that takes the place of another during a load may have matched up to the checkpoint", async () => {
+  const rows = new Rows();
+  const table = createTable();
+  table.add("a", nowhere);
+  rows.takeFrom(table);
+  Object.assign(rows.store.checkpoint, { timeUs: 70 });
+  const loading = table.load(0, rows.store);
+  table.remove("a");
+  table.add("b", nowhere);
+  await loading;
+  expect(table.lastMatchUs("b", 1)).toBe(70);
+});
+
+test("times and expiries of filters stay what they were when shards are added", () => {
+  const table = createTable(2);
+  for (const filter of ["a", "b"]) table.add(filter, nowhere);
+  table.match(1, lasting("a"), 10);
+  table.match(1, { topic: "b", expiryUs: 500 }, 20);
+  for (let shard = 3; shard <= 9; shard++) table.addShard(shard);
+  const waits = (filter: string, nowUs: number) => table.mayWait(filter, 2, { afterUs: 0, nowUs });
+  expect([waits("a", 500), waits("b", 499), waits("b", 500)]).toEqual([true, true, false]);
 });

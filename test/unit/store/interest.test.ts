@@ -131,7 +131,6 @@ test("many filters of one reader are judged as each is on each shard, expired on
     }
   }
   expect(found.size).toBe(2);
-  expect(store.interest.anyWaits([undefined], new Map(), 0)).toBe(true);
   expect(store.interest.anyWaits([], new Map(), 0)).toBe(false);
   expect(store.interest.rowOf("d")).toBeUndefined();
 });

@@ -1,0 +1,107 @@
+// One session of the table, and what can be said of it without reading.
+//
+// An entry is made for who asks, and may be kept: it always shows how its client stands now, and
+// nothing once that has no session.
+
+import type { FilterRow, Positions, Store } from "../../store/index.ts";
+import type { SessionQuery } from "../api.ts";
+import type { Owner } from "../core/records.ts";
+import { type ClosedState, packState, type StateView, viewState } from "./closed-state.ts";
+import type { ConnectedState, SessionColumns } from "./columns.ts";
+
+export class TableEntry {
+  /** "" where only filters of it have been met. */
+  readonly clientId: string;
+  readonly #columns: SessionColumns;
+  readonly #level: string;
+  readonly #firstRow: number;
+  readonly #deletedCount: number;
+
+  constructor(columns: SessionColumns, row: number, level = columns.levels.textOf(row)) {
+    this.clientId = columns.clientOf(row, level);
+    this.#columns = columns;
+    this.#level = level;
+    this.#firstRow = row;
+    this.#deletedCount = columns.deletedCount;
+  }
+
+  get connected(): ConnectedState | undefined {
+    return this.#columns.connected.get(this.#row);
+  }
+
+  /** Whose connection its client has, at another node of a cluster. */
+  get elsewhere(): Owner | undefined {
+    return this.#columns.elsewhere.get(this.#row);
+  }
+
+  get isConnectedSomewhere(): boolean {
+    return this.connected !== undefined || this.elsewhere !== undefined;
+  }
+
+  /** Only the store knows how it stands. */
+  get isUnknown(): boolean {
+    return this.#columns.isUnknown(this.#row);
+  }
+
+  /** Undefined where an end without notice has left it unknown. */
+  get state(): StateView | undefined {
+    return this.connected?.closedState ?? viewState(this.#columns.closed.get(this.#row));
+  }
+
+  /** Its filters above QoS 0 that are not shared; not to be kept. */
+  get counted(): readonly FilterRow[] {
+    return this.#columns.countedOf(this.#row);
+  }
+
+  /** Of all kinds. */
+  get filterCount(): number {
+    return this.#columns.filterCount(this.#row);
+  }
+
+  listFilters(): string[] {
+    return this.#columns.listFilters(this.#row);
+  }
+
+  /** What the store has said, unless something newer is known by now. */
+  learned(state: ClosedState): void {
+    if (this.isUnknown) this.#columns.closed.set(this.#row, packState(state));
+  }
+
+  get #row(): number {
+    const { deletedCount, levels } = this.#columns;
+    return deletedCount === this.#deletedCount ? this.#firstRow : levels.find(this.#level);
+  }
+}
+
+/** Whether a session is what a query asks for, as far as is known without reading. */
+export function isMatch(
+  entry: TableEntry,
+  { state, backlog, dropped }: SessionQuery,
+  { store, nowUs }: { readonly store: Store; readonly nowUs: number },
+): boolean {
+  if (state !== undefined && (state === "connected") !== entry.isConnectedSomewhere) return false;
+  if (dropped !== undefined && dropped !== (entry.state?.dropped ?? 0) > 0) return false;
+  return backlog === undefined || backlog === hasBacklog(entry, store, nowUs);
+}
+
+/** Where something may wait for a session that was not sent yet: how far it has read there. */
+export function waitingBehind(entry: TableEntry, store: Store, nowUs: number): Positions {
+  const found = new Map<number, number>();
+  if (!hasBacklog(entry, store, nowUs)) return found;
+  const { state, counted } = entry;
+  for (const shard of store.logShards) {
+    const when = { afterUs: state?.cursor.get(shard) ?? 0, nowUs };
+    const mayWait = (row: FilterRow): boolean => store.interest.mayWait(row, shard, when) ?? true;
+    if (counted.some(mayWait)) found.set(shard, when.afterUs);
+  }
+  return found;
+}
+
+/** By what matched last and how long it lasts: false is certain, but for a clock that goes back. */
+export function hasBacklog(entry: TableEntry, store: Store, nowUs: number): boolean {
+  const { connected } = entry;
+  if (connected !== undefined) return connected.hasBacklog;
+  const { state, counted } = entry;
+  if (state === undefined) return false;
+  return state.inFlight > 0 || store.interest.anyWaits(counted, state.cursor, nowUs);
+}
