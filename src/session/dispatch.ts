@@ -357,7 +357,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   #startLive(): Subscriber<Subscription> {
     const filters = this.#parts.host.filters();
-    return this.#context.store.subscribe({ filters, positions: this.#cursor, port: this });
+    const { store } = this.#context;
+    return store.subscribe({ filters, positions: this.#cursor, port: this, acrossRoutes: true });
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */

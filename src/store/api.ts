@@ -353,6 +353,11 @@ export type SubscriberOptions<T> = {
   readonly filters: readonly SubscriberFilter<T>[];
   readonly positions: Positions;
   readonly port: SubscriberPort<T>;
+  /**
+   * Keeps the order of a publisher and topic where the topic was routed to another database. A TTV
+   * that the port refuses may then hold up those of other shards. Default: each shard by itself.
+   */
+  readonly acrossRoutes?: boolean;
 };
 
 /** Filters that make a message worth keeping; counted by filter text, without sessions. */

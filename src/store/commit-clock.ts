@@ -24,6 +24,12 @@ export class StoreTime {
     return this.#time;
   }
 
+  /** A time above all that were given; none that is given later is below it. */
+  step(): number {
+    const time = this.read();
+    return time.after(time.nowUs);
+  }
+
   #tell(event: CommitTimeEvent): void {
     if (event.kind === "behind") this.#logger.warn("store.wall_clock_behind", event);
     else this.#logger.info("store.wall_clock_followed", event);

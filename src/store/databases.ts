@@ -35,6 +35,7 @@ import type { MapShard } from "./map/map-shard.ts";
 import { Membership } from "./membership.ts";
 import type { DatabaseChange, DatabaseSpec } from "./operator-api.ts";
 import type { UseTable } from "./pools/filter-use.ts";
+import { RouteOrder } from "./pools/route-order.ts";
 import { defaultDatabase, Routes } from "./routes.ts";
 import type { OpenLogShard, OpenMapShard, ShardOpener } from "./shard-opener.ts";
 
@@ -75,6 +76,8 @@ export type DatabasesParts = {
   readonly onClosing: (database: OpenDatabase) => void;
   /** The state of a log shard is another replica's; its tail was at `tailUs`. */
   readonly onMoved: (log: LogShard, tailUs: number) => void;
+  /** Routes have changed: `cut` is to run behind appends that still go by the former ones. */
+  readonly onRerouted: (cut: () => void) => void;
   /** Of replicas. */
   readonly fronts: ShardFronts | undefined;
   readonly place: ((log: LogShard) => PlacedLog) | undefined;
@@ -84,6 +87,7 @@ export type DatabasesParts = {
 
 export class Databases {
   readonly routes = new Routes();
+  readonly order = new RouteOrder();
   readonly #parts: DatabasesParts;
   readonly #open = new Map<string, OpenDatabase>();
   /** Of those, once somebody has asked. */
@@ -209,6 +213,8 @@ export class Databases {
     this.#open.set(record.name, database);
     this.#sources = undefined;
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
+    // Other nodes may route to it before this one does.
+    this.#cut();
     entered?.(database);
     return database;
   }
@@ -256,7 +262,23 @@ export class Databases {
     const { name, topics, shards } = database.record;
     this.#active.add(database);
     this.routes.set(name, this.isBarred(database) ? [] : topics, shards[0]);
+    this.#cut();
+    this.#parts.onRerouted(this.#cut);
   }
+
+  /**
+   * What was appended by now has lower times than what follows, and is applied before it. A start cuts
+   * too, so nothing of it is stored.
+   */
+  readonly #cut = (): void => {
+    const { fronts, opener } = this.#parts;
+    const databases = this.list.map(({ logs }) => logs).filter((logs) => logs.length > 0);
+    if (databases.length < 2) return this.order.set(databases, 0);
+    // Other nodes change their routes sooner or later than this one, and do not say when.
+    if (fronts !== undefined) return this.order.set(databases, Number.POSITIVE_INFINITY);
+    for (const { shard } of databases.flat()) shard.flush();
+    this.order.set(databases, opener.time.step());
+  };
 
   /** Its topics go elsewhere while `work` runs. @throws STORE_DATABASE_NOT_FOUND. */
   async barred(database: OpenDatabase, work: () => Promise<void>): Promise<void> {
@@ -352,6 +374,7 @@ export class Databases {
     this.#open.delete(name);
     this.#sources = undefined;
     this.#parts.onClosing(database);
+    this.#cut();
     for (const { shard } of database.shards) {
       this.#parts.checkpointer.unwatch(shard);
       shard.close(storeErrors.databaseDropped({ database: name }));

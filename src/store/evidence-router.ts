@@ -8,7 +8,7 @@
 // routed goes to the database that has it, wherever its topic leads by then; where none has it, it is
 // stored as a new one. So before a database goes, its evidence becomes that of `messages`.
 
-import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
+import { assertPresent, type CodedError, isCodedError, SlimMap } from "../base/index.ts";
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
 import { type EvidenceItem, itemOf } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
@@ -42,6 +42,8 @@ export class EvidenceRouter implements EvidenceFace {
 
   /** By publisher, while evidence is on its way: bounded by what the publisher may have in flight. */
   readonly #queues = new Map<string, Step[]>();
+  /** Those whose queue is older than the routes. */
+  readonly #heldBack = new Set<string>();
 
   constructor(parts: EvidenceRouterParts) {
     this.#parts = parts;
@@ -163,7 +165,8 @@ export class EvidenceRouter implements EvidenceFace {
     const { publisher, evidence, keep } = request;
     const home = this.#parts.home(publisher);
     if (!keep || evidence === undefined || !home.isRouted(itemOf(publisher, evidence))) {
-      home.append(request, done);
+      if (this.holdsBack(publisher)) this.#appendLast(home, request, done);
+      else home.append(request, done);
       return;
     }
     const item = { publisher, ...evidence };
@@ -171,6 +174,27 @@ export class EvidenceRouter implements EvidenceFace {
     const isOpenElsewhere = this.#queues.has(publisher) || this.#holderOf(request) !== undefined;
     if (isOpenElsewhere) this.appendAway(request, anew, done);
     else anew.append(request, done);
+  }
+
+  /** What waits keeps its database: `cut` runs behind it, and nothing of its publisher overtakes it. */
+  rerouted(cut: () => void): void {
+    for (const [publisher, queue] of this.#queues) {
+      this.#heldBack.add(publisher);
+      if (queue.at(-1)?.run !== cut) queue.push({ isReady: true, run: cut });
+    }
+  }
+
+  /** Its appends to `messages` wait in its queue too. */
+  holdsBack(publisher: string): boolean {
+    return this.#heldBack.size > 0 && this.#heldBack.has(publisher);
+  }
+
+  #appendLast(target: Target, request: AppendRequest, done: AppendDone): void {
+    const queue = assertPresent(
+      this.#queues.get(request.publisher),
+      "who is held back has a queue",
+    );
+    queue.push({ isReady: true, run: () => target.append(request, done) });
   }
 
   /** Resolves when all appends that were asked for by now have been handed to their shards. */
@@ -220,7 +244,9 @@ export class EvidenceRouter implements EvidenceFace {
   #drain(publisher: string): void {
     const queue = this.#queues.get(publisher);
     while (queue?.[0]?.isReady === true) queue.shift()?.run();
-    if (queue?.length === 0) this.#queues.delete(publisher);
+    if (queue?.length !== 0) return;
+    this.#queues.delete(publisher);
+    this.#heldBack.delete(publisher);
   }
 
   #all(publisher: string): readonly LogFront[] {

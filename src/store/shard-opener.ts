@@ -87,14 +87,14 @@ export type OpenMapShard = OpenShard & { readonly map: MapShard };
 export type OpenLogShard = OpenShard & { readonly log: LogShard };
 
 export class ShardOpener {
+  readonly time: StoreTime;
   readonly #parts: ShardOpenerParts;
   readonly #sender: LogSender;
-  readonly #time: StoreTime;
 
   constructor(parts: ShardOpenerParts) {
     this.#parts = parts;
     this.#sender = new LogSender(parts.clock);
-    this.#time = new StoreTime(parts.clock, parts.logger);
+    this.time = new StoreTime(parts.clock, parts.logger);
   }
 
   async openMap(
@@ -379,7 +379,7 @@ export class ShardOpener {
       endTurn: member ? createPacer(() => member.group.flush, clock, endTurn) : endTurn,
       phase,
       onFailure,
-      time: new CommitClock(this.#time),
+      time: new CommitClock(this.time),
     });
     return shard;
   }

@@ -196,6 +196,7 @@ export class LocalStore implements Store {
       onSealed: (database, shard) => this.#grown(database, shard),
       onOpened: (database) => this.#opened(database),
       onClosing: (database) => this.#closing(database),
+      onRerouted: (cut) => this.evidence.rerouted(cut),
       onMoved,
       place: createPlacing(components, {
         onMoved,
@@ -393,7 +394,8 @@ export class LocalStore implements Store {
     if (fault !== undefined) return done(fault, { from: 0, count: run.topics.length, timeUs: 0 });
     const { group } = this.#databases.get(defaultDatabase);
     const isPlain = this.#failure === undefined && !group.isRefusing;
-    const home = isPlain ? this.#databases.home(run.publisher) : undefined;
+    const isDirect = isPlain && !this.evidence.holdsBack(run.publisher);
+    const home = isDirect ? this.#databases.home(run.publisher) : undefined;
     if (home?.appendRun !== undefined && this.#databases.routes.keepsAll(run.topics)) {
       home.appendRun(run, done);
       return;
@@ -481,6 +483,7 @@ export class LocalStore implements Store {
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,
+      order: this.#databases.order,
       identity: () => this.#identity,
       wideStreamsMin: this.#settings.wideStreamsMin,
       logger,

@@ -221,3 +221,39 @@ test("a client connects at a node that does not know of a drop yet", async () =>
   expect(await client.ask(subscribePacket("m/#", 1), "suback")).toMatchObject({ reasonCodes: [1] });
   await sendOnce(client, "one");
 });
+
+test.each(["m/#", "$share/g/m/#"])(
+  "a backlog of %s keeps its order over changes of its route, also one that a node follows late",
+  async (filter) => {
+    const { clock, a, b, c, soon } = await startLate("order");
+    const small = { properties: { sessionExpiryS: 3600, receiveMaximum: 1 } };
+    const reader = await SimClient.connect(b, "reader", small);
+    await reader.ask(subscribePacket(filter, 1), "suback");
+    reader.drop();
+    await clock.advance(500);
+    const writer = await SimClient.connect(c, "writer");
+    const sent: string[] = [];
+    const send = async (): Promise<void> => {
+      for (let left = 5; left > 0; left--) {
+        sent.push(`number ${sent.length}`);
+        await writer.ask(publishPacket("m/1", sent.at(-1)!, 1), "puback");
+      }
+    };
+    await send();
+    soon();
+    await clock.advance(5_000);
+    await send();
+    const again = await SimClient.connect(b, "reader", small);
+    await clock.advance(2_000);
+    expect(again.payloads("m/1")).toEqual(sent.splice(0));
+    again.drop();
+    await clock.advance(500);
+    await send();
+    await clock.complete(at(a).alterDatabase("metrics", { topics: [] }));
+    await clock.advance(2_000);
+    await send();
+    const moved = await SimClient.connect(a, "reader", small);
+    await clock.advance(5_000);
+    expect(moved.payloads("m/1")).toEqual(sent);
+  },
+);

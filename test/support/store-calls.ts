@@ -52,6 +52,7 @@ export type Received = {
 
 type ReaderOptions = {
   readonly room?: number;
+  readonly acrossRoutes?: boolean;
   readonly start?: Positions;
   readonly starts?: ReadonlyMap<string, Positions>;
   /** So much of each value is kept. Default: all. */
@@ -85,6 +86,7 @@ export class Reader implements SubscriberPort<string> {
       }),
       positions,
       port: this,
+      acrossRoutes: options.acrossRoutes === true,
     });
     this.subscriber.wake();
   }

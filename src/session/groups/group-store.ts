@@ -148,6 +148,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
 
   /** Nothing that matches is left to be dealt. */
   get isDrained(): boolean {
+    // A shard that waits for another database has left the tail without an offer.
+    if (this.#subscriber?.atTail === false) return false;
     return this.#context.store.logShards.every((shard) => this.#atTail.has(shard));
   }
 
@@ -198,7 +200,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     const positions = new Map(this.#cursor);
     const start = positions;
     const filters = [{ filter: this.#filter, start, durable: true, context: undefined }];
-    this.#subscriber = this.#context.store.subscribe({ filters, positions, port: this });
+    const { store } = this.#context;
+    this.#subscriber = store.subscribe({ filters, positions, port: this, acrossRoutes: true });
   }
 
   /** A message waits for a member with room. */

@@ -101,12 +101,12 @@ export class ShardCursor {
   }
 
   /** The item of `peek` and what may be taken with it; undefined where it goes by itself. */
-  peekRun(): TtvRun | undefined {
+  peekRun(limitUs: number): TtvRun | undefined {
     const head = this.#heads.first;
     const batch = this.#itemBatch;
     if (this.#item === undefined || head === undefined || batch === undefined) return undefined;
     // So far the TTVs of the first head come before those of any other.
-    const count = runLength(head, batch, Math.min(this.#untilUs, this.#heads.secondUs));
+    const count = runLength(head, batch, Math.min(this.#untilUs, this.#heads.secondUs, limitUs));
     return count === 0 ? undefined : this.#run.set(head.origin, batch, head.at, count);
   }
 

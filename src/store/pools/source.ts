@@ -53,7 +53,8 @@ export interface ReaderCursor {
   readonly untilUs: number;
   /** `later`: its reader is woken when there is more to say. */
   peek(): CursorItem | "end" | "later" | Promise<void>;
-  peekRun(): TtvRun | undefined;
+  /** Of times up to `limitUs`, which that of `peek` is not above. */
+  peekRun(limitUs: number): TtvRun | undefined;
   consume(count?: number): void;
   takeMissed(): MissedReport | undefined;
   relax(): void;

@@ -5,6 +5,9 @@
 // applied time in one step, and whose filters have not matched since, is at the tail. A TTV is
 // offered by exactly one of the two pools: realtime skips readers that are behind and times at or
 // below the position.
+//
+// A reader that waits for another database (`RouteOrder`) is behind, and needs no wake of its own:
+// the one that it waits for has a wake to come, and a round looks at all.
 
 import { isCodedError, type Logger, SlimMap, toError } from "../../base/index.ts";
 import type {
@@ -22,6 +25,7 @@ import type { StoreIdentity } from "../identity.ts";
 import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
+import { limitBy, type RouteOrder } from "./route-order.ts";
 import type { CursorItem, ReaderCursor, ShardSource } from "./source.ts";
 import type { TailRun } from "./tail-run.ts";
 
@@ -30,6 +34,7 @@ export type PoolParts = {
   readonly interest: UseTable;
   readonly counters: PoolCounters;
   readonly readAhead: ReadAhead;
+  readonly order: RouteOrder;
   readonly identity: () => StoreIdentity | undefined;
   readonly wideStreamsMin: number;
   readonly logger: Logger;
@@ -73,7 +78,8 @@ export const poolCounterHelp = {
   realtimeTtvs: "TTVs taken from the realtime pool",
   catchUpTtvs: "TTVs taken from the catch-up pool",
   handOvers: "readers that went from catch-up to the tail",
-  fallBehinds: "readers that left the tail: without room, or where a replica copied what it lacked",
+  fallBehinds:
+    "readers that left the tail: without room, behind another database, or where a replica copied what it lacked",
   readFailures: "catch-up reads that failed and were tried again",
   offerFailures: "TTVs whose subscriber failed to take them, offered again later",
   blocksSkipped: "blocks passed over unread because their summaries rule out a match",
@@ -122,6 +128,9 @@ export class SubscriberState implements Subscriber, UseOwner {
   readonly #uses = new SlimMap<string, FilterUse>();
   readonly #readers: Reader[];
   readonly #byOrdinal: Array<Reader | undefined>;
+  readonly #order: RouteOrder | undefined;
+  /** The version of the order by which no reader lags; void when one leaves the tail. */
+  #clearAt = -1;
   #nextReader = 0;
   #pumping = false;
   #wakePending = false;
@@ -137,6 +146,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     parts.identity()?.check(options.positions, ...options.filters.map(({ start }) => start));
     this.#parts = parts;
     this.#port = options.port;
+    this.#order = options.acrossRoutes === true ? parts.order : undefined;
     // A position above what is applied names TTVs that were lost: their times may come again.
     this.#readers = sources.map((source) =>
       createReader(source, Math.min(options.positions.get(source.number) ?? 0, source.appliedUs)),
@@ -184,6 +194,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     if (this.#closed) return;
     const reader = createReader(source, 0);
     this.#readers.push(reader);
+    this.#clearAt = -1;
     this.#byOrdinal[source.ordinal] = reader;
     this.wake();
   }
@@ -217,11 +228,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   moved(ordinal: number, tailUs: number): void {
     const reader = this.#byOrdinal[ordinal];
     if (reader === undefined) return;
-    if (reader.mode === "tail") {
-      reader.positionUs = Math.max(reader.positionUs, tailUs);
-      reader.mode = "behind";
-      this.#parts.counters.fallBehinds++;
-    }
+    if (reader.mode === "tail") this.#fallBehind(reader, Math.max(reader.positionUs, tailUs) + 1);
     letGo(reader);
     this.wake();
   }
@@ -280,7 +287,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     const reader = this.#byOrdinal[ordinal];
     if (this.#closed || reader === undefined || reader.mode !== "tail") return;
     let taken = 0;
-    if (run.firstUs > reader.positionUs) {
+    if (run.firstUs > reader.positionUs && run.lastUs <= limitBy(this.#awaitedBy(reader))) {
       const answer = this.#offerRunSafely(run, matches);
       if (answer === "full") return this.#fallBehind(reader, run.firstUs);
       taken = answer;
@@ -294,7 +301,7 @@ export class SubscriberState implements Subscriber, UseOwner {
 
   #offerTo(reader: Reader, ttv: DeliverableTtv, matches: readonly unknown[]): void {
     if (this.#closed || reader.mode !== "tail" || ttv.timeUs <= reader.positionUs) return;
-    if (this.#offerSafely(ttv, matches)) {
+    if (ttv.timeUs <= limitBy(this.#awaitedBy(reader)) && this.#offerSafely(ttv, matches)) {
       reader.positionUs = ttv.timeUs;
       this.#parts.counters.realtimeTtvs++;
     } else {
@@ -306,7 +313,17 @@ export class SubscriberState implements Subscriber, UseOwner {
   #fallBehind(reader: Reader, timeUs: number): void {
     reader.positionUs = timeUs - 1;
     reader.mode = "behind";
+    this.#clearAt = -1;
     this.#parts.counters.fallBehinds++;
+  }
+
+  /** The reader that this one must not overtake. */
+  #awaitedBy(reader: Reader): Reader | undefined {
+    const order = this.#order;
+    if (order === undefined || this.#clearAt === order.version) return undefined;
+    if (this.#readers.some(order.lags, order)) return order.lowestBeside(reader, this.#readers);
+    this.#clearAt = order.version;
+    return undefined;
   }
 
   /** Others wait behind this subscriber: its fault counts as no room, until later. */
@@ -373,16 +390,21 @@ export class SubscriberState implements Subscriber, UseOwner {
         idle++;
         continue;
       }
+      const { positionUs } = reader;
+      const lagged = this.#order?.lags(reader) === true;
       const step = this.#advance(reader);
       if (step === "blocked") return this.#relax();
       if (step === "idle") {
-        idle++;
+        // Those that wait for it may have had their turn.
+        const hasMoved = reader.positionUs > positionUs || reader.mode !== "behind";
+        idle = lagged && hasMoved ? 1 : idle + 1;
         continue;
       }
       idle = 0;
       if (step instanceof Promise) await step;
       else if (++slices % slicesPerTurn === 0) await this.#parts.nextTurn();
     }
+    this.#relax();
   }
 
   #advance(reader: Reader): Step {
@@ -400,7 +422,17 @@ export class SubscriberState implements Subscriber, UseOwner {
         this.#port.moved(reader.source.number, reader.positionUs);
         continue;
       }
-      const count = this.#offerRun(reader, cursor, item) || this.#offerOne(reader, cursor, item);
+      const awaited = this.#awaitedBy(reader);
+      const limitUs = limitBy(awaited);
+      if (awaited !== undefined && item.ttv.timeUs > limitUs) {
+        // Others see by its position how far they may go.
+        if (taken === 0 && reader.positionUs >= item.ttv.timeUs - 1) return "idle";
+        reader.positionUs = item.ttv.timeUs - 1;
+        this.#nextReader = this.#readers.indexOf(awaited);
+        return "more";
+      }
+      const count =
+        this.#offerRun(reader, cursor, item, limitUs) || this.#offerOne(reader, cursor, item);
       if (count === "full") {
         reader.blockedMs ??= this.#parts.nowMs();
         reader.singles = 0;
@@ -412,9 +444,14 @@ export class SubscriberState implements Subscriber, UseOwner {
   }
 
   /** How many were taken together; 0: the next one is to be offered by itself. */
-  #offerRun(reader: Reader, cursor: ReaderCursor, { matches }: CursorItem): number | "full" {
+  #offerRun(
+    reader: Reader,
+    cursor: ReaderCursor,
+    { matches }: CursorItem,
+    limitUs: number,
+  ): number | "full" {
     if (this.#port.offerRun === undefined || reader.singles > 0) return 0;
-    const run = cursor.peekRun();
+    const run = cursor.peekRun(limitUs);
     if (run === undefined) return 0;
     const taken = this.#offerRunSafely(run, matches);
     if (taken === 0) reader.singles = run.count;
