@@ -157,3 +157,14 @@ test("appends that are on their way while routes change keep their order, for an
     }
   }
 });
+
+test("equal times in two databases do not wait for each other", async () => {
+  const { m, store } = await start({ databases: [metrics] });
+  const both = ["m/1", "other"].map((topic) => append(store, appendRequest(topic, topic)));
+  await m.clock.complete(Promise.all(both));
+  m.kill();
+  const reader = read((await m.boot()).store);
+  await m.clock.advance(100);
+  expect(reader.values.sort()).toEqual(["m/1", "other"]);
+  expect(reader.received[0]!.timeUs).toBe(reader.received[1]!.timeUs);
+});
