@@ -16,8 +16,8 @@ export type ShardFacts = {
   readonly rows: ReadonlyMap<string, Buffer>;
 };
 
-/** "damaged" has been set aside already. */
-export type FoundFacts = ShardFacts | "missing" | "damaged";
+/** "blank": see `writeBlankFacts`. "damaged" has been set aside already. */
+export type FoundFacts = ShardFacts | "blank" | "missing" | "damaged";
 
 export const factsName = "store.copy";
 
@@ -25,13 +25,15 @@ export function readFacts(place: CopyPlace): Promise<FoundFacts> {
   return readCopy(place, factsName, decodeFacts);
 }
 
-/** Changes nothing; undefined where they are missing or damaged. `dir`: of the shard. */
-export function peekFacts(disk: Disk, dir: string): Promise<ShardFacts | undefined> {
-  return peekCopy(disk, joinPath(dir, factsName), decodeFacts);
+/** Changes nothing; undefined where they are blank, missing or damaged. `dir`: of the shard. */
+export async function peekFacts(disk: Disk, dir: string): Promise<ShardFacts | undefined> {
+  const found = await peekCopy(disk, joinPath(dir, factsName), decodeFacts);
+  return found === "blank" ? undefined : found;
 }
 
-function decodeFacts(reader: ByteReader): ShardFacts {
-  return { proof: reader.bytes(), rows: readRows(reader) };
+function decodeFacts(reader: ByteReader): ShardFacts | "blank" {
+  const facts = { proof: reader.bytes(), rows: readRows(reader) };
+  return facts.rows.size === 0 ? "blank" : facts;
 }
 
 /** False when it could not be written, which is logged: the older copy stands. */
@@ -39,6 +41,11 @@ export function writeFacts(place: CopyPlace, { proof, rows }: ShardFacts): Promi
   const body = beginCopy().bytes(proof).varint(rows.size);
   for (const [key, value] of rows) body.bytes(Buffer.from(key, "latin1")).bytes(value);
   return writeCopy(place, factsName, body);
+}
+
+/** Holds the place of a copy to come: a crash before that one must not look like a lost file. */
+export function writeBlankFacts(place: CopyPlace): Promise<boolean> {
+  return writeFacts(place, { proof: Buffer.alloc(0), rows: new Map() });
 }
 
 /** A batch that also tells what it changes. */

@@ -13,7 +13,7 @@ import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
 import type { DurableKv, FillInSteps } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
-import { factsName, WatchedBatch, writeFacts } from "./shard-facts.ts";
+import { factsName, WatchedBatch, writeBlankFacts, writeFacts } from "./shard-facts.ts";
 
 /** Everything at or below it is in synced slabs and in this store. */
 export type CheckpointRecord = {
@@ -162,6 +162,7 @@ export class ShardStore {
       watched.put(checkpointKey, encodeCheckpoint(checkpoint));
       return rows.addMatches?.(batch) ?? [];
     };
+    if (this.#copy !== undefined && this.#facts.size === 0) await writeBlankFacts(this.#copy);
     await this.#kv.writeInSteps(fill, { sync: true });
     this.#checkpoint = checkpoint;
     this.#isCopied = this.#copy === undefined;
@@ -196,10 +197,13 @@ export class ShardStore {
   /** In one batch, all rows give way to these: another replica's state takes the place of this one. */
   async replace(checkpoint: CheckpointRecord, rows: readonly KvEntry[]): Promise<void> {
     // Beside a copy that is ahead of it, the store would look as if it had lost checkpoints.
-    if (this.#copy !== undefined && checkpoint.index < this.#checkpoint.index) {
+    const goesBack = checkpoint.index < this.#checkpoint.index;
+    if (this.#copy !== undefined && (goesBack || this.#facts.size === 0)) {
       const { disk, dir } = this.#copy;
-      await disk.remove(joinPath(dir, factsName));
-      await disk.syncDir(dir);
+      if (!(await writeBlankFacts(this.#copy))) {
+        await disk.remove(joinPath(dir, factsName));
+        await disk.syncDir(dir);
+      }
       this.#copiedIndex = 0;
     }
     const old: Buffer[] = [];

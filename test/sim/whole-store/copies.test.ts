@@ -560,7 +560,7 @@ test("messages about copies come back as they were, and broken ones are refused"
 test("a replica that was cleared, and could not write its copy, is not taken for damaged", async () => {
   const rig = await begin("copies 9");
   const third = rig.node(3);
-  const heal = third.disk.inject({ on: "write", path: "store.copy", fails: "ENOSPC", times: 1 });
+  const heal = third.disk.inject({ on: "write", path: "store.copy", fails: "ENOSPC", times: 2 });
   expect(await rig.run(third.process!.logs.clear(messages, 1))).toBe(true);
   third.end("kill");
   heal();
