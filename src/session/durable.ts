@@ -45,6 +45,7 @@ import type { ConnectedState } from "./inspect/table.ts";
 import type { SessionKeys } from "./keys.ts";
 import { type CollectedJobs, type JobHost, RetainedJobs } from "./retained-jobs.ts";
 import { createOutbound, type SendingHost, sendQos0 } from "./sending.ts";
+import { settlesWithin } from "./settles-within.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import { type ChangedState, changeWrites, guarded, type StoredSession } from "./stored-session.ts";
 
@@ -92,6 +93,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   #shared: SharedMember | undefined;
   /** Looks after what the last checkpoint has left out. */
   #followUp: Cancel | undefined;
+  #whenAnswered: Array<() => void> | undefined;
   #opened = false;
   #stopped = false;
 
@@ -216,10 +218,27 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   open(): void {
     if (this.#opened || this.#stopped) return;
     this.#opened = true;
+    this.#tellAnswered();
     for (const { subscription } of this.#subscriptions.current()) this.#listen(subscription);
     this.#outbound.open();
     this.#jobs.advance();
     this.#dispatch.open();
+  }
+
+  /** Waits until its CONNACK is out, or it has stopped; no longer than a takeover would. */
+  async answered(): Promise<void> {
+    if (this.#opened || this.#stopped) return;
+    const { clock, settings } = this.#context;
+    const told = new Promise<void>((resolve) => {
+      this.#whenAnswered ??= [];
+      this.#whenAnswered.push(resolve);
+    });
+    await settlesWithin(clock, settings.takeoverWaitMs, told);
+  }
+
+  #tellAnswered(): void {
+    if (this.#whenAnswered === undefined) return;
+    for (const tell of this.#whenAnswered.splice(0)) tell();
   }
 
   #listen(subscription: Subscription): void {
@@ -280,6 +299,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   stop(): void {
     if (this.#stopped) return;
     this.#stopped = true;
+    this.#tellAnswered();
     this.#dispatch.stop();
     this.#jobs.stop();
     this.#followUp?.();

@@ -461,6 +461,8 @@ export class Inspector implements SessionInspector {
     const { attached, closing } = this.#parts;
     const { clientId } = session;
     const { incarnation } = session.claim;
+    // A CONNACK has no reason for this, and would say that the server is unavailable.
+    await session.answered();
     const done = session.detach({ kind: "lost", expiryS: 0 });
     session.endLink(administrativeAction);
     await done;

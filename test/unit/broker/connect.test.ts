@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { CodedError } from "../../../src/base/index.ts";
 import type { Broker } from "../../../src/broker/index.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
@@ -371,5 +371,41 @@ describe("malformed packets", () => {
       clientId: "last",
       suppressed: 3,
     });
+  });
+});
+
+describe("a CONNECT that races an operator's end of its session", () => {
+  const end = ({ broker, clock }: BrokerWorld) =>
+    clock.complete(broker.sessions.inspector.end({}, { countMax: 1, dryRun: false }));
+
+  test.each(["away", "connected"])("is accepted, before it or behind it: %s", async (state) => {
+    const heard = new Set<string>();
+    for (let step = 0, isAnswered = false; !isAnswered; step++) {
+      const world = await BrokerWorld.start({ isWhole: true });
+      const old = await world.connect("c", durable);
+      if (state === "away") old.disconnect();
+      await world.advance();
+      const c = await world.dial();
+      c.connect("c", { ...durable, cleanStart: false });
+      let steps = 0;
+      await world.clock.runUntil(() => steps++ >= step);
+      isAnswered = c.lines.length > 0;
+      await end(world);
+      await world.advance();
+      heard.add(`${c.take().join(", ")}; ${world.broker.sessions.counts().durable} left`);
+    }
+    expect([...heard]).toEqual([
+      "connack 0x00; 1 left",
+      "connack 0x00 present, disconnect 0x98; 0 left",
+    ]);
+  });
+
+  test("does not hold the end up for long where its answer hangs", async () => {
+    const world = await BrokerWorld.start();
+    vi.spyOn(world.store.evidence, "open").mockReturnValue(new Promise(() => undefined));
+    const c = await world.connect("c", durable);
+    await end(world);
+    await world.advance();
+    expect([c.take(), world.broker.sessions.counts().durable]).toEqual([["connack 0x88"], 0]);
   });
 });
