@@ -21,6 +21,12 @@ export const sessionErrors = defineErrors({
     message: "client {clientId} has connected to another node meanwhile, or waits no longer",
     help: "Two connections of one client id came at the same time; one of them is served. See that no two clients have the same id.",
   },
+  clientRestless: {
+    code: "SESSION_CLIENT_RESTLESS",
+    kind: "retry",
+    message: "the session of client {clientId} was not changed: it connected anew {max} times",
+    help: "Try again. See that no two clients have the same id, or take away its login first.",
+  },
   putUnheard: {
     code: "SESSION_PUT_UNHEARD",
     kind: "retry",

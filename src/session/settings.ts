@@ -87,6 +87,7 @@ export function createSessionCounters() {
     takeoversUnanswered: "takeovers that went on without the last write of the old connection",
     claimsUnknown: "claims of sessions whose fate was not known and was looked up",
     claimsLost: "connects that another node was faster with, and began anew",
+    ordersGivenUp: "changes of sessions by an operator that failed as the client kept connecting",
     peersUnanswered: "nodes that did not say in time which client ids they use",
     sessionsExpired: "durable sessions removed because their expiry passed",
     sessionsRemoved: "durable sessions removed, for whatever reason",

@@ -31,6 +31,7 @@ import {
   type Owner,
 } from "../core/records.ts";
 import type { DurableSession } from "../durable.ts";
+import { sessionErrors } from "../errors.ts";
 import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
@@ -78,6 +79,8 @@ const lanesMax = 16;
 /** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
 const pageLanesMax = 8;
 const behindShownMax = 3;
+/** Of one order. Each but the last has lost to another CONNECT: its client is in a loop. */
+const attemptsMax = 8;
 
 /** Nothing was done: the client of a session that was away has connected meanwhile. */
 const cameBack = Symbol("came back");
@@ -230,13 +233,17 @@ export class Inspector implements SessionInspector {
     return this.#change(query, request, (clientId) => this.#endOne(clientId));
   }
 
-  async removeSubscription(clientId: string, filter: string): Promise<boolean | undefined> {
+  removeSubscription(clientId: string, filter: string): Promise<boolean | undefined> {
+    return this.#retried(clientId, () => this.#unsubscribeOne(clientId, filter));
+  }
+
+  async #unsubscribeOne(clientId: string, filter: string): Promise<boolean | CameBack | undefined> {
     await this.#closeUnderWay(clientId);
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return (await attached.unsubscribe([filter]))[0] ?? false;
     const there = await this.#operate({ what: "unsubscribe", clientId, filter });
     if (there !== undefined) return there;
-    const existed = await this.#inTurn(clientId, async (stored) => {
+    return this.#inTurn(clientId, async (stored) => {
       const known = stored.subscriptions.find(({ subscription }) => subscription.filter === filter);
       if (known === undefined) return false;
       const { keys, epoch } = stored;
@@ -245,15 +252,25 @@ export class Inspector implements SessionInspector {
       if (known.subscription.qos > 0) interestOf(this.#parts.context, clientId).leave(filter);
       return true;
     });
-    return existed === cameBack ? this.removeSubscription(clientId, filter) : existed;
   }
 
   /** Of a session that this node serves; undefined where it does not. */
-  async operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
-    if (this.#parts.attached(clientId) === undefined) return undefined;
-    if (what === "unsubscribe") return this.removeSubscription(clientId, filter);
-    const outcome = await (what === "end" ? this.#endOne(clientId) : this.#purgeOne(clientId));
-    return outcome === cameBack ? this.operateHere({ what, clientId, filter }) : true;
+  operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
+    return this.#retried(clientId, async () => {
+      if (this.#parts.attached(clientId) === undefined) return undefined;
+      if (what === "unsubscribe") return this.removeSubscription(clientId, filter);
+      return (await (what === "end" ? this.#endOne(clientId) : this.#purgeOne(clientId))) ?? true;
+    });
+  }
+
+  /** @throws SESSION_CLIENT_RESTLESS. */
+  async #retried<T>(clientId: string, attempt: () => Promise<T | CameBack>): Promise<T> {
+    for (let count = 0; count < attemptsMax; count++) {
+      const outcome = await attempt();
+      if (outcome !== cameBack) return outcome;
+    }
+    this.#parts.context.counters.ordersGivenUp++;
+    throw sessionErrors.clientRestless({ clientId: JSON.stringify(clientId), max: attemptsMax });
   }
 
   async #operate(operation: Operation): Promise<boolean | undefined> {
@@ -354,18 +371,18 @@ export class Inspector implements SessionInspector {
     const lanes = new Lanes(lanesMax);
     const spared = new Set<string>();
     let failure: unknown;
-    const change = async (clientId: string): Promise<void> => {
+    const change = async (clientId: string): Promise<CameBack | undefined> => {
       // Who has come back, or has read on, since it was found may not be what was asked for.
       const entry = table.get(clientId);
       if (entry === undefined || !isMatch(entry, query, { store, nowUs: clock.wallUs() })) {
         spared.add(clientId);
-      } else if ((await changeOne(clientId)) === cameBack) {
-        await change(clientId);
+        return;
       }
+      return changeOne(clientId);
     };
     for (const clientId of clientIds) {
       await lanes.run(() =>
-        change(clientId).catch((error: unknown) => {
+        this.#retried(clientId, () => change(clientId)).catch((error: unknown) => {
           failure ??= error;
         }),
       );
@@ -457,20 +474,25 @@ export class Inspector implements SessionInspector {
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
-  async #endAttached(session: DurableSession): Promise<undefined> {
+  async #endAttached(first: DurableSession): Promise<undefined> {
+    let session = first;
     const { attached, closing } = this.#parts;
     const { clientId } = session;
     const { incarnation } = session.claim;
-    // A CONNACK has no reason for this, and would say that the server is unavailable.
-    await session.answered();
-    const done = session.detach({ kind: "lost", expiryS: 0 });
-    session.endLink(administrativeAction);
-    await done;
-    await this.#inTurn(clientId, async (stored) => {
-      if (stored.incarnation === incarnation) await closing.remove(stored, true);
+    await this.#retried(clientId, async () => {
+      // A CONNACK has no reason for this, and would say that the server is unavailable.
+      await session.answered();
+      const done = session.detach({ kind: "lost", expiryS: 0 });
+      session.endLink(administrativeAction);
+      await done;
+      await this.#inTurn(clientId, async (stored) => {
+        if (stored.incarnation === incarnation) await closing.remove(stored, true);
+      });
+      const next = attached(clientId);
+      if (next?.claim.incarnation !== incarnation) return;
+      session = next;
+      return cameBack;
     });
-    const next = attached(clientId);
-    if (next?.claim.incarnation === incarnation) await this.#endAttached(next);
   }
 
   /** Undefined when the session is gone. */
