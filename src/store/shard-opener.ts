@@ -121,6 +121,7 @@ export class ShardOpener {
         new MapSlab(
           opened,
           this.#mendParts.clock,
+          this.#parts.slabCounters,
           (deltaBytes) => member.rowsChanged(deltaBytes),
           new MapCopier({ dir, ...this.#mendParts }, this.#parts.mapCopySizes),
         );

@@ -1,9 +1,10 @@
 // Pieces of a store for tests that look at one of them: a key-value store or shard store in memory,
 // and a map shard or log shard as part of a whole store on a simulated machine.
 
-import { SeededRandom, SimClock, silentLogger } from "../../src/base/index.ts";
+import { createCounters, SeededRandom, SimClock, silentLogger } from "../../src/base/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import { DurableKv } from "../../src/store/durable-kv.ts";
+import { rowCacheCounterHelp } from "../../src/store/map/row-cache.ts";
 import { firstCheckpoint, ShardStore } from "../../src/store/shard-store.ts";
 
 export type Capturing = {
@@ -13,6 +14,7 @@ export type Capturing = {
 
 export class KvBench {
   readonly clock = new SimClock();
+  readonly counters = createCounters(rowCacheCounterHelp);
   readonly driver: MemoryDriver;
 
   /** With a seed, calls take time and power can be cut. */

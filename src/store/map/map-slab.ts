@@ -17,7 +17,7 @@ import { prefixEnd } from "../shard-store.ts";
 import { decodeMapKey, encodeMapKey } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
-import { RowCache } from "./row-cache.ts";
+import { RowCache, type RowCacheCounters } from "./row-cache.ts";
 import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } from "./value.ts";
 
 /** Of keys that are not there. Clients make them up without end: they push out no row that is. */
@@ -43,7 +43,7 @@ export class MapSlab {
   readonly #copier: MapCopier | undefined;
   #overlay = new Map<string, Row>();
   #sealed = noRows;
-  readonly #cache = new RowCache();
+  readonly #cache: RowCache;
   readonly #absent = createLru<Version>(absentBytesMax, versionBytes);
   readonly #loads = new Map<string, Load>();
   #overlayBytes = 0;
@@ -59,11 +59,13 @@ export class MapSlab {
   constructor(
     kv: DurableKv,
     clock: Clock,
+    counters: RowCacheCounters,
     onMemory: (deltaBytes: number) => void = () => undefined,
     copier?: MapCopier,
   ) {
     this.#kv = kv;
     this.#clock = clock;
+    this.#cache = new RowCache(counters);
     this.#onMemory = onMemory;
     this.#copier = copier;
   }

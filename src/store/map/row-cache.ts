@@ -5,8 +5,15 @@
 // (docs/decisions/117-packed-rows.md). Large ones are kept as they are.
 // It may forget any row at any time; it never answers with another version than the last that was set.
 
-import { ByteSource, createLru, hash32, viewOf } from "../../base/index.ts";
+import { ByteSource, type Counters, createLru, hash32, viewOf } from "../../base/index.ts";
 import { type Version, versionBytes } from "./value.ts";
+
+export const rowCacheCounterHelp = {
+  rowsEvicted: "rows of maps that a full cache forgot",
+  rowsUnplaced: "rows of maps that were not cached because too many keys hash alike",
+};
+
+export type RowCacheCounters = Counters<typeof rowCacheCounterHelp>;
 
 export type RowCacheSizes = {
   /** Of each page of small rows, a power of two. Its index takes a quarter more. */
@@ -27,12 +34,14 @@ const smallBytesMax = 512;
 const beyondLatin1 = /[\u0100-\uffff]/;
 
 export class RowCache {
+  readonly #counters: RowCacheCounters;
   readonly #sizes: RowCacheSizes;
   readonly #large;
   /** By the hash of the key; each from its first row on. */
   #pages: Array<Page | undefined> = [];
 
-  constructor(sizes = sizesDefault) {
+  constructor(counters: RowCacheCounters, sizes = sizesDefault) {
+    this.#counters = counters;
     this.#sizes = sizes;
     this.#large = createLru(sizes.largeBytesMax, versionBytes);
   }
@@ -55,9 +64,11 @@ export class RowCache {
     this.#large.delete(key);
     if (value === undefined) return;
     if (key.length + value.length > smallBytesMax || beyondLatin1.test(key)) {
+      const count = this.#large.count + 1;
       this.#large.set(key, version);
+      this.#counters.rowsEvicted += count - this.#large.count;
     } else {
-      this.#pages[at] ??= new Page(this.#sizes.pageBytesMax);
+      this.#pages[at] ??= new Page(this.#counters, this.#sizes.pageBytesMax);
       this.#pages[at].add(key, hash, timeUs, value);
     }
   }
@@ -87,6 +98,7 @@ const probesMax = 32;
 
 /** Rows one behind the other, oldest first, and a hash table of their offsets. */
 class Page {
+  readonly #counters: RowCacheCounters;
   readonly #bytesMax: number;
   #bytes = Buffer.allocUnsafeSlow(pageBytesMin);
   #view = viewOf(this.#bytes);
@@ -94,7 +106,8 @@ class Page {
   #endBytes = 0;
   #liveBytes = 0;
 
-  constructor(bytesMax: number) {
+  constructor(counters: RowCacheCounters, bytesMax: number) {
+    this.#counters = counters;
     this.#bytesMax = bytesMax;
   }
 
@@ -169,6 +182,7 @@ class Page {
       this.#liveBytes += rowBytes;
       return slots[slot];
     }
+    this.#counters.rowsUnplaced++;
     return undefined;
   }
 
@@ -186,6 +200,7 @@ class Page {
     for (let row = 0, rowBytes = 0; row < endBytes; row += rowBytes) {
       rowBytes = view.getUint16(row + rowBytesAt);
       if (view.getFloat64(row + timeAt) === deleted) continue;
+      if (surplusBytes > 0) this.#counters.rowsEvicted++;
       const to = surplusBytes > 0 ? undefined : this.#reserve(view.getInt32(row), rowBytes);
       if (to === undefined) surplusBytes -= rowBytes;
       else source.copy(row, row + rowBytes, this.#bytes, this.#view, to);

@@ -15,6 +15,7 @@ import {
   encodeBlockRow,
 } from "../layout/index-row.ts";
 import { decodeWindowPart, type Window } from "../layout/window.ts";
+import { rowCacheCounterHelp } from "../map/row-cache.ts";
 import {
   blockRowKey,
   blockRowRange,
@@ -34,6 +35,7 @@ const windowPartsAhead = 2;
 export const slabCounterHelp = {
   rowSeeks: "look-ups of a stream's next blocks in the index of a slab",
   windowSeeks: "look-ups of all blocks of a checkpoint window in the index of a slab",
+  ...rowCacheCounterHelp,
 };
 
 export type SlabCounters = Counters<typeof slabCounterHelp>;

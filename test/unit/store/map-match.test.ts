@@ -14,7 +14,7 @@ const value = Buffer.from("v");
 
 async function slabWith(keys: Iterable<string>): Promise<{ bench: KvBench; slab: MapSlab }> {
   const bench = new KvBench();
-  const slab = new MapSlab(await bench.openKv(), bench.clock);
+  const slab = new MapSlab(await bench.openKv(), bench.clock, bench.counters);
   let timeUs = 0;
   for (const key of keys) slab.set({ key, version: { timeUs: ++timeUs, value }, isNew: false });
   await bench.run(slab.sync());

@@ -9,7 +9,7 @@ async function rig() {
   const bench = new KvBench();
   const kv = await bench.openKv();
   const memory = { heldBytes: 0 };
-  const slab = new MapSlab(kv, bench.clock, (deltaBytes) => {
+  const slab = new MapSlab(kv, bench.clock, bench.counters, (deltaBytes) => {
     memory.heldBytes += deltaBytes;
   });
   let timeUs = 0;
@@ -90,7 +90,8 @@ test("a row that still waits while a copy is made is among the changes of the ne
   const bench = new KvBench();
   const changed = new Set<string>();
   const copier = { changed: (key: string) => changed.add(key), write: () => changed.clear() };
-  const slab = new MapSlab(await bench.openKv(), bench.clock, undefined, copier as never);
+  const { clock, counters } = bench;
+  const slab = new MapSlab(await bench.openKv(), clock, counters, undefined, copier as never);
   slab.set({ key: "k", version: { timeUs: 1, value }, isNew: false });
   await slab.copy({ index: 1, timeUs: 0 });
   await bench.run(slab.sync());
