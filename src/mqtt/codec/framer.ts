@@ -14,7 +14,7 @@ import { reason } from "./reasons.ts";
 export interface FrameSink {
   /**
    * Takes several packets at once from `offset` on, all of them whole, and returns where it stopped:
-   * `offset` when the next one is to be handed out by itself.
+   * `offset` when the next one is to be handed out by itself; negated to get no more of this chunk.
    */
   onMany?(bytes: Buffer, offset: number): number;
   /** Returns false to get nothing more of this chunk. */
@@ -86,6 +86,7 @@ export class PacketFramer {
         offset = behind;
         continue;
       }
+      if (behind < 0) return -behind;
       const fault = this.#readHeader(chunk, offset, chunk.length);
       if (fault !== undefined) return this.#fail(fault, offset);
       if (this.#end === headerIncomplete || this.#end > chunk.length) {
@@ -125,7 +126,8 @@ export class PacketFramer {
     this.#pending = undefined;
     this.#pendingLength = 0;
     // By itself it would end the run that the rest of the chunk is, in every read of a busy client.
-    if (this.#sink.onMany?.(packet.subarray(0, end), 0) === end) return used;
+    const behind = this.#sink.onMany?.(packet.subarray(0, end), 0) ?? 0;
+    if (behind !== 0) return behind > 0 ? used : -used;
     return this.#sink.onFrame(packet, 0, bodyStart, end) ? used : -used;
   }
 

@@ -39,7 +39,7 @@ export class PlainPackets {
     this.#owner = owner;
   }
 
-  /** Returns where it stopped: `offset` when the next packet is not one of these. */
+  /** Returns as `FrameSink.onMany` does: `offset` when the next packet is not one of these. */
   take(bytes: Buffer, offset: number, sizeBytesMax: number): number {
     const first = bytes[offset] as number;
     if (first === puback) return this.#takeAcks(bytes, offset);
@@ -55,7 +55,7 @@ export class PlainPackets {
     const { end } = pubacks;
     if (this.#events.onPubacks(pubacks.packetIds, pubacks.count)) return end;
     for (let at = offset; at < end; at += pubackBytes) {
-      if (!this.#owner.onFrame(bytes, at, at + 2, at + pubackBytes)) return at + pubackBytes;
+      if (!this.#owner.onFrame(bytes, at, at + 2, at + pubackBytes)) return -(at + pubackBytes);
     }
     return end;
   }
@@ -80,7 +80,7 @@ export class PlainPackets {
     for (let index = 0; index < count; index++) {
       const start = starts[index] as number;
       const end = starts[index + 1] as number;
-      if (!this.#owner.onFrame(bytes, start, run.bodyStart(index), end)) return end;
+      if (!this.#owner.onFrame(bytes, start, run.bodyStart(index), end)) return -end;
     }
     return run.end;
   }

@@ -214,3 +214,25 @@ describe("a connection whose owner takes runs", () => {
     expect(talk.end?.reasonCode).toBe(0x93);
   });
 });
+
+describe.each([
+  ["PUBLISHes", frames([1, 2, 3].map((id) => publishing("t", "m", { id })))],
+  ["PUBACKs", Buffer.from("400200014002000240020003", "hex")],
+])("a break that is wanted within a declined run of %s", (_, bytes) => {
+  test.each([0, 1, 3])("leaves the rest unread, where %i bytes came before", (cut) => {
+    const heard = vi.fn();
+    const { connection } = new Conversation({
+      events: {
+        onPublishRun: () => false,
+        onPubacks: () => false,
+        onPublish: heard,
+        onPuback: heard,
+        wantsBreak: () => heard.mock.calls.length === 1,
+      },
+    }).say(connect4);
+    connection.receive(bytes.subarray(0, cut), 0);
+    const unread = connection.receive(bytes.subarray(cut), 0);
+    expect([unread, heard.mock.calls.length]).toEqual([bytes.subarray(bytes.length / 3), 1]);
+    expect([connection.receive(unread!, 0), heard.mock.calls.length]).toEqual([undefined, 3]);
+  });
+});
