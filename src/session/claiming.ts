@@ -68,7 +68,8 @@ export class Claiming {
     const guards = lookUp.isSurelyAbsent(request.clientId)
       ? []
       : [{ key: keys.claim, timeUs: undefined }];
-    const epoch = await this.#claim(request.clientId, { writes, guards });
+    // Whole even with a huge will: rows without their claim are taken for damage.
+    const epoch = await this.#claim(request.clientId, { writes, guards, isWhole: true });
     reservation.committed(ids);
     created();
     context.counters.sessionsCreated++;

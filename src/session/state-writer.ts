@@ -14,6 +14,8 @@ import type { SessionCounters } from "./settings.ts";
 export type BuiltWrites = {
   readonly writes: readonly MapWrite[];
   readonly guards: readonly MapGuard[];
+  /** Never split. For a few small rows beside one of any size, which no split makes smaller. */
+  readonly isWhole?: boolean;
 };
 
 export type StateOperation = {
@@ -151,7 +153,7 @@ export class StateWriter {
   }
 
   #writeAlone({ operation, built }: Built, then: () => void): void {
-    const parts = splitWrites(built.writes);
+    const parts = built.isWhole ? [built.writes] : splitWrites(built.writes);
     const step = (index: number): void => {
       this.#write(parts[index] as MapWrite[], built.guards, (error, timeUs) => {
         if (error === undefined && index + 1 < parts.length) {

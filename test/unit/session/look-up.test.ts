@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from "vitest";
 import type { Will } from "../../../src/session/index.ts";
-import { World } from "../../support/session-world.ts";
+import { World, will as willOf } from "../../support/session-world.ts";
 
 /** Keys that are asked for and prefixes that are listed from now on, of sessions. */
 function noteReads(world: World) {
@@ -174,4 +174,19 @@ test.each([
   expect(world.sessions.counts().durable).toBe(1);
   await world.crash();
   expect(world.sessions.counts().durable).toBe(1);
+});
+
+test("a crash leaves all of a new session with a huge will, or nothing", async () => {
+  const huge = willOf("w", "x".repeat(2 ** 20 + 1));
+  for (let step = 0, isPresent = false; !isPresent; step++) {
+    const world = await World.start({ machineSeed: 1 });
+    void world.client("s").connectLater({ will: huge });
+    let steps = 0;
+    await world.clock.runUntil(() => steps++ >= step);
+    await world.crash(1);
+    const listed = world.anyStore.state("s").list("session/", { countMax: 10 });
+    const rows = await world.clock.complete(listed);
+    isPresent = (await world.client("s").connect()).sessionPresent;
+    expect([world.logged, rows.length]).toEqual([[], isPresent ? 4 : 0]);
+  }
 });
