@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
+import { ByteReader } from "../../../src/base/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { mapCopySizesDefault } from "../../../src/store/map/map-copy.ts";
@@ -208,4 +209,27 @@ describe("the copy of many rows", () => {
   test("begins at 16 MiB and ends at 1 GiB", () => {
     expect(mapCopySizesDefault).toMatchObject({ wholeBytesMax: 2 ** 24, bytesMax: 2 ** 30 });
   });
+});
+
+test.each([
+  ["one file", 10],
+  ["parts", 100],
+])("a start decodes the rows of a copy in %s only for a damaged store", async (_, count) => {
+  const m = machine(10);
+  const { store } = await m.boot();
+  const value = "copied".padEnd(200, ".");
+  for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, value);
+  await m.clock.complete(store.checkpoint());
+  const decodedByStart = async (): Promise<number> => {
+    const read = vi.spyOn(ByteReader.prototype, "bytes");
+    await m.boot();
+    const { length } = read.mock.results.filter((each) => each.value.includes(value));
+    read.mockRestore();
+    return length;
+  };
+  m.kill();
+  expect(await decodedByStart()).toBe(0);
+  m.kill();
+  m.kv.hollow(`${dir}/map`);
+  expect(await decodedByStart()).toBeGreaterThanOrEqual(count);
 });
