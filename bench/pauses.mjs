@@ -2,6 +2,7 @@
 //
 //   --backlog 1000000   messages that are drained, compacted and dropped      --rate 5000
 //   --stretch 3         seconds that are judged together
+//   --broker old=DIR/dist/cli/main.cjs   another build
 //   --dir bench-data    a folder on a real disk
 //   --save NAME         keeps the lines under this name in bench/results
 //
@@ -23,6 +24,7 @@ const { values } = parseArgs({
     rate: { type: "string", default: "5000" },
     stretch: { type: "string", default: "3" },
     dir: { type: "string", default: "bench-data" },
+    broker: { type: "string", default: "flagstone" },
     save: { type: "string" },
   },
 });
@@ -109,7 +111,7 @@ let banner = "";
 const onOutput = (text) => {
   banner += text;
 };
-const broker = await startBroker(brokerOf("flagstone"), { dir, onOutput });
+const broker = await startBroker(brokerOf(values.broker), { dir, onOutput });
 const url = `http://127.0.0.1:${broker.metricsPort}`;
 try {
   await load(["store", ...backlog], "backlog");

@@ -82,8 +82,11 @@ export async function startBroker(
     metricsPort,
     // taskset becomes the program it starts: the id stays.
     pid: child.pid,
+    freeze: () => child.kill("SIGSTOP"),
+    thaw: () => child.kill("SIGCONT"),
     stop: async () => {
       child.kill("SIGTERM");
+      child.kill("SIGCONT");
       const timer = setTimeout(() => child.kill("SIGKILL"), 20_000);
       await ended;
       clearTimeout(timer);

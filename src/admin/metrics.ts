@@ -182,8 +182,8 @@ const require = createRequire(import.meta.url);
 
 /** The text of one scrape. */
 export function metricsText(families: readonly Family[]): Promise<string> {
-  // With the first scrape: it would be a tenth of a start.
-  const { Registry }: typeof Prom = require("prom-client");
+  // Not the whole package: to load that would hold up every client for some 50 ms.
+  const Registry: typeof Prom.Registry = require("prom-client/lib/registry");
   const registry = new Registry();
   for (const family of families) registry.registerMetric(metricOf(family) as never);
   return registry.metrics();

@@ -89,8 +89,11 @@ export interface Disk {
   makeDir(path: string): Promise<void>;
   /** Atomic within a volume; replaces `to`. */
   rename(from: string, to: string): Promise<void>;
-  /** Removes a file; no error when it is gone already. */
-  remove(path: string): Promise<void>;
+  /**
+   * Removes a file; no error when it is gone already. `in steps`: for a large one that nobody has open.
+   * Its room comes back bit by bit, so that syncs beside it do not wait for all of that.
+   */
+  remove(path: string, manner?: "in steps"): Promise<void>;
   /** Removes a folder with all that is in it; no error when it is gone already. */
   removeDir(path: string): Promise<void>;
   /** Makes creations, renames and removals of names in this folder durable. */

@@ -76,7 +76,7 @@ export interface ByteConnection {
   /**
    * Queues bytes in order. They belong to the connection, unless `unsentBytes` is 0 after the call:
    * then all are with the network and the memory is the caller's again. No-op after `end`,
-   * `destroy` and the close by the peer.
+   * `destroy` and the close by the peer. No handler of any connection runs inside the call.
    */
   write(bytes: Uint8Array): void;
   /** Stops `onData` until `resume`; the peer is slowed down by its own network window. */

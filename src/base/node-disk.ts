@@ -35,7 +35,7 @@ export function createNodeDisk(calls: FileCalls = fs): Disk {
     exists,
     makeDir,
     rename: (from, to) => promised("rename", from, fs.promises.rename(from, to)),
-    remove,
+    remove: (path, manner) => (manner === "in steps" ? removeInSteps(path) : remove(path)),
     removeDir: (path) => promised("rm", path, fs.promises.rm(path, removeAll)),
     syncDir,
     space,
@@ -293,6 +293,27 @@ async function remove(path: string): Promise<void> {
   } catch (error) {
     if (errnoOf(error) !== "ENOENT") throw diskError("unlink", path, error);
   }
+}
+
+/** A volume that discards what is freed takes about a millisecond for it, and syncs nothing meanwhile. */
+const removeStepBytes = 2 * 1024 * 1024;
+
+// The name goes first: no crash leaves a short file.
+async function removeInSteps(path: string): Promise<void> {
+  const handle = await fs.promises.open(path, "r+").catch(() => undefined); // it goes at once
+  try {
+    await remove(path);
+    if (handle !== undefined) await shrinkNameless(handle).catch(() => undefined); // so does the rest
+  } finally {
+    if (handle !== undefined) await promised("close", path, handle.close());
+  }
+}
+
+async function shrinkNameless(handle: fs.promises.FileHandle): Promise<void> {
+  const { nlink, size } = await handle.stat();
+  // A backup may have a link to it.
+  if (nlink > 0) return;
+  for (let left = size - removeStepBytes; left > 0; left -= removeStepBytes) await handle.truncate(left);
 }
 
 async function syncDir(path: string): Promise<void> {

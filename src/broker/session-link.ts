@@ -93,7 +93,9 @@ export class ClientLink implements SessionLink {
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
+    const { waitingBytes } = output;
     if (!output.admits(sizeBytes) || !core.sendRun(frames, count, delivery)) return false;
+    output.tookRun(waitingBytes);
     if (run.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;

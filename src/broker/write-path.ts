@@ -6,6 +6,8 @@
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
 // - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
+// - But a burst of a broadcast leaves at once, where it is likely all that its receiver gets in the turn:
+//   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
 
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
 import { ChunkPool, OutputBuffer } from "../mqtt/index.ts";
@@ -17,6 +19,11 @@ const keptBytesMax = 4 * 1024 * 1024;
 const surplusBytesMax = 64 * 1024 * 1024;
 /** Broadcasts that go on make their chunks anew so often. */
 const surplusMs = 10_000;
+
+/** With so many connections to write to, a turn is a broadcast. */
+const broadcastMin = 256;
+/** Below it a write costs far more than its bytes do. */
+const burstBytesMin = 1024;
 
 export function createChunkPool(): ChunkPool {
   return new ChunkPool(keptBytesMax, surplusBytesMax);
@@ -42,6 +49,10 @@ export class WriteTurn {
     this.#before = before;
     this.pool = pool;
     this.counters = counters;
+  }
+
+  get isBroadcast(): boolean {
+    return this.#dirty.length > broadcastMin;
   }
 
   add(output: ConnectionOutput): void {
@@ -87,6 +98,9 @@ export class ConnectionOutput {
   /** Chunks that the network has not taken yet. */
   #lent: Buffer[] | undefined;
   #refused = false;
+  /** Of this turn, and of the last one that had any. */
+  #runs = 0;
+  #runsBefore = 0;
 
   /** `onRoom`: half of `bytesMax` is free again after `admits` or `isOver` said no. */
   constructor(turn: WriteTurn, transport: ByteConnection, bytesMax: number, onRoom: () => void) {
@@ -116,7 +130,15 @@ export class ConnectionOutput {
     return true;
   }
 
+  /** A run of messages has been put in. What waited before it keeps it until the end of the turn. */
+  tookRun(bytesBefore: number): void {
+    const isLone = ++this.#runs === 1 && this.#runsBefore <= 1 && bytesBefore === 0;
+    if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin) this.#write();
+  }
+
   flush(): void {
+    if (this.#runs > 0) this.#runsBefore = this.#runs;
+    this.#runs = 0;
     if (this.#transport.unsentBytes === 0) this.#write();
     if (!this.#refused || this.waitingBytes > this.#bytesMax / 2) return;
     this.#refused = false;

@@ -445,7 +445,7 @@ export class SegmentPool {
   async #discard(spare: Spare): Promise<void> {
     this.#fileBytes -= spare.sizeBytes;
     await spare.file.close();
-    await this.#components.disk.remove(spare.path);
+    await this.#components.disk.remove(spare.path, "in steps");
   }
 
   async #retireOne(segment: FreeFile): Promise<void> {
@@ -475,7 +475,7 @@ export class SegmentPool {
   }
 
   async #removeUsed(segment: FreeFile): Promise<void> {
-    await this.#components.disk.remove(segment.path);
+    await this.#components.disk.remove(segment.path, "in steps");
     await this.#components.disk.syncDir(this.#dir);
     this.#fileBytes -= segment.sizeBytes;
     this.#counters.segmentsRemoved++;

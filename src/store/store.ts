@@ -478,8 +478,9 @@ export class LocalStore implements Store {
   }
 
   #subscribe<T>(sources: readonly ShardSource[], options: SubscriberOptions<T>): Subscriber<T> {
-    const { clock, logger } = this.#components;
+    const { clock, logger, log } = this.#components;
     this.#poolParts ??= {
+      log,
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,

@@ -40,6 +40,8 @@ export type PoolParts = {
   readonly logger: Logger;
   /** Resolves in a later turn of the event loop: long backlogs must not hold up the others. */
   readonly nextTurn: () => Promise<void>;
+  /** What waits for a sync. */
+  readonly log: { readonly pendingBytes: number };
   /** Monotonic. */
   readonly nowMs: () => number;
   /** A read failed: calls back when it makes sense to try again. */
@@ -102,6 +104,12 @@ type Reader = {
 const sliceTtvs = 64;
 /** Slices in one turn of the event loop. */
 const slicesPerTurn = 16;
+/**
+ * A write takes some four turns to its ack, so beside a light one a turn has fewer TTVs: still more
+ * than that brings, or a reader would stay behind.
+ */
+const lightWriteBytesMax = 16 * 1024;
+const shortTurnTtvs = 128;
 
 function createReader(source: ShardSource, positionUs: number): Reader {
   return {
@@ -381,7 +389,8 @@ export class SubscriberState implements Subscriber, UseOwner {
 
   /** Slices of all readers in turn, until each is at the tail or there is no room. */
   async #round(): Promise<void> {
-    let slices = 0;
+    const { counters } = this.#parts;
+    let [slices, ttvs] = [0, 0];
     for (let idle = 0; idle < this.#readers.length && !this.#closed; ) {
       const count = this.#readers.length;
       const reader = this.#readers[this.#nextReader % count] as Reader;
@@ -392,7 +401,9 @@ export class SubscriberState implements Subscriber, UseOwner {
       }
       const { positionUs } = reader;
       const lagged = this.#order?.lags(reader) === true;
+      const ttvsBefore = counters.catchUpTtvs;
       const step = this.#advance(reader);
+      ttvs += counters.catchUpTtvs - ttvsBefore;
       if (step === "blocked") return this.#relax();
       if (step === "idle") {
         // Those that wait for it may have had their turn.
@@ -401,10 +412,20 @@ export class SubscriberState implements Subscriber, UseOwner {
         continue;
       }
       idle = 0;
-      if (step instanceof Promise) await step;
-      else if (++slices % slicesPerTurn === 0) await this.#parts.nextTurn();
+      if (step instanceof Promise) {
+        await step;
+      } else if (this.#isTurnOver(++slices, ttvs)) {
+        [slices, ttvs] = [0, 0];
+        await this.#parts.nextTurn();
+      }
     }
     this.#relax();
+  }
+
+  #isTurnOver(slices: number, ttvs: number): boolean {
+    const { pendingBytes } = this.#parts.log;
+    const isShort = pendingBytes > 0 && pendingBytes <= lightWriteBytesMax;
+    return slices >= slicesPerTurn || (isShort && ttvs >= shortTurnTtvs);
   }
 
   #advance(reader: Reader): Step {
