@@ -5,6 +5,7 @@
 // Connections are counted from a broker that has served some before, so that its young generation has
 // its full size. Sessions, each with a filter of its own, are counted behind a restart: what their making
 // has left in caches, which are bounded, is not theirs. Garbage that is not collected yet counts.
+// A start leaves about as much of that whatever it has read: so the last line is of further ones.
 
 import { mkdirSync, rmSync } from "node:fs";
 import { parseArgs } from "node:util";
@@ -58,16 +59,17 @@ async function idleConnections(scenario, count, args) {
   });
 }
 
-async function sessionsAway(count) {
+/** Resident bytes behind a start without these, and behind one with them. */
+async function sessionsAway(scenario, count) {
   const before = await withBroker(async (broker) => {
-    const empty = await rssWith(broker, 1);
+    const without = await rssWith(broker, 1);
     for (let left = count; left > 0; left -= sessionsEach) {
       await rssWith(broker, Math.min(left, sessionsEach), ["-c", "0", "-f", "%RUN/%i"]);
     }
-    return empty;
+    return without;
   });
   const after = await withBroker((broker) => rssWith(broker, 1));
-  tell("sessions that are away", count, { before, after }, 300);
+  tell(scenario, count, { before, after }, 300);
 }
 
 buildLoad();
@@ -77,7 +79,8 @@ try {
   await idleConnections("idle connections", count, []);
   await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
   rmSync(values.dir, { recursive: true, force: true });
-  await sessionsAway(Number(values.sessions));
+  await sessionsAway("sessions that are away", Number(values.sessions));
+  await sessionsAway("further ones", 3 * Number(values.sessions));
 } finally {
   rmSync(values.dir, { recursive: true, force: true });
 }

@@ -8,8 +8,9 @@
 //   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
 //   --smoke               every scenario once and small, on one start: shows that the bench works
 //
-// Brokers take turns run by run. A line holds the median run, all rates, and what that run cost. A
-// line with lost, doubled or reordered messages is wrong whatever its rate, and ends the bench with 1.
+// Brokers take turns run by run, the others frozen: what they do in the background would take the core.
+// A line holds the median run, all rates, and what that run cost. A line with lost, doubled or
+// reordered messages is wrong whatever its rate, and ends the bench with 1.
 
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
@@ -20,7 +21,7 @@ import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
 import { installPeers } from "./support/install-peers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
-import { conditions, has, loadNow, settle, watchStolen } from "./support/machine.mjs";
+import { conditions, has, loadNow, rested, settle, watchStolen } from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
 import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
@@ -157,18 +158,31 @@ function isProfiled({ metricsPort }) {
   return values.perf && metricsPort !== undefined;
 }
 
+/** It has the machine to itself, and is frozen afterwards. */
+async function inTurn(broker, work) {
+  if (isSmoke) return work();
+  broker.thaw();
+  await rested(broker.pid);
+  const result = await work();
+  await rested(broker.pid);
+  broker.freeze();
+  return result;
+}
+
 async function measure(scenario, running, place, core) {
   const counts = new Map();
-  for (const broker of running) counts.set(broker, await countFor(scenario, broker, core));
+  for (const broker of running) {
+    counts.set(broker, await inTurn(broker, () => countFor(scenario, broker, core)));
+  }
+  const once = (broker, call) =>
+    inTurn(broker, () => runOnce(scenario, broker, core, counts.get(broker), call));
   const found = new Map(running.map((broker) => [broker, []]));
   for (let run = 0; run < runs; run++) {
-    for (const broker of running) {
-      found.get(broker).push(await runOnce(scenario, broker, core, counts.get(broker)));
-    }
+    for (const broker of running) found.get(broker).push(await once(broker));
   }
   const profiles = new Map();
   for (const broker of running.filter(isProfiled)) {
-    profiles.set(broker, await runOnce(scenario, broker, core, counts.get(broker), profiledCall));
+    profiles.set(broker, await once(broker, profiledCall));
   }
   for (const name of [scenario.name, scenario.next]) {
     const part = peerScenarios.find((one) => one.name === name);

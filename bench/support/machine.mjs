@@ -57,6 +57,22 @@ export async function settle(withinMs = 5000) {
   }
 }
 
+/** Waits until a process has done what a run has left it to do, or long enough. */
+export async function rested(pid, withinMs = 3000) {
+  for (const until = performance.now() + withinMs; performance.now() < until; ) {
+    const before = ticksOf(pid);
+    await new Promise((resolve) => {
+      setTimeout(resolve, 150);
+    });
+    if (ticksOf(pid) - before <= 1) return;
+  }
+}
+
+function ticksOf(pid) {
+  const fields = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1].split(" ");
+  return Number(fields[11]) + Number(fields[12]);
+}
+
 function dirtyKib() {
   try {
     const found = /^Dirty:\s+(\d+)/m.exec(readFileSync("/proc/meminfo", "utf8"));

@@ -295,7 +295,7 @@ async function remove(path: string): Promise<void> {
   }
 }
 
-/** A volume that discards what is freed takes about a millisecond for it, and syncs nothing meanwhile. */
+/** A volume that discards what is freed takes a millisecond for it, and syncs nothing meanwhile. */
 const removeStepBytes = 2 * 1024 * 1024;
 
 // The name goes first: no crash leaves a short file.
@@ -313,7 +313,8 @@ async function shrinkNameless(handle: fs.promises.FileHandle): Promise<void> {
   const { nlink, size } = await handle.stat();
   // A backup may have a link to it.
   if (nlink > 0) return;
-  for (let left = size - removeStepBytes; left > 0; left -= removeStepBytes) await handle.truncate(left);
+  for (let left = size - removeStepBytes; left > 0; left -= removeStepBytes)
+    await handle.truncate(left);
 }
 
 async function syncDir(path: string): Promise<void> {

@@ -6,7 +6,7 @@
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
 // - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
-// - But a burst of a broadcast leaves at once, where it is likely all that its receiver gets in the turn:
+// - But a burst of a broadcast leaves at once, where its receiver is likely to get no more:
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
 
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
@@ -133,7 +133,8 @@ export class ConnectionOutput {
   /** A run of messages has been put in. What waited before it keeps it until the end of the turn. */
   tookRun(bytesBefore: number): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1 && bytesBefore === 0;
-    if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin) this.#write();
+    if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin)
+      this.#write();
   }
 
   flush(): void {

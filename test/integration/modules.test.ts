@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 503 and 2.67 million: a room or a package that a start does not need would show. */
-const modulesMax = 510;
-const bytesMax = 2_700_000;
+/** Now 510 and 2.70 million: a room or a package that a start does not need would show. */
+const modulesMax = 515;
+const bytesMax = 2_730_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

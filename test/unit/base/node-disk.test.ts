@@ -195,3 +195,19 @@ test.each([
     expect(await nodeDisk.birthMs(folder)).toBeUndefined();
   }),
 );
+
+test("a file that is removed in steps shrinks, unless it has another name", async () => {
+  await inFolder(async (dir) => {
+    const [own, backup] = [join(dir, "own"), join(dir, "backup")];
+    fs.writeFileSync(own, Buffer.alloc(5 << 20));
+    fs.linkSync(own, backup);
+    const fd = fs.openSync(own, "r");
+    onTestFinished(() => fs.closeSync(fd));
+    const sizes: number[] = [];
+    for (const path of [own, own, backup]) {
+      await nodeDisk.remove(path, "in steps");
+      sizes.push(fs.fstatSync(fd).size >> 20);
+    }
+    expect([sizes, fs.readdirSync(dir)]).toEqual([[5, 5, 1], []]);
+  });
+});

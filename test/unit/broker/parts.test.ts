@@ -194,6 +194,14 @@ describe("ConnectionOutput", () => {
       clock,
       output,
       writes,
+      crowd: () => {
+        for (let n = 0; n < 256; n++) turn.add(new ConnectionOutput(turn, transport, 1, () => 0));
+      },
+      run: (sizeBytes: number) => {
+        const { waitingBytes } = output;
+        output.buffer.write(Buffer.alloc(sizeBytes));
+        output.tookRun(waitingBytes);
+      },
       setBusy: (value: boolean) => {
         busy = value;
       },
@@ -214,6 +222,30 @@ describe("ConnectionOutput", () => {
     await clock.advance(0);
     expect(writes.map(String)).toEqual(["ab"]);
   });
+
+  test("a burst of a broadcast leaves at once, unless its receiver got several in its last turn", async () => {
+    const { clock, writes, crowd, run } = plot();
+    const counts: string[] = [];
+    for (const runs of [1, 3, 3, 1, 1]) {
+      crowd();
+      for (let n = 0; n < runs; n++) run(1024);
+      const early = writes.length;
+      await clock.advance(0);
+      counts.push(`${early} of ${writes.splice(0).length}`);
+    }
+    expect(counts).toEqual(["1 of 1", "1 of 2", "0 of 1", "0 of 1", "1 of 1"]);
+  });
+
+  test.each(["of few bytes", "for few", "behind an answer"])(
+    "a run %s waits for the turn's end",
+    (how) => {
+      const { output, writes, crowd, run } = plot();
+      if (how !== "for few") crowd();
+      if (how === "behind an answer") output.buffer.write(Buffer.from("a"));
+      run(how === "of few bytes" ? 1023 : 1024);
+      expect(writes).toEqual([]);
+    },
+  );
 
   test("a connection that is busy is left alone until its network has taken the last write", async () => {
     const { clock, output, writes, setBusy, drain } = plot();
