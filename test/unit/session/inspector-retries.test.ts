@@ -5,6 +5,7 @@ import { SimClock } from "../../../src/base/index.ts";
 import { Inspector } from "../../../src/session/inspect/inspector.ts";
 import { SessionTable } from "../../../src/session/inspect/table.ts";
 import { createSessionCounters } from "../../../src/session/settings.ts";
+import { InterestTable } from "../../../src/store/pools/interest.ts";
 
 const all = { countMax: 1, dryRun: false };
 const nothing = async () => undefined;
@@ -23,7 +24,7 @@ test.each<[string, string, (inspector: Inspector) => Promise<unknown>]>([
   ["the removal of a filter", "away", (inspector) => inspector.removeSubscription("s", "t")],
 ])("%s gives up on a client that is %s between its turns", async (_, between, order) => {
   const context = { clock: new SimClock(), counters: createSessionCounters() };
-  const table = new SessionTable();
+  const table = new SessionTable(new InterestTable(() => 0));
   table.load("s", undefined, undefined);
   let [turns, isInTurn] = [0, false];
   const run = (_clientId: string, task: () => Promise<unknown>) => {
