@@ -298,14 +298,17 @@ async function remove(path: string): Promise<void> {
 /** A volume that discards what is freed takes a millisecond for it, and syncs nothing meanwhile. */
 const removeStepBytes = 2 * 1024 * 1024;
 
-// The name goes first: no crash leaves a short file.
 async function removeInSteps(path: string): Promise<void> {
-  const handle = await fs.promises.open(path, "r+").catch(() => undefined); // it goes at once
+  // Steps are a courtesy: what cannot be opened or cut goes all the same, at once.
+  const handle = await fs.promises.open(path, "r+").catch(() => undefined);
+  if (handle === undefined) return remove(path);
   try {
     await remove(path);
-    if (handle !== undefined) await shrinkNameless(handle).catch(() => undefined); // so does the rest
+    // No power cut may bring back the name of a short file.
+    await syncDir(parentDir(path));
+    await shrinkNameless(handle).catch(() => undefined);
   } finally {
-    if (handle !== undefined) await promised("close", path, handle.close());
+    await promised("close", path, handle.close());
   }
 }
 
@@ -313,8 +316,9 @@ async function shrinkNameless(handle: fs.promises.FileHandle): Promise<void> {
   const { nlink, size } = await handle.stat();
   // A backup may have a link to it.
   if (nlink > 0) return;
-  for (let left = size - removeStepBytes; left > 0; left -= removeStepBytes)
+  for (let left = size - removeStepBytes; left > 0; left -= removeStepBytes) {
     await handle.truncate(left);
+  }
 }
 
 async function syncDir(path: string): Promise<void> {

@@ -20,7 +20,7 @@ const surplusBytesMax = 64 * 1024 * 1024;
 /** Broadcasts that go on make their chunks anew so often. */
 const surplusMs = 10_000;
 
-/** With so many connections to write to, a turn is a broadcast. */
+/** With more connections to write to, a turn is a broadcast. */
 const broadcastMin = 256;
 /** Below it a write costs far more than its bytes do. */
 const burstBytesMin = 1024;
@@ -33,7 +33,7 @@ export class WriteTurn {
   readonly pool: ChunkPool;
   readonly counters: BrokerCounters;
   readonly #clock: Clock;
-  /** What has to leave before anything that is said here. */
+  /** What has to leave before any answer that is said here. */
   readonly #before: () => void;
   #dirty: ConnectionOutput[] = [];
   #scheduled = false;
@@ -130,7 +130,7 @@ export class ConnectionOutput {
     return true;
   }
 
-  /** A run of messages has been put in. What waited before it keeps it until the end of the turn. */
+  /** A run of messages has been put in. Behind other bytes, which may be acks, it waits for the turn. */
   tookRun(bytesBefore: number): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1 && bytesBefore === 0;
     if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin)

@@ -445,7 +445,7 @@ export class SegmentPool {
   async #discard(spare: Spare): Promise<void> {
     this.#fileBytes -= spare.sizeBytes;
     await spare.file.close();
-    await this.#components.disk.remove(spare.path, "in steps");
+    await this.#components.disk.remove(spare.path);
   }
 
   async #retireOne(segment: FreeFile): Promise<void> {

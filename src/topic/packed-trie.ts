@@ -109,7 +109,9 @@ export class PackedTrie implements Trie<number> {
       return value === 0 ? folded : step(folded, value);
     }
     const to = levelEnd(topic, from);
-    const exact = children < weight.word ? noRow : names.find(topic, node, from, to);
+    // A topic of the store may have "+" for a word: that is not the wildcard's node.
+    const isWord = to !== from + 1 || weightOf(topic[from] as string) === weight.word;
+    const exact = isWord && children >= weight.word ? names.find(topic, node, from, to) : noRow;
     if (exact !== noRow) folded = this.#fold(exact, topic, to + 1, folded, step);
     if (!(wildcards & weight.plus)) return folded;
     return this.#fold(names.find("+", node), topic, to + 1, folded, step);

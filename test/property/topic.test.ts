@@ -69,7 +69,7 @@ test("a packed trie answers as one of objects, and is one node again when it is 
   fc.assert(
     fc.property(filters, fc.array(topic, { minLength: 8 }), steps, (f, t, changes) => {
       const [plain, packed] = [new FilterTrie<number>(), new PackedTrie()];
-      const names = [...t, ...f.map(({ text }) => text.replace(/[+#]/g, "a"))];
+      const names = [...t, ...f.flatMap(({ text }) => [text, text.replace(/[+#]/g, "a")])];
       const answersOf = (trie: typeof plain | PackedTrie) =>
         names.map((name) => trie.foldMarks(name, "", (all, mark) => `${all} ${mark}`));
       for (const [index, isAdded] of changes) {

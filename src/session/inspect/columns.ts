@@ -120,6 +120,8 @@ export class SessionColumns {
 
   #deleteIfBlank(row: number): void {
     if (this.hasName(row) || this.filterCount(row) > 0) return;
+    this.shards.set(row, 0);
+    this.dueUs.set(row, 0);
     this.levels.delete(row);
     this.#deletedCount++;
   }

@@ -1,7 +1,7 @@
 // One session of the table, and what can be said of it without reading.
 //
 // An entry is made for who asks, and may be kept: it always shows how its client stands now, and
-// nothing once that has no session.
+// never another client that has got its row.
 
 import type { FilterRow, Positions, Store } from "../../store/index.ts";
 import type { SessionQuery } from "../api.ts";
