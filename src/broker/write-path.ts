@@ -130,7 +130,7 @@ export class ConnectionOutput {
     return true;
   }
 
-  /** A run of messages has been put in. Behind other bytes, which may be acks, it waits for the turn. */
+  /** A run has been put in. Behind other bytes, which may be acks, it waits for the turn. */
   tookRun(bytesBefore: number): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1 && bytesBefore === 0;
     if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin)

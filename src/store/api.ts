@@ -341,7 +341,10 @@ export interface Subscriber<T = unknown> {
   readonly atTail: boolean;
   /** Room again: offers resume, round-robin over the shards. */
   wake(): void;
-  /** Adds a filter or replaces the one with the same text (its start is kept by the caller). */
+  /**
+   * Adds a filter or replaces the one with the same text (its start is kept by the caller). At the tail
+   * a new one is not owed what is applied already.
+   */
   setFilter(filter: SubscriberFilter<T>): void;
   removeFilter(filter: string): void;
   /** Goes to the tail of these shards unread. Within the call its port hears `moved` and `missed`. */
