@@ -111,6 +111,9 @@ async function countFor(scenario, broker, core) {
   if (isSmoke) return Math.min(countMin, smokeCountMax);
   const warm = await runOnce(scenario, broker, core, countMin);
   if (scenario.ratePinned !== undefined) return scenario.ratePinned * (seconds + 1);
+  if (scenario.warmCount !== undefined && broker.metricsPort !== undefined) {
+    await runOnce(scenario, broker, core, scenario.warmCount);
+  }
   // A compiler that shares the one core with the broker takes seconds to finish.
   const warmAtMs =
     performance.now() + (broker.name === "mosquitto" || broker.name === "nats" ? 0 : warmMs);

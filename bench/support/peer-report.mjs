@@ -54,7 +54,32 @@ function costText(line) {
 
 export function peersTable(lines) {
   const places = [...new Set(lines.map((line) => line.place).filter(Boolean))];
-  return places.map((place) => tableOf(lines, place)).join("\n");
+  return places.map((place) => tableOf(lines, place)).join("\n") + profilesTable(lines);
+}
+
+const shareTitles = {
+  sockets: "sockets",
+  fdatasync: "fdatasync",
+  libuvAndLevelDb: "libuv, LevelDB",
+  mainThread: "main thread",
+  garbage: "collector",
+  v8Threads: "V8's threads",
+  otherKernel: "other kernel",
+};
+
+/** Empty where nothing was profiled. */
+function profilesTable(lines) {
+  const rows = lines
+    .filter(({ profile }) => profile !== undefined)
+    .map(({ scenario, broker, place, profile }) => [
+      `${scenario}, ${broker}, ${place}`,
+      ...Object.keys(shareTitles).map((share) => profile.shares[share] ?? 0),
+      profile.beyondOurCode,
+    ]);
+  if (rows.length === 0) return "";
+  const head = ["run", ...Object.values(shareTitles), "the first three"];
+  const text = [head, head.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |\n`);
+  return `\nWhere the CPU went, in percent:\n\n${text.join("")}`;
 }
 
 function tableOf(lines, place) {

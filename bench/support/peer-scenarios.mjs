@@ -3,7 +3,8 @@
 //
 // `rate` names the field of mqttload's result that counts; `atLeast` is the ratio that Flagstone is to
 // reach, to which peer, and by which scenario of that peer where it is another one; `atMost` bounds
-// figures of Flagstone's own. `countMax` keeps a run of a slow peer short.
+// figures of Flagstone's own. `countMax` keeps a run of a slow peer short; `warmCount` is of one more
+// run in Flagstone's warm-up.
 
 const pairs = ["-P", "4", "-S", "4"];
 const fixed = ["-t", "%RUN/%i", "-f", "%RUN/%i"];
@@ -91,6 +92,8 @@ export const peerScenarios = [
       about: "store of 1 KiB",
       atLeast: { ratio: 1.5, peer: "mosquitto" },
       countMin: 10_000,
+      // The first 400 MiB of a new data directory go beside the zeros that its log is made of.
+      warmCount: 400_000,
     },
     replay: { about: "replay of that", atLeast: { ratio: 3, peer: "mosquitto" } },
   }),

@@ -59,8 +59,8 @@ export const scaleSeries = [
       const range = String(Math.ceil(n / 4));
       const random = ["-P", "4", "-S", "4", "-t", "%RUN/%i/%r", "-f", "%RUN/%i/#", "-R", range];
       return [
-        { name: "durable 4x4", args: ["pubsub", "-q", "1", "-c", "0", ...random, "-n", "60000"] },
-        { name: "clean 4x4", args: ["pubsub", "-q", "1", ...random, "-n", "100000"] },
+        { name: "durable 4x4", args: ["pubsub", "-q", "1", "-c", "0", ...random, "-n", "200000"] },
+        { name: "clean 4x4", args: ["pubsub", "-q", "1", ...random, "-n", "600000"] },
       ];
     },
   },
@@ -71,7 +71,7 @@ export const scaleSeries = [
     growthMax: 1.3,
     prepare: () => [],
     costs: (n) => {
-      const count = String(Math.max(200, Math.round(300_000 / n)));
+      const count = String(Math.max(200, Math.round(1_000_000 / n)));
       const args = ["fanout", "-q", "1", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
       return [{ name: "fan-out", args: [...args, "-S", String(n), "-n", count] }];
     },

@@ -3,7 +3,7 @@
 // - Topics that match the same filters share one result: 10,000 topics for 10,000 subscribers of "#"
 //   are one list, which the processor's cache holds too.
 // - A change forgets its branch only: the topic of an exact filter, else those of its first level.
-// - Bounded in topics and in the values of all results; at either bound everything is forgotten.
+// - Bounded in topics, in results and in the values of all; at any bound everything is forgotten.
 // - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
 //   by a walk that keeps nothing.
 
@@ -12,7 +12,7 @@ import { HitRate } from "./hit-rate.ts";
 import { FilterTrie, type Trie } from "./trie.ts";
 import { firstLevelOf, rememberedTopicMax } from "./words.ts";
 
-/** Values in all results, for each topic that may be remembered. */
+/** Values in all results, for each topic that may be remembered; and so many results. */
 const valuesPerTopic = 8;
 
 /** The filters on the way to it are those of its result. */
@@ -30,6 +30,7 @@ export class CachedTrie<V, R extends object> {
   #version = 0;
   /** Since everything was last forgotten. */
   #topicsTaken = 0;
+  #resultsTaken = 0;
   #valuesTaken = 0;
 
   /** `resultOf` gets, and may keep, the values of all that match. `trie` is changed only here. */
@@ -93,9 +94,13 @@ export class CachedTrie<V, R extends object> {
   #make(topic: string): R {
     const values: V[] = [];
     this.#trie.match(topic, (value) => values.push(value));
+    const resultsMax = this.#topicsMax * valuesPerTopic;
     // Beside the bound, so that the one list of a large broadcast never pushes itself out.
-    const valuesMax = this.#topicsMax * valuesPerTopic + this.#trie.valueCount;
-    if (this.#valuesTaken + values.length > valuesMax) this.#forgetAll();
+    const valuesMax = resultsMax + this.#trie.valueCount;
+    if (this.#resultsTaken >= resultsMax || this.#valuesTaken + values.length > valuesMax) {
+      this.#forgetAll();
+    }
+    this.#resultsTaken++;
     this.#valuesTaken += values.length;
     const result = this.#resultOf(values);
     this.#sharedFor(topic).result = result;
@@ -127,6 +132,7 @@ export class CachedTrie<V, R extends object> {
     this.#branches.clear();
     this.#shared = undefined;
     this.#topicsTaken = 0;
+    this.#resultsTaken = 0;
     this.#valuesTaken = 0;
   }
 }

@@ -1,5 +1,5 @@
-// Where the packets of one connection are collected until its owner writes them: one write for a
-// connection and turn, whatever was said in it.
+// Where the packets of one connection are collected until its owner writes them: mostly one write for
+// a connection and turn, whatever was said in it.
 //
 // - Chunks come from a pool at the first byte and leave with `drain`; an idle output holds nothing.
 // - A chunk grows by classes, so that a burst to many connections costs what it carries.

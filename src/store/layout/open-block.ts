@@ -3,7 +3,7 @@
 // It takes TTVs in time order, copies their frames into memory of its own, and is a `TtvBatch` at any
 // moment. Full at 256 TTVs or 64 KiB of frames; one larger frame fills a block alone. When it is full,
 // or at a checkpoint, it is sealed: from then on it never changes, and is read like any other block
-// until its bytes are on disk and after.
+// until its bytes are on disk and after. One that no reader was given leaves its memory to another then.
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { nextNumber, type Place } from "../core/place.ts";
@@ -30,6 +30,12 @@ const entryBytes = 96;
 /** What a block is likely to hold, so that its memory need not grow: mostly what the last one held. */
 export type OpenBlockHint = { readonly ttvs: number; readonly framesBytes: number };
 
+/** What a block has left. `view` is of `frames`. */
+export type BlockMemory = { readonly frames: Buffer; readonly view: DataView; readonly rows: Rows };
+
+const firstHint: OpenBlockHint = { ttvs: ttvsInitial, framesBytes: framesInitialBytes };
+const noMemory = allocate({ ttvs: 0, framesBytes: 0 });
+
 export class OpenBlock implements TtvBatch {
   readonly #settings: OpenBlockSettings;
   readonly #topics = new SlimMap<string, number>();
@@ -41,22 +47,27 @@ export class OpenBlock implements TtvBatch {
   readonly #publishers: string[] = [];
   #count = 0;
   #sealed = false;
+  #isShared = false;
   #dictionaryBytes = 0;
   #frames: Buffer;
   /** Of the same memory. */
   #view: DataView;
   #rows: Rows;
 
-  constructor(settings: OpenBlockSettings = openBlockSettingsDefault, hint?: OpenBlockHint) {
+  /** The last of `spares` is taken out, where it is of about the size. */
+  constructor(settings = openBlockSettingsDefault, hint = firstHint, spares: BlockMemory[] = []) {
     this.#settings = settings;
-    const { ttvs = 0, framesBytes = 0 } = hint ?? {};
-    const rows = Math.max(ttvsInitial, Math.min(ttvs, settings.ttvsMax));
-    // A frame that fills a block alone says nothing about the next one.
-    const isShared = framesBytes <= settings.bytesMax;
-    const bytes = isShared ? Math.max(framesInitialBytes, framesBytes) : framesInitialBytes;
-    this.#frames = Buffer.allocUnsafeSlow(bytes);
-    this.#view = viewOf(this.#frames);
-    this.#rows = allocateRows(rows);
+    const spare = suits(spares.at(-1), hint) ? spares.pop() : undefined;
+    const { frames, view, rows } = spare ?? allocate(withRoom(hint, settings));
+    this.#frames = frames;
+    this.#view = view;
+    this.#rows = rows;
+  }
+
+  /** For the next block of its stream. A frame that fills a block alone says nothing about that. */
+  get hint(): OpenBlockHint {
+    const { count, framesBytes } = this;
+    return framesBytes > this.#settings.bytesMax ? firstHint : { ttvs: count, framesBytes };
   }
 
   get count(): number {
@@ -180,6 +191,24 @@ export class OpenBlock implements TtvBatch {
     this.#sealed = true;
   }
 
+  /** For a reader, who may keep it, and views of it, for ever. */
+  share(): TtvBatch {
+    this.#isShared = true;
+    return this;
+  }
+
+  /** Gives its memory up and is empty, unless it was shared or has a huge frame. REQUIRES: sealed. */
+  vacate(): BlockMemory | undefined {
+    if (this.#isShared || this.framesBytes > this.#settings.bytesMax) return undefined;
+    const memory = { frames: this.#frames, view: this.#view, rows: this.#rows };
+    // Runs leave these as they find them.
+    memory.rows.expiries.fill(0);
+    memory.rows.expiryOffsets.fill(0);
+    ({ frames: this.#frames, view: this.#view, rows: this.#rows } = noMemory);
+    this.#count = 0;
+    return memory;
+  }
+
   timeUs(index: number): number {
     return this.#rows.times[index] as number;
   }
@@ -288,6 +317,25 @@ export class OpenBlock implements TtvBatch {
     for (const name of Object.keys(grown) as Array<keyof Rows>) grown[name].set(this.#rows[name]);
     this.#rows = grown;
   }
+}
+
+function suits(memory: BlockMemory | undefined, { ttvs, framesBytes }: OpenBlockHint): boolean {
+  if (memory === undefined || memory.rows.times.length < ttvs) return false;
+  return memory.frames.length >= framesBytes && memory.frames.length <= 2 * framesBytes;
+}
+
+/** A little more than many frames took: they are seldom of exactly the same size again. */
+function withRoom({ ttvs, framesBytes }: OpenBlockHint, { bytesMax }: OpenBlockSettings) {
+  const roomBytes = ttvs > ttvsInitial ? framesBytes >>> 3 : 0;
+  return {
+    ttvs: Math.max(ttvsInitial, ttvs),
+    framesBytes: Math.max(framesInitialBytes, Math.min(framesBytes + roomBytes, bytesMax)),
+  };
+}
+
+function allocate({ ttvs, framesBytes }: OpenBlockHint): BlockMemory {
+  const frames = Buffer.allocUnsafeSlow(framesBytes);
+  return { frames, view: viewOf(frames), rows: allocateRows(ttvs) };
 }
 
 type Rows = ReturnType<typeof allocateRows>;

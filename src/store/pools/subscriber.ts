@@ -221,6 +221,8 @@ export class SubscriberState implements Subscriber, UseOwner {
         this.#offerFailed(error);
       }
     }
+    // Others may have waited for them. Not now: more shards may be about to go.
+    if (this.#order !== undefined) void this.#parts.nextTurn().then(() => this.wake());
   }
 
   /** A shard that has gone, with its TTVs. */

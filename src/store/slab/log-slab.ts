@@ -24,7 +24,7 @@ import type { Structure } from "../core/structure.ts";
 import { storeErrors } from "../errors.ts";
 import { type BlockRow, gapOf, lendBlock, unreadableSize } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
-import { OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
+import { type BlockMemory, OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
 import type { BatchRef, BatchWindow, SlabSource } from "../pools/source.ts";
@@ -86,11 +86,10 @@ export type LogSlabSpan = {
   readonly layout: string;
 };
 
-/** A little more than many frames took: they are seldom of exactly the same size again. */
-const hintedBytes = ({ count, framesBytes }: OpenBlock): number =>
-  count < 16 ? framesBytes : framesBytes + (framesBytes >>> 3);
-
 type Sealed = { readonly stream: number; readonly block: OpenBlock };
+
+/** The one way by which a block that is not written gets to a reader. */
+const refTo = (block: OpenBlock): BatchRef => ({ kind: "memory", batch: block.share() });
 
 export class LogSlab implements SlabSource {
   readonly generation: number;
@@ -104,6 +103,8 @@ export class LogSlab implements SlabSource {
   readonly #open = new Map<number, OpenBlock>();
   /** What the last block of each stream held. */
   readonly #hints = new Map<number, OpenBlockHint>();
+  /** What the last written blocks have left, while others gather behind them. */
+  #spares: BlockMemory[] = [];
   /** Sealed and not yet on disk, by stream, oldest first. */
   readonly #unwritten = new Map<number, OpenBlock[]>();
   readonly #queue: Sealed[] = [];
@@ -218,7 +219,7 @@ export class LogSlab implements SlabSource {
   }
 
   #openBlock(stream: number): OpenBlock {
-    const block = new OpenBlock(undefined, this.#hints.get(stream));
+    const block = new OpenBlock(undefined, this.#hints.get(stream), this.#spares);
     this.#open.set(stream, block);
     return block;
   }
@@ -341,7 +342,7 @@ export class LogSlab implements SlabSource {
     else waiting.push(block);
     this.#queue.push({ stream, block });
     this.#sealedCount++;
-    this.#hints.set(stream, { ttvs: block.count, framesBytes: hintedBytes(block) });
+    this.#hints.set(stream, block.hint);
     this.#parts.onSealed(stream, {
       ttvs: block.count,
       sizeBytes: block.framesBytes,
@@ -361,6 +362,7 @@ export class LogSlab implements SlabSource {
     this.#cancelGather?.();
     this.#cancelGather = this.#parts.clock.schedule(gatherMs, () => {
       this.#cancelGather = undefined;
+      this.#spares = [];
       this.#kick();
     });
   }
@@ -393,6 +395,8 @@ export class LogSlab implements SlabSource {
     const rows = await this.#parts.stores.write(blocks, topics);
     this.#queue.splice(0, sealed.length);
     for (const [at, item] of sealed.entries()) this.#settle(item, rows[at] as BlockRow);
+    const left = sealed.flatMap(({ block }) => block.vacate() ?? []);
+    this.#spares = [...this.#spares, ...left].slice(-batchBlocksMax);
     this.#writtenCount += sealed.length;
     if (!this.#closed) this.#gather();
     this.#parts.phase("slab.written");
@@ -534,9 +538,9 @@ export class LogSlab implements SlabSource {
     const refs: Array<readonly [number, BatchRef]> = [];
     for (const row of this.#unlisted) refs.push([row.stream, { kind: "disk", row }]);
     for (const [stream, batches] of this.#unwritten) {
-      for (const batch of batches) refs.push([stream, { kind: "memory", batch }]);
+      for (const batch of batches) refs.push([stream, refTo(batch)]);
     }
-    for (const [stream, batch] of this.#open) refs.push([stream, { kind: "memory", batch }]);
+    for (const [stream, batch] of this.#open) refs.push([stream, refTo(batch)]);
     return { untilUs: this.untilUs, refs };
   }
 
@@ -574,10 +578,10 @@ export class LogSlab implements SlabSource {
 
   #nextInMemory(stream: number, afterUs: number): BatchRef | undefined {
     for (const batch of this.#unwritten.get(stream) ?? []) {
-      if (batch.timeUs(batch.count - 1) > afterUs) return { kind: "memory", batch };
+      if (batch.timeUs(batch.count - 1) > afterUs) return refTo(batch);
     }
     const batch = this.#open.get(stream);
     if (batch === undefined || batch.timeUs(batch.count - 1) <= afterUs) return undefined;
-    return { kind: "memory", batch };
+    return refTo(batch);
   }
 }

@@ -102,7 +102,6 @@ test("what comes live waits for the backlog of another database, until that is d
   await send();
   expect(reader.values).toEqual([]);
   await m.clock.complete(store.operator.dropDatabase("metrics", { force: true }));
-  reader.subscriber.wake();
   await m.clock.advance(100);
   expect(reader.values).toEqual(sent.slice(100));
 });

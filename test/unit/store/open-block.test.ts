@@ -35,6 +35,25 @@ describe("open block", () => {
     expect(ttvsOf(decodeBlock(writeBlock(1, block).value, 2))).toEqual(ttvs);
   });
 
+  test("behind a block that was full by its bytes the next one need not grow", () => {
+    const frame = Buffer.alloc(1040);
+    const ttvs = Array.from({ length: 63 }, (_, at) => makeTtv({ timeUs: at + 1, frame }));
+    const next = new OpenBlock(undefined, blockOf(ttvs).hint);
+    const memory = next.frames().buffer;
+    for (const ttv of ttvs) add(next, ttv);
+    expect(next.frames().buffer === memory).toBe(true);
+  });
+
+  test.each([
+    [8000, true],
+    [9000, false],
+    [100, false],
+  ])("a block of %i bytes takes the memory that one of 8000 has left: %s", (framesBytes, takes) => {
+    const spare = blockOf([makeTtv({ frame: Buffer.alloc(8000) })]).vacate()!;
+    const next = new OpenBlock(undefined, { ttvs: 1, framesBytes }, [spare]);
+    expect(next.frames().buffer === spare.frames.buffer).toBe(takes);
+  });
+
   test("a view taken before the block grew keeps its bytes", () => {
     const block = new OpenBlock();
     add(block, { timeUs: 1, frame: Buffer.from("first") });

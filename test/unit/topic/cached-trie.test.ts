@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { CachedTrie, parseTopicFilter } from "../../../src/topic/index.ts";
+import { CachedTrie, parseTopicFilter, rememberedTopicMax } from "../../../src/topic/index.ts";
 
 function trieWithCrowd(): CachedTrie<number, number[]> {
   const trie = new CachedTrie(100, (values: number[]) => values);
@@ -18,6 +18,16 @@ test("long lists that differ are not kept for each topic", () => {
   for (let n = 0; n < 50; n++) trie.add(parseTopicFilter(`t/${n}`), -1 - n);
   for (let n = 0; n < 50; n++) expect(trie.match(`t/${n}`)).toHaveLength(1001);
   expect(trie.cachedCount).toBe(1);
+});
+
+test("where each of many filters has a topic of its own, not all results are kept", () => {
+  const trie = new CachedTrie(100, (values: number[]) => values);
+  // Too long to be remembered: the bound of topics is never met.
+  const topics = Array.from({ length: 1000 }, (_, n) => `t/${n}`.padEnd(rememberedTopicMax + 1));
+  for (const [n, topic] of topics.entries()) trie.add(parseTopicFilter(topic), n);
+  const lists = topics.map((topic) => trie.match(topic));
+  expect(trie.match(topics[900]!)).toBe(lists[900]);
+  expect(trie.match(topics[0]!)).not.toBe(lists[0]);
 });
 
 test.each([
