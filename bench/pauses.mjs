@@ -1,6 +1,7 @@
 // What a paced client feels of heavy work beside it: `npm run bench -- pauses`.
 //
 //   --backlog 1000000   messages that are drained, compacted and dropped      --rate 5000
+//   --sessions 100000   that are away during the checkpoints, which follow a new start
 //   --stretch 3         seconds that are judged together
 //   --broker old=DIR/dist/cli/main.cjs   another build
 //   --dir bench-data    a folder on a real disk
@@ -21,6 +22,7 @@ import { conditions, settle, watchStolen } from "./support/machine.mjs";
 const { values } = parseArgs({
   options: {
     backlog: { type: "string", default: "1000000" },
+    sessions: { type: "string", default: "100000" },
     rate: { type: "string", default: "5000" },
     stretch: { type: "string", default: "3" },
     dir: { type: "string", default: "bench-data" },
@@ -40,6 +42,8 @@ const paced = [
   "-n",
   String(Math.ceil(values.rate * values.stretch)),
 ];
+/** Made by one call: each is a connection for a moment. */
+const sessionsEach = 5000;
 const lines = [];
 const results = [];
 
@@ -55,7 +59,7 @@ async function load(args, name = `r${results.length}`) {
 }
 
 async function lateTurns() {
-  const text = await (await fetch(`${url}/metrics`)).text();
+  const text = await (await fetch(`${adminUrl()}/metrics`)).text();
   const upTo = (bound) =>
     Number.parseInt(text.split(`event_loop_delay_seconds_bucket{le="${bound}"}`)[1], 10);
   return upTo("+Inf") - upTo("0.05");
@@ -111,16 +115,25 @@ let banner = "";
 const onOutput = (text) => {
   banner += text;
 };
-const broker = await startBroker(brokerOf(values.broker), { dir, onOutput });
-const url = `http://127.0.0.1:${broker.metricsPort}`;
+const start = (extra) => startBroker(brokerOf(values.broker), { dir, onOutput, extra });
+let broker = await start(["sessions.perUserMax=0"]);
+const adminUrl = () => `http://127.0.0.1:${broker.metricsPort}`;
 try {
   await load(["store", ...backlog], "backlog");
-  const admin = createAdminClient({ url, key: /fs_\w{8}_[\w-]{43}/.exec(banner)[0] });
+  const admin = createAdminClient({ url: adminUrl(), key: /fs_\w{8}_[\w-]{43}/.exec(banner)[0] });
   await load(paced);
   await beside("nothing", async () => undefined);
   await beside("drain", () => load(["replay", ...backlog], "backlog"));
   await beside("compaction", () => compact(admin));
   await beside("rotation and drop", () => drop(admin));
+  for (let left = Number(values.sessions); left > 0; left -= sessionsEach) {
+    await load(["connect", "-c", "0", "-f", "%RUN/%i", "-S", String(Math.min(left, sessionsEach))]);
+  }
+  await broker.stop();
+  const ageS = Math.ceil(2 * values.stretch);
+  broker = await start(["sessions.perUserMax=0", `store.checkpointAge=${ageS}s`]);
+  await load(paced);
+  await beside("checkpoints", () => pause(3000 * ageS));
 } finally {
   await broker.stop();
   rmSync(dir, { recursive: true, force: true });

@@ -150,7 +150,8 @@ export function freePort() {
 }
 
 async function accepts(port, child) {
-  const until = performance.now() + 30_000;
+  // A million sessions take up to a minute.
+  const until = performance.now() + 120_000;
   while (!(await canConnect(port))) {
     if (child.exitCode !== null) throw new Error(`broker ended with ${child.exitCode}`);
     if (performance.now() > until) throw new Error(`broker does not listen on ${port}`);

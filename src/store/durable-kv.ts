@@ -25,9 +25,6 @@ export type DurableKvParts = {
   readonly logger: Logger;
 };
 
-/** Fills a batch as it is iterated, a few rows in a step. */
-export type FillInSteps = (batch: KvBatch) => Iterable<unknown>;
-
 export class DurableKv {
   readonly path: string;
   readonly #parts: DurableKvParts;
@@ -112,28 +109,15 @@ export class DurableKv {
   }
 
   /** Waits out failures; rejects with STORE_CLOSED or KV_CORRUPT. `fill` may run several times. */
-  write(fill: (batch: KvBatch) => void, options: { sync?: boolean } = {}): Promise<void> {
-    return this.writeInSteps((batch) => {
-      fill(batch);
-      return [];
-    }, options);
-  }
-
-  /** The same for a batch that takes long to fill: others have their turn behind each step. */
-  async writeInSteps(fill: FillInSteps, options: { sync?: boolean } = {}): Promise<void> {
+  async write(fill: (batch: KvBatch) => void, options: { sync?: boolean } = {}): Promise<void> {
     for (let delayMs = retryDelayMsMin; ; delayMs = Math.min(delayMs * 2, retryDelayMsMax)) {
       await this.#usable();
       if (this.#closing !== undefined) throw storeErrors.closed();
       try {
-        const kv = this.#kv;
-        const batch = kv.batch();
-        for (const _ of fill(batch)) {
-          await new Promise<void>((resolve) => this.#parts.clock.soon(resolve));
-          if (this.#closing !== undefined) throw storeErrors.closed();
-          // A batch ends with the store that it is of.
-          if (this.#reopening !== undefined || kv !== this.#kv) break;
-        }
-        if (this.#reopening !== undefined || kv !== this.#kv) continue;
+        // Another write may have failed since.
+        if (this.#reopening !== undefined) continue;
+        const batch = this.#kv.batch();
+        fill(batch);
         await batch.write(options);
         return;
       } catch (error) {

@@ -72,7 +72,6 @@ export function captureLog(
   const addEvidence = evidence.capture();
   const addWriters = writers.capture();
   const addHolds = holds.capture();
-  const addMatches = interest.capture(ordinal);
   const slabs = generations.capture(appliedUs);
   return {
     prepare: () => slabs.prepare(),
@@ -82,7 +81,7 @@ export function captureLog(
       addHolds(batch);
       slabs.addRows(batch);
     },
-    addMatches,
+    matches: interest.takeChanges(ordinal),
     finish: (committed) => {
       evidence.finish(committed);
       writers.finish(committed);

@@ -179,7 +179,8 @@ async function dropRemnant(kv: DurableKv, isTorn: boolean): Promise<boolean> {
   // The proof of a map holds for every later state of it.
   const remnant = keys.filter((key) => !key.equals(mapProofKey));
   await deleteRows(kv, remnant);
-  return remnant.length > 0;
+  // Last matches are written ahead of the first checkpoint.
+  return remnant.some((key) => isTorn || key[0] !== rowPrefix.lastMatch);
 }
 
 async function deleteRows(kv: DurableKv, keys: readonly Buffer[]): Promise<void> {

@@ -2,7 +2,8 @@
 // recovery number and what belongs to it (docs/formats/shard-store.md).
 //
 // It is written by checkpoints only, one synced batch each: either all of a checkpoint is there
-// or nothing of it. Between checkpoints the same facts live in memory and come back by replay.
+// or nothing of it, but for last matches, which may be ahead of it.
+// Between checkpoints the same facts live in memory and come back by replay.
 // Behind each checkpoint the rows without which a shard cannot be opened are copied to a file beside
 // it (`shard-facts.ts`); what becomes of a damaged one is said in `shard-store-open.ts`. A copy that
 // cannot be written stays behind. It may be all that is left one day: as long as it is, the log goes
@@ -11,7 +12,7 @@
 import { ByteReader, ByteWriter, crc32, isCodedError, joinPath } from "../base/index.ts";
 import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
-import type { DurableKv, FillInSteps } from "./durable-kv.ts";
+import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { factsName, WatchedBatch, writeBlankFacts, writeFacts } from "./shard-facts.ts";
 
@@ -27,9 +28,18 @@ export type CheckpointRecord = {
 /** What has changed since the checkpoint before. */
 export type CheckpointRows = {
   addRows(batch: KvBatch): void;
-  /** Last matches of filters: there may be millions, and none is copied. */
-  readonly addMatches?: FillInSteps;
+  /**
+   * Last matches of filters, in pieces: there may be millions, and none is copied. They are upper
+   * bounds, true of earlier checkpoints too: only the last piece waits for the batch of this one.
+   */
+  readonly matches?: RowPieces;
 };
+
+/** Without a value it is deleted. */
+export type RowChange = readonly [key: Buffer, value: Buffer | undefined];
+
+/** The next is asked for when one is written; the last is what it returns. */
+export type RowPieces = Iterator<readonly RowChange[], readonly RowChange[]>;
 
 /** Commit times that are missing: the log was damaged. */
 export type RecoveryPoint = {
@@ -92,6 +102,8 @@ export class ShardStore {
   #isCopied: boolean;
   readonly #whenCopied: Array<() => void> = [];
   #isMended = false;
+  /** Rows were written ahead, perhaps of a checkpoint that failed. */
+  #hasUnsynced = false;
 
   private constructor(kv: DurableKv, shard: number, record: CheckpointRecord, parts: CopyParts) {
     this.#kv = kv;
@@ -154,16 +166,17 @@ export class ShardStore {
 
   /** Commits a checkpoint with the rows that changed since the last one; waits out failures. */
   async commit(checkpoint: CheckpointRecord, rows: CheckpointRows): Promise<void> {
+    if (this.#copy !== undefined && this.#facts.size === 0) await writeBlankFacts(this.#copy);
+    const matches = rows.matches === undefined ? [] : await this.#writeAhead(rows.matches);
     let changes: Array<readonly [key: string, value: Buffer | undefined]> = [];
-    const fill: FillInSteps = (batch) => {
+    const fill = (batch: KvBatch): void => {
       changes = [];
       const watched = new WatchedBatch(batch, (key, value) => changes.push([key, value]));
       rows.addRows(watched);
       watched.put(checkpointKey, encodeCheckpoint(checkpoint));
-      return rows.addMatches?.(batch) ?? [];
+      addChanges(batch, matches);
     };
-    if (this.#copy !== undefined && this.#facts.size === 0) await writeBlankFacts(this.#copy);
-    await this.#kv.writeInSteps(fill, { sync: true });
+    await this.#kv.write(fill, { sync: true });
     this.#checkpoint = checkpoint;
     this.#isCopied = this.#copy === undefined;
     for (const [key, value] of changes) {
@@ -172,6 +185,20 @@ export class ShardStore {
       else this.#facts.set(key, value);
     }
     await this.writeCopy();
+  }
+
+  /** Makes all pieces durable but the last, which it gives. */
+  async #writeAhead(pieces: RowPieces): Promise<readonly RowChange[]> {
+    let piece = pieces.next();
+    for (; piece.done !== true; piece = pieces.next()) {
+      const changes = piece.value;
+      this.#hasUnsynced = true;
+      await this.#kv.write((batch) => addChanges(batch, changes));
+    }
+    // A synced batch says nothing of those before it.
+    if (this.#hasUnsynced) await this.#kv.sync();
+    this.#hasUnsynced = false;
+    return piece.value;
   }
 
   /** Writes the copy as of the last checkpoint. @throws STORE_SYNC_FAILED. */
@@ -221,10 +248,12 @@ export class ShardStore {
     await this.writeCopy();
   }
 
-  /** All rows, as of one checkpoint. */
+  /** As of one checkpoint; without last matches, which each replica finds for itself. */
   async listRows(): Promise<KvEntry[]> {
     const rows: KvEntry[] = [];
-    await this.#kv.scan({}, (key, value) => void rows.push([key, value]));
+    await this.#kv.scan({}, (key, value) => {
+      if (key[0] !== rowPrefix.lastMatch) rows.push([key, value]);
+    });
     return rows;
   }
 
@@ -259,6 +288,13 @@ type CopyParts = {
 
 /** Of the last checkpoint that was copied, whose index is this. */
 export type CopiedRows = { readonly index: number; readonly rows: ReadonlyMap<string, Buffer> };
+
+function addChanges(batch: KvBatch, changes: readonly RowChange[]): void {
+  for (const [key, value] of changes) {
+    if (value === undefined) batch.delete(key);
+    else batch.put(key, value);
+  }
+}
 
 function areEqual(a: ReadonlyMap<string, Buffer>, b: ReadonlyMap<string, Buffer>): boolean {
   if (a.size !== b.size) return false;

@@ -66,7 +66,7 @@ test("a connection that only logs in makes little", { timeout: 300_000 }, async 
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 1]);
 });
 
-test("a paced client loses nothing beside a drain, a compaction and a drop", async () => {
+test("a paced client loses nothing beside a drain, a compaction, a drop and checkpoints", async () => {
   const { code, lines } = await bench("pauses", [
     "--backlog",
     "2000",
@@ -74,9 +74,11 @@ test("a paced client loses nothing beside a drain, a compaction and a drop", asy
     "100",
     "--stretch",
     "0.5",
+    "--sessions",
+    "300",
   ]);
   expect(code).toBe(0);
-  expect(lines).toHaveLength(5);
+  expect(lines).toHaveLength(6);
 });
 
 test("bench cluster measures three nodes, and one that comes back", async () => {

@@ -4,7 +4,8 @@
 // Few rows are one file, written anew each time. Many are parts: all rows once, then what changed up
 // to each checkpoint, until the changes are as large as the rows and all are written once more. The
 // file `map.copy` names the parts that count; parts that it does not name are removed.
-// The copy holds at least what was applied at its index. It is read only when the store was damaged.
+// The copy holds at least what was applied at its index. It is decoded only when the store was damaged.
+// A process goes on with the parts of the last one, where they are whole and of its checkpoint.
 
 import { ByteReader, ByteWriter, joinPath, toError } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
@@ -33,10 +34,10 @@ export type MapCopySizes = {
 
 const mib = 1024 * 1024;
 export const mapCopySizesDefault: MapCopySizes = {
-  wholeBytesMax: 16 * mib,
+  wholeBytesMax: mib,
   partBytes: 4 * mib,
   bytesMax: 1024 * mib,
-  changedKeysMin: 100_000,
+  changedKeysMin: 5_000,
 };
 /** Where more have changed all rows are written: a look-up costs some four rows of a scan. */
 const changedShareMax = 1 / 4;
@@ -52,12 +53,30 @@ export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
 export type MapCopy = MapCopyPoint & { readonly rows: MapCopyRows };
 
-type Parted = MapCopyPoint & { readonly group: number; readonly parts: number };
+/** What the parts of a group hold. */
+type Tally = {
+  /** Of the copy of all rows. */
+  readonly rowsCount: number;
+  readonly rowsBytes: number;
+  /** Of the parts behind that. */
+  changeParts: number;
+  changesBytes: number;
+};
+
+export type PartedCopy = MapCopyPoint & {
+  readonly group: number;
+  readonly parts: number;
+  /** Earlier versions wrote none. */
+  readonly tally: Tally | undefined;
+};
 
 export const mapCopyName = "map.copy";
 /** Rows of one batch. */
 const batchRowsMax = 1_000;
-const partPattern = /^map\.copy-(\d+)-(\d+)$/;
+/** Rows that are copied in one turn: an ack beside them takes some four. */
+const pageRowsMax = 128;
+/** Also one that was cut short. */
+const partPattern = /^map\.copy-(\d+)-(\d+)(?:\.new)?$/;
 const partName = (group: number, part: number): string => `${mapCopyName}-${group}-${part}`;
 
 /** Writes the copy of one shard. One write at a time. */
@@ -66,23 +85,28 @@ export class MapCopier {
   readonly #sizes: MapCopySizes;
   /** Since the last copy; undefined where the next one is of all rows. */
   #changed: Set<string> | undefined;
-  #rowsCount = 0;
   #group = 0;
   #parts = 0;
-  #changeParts = 0;
-  /** Of all rows, and of the parts behind them. */
-  #rowsBytes = 0;
-  #changesBytes = 0;
+  #tally: Tally = { rowsCount: 0, rowsBytes: 0, changeParts: 0, changesBytes: 0 };
+  /** Its parts are another process's, and have not been looked at. */
+  #isInherited = false;
 
-  constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault) {
+  /** `found`: the copy to go on with. REQUIRES: all that was applied behind it is applied again. */
+  constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault, found?: PartedCopy) {
     this.#place = place;
     this.#sizes = sizes;
+    if (found?.tally === undefined) return;
+    this.#changed = new Set();
+    this.#group = found.group;
+    this.#parts = found.parts;
+    this.#tally = found.tally;
+    this.#isInherited = true;
   }
 
   changed(key: string): void {
     if (this.#changed === undefined) return;
     this.#changed.add(key);
-    const keysMax = Math.max(this.#sizes.changedKeysMin, this.#rowsCount * changedShareMax);
+    const keysMax = Math.max(this.#sizes.changedKeysMin, this.#tally.rowsCount * changedShareMax);
     if (this.#changed.size > keysMax) this.#changed = undefined;
   }
 
@@ -95,20 +119,30 @@ export class MapCopier {
   async write(kv: DurableKv, point: MapCopyPoint): Promise<void> {
     const changed = this.#changed;
     this.#changed = new Set();
-    const wantsAll =
-      changed === undefined ||
-      this.#changeParts >= changePartsMax ||
-      this.#changesBytes >= this.#rowsBytes;
     let isWritten = false;
     try {
-      isWritten = await (wantsAll
-        ? this.#writeAll(kv, point)
-        : this.#writeChanges(kv, changed, point));
+      isWritten = await (changed !== undefined && (await this.#takesChanges())
+        ? this.#writeChanges(kv, changed, point)
+        : this.#writeAll(kv, point));
     } finally {
+      this.#isInherited = false;
       // What was taken of the changes is in no copy: all rows are.
       // So are they, each time, as long as they fit the head: nobody asks which have changed.
       if (!isWritten || this.#parts === 0) this.#changed = undefined;
     }
+  }
+
+  async #takesChanges(): Promise<boolean> {
+    const { changeParts, changesBytes, rowsBytes } = this.#tally;
+    if (changeParts >= changePartsMax || changesBytes >= rowsBytes) return false;
+    if (!this.#isInherited) return true;
+    for (let part = 0; part < this.#parts; part++) {
+      const found = await readCopy(this.#place, partName(this.#group, part), () => "whole");
+      if (found !== "whole") return false;
+    }
+    // What was being written when that process ended.
+    await this.#removeOthers();
+    return true;
   }
 
   async #writeAll(kv: DurableKv, point: MapCopyPoint): Promise<boolean> {
@@ -130,13 +164,10 @@ export class MapCopier {
         rows = new PartRows();
       }
     }
-    if (parts > 0 && rows.sizeBytes > 0) {
+    if (rowsBytes > wholeBytesMax && rows.sizeBytes > 0) {
       if (!(await this.#writePart(group, parts++, rows))) return false;
     }
-    this.#rowsCount = rowsCount;
-    this.#rowsBytes = rowsBytes;
-    this.#changesBytes = 0;
-    this.#changeParts = 0;
+    this.#tally = { rowsCount, rowsBytes, changeParts: 0, changesBytes: 0 };
     this.#group = group;
     this.#parts = parts;
     if (!(await this.#writeHead(point, parts === 0 ? rows : undefined))) return false;
@@ -149,15 +180,16 @@ export class MapCopier {
     changed: ReadonlySet<string>,
     point: MapCopyPoint,
   ): Promise<boolean> {
+    const tally = this.#tally;
     for await (const rows of changesOf(kv, [...changed], this.#sizes.partBytes)) {
-      this.#changesBytes += rows.sizeBytes;
+      tally.changesBytes += rows.sizeBytes;
       // Where all rows have become too many for a copy is found by counting them.
-      if (this.#rowsBytes + this.#changesBytes > this.#sizes.bytesMax) {
+      if (tally.rowsBytes + tally.changesBytes > this.#sizes.bytesMax) {
         return this.#writeAll(kv, point);
       }
       if (!(await this.#writePart(this.#group, this.#parts, rows))) return false;
       this.#parts++;
-      this.#changeParts++;
+      tally.changeParts++;
     }
     return this.#writeHead(point);
   }
@@ -169,8 +201,13 @@ export class MapCopier {
   /** `whole`: all rows, where there are no parts. */
   #writeHead({ index, timeUs }: MapCopyPoint, whole?: PartRows): Promise<boolean> {
     const body = beginCopy().u64(index).u64(timeUs);
-    if (whole === undefined) body.varint(0).varint(this.#group).varint(this.#parts);
-    else whole.asWhole(body);
+    if (whole === undefined) {
+      const { rowsCount, rowsBytes, changeParts, changesBytes } = this.#tally;
+      body.varint(0).varint(this.#group).varint(this.#parts);
+      body.varint(rowsCount).varint(rowsBytes).varint(changeParts).varint(changesBytes);
+    } else {
+      whole.asWhole(body);
+    }
     return writeCopy(this.#place, mapCopyName, body);
   }
 
@@ -267,7 +304,7 @@ async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry[]> {
   const cursor = await kv.cursor({});
   try {
     for (;;) {
-      const entries = await cursor.next(batchRowsMax);
+      const entries = await cursor.next(pageRowsMax);
       if (entries.length === 0) return;
       yield entries;
     }
@@ -292,7 +329,7 @@ export async function readMapCopy(place: CopyPlace): Promise<MapCopy | "missing"
 /** Only whether there is one, and how far it goes: no row is decoded, and no part read. */
 export function readMapCopyHead(
   place: CopyPlace,
-): Promise<MapCopyPoint | Parted | "missing" | "damaged"> {
+): Promise<MapCopyPoint | PartedCopy | "missing" | "damaged"> {
   return readCopy(place, mapCopyName, (reader) => {
     const point = { index: reader.u64(), timeUs: reader.u64() };
     if (reader.varint() === 0 && reader.remaining > 0) return readParted(reader, point);
@@ -300,7 +337,7 @@ export function readMapCopyHead(
   });
 }
 
-function readHead(reader: ByteReader): MapCopy | Parted {
+function readHead(reader: ByteReader): MapCopy | PartedCopy {
   const point = { index: reader.u64(), timeUs: reader.u64() };
   const rows = readRows(reader);
   // Parts stand behind a count of no rows.
@@ -308,8 +345,18 @@ function readHead(reader: ByteReader): MapCopy | Parted {
   return readParted(reader, point);
 }
 
-function readParted(reader: ByteReader, point: MapCopyPoint): Parted {
-  return { ...point, group: reader.varint(), parts: reader.varint() };
+function readParted(reader: ByteReader, point: MapCopyPoint): PartedCopy {
+  const [group, parts] = [reader.varint(), reader.varint()];
+  return { ...point, group, parts, tally: reader.remaining === 0 ? undefined : readTally(reader) };
+}
+
+function readTally(reader: ByteReader): Tally {
+  return {
+    rowsCount: reader.varint(),
+    rowsBytes: reader.varint(),
+    changeParts: reader.varint(),
+    changesBytes: reader.varint(),
+  };
 }
 
 function readPart(reader: ByteReader): MapCopyRows {

@@ -3,12 +3,14 @@
 import { joinPath } from "../../base/index.ts";
 import { type MendedKv, type MendParts, openMarked, verifyBytesMax } from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
-import { readMapCopy, readMapCopyHead, restoreMapCopy } from "./map-copy.ts";
+import { type PartedCopy, readMapCopy, readMapCopyHead, restoreMapCopy } from "./map-copy.ts";
 import { mapCopyNumber, mapFolder, removeMaps } from "./map-folder.ts";
 
 export type OpenedMapStore = MendedKv & {
   /** How far the copy goes; its rows are brought over already where the store was damaged. */
   readonly copy: { readonly index: number } | "missing" | "damaged";
+  /** The same, where it needs no more than what changes behind the checkpoint. */
+  readonly current?: PartedCopy;
   /** Its name in the folder of the shard. */
   readonly folder: string;
 };
@@ -25,7 +27,13 @@ export async function openMapStore(
   const folder = mapFolder(await mapCopyNumber(store));
   await removeMaps(dir, folder, parts);
   const { kv, damage } = await openMarked(joinPath(dir, folder), options, parts);
-  if (damage === undefined || typeof head === "string") return { kv, damage, copy: head, folder };
+  const opened = { kv, damage, copy: head, folder };
+  if (typeof head === "string") return opened;
+  if (damage === undefined) {
+    const { index, timeUs } = store.checkpoint;
+    const isCurrent = head.index === index && head.timeUs === timeUs && !store.isMended;
+    return isCurrent && "group" in head ? { ...opened, current: head } : opened;
+  }
   try {
     const copy = await readMapCopy(place);
     if (typeof copy === "string") return { kv, damage, copy, folder };

@@ -16,8 +16,7 @@ import type { FilterRow, InterestFace, NotedTopic, Positions, ShardNumber } from
 import { coverOf } from "../core/cover.ts";
 import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
-import type { FillInSteps } from "../durable-kv.ts";
-import { rowPrefix, type ShardStore } from "../shard-store.ts";
+import { type RowChange, type RowPieces, rowPrefix, type ShardStore } from "../shard-store.ts";
 import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
 
 /** Topics were checked at the door; here only memory is at stake. */
@@ -28,21 +27,14 @@ const knownTopicsMax = 10_000;
 /** A place keeps its list beyond the bounds of the trie, also one that is out of date. */
 const placedRowsMax = 8;
 const none: readonly never[] = [];
-/** Rows of a checkpoint that are made in one turn, some 300 us of work: messages go on meanwhile. */
-export const rowsPerStepMax = 100;
+/** Rows of a checkpoint that are made in one turn, in less than a millisecond. */
+const pieceRowsMax = 256;
 
 /** A filter while somebody reads with it. */
 export type FilterEntry<Use> = {
   readonly filter: TopicFilter;
   readonly row: FilterRow;
   readonly uses: SlimSet<Use>;
-};
-
-type Flushed = {
-  readonly rows: readonly FilterRow[];
-  /** Whose they were, of rows that have become free since. */
-  readonly released: Map<FilterRow, string>;
-  readonly gone: readonly string[];
 };
 
 /** What interest needs to know of a TTV; `expiryUs` 0: it never expires. */
@@ -65,14 +57,14 @@ export class InterestTable<Use> implements InterestFace {
   readonly #entries = new Map<FilterRow, FilterEntry<Use>>();
   readonly #times = new MatchTimesTable();
   /**
-   * By shard ordinal: filters without a subscription any more, whose rows are to be deleted. Undefined
-   * once the shard is gone.
+   * By shard ordinal: filters that have lost their last subscription, whose rows are deleted unless they
+   * are written anew. Undefined once the shard is gone.
    */
   readonly #gone: Array<Set<string> | undefined> = [];
   #rowsEnd = 1;
   readonly #freeRows: number[] = [];
-  /** By shard ordinal: filters whose rows a checkpoint is writing or deleting. */
-  readonly #flushing: Array<Flushed | undefined> = [];
+  /** By shard ordinal: the piece that a checkpoint is writing. */
+  readonly #flushing: Array<readonly RowChange[]> = [];
   /** Of each load that is under way: 1 for the filters that it has met. */
   readonly #loads = new Set<NumberColumn>();
   /** By shard ordinal, for one call of `anyWaits`, which asks for millions of filters. */
@@ -94,7 +86,7 @@ export class InterestTable<Use> implements InterestFace {
     this.#times.addShard();
     this.#gone.push(new Set());
     this.#readTo.push(0);
-    this.#flushing.push(undefined);
+    this.#flushing.push(none);
     return ordinal;
   }
 
@@ -140,8 +132,9 @@ export class InterestTable<Use> implements InterestFace {
     const row = this.rowOf(filter) ?? this.#enter(filter, start);
     if (this.#refs.add(row, 1) !== 1) return row;
     // Its row was removed with the last subscription, or never was; unless that is still to be done.
+    // It stays among those then: a checkpoint that is under way may have passed its new place.
     for (const [ordinal, gone] of this.#gone.entries()) {
-      this.#times.mark(ordinal, row, gone?.delete(filter) ? rowState.stale : rowState.missing);
+      this.#times.mark(ordinal, row, gone?.has(filter) ? rowState.stale : rowState.missing);
     }
     return row;
   }
@@ -291,7 +284,7 @@ export class InterestTable<Use> implements InterestFace {
     this.#loads.add(met);
     try {
       await store.scan(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
-        const text = key.toString("utf8", 1);
+        const text = filterOf(key);
         const row = this.rowOf(text);
         if (row === undefined || !this.#isCounted(row)) this.#gone[ordinal]?.add(text);
         if (row === undefined) return;
@@ -311,34 +304,43 @@ export class InterestTable<Use> implements InterestFace {
     }
   }
 
-  /** Only numbers are copied now: rows are made of them step by step, as they are put. */
-  capture(ordinal: number): FillInSteps {
-    const rows = this.#times.takeDirty(ordinal);
-    const timesOf = this.#times.copy(ordinal, rows);
-    const gone = [...(this.#gone[ordinal] ?? none)];
-    this.#gone[ordinal]?.clear();
-    const released = new Map<FilterRow, string>();
-    this.#flushing[ordinal] = { rows, released, gone };
-    const textOf = (row: FilterRow): string => released.get(row) ?? this.filterAt(row);
-    return function* (batch) {
-      for (const [at, row] of rows.entries()) {
-        batch.put(keyOf(textOf(row)), encodeRow(timesOf(at)));
-        if ((at + 1) % rowsPerStepMax === 0) yield;
-      }
-      for (const [at, text] of gone.entries()) {
-        batch.delete(keyOf(text));
-        if ((at + 1) % rowsPerStepMax === 0) yield;
-      }
-    };
+  /**
+   * Writes or deletes each row that is out of date now. A piece says what is so when it is asked for
+   * (docs/decisions/122-checkpoints-of-many-sessions.md). `finish` follows.
+   */
+  *takeChanges(ordinal: number): RowPieces {
+    let piece: RowChange[] = [];
+    for (const change of this.#takeEach(ordinal)) {
+      this.#flushing[ordinal] = piece;
+      if (piece.push(change) < pieceRowsMax) continue;
+      yield piece;
+      piece = [];
+    }
+    return piece;
+  }
+
+  *#takeEach(ordinal: number): Iterable<RowChange> {
+    const [times, gone] = [this.#times, this.#gone[ordinal]];
+    let row = times.nextDirty(ordinal, 0);
+    for (; row !== undefined; row = times.nextDirty(ordinal, row + 1)) {
+      const text = this.filterAt(row);
+      times.mark(ordinal, row, rowState.current);
+      gone?.delete(text);
+      yield [keyOf(text), encodeRow(times.get(ordinal, row))];
+    }
+    // Last: also those that went before their turn had come.
+    for (const text of [...(gone ?? none)]) {
+      gone?.delete(text);
+      yield [keyOf(text), undefined];
+    }
   }
 
   finish(ordinal: number, committed: boolean): void {
-    const flushed = this.#flushing[ordinal];
-    this.#flushing[ordinal] = undefined;
-    if (committed || flushed === undefined) return;
-    // Part of them may have been written.
-    const texts = flushed.rows.map((row) => flushed.released.get(row) ?? this.filterAt(row));
-    for (const text of [...texts, ...flushed.gone]) {
+    const piece = this.#flushing[ordinal] ?? none;
+    this.#flushing[ordinal] = none;
+    if (committed) return;
+    // It may have been written.
+    for (const text of piece.map(([key]) => filterOf(key))) {
       const row = this.rowOf(text);
       if (row !== undefined && this.#isCounted(row)) this.#times.mark(ordinal, row, rowState.stale);
       else this.#gone[ordinal]?.add(text);
@@ -376,9 +378,6 @@ export class InterestTable<Use> implements InterestFace {
     this.#trie.remove(parseTopicFilter(text, topicLimits), row);
     this.#freeRows.push(row);
     for (const met of this.#loads) met.set(row, 0);
-    for (const flushed of this.#flushing) {
-      if (flushed?.released.has(row) === false) flushed.released.set(row, text);
-    }
   }
 }
 
@@ -389,6 +388,10 @@ function matchedAt(timeUs: number): RowTimes {
 
 function keyOf(text: string): Buffer {
   return Buffer.from(String.fromCharCode(rowPrefix.lastMatch) + text);
+}
+
+function filterOf(key: Buffer): string {
+  return key.toString("utf8", 1);
 }
 
 function encodeRow({ lastMatchUs, lastLastingUs, expiredUs }: RowTimes): Buffer {

@@ -8,8 +8,6 @@
 /** Rows come in blocks of so many, so that growing never copies what is there. */
 const blockBits = 10;
 const blockRows = 1 << blockBits;
-/** Of a copy: last match, last match that never expires, expiry of the others. */
-const columns = 3;
 /** Room for so many shards at a time: with more of them all rows are copied once. */
 const shardsStep = 4;
 
@@ -141,27 +139,13 @@ export class MatchTimesTable {
     if (this.state(ordinal, row) === rowState.current) this.mark(ordinal, row, rowState.stale);
   }
 
-  /** Rows that are not current; all are afterwards. */
-  takeDirty(ordinal: number): number[] {
-    const rows: number[] = [];
-    for (let row = 0; rows.length < this.dirtyCount(ordinal); row++) {
-      if (this.state(ordinal, row) !== rowState.current) rows.push(row);
+  /** The first row from `from` on that is not current; undefined where there is none. */
+  nextDirty(ordinal: number, from: number): number | undefined {
+    const end = this.dirtyCount(ordinal) === 0 ? 0 : this.#blocks.length * blockRows;
+    for (let row = from; row < end; row++) {
+      if (this.state(ordinal, row) !== rowState.current) return row;
     }
-    for (const row of rows) this.mark(ordinal, row, rowState.current);
-    return rows;
-  }
-
-  /** The times of these rows as they are now, by their place in the list. */
-  copy(ordinal: number, rows: readonly number[]): (place: number) => RowTimes {
-    const copied = new Float64Array(rows.length * columns);
-    let to = 0;
-    for (const row of rows) {
-      const { lastMatchUs, lastLastingUs, expiredUs } = this.get(ordinal, row);
-      copied[to++] = lastMatchUs;
-      copied[to++] = lastLastingUs;
-      copied[to++] = expiredUs;
-    }
-    return (place) => timesAt(copied, place * columns);
+    return undefined;
   }
 
   #blockOf(row: number): Block {
@@ -171,15 +155,6 @@ export class MatchTimesTable {
   #at(ordinal: number, row: number): number {
     return (row & (blockRows - 1)) * this.#room + ordinal;
   }
-}
-
-/** Of three numbers in a row. */
-function timesAt(times: ArrayLike<number>, at: number): RowTimes {
-  return {
-    lastMatchUs: times[at] as number,
-    lastLastingUs: times[at + 1] as number,
-    expiredUs: times[at + 2] as number,
-  };
 }
 
 function waits(block: Block, at: number, afterUs: number, nowUs: number): boolean {

@@ -1,5 +1,4 @@
 import { expect, test } from "vitest";
-import type { KvBatch } from "../../../src/kv/index.ts";
 import { KvBench } from "../../support/store-parts.ts";
 
 const key = Buffer.from("k");
@@ -127,27 +126,4 @@ test("damage is not waited out: the store is condemned, until a start mends it",
     const mended = await bench.openKv();
     expect((await bench.run(mended.get(key)))?.toString()).toMatch(/^[v2]$/);
   }
-});
-
-test("a batch that is filled in steps is begun anew when the store was opened again, and ends with it", async () => {
-  const bench = new KvBench(3);
-  const kv = await bench.openKv();
-  let fills = 0;
-  let isFull = false;
-  function* fill(batch: KvBatch) {
-    batch.put(Buffer.from(`of fill ${++fills}`), value);
-    while (!isFull && fills !== 2) yield;
-  }
-  bench.driver.inject({ on: "write", fails: "EIO" });
-  // Each step takes a while, so that the other write gets its answer.
-  bench.clock.soon = (task) => void bench.clock.schedule(1, task);
-  await bench.run(Promise.all([kv.writeInSteps(fill), kv.write((batch) => batch.put(key, value))]));
-  const keys: string[] = [];
-  await bench.run(kv.scan({}, (each) => keys.push(each.toString())));
-  expect(keys).toEqual(["k", "of fill 2"]);
-  const cutOff = kv.writeInSteps(fill).catch((error: unknown) => error);
-  await bench.clock.advance(5);
-  await bench.run(kv.close());
-  isFull = true;
-  expect(await bench.run(cutOff)).toMatchObject({ code: "STORE_CLOSED" });
 });

@@ -2,10 +2,9 @@
 
 import { describe, expect, test } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
-import type { KvBatch } from "../../../src/kv/index.ts";
 import { WordTable } from "../../../src/store/core/place.ts";
 import { InterestTable } from "../../../src/store/pools/interest.ts";
-import type { ShardStore } from "../../../src/store/shard-store.ts";
+import type { RowChange, RowPieces, ShardStore } from "../../../src/store/shard-store.ts";
 
 const nowhere: ReadonlyMap<number, number> = new Map();
 
@@ -21,11 +20,6 @@ const lasting = (topic: string) => ({ topic, expiryUs: 0 });
 class Rows {
   readonly rows = new Map<string, Buffer>();
 
-  readonly batch = {
-    put: (key: Buffer, value: Buffer) => this.rows.set(key.toString("utf8", 1), value),
-    delete: (key: Buffer) => this.rows.delete(key.toString("utf8", 1)),
-  } as unknown as KvBatch;
-
   readonly store = {
     checkpoint: { timeUs: 0 },
     scan: async (prefix: Buffer, visit: (key: Buffer, value: Buffer) => void) => {
@@ -35,9 +29,20 @@ class Rows {
     },
   } as unknown as ShardStore;
 
+  write(piece: readonly RowChange[]): void {
+    for (const [key, value] of piece) {
+      if (value === undefined) this.rows.delete(key.toString("utf8", 1));
+      else this.rows.set(key.toString("utf8", 1), value);
+    }
+  }
+
   /** A checkpoint that comes about. */
-  takeFrom(table: InterestTable<object>): void {
-    Array.from(table.capture(0)(this.batch));
+  takeFrom(table: InterestTable<object>, pieces: RowPieces = table.takeChanges(0)): void {
+    for (let isLast = false; !isLast; ) {
+      const { done = false, value } = pieces.next();
+      this.write(value);
+      isLast = done;
+    }
     table.finish(0, true);
   }
 }
@@ -98,23 +103,45 @@ test("a row of an earlier start goes with its filter, though that was counted be
   expect([...rows.rows.keys()]).toEqual(["kept"]);
 });
 
-test("rows that are made step by step say what was so at the capture, whatever happens between", async () => {
-  const table = createTable();
-  const rows = new Rows();
-  for (let n = 0; n < 250; n++) table.add(`a/${n}`, nowhere);
-  table.match(0, lasting("a/249"), 10);
-  for (const _ of table.capture(0)(rows.batch)) {
-    table.match(0, lasting("a/249"), 20);
-    // Its place in the table goes to another.
-    table.remove(`a/${240 + rows.rows.size / 100}`);
-    table.add(`b/${rows.rows.size}`, nowhere);
+describe("a checkpoint that has written its first piece", () => {
+  function begin() {
+    const [table, rows] = [createTable(), new Rows()];
+    for (let n = 0; n < 600; n++) table.add(`a/${n}`, nowhere);
+    rows.takeFrom(table);
+    for (let n = 0; n < 600; n++) table.match(0, lasting(`a/${n}`), 10);
+    const pieces = table.takeChanges(0);
+    rows.write(pieces.next().value);
+    const countAt = (timeUs: bigint): number =>
+      [...rows.rows.values()].filter((row) => row.readBigUInt64BE() === timeUs).length;
+    return { table, rows, pieces, countAt };
   }
-  table.finish(0, true);
-  expect([rows.rows.size, rows.rows.get("a/249")?.readBigUInt64BE()]).toEqual([250, 10n]);
-  rows.takeFrom(table);
-  expect(rows.rows.get("a/249")?.readBigUInt64BE()).toBe(20n);
-  const has = ["a/241", "a/242", "b/100", "b/200"].map((filter) => rows.rows.has(filter));
-  expect(has).toEqual([false, false, true, true]);
+
+  test("writes later matches where it has not been yet, and leaves the others to the next", () => {
+    const { table, rows, pieces, countAt } = begin();
+    expect(countAt(10n)).toBe(256);
+    for (const topic of ["a/0", "a/599"]) table.match(0, lasting(topic), 20);
+    rows.takeFrom(table, pieces);
+    expect([countAt(10n), countAt(20n), table.dirtyCount]).toEqual([599, 1, 1]);
+  });
+
+  test("leaves no older row of a filter that comes back at a place that it has passed", () => {
+    const { table, rows, pieces, countAt } = begin();
+    for (const filter of ["a/599", "a/0"]) table.remove(filter);
+    table.add("a/599", new Map([[1, 10]]));
+    rows.takeFrom(table, pieces);
+    expect(countAt(0n)).toBe(0);
+    rows.takeFrom(table);
+    expect([rows.rows.size, countAt(10n)]).toEqual([599, 599]);
+  });
+
+  test("and fails at the second leaves that and the rest to the next", () => {
+    const { table, rows, pieces, countAt } = begin();
+    pieces.next();
+    table.finish(0, false);
+    expect(table.dirtyCount).toBe(600 - 256);
+    rows.takeFrom(table);
+    expect(countAt(10n)).toBe(600);
+  });
 });
 
 describe("after any history, a checkpoint leaves exactly the rows of the filters that are counted", () => {
@@ -124,7 +151,7 @@ describe("after any history, a checkpoint leaves exactly the rows of the filters
     const filters = ["a", "b", "c", "+", "#"];
     let table = createTable();
     let refs = new Map<string, number>();
-    let write: ((batch: KvBatch) => Iterable<unknown>) | undefined;
+    let write: readonly RowChange[] | undefined;
     const step: Record<string, () => Promise<void> | void> = {
       add: () => {
         const filter = random.pick(filters);
@@ -140,13 +167,13 @@ describe("after any history, a checkpoint leaves exactly the rows of the filters
       },
       match: () => void table.match(0, lasting(random.pick(["a", "b", "c"])), 1),
       capture: () => {
-        write ??= table.capture(0);
+        write ??= table.takeChanges(0).next().value;
       },
       finish: () => {
         if (write === undefined) return;
         const committed = random.chance(0.5);
         // One that is told to have failed may have been written all the same.
-        if (committed || random.chance(0.5)) Array.from(write(rows.batch));
+        if (committed || random.chance(0.5)) rows.write(write);
         write = undefined;
         table.finish(0, committed);
       },

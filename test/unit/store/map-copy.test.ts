@@ -1,8 +1,8 @@
 import { describe, expect, test, vi } from "vitest";
-import { ByteReader } from "../../../src/base/index.ts";
+import { ByteReader, readFile, silentLogger } from "../../../src/base/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
-import { mapCopySizesDefault } from "../../../src/store/map/map-copy.ts";
+import { type MapCopy, mapCopySizesDefault, readMapCopy } from "../../../src/store/map/map-copy.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 const dir = "data/db/state/s0002";
@@ -155,7 +155,7 @@ describe("the copy of many rows", () => {
     m.kill();
     const second = (await m.boot()).store;
     // They fill the first part, and the log lets go of the others.
-    for (let n = 0; n < 60; n++) await write(m, second, `before/${n}`, "b".repeat(1_000));
+    for (let n = 0; n < 120; n++) await write(m, second, `before/${n}`, "b".repeat(500));
     m.disk.inject({ on: "write", path: "-1.new", fails: "ENOSPC" });
     await m.clock.complete(second.checkpoint());
     await m.clock.advance(1_000);
@@ -206,8 +206,76 @@ describe("the copy of many rows", () => {
     expect(m.events.map(({ event }) => event)).toContain("store.map_too_large_to_copy");
   });
 
-  test("begins at 16 MiB and ends at 1 GiB", () => {
-    expect(mapCopySizesDefault).toMatchObject({ wholeBytesMax: 2 ** 24, bytesMax: 2 ** 30 });
+  test("begins at 1 MiB and ends at 1 GiB", () => {
+    expect(mapCopySizesDefault).toMatchObject({ wholeBytesMax: 2 ** 20, bytesMax: 2 ** 30 });
+  });
+});
+
+describe("the next process", () => {
+  async function copied(seed: number, sizes = small) {
+    const m = new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes: sizes } });
+    const { store } = await m.boot();
+    for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
+    await m.clock.complete(store.checkpoint());
+    return { m, store };
+  }
+
+  /** Of the copy behind a start and a checkpoint, which has all rows. */
+  async function groupsBehindStart(m: StoreMachine, value = "c"): Promise<string[]> {
+    m.kill();
+    const { store } = await m.boot();
+    await write(m, store, "k/50", value);
+    await m.clock.complete(store.checkpoint());
+    const place = { dir, quarantineDir: "aside", disk: m.disk.attach(), logger: silentLogger };
+    const { rows } = (await m.clock.complete(readMapCopy(place))) as MapCopy;
+    const texts = [...rows].map(([key, row]) => [key.replace("\0", "/"), row?.toString("utf8", 9)]);
+    expect(Object.fromEntries(texts)).toEqual(await all(m, store));
+    return [...new Set((await copies(m)).flatMap((name) => /-(\d+)-/.exec(name)?.[1] ?? []))];
+  }
+
+  test.each([2_000, 50_000])(
+    "goes on with parts of %i bytes, and adds what it has replayed",
+    async (partBytes) => {
+      const { m, store } = await copied(1, { ...small, partBytes });
+      await write(m, store, "k/1", "b");
+      await write(m, store, "k/2", undefined);
+      expect(await groupsBehindStart(m)).toEqual(["1"]);
+    },
+  );
+
+  test("copies all rows once the changes of all processes are as large", async () => {
+    const { m } = await copied(2);
+    for (const group of ["1", "1", "2"]) {
+      expect(await groupsBehindStart(m, "c".repeat(12_000))).toEqual([group]);
+    }
+  });
+
+  test("copies all rows where a part is rotten", async () => {
+    const { m } = await copied(3);
+    m.disk.flipBit(`${dir}/map.copy-1-3`, 300);
+    expect(await groupsBehindStart(m)).toEqual(["2"]);
+  });
+
+  test("copies all rows where the copy is older than the checkpoint", async () => {
+    const { m, store } = await copied(4);
+    await write(m, store, "k/1", "b");
+    m.disk.inject({ on: "write", path: "map.copy", times: 1, fails: "ENOSPC" });
+    await m.clock.complete(store.checkpoint());
+    expect(await groupsBehindStart(m)).toEqual(["2"]);
+  });
+
+  test("copies all rows where the log has lost one that the store has", async () => {
+    const { m, store } = await copied(5);
+    await write(m, store, "k/1", "only in the store");
+    await write(m, store, "k/2", "b");
+    await m.clock.advance(2_000);
+    const disk = m.disk.attach();
+    for (const { name } of await m.clock.complete(disk.list("data/log"))) {
+      const path = `data/log/${name}`;
+      const at = (await m.clock.complete(readFile(disk, path))).indexOf("only in the store");
+      if (at >= 0) m.disk.flipBit(path, 8 * at);
+    }
+    expect(await groupsBehindStart(m)).toEqual(["2"]);
   });
 });
 
