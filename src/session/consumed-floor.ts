@@ -23,7 +23,8 @@ import { groupPrefix, subscriptionPrefix } from "./keys.ts";
 import type { HasUnread, Want } from "./unread.ts";
 
 const sessionPrefix = "session/";
-const pageMax = 1_000;
+/** Rows of one turn: clients are served between them. */
+const pageMax = 256;
 const namesMax = 3;
 
 type ReaderKind = "sessions" | "groups";

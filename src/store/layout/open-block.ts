@@ -3,7 +3,7 @@
 // It takes TTVs in time order, copies their frames into memory of its own, and is a `TtvBatch` at any
 // moment. Full at 256 TTVs or 64 KiB of frames; one larger frame fills a block alone. When it is full,
 // or at a checkpoint, it is sealed: from then on it never changes, and is read like any other block
-// until its bytes are on disk and after. One that no reader was given leaves its memory to another then.
+// until its bytes are on disk and after. One that no reader was given then leaves its memory.
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { nextNumber, type Place } from "../core/place.ts";

@@ -28,7 +28,7 @@ const knownTopicsMax = 10_000;
 const placedRowsMax = 8;
 const none: readonly never[] = [];
 /** Rows of a checkpoint that are made in one turn, in less than a millisecond. */
-const pieceRowsMax = 256;
+const pieceRowsMax = 200;
 
 /** A filter while somebody reads with it. */
 export type FilterEntry<Use> = {
@@ -57,8 +57,8 @@ export class InterestTable<Use> implements InterestFace {
   readonly #entries = new Map<FilterRow, FilterEntry<Use>>();
   readonly #times = new MatchTimesTable();
   /**
-   * By shard ordinal: filters that have lost their last subscription, whose rows are deleted unless they
-   * are written anew. Undefined once the shard is gone.
+   * By shard ordinal: filters that have lost their last subscription, whose rows are deleted unless
+   * they are written anew. Undefined once the shard is gone.
    */
   readonly #gone: Array<Set<string> | undefined> = [];
   #rowsEnd = 1;

@@ -6,7 +6,7 @@ import { amount } from "../../support/amount.ts";
 import { append, appendRequest } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
-const topics = Array.from({ length: 1100 }, (_, n) => `t/${n}`);
+const topics = Array.from({ length: 900 }, (_, n) => `t/${n}`);
 
 test("wherever power fails in a checkpoint, no filter has matched later than is known", async () => {
   for (let seed = 1; seed <= amount(6, 20, 200); seed++) {
@@ -26,8 +26,8 @@ test("wherever power fails in a checkpoint, no filter has matched later than is 
         if (outcome.kind === "stored") storedUs.set(topic, outcome.timeUs);
       };
       await m.clock.complete(Promise.all(topics.map(publish)));
-      // Behind so many batches of its rows.
-      let left = 1 + m.random.below(5);
+      // Behind so many batches of its rows; the fifth has its number.
+      let left = seed % 2 === 0 ? 5 : 1 + m.random.below(5);
       const { write } = DurableKv.prototype;
       const cut = new Promise<void>((resolve) => {
         vi.spyOn(DurableKv.prototype, "write").mockImplementation(async function (

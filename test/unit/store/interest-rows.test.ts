@@ -118,7 +118,7 @@ describe("a checkpoint that has written its first piece", () => {
 
   test("writes later matches where it has not been yet, and leaves the others to the next", () => {
     const { table, rows, pieces, countAt } = begin();
-    expect(countAt(10n)).toBe(256);
+    expect(countAt(10n)).toBe(200);
     for (const topic of ["a/0", "a/599"]) table.match(0, lasting(topic), 20);
     rows.takeFrom(table, pieces);
     expect([countAt(10n), countAt(20n), table.dirtyCount]).toEqual([599, 1, 1]);
@@ -138,7 +138,7 @@ describe("a checkpoint that has written its first piece", () => {
     const { table, rows, pieces, countAt } = begin();
     pieces.next();
     table.finish(0, false);
-    expect(table.dirtyCount).toBe(600 - 256);
+    expect(table.dirtyCount).toBe(400);
     rows.takeFrom(table);
     expect(countAt(10n)).toBe(600);
   });
