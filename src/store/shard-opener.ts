@@ -28,7 +28,7 @@ import { LogShard } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";
 import { visitLogged } from "./logged-ttvs.ts";
 import type { ShardMachine } from "./machine.ts";
-import { MapCopier, type MapCopySizes, type PartedCopy } from "./map/map-copy.ts";
+import { type LeftCopy, MapCopier, type MapCopySizes } from "./map/map-copy.ts";
 import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
 import { MapShard, type StageMap } from "./map/map-shard.ts";
@@ -106,7 +106,7 @@ export class ShardOpener {
     try {
       const dir = await this.#makeDir(database.name, number);
       const store = await this.#openStore(dir, number, closer);
-      const { kv, damage, copy, current, folder } = await openMapStore(dir, store, this.#mendParts);
+      const { kv, damage, copy, left, folder } = await openMapStore(dir, store, this.#mendParts);
       const isLocal = this.#parts.shardLogs === undefined;
       const knownIndex = typeof copy === "string" ? 0 : copy.index;
       if (isLocal) {
@@ -117,7 +117,7 @@ export class ShardOpener {
         await kv.close();
         throw storeErrors.replicaDamaged({ dir, reason: damage.reason });
       }
-      const makeSlab = (opened: DurableKv, found?: PartedCopy): MapSlab =>
+      const makeSlab = (opened: DurableKv, found?: LeftCopy): MapSlab =>
         new MapSlab(
           opened,
           this.#mendParts.clock,
@@ -138,18 +138,13 @@ export class ShardOpener {
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
-      const slab = makeSlab(kv, current);
-      const map: MapShard = new MapShard(slab, room, isLocal ? undefined : replica);
+      const map: MapShard = new MapShard(makeSlab(kv, left), room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);
       map.attach(shard);
       const fromIndex = damage !== undefined && isLocal ? await shard.replayAgain() : undefined;
-      const { epoch } = shard;
       await shard.recover();
-      // The store may have rows of lost entries, of which the copy has not heard.
-      const isCopyShort = current !== undefined && shard.epoch > epoch;
-      if (isCopyShort) slab.renewCopy();
       map.claim();
       if (damage !== undefined) {
         const { index } = store.checkpoint;
@@ -158,9 +153,7 @@ export class ShardOpener {
         const fields = { shard: number, database: database.name, reason: damage.reason };
         this.#parts.logger.error("store.map_mended", { ...fields, fromIndex, isComplete });
       }
-      if (damage !== undefined || copy === "damaged" || store.isMended || isCopyShort) {
-        await proveAgain(shard);
-      }
+      if (damage !== undefined || copy === "damaged" || store.isMended) await proveAgain(shard);
       if (damage !== undefined) await endMending(kv.path, this.#mendParts);
       const size = remembered(
         async () => (await this.#sizeOf(dir, place)) + (await this.#besideBytes(dir)),

@@ -8,7 +8,7 @@ import type { OpenDatabase } from "./databases.ts";
 import type { DurableKvParts } from "./durable-kv.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
 import type { LogShard } from "./log-shard.ts";
-import { mapCopyName } from "./map/map-copy.ts";
+import { listMapCopyParts, mapCopyName } from "./map/map-copy.ts";
 import type { SpotCheck } from "./operator-api.ts";
 import { factsName } from "./shard-facts.ts";
 import { peekCheckpoint } from "./shard-store-open.ts";
@@ -42,7 +42,7 @@ async function newestBlockOf({ generations }: LogShard): Promise<"whole" | "dama
   return "none";
 }
 
-/** Of all files together; one has 16 MiB at most. */
+/** Of all files together. */
 const copiesBytesMax = 256 * 1024 * 1024;
 
 /**
@@ -52,7 +52,7 @@ const copiesBytesMax = 256 * 1024 * 1024;
 export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
   let [read, sizeBytes] = [0, 0];
   const damaged = new Set<number>();
-  for await (const { shard, path } of copiesIn(disk, dir)) {
+  for await (const { shard, path } of copiesAndPartsIn(disk, dir)) {
     if (sizeBytes >= copiesBytesMax) break;
     const bytes = await unlessGone(readFile(disk, path));
     if (bytes === undefined) continue;
@@ -99,6 +99,15 @@ async function* copiesIn(disk: Disk, dir: string) {
         yield { shard: Number(name.slice(1)), path: joinPath(dir, database.name, name, file) };
       }
     }
+  }
+}
+
+/** Parts last: they may be more than is read. */
+async function* copiesAndPartsIn(disk: Disk, dir: string) {
+  yield* copiesIn(disk, dir);
+  for await (const { shard, path } of copiesIn(disk, dir)) {
+    if (!path.endsWith(mapCopyName)) continue;
+    for (const part of await listMapCopyParts(disk, parentDir(path))) yield { shard, path: part };
   }
 }
 

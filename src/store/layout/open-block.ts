@@ -197,7 +197,7 @@ export class OpenBlock implements TtvBatch {
     return this;
   }
 
-  /** Gives its memory up and is empty, unless it was shared or has a huge frame. REQUIRES: sealed. */
+  /** Gives its memory up and is empty, unless it was shared or has a huge frame. */
   vacate(): BlockMemory | undefined {
     if (this.#isShared || this.framesBytes > this.#settings.bytesMax) return undefined;
     const memory = { frames: this.#frames, view: this.#view, rows: this.#rows };

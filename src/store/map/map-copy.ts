@@ -5,13 +5,15 @@
 // to each checkpoint, until the changes are as large as the rows and all are written once more. The
 // file `map.copy` names the parts that count; parts that it does not name are removed.
 // The copy holds at least what was applied at its index. It is decoded only when the store was damaged.
-// A process goes on with the parts of the last one, where they are whole and of its checkpoint.
+// A process that closes a store which has no more than its parts says so in `map.closed`. The next one
+// takes that file away before it writes, and goes on with them.
 
-import { ByteReader, ByteWriter, joinPath, toError } from "../../base/index.ts";
+import { ByteReader, ByteWriter, type Disk, joinPath, toError } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
 import {
   beginCopy,
   type CopyPlace,
+  peekCopy,
   readCopy,
   readRows,
   removeCopy,
@@ -63,14 +65,13 @@ type Tally = {
   changesBytes: number;
 };
 
-export type PartedCopy = MapCopyPoint & {
-  readonly group: number;
-  readonly parts: number;
-  /** Earlier versions wrote none. */
-  readonly tally: Tally | undefined;
-};
+type Parted = MapCopyPoint & { readonly group: number; readonly parts: number };
+
+/** Parts that have all that the store has. */
+export type LeftCopy = Parted & { readonly tally: Tally };
 
 export const mapCopyName = "map.copy";
+const closedName = "map.closed";
 /** Rows of one batch. */
 const batchRowsMax = 1_000;
 /** Rows that are copied in one turn: an ack beside them takes some four. */
@@ -88,18 +89,21 @@ export class MapCopier {
   #group = 0;
   #parts = 0;
   #tally: Tally = { rowsCount: 0, rowsBytes: 0, changeParts: 0, changesBytes: 0 };
+  /** Of the parts; undefined while more are written. */
+  #point: MapCopyPoint | undefined;
   /** Its parts are another process's, and have not been looked at. */
   #isInherited = false;
 
-  /** `found`: the copy to go on with. REQUIRES: all that was applied behind it is applied again. */
-  constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault, found?: PartedCopy) {
+  /** `found`: the copy to go on with. */
+  constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault, found?: LeftCopy) {
     this.#place = place;
     this.#sizes = sizes;
-    if (found?.tally === undefined) return;
+    if (found === undefined) return;
     this.#changed = new Set();
     this.#group = found.group;
     this.#parts = found.parts;
     this.#tally = found.tally;
+    this.#point = found;
     this.#isInherited = true;
   }
 
@@ -119,11 +123,14 @@ export class MapCopier {
   async write(kv: DurableKv, point: MapCopyPoint): Promise<void> {
     const changed = this.#changed;
     this.#changed = new Set();
+    this.#point = undefined;
     let isWritten = false;
     try {
-      isWritten = await (changed !== undefined && (await this.#takesChanges())
-        ? this.#writeChanges(kv, changed, point)
-        : this.#writeAll(kv, point));
+      const { changeParts, changesBytes, rowsBytes } = this.#tally;
+      const hasRoom = changeParts < changePartsMax && changesBytes < rowsBytes;
+      const adds = changed !== undefined && hasRoom && (await this.#verifyInherited());
+      isWritten = await (adds ? this.#writeChanges(kv, changed, point) : this.#writeAll(kv, point));
+      this.#point = point;
     } finally {
       this.#isInherited = false;
       // What was taken of the changes is in no copy: all rows are.
@@ -132,16 +139,25 @@ export class MapCopier {
     }
   }
 
-  async #takesChanges(): Promise<boolean> {
-    const { changeParts, changesBytes, rowsBytes } = this.#tally;
-    if (changeParts >= changePartsMax || changesBytes >= rowsBytes) return false;
+  /** REQUIRES: the store is closed, and `changed` was told of all that it may have taken. */
+  async close(): Promise<void> {
+    const point = this.#point;
+    this.#point = undefined;
+    if (point === undefined || this.#changed?.size !== 0) return;
+    const { rowsCount, rowsBytes, changeParts, changesBytes } = this.#tally;
+    const body = beginCopy().u64(point.index).u64(point.timeUs);
+    body.varint(this.#group).varint(this.#parts);
+    body.varint(rowsCount).varint(rowsBytes).varint(changeParts).varint(changesBytes);
+    await writeCopy(this.#place, closedName, body);
+  }
+
+  /** False where a part is missing or rotten. */
+  async #verifyInherited(): Promise<boolean> {
     if (!this.#isInherited) return true;
     for (let part = 0; part < this.#parts; part++) {
       const found = await readCopy(this.#place, partName(this.#group, part), () => "whole");
       if (found !== "whole") return false;
     }
-    // What was being written when that process ended.
-    await this.#removeOthers();
     return true;
   }
 
@@ -201,13 +217,8 @@ export class MapCopier {
   /** `whole`: all rows, where there are no parts. */
   #writeHead({ index, timeUs }: MapCopyPoint, whole?: PartRows): Promise<boolean> {
     const body = beginCopy().u64(index).u64(timeUs);
-    if (whole === undefined) {
-      const { rowsCount, rowsBytes, changeParts, changesBytes } = this.#tally;
-      body.varint(0).varint(this.#group).varint(this.#parts);
-      body.varint(rowsCount).varint(rowsBytes).varint(changeParts).varint(changesBytes);
-    } else {
-      whole.asWhole(body);
-    }
+    if (whole === undefined) body.varint(0).varint(this.#group).varint(this.#parts);
+    else whole.asWhole(body);
     return writeCopy(this.#place, mapCopyName, body);
   }
 
@@ -329,15 +340,23 @@ export async function readMapCopy(place: CopyPlace): Promise<MapCopy | "missing"
 /** Only whether there is one, and how far it goes: no row is decoded, and no part read. */
 export function readMapCopyHead(
   place: CopyPlace,
-): Promise<MapCopyPoint | PartedCopy | "missing" | "damaged"> {
-  return readCopy(place, mapCopyName, (reader) => {
-    const point = { index: reader.u64(), timeUs: reader.u64() };
-    if (reader.varint() === 0 && reader.remaining > 0) return readParted(reader, point);
-    return point;
-  });
+): Promise<MapCopyPoint | Parted | "missing" | "damaged"> {
+  return readCopy(place, mapCopyName, readOutline);
 }
 
-function readHead(reader: ByteReader): MapCopy | PartedCopy {
+/** Paths of the parts that count. Sets nothing aside. */
+export async function listMapCopyParts(disk: Disk, dir: string): Promise<string[]> {
+  const head = await peekCopy(disk, joinPath(dir, mapCopyName), readOutline);
+  if (head === undefined || !("group" in head)) return [];
+  return Array.from({ length: head.parts }, (_, at) => joinPath(dir, partName(head.group, at)));
+}
+
+function readOutline(reader: ByteReader): MapCopyPoint | Parted {
+  const point = { index: reader.u64(), timeUs: reader.u64() };
+  return reader.varint() === 0 && reader.remaining > 0 ? readParted(reader, point) : point;
+}
+
+function readHead(reader: ByteReader): MapCopy | Parted {
   const point = { index: reader.u64(), timeUs: reader.u64() };
   const rows = readRows(reader);
   // Parts stand behind a count of no rows.
@@ -345,9 +364,24 @@ function readHead(reader: ByteReader): MapCopy | PartedCopy {
   return readParted(reader, point);
 }
 
-function readParted(reader: ByteReader, point: MapCopyPoint): PartedCopy {
-  const [group, parts] = [reader.varint(), reader.varint()];
-  return { ...point, group, parts, tally: reader.remaining === 0 ? undefined : readTally(reader) };
+function readParted(reader: ByteReader, point: MapCopyPoint): Parted {
+  return { ...point, group: reader.varint(), parts: reader.varint() };
+}
+
+/** What the last process has said of these parts when it closed; no later one finds it. */
+export async function takeLeftCopy(
+  { disk, dir }: CopyPlace,
+  head: Parted,
+): Promise<LeftCopy | undefined> {
+  const path = joinPath(dir, closedName);
+  const left = await peekCopy(disk, path, (reader) => {
+    const parted = readParted(reader, { index: reader.u64(), timeUs: reader.u64() });
+    return { ...parted, tally: readTally(reader) };
+  });
+  await disk.remove(path);
+  await disk.syncDir(dir);
+  const fields = ["index", "timeUs", "group", "parts"] as const;
+  return fields.every((field) => left?.[field] === head[field]) ? left : undefined;
 }
 
 function readTally(reader: ByteReader): Tally {

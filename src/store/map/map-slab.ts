@@ -232,6 +232,8 @@ export class MapSlab {
     this.#gathering?.();
     await this.#kv.close();
     await this.#writing;
+    // Else the store may have rows of which the copy has not heard.
+    if (this.#failure === undefined) await this.#copier?.close();
     this.#dropSealed();
     this.#onMemory(-this.#overlayBytes);
     this.#overlayBytes = 0;

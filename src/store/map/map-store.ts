@@ -3,14 +3,20 @@
 import { joinPath } from "../../base/index.ts";
 import { type MendedKv, type MendParts, openMarked, verifyBytesMax } from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
-import { type PartedCopy, readMapCopy, readMapCopyHead, restoreMapCopy } from "./map-copy.ts";
+import {
+  type LeftCopy,
+  readMapCopy,
+  readMapCopyHead,
+  restoreMapCopy,
+  takeLeftCopy,
+} from "./map-copy.ts";
 import { mapCopyNumber, mapFolder, removeMaps } from "./map-folder.ts";
 
 export type OpenedMapStore = MendedKv & {
   /** How far the copy goes; its rows are brought over already where the store was damaged. */
   readonly copy: { readonly index: number } | "missing" | "damaged";
   /** The same, where it needs no more than what changes behind the checkpoint. */
-  readonly current?: PartedCopy;
+  readonly left?: LeftCopy | undefined;
   /** Its name in the folder of the shard. */
   readonly folder: string;
 };
@@ -23,6 +29,8 @@ export async function openMapStore(
 ): Promise<OpenedMapStore> {
   const place = { dir, ...parts };
   const head = await readMapCopyHead(place);
+  const left =
+    typeof head !== "string" && "group" in head ? await takeLeftCopy(place, head) : undefined;
   const options = { proof: await store.get(mapProofKey), verifyBytesMax };
   const folder = mapFolder(await mapCopyNumber(store));
   await removeMaps(dir, folder, parts);
@@ -32,7 +40,7 @@ export async function openMapStore(
   if (damage === undefined) {
     const { index, timeUs } = store.checkpoint;
     const isCurrent = head.index === index && head.timeUs === timeUs && !store.isMended;
-    return isCurrent && "group" in head ? { ...opened, current: head } : opened;
+    return isCurrent ? { ...opened, left } : opened;
   }
   try {
     const copy = await readMapCopy(place);

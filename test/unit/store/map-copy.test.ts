@@ -3,6 +3,7 @@ import { ByteReader, readFile, silentLogger } from "../../../src/base/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { type MapCopy, mapCopySizesDefault, readMapCopy } from "../../../src/store/map/map-copy.ts";
+import { checkCopies } from "../../../src/store/spot-check.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 const dir = "data/db/state/s0002";
@@ -212,17 +213,22 @@ describe("the copy of many rows", () => {
 });
 
 describe("the next process", () => {
+  async function stop(m: StoreMachine, store: LocalStore): Promise<void> {
+    await m.clock.complete(store.checkpoint());
+    await m.clock.complete(store.close());
+    m.kill();
+  }
+
   async function copied(seed: number, sizes = small) {
     const m = new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes: sizes } });
     const { store } = await m.boot();
     for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
-    await m.clock.complete(store.checkpoint());
-    return { m, store };
+    await stop(m, store);
+    return { m, store: (await m.boot()).store };
   }
 
   /** Of the copy behind a start and a checkpoint, which has all rows. */
   async function groupsBehindStart(m: StoreMachine, value = "c"): Promise<string[]> {
-    m.kill();
     const { store } = await m.boot();
     await write(m, store, "k/50", value);
     await m.clock.complete(store.checkpoint());
@@ -230,29 +236,32 @@ describe("the next process", () => {
     const { rows } = (await m.clock.complete(readMapCopy(place))) as MapCopy;
     const texts = [...rows].map(([key, row]) => [key.replace("\0", "/"), row?.toString("utf8", 9)]);
     expect(Object.fromEntries(texts)).toEqual(await all(m, store));
+    await stop(m, store);
     return [...new Set((await copies(m)).flatMap((name) => /-(\d+)-/.exec(name)?.[1] ?? []))];
   }
 
-  test.each([2_000, 50_000])(
-    "goes on with parts of %i bytes, and adds what it has replayed",
-    async (partBytes) => {
-      const { m, store } = await copied(1, { ...small, partBytes });
-      await write(m, store, "k/1", "b");
-      await write(m, store, "k/2", undefined);
-      expect(await groupsBehindStart(m)).toEqual(["1"]);
-    },
-  );
+  test.each([2_000, 50_000])("goes on with parts of %i bytes", async (partBytes) => {
+    const { m, store } = await copied(1, { ...small, partBytes });
+    await write(m, store, "k/1", "b");
+    await write(m, store, "k/2", undefined);
+    await stop(m, store);
+    expect(await groupsBehindStart(m)).toEqual(["1"]);
+  });
 
   test("copies all rows once the changes of all processes are as large", async () => {
-    const { m } = await copied(2);
+    const { m, store } = await copied(2);
+    await stop(m, store);
     for (const group of ["1", "1", "2"]) {
       expect(await groupsBehindStart(m, "c".repeat(12_000))).toEqual([group]);
     }
   });
 
-  test("copies all rows where a part is rotten", async () => {
-    const { m } = await copied(3);
+  test("copies all rows where a part is rotten, which the doctor finds too", async () => {
+    const { m, store } = await copied(3);
+    await stop(m, store);
     m.disk.flipBit(`${dir}/map.copy-1-3`, 300);
+    const { damaged } = await m.clock.complete(checkCopies(m.disk.attach(), "data/db"));
+    expect(damaged).toEqual([2]);
     expect(await groupsBehindStart(m)).toEqual(["2"]);
   });
 
@@ -260,15 +269,15 @@ describe("the next process", () => {
     const { m, store } = await copied(4);
     await write(m, store, "k/1", "b");
     m.disk.inject({ on: "write", path: "map.copy", times: 1, fails: "ENOSPC" });
-    await m.clock.complete(store.checkpoint());
+    await stop(m, store);
     expect(await groupsBehindStart(m)).toEqual(["2"]);
   });
 
-  test("copies all rows where the log has lost one that the store has", async () => {
+  test.each([300, 2_000])("copies a row that the log has lost, %i ms before a kill", async (ms) => {
     const { m, store } = await copied(5);
     await write(m, store, "k/1", "only in the store");
-    await write(m, store, "k/2", "b");
-    await m.clock.advance(2_000);
+    await m.clock.advance(ms);
+    m.kill();
     const disk = m.disk.attach();
     for (const { name } of await m.clock.complete(disk.list("data/log"))) {
       const path = `data/log/${name}`;
