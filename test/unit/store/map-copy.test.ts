@@ -273,10 +273,15 @@ describe("the next process", () => {
     expect(await groupsBehindStart(m)).toEqual(["2"]);
   });
 
-  test.each([300, 2_000])("copies a row that the log has lost, %i ms before a kill", async (ms) => {
+  test.each([
+    [300, "kill"],
+    [2_000, "kill"],
+    [300, "close"],
+  ])("copies a row that the log has lost, %i ms before a %s", async (ms, end) => {
     const { m, store } = await copied(5);
     await write(m, store, "k/1", "only in the store");
     await m.clock.advance(ms);
+    if (end === "close") await m.clock.complete(store.close());
     m.kill();
     const disk = m.disk.attach();
     for (const { name } of await m.clock.complete(disk.list("data/log"))) {
