@@ -4,6 +4,7 @@
 
 import { type Counters, createCounters, createLru, type Lru } from "../../base/index.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
+import { RowPageBudget } from "./row-pages.ts";
 
 /** A batch that is wholly in memory, with what it costs. */
 export type CachedBatch = TtvBatch & { readonly memoryBytes: number };
@@ -11,10 +12,13 @@ export type CachedBatch = TtvBatch & { readonly memoryBytes: number };
 export const blockCacheCounterHelp = {
   blocksRead: "blocks read from disk",
   blocksShared: "blocks answered from the cache or from a read under way",
+  rowPagesEvicted: "pages of index rows that a full cache forgot",
 };
 
 export class BlockCache {
   readonly counters: Counters<typeof blockCacheCounterHelp> = createCounters(blockCacheCounterHelp);
+  /** For the rows that lead to blocks, beside `bytesMax`. */
+  readonly rowBudget = new RowPageBudget(this.counters);
   readonly #cache: Lru<CachedBatch>;
   readonly #reads = new Map<string, Promise<CachedBatch>>();
 

@@ -19,6 +19,7 @@ import type { BlockRow } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import type { BlockCache, CachedBatch } from "../pools/block-cache.ts";
+import { RowPages } from "../pools/row-pages.ts";
 import type { SlabStores } from "./slab-stores.ts";
 
 export type BlockReaderParts = {
@@ -57,6 +58,11 @@ export class BlockReader {
   /** The same for a replica. Its reads reject with STORE_BLOCK_AWAITED while others do not answer. */
   among(fetchBlock: FetchBlock | undefined): BlockReader {
     return new BlockReader({ ...this.#parts, fetchBlock }, this.counters);
+  }
+
+  /** For one slab. */
+  createRowPages(): RowPages {
+    return new RowPages(this.#parts.cache.rowBudget);
   }
 
   read(stores: SlabStores, structure: Structure, row: BlockRow): TtvBatch | Promise<TtvBatch> {

@@ -27,6 +27,7 @@ import { LostBatch } from "../layout/lost-batch.ts";
 import { type BlockMemory, OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
+import type { RowPages } from "../pools/row-pages.ts";
 import type { BatchRef, BatchWindow, SlabSource } from "../pools/source.ts";
 import type { RunSpan, TtvRunSource, TtvSource } from "../types.ts";
 import type { BlockReader } from "./block-reader.ts";
@@ -114,7 +115,9 @@ export class LogSlab implements SlabSource {
   #cancelGather: Cancel | undefined;
   #topics: TopicWrite[] = [];
   readonly #lastWrittenUs = new Map<number, number>();
-  readonly #rowPages = new Map<number, BlockRow[]>();
+  readonly #rowPages: RowPages;
+  /** Answers that came from them. */
+  #knownCount = 0;
   readonly #hasWindows: boolean;
   /** Blocks up to here are in windows on disk. */
   #windowedUs: number;
@@ -138,6 +141,7 @@ export class LogSlab implements SlabSource {
     this.#windowedUs = span.writtenUs;
     this.#hasWindows = hasWindows(span.layout);
     this.#lts = parts.lts;
+    this.#rowPages = parts.reader.createRowPages();
   }
 
   // -------------------------------------------------------------- what is learned
@@ -319,6 +323,8 @@ export class LogSlab implements SlabSource {
 
   /** Closes the stores until the next read. REQUIRES: sealed, and wholly written. */
   rest(): void {
+    // They may be mended when they are opened again.
+    this.#rowPages.forget();
     this.#parts.stores.rest();
   }
 
@@ -427,15 +433,15 @@ export class LogSlab implements SlabSource {
     if (afterUs >= writtenUs) return this.#nextInMemory(stream, afterUs);
     this.#parts.onUsed();
     const row = this.known(stream, afterUs);
-    if (row !== undefined) return { kind: "disk", row };
-    return this.#nextOnDisk(stream, afterUs, writtenUs);
+    if (row === undefined) return this.#nextOnDisk(stream, afterUs, writtenUs);
+    const ref = { kind: "disk", row } as const;
+    if (++this.#knownCount % rowPageCount !== 0) return ref;
+    // Who passes over thousands of rows lets others have their turn.
+    return new Promise((resolve) => this.#parts.clock.soon(() => resolve(ref)));
   }
 
   known(stream: number, afterUs: number): BlockRow | undefined {
-    const page = this.#rowPages.get(stream);
-    const row = page?.find((candidate) => candidate.lastTimeUs > afterUs);
-    // A page answers only from its first row on: rows before it are not known.
-    return row === page?.[0] ? undefined : row;
+    return this.#rowPages.find(stream, afterUs);
   }
 
   /** All batches of the first window that ends above `afterUs`; undefined without windows. */
@@ -549,12 +555,8 @@ export class LogSlab implements SlabSource {
     afterUs: number,
     writtenUs: number,
   ): Promise<BatchRef | undefined> {
-    const rows = await this.#rowsAfter(stream, afterUs, writtenUs);
-    const row = rows[0];
-    if (row !== undefined) {
-      this.#rowPages.set(stream, rows);
-      return { kind: "disk", row };
-    }
+    const [row] = await this.#rowsAfter(stream, afterUs, writtenUs);
+    if (row !== undefined) return { kind: "disk", row };
     // Blocks may have left memory for the disk while the disk was read.
     const nowWrittenUs = this.#lastWrittenUs.get(stream) ?? this.#openedUs;
     if (nowWrittenUs > writtenUs) return this.next(stream, afterUs);
@@ -564,7 +566,9 @@ export class LogSlab implements SlabSource {
   /** Where the rows cannot be read, one in their place says how many TTVs they led to at most. */
   async #rowsAfter(stream: number, afterUs: number, writtenUs: number): Promise<BlockRow[]> {
     try {
-      return await this.#parts.stores.rowsAfter(stream, afterUs, rowPageCount);
+      const rows = await this.#parts.stores.rowsAfter(stream, afterUs, rowPageCount);
+      this.#rowPages.add(stream, afterUs, rows);
+      return rows;
     } catch (error) {
       const isDamaged = isCodedError(error, "KV_CORRUPT") || isCodedError(error, corruptRow);
       if (!isDamaged) throw error;

@@ -1,0 +1,93 @@
+// Index rows that readers have looked up, kept for the others: each session of a fleet goes through all
+// rows of one stream for its few blocks (docs/decisions/123-shared-index-rows.md).
+//
+// Keeps: a page has every row of its stream above its `afterUs`, up to its last one. New rows are later
+// than all others, so a page stays true. All slabs share one bound, at which the oldest page goes.
+
+import { Queue } from "../../base/index.ts";
+import type { BlockRow } from "../layout/index-row.ts";
+
+type Page = { readonly afterUs: number; readonly rows: readonly BlockRow[] };
+type Held = { readonly sizeBytes: number; readonly drop: () => void };
+
+/** Some 20,000 rows, which lead to five million TTVs. */
+const bytesMaxDefault = 16 * 1024 * 1024;
+/** Of the objects of a row, and of those of a page. */
+const overheadBytes = 400;
+
+/** Of a store. */
+export class RowPageBudget {
+  readonly #counters: { rowPagesEvicted: number };
+  readonly #held = new Queue<Held>();
+  #freeBytes: number;
+
+  constructor(counters: { rowPagesEvicted: number }, bytesMax = bytesMaxDefault) {
+    this.#counters = counters;
+    this.#freeBytes = bytesMax;
+  }
+
+  hold(page: Held): void {
+    this.#held.push(page);
+    for (this.#freeBytes -= page.sizeBytes; this.#freeBytes < 0; ) {
+      const oldest = this.#held.shift() as Held;
+      oldest.drop();
+      this.#freeBytes += oldest.sizeBytes;
+      this.#counters.rowPagesEvicted++;
+    }
+  }
+}
+
+/** Of a slab. */
+export class RowPages {
+  readonly #budget: RowPageBudget;
+  /** By stream, in the order of `afterUs`. They may overlap. */
+  #pages = new Map<number, Page[]>();
+
+  constructor(budget: RowPageBudget) {
+    this.#budget = budget;
+  }
+
+  /** The first row that ends above `afterUs`; undefined where only the disk knows. */
+  find(stream: number, afterUs: number): BlockRow | undefined {
+    const pages = this.#pages.get(stream) ?? [];
+    const count = countUpTo(pages, afterUs, beginOf);
+    if (count === 0) return undefined;
+    const { rows } = pages[count - 1] as Page;
+    return rows[countUpTo(rows, afterUs, endOf)];
+  }
+
+  add(stream: number, afterUs: number, rows: readonly BlockRow[]): void {
+    // Another reader may have asked at the same time.
+    if (rows.length === 0 || this.find(stream, afterUs) !== undefined) return;
+    const [byStream, page] = [this.#pages, { afterUs, rows }];
+    const pages = byStream.get(stream) ?? [];
+    pages.splice(countUpTo(pages, afterUs, beginOf), 0, page);
+    byStream.set(stream, pages);
+    this.#budget.hold({
+      sizeBytes: rows.reduce((sum, row) => sum + overheadBytes + row.summary.length, overheadBytes),
+      drop: () => {
+        pages.splice(pages.indexOf(page), 1);
+        if (pages.length === 0) byStream.delete(stream);
+      },
+    });
+  }
+
+  /** Their memory is free when their turn has come. */
+  forget(): void {
+    this.#pages = new Map();
+  }
+}
+
+const beginOf = (page: Page): number => page.afterUs;
+const endOf = (row: BlockRow): number => row.lastTimeUs;
+
+/** REQUIRES: the list is in the order of `timeOf`. */
+function countUpTo<T>(list: readonly T[], timeUs: number, timeOf: (each: T) => number): number {
+  let low = 0;
+  for (let high = list.length; low < high; ) {
+    const middle = (low + high) >>> 1;
+    if (timeOf(list[middle] as T) <= timeUs) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}

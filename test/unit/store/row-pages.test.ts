@@ -1,0 +1,53 @@
+import { expect, test } from "vitest";
+import { SeededRandom } from "../../../src/base/index.ts";
+import type { BlockRow } from "../../../src/store/layout/index-row.ts";
+import { RowPageBudget, RowPages } from "../../../src/store/pools/row-pages.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+test.each([1, 2, 3])(
+  "pages answer as the index does or not at all, within their bound: seed %i",
+  (seed) => {
+    const random = new SeededRandom(seed);
+    const pages = new RowPages(new RowPageBudget({ rowPagesEvicted: 0 }, 20_000));
+    const rows: BlockRow[] = [];
+    for (let nowUs = 1; nowUs < 2000; nowUs++) {
+      if (random.chance(0.2)) {
+        rows.push({
+          stream: random.below(2),
+          lastTimeUs: nowUs,
+          summary: new Uint8Array(8),
+        } as BlockRow);
+      }
+      if (random.chance(0.002)) pages.forget();
+      const [stream, afterUs] = [random.below(2), random.below(nowUs)];
+      const page = rows
+        .filter((row) => row.stream === stream && row.lastTimeUs > afterUs)
+        .slice(0, 8);
+      pages.add(stream, afterUs, page);
+      expect(pages.find(stream, afterUs)).toBe(page[0]);
+    }
+    expect(rows.filter((row) => pages.find(row.stream, row.lastTimeUs - 1)).length).toBeLessThan(
+      50,
+    );
+  },
+);
+
+test("the sessions of a fleet look the rows of their stream up once, and pass them in turns", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  // Two of them are a block.
+  const send = (n: number) => append(store, appendRequest(`d/${n}`, `${n}`.padEnd(30_000)));
+  for (let n = 0; n < 400; n++) await m.clock.complete(send(n));
+  await m.clock.complete(store.checkpoint());
+  const seeks: number[] = [];
+  for (const n of [399, 150, 300]) {
+    const reader = new Reader(store, [`d/${n}`], new Map());
+    await m.clock.advance(1000);
+    expect(reader.values.map(Number)).toEqual([n]);
+    seeks.push(store.slabCounters.rowSeeks);
+  }
+  expect(seeks).toEqual([4, 4, 4]);
+  // All that it needs is in memory.
+  expect(new Reader(store, ["d/399"], new Map()).values).toEqual([]);
+});
