@@ -9,6 +9,7 @@
 
 import { assert } from "../../base/index.ts";
 import { intersects, matches, splitTopic, type TopicFilter } from "../../topic/index.ts";
+import { firstAfter } from "./by-time.ts";
 
 /** What a transaction has read: a topic or all that a filter matches, over a range of time. */
 export type ReadRecord = {
@@ -106,14 +107,7 @@ export class RecentWrites {
   }
 
   #firstAfter(timeUs: number): number {
-    let low = this.#start;
-    let high = this.#writes.length;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.#writes[middle] as WriteRecord).timeUs > timeUs) high = middle;
-      else low = middle + 1;
-    }
-    return low;
+    return firstAfter(this.#writes, timeUs, (write) => write.timeUs, this.#start);
   }
 }
 

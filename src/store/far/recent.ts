@@ -4,6 +4,7 @@
 // Keeps: it has every TTV above `afterUs` that was dispatched. At the brim the oldest go.
 
 import type { DeliverableTtv } from "../api.ts";
+import { firstAfter } from "../core/by-time.ts";
 import { sparseTtvsMax } from "../sparse/batch.ts";
 import { type Page, pageBytesMax, pageBytesOf } from "./questions.ts";
 
@@ -58,13 +59,7 @@ export class RecentTtvs {
   }
 
   #indexAfter(afterUs: number): number {
-    let [low, high] = [this.#first, this.#ttvs.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.#ttvs[middle] as DeliverableTtv).timeUs > afterUs) high = middle;
-      else low = middle + 1;
-    }
-    return low;
+    return firstAfter(this.#ttvs, afterUs, (ttv) => ttv.timeUs, this.#first);
   }
 
   #dropFirst(): void {

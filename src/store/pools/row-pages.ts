@@ -5,6 +5,7 @@
 // than all others, so a page stays true. All slabs share one bound, at which the oldest page goes.
 
 import { Queue } from "../../base/index.ts";
+import { firstAfter } from "../core/by-time.ts";
 import type { BlockRow } from "../layout/index-row.ts";
 
 type Page = { readonly afterUs: number; readonly rows: readonly BlockRow[] };
@@ -50,10 +51,10 @@ export class RowPages {
   /** The first row that ends above `afterUs`; undefined where only the disk knows. */
   find(stream: number, afterUs: number): BlockRow | undefined {
     const pages = this.#pages.get(stream) ?? [];
-    const count = countUpTo(pages, afterUs, beginOf);
+    const count = firstAfter(pages, afterUs, beginOf);
     if (count === 0) return undefined;
     const { rows } = pages[count - 1] as Page;
-    return rows[countUpTo(rows, afterUs, endOf)];
+    return rows[firstAfter(rows, afterUs, endOf)];
   }
 
   add(stream: number, afterUs: number, rows: readonly BlockRow[]): void {
@@ -61,7 +62,7 @@ export class RowPages {
     if (rows.length === 0 || this.find(stream, afterUs) !== undefined) return;
     const [byStream, page] = [this.#pages, { afterUs, rows }];
     const pages = byStream.get(stream) ?? [];
-    pages.splice(countUpTo(pages, afterUs, beginOf), 0, page);
+    pages.splice(firstAfter(pages, afterUs, beginOf), 0, page);
     byStream.set(stream, pages);
     this.#budget.hold({
       sizeBytes: rows.reduce((sum, row) => sum + overheadBytes + row.summary.length, overheadBytes),
@@ -80,14 +81,3 @@ export class RowPages {
 
 const beginOf = (page: Page): number => page.afterUs;
 const endOf = (row: BlockRow): number => row.lastTimeUs;
-
-/** REQUIRES: the list is in the order of `timeOf`. */
-function countUpTo<T>(list: readonly T[], timeUs: number, timeOf: (each: T) => number): number {
-  let low = 0;
-  for (let high = list.length; low < high; ) {
-    const middle = (low + high) >>> 1;
-    if (timeOf(list[middle] as T) <= timeUs) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}

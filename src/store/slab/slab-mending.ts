@@ -8,6 +8,7 @@
 // It reads the whole slab, which is what a damaged one costs.
 
 import { isCodedError } from "../../base/index.ts";
+import { firstAfter } from "../core/by-time.ts";
 import type { Generation } from "../core/generations.ts";
 import { type Lts, ltsSettingsDefault } from "../core/lts.ts";
 import { loadLts, rebuildRecords } from "../core/lts-start.ts";
@@ -237,14 +238,7 @@ async function restoreFromLog(
 
 /** The first row that ends at or after a time. */
 function rowAt(rows: readonly BlockRow[], timeUs: number): BlockRow | undefined {
-  let low = 0;
-  let high = rows.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if ((rows[middle] as BlockRow).lastTimeUs >= timeUs) high = middle;
-    else low = middle + 1;
-  }
-  return rows[low];
+  return rows[firstAfter(rows, timeUs - 1, (row) => row.lastTimeUs)];
 }
 
 function isThere(known: StreamRows | undefined, timeUs: number): boolean {
