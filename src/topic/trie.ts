@@ -30,6 +30,8 @@ class Several<V> {
   }
 }
 
+type Levels = Pick<TopicFilter, "words">;
+
 export type Visit<V> = (value: V) => void;
 
 export type Step<A, Mark = unknown> = (before: A, mark: Mark) => A;
@@ -63,7 +65,7 @@ export class FilterTrie<V> {
   }
 
   /** False when the value was there already. */
-  add(filter: TopicFilter, value: V): boolean {
+  add(filter: Levels, value: V): boolean {
     const node = this.#reach(filter);
     const wide = isWide(filter);
     const held = wide ? node.below : node.here;
@@ -144,7 +146,7 @@ export class FilterTrie<V> {
     return child !== undefined && reaches(child, words, 1);
   }
 
-  #reach(filter: TopicFilter): Node<V> {
+  #reach(filter: Levels): Node<V> {
     let node = this.#root;
     const end = pathLength(filter);
     for (let level = 0; level < end; level++) {
@@ -196,11 +198,11 @@ function createNode<V>(): Node<V> {
   return { children: undefined, plus: undefined, here: undefined, below: undefined };
 }
 
-function isWide(filter: TopicFilter): boolean {
+function isWide(filter: Levels): boolean {
   return filter.words[filter.words.length - 1] === "#";
 }
 
-function pathLength(filter: TopicFilter): number {
+function pathLength(filter: Levels): number {
   return isWide(filter) ? filter.words.length - 1 : filter.words.length;
 }
 

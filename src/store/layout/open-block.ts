@@ -254,7 +254,11 @@ export class OpenBlock implements TtvBatch {
   }
 
   matchVarying(pattern: ResidualPattern): Uint8Array {
-    return Uint8Array.from(this.#varying, (words) => (residualMatches(pattern, words) ? 1 : 0));
+    const match = new Uint8Array(this.topicCount);
+    for (let id = 0; id < match.length; id++) {
+      if (residualMatches(pattern, this.varying(id))) match[id] = 1;
+    }
+    return match;
   }
 
   #topicIdFor(topic: string, varying: readonly string[]): number {

@@ -50,10 +50,8 @@ export type TopicMatch = "all" | "none" | Uint8Array;
 export function matchTopics(batch: TtvBatch, residual: Residual): TopicMatch {
   if (residual === "all") return "all";
   const match = batch.matchVarying(residual);
-  let hits = 0;
-  for (const hit of match) hits += hit;
-  if (hits === match.length) return "all";
-  return hits === 0 ? "none" : match;
+  if (!match.includes(0)) return "all";
+  return match.includes(1) ? match : "none";
 }
 
 /**

@@ -5,7 +5,7 @@
 // Heads are opened lazily: a stream costs an index look-up before its first block is read, and a
 // block whose summary cannot match is never read. A cursor that takes many whole streams goes from
 // window to window instead, and finds the blocks of all streams at once. Generations follow each
-// other.
+// other. A stream is left behind the last match of its filters.
 
 import type { MissedReport, TtvRun } from "../api.ts";
 import type { MissingWant } from "../core/missing.ts";
@@ -15,16 +15,7 @@ import { LostBatch } from "../layout/lost-batch.ts";
 import { indexAfter, type TtvBatch } from "../layout/ttv-view.ts";
 import { BatchRun } from "./batch-run.ts";
 import type { FilterUse } from "./filter-use.ts";
-import {
-  type BlockAhead,
-  blockMayMatch,
-  createHead,
-  type Head,
-  look,
-  matchesAt,
-  nextOf,
-  runLength,
-} from "./head.ts";
+import { type BlockAhead, createHead, type Head, matchedAt, nextOf, runLength } from "./head.ts";
 import { Merge } from "./merge.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import type { BatchRef, BatchWindow, CursorItem, ShardSource, SlabSource } from "./source.ts";
@@ -175,29 +166,33 @@ export class ShardCursor {
       this.#positionUs = this.#untilUs;
       return undefined;
     }
-    const byStream = new Map<number, Head>();
-    for (const use of this.#uses) {
-      for (const planned of slab.plan(use.entry.filter)) {
-        let head = byStream.get(planned.stream);
-        if (head === undefined) {
-          head = createHead(planned, this.#source.number, slab.generation);
-          byStream.set(planned.stream, head);
-        }
-        const startUs = use.startUs(this.#source.number);
-        head.wanted.push({ use, residual: planned.residual, startUs });
-      }
-    }
+    const afterUs = Math.max(this.#positionUs, slab.afterUs);
+    const byStream = this.#plan(slab, afterUs);
     this.#slab = slab;
     this.#byStream = byStream;
     this.#heads.clear();
     this.#giveAhead(this.#aheadBytes);
     this.#windowUs = undefined;
-    const afterUs = Math.max(this.#positionUs, slab.afterUs);
     if (isWide(byStream, this.#parts.wideStreamsMin)) {
       const entering = this.#enterWindow(slab, afterUs);
       if (entering !== "none") return entering;
     }
     return this.#seekAll(slab, afterUs);
+  }
+
+  #plan(slab: SlabSource, afterUs: number): Map<number, Head> {
+    const { number, ordinal } = this.#source;
+    const byStream = new Map<number, Head>();
+    for (const use of this.#uses) {
+      const [startUs, lastMatchUs] = [use.startUs(number), use.lastMatchUs(ordinal)];
+      if (lastMatchUs <= Math.max(afterUs, startUs)) continue;
+      for (const planned of slab.plan(use.entry.filter)) {
+        const head = byStream.get(planned.stream) ?? createHead(planned, number, slab.generation);
+        byStream.set(planned.stream, head);
+        head.wants.add({ context: use.context, residual: planned.residual, startUs, lastMatchUs });
+      }
+    }
+    return byStream;
   }
 
   /** The window that ends above `afterUs` is the one that is read now; "none" without windows. */
@@ -218,11 +213,11 @@ export class ShardCursor {
 
   #fillWindow(slab: SlabSource, { untilUs, refs }: BatchWindow, afterUs: number): undefined {
     this.#windowUs = untilUs;
-    // The window before is read to its end: nothing is left in any queue.
+    // The window before is read to its end: nothing that is wanted is left in any queue.
     const touched = new Set<Head>();
     for (const [stream, ref] of refs) {
       const head = this.#byStream.get(stream);
-      if (head === undefined) continue;
+      if (head === undefined || afterUs >= head.wants.lastMatchUs) continue;
       head.queue.push(ref);
       touched.add(head);
     }
@@ -241,6 +236,7 @@ export class ShardCursor {
 
   /** Moves a head to its next batch that can match, and keeps it among the heads if there is one. */
   #seek(slab: SlabSource, head: Head, afterUs: number): Promise<void> | undefined {
+    if (afterUs >= head.wants.lastMatchUs) return undefined;
     let found: ReturnType<SlabSource["next"]> = nextOf(head, afterUs);
     if (this.#windowUs === undefined) found ??= slab.next(head.stream, afterUs);
     if (found instanceof Promise) return found.then((ref) => this.#place(slab, head, ref, afterUs));
@@ -256,13 +252,13 @@ export class ShardCursor {
     if (ref === undefined) return undefined;
     const firstUs = ref.kind === "memory" ? ref.batch.timeUs(0) : metAtUs(ref.row);
     if (firstUs > this.#untilUs) return undefined;
-    if (ref.kind === "disk" && !blockMayMatch(head, ref.row)) {
+    if (ref.kind === "disk" && !head.wants.mayMatch(ref.row.summary)) {
       this.#parts.counters.blocksSkipped++;
       return this.#seek(slab, head, ref.row.lastTimeUs);
     }
     head.ref = ref;
     head.batch = ref.kind === "memory" ? ref.batch : undefined;
-    head.topicMatches = [];
+    head.topicCount = 0;
     head.at = -1;
     this.#heads.push(head, Math.max(firstUs, afterUs + 1));
     return undefined;
@@ -317,7 +313,8 @@ export class ShardCursor {
     for (const ref of head.queue.slice(0, count)) {
       if (ref.kind === "memory" || metAtUs(ref.row) > this.#untilUs) return;
       const { row } = ref;
-      if (!blockMayMatch(head, row)) continue;
+      if (row.firstTimeUs > head.wants.lastMatchUs) return;
+      if (!head.wants.mayMatch(row.summary)) continue;
       if (!this.#parts.readAhead.take(row.sizeBytes, this.#aheadBytes)) return;
       this.#aheadBytes += row.sizeBytes;
       head.ahead.push(beginRead(slab, head, row));
@@ -338,9 +335,7 @@ export class ShardCursor {
     while (head.at < batch.count) {
       const timeUs = batch.timeUs(head.at);
       if (timeUs > this.#untilUs) break;
-      // An open batch meets new topics while it is read.
-      if (head.topicCount !== batch.topicCount || head.topicMatches.length === 0) look(head, batch);
-      const matches = head.alike ?? matchesAt(head, batch, timeUs);
+      const matches = matchedAt(head, batch, head.at).contextsAt(timeUs);
       if (matches === undefined) {
         head.at++;
         continue;
@@ -382,12 +377,10 @@ export class ShardCursor {
 const nothing: readonly unknown[] = [];
 const wantsNothing = (): readonly MissingWant[] => [];
 
-/** Many streams, and all that is in them: nothing that a summary could leave out. */
+/** Many streams, and all that is in them. */
 function isWide(heads: ReadonlyMap<number, Head>, wideStreamsMin: number): boolean {
   if (heads.size < wideStreamsMin) return false;
-  for (const { wanted } of heads.values()) {
-    if (!wanted.some(({ residual }) => residual === "all")) return false;
-  }
+  for (const { wants } of heads.values()) if (!wants.isWhole) return false;
   return true;
 }
 

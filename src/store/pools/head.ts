@@ -3,24 +3,17 @@
 
 import type { PlannedStream } from "../core/lts.ts";
 import type { BlockRow } from "../layout/index-row.ts";
-import { mayMatch } from "../layout/summary.ts";
-import { matchTopics, type TopicMatch, type TtvBatch } from "../layout/ttv-view.ts";
-import type { FilterUse } from "./filter-use.ts";
+import type { TtvBatch } from "../layout/ttv-view.ts";
 import type { BatchRef } from "./source.ts";
 import type { BatchOrigin } from "./stored-ttv.ts";
-
-type Wanted = {
-  readonly use: FilterUse;
-  readonly residual: PlannedStream["residual"];
-  readonly startUs: number;
-};
+import { type BatchMatches, Matched, StreamWants } from "./wants.ts";
 
 export type BlockAhead = { readonly row: BlockRow; batch: TtvBatch | Promise<TtvBatch> };
 
 export type Head = {
   readonly stream: number;
   readonly origin: BatchOrigin;
-  readonly wanted: Wanted[];
+  readonly wants: StreamWants;
   ref: BatchRef | undefined;
   /** The batch that is open, and the index of its next candidate. */
   batch: TtvBatch | undefined;
@@ -31,11 +24,9 @@ export type Head = {
   askedUs: number;
   /** How many are read ahead next time: more, the longer it goes on. */
   aheadCount: number;
-  /** What each of `wanted` matches in the batch, made when `topicCount` was what is kept. */
-  topicMatches: TopicMatch[];
+  /** Of the first `topicCount` topics of the batch. */
+  matches: BatchMatches;
   topicCount: number;
-  /** Contexts of the uses that match, where that is the same for all TTVs of the batch. */
-  alike: readonly unknown[] | undefined;
   /** What follows: the rest of its window where the cursor goes by windows, else what is read ahead. */
   readonly queue: BatchRef[];
 };
@@ -51,13 +42,12 @@ export function createHead(planned: PlannedStream, shard: number, generation: nu
     ahead: [],
     askedUs: 0,
     aheadCount: 1,
-    wanted: [],
+    wants: new StreamWants(),
     ref: undefined,
     batch: undefined,
     at: -1,
-    topicMatches: [],
+    matches: [],
     topicCount: 0,
-    alike: undefined,
     queue: [],
   };
 }
@@ -72,70 +62,30 @@ export function nextOf({ queue }: Head, afterUs: number): BatchRef | undefined {
   return undefined;
 }
 
-export function blockMayMatch(head: Head, { summary }: BlockRow): boolean {
-  return head.wanted.some(({ residual }) => mayMatch(summary, residual));
-}
-
-/** What the head's batch holds by now is matched with what is wanted of it. */
-export function look(head: Head, batch: TtvBatch): void {
-  const { wanted } = head;
-  head.topicMatches = wanted.map(({ residual }) => matchTopics(batch, residual));
-  head.topicCount = batch.topicCount;
-  const isEven = head.topicMatches.every((match) => typeof match === "string");
-  const fromUs = batch.timeUs(0);
-  head.alike = isEven && allStarted(wanted, fromUs) ? matchesAt(head, batch, fromUs) : undefined;
-}
-
-/**
- * Contexts of the uses that match the head's candidate; undefined where none does. REQUIRES that its
- * batch was looked at.
- */
-export function matchesAt(
-  head: Head,
-  batch: TtvBatch,
-  timeUs: number,
-): readonly unknown[] | undefined {
-  const { wanted } = head;
-  let matches: readonly unknown[] | undefined;
-  for (let at = 0; at < wanted.length; at++) {
-    const { use, startUs } = wanted[at] as Wanted;
-    const match = head.topicMatches[at];
-    if (match === "none" || match === undefined) continue;
-    if (match !== "all" && match[batch.topicId(head.at)] !== 1) continue;
-    if (timeUs <= startUs) continue;
-    matches = matches === undefined ? use.alone : [...matches, use.context];
+/** The filters that match a TTV of the head's batch. */
+export function matchedAt(head: Head, batch: TtvBatch, index: number): Matched {
+  // An open batch meets new topics while it is read.
+  if (head.topicCount !== batch.topicCount) {
+    head.matches = head.wants.match(batch);
+    head.topicCount = batch.topicCount;
   }
-  return matches;
+  const { matches } = head;
+  return matches instanceof Matched ? matches : (matches[batch.topicId(index)] as Matched);
 }
 
-/**
- * How many TTVs of the head may go together, its candidate first. 0: it goes by itself. REQUIRES
- * that its batch was looked at.
- */
+/** How many TTVs of the head may go together, its candidate first. 0: it goes by itself. */
 export function runLength(head: Head, batch: TtvBatch, untilUs: number): number {
-  const { at, wanted, topicMatches } = head;
-  if (batch.expiryUs(at) !== 0 || !allStarted(wanted, batch.timeUs(at))) return 0;
+  const { at } = head;
+  const matched = matchedAt(head, batch, at);
+  if (batch.expiryUs(at) !== 0 || batch.timeUs(at) <= matched.startUs) return 0;
   const flags = batch.flags(at);
-  const first = batch.topicId(at);
-  const isEven = topicMatches.every((match) => typeof match === "string");
+  const byTopic = head.matches instanceof Matched ? undefined : head.matches;
   const end = Math.min(batch.count, at + runTtvsMax);
   let next = at + 1;
   while (next < end && batch.timeUs(next) <= untilUs) {
     if (batch.flags(next) !== flags || batch.expiryUs(next) !== 0) break;
-    if (!isEven && !matchesAlike(topicMatches, first, batch.topicId(next))) break;
+    if (byTopic !== undefined && byTopic[batch.topicId(next)] !== matched) break;
     next++;
   }
   return next - at;
-}
-
-function allStarted(wanted: readonly Wanted[], timeUs: number): boolean {
-  for (const { startUs } of wanted) if (timeUs <= startUs) return false;
-  return true;
-}
-
-function matchesAlike(matches: readonly TopicMatch[], first: number, second: number): boolean {
-  for (const match of matches) {
-    if (typeof match !== "string" && match[first] !== match[second]) return false;
-  }
-  return true;
 }
