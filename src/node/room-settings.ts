@@ -152,6 +152,8 @@ function databaseSpec(name: string, database: Settings["databases"][string]): Da
 export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
   return {
     ...sessionSettingsDefault,
+    // What may have been sent at QoS 0 is dropped after a crash: as little as can be.
+    ...(mqtt.storeQos0 && { sentAheadAloneMs: sessionSettingsDefault.sentAheadMs }),
     sessionsPerUserMax: sessions.perUserMax,
     takeoverWaitMs: sessions.takeoverWaitMs,
     backlogMax: sessions.backlogMax,

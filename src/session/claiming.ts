@@ -14,8 +14,9 @@ import {
   encodeIds,
   encodeLive,
   encodeWill,
+  type IdsRecord,
 } from "./core/records.ts";
-import { type Horizon, Reservation } from "./core/reservation.ts";
+import { endedBy, type Horizon, Reservation } from "./core/reservation.ts";
 import { type DetachDurable, DurableSession } from "./durable.ts";
 import { type SessionKeys, sessionKeys } from "./keys.ts";
 import type { SessionLookUp } from "./look-up.ts";
@@ -46,9 +47,15 @@ const attemptsMax = 4;
 
 export class Claiming {
   readonly #parts: ClaimingParts;
+  #atStart: Horizon | undefined;
 
   constructor(parts: ClaimingParts) {
     this.#parts = parts;
+  }
+
+  /** The log is replayed, and nobody has published yet. */
+  start(): void {
+    this.#atStart = this.#horizon(this.#parts.context.store.tail());
   }
 
   async create(request: ConnectRequest, link: SessionLink): Promise<DurableSession> {
@@ -103,7 +110,7 @@ export class Claiming {
     if (context.store.isShared) await this.#reachLogs(stored);
     await context.groups.resolve(request.clientId, stored.inFlight);
     const claim = this.#claimRecord(request, stored.incarnation);
-    const reservation = this.#createReservation(link, stored);
+    const reservation = this.#createReservation(link, this.#inheritedIds(stored));
     const ids = reservation.renewal(this.#horizon(context.store.tail()), stored.cursor);
     const fire =
       willToFire === undefined ? undefined : wills.mark(stored.claim, stored.epoch, willToFire);
@@ -209,10 +216,19 @@ export class Claiming {
     return { tail, wallUs: this.#parts.context.clock.wallUs() };
   }
 
-  #createReservation(link: SessionLink, stored: StoredSession | undefined): Reservation {
-    const { inflightMax, sentAheadMs } = this.#parts.context.settings;
-    const windowMax = Math.min(inflightMax, link.receiveMaximum);
-    return new Reservation({ windowMax, sentAheadUs: sentAheadMs * 1000 }, stored?.ids);
+  /** On a cluster the last owner may still send (docs/decisions/124-quiet-sessions.md). */
+  #inheritedIds({ ids, claim }: StoredSession): IdsRecord | undefined {
+    const { context, timeline } = this.#parts;
+    if (ids === undefined || ids.exact || context.owner !== undefined) return ids;
+    const atStart = claim.bootUs === timeline.startedUs ? undefined : this.#atStart;
+    return endedBy(ids, atStart ?? this.#horizon(context.store.tail()));
+  }
+
+  #createReservation(link: SessionLink, ids: IdsRecord | undefined): Reservation {
+    const { settings, owner } = this.#parts.context;
+    const windowMax = Math.min(settings.inflightMax, link.receiveMaximum);
+    const aheadMs = owner === undefined ? settings.sentAheadAloneMs : settings.sentAheadMs;
+    return new Reservation({ windowMax, sentAheadUs: aheadMs * 1000 }, ids);
   }
 
   #writer(clientId: string): StateWriter {

@@ -166,10 +166,10 @@ export class KeptWills {
     }
     const removing = this.#remove(own);
     const publish = async (): Promise<void> => {
-      const mayBeMarked = await removing;
+      const epoch = await removing;
       if (this.#isStopped || fate === "cancel") return;
       if (own.row === "none") await wills.publishUnstored(session);
-      else if (mayBeMarked) await wills.finishMarked(clientId);
+      else if (epoch !== undefined) await wills.finishMarked(clientId, epoch);
     };
     // A mark that is left is adopted by the leader, or by the next start.
     const failed = (error: unknown): void => this.#failed(clientId, error);
@@ -177,11 +177,11 @@ export class KeptWills {
     else removing.then(() => turnstile.run(clientId, publish)).catch(failed);
   }
 
-  /** Whether this node may have marked the will. */
-  async #remove(own: Own): Promise<boolean> {
+  /** The epoch of the mark, where this node may have made one. */
+  async #remove(own: Own): Promise<number | undefined> {
     const { key, session } = own;
     const { clientId } = session;
-    let mayBeMarked = false;
+    let epoch: number | undefined;
     await own.putting;
     await this.#insist(own, async () => {
       if (own.fate === "cancel") {
@@ -189,13 +189,13 @@ export class KeptWills {
       }
       const entry = await this.#parts.context.store.state(clientId).get(key);
       if (entry === undefined) return;
-      const wasInDoubt = mayBeMarked;
-      mayBeMarked = true;
+      const inDoubt = epoch;
+      epoch = entry.timeUs;
       const { user } = session;
-      if (!(await this.#mark(entry, { clientId, user, will: own.will }))) mayBeMarked = wasInDoubt;
+      if (!(await this.#mark(entry, { clientId, user, will: own.will }))) epoch = inDoubt;
     });
     this.#byKey.delete(key);
-    return mayBeMarked;
+    return epoch;
   }
 
   // -------------------------------------------------------------- of others
@@ -258,7 +258,7 @@ export class KeptWills {
   async #fire(entry: MapEntry, record: KeptWill, isDead: (owner: Owner) => boolean): Promise<void> {
     const { turnstile, wills } = this.#parts;
     const { clientId, owner } = record;
-    const finish = (): Promise<void> => wills.finishMarked(clientId);
+    const finish = (): Promise<void> => wills.finishMarked(clientId, entry.timeUs);
     const { late } = await turnstile.run(clientId, async () => {
       if (this.#isStopped || !isDead(owner)) return {};
       const marking = this.#mark(entry, record);

@@ -1,4 +1,4 @@
-// The stored session of a client that connects, read with as little of the disk as will do.
+// The stored session that is resumed or has fallen due, read with as little of the disk as will do.
 //
 // At a node by itself the table has every durable session, and knows which of them have left no more
 // than their few fixed rows: of most clients nothing is read, or those rows by their keys. Filters are

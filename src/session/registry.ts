@@ -204,6 +204,7 @@ export class SessionRegistry implements Sessions {
       closing: this.#closing,
       wills: this.#wills,
       leftWills: this.#leftWills,
+      lookUp: this.#lookUp,
       leads: (shard) => nodes?.leads(shard.number) ?? true,
       isConnected: (clientId) => this.#active.has(clientId),
     });
@@ -279,6 +280,7 @@ export class SessionRegistry implements Sessions {
   }
 
   start(): void {
+    this.#claiming.start();
     this.#groups.start();
     this.#timers.start();
     if (this.#across !== undefined) return this.#across.start();

@@ -40,6 +40,8 @@ export type SessionSettings = {
   readonly retryDelayMsMax: number;
   /** How far ahead of the tail "may have been sent" lies: one renewal serves that long. */
   readonly sentAheadMs: number;
+  /** The same for sessions at a node by itself, where the next owner knows when the last one ended. */
+  readonly sentAheadAloneMs: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
@@ -71,6 +73,7 @@ export const sessionSettingsDefault: SessionSettings = {
   retryDelayMs: 100,
   retryDelayMsMax: 5000,
   sentAheadMs: 2000,
+  sentAheadAloneMs: 86_400_000,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
   liveTopicsMax: 10_000,

@@ -18,6 +18,7 @@ import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
 import type { LeftWills } from "./left-wills.ts";
 import { eachEntry } from "./listing.ts";
+import type { SessionLookUp } from "./look-up.ts";
 import { RetainedSweep } from "./retained-sweep.ts";
 import { deleteKey, readStoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
@@ -31,6 +32,7 @@ export type TimerOptions = {
   readonly closing: Closing;
   readonly wills: WillFirer;
   readonly leftWills: LeftWills;
+  readonly lookUp: SessionLookUp;
   readonly leads: (shard: MapShard) => boolean;
   readonly isConnected: (clientId: string) => boolean;
 };
@@ -38,16 +40,28 @@ export type TimerOptions = {
 /** Since when the connection of such a record has been gone; undefined: it has not, or not for long. */
 export type LostSince = (record: LiveRecord) => number | undefined;
 
-type Armed = { cancel: Cancel | undefined; dueUs: number; sweeping: boolean; again: boolean };
+type Armed = {
+  cancel: Cancel | undefined;
+  dueUs: number;
+  sweeping: boolean;
+  again: boolean;
+  /** No deadline is earlier. A listing from further down would step over all that were deleted. */
+  floorUs: number;
+};
 
 /** A real timer waits at most this long, so that what it computes stays exact. */
 const timerMsMax = 2 ** 31 - 1;
 /** Deadlines read at a time: few first, since most sweeps find one or two that are due. */
 const duePageMin = 8;
 const duePageMax = 256;
+const none = Number.POSITIVE_INFINITY;
 
 /** A connection that has ended without notice, and the commit time of the row that names it. */
 type Lost = { readonly clientId: string; readonly liveUs: number };
+
+function lowerFloor(armed: Armed, dueUs: number): void {
+  if (dueUs < armed.floorUs) armed.floorUs = dueUs;
+}
 
 export class SessionTimers {
   readonly #options: TimerOptions;
@@ -61,11 +75,11 @@ export class SessionTimers {
     this.#options = options;
     this.#retained = new RetainedSweep(options.context, options.leads);
     for (const shard of options.context.store.stateShards) {
-      this.#armed.set(shard, {
-        cancel: undefined,
-        dueUs: Number.POSITIVE_INFINITY,
-        sweeping: false,
-        again: false,
+      const armed = { cancel: undefined, dueUs: none, sweeping: false, again: false, floorUs: 0 };
+      this.#armed.set(shard, armed);
+      shard.watch(duePrefix, {
+        applied: (key, value) => value && lowerFloor(armed, dueOfKey(key)),
+        replaced: () => void lowerFloor(armed, 0),
       });
     }
   }
@@ -108,7 +122,7 @@ export class SessionTimers {
     const delayMs = Math.max(0, Math.ceil((dueUs - timeline.nowUs()) / 1000));
     armed.cancel = context.clock.schedule(Math.min(delayMs, timerMsMax), () => {
       armed.cancel = undefined;
-      armed.dueUs = Number.POSITIVE_INFINITY;
+      armed.dueUs = none;
       this.sweep(shard);
     });
   }
@@ -123,6 +137,7 @@ export class SessionTimers {
     this.#sweepAll(shard, armed).catch((error: unknown) => {
       const { context, timeline } = this.#options;
       armed.sweeping = false;
+      lowerFloor(armed, 0);
       context.logger.warn("session.timers_failed", { error });
       this.#armAt(shard, timeline.nowUs() + context.settings.retryDelayMsMax * 1000);
     });
@@ -131,23 +146,25 @@ export class SessionTimers {
   async #sweepAll(shard: MapShard, armed: Armed): Promise<void> {
     while (armed.again && !this.#stopped) {
       armed.again = false;
-      await this.#sweepOnce(shard);
+      await this.#sweepOnce(shard, armed);
     }
     armed.sweeping = false;
   }
 
   /** Page by page over what is due: one that fails or takes long keeps no other from its turn. */
-  async #sweepOnce(shard: MapShard): Promise<void> {
+  async #sweepOnce(shard: MapShard, armed: Armed): Promise<void> {
     const { settings } = this.#options.context;
     const nowUs = this.#options.timeline.nowUs();
     const lanes = new Lanes(settings.timerJobsMax);
     let failed = false;
-    let from = this.#listFrom();
+    let from = this.#listFrom(armed, nowUs);
     for (let countMax = duePageMin; ; countMax = Math.min(2 * countMax, duePageMax)) {
       const page = await shard.list(duePrefix, { countMax, ...from });
       for (const entry of page) {
         if (this.#stopped) return;
         const dueUs = dueOfKey(entry.key);
+        // Until a sweep finds it gone.
+        lowerFloor(armed, dueUs);
         if (dueUs > nowUs) {
           this.#armUnlessNever(shard, dueUs);
           break;
@@ -164,11 +181,16 @@ export class SessionTimers {
     if (failed) this.#armAt(shard, nowUs + settings.retryDelayMsMax * 1000);
   }
 
-  /** During the grace what fell due before the start is passed over. */
-  #listFrom(): { afterKey?: string } {
-    const { timeline } = this.#options;
-    if (timeline.nowUs() >= timeline.graceEndUs) return {};
-    return { afterKey: `${duePrefix}${numberLevel(timeline.startedUs + 1)}` };
+  /**
+   * During the grace what fell due before the start is passed over. Behind it the floor is raised: the
+   * sweep lowers it to what it finds.
+   */
+  #listFrom(armed: Armed, nowUs: number): { afterKey: string } {
+    const { startedUs, graceEndUs } = this.#options.timeline;
+    if (nowUs < graceEndUs) return { afterKey: duePrefix + numberLevel(startedUs + 1) };
+    const afterKey = duePrefix + numberLevel(armed.floorUs);
+    armed.floorUs = nowUs;
+    return { afterKey };
   }
 
   async #settle(shard: MapShard, entry: MapEntry): Promise<boolean> {
@@ -202,8 +224,8 @@ export class SessionTimers {
 
   async #settleClient(shard: MapShard, clientId: string, { key, timeUs }: MapEntry): Promise<void> {
     if (this.#stopped) return;
-    const { closing, context, isConnected } = this.#options;
-    const stored = isConnected(clientId) ? undefined : await readStoredSession(shard, clientId);
+    const { closing, context, lookUp, isConnected } = this.#options;
+    const stored = isConnected(clientId) ? undefined : await lookUp.read(clientId);
     const current = stored?.closed !== undefined && stored.keys.due(stored.closed.dueUs) === key;
     if (stored !== undefined && current) {
       await closing.settle(stored);

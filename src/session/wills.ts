@@ -120,16 +120,19 @@ export class WillFirer {
   }
 
   /** The same, for who has or may have written a mark that is not known here. */
-  async finishMarked(clientId: string): Promise<void> {
-    if (this.#context.owner === undefined) await this.#findMarks(clientId);
+  async finishMarked(clientId: string, epoch?: number): Promise<void> {
+    if (this.#context.owner === undefined) await this.#findMarks(clientId, epoch);
     await this.finishPending(clientId);
   }
 
-  /** A client has few, mostly none. */
-  async #findMarks(clientId: string): Promise<void> {
-    const shard = this.#context.store.state(clientId);
-    const prefix = sessionKeys(clientId).firePrefix;
-    for (const entry of await shard.list(prefix, { countMax: marksMax })) this.#keep(entry);
+  /** A client has few, mostly none. In a storm of wills a listing steps over all that were deleted. */
+  async #findMarks(clientId: string, epoch?: number): Promise<void> {
+    const [shard, keys] = [this.#context.store.state(clientId), sessionKeys(clientId)];
+    const found =
+      epoch === undefined
+        ? await shard.list(keys.firePrefix, { countMax: marksMax })
+        : [await shard.get(keys.fire(epoch))];
+    for (const entry of found) if (entry !== undefined) this.#keep(entry);
   }
 
   /** Marks that whoever made them has not got rid of in a while. */

@@ -160,6 +160,16 @@ export class Reservation {
   }
 }
 
+/** The record of an owner that had ended by then: it has sent nothing that came later. */
+export function endedBy(record: IdsRecord, { tail, wallUs }: Horizon): IdsRecord {
+  const sentUntil = new Map<number, number>();
+  for (const [shard, untilUs] of record.sentUntil) {
+    // By the wall clock too: the tail of a damaged shard may come back.
+    sentUntil.set(shard, Math.min(untilUs, Math.max(tail.get(shard) ?? untilUs, wallUs)));
+  }
+  return { ...record, sentUntil };
+}
+
 const noTimes: Times = new Map();
 
 const newIds: IdsRecord = {

@@ -1,5 +1,6 @@
 // Wildcard look-up in a map slab without an index of its own: keys sort level by level, so a
-// mismatch at a level says where to jump to. Keys read stay near keys returned.
+// mismatch at a level says where to jump to. Keys read stay near keys returned; but where branches
+// are so small that a jump costs more than reading on, whole pages are read.
 
 import type { KvCursor, KvEntry } from "../../kv/index.ts";
 import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts";
@@ -7,8 +8,18 @@ import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts"
 /** What to do after a key: go on to the next one, or jump. */
 type Verdict = { readonly matched: boolean; readonly seek: Buffer | undefined };
 
-/** Keys asked for at once: one after a jump and one more, then twice as many each time. */
+/** `judged`: keys that no jump would have passed. `seek`: a jump that ends behind the page. */
+type Scanned = { readonly judged: number; readonly seek: Buffer | undefined };
+
+/** Keys asked for at once, rounded up: one after a jump and one more, then twice as many each time. */
+const pageCountFirst = 0.5;
 const pageCountMax = 256;
+/** Behind the 4th jump, the 16th and so on, a page of so many shows whether jumping pays. */
+const trialCount = 16;
+const trialFactor = 4;
+/** A trip to the store costs as much as so many small rows, or so many bytes. */
+const tripRows = 8;
+const tripBytes = 32 * 1024;
 
 /** Where a dollar topic's branch ends: "$" is followed by "%". */
 const afterDollar = "%";
@@ -36,42 +47,50 @@ export async function scanMatching(
   filterWords: readonly string[],
   visit: MatchVisit,
 ): Promise<number> {
-  let keysRead = 0;
-  let pagesInRow = 0;
-  for (;;) {
-    const pageCount = Math.min(2 ** Math.max(0, pagesInRow - 1), pageCountMax);
-    const page = await cursor.next(pageCount);
+  let [keysRead, jumps, trialJump] = [0, 0, trialFactor];
+  for (let count = pageCountFirst; ; ) {
+    const page = await cursor.next(Math.ceil(count));
     if (page.length === 0) return keysRead;
     keysRead += page.length;
-    const outcome = scanPage(page, prefix, filterWords, visit);
-    if (outcome === "stop") return keysRead;
-    if (outcome === undefined) {
-      pagesInRow++;
+    const scanned = scanPage(page, prefix, filterWords, visit);
+    if (scanned === "stop") return keysRead;
+    if (scanned.seek !== undefined) cursor.seek(scanned.seek);
+    if (scanned.seek === undefined || hasPaid(page, scanned)) {
+      count = Math.min(2 * count, pageCountMax);
+    } else if (++jumps === trialJump) {
+      [count, trialJump] = [trialCount, trialFactor * trialJump];
     } else {
-      pagesInRow = 0;
-      cursor.seek(outcome);
+      count = pageCountFirst;
     }
   }
 }
 
-/** The position to jump to when it lies behind the page; "stop" when the visitor had enough. */
+/** It was cheaper than a trip for each key that had to be judged. */
+function hasPaid(page: readonly KvEntry[], { judged }: Scanned): boolean {
+  if (page.length < trialCount) return false;
+  const sizeBytes = page.reduce((sum, [, value]) => sum + value.length, 0);
+  return judged > 1 + page.length / tripRows + sizeBytes / tripBytes;
+}
+
+/** "stop" when the visitor had enough. */
 function scanPage(
   page: readonly KvEntry[],
   prefix: string,
   filterWords: readonly string[],
   visit: MatchVisit,
-): Buffer | "stop" | undefined {
-  let skipTo: Buffer | undefined;
+): Scanned | "stop" {
+  let seek: Buffer | undefined;
+  let judged = 0;
   for (const [keyBytes, value] of page) {
-    if (skipTo !== undefined && keyBytes.compare(skipTo) < 0) continue;
-    skipTo = undefined;
+    if (seek !== undefined && keyBytes.compare(seek) < 0) continue;
     const key = decodeMapKey(keyBytes);
     const levels = key.slice(prefix.length + 1).split("/");
     const verdict = judge(prefix, levels, filterWords);
     if (verdict.matched && !visit(key, value)) return "stop";
-    skipTo = verdict.seek;
+    seek = verdict.seek;
+    judged++;
   }
-  return skipTo;
+  return { judged, seek };
 }
 
 function judge(prefix: string, levels: readonly string[], filterWords: readonly string[]): Verdict {
