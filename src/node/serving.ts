@@ -95,7 +95,7 @@ export async function prepareServing(
   });
   context.began("loading the filters of durable sessions");
   await broker.load();
-  store.useConsumed(() => consumedFloors(store));
+  store.useConsumed(() => consumedFloors(store, broker.sessions));
   return {
     begin: async () => {
       if (isShared) await caughtUp(meta, clock);

@@ -7,9 +7,10 @@
 // its filters has matched since: a sparse session whose filters have not matched is at the tail,
 // however old its cursor. Sessions that are made meanwhile begin at the tail, above all floors.
 // What cannot be read counts as owed everything.
-// Reads all stored sessions in pages: memory does not grow with them.
+// Reads the sessions that memory cannot rule out; where these are many, all of them in pages.
 
 import type { MapEntry, MapShard, OwedReaders, ShardNumber, Store } from "../store/index.ts";
+import type { Sessions } from "./api.ts";
 import {
   decodeAssigned,
   decodeClaim,
@@ -19,30 +20,38 @@ import {
   decodeSubscription,
 } from "./core/records.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
-import { groupPrefix, subscriptionPrefix } from "./keys.ts";
+import { groupPrefix, keyLevel, sessionKeys, sessionPrefix, subscriptionPrefix } from "./keys.ts";
+import { listRows } from "./stored-session.ts";
 import type { HasUnread, Want } from "./unread.ts";
 
-const sessionPrefix = "session/";
 /** Rows of one turn: clients are served between them. */
 const pageMax = 256;
 const namesMax = 3;
 
-type ReaderKind = "sessions" | "groups";
+type OwingStore = Pick<Store, "state" | "stateShards" | "interest" | "tail">;
+type KnownSessions = Pick<Sessions, "listMaybeOwed">;
 type Floors = Map<ShardNumber, number>;
 /** Hears of each filter of a reader, with how far that has read each shard of the floors. */
 type OnWant = (want: Want) => void;
-/** Lowers the floors by what a reader has in flight. */
-type LowerAll = (floors: Floors, onWant: OnWant) => void;
 
-export async function consumedFloors(
-  store: Pick<Store, "stateShards" | "interest" | "tail">,
-): Promise<Floors> {
+type Reader = ClientEntries &
+  (
+    | { readonly kind: "sessions"; readonly filters: readonly MapEntry[] }
+    | { readonly kind: "groups" }
+  );
+
+export async function consumedFloors(store: OwingStore, sessions?: KnownSessions): Promise<Floors> {
   const floors: Floors = new Map(store.tail());
-  // Whoever was promised something below is read below, also where another node has taken it in.
-  await Promise.all(store.stateShards.map((shard) => shard.barrier()));
-  for (const shard of store.stateShards) {
-    await lowerByShard(shard, store, floors);
-    await lowerByGroups(shard, store, floors);
+  for await (const reader of readersOf(store, [...floors.keys()], sessions)) {
+    try {
+      lowerBy(reader, floors, (want) => {
+        if (mayWait(want, store.interest)) lower(floors, want.shard, want.positionUs);
+      });
+    } catch {
+      // A damaged record: what it is owed is not known. The session room tells of it when it is met.
+      for (const number of floors.keys()) floors.set(number, 0);
+      break;
+    }
   }
   return floors;
 }
@@ -52,46 +61,64 @@ export async function consumedFloors(
  * a filter that may have matched has.
  */
 export async function owedReaders(
-  store: Pick<Store, "stateShards" | "interest" | "tail">,
+  store: OwingStore,
   shards: readonly ShardNumber[],
   hasUnread: HasUnread = async () => true,
+  sessions?: KnownSessions,
 ): Promise<OwedReaders> {
-  const { stateShards, interest } = store;
+  const { interest } = store;
   const tail = new Map([...store.tail()].filter(([number]) => shards.includes(number)));
   const owed = { sessions: 0, groups: 0, names: [] as string[] };
-  const isOwed = async (lowerAll: LowerAll): Promise<boolean> => {
+  const isOwed = async (reader: Reader): Promise<boolean> => {
     const floors: Floors = new Map(tail);
     const wants: Want[] = [];
-    lowerAll(floors, (want) => {
+    lowerBy(reader, floors, (want) => {
       if (want.positionUs < (tail.get(want.shard) ?? 0)) wants.push(want);
     });
     if ([...tail].some(([number, tailUs]) => floors.get(number) !== tailUs)) return true;
     for (const want of wants) if (mayWait(want, interest) && (await hasUnread(want))) return true;
     return false;
   };
-  const look = async (kind: ReaderKind, rows: ClientEntries, lowerAll: LowerAll): Promise<void> => {
-    let name = rows.client;
+  for await (const reader of readersOf(store, shards, sessions)) {
+    let name = reader.client;
     try {
-      if (!(await isOwed(lowerAll))) return;
-      name = nameOf(kind, rows);
+      if (!(await isOwed(reader))) continue;
+      name = nameOf(reader);
     } catch {
       // A damaged record: counted, under its level in keys.
     }
-    owed[kind]++;
+    owed[reader.kind]++;
     if (owed.names.length < namesMax) owed.names.push(name);
-  };
-  await Promise.all(stateShards.map((shard) => shard.barrier()));
-  for (const shard of stateShards) {
-    const subscriptions = new Clients(shard, subscriptionPrefix);
-    for await (const rows of new Clients(shard, sessionPrefix)) {
-      const filters = await subscriptions.of(rows.client);
-      await look("sessions", rows, (...to) => lowerBySession(rows.entries, filters, ...to));
-    }
-    for await (const rows of new Clients(shard, groupPrefix)) {
-      await look("groups", rows, (...to) => lowerByGroup(rows.entries, ...to));
-    }
   }
   return owed;
+}
+
+/** All that may be owed something of what these shards hold by now. */
+async function* readersOf(
+  store: OwingStore,
+  shards: readonly ShardNumber[],
+  sessions: KnownSessions | undefined,
+): AsyncIterable<Reader> {
+  // Whoever was promised something is read below, also where another node has taken it in.
+  await Promise.all(store.stateShards.map((shard) => shard.barrier()));
+  const clientIds = await sessions?.listMaybeOwed(shards);
+  for (const clientId of clientIds ?? []) {
+    const [entries, filters] = await listRows(store.state(clientId), sessionKeys(clientId));
+    // Else it has ended meanwhile.
+    if (entries.length > 0)
+      yield { kind: "sessions", client: keyLevel(clientId), entries, filters };
+  }
+  for (const shard of store.stateShards) {
+    if (clientIds === undefined) yield* sessionsIn(shard);
+    for await (const rows of new Clients(shard, groupPrefix)) yield { kind: "groups", ...rows };
+  }
+}
+
+async function* sessionsIn(shard: MapShard): AsyncIterable<Reader> {
+  const subscriptions = new Clients(shard, subscriptionPrefix);
+  for await (const { client, entries } of new Clients(shard, sessionPrefix)) {
+    yield { kind: "sessions", client, entries, filters: await subscriptions.of(client) };
+  }
 }
 
 function mayWait({ filter, shard, positionUs }: Want, interest: Store["interest"]): boolean {
@@ -99,50 +126,16 @@ function mayWait({ filter, shard, positionUs }: Want, interest: Store["interest"
   return lastMatchUs === undefined || lastMatchUs > positionUs;
 }
 
-function lowerByMatches(floors: Floors, interest: Store["interest"]): OnWant {
-  return (want) => {
-    if (mayWait(want, interest)) lower(floors, want.shard, want.positionUs);
-  };
-}
-
-function nameOf(kind: ReaderKind, { client, entries }: ClientEntries): string {
+function nameOf({ kind, client, entries }: Reader): string {
   const claim = entries.find(({ key }) => key.split("/")[2] === "claim");
   if (claim === undefined) return client;
   return kind === "groups" ? decodeGroup(claim.value) : decodeClaim(claim.value).clientId;
 }
 
-async function lowerByShard(
-  shard: MapShard,
-  { interest }: Pick<Store, "interest">,
-  floors: Floors,
-): Promise<void> {
-  const subscriptions = new Clients(shard, subscriptionPrefix);
-  for await (const session of new Clients(shard, sessionPrefix)) {
-    const filters = await subscriptions.of(session.client);
-    try {
-      lowerBySession(session.entries, filters, floors, lowerByMatches(floors, interest));
-    } catch {
-      // A damaged record: what it is owed is not known. The session room tells of it when it is met.
-      for (const number of floors.keys()) floors.set(number, 0);
-      return;
-    }
-  }
-}
-
-async function lowerByGroups(
-  shard: MapShard,
-  { interest }: Pick<Store, "interest">,
-  floors: Floors,
-): Promise<void> {
-  for await (const { entries } of new Clients(shard, groupPrefix)) {
-    try {
-      lowerByGroup(entries, floors, lowerByMatches(floors, interest));
-    } catch {
-      // As with a session that cannot be read.
-      for (const number of floors.keys()) floors.set(number, 0);
-      return;
-    }
-  }
+/** Lowers the floors by what it has in flight. */
+function lowerBy(reader: Reader, floors: Floors, onWant: OnWant): void {
+  if (reader.kind === "groups") lowerByGroup(reader.entries, floors, onWant);
+  else lowerBySession(reader.entries, reader.filters, floors, onWant);
 }
 
 function lowerByGroup(entries: readonly MapEntry[], floors: Floors, onWant: OnWant): void {

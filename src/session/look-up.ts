@@ -5,9 +5,15 @@
 // always read by their keys. It is believed until damage shows; from then on, and on a cluster, all
 // rows are listed (docs/decisions/057-connections.md).
 
+import type { ShardNumber } from "../store/index.ts";
 import { ClaimSurvey } from "./claim-survey.ts";
 import type { SessionContext } from "./context.ts";
+import { mayBeOwed } from "./inspect/entry.ts";
+import { gentleSlices } from "./inspect/turns.ts";
 import { readKnownSession, readStoredSession, type StoredSession } from "./stored-session.ts";
+
+/** A session that is read by itself costs as much as so many in a listing of all. */
+const singleReadCost = 4;
 
 export class SessionLookUp {
   readonly #context: SessionContext;
@@ -48,6 +54,23 @@ export class SessionLookUp {
     if (!this.#isTableWhole || entry === undefined) return readStoredSession(shard, clientId);
     const isBare = table.takeBare(clientId);
     return readKnownSession(shard, clientId, { filters: entry.listFilters(), isBare });
+  }
+
+  /** See `Sessions.listMaybeOwed`. */
+  async listMaybeOwed(shards: readonly ShardNumber[]): Promise<string[] | undefined> {
+    const { store, table, clock } = this.#context;
+    if (!this.#isTableWhole) return undefined;
+    const slices = gentleSlices(clock);
+    const clientIds: string[] = [];
+    for (const entry of table.all()) {
+      // Filters without their session.
+      if (entry.clientId === "") return undefined;
+      if (mayBeOwed(entry, store, shards)) clientIds.push(entry.clientId);
+      if (clientIds.length * singleReadCost > table.size) return undefined;
+      const pause = slices.looked(1 + entry.counted.length);
+      if (pause !== undefined) await pause;
+    }
+    return clientIds;
   }
 
   get #isTableWhole(): boolean {

@@ -300,6 +300,10 @@ export class SessionRegistry implements Sessions {
     return { durable, connected: this.#active.size };
   }
 
+  listMaybeOwed(shards: readonly number[]): Promise<string[] | undefined> {
+    return this.#lookUp.listMaybeOwed(shards);
+  }
+
   async close(): Promise<void> {
     this.#closed = true;
     this.#timers.stop();

@@ -109,7 +109,8 @@ export async function readStoredSession(
   }
 }
 
-function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapEntry[]]> {
+/** Its own, and those of its subscriptions. */
+export function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapEntry[]]> {
   return Promise.all([listAll(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
 }
 

@@ -43,7 +43,8 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
     retained: broker.sessions.retained,
     store: member === undefined ? store : historyAt(member, store),
     operator: store.operator,
-    owedIn: (shards) => owedReaders(store, shards, member && createUnreadLook(store, clock)),
+    owedIn: (shards) =>
+      owedReaders(store, shards, member && createUnreadLook(store, clock), broker.sessions),
     giveUp: (shards) => broker.sessions.inspector.giveUp(shards),
     tap: broker.tap,
     ...(member === undefined ? {} : { cluster: member.port }),

@@ -26,7 +26,7 @@ export class LiveShare extends SharedGroup {
   #waitingBytes = 0;
 
   constructor(context: SessionContext, rows: GroupRows, name: string) {
-    super(context, { name, filter: sharedTopicFilter(name) ?? name }, () => undefined);
+    super(context, { name, filter: sharedTopicFilter(name) ?? name });
     this.#context = context;
     this.#rows = rows;
     this.#startKey = groupKeys(name).start;

@@ -38,6 +38,12 @@ const nowhere: InFlightSource = {
   ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
 };
 
+export type GroupEvents = {
+  readonly emptied: (group: SharedGroup) => void;
+  /** It has to hear from the session of a client. */
+  readonly doubted: (group: SharedGroup) => void;
+};
+
 export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   /** The whole shared filter: a group publishes and subscribes as nobody. */
   readonly clientId: string;
@@ -45,7 +51,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   readonly filter: string;
   readonly #context: SessionContext;
   readonly #choice: MemberChoice;
-  readonly #onEmpty: (group: SharedGroup) => void;
+  readonly #events: GroupEvents | undefined;
   readonly #returned: Returned;
   #connected: Connected[] = [];
   /** Durable sessions with a subscription above QoS 0, by their level in keys. */
@@ -64,12 +70,12 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   constructor(
     context: SessionContext,
     names: { readonly name: string; readonly filter: string },
-    onEmpty: (group: SharedGroup) => void,
+    events?: GroupEvents,
   ) {
     this.#context = context;
     this.clientId = names.name;
     this.filter = names.filter;
-    this.#onEmpty = onEmpty;
+    this.#events = events;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, names.name, () => this.ready());
   }
@@ -125,6 +131,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       if (record.qos === 2 && record.clientId !== "") this.#doubt(record.clientId, assignment);
       else this.#returned.add(assignment);
     }
+  }
+
+  get isSure(): boolean {
+    return this.#unsure.size === 0;
   }
 
   isUnsureOf(clientId: string): boolean {
@@ -350,6 +360,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const unsure = this.#unsure.get(clientId);
     if (unsure === undefined) this.#unsure.set(clientId, [assignment]);
     else unsure.push(assignment);
+    this.#events?.doubted(this);
   }
 
   // -------------------------------------------------------------- going on
@@ -400,7 +411,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       if (mayBeDealt && !(store.isDrained && this.#returned.size === 0)) return;
       this.#end(store);
     }
-    if (this.#connected.length === 0) this.#onEmpty(this);
+    if (this.#connected.length === 0) this.#events?.emptied(this);
   }
 
   #end(store: GroupStore): void {

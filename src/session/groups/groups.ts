@@ -10,7 +10,7 @@ import { checkedCount } from "../inspect/page.ts";
 import { keyLevel } from "../keys.ts";
 import type { Assignment } from "./assignments.ts";
 import { readRepairsAtStart } from "./damage.ts";
-import { SharedGroup } from "./group.ts";
+import { type GroupEvents, SharedGroup } from "./group.ts";
 import { type GroupHost, GroupStore } from "./group-store.ts";
 import { type Groups, sharedTopicFilter } from "./member.ts";
 import { boundName, boundRefs, listGroups, readStoredGroup } from "./stored-group.ts";
@@ -28,6 +28,17 @@ export class SharedGroups implements NodeGroups {
   readonly #groups = new Map<string, SharedGroup>();
   /** Of stored subscriptions, until `load`: where a group begins that is not stored itself. */
   readonly #loading = new Map<string, Positions>();
+  /** The few that a session has to answer when it is resumed or ends; some may be sure by now. */
+  readonly #unsure = new Set<SharedGroup>();
+  readonly #events: GroupEvents = {
+    emptied: (group) => {
+      if (this.#groups.get(group.clientId) === group) this.#groups.delete(group.clientId);
+      this.#unsure.delete(group);
+    },
+    doubted: (group) => {
+      if (this.#groups.get(group.clientId) === group) this.#unsure.add(group);
+    },
+  };
 
   constructor(context: SessionContext) {
     this.#context = context;
@@ -41,9 +52,7 @@ export class SharedGroups implements NodeGroups {
     const known = this.#groups.get(filter);
     if (known !== undefined) return known;
     const names = { name: filter, filter: sharedTopicFilter(filter) ?? filter };
-    const group = new SharedGroup(this.#context, names, () => {
-      if (this.#groups.get(filter) === group) this.#groups.delete(filter);
-    });
+    const group = new SharedGroup(this.#context, names, this.#events);
     this.#groups.set(filter, group);
     return group;
   }
@@ -95,7 +104,8 @@ export class SharedGroups implements NodeGroups {
     clientId: string,
     inFlight: ReadonlyArray<{ readonly record: InFlightRecord }>,
   ): Promise<void> {
-    const asking = [...this.#groups.values()].filter((group) => group.isUnsureOf(clientId));
+    for (const group of this.#unsure) if (group.isSure) this.#unsure.delete(group);
+    const asking = [...this.#unsure].filter((group) => group.isUnsureOf(clientId));
     if (asking.length === 0) return;
     const bound = new Set(inFlight.map(({ record }) => boundName(record.source)));
     await Promise.all(asking.map((group) => group.resolve(clientId, isIn(bound, group))));

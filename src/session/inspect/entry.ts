@@ -3,7 +3,7 @@
 // An entry is made for who asks, and may be kept: it always shows how its client stands now, and
 // never another client that has got its row.
 
-import type { FilterRow, Positions, Store } from "../../store/index.ts";
+import type { FilterRow, Positions, ShardNumber, Store } from "../../store/index.ts";
 import type { SessionQuery } from "../api.ts";
 import type { Owner } from "../core/records.ts";
 import { type ClosedState, packState, type StateView, viewState } from "./closed-state.ts";
@@ -95,6 +95,19 @@ export function waitingBehind(entry: TableEntry, store: Store, nowUs: number): P
     if (counted.some(mayWait)) found.set(shard, when.afterUs);
   }
   return found;
+}
+
+/** False: its client is away, and its records hold on to nothing in these shards, expired or not. */
+export function mayBeOwed(
+  entry: TableEntry,
+  store: Store,
+  shards: readonly ShardNumber[],
+): boolean {
+  const state = entry.isConnectedSomewhere ? undefined : entry.state;
+  if (state === undefined || state.inFlight > 0) return true;
+  const get = (shard: ShardNumber) =>
+    shards.includes(shard) ? state.cursor.get(shard) : Number.POSITIVE_INFINITY;
+  return store.interest.anyWaits(entry.counted, { get }, 0);
 }
 
 /** By what matched last and how long it lasts: false is certain, but for a clock that goes back. */

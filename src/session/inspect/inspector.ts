@@ -155,17 +155,17 @@ export class Inspector implements SessionInspector {
   async behind(untilUs: Positions): Promise<SessionsBehind> {
     const { table, context } = this.#parts;
     const { store, clock } = context;
-    const clientIds: string[] = [];
+    let clientIds: string[] = [];
     let count = 0;
     const slices = gentleSlices(clock);
-    for (const entry of table.behind("", "")) {
+    for (const entry of table.all()) {
       const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
       const waiting = waitingBehind(entry, store, clock.wallUs());
       const isBehind = [...waiting].some(([shard, atUs]) => atUs < (untilUs.get(shard) ?? 0));
       if (!isBehind) continue;
       count++;
-      if (clientIds.length < behindShownMax) clientIds.push(entry.clientId);
+      clientIds = [...clientIds, entry.clientId].sort().slice(0, behindShownMax);
     }
     return { count, clientIds };
   }
@@ -203,7 +203,7 @@ export class Inspector implements SessionInspector {
     const slices = gentleSlices(context.clock);
     const lanes = new Lanes(lanesMax);
     let failure: unknown;
-    for (const entry of table.behind("", "")) {
+    for (const entry of table.all()) {
       const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
       await this.#learn([entry]);

@@ -65,6 +65,14 @@ export class SessionTable {
     }
   }
 
+  /** In no order, which spares sorting them. Those that come or go meanwhile may be missing. */
+  *all(): Iterable<TableEntry> {
+    const columns = this.#columns;
+    for (let row = 1, end = columns.rowsEnd; row < end; row++) {
+      if (columns.hasName(row) || columns.filterCount(row) > 0) yield new TableEntry(columns, row);
+    }
+  }
+
   /** Those of which a query needs what only the store knows. */
   unknown(): TableEntry[] {
     const rows = this.#rowsWhere((row) => this.#columns.isUnknown(row));

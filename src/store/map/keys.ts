@@ -67,10 +67,10 @@ export function decodeMapKey(bytes: Buffer): string {
 
 /** First position after `key` and everything below it. */
 export function afterSubtree(key: string): Buffer {
-  return Buffer.from(key.replaceAll("/", separator) + afterSeparator, "utf8");
+  return encodeMapKey(key + afterSeparator);
 }
 
 /** First position below `key`: its children, `key` itself left out. */
 export function childrenOf(key: string): Buffer {
-  return Buffer.from(key.replaceAll("/", separator) + separator, "utf8");
+  return encodeMapKey(key + separator);
 }

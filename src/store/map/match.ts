@@ -106,14 +106,13 @@ function judge(prefix: string, levels: readonly string[], filterWords: readonly 
     const level = levels[at] as string;
     if (word === "+" || word === level) continue;
     const above = levels.slice(0, at);
-    const isBehind = Buffer.from(level).compare(Buffer.from(word)) > 0;
+    const isBehind = encodeMapKey(level).compare(encodeMapKey(word)) > 0;
     const seek = isBehind ? afterSubtree(path(prefix, above)) : childAt(prefix, above, word);
     return { matched: false, seek };
   }
   if (levels.length < fixed) {
     const next = filterWords[levels.length] as string;
-    const seek =
-      next === "+" ? childrenOf(path(prefix, levels)) : childAt(prefix, [...levels], next);
+    const seek = next === "+" ? childrenOf(path(prefix, levels)) : childAt(prefix, levels, next);
     return { matched: false, seek };
   }
   if (wide) return { matched: true, seek: undefined };
@@ -131,6 +130,5 @@ function path(prefix: string, levels: readonly string[]): string {
 }
 
 function childAt(prefix: string, above: readonly string[], word: string): Buffer {
-  const parent = childrenOf(path(prefix, above));
-  return Buffer.concat([parent, Buffer.from(word)]);
+  return encodeMapKey(`${path(prefix, above)}/${word}`);
 }

@@ -161,3 +161,8 @@ test.each(
     if (field.zero === "no limit") expect(takenOf(zero)).toBe(Number.POSITIVE_INFINITY);
   },
 );
+
+test("where QoS 0 is stored, sessions reserve no further ahead than on a cluster", () => {
+  const settings = sessionSettings(createSettings({ mqtt: { storeQos0: true } }));
+  expect(settings.sentAheadAloneMs).toBe(settings.sentAheadMs);
+});

@@ -1,7 +1,9 @@
-// What is read of the store when a client connects.
+// What is read of the store when a client connects, a deadline passes, or room is looked for.
 
 import { expect, test, vi } from "vitest";
-import type { Will } from "../../../src/session/index.ts";
+import { SeededRandom } from "../../../src/base/index.ts";
+import { consumedFloors, owedReaders, type Will } from "../../../src/session/index.ts";
+import { dueOfKey, sessionKeys } from "../../../src/session/keys.ts";
 import { World, will as willOf } from "../../support/session-world.ts";
 
 /** Keys that are asked for and prefixes that are listed from now on, of sessions. */
@@ -188,5 +190,69 @@ test("a crash leaves all of a new session with a huge will, or nothing", async (
     const rows = await world.clock.complete(listed);
     isPresent = (await world.client("s").connect()).sessionPresent;
     expect([world.logged, rows.length]).toEqual([[], isPresent ? 4 : 0]);
+  }
+});
+
+test("a session expires, and a will goes out, without a listing of their rows", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect({ expiryS: 1 });
+  await s.subscribe("a");
+  const t = await world.client("t").connect({ expiryS: 0, will: willOf("w", "bye") });
+  await world.advance(60_000);
+  const reads = noteReads(world);
+  await s.disconnect();
+  await t.drop();
+  await world.advance(2000);
+  expect([world.sessions.counts().durable, world.wills]).toEqual([0, ["t w bye"]]);
+  expect(new Set(reads.prefixes)).toEqual(new Set(["due/"]));
+});
+
+test("a sweep begins behind the deadlines that are gone, and still finds an earlier one", async () => {
+  const world = await World.start();
+  await world.advance(60_000);
+  const shard = world.store.state("s");
+  const list = vi.spyOn(shard, "list");
+  const expire = async (): Promise<number> => {
+    await (await world.client("s").connect({ expiryS: 1 })).disconnect();
+    await world.advance(2000);
+    return dueOfKey(list.mock.calls.findLast(([prefix]) => prefix === "due/")![1].afterKey!);
+  };
+  await expire();
+  const goneUs = world.clock.wallUs();
+  await expire();
+  expect(await expire()).toBeGreaterThan(goneUs);
+  await overwrite(world, sessionKeys("s").due(0), Buffer.of(0));
+  expect(await expire()).toBe(0);
+  expect(await world.clock.complete(shard.list("due/", { countMax: 1 }))).toEqual([]);
+});
+
+test.each([1, 2, 3, 4])("who is owed is the same, from few rows or all: seed %i", async (seed) => {
+  const random = new SeededRandom(seed);
+  const world = await World.start({ machineSeed: seed });
+  const clients = Array.from({ length: 16 }, (_, n) => world.client(`s/${n}`));
+  for (const client of clients) {
+    await (await client.connect()).subscribe(client.clientId);
+    await client.disconnect();
+  }
+  const active = clients.slice(0, 4);
+  for (let step = 0; step < 60; step++) {
+    const client = random.pick(active);
+    client.autoAck = random.chance(0.6);
+    const expiry = random.chance(0.3) ? { expiryS: 1 } : {};
+    if (random.chance(0.05)) await world.crash();
+    else if (random.chance(0.4)) await world.publish(`p${step}`, client.clientId, "m", expiry);
+    else await (client.connected ? client.drop() : client.connect());
+    await world.advance(1500);
+    const { anyStore: store, sessions, clock } = world;
+    const some = store.logShards.filter(() => random.chance(0.5));
+    const ask = async (known?: typeof sessions) => [
+      await consumedFloors(store, known),
+      (await owedReaders(store, some, undefined, known)).sessions,
+    ];
+    const list = vi.spyOn(store.stateShards[0]!, "list");
+    const ofFew = await clock.complete(ask(sessions));
+    expect(list.mock.calls.map(([prefix]) => prefix)).not.toContain("session/");
+    list.mockRestore();
+    expect(ofFew, `step ${step}`).toEqual(await clock.complete(ask()));
   }
 });

@@ -1,4 +1,5 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { MemoryCursor } from "../../../src/kv/memory-cursor.ts";
 import {
   escapeLevel,
   mapKeyBytesMax,
@@ -116,7 +117,10 @@ describe("match", () => {
     expect(keysRead).toBeLessThanOrEqual(3_000);
   }, 60_000);
 
-  test("keys read stay within three times the keys returned, over 100,000 topics", async () => {
+  /** Five pages that show that jumping pays. */
+  const trialKeys = 80;
+
+  test("keys read stay near three times the keys returned, over 100,000 topics", async () => {
     function* keys(): Generator<string> {
       for (let host = 0; host < 1_000; host++) {
         for (let metric = 0; metric < 100; metric++) yield `r/h${host}/m${metric}/value`;
@@ -128,7 +132,21 @@ describe("match", () => {
       const { entries, keysRead } = await bench.run(slab.match("r", filter, all));
       expect(entries.length, filter).toBeGreaterThan(0);
       const share = filter === "+/m5/value" ? 2 : 3;
-      expect(keysRead, filter).toBeLessThanOrEqual(share * entries.length + share);
+      expect(keysRead, filter).toBeLessThanOrEqual(share * entries.length + trialKeys);
+    }
+  });
+
+  test("branches of a few keys are read in pages, not with a trip each", async () => {
+    const leaves = (n: number) => ["a", "state", "z"].map((leaf) => `r/${n}/${leaf}`);
+    const { bench, slab } = await slabWith(
+      Array.from({ length: 2000 }, (_, n) => leaves(n)).flat(),
+    );
+    for (const [filter, count] of Object.entries({ "+/state": 2000, "+/none": 0 })) {
+      const trips = vi.spyOn(MemoryCursor.prototype, "next");
+      const { entries } = await bench.run(slab.match("r", filter, { countMax: 5000 }));
+      expect(entries).toHaveLength(count);
+      expect(trips.mock.calls.length).toBeLessThan(40);
+      trips.mockRestore();
     }
   });
 });

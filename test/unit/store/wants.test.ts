@@ -1,0 +1,71 @@
+// What a reader that catches up passes, and by which filters it gets the rest (docs/decisions/125).
+
+import { expect, test, vi } from "vitest";
+import { SeededRandom } from "../../../src/base/index.ts";
+import { residualMatches } from "../../../src/store/core/structure.ts";
+import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
+import { createHead, matchedAt, runLength } from "../../../src/store/pools/head.ts";
+import type { Want } from "../../../src/store/pools/wants.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+import { blockOf, makeTtv } from "./blocks.ts";
+
+const words = ["a", "b", "", "$c"];
+
+function drawWant(random: SeededRandom, context: number): Want {
+  const levels = Array.from({ length: 1 + random.below(2) }, () => random.pick([...words, "+"]));
+  if (random.chance(0.3)) levels.push("#");
+  const startUs = random.chance(0.3) ? random.below(40) : 0;
+  return { context, residual: random.chance(0.1) ? "all" : levels, startUs, lastMatchUs: 99 };
+}
+
+test.each([1, 3, 8, 9, 40])(
+  "a TTV, and each of its run, has the matches of %i filters",
+  (count) => {
+    for (let seed = 0; seed < 40; seed++) {
+      const random = new SeededRandom(seed);
+      const topics = Array.from({ length: 50 }, () =>
+        Array.from({ length: 1 + random.below(3) }, () => random.pick(words)),
+      );
+      const ttvs = topics.map((topic, at) => makeTtv({ topic: topic.join("/"), timeUs: at + 1 }));
+      const open = blockOf(ttvs, ["#"]);
+      const batch = seed % 2 === 0 ? open : decodeBlock(encodeBlock(open));
+      const scans = vi.spyOn(batch, "matchVarying");
+      const wants = Array.from({ length: count }, (_, context) => drawWant(random, context));
+      const head = createHead({ stream: 1, structure: ["#"], residual: "all" }, 0, 0);
+      for (const want of wants) head.wants.add(want);
+      const expected = topics.map((topic, at) =>
+        wants
+          .filter(({ residual, startUs }) => at >= startUs && residualMatches(residual, topic))
+          .map(({ context }) => context),
+      );
+      for (head.at = 0; head.at < batch.count; head.at++) {
+        const found = (matchedAt(head, batch, head.at).contextsAt(head.at + 1) ?? []) as number[];
+        const run = expected.slice(head.at, head.at + Math.max(1, runLength(head, batch, 99)));
+        expect(run, `seed ${seed}`).toEqual(run.map(() => found.toSorted((a, b) => a - b)));
+      }
+      expect(scans.mock.calls.length).toBeLessThanOrEqual(8);
+    }
+  },
+);
+
+test("a reader passes no block behind its last match, and none for a filter without one", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const filters = ["d/150", "d/never"];
+  for (const filter of filters) store.interest.add(filter, store.tail());
+  // Two of them are a block.
+  const send = (n: number) => append(store, appendRequest(`d/${n}`, `${n}`.padEnd(30_000)));
+  const passed: number[] = [];
+  for (const first of [0, 200]) {
+    for (let n = first; n < first + 200; n++) await m.clock.complete(send(n));
+    await m.clock.complete(store.checkpoint());
+    const before = store.counters.blocksSkipped;
+    const reader = new Reader(store, filters, new Map());
+    await m.clock.advance(1000);
+    expect([reader.values.map(Number), reader.subscriber.atTail]).toEqual([[150], true]);
+    passed.push(store.counters.blocksSkipped - before);
+  }
+  expect(passed[0]).toBeGreaterThan(0);
+  expect(passed[1]).toBe(passed[0]);
+});
