@@ -12,6 +12,7 @@ import {
   networkErrors,
   type PeerCertificate,
 } from "./network.ts";
+import { depart } from "./node-departures.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
@@ -42,7 +43,7 @@ export class NodeConnection implements ByteConnection {
     });
     socket.on("close", () => {
       this.#isClosing = true;
-      handlers.onClose(this.#error);
+      depart(() => handlers.onClose(this.#error));
     });
   }
 

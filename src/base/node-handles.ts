@@ -15,6 +15,7 @@ import {
   networkErrors,
 } from "./network.ts";
 import type { Accept } from "./node-connection.ts";
+import { depart } from "./node-departures.ts";
 
 /** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
 type Request = { oncomplete: (errno: number) => void; bytes?: Uint8Array };
@@ -191,7 +192,7 @@ class HandleConnection implements ByteConnection {
     const { streams, readBuffer } = this.#shared;
     const result = streams.streamBaseState[streams.kReadBytesOrError] as number;
     if (result === 0 || this.#state === "closed") return;
-    if (result < 0) return this.#readsEnded(result);
+    if (result < 0) return this.#depart(result);
     const bytes = readBuffer.subarray(0, result);
     if (!this.#isPaused) return this.#handlers?.onData(bytes);
     this.#held = Buffer.from(bytes);
@@ -206,7 +207,13 @@ class HandleConnection implements ByteConnection {
     if (this.#state !== "closed") this.#handlers?.onData(held);
   }
 
+  /** Apart from `#read`: what a closure holds is allocated for every read. */
+  #depart(errno: number): void {
+    depart(() => this.#readsEnded(errno));
+  }
+
   #readsEnded(errno: number): void {
+    if (this.#state === "closed") return;
     if (getSystemErrorName(errno) !== "EOF") this.#closeOn(errno);
     else if (this.unsentBytes === 0) this.#close(undefined);
     else this.#state = "ended by peer";

@@ -16,6 +16,7 @@ import {
   type WebSocketRules,
 } from "./network.ts";
 import { errnoOf, type Served } from "./node-connection.ts";
+import { depart } from "./node-departures.ts";
 
 export type Upgrade = {
   done(connection: Served): void;
@@ -184,7 +185,7 @@ class WebSocketConnection implements Served {
     });
     webSocket.on("close", () => {
       this.#isClosing = true;
-      handlers.onClose(this.#error);
+      depart(() => handlers.onClose(this.#error));
     });
     this.#socket.on("data", this.#count);
   }

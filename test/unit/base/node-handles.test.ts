@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import net from "node:net";
 import { afterEach, expect, test, vi } from "vitest";
 import type { ByteConnection } from "../../../src/base/index.ts";
+import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
 import { acceptHandles } from "../../../src/base/node-handles.ts";
 
 let server: net.Server;
@@ -170,4 +171,22 @@ test("where handles are not to be had a server goes on with its own sockets", as
   const [socket] = (await once(server, "connection")) as [net.Socket];
   made.push(socket);
   expect(String(await once(socket, "data"))).toBe("x");
+});
+
+test("a crowd that is cut off leaves over several turns, each once and behind its last bytes", async () => {
+  await listening();
+  const crowd: Array<Awaited<ReturnType<typeof dial>>> = [];
+  while (crowd.length < 8 * departuresPerTurnMax) crowd.push(await dial());
+  for (const { client } of crowd) {
+    client.write("last");
+    client.destroy();
+  }
+  for (let before = 0; before < crowd.length; ) {
+    await new Promise(setImmediate);
+    const count = crowd.filter(({ heard }) => heard.closes.length > 0).length;
+    // Those of a turn, and the first of the line behind them.
+    expect(count - before).toBeLessThanOrEqual(2 * departuresPerTurnMax);
+    before = count;
+  }
+  for (const { heard } of crowd) expect([heard.text, heard.closes]).toEqual(["last", [undefined]]);
 });
