@@ -1,5 +1,6 @@
 // Ends of connections, a few in each turn of the event loop. When a load balancer dies, libuv reports
-// thousands in one turn, and those that stay would wait for all of them (docs/decisions/126-departures.md).
+// thousands in one turn, and those that stay would wait for all of them
+// (docs/decisions/126-departures.md).
 //
 // Keeps: each end is served once, in the order they came. A connection waits here once at most. Like
 // the loop, the line is one for the process.

@@ -100,17 +100,23 @@ async function* readersOf(
   sessions: KnownSessions | undefined,
 ): AsyncIterable<Reader> {
   // Whoever was promised something is read below, also where another node has taken it in.
-  await Promise.all(store.stateShards.map((shard) => shard.barrier()));
-  const clientIds = await sessions?.listMaybeOwed(shards);
-  for (const clientId of clientIds ?? []) {
-    const [entries, filters] = await listRows(store.state(clientId), sessionKeys(clientId));
-    // Else it has ended meanwhile.
-    if (entries.length > 0)
-      yield { kind: "sessions", client: keyLevel(clientId), entries, filters };
-  }
+  const barrier = () => Promise.all(store.stateShards.map((shard) => shard.barrier()));
+  await barrier();
+  // Groups first: what they hand to a member meanwhile is in its rows before it leaves theirs.
   for (const shard of store.stateShards) {
-    if (clientIds === undefined) yield* sessionsIn(shard);
     for await (const rows of new Clients(shard, groupPrefix)) yield { kind: "groups", ...rows };
+  }
+  await barrier();
+  const clientIds = await sessions?.listMaybeOwed(shards);
+  if (clientIds === undefined) {
+    for (const shard of store.stateShards) yield* sessionsIn(shard);
+    return;
+  }
+  for (const clientId of clientIds) {
+    const [entries, filters] = await listRows(store.state(clientId), sessionKeys(clientId));
+    // It has ended meanwhile.
+    if (entries.length === 0) continue;
+    yield { kind: "sessions", client: keyLevel(clientId), entries, filters };
   }
 }
 

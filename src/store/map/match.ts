@@ -11,8 +11,7 @@ type Verdict = { readonly matched: boolean; readonly seek: Buffer | undefined };
 /** `judged`: keys that no jump would have passed. `seek`: a jump that ends behind the page. */
 type Scanned = { readonly judged: number; readonly seek: Buffer | undefined };
 
-/** Keys asked for at once, rounded up: one after a jump and one more, then twice as many each time. */
-const pageCountFirst = 0.5;
+/** Keys asked for at once: one after a jump and one more, then twice as many each time. */
 const pageCountMax = 256;
 /** Behind the 4th jump, the 16th and so on, a page of so many shows whether jumping pays. */
 const trialCount = 16;
@@ -48,19 +47,20 @@ export async function scanMatching(
   visit: MatchVisit,
 ): Promise<number> {
   let [keysRead, jumps, trialJump] = [0, 0, trialFactor];
-  for (let count = pageCountFirst; ; ) {
-    const page = await cursor.next(Math.ceil(count));
+  for (let count = 1, hasJumped = true; ; ) {
+    const page = await cursor.next(count);
     if (page.length === 0) return keysRead;
     keysRead += page.length;
     const scanned = scanPage(page, prefix, filterWords, visit);
     if (scanned === "stop") return keysRead;
     if (scanned.seek !== undefined) cursor.seek(scanned.seek);
     if (scanned.seek === undefined || hasPaid(page, scanned)) {
-      count = Math.min(2 * count, pageCountMax);
+      if (!hasJumped) count = Math.min(2 * count, pageCountMax);
+      hasJumped = false;
     } else if (++jumps === trialJump) {
       [count, trialJump] = [trialCount, trialFactor * trialJump];
     } else {
-      count = pageCountFirst;
+      [count, hasJumped] = [1, true];
     }
   }
 }

@@ -184,8 +184,9 @@ export class ShardCursor {
     const { number, ordinal } = this.#source;
     const byStream = new Map<number, Head>();
     for (const use of this.#uses) {
-      const [startUs, lastMatchUs] = [use.startUs(number), use.lastMatchUs(ordinal)];
-      if (lastMatchUs <= Math.max(afterUs, startUs)) continue;
+      const startUs = use.startUs(number);
+      const lastMatchUs = (): number => use.lastMatchUs(ordinal);
+      if (lastMatchUs() <= Math.max(afterUs, startUs)) continue;
       for (const planned of slab.plan(use.entry.filter)) {
         const head = byStream.get(planned.stream) ?? createHead(planned, number, slab.generation);
         byStream.set(planned.stream, head);
@@ -213,11 +214,11 @@ export class ShardCursor {
 
   #fillWindow(slab: SlabSource, { untilUs, refs }: BatchWindow, afterUs: number): undefined {
     this.#windowUs = untilUs;
-    // The window before is read to its end: nothing that is wanted is left in any queue.
+    // The window before is read to its end: nothing is left in any queue.
     const touched = new Set<Head>();
     for (const [stream, ref] of refs) {
       const head = this.#byStream.get(stream);
-      if (head === undefined || afterUs >= head.wants.lastMatchUs) continue;
+      if (head === undefined) continue;
       head.queue.push(ref);
       touched.add(head);
     }
@@ -236,7 +237,10 @@ export class ShardCursor {
 
   /** Moves a head to its next batch that can match, and keeps it among the heads if there is one. */
   #seek(slab: SlabSource, head: Head, afterUs: number): Promise<void> | undefined {
-    if (afterUs >= head.wants.lastMatchUs) return undefined;
+    if (head.wants.endsBy(afterUs)) {
+      head.queue.length = 0;
+      return undefined;
+    }
     let found: ReturnType<SlabSource["next"]> = nextOf(head, afterUs);
     if (this.#windowUs === undefined) found ??= slab.next(head.stream, afterUs);
     if (found instanceof Promise) return found.then((ref) => this.#place(slab, head, ref, afterUs));
@@ -313,7 +317,7 @@ export class ShardCursor {
     for (const ref of head.queue.slice(0, count)) {
       if (ref.kind === "memory" || metAtUs(ref.row) > this.#untilUs) return;
       const { row } = ref;
-      if (row.firstTimeUs > head.wants.lastMatchUs) return;
+      if (head.wants.endsBy(row.firstTimeUs - 1)) return;
       if (!head.wants.mayMatch(row.summary)) continue;
       if (!this.#parts.readAhead.take(row.sizeBytes, this.#aheadBytes)) return;
       this.#aheadBytes += row.sizeBytes;

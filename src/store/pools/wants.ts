@@ -14,7 +14,7 @@ export type Want = {
   readonly context: unknown;
   readonly residual: Residual;
   readonly startUs: number;
-  readonly lastMatchUs: number;
+  readonly lastMatchUs: () => number;
 };
 
 /** One for all topics of a batch, or by topic id. */
@@ -68,11 +68,6 @@ export class StreamWants {
   #trie: FilterTrie<Want> | undefined;
   #lastMatchUs = 0;
 
-  /** Nothing later is wanted. */
-  get lastMatchUs(): number {
-    return this.#lastMatchUs;
-  }
-
   /** There is nothing that a summary could leave out. */
   get isWhole(): boolean {
     return this.#wants.some(({ residual }) => residual === "all");
@@ -81,7 +76,15 @@ export class StreamWants {
   /** REQUIRES: nothing was matched yet. */
   add(want: Want): void {
     this.#wants.push(want);
-    this.#lastMatchUs = Math.max(this.#lastMatchUs, want.lastMatchUs);
+  }
+
+  /** Asked anew before each yes: a loss that a read has just found counts as a later match. */
+  endsBy(timeUs: number): boolean {
+    if (timeUs < this.#lastMatchUs) return false;
+    for (const { lastMatchUs } of this.#wants) {
+      this.#lastMatchUs = Math.max(this.#lastMatchUs, lastMatchUs());
+    }
+    return timeUs >= this.#lastMatchUs;
   }
 
   mayMatch(summary: Uint8Array): boolean {

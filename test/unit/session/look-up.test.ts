@@ -1,9 +1,10 @@
 // What is read of the store when a client connects, a deadline passes, or room is looked for.
 
 import { expect, test, vi } from "vitest";
-import { SeededRandom } from "../../../src/base/index.ts";
+import { SeededRandom, sleep } from "../../../src/base/index.ts";
 import { consumedFloors, owedReaders, type Will } from "../../../src/session/index.ts";
 import { dueOfKey, sessionKeys } from "../../../src/session/keys.ts";
+import { storeError } from "../../support/fake-store.ts";
 import { World, will as willOf } from "../../support/session-world.ts";
 
 /** Keys that are asked for and prefixes that are listed from now on, of sessions. */
@@ -255,4 +256,37 @@ test.each([1, 2, 3, 4])("who is owed is the same, from few rows or all: seed %i"
     list.mockRestore();
     expect(ofFew, `step ${step}`).toEqual(await clock.complete(ask()));
   }
+});
+
+test.each(["listing", "write"])("a deadline whose %s has failed is met again", async (what) => {
+  const world = await World.start();
+  await (await world.client("s").connect({ expiryS: 60 })).disconnect();
+  await world.advance(50_000);
+  const failure = storeError("STORE_DISK_FULL", "retry");
+  const list = vi.spyOn(world.store.state("s"), "list");
+  if (what === "write") world.store.failWrites = failure;
+  else list.mockRejectedValue(failure);
+  await world.advance(30_000);
+  expect(world.sessions.counts().durable).toBe(1);
+  world.store.failWrites = undefined;
+  list.mockRestore();
+  await world.advance(10_000);
+  expect(world.sessions.counts().durable).toBe(0);
+});
+
+test("what a group hands to a member while floors are looked for stays owed", async () => {
+  const world = await World.start({ machineSeed: 1 });
+  const s = await world.client("s").connect();
+  await s.subscribe("$share/g/t", { qos: 2 });
+  await s.disconnect();
+  await world.publish("p", "t", "m", { qos: 2 });
+  const { anyStore: store, sessions, clock } = world;
+  const listMaybeOwed = async (shards: readonly number[]) => {
+    const clientIds = await sessions.listMaybeOwed(shards);
+    await s.connectLater();
+    await sleep(clock, 3000);
+    return clientIds;
+  };
+  expect(await clock.complete(consumedFloors(store, { listMaybeOwed }))).not.toEqual(store.tail());
+  expect(s.take()).toContain("publish 1 q2 t m");
 });

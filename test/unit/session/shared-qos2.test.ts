@@ -2,6 +2,7 @@
 
 import { describe, expect, test } from "vitest";
 import type { SessionSettings, Subscription } from "../../../src/session/index.ts";
+import { storeError } from "../../support/fake-store.ts";
 import { type ConnectOptions, type TestClient, World } from "../../support/session-world.ts";
 
 const shared = "$share/g/t/#";
@@ -137,5 +138,23 @@ test("a session that ends while it binds a message holds up no other member", as
     await world.publish("p", "t/x", "later", { qos: 2 });
     await world.advance(1000);
     expect([afterMs, payloads(b).at(-1)]).toEqual([afterMs, "later"]);
+  }
+});
+
+test("what a member could not write before it left comes once when it is back", async () => {
+  for (let afterMs = 0; afterMs < 10; afterMs++) {
+    const world = await World.start({ store: { commitMs: 5 } });
+    const a = await member(world, "a", { qos: 2 });
+    a.room = 0;
+    await world.publish("p", "t/x", "m1", { qos: 2 });
+    await world.advance(afterMs);
+    world.store.failWrites = storeError("STORE_DISK_FULL", "retry");
+    await world.advance(20);
+    await a.drop();
+    world.store.failWrites = undefined;
+    a.room = 10;
+    await a.connect();
+    await world.advance(10_000);
+    expect([afterMs, payloads(a)]).toEqual([afterMs, ["m1"]]);
   }
 });

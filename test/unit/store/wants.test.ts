@@ -6,6 +6,7 @@ import { residualMatches } from "../../../src/store/core/structure.ts";
 import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
 import { createHead, matchedAt, runLength } from "../../../src/store/pools/head.ts";
 import type { Want } from "../../../src/store/pools/wants.ts";
+import { put, shardDir } from "../../support/lost-block.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 import { blockOf, makeTtv } from "./blocks.ts";
@@ -16,7 +17,7 @@ function drawWant(random: SeededRandom, context: number): Want {
   const levels = Array.from({ length: 1 + random.below(2) }, () => random.pick([...words, "+"]));
   if (random.chance(0.3)) levels.push("#");
   const startUs = random.chance(0.3) ? random.below(40) : 0;
-  return { context, residual: random.chance(0.1) ? "all" : levels, startUs, lastMatchUs: 99 };
+  return { context, residual: random.chance(0.1) ? "all" : levels, startUs, lastMatchUs: () => 99 };
 }
 
 test.each([1, 3, 8, 9, 40])(
@@ -49,7 +50,7 @@ test.each([1, 3, 8, 9, 40])(
   },
 );
 
-test("a reader passes no block behind its last match, and none for a filter without one", async () => {
+test("a reader passes no block behind its last match", async () => {
   const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
   const { store } = await m.boot();
   const filters = ["d/150", "d/never"];
@@ -68,4 +69,34 @@ test("a reader passes no block behind its last match, and none for a filter with
   }
   expect(passed[0]).toBeGreaterThan(0);
   expect(passed[1]).toBe(passed[0]);
+});
+
+test("a loss that is found when a resting slab wakes is told, behind the last match too", async () => {
+  const m = new StoreMachine({
+    seed: 10,
+    store: { shards: 1, openSlabsMax: 1 },
+    segmentBytes: 4096,
+  });
+  const { store } = await m.boot();
+  store.interest.add("t/0", new Map());
+  const lost = Buffer.alloc(8);
+  for (let n = 0; n < 12; n++) {
+    const timeUs = await put(m, store, `t/${n % 2}`, `${n}`);
+    if (n === 4) lost.writeBigUInt64BE(BigInt(timeUs));
+    await m.clock.complete(store.checkpoint());
+  }
+  // Until the log cannot bring it back.
+  for (let n = 0; n < 21; n++) {
+    await m.clock.complete(store.rotate());
+    await put(m, store, "u", "x".repeat(500));
+    await m.clock.complete(store.checkpoint());
+  }
+  await m.clock.advance(2000);
+  for (const name of ["blocks", "index"]) {
+    m.kv.hollow(`${shardDir(m)}/g00000001/${name}`, (key) => !key.includes(lost));
+  }
+  const reader = new Reader(store, ["t/0"], new Map());
+  await m.clock.advance(20_000);
+  expect(reader.values).toEqual(["0", "2", "6", "8", "10"]);
+  expect(reader.missedReports).toMatchObject([{ count: 1, reason: "damaged" }]);
 });
