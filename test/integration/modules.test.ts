@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 510 and 2.70 million: a room or a package that a start does not need would show. */
+/** Now 514 and 2.72 million: a room or a package that a start does not need would show. */
 const modulesMax = 515;
 const bytesMax = 2_730_000;
 
