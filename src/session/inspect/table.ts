@@ -65,7 +65,10 @@ export class SessionTable {
     }
   }
 
-  /** In no order, which spares sorting them. Those that come or go meanwhile may be missing. */
+  /**
+   * In no order, which spares sorting them; also filters whose session was not met. Those that come or
+   * go meanwhile may be missing.
+   */
   *all(): Iterable<TableEntry> {
     const columns = this.#columns;
     for (let row = 1, end = columns.rowsEnd; row < end; row++) {
