@@ -377,6 +377,8 @@ export class Broker implements ConnectionOwner {
         await sleep(clock, closePaceMs);
         inBatch = 0;
       }
+      // It is acked, and its publisher may be among the last to go.
+      this.#parts.path.fanOut.flush();
       connection.shutDown();
       inBatch++;
     }

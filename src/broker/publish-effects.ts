@@ -34,7 +34,7 @@ export class PublishEffects {
     if (matches.length === 0 && published === undefined) return;
     const frame = forwardableFrame(inbound);
     const message = path.messageOf(inbound, frame, this.#owner.client.clientId);
-    path.deliver(matches, message, false);
+    path.fanOut.deliver(matches, message, false);
     published?.(message);
   }
 
@@ -47,7 +47,7 @@ export class PublishEffects {
     if (run.qos > 0) {
       this.#owner.ackRun(run, isMatched ? reason.success : reason.noMatchingSubscribers);
     }
-    if (isMatched) path.deliverRun(matches, run, this.#owner.client.clientId);
+    if (isMatched) path.fanOut.deliverRun(matches, run, this.#owner.client.clientId);
   }
 
   /** Of a QoS 2 message that was taken before. */
@@ -63,7 +63,7 @@ export class PublishEffects {
     const stored = plan?.append?.keep === true;
     const matches = path.match(message.topic);
     this.#acknowledge(token, matches, stored);
-    path.deliver(matches, message, stored);
+    path.fanOut.deliver(matches, message, stored);
     published?.(message);
   }
 

@@ -13,7 +13,6 @@ import {
   createFrame,
   framePayload,
   type InboundPublish,
-  type PublishRun,
   type StoredFrame,
 } from "../mqtt/index.ts";
 import type { Qos, Retained, Will, WillPublisher } from "../session/index.ts";
@@ -29,11 +28,11 @@ import type {
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { brokerErrors } from "./errors.ts";
+import { FanOut } from "./fan-out.ts";
 import { hookPublishOf } from "./hooks/content.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { HookClient } from "./hooks/types.ts";
 import type { LimitedLog } from "./limited-log.ts";
-import { LiveRun } from "./live-run.ts";
 import type { LiveMatch, LiveTrie } from "./live-subscriptions.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
@@ -79,13 +78,14 @@ export class PublishPath implements WillPublisher {
   /** By client id, while publishes are under way: a will must not overtake them. */
   readonly #queues = new Map<string, Set<RegisteredQueue>>();
 
-  readonly #run = new LiveRun();
+  readonly fanOut: FanOut;
   /** Undefined on a single node. */
   readonly #unwanted: UnwantedCheck | undefined;
 
   constructor(parts: PublishPathParts) {
     this.#parts = parts;
-    const { store, clock, publishWaitMs: waitMs } = parts;
+    const { store, clock, counters, publishWaitMs: waitMs } = parts;
+    this.fanOut = new FanOut({ clock, counters, mayGather: parts.peers === undefined });
     this.#unwanted = store.isShared ? new UnwantedCheck({ store, clock, waitMs }) : undefined;
   }
 
@@ -199,6 +199,7 @@ export class PublishPath implements WillPublisher {
   /** Writes what the plan says. `done` when all of it is durable, or with the first error. */
   record(message: Message, plan: PublishPlan, done: RecordDone): void {
     const { retained, append } = plan;
+    this.fanOut.flushOf(message.publisher);
     if (retained === undefined && append !== undefined) {
       this.append(message, append, done);
       return;
@@ -254,17 +255,12 @@ export class PublishPath implements WillPublisher {
 
   /** REQUIRES: `takesBatches`. */
   recordBatch(batch: AppendRun, done: AppendRunDone): void {
+    this.fanOut.flushOf(batch.publisher);
     this.#parts.store.appendRun?.(batch, done);
   }
 
   match(topic: string): readonly LiveMatch[] {
     return this.#parts.live.match(topic);
-  }
-
-  deliver(matches: readonly LiveMatch[], message: Message, stored: boolean): void {
-    for (const { target, subscriptions } of matches) {
-      target.deliver(message, subscriptions, stored);
-    }
   }
 
   /** What the store has taken, in its order: acked before. */
@@ -282,20 +278,9 @@ export class PublishPath implements WillPublisher {
           if (matches.every(({ target }) => target.takes === "unstored")) matches = [];
         }
         if (matches.length === 0) continue;
-        this.deliver(matches, batch.message(index, timeUs + index - from), true);
+        this.fanOut.deliver(matches, batch.message(index, timeUs + index - from), true);
       }
     }
-  }
-
-  /** Unstored, to those who are connected. */
-  deliverRun(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
-    const run = this.#run;
-    run.begin(frames, publisher);
-    for (const { target, subscriptions } of matches) {
-      let index = target.deliverRun?.(run, subscriptions) ?? 0;
-      for (; index < run.count; index++) target.deliver(run.message(index), subscriptions, false);
-    }
-    run.end();
   }
 
   /** Too much waits for another node: clients must not be read. */
@@ -407,7 +392,7 @@ export class PublishPath implements WillPublisher {
     const wanted = this.planOf({ topic, qos, retain }, isEmpty, undefined);
     const plan = this.#willPlan(topic, wanted, stamp);
     if (plan === undefined) {
-      this.deliver(this.match(topic), message, false);
+      this.fanOut.deliver(this.match(topic), message, false);
       return;
     }
     const refusal = plan === undecided ? undefined : this.refusalOf(topic, plan);
@@ -423,7 +408,7 @@ export class PublishPath implements WillPublisher {
           return;
         }
         this.count(decided);
-        this.deliver(this.match(topic), message, decided.append?.keep === true);
+        this.fanOut.deliver(this.match(topic), message, decided.append?.keep === true);
         resolve();
       });
     });

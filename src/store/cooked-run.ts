@@ -55,6 +55,15 @@ export type CommittedRun = {
   readonly live: LiveOffers;
 };
 
+/** Where an append stands in its entry, up to its frame: those of its stream differ in the topic. */
+type Head = {
+  readonly place: Place;
+  readonly from: number;
+  readonly topicFrom: number;
+  readonly topicTo: number;
+  readonly to: number;
+};
+
 export class CookedRun implements Item {
   readonly kind = logItemKind.append;
   readonly count: number;
@@ -147,18 +156,19 @@ export class CookedRun implements Item {
 
   encode(writer: ByteWriter, timeUs: number): void {
     this.#firstUs = timeUs;
-    const { bytes, starts } = this.#run;
+    const { bytes, starts, topics } = this.#run;
     const places = this.#places;
     const source = new ByteSource(bytes);
-    /** Where the last one wrote what the next one of its topic writes too. */
-    let headFrom = 0;
-    let headTo = 0;
+    let head: Head | undefined;
     for (let at = this.#from; at < this.#to; at++) {
-      if (headTo > 0 && places[at] === places[at - 1]) {
-        writer.again(headFrom, headTo);
+      const place = places[at] as Place;
+      if (place === head?.place) {
+        writer.again(head.from, head.to);
+      } else if (place.stream === head?.place.stream && !this.#learned?.has(at)) {
+        writer.again(head.from, head.topicFrom).string(topics[at] as string);
+        writer.again(head.topicTo, head.to);
       } else {
-        headFrom = writer.length;
-        headTo = this.#encodeHead(writer, at) ? writer.length : 0;
+        head = this.#encodeHead(writer, at);
       }
       const from = starts[at] as number;
       const to = starts[at + 1] as number;
@@ -166,17 +176,21 @@ export class CookedRun implements Item {
     }
   }
 
-  /** All before the frame. True when the next one of its topic begins with the same bytes. */
-  #encodeHead(writer: ByteWriter, at: number): boolean {
+  /** All before the frame. Undefined where no later one begins with the same bytes. */
+  #encodeHead(writer: ByteWriter, at: number): Head | undefined {
     const { topics, publisher } = this.#run;
+    const place = this.#places[at] as Place;
     const learned = this.#learned?.get(at) ?? nothingLearned;
+    const from = writer.length;
     // Their times follow each other.
     if (at > this.#from) writer.u8(this.kind).u8(1);
     writer.u8(runBodyFlags(learned));
     if (learned.length > 0) writeLtsRecords(writer, learned);
-    writer.varint((this.#places[at] as Place).stream).string(topics[at] as string);
-    writer.string(publisher).u8(this.#flags).u8(0).u8(0);
-    return at > this.#from && learned.length === 0;
+    const topicFrom = writer.varint(place.stream).length;
+    const topicTo = writer.string(topics[at] as string).length;
+    const to = writer.string(publisher).u8(this.#flags).u8(0).u8(0).length;
+    const isUsual = at > this.#from && learned.length === 0;
+    return isUsual ? { place, from, topicFrom, topicTo, to } : undefined;
   }
 
   done(error: CodedError | undefined): void {

@@ -50,6 +50,30 @@ export class PublishRun {
     this.topic = topic;
   }
 
+  /** A copy that outlasts the call, in memory of its own of that size. REQUIRES: `first` fits. */
+  static startedWith(first: PublishRun, sizeBytes: number): PublishRun {
+    const run = new PublishRun(first.topic);
+    run.bytes = Buffer.allocUnsafeSlow(sizeBytes);
+    run.qos = first.qos;
+    run.version = first.version;
+    run.append(first);
+    return run;
+  }
+
+  /** Copies. REQUIRES: it is of `startedWith`, and has room; QoS and version are the same. */
+  append(next: PublishRun): void {
+    const shift = this.end - next.start;
+    this.end += next.bytes.copy(this.bytes, this.end, next.start, next.end);
+    for (let index = 0; index < next.count; index++, this.count++) {
+      this.topics[this.count] = next.topicAt(index);
+      this.idOffsets[this.count] = (next.idOffsets[index] as number) + shift;
+      this.packetIds[this.count] = next.packetIds[index] as number;
+      this.starts[this.count + 1] = (next.starts[index + 1] as number) + shift;
+    }
+    this.isMixed ||= next.isMixed || next.topic !== this.topic;
+    this.frameBytesMax = Math.max(this.frameBytesMax, next.frameBytesMax);
+  }
+
   topicAt(index: number): KnownTopic {
     return this.topics[index] as KnownTopic;
   }

@@ -1,7 +1,7 @@
 // Where the TTVs of a topic are, and what a block that takes one of them needs to know of the topic:
 // looked up once a topic, not once a TTV.
 //
-// What blocks note here (`block`, `topicId`, `keys`, and those of words) is theirs alone, and true
+// What blocks note here (`block`, `topicId`, `key`, and those of words) is theirs alone, and true
 // only while the number beside it is their own. Nothing here keeps a block in memory.
 
 /** A varying word that many topics have in common: one object, as long as its table lasts. */
@@ -10,6 +10,9 @@ export type Word = {
   /** The dictionary it was put into last, and its id there. */
   dictionary: number;
   id: number;
+  /** The level at which a summary had it last, and its key there. */
+  level: number;
+  key: number;
 };
 
 /** A stream, and the words that its structure leaves open. */
@@ -23,8 +26,8 @@ export type Place = {
   /** The block that took a TTV of the topic last, and the topic's id in it. */
   block: number;
   topicId: number;
-  /** What summaries hold of the topic, made with the first. */
-  keys: readonly number[] | undefined;
+  /** What summaries hold of the whole topic, made with the first. */
+  key: number | undefined;
   /** The filters that match the topic, as of this version of them. */
   matches: readonly number[];
   matchesVersion: number;
@@ -67,7 +70,7 @@ export class WordTable {
       table: this.#number,
       block: 0,
       topicId: 0,
-      keys: undefined,
+      key: undefined,
       matches: noWords,
       matchesVersion: -1,
     };
@@ -93,7 +96,7 @@ export class WordTable {
   #word(text: string): Word {
     const known = this.#words.get(text);
     if (known !== undefined) return known;
-    const word = { text, dictionary: 0, id: 0 };
+    const word = { text, dictionary: 0, id: 0, level: -1, key: 0 };
     this.#words.set(text, word);
     return word;
   }

@@ -9,7 +9,7 @@
 // Stored bytes: the hashes (base/hash.ts) and the probe sequence here are part of the format.
 
 import { hash32 } from "../../base/index.ts";
-import type { Place } from "../core/place.ts";
+import type { Place, Word } from "../core/place.ts";
 import type { Residual } from "../core/structure.ts";
 import { type TtvBatch, varyingWords } from "./ttv-view.ts";
 
@@ -78,38 +78,47 @@ function numberKeysOf(batch: TtvBatch): Uint32Array {
   const { topicCount, places } = batch;
   const keys = new KeySet(varyingWords(batch));
   for (let topic = 0; topic < topicCount; topic++) {
-    const words = batch.varying(topic);
-    const known = places?.[topic]?.keys;
-    for (let level = 0; level < words.length; level++) {
-      const word = words[level] as string;
-      if (isNumber(word)) keys.add(numberKey(known?.[level] ?? hash32(word, level), level) | 0);
+    const texts = batch.varying(topic);
+    const words = places?.[topic]?.words;
+    for (let level = 0; level < texts.length; level++) {
+      const text = texts[level] as string;
+      if (!isNumber(text)) continue;
+      const word = words?.[level];
+      keys.add(numberKey(word === undefined ? hash32(text, level) : keyOf(word, level), level) | 0);
     }
   }
   return keys.found();
 }
 
-/** Each key once, in no order. */
+/** Each key once, in no order. As integers of 32 bits with sign on their way: those are no objects. */
 function keysOf(batch: TtvBatch): Uint32Array {
   const { topicCount, places } = batch;
   const keys = new KeySet(topicCount + varyingWords(batch));
-  for (let topic = 0; topic < topicCount; topic++) {
-    const place = places?.[topic];
-    const ofTopic = place === undefined ? keysFor(batch.varying(topic)) : keysAt(place);
-    for (const key of ofTopic) keys.add(key);
-  }
+  if (places !== undefined) for (const place of places) addPlace(keys, place);
+  else for (let topic = 0; topic < topicCount; topic++) addTexts(keys, batch.varying(topic));
   return keys.found();
 }
 
-function keysAt(place: Place): readonly number[] {
-  place.keys ??= keysFor(place.varying);
-  return place.keys;
+function addTexts(keys: KeySet, texts: readonly string[]): void {
+  for (const [level, text] of texts.entries()) keys.add(hash32(text, level) | 0);
+  if (texts.length > 1) keys.add(topicKey(texts) | 0);
 }
 
-/** As integers of 32 bits with sign, which are no objects. */
-function keysFor(words: readonly string[]): readonly number[] {
-  const keys = words.map((word, level) => hash32(word, level) | 0);
-  if (words.length > 1) keys.push(topicKey(words) | 0);
-  return keys;
+/** The same keys, out of what the block's dictionary has just brought into the processor's cache. */
+function addPlace(keys: KeySet, place: Place): void {
+  const words = place.words as readonly Word[];
+  for (let level = 0; level < words.length; level++) keys.add(keyOf(words[level] as Word, level));
+  if (words.length < 2) return;
+  place.key ??= topicKey(place.varying) | 0;
+  keys.add(place.key);
+}
+
+function keyOf(word: Word, level: number): number {
+  if (word.level !== level) {
+    word.level = level;
+    word.key = hash32(word.text, level) | 0;
+  }
+  return word.key;
 }
 
 // A table with open addressing: a Set of numbers makes an object for each that is larger than 31 bits.

@@ -85,8 +85,12 @@ export function topicAt(batch: TtvBatch, structure: Structure, index: number): s
 
 /** Words that vary in all its topics together. */
 export function varyingWords(batch: TtvBatch): number {
+  const { topicCount, places } = batch;
   let count = 0;
-  for (let topic = 0; topic < batch.topicCount; topic++) count += batch.varying(topic).length;
+  for (let topic = 0; topic < topicCount; topic++) {
+    // Who asks goes on with the words of places, where there are any.
+    count += (places?.[topic]?.words ?? batch.varying(topic)).length;
+  }
   return count;
 }
 

@@ -1,0 +1,114 @@
+// Hands messages to those who are connected. A burst for very many waits a moment for the next one of
+// its publisher, who has its acks by then: a write costs a receiver as much for 60 messages as for 20
+// (docs/decisions/127-gathered-broadcasts.md).
+//
+// Keeps: what waits goes to those who matched when it came, before anything else of its publisher and
+// before any other broadcast. One run waits at most.
+
+import type { Cancel, Clock } from "../base/index.ts";
+import { PublishRun, runFramesMax } from "../mqtt/index.ts";
+import type { Ttv } from "../store/index.ts";
+import type { BrokerCounters } from "./counters.ts";
+import { LiveRun } from "./live-run.ts";
+import type { LiveMatch } from "./live-subscriptions.ts";
+
+/** From so many receivers on it is a broadcast: to serve them takes several milliseconds. */
+export const broadcastReceiversMin = 500;
+/** A millisecond of waiting for so many, which is an eighth of what serving them takes. */
+const receiversPerMs = 500;
+const waitMsMax = 20;
+/** Of more the bytes cost as much as the write. */
+const gatheredBytesMax = 8 * 1024;
+
+export type FanOutParts = {
+  readonly clock: Clock;
+  readonly counters: BrokerCounters;
+  /** False where other nodes are among the receivers: they get a message before its ack leaves. */
+  readonly mayGather: boolean;
+};
+
+type Gathered = {
+  readonly matches: readonly LiveMatch[];
+  readonly publisher: string;
+  readonly frames: PublishRun;
+  cancel: Cancel | undefined;
+};
+
+export class FanOut {
+  readonly #parts: FanOutParts;
+  readonly #run = new LiveRun();
+  #gathered: Gathered | undefined;
+
+  constructor(parts: FanOutParts) {
+    this.#parts = parts;
+  }
+
+  deliver(matches: readonly LiveMatch[], message: Ttv, stored: boolean): void {
+    if (matches.length >= broadcastReceiversMin) this.flush();
+    else this.flushOf(message.publisher);
+    for (const { target, subscriptions } of matches) target.deliver(message, subscriptions, stored);
+  }
+
+  /** Unstored. `frames` are valid during the call. */
+  deliverRun(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
+    if (matches.length < broadcastReceiversMin) {
+      this.flushOf(publisher);
+      this.#send(matches, frames, publisher);
+      return;
+    }
+    const before = this.#gathered;
+    const isSameWay = before?.matches === matches && before.publisher === publisher;
+    if (isSameWay && hasRoom(before.frames, frames)) {
+      before.frames.append(frames);
+      this.#parts.counters.burstsGathered++;
+      if (!hasRoom(before.frames, frames)) this.flush();
+      return;
+    }
+    this.flush();
+    // Only who waits for acks sends more because of them; one by itself may stay the only one.
+    const mayGetMore = frames.qos === 1 && frames.count > 1 && hasRoom(frames, frames);
+    if (mayGetMore && this.#parts.mayGather) this.#gather(matches, frames, publisher);
+    else this.#send(matches, frames, publisher);
+  }
+
+  /** Before anything else of this publisher takes effect. */
+  flushOf(publisher: string): void {
+    if (this.#gathered?.publisher === publisher) this.flush();
+  }
+
+  flush(): void {
+    const gathered = this.#gathered;
+    if (gathered === undefined) return;
+    this.#gathered = undefined;
+    gathered.cancel?.();
+    this.#send(gathered.matches, gathered.frames, gathered.publisher);
+  }
+
+  #gather(matches: readonly LiveMatch[], first: PublishRun, publisher: string): void {
+    const { clock } = this.#parts;
+    const frames = PublishRun.startedWith(first, gatheredBytesMax);
+    const gathered: Gathered = { matches, publisher, frames, cancel: undefined };
+    this.#gathered = gathered;
+    const waitMs = Math.min(waitMsMax, matches.length / receiversPerMs);
+    // From the end of this turn, when the acks have left.
+    clock.soon(() => {
+      if (this.#gathered === gathered) gathered.cancel = clock.schedule(waitMs, () => this.flush());
+    });
+  }
+
+  #send(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
+    const run = this.#run;
+    run.begin(frames, publisher);
+    for (const { target, subscriptions } of matches) {
+      let index = target.deliverRun?.(run, subscriptions) ?? 0;
+      for (; index < run.count; index++) target.deliver(run.message(index), subscriptions, false);
+    }
+    run.end();
+  }
+}
+
+function hasRoom(before: PublishRun, next: PublishRun): boolean {
+  if (before.qos !== next.qos || before.version !== next.version) return false;
+  const sizeBytes = before.end - before.start + next.end - next.start;
+  return sizeBytes <= gatheredBytesMax && before.count + next.count <= runFramesMax;
+}
