@@ -71,7 +71,8 @@ export const scaleSeries = [
     growthMax: 1.3,
     prepare: () => [],
     costs: (n) => {
-      const count = String(Math.max(200, Math.round(1_000_000 / n)));
+      // With fewer, much of a run is what the first messages of a connection cost.
+      const count = String(Math.max(1000, Math.round(1_000_000 / n)));
       const args = ["fanout", "-q", "1", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
       return [{ name: "fan-out", args: [...args, "-S", String(n), "-n", count] }];
     },

@@ -19,37 +19,51 @@ export function createLru<V extends object>(
   bytesMax: number,
   sizeOf: (value: V, key: string) => number,
 ): Lru<V> {
-  const options = {
+  return new ShrinkingLru({
     maxSize: Math.max(1, bytesMax),
     sizeCalculation: (value: V, key: string) => Math.max(1, sizeOf(value, key)),
-  };
-  // Made by the first entry: a start makes many caches, and most stay empty for long.
-  let cache: LRUCache<string, V> | undefined;
-  let countHighest = 0;
-  // The package keeps its tables as long as they ever were.
-  const shrink = (full: LRUCache<string, V>): void => {
-    cache = new LRUCache<string, V>(options);
-    cache.load(full.dump());
-    countHighest = cache.size;
-  };
-  return {
-    get: (key) => cache?.get(key),
-    set: (key, value) => {
-      cache ??= new LRUCache<string, V>(options);
-      cache.set(key, value);
-      countHighest = Math.max(countHighest, cache.size);
-    },
-    delete: (key) => {
-      if (cache === undefined) return;
-      cache.delete(key);
-      if (countHighest >= shrinkCountMin && cache.size < countHighest / 8) shrink(cache);
-    },
-    clear: () => cache?.clear(),
-    get sizeBytes() {
-      return cache?.calculatedSize ?? 0;
-    },
-    get count() {
-      return cache?.size ?? 0;
-    },
-  };
+  });
+}
+
+class ShrinkingLru<V extends object> implements Lru<V> {
+  readonly #options: LRUCache.Options<string, V, unknown>;
+  /** Made by the first entry: a start makes many caches, and most stay empty for long. */
+  #cache: LRUCache<string, V> | undefined;
+  #countHighest = 0;
+
+  constructor(options: LRUCache.Options<string, V, unknown>) {
+    this.#options = options;
+  }
+
+  get sizeBytes(): number {
+    return this.#cache?.calculatedSize ?? 0;
+  }
+
+  get count(): number {
+    return this.#cache?.size ?? 0;
+  }
+
+  get(key: string): V | undefined {
+    return this.#cache?.get(key);
+  }
+
+  set(key: string, value: V): void {
+    this.#cache ??= new LRUCache(this.#options);
+    this.#cache.set(key, value);
+    this.#countHighest = Math.max(this.#countHighest, this.#cache.size);
+  }
+
+  delete(key: string): void {
+    const cache = this.#cache;
+    if (cache === undefined || !cache.delete(key)) return;
+    if (this.#countHighest < shrinkCountMin || cache.size >= this.#countHighest / 8) return;
+    // The package keeps its tables as long as they ever were.
+    this.#cache = new LRUCache(this.#options);
+    this.#cache.load(cache.dump());
+    this.#countHighest = cache.size;
+  }
+
+  clear(): void {
+    this.#cache?.clear();
+  }
 }

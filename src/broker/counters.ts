@@ -43,7 +43,7 @@ export function createBrokerCounters() {
     ratePauses: "times that a client was not read because it, its address or all were too fast",
     portionsCut: "reads of a client that were cut short because readers were catching up",
     readPauses: "times that reading of a client was paused until the broker had caught up",
-    burstsGathered: "bursts of a broadcast that went out together with the one before",
+    broadcastsGathered: "messages for very many clients that left together with earlier ones",
     deliveriesQos0: "messages sent at QoS 0",
     deliveriesQos1: "messages sent at QoS 1",
     deliveriesQos2: "messages sent at QoS 2",

@@ -1,9 +1,9 @@
-// Hands messages to those who are connected. A burst for very many waits a moment for the next one of
-// its publisher, who has its acks by then: a write costs a receiver as much for 60 messages as for 20
-// (docs/decisions/127-gathered-broadcasts.md).
+// Hands messages to those who are connected. Where broadcasts follow each other, one waits a moment for
+// the next of its publisher, who has its ack by then: most of what a receiver costs is the write, for
+// one message as for sixty (docs/decisions/127-gathered-broadcasts.md).
 //
 // Keeps: what waits goes to those who matched when it came, before anything else of its publisher and
-// before any other broadcast. One run waits at most.
+// before any other broadcast. One run waits at most, and none that came by itself.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import { PublishRun, runFramesMax } from "../mqtt/index.ts";
@@ -14,8 +14,10 @@ import type { LiveMatch } from "./live-subscriptions.ts";
 
 /** From so many receivers on it is a broadcast: to serve them takes several milliseconds. */
 export const broadcastReceiversMin = 500;
-/** A millisecond of waiting for so many, which is an eighth of what serving them takes. */
-const receiversPerMs = 500;
+/** About as many are served in a millisecond, their acks included. */
+const receiversPerMs = 60;
+/** Of the time that serving them takes. */
+const waitShare = 1 / 8;
 const waitMsMax = 20;
 /** Of more the bytes cost as much as the write. */
 const gatheredBytesMax = 8 * 1024;
@@ -38,6 +40,8 @@ export class FanOut {
   readonly #parts: FanOutParts;
   readonly #run = new LiveRun();
   #gathered: Gathered | undefined;
+  /** A broadcast before this time follows the last one. */
+  #busyUntilMs = 0;
 
   constructor(parts: FanOutParts) {
     this.#parts = parts;
@@ -60,15 +64,20 @@ export class FanOut {
     const isSameWay = before?.matches === matches && before.publisher === publisher;
     if (isSameWay && hasRoom(before.frames, frames)) {
       before.frames.append(frames);
-      this.#parts.counters.burstsGathered++;
+      this.#parts.counters.broadcastsGathered += frames.count;
       if (!hasRoom(before.frames, frames)) this.flush();
       return;
     }
     this.flush();
-    // Only who waits for acks sends more because of them; one by itself may stay the only one.
-    const mayGetMore = frames.qos === 1 && frames.count > 1 && hasRoom(frames, frames);
-    if (mayGetMore && this.#parts.mayGather) this.#gather(matches, frames, publisher);
-    else this.#send(matches, frames, publisher);
+    if (this.#mayGetMore(frames)) this.#gather(matches, frames, publisher);
+    else this.#broadcast(matches, frames, publisher);
+  }
+
+  /** Only who waits for acks sends more because of them. */
+  #mayGetMore(frames: PublishRun): boolean {
+    const { clock, mayGather } = this.#parts;
+    if (!mayGather || frames.qos === 0 || !hasRoom(frames, frames)) return false;
+    return frames.count > 1 || clock.elapsedMs() < this.#busyUntilMs;
   }
 
   /** Before anything else of this publisher takes effect. */
@@ -81,7 +90,7 @@ export class FanOut {
     if (gathered === undefined) return;
     this.#gathered = undefined;
     gathered.cancel?.();
-    this.#send(gathered.matches, gathered.frames, gathered.publisher);
+    this.#broadcast(gathered.matches, gathered.frames, gathered.publisher);
   }
 
   #gather(matches: readonly LiveMatch[], first: PublishRun, publisher: string): void {
@@ -89,11 +98,17 @@ export class FanOut {
     const frames = PublishRun.startedWith(first, gatheredBytesMax);
     const gathered: Gathered = { matches, publisher, frames, cancel: undefined };
     this.#gathered = gathered;
-    const waitMs = Math.min(waitMsMax, matches.length / receiversPerMs);
+    const waitMs = Math.min(waitMsMax, waitShare * servingMs(matches));
     // From the end of this turn, when the acks have left.
     clock.soon(() => {
       if (this.#gathered === gathered) gathered.cancel = clock.schedule(waitMs, () => this.flush());
     });
+  }
+
+  #broadcast(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
+    this.#send(matches, frames, publisher);
+    // Twice, for slower machines: writes and acks are still to come.
+    this.#busyUntilMs = this.#parts.clock.elapsedMs() + 2 * servingMs(matches);
   }
 
   #send(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
@@ -105,6 +120,10 @@ export class FanOut {
     }
     run.end();
   }
+}
+
+function servingMs(matches: readonly LiveMatch[]): number {
+  return matches.length / receiversPerMs;
 }
 
 function hasRoom(before: PublishRun, next: PublishRun): boolean {

@@ -9,12 +9,7 @@
 // In which order the publishes of one client finish is `publish-queue.ts`.
 
 import type { Clock, CodedError } from "../base/index.ts";
-import {
-  createFrame,
-  framePayload,
-  type InboundPublish,
-  type StoredFrame,
-} from "../mqtt/index.ts";
+import { createFrame, framePayload, type InboundPublish, type StoredFrame } from "../mqtt/index.ts";
 import type { Qos, Retained, Will, WillPublisher } from "../session/index.ts";
 import type {
   AppendOutcome,

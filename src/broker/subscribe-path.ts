@@ -77,9 +77,9 @@ export class SubscribePath {
   subscribe(request: SubscribeRequest, refused: ReadonlyArray<ReasonCode | undefined> = []): void {
     const { core, session, subscribed } = this.#parts;
     const refusals = request.filters.map((filter, at) => refused[at] ?? this.#faultOf(filter));
-    const wanted = request.filters.flatMap((filter, index) =>
-      refusals[index] === undefined ? [subscriptionOf(filter, request.subscriptionId)] : [],
-    );
+    const wanted = request.filters
+      .filter((_, at) => refusals[at] === undefined)
+      .map((filter) => subscriptionOf(filter, request.subscriptionId));
     const answer = (codes: readonly ReasonCode[]): void => {
       let next = 0;
       const all = refusals.map((refusal) => refusal ?? (codes[next++] as ReasonCode));
@@ -96,12 +96,10 @@ export class SubscribePath {
     const { clock, settings } = this.#parts;
     waitFor(clock, settings.subscribeWaitMs, this.#subscribed(session.subscribe(wanted)), {
       value: (results) => {
-        for (const { subscription } of results.filter(isGranted)) {
-          this.#unwanted.delete(subscription.filter);
-        }
+        const granted = results.filter(isGranted);
+        for (const { subscription } of granted) this.#unwanted.delete(subscription.filter);
         this.#forget(request, wanted);
         answer(results.map((result) => result.reasonCode));
-        const granted = results.filter(isGranted);
         session.sendRetained(granted);
         subscribed?.(granted);
         this.#parts.sys.greet(this.#parts.owner.client.clientId, granted);

@@ -262,8 +262,8 @@ export class DurableSubscriptions {
       this.#startJobs(changes).then(done, done);
       return;
     }
-    const waits = changes.flatMap(({ filter }) => this.#interest.settled(filter) ?? []);
-    if (waits.length === 0) done();
+    const waits = changes.map(({ filter }) => this.#interest.settled(filter));
+    if (waits.every((wait) => wait === undefined)) done();
     else Promise.all(waits).then(done, done);
   }
 

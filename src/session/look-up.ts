@@ -27,7 +27,7 @@ export class SessionLookUp {
 
   /** Nothing has to be read to know that this client has no durable session. */
   isAbsent(clientId: string): boolean {
-    return this.#isTableWhole && this.#context.table.get(clientId) === undefined;
+    return this.#isTableWhole() && this.#context.table.get(clientId) === undefined;
   }
 
   /** Not even damage has hidden one from the table. REQUIRES: the client's turn at the turnstile. */
@@ -51,7 +51,7 @@ export class SessionLookUp {
     const { store, table } = this.#context;
     const shard = store.state(clientId);
     const entry = table.get(clientId);
-    if (!this.#isTableWhole || entry === undefined) return readStoredSession(shard, clientId);
+    if (!this.#isTableWhole() || entry === undefined) return readStoredSession(shard, clientId);
     const isBare = table.takeBare(clientId);
     return readKnownSession(shard, clientId, { filters: entry.listFilters(), isBare });
   }
@@ -59,7 +59,7 @@ export class SessionLookUp {
   /** See `Sessions.listMaybeOwed`. */
   async listMaybeOwed(shards: readonly ShardNumber[]): Promise<string[] | undefined> {
     const { store, table, clock } = this.#context;
-    if (!this.#isTableWhole) return undefined;
+    if (!this.#isTableWhole()) return undefined;
     const slices = gentleSlices(clock);
     const clientIds: string[] = [];
     for (const entry of table.all()) {
@@ -73,7 +73,7 @@ export class SessionLookUp {
     return clientIds;
   }
 
-  get #isTableWhole(): boolean {
+  #isTableWhole(): boolean {
     const { owner, counters } = this.#context;
     return owner === undefined && !this.#isDoubted && counters.recordsCorrupt === 0;
   }

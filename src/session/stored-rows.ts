@@ -42,7 +42,7 @@ export class StoredRows {
     this.#isLoading = false;
   }
 
-  get #table(): SessionTable {
+  #table(): SessionTable {
     return this.#parts.context.table;
   }
 
@@ -51,7 +51,7 @@ export class StoredRows {
       put: (key, value) => this.#put(shard, key, value),
       gone: (key) => this.#gone(key),
       exchanged: (keys) => {
-        for (const { level, filter } of this.#table.filtersOf(shard.number)) {
+        for (const { level, filter } of this.#table().filtersOf(shard.number)) {
           const key = `${subscriptionPrefix}${level}/${keyLevel(filter)}`;
           if (!keys.has(key)) this.#drop(level, filter);
         }
@@ -68,26 +68,26 @@ export class StoredRows {
     const isCounted = qos > 0 && sharedTopicFilter(filter) === undefined;
     if (qos > 0 && !isCounted && this.#isLoading) shared(level, record);
     const { interest } = context.store;
-    const wasCounted = this.#table.isCounted(level, filter);
+    const wasCounted = this.#table().isCounted(level, filter);
     if (wasCounted === isCounted) return;
     if (wasCounted !== undefined) this.#drop(level, filter);
     const row = isCounted ? interest.add(filter, record.start) : undefined;
-    this.#table.addFilter(shard.number, level, filter, row);
+    this.#table().addFilter(shard.number, level, filter, row);
   }
 
   #gone(key: string): void {
     const level = clientLevelOf(key);
     const filterLevel = filterLevelOf(key);
     if (!isHashedLevel(filterLevel)) return this.#drop(level, unescapeLevel(filterLevel));
-    for (const filter of this.#table.filtersAt(level)) {
+    for (const filter of this.#table().filtersAt(level)) {
       if (keyLevel(filter) === filterLevel) return this.#drop(level, filter);
     }
   }
 
   #drop(level: string, filter: string): void {
-    const wasCounted = this.#table.isCounted(level, filter);
+    const wasCounted = this.#table().isCounted(level, filter);
     if (wasCounted === undefined) return;
-    this.#table.deleteFilter(level, filter);
+    this.#table().deleteFilter(level, filter);
     if (wasCounted) this.#parts.context.store.interest.remove(filter);
   }
 

@@ -7,6 +7,7 @@
 
 import { topicErrors } from "./errors.ts";
 import {
+  splitTopic,
   type TopicFault,
   type TopicLimits,
   topicLimitsDefault,
@@ -177,7 +178,8 @@ function filterInvalid(text: string, fault: TopicFault): Error {
 }
 
 function makeFilter(text: string): TopicFilter {
-  const words = text.split("/");
+  // A copy has no spare room.
+  const words = splitTopic(text).slice();
   const plain: Omit<TopicFilter, typeof parsed> = { text, words, exact: !words.some(isWildcard) };
   return plain as TopicFilter;
 }

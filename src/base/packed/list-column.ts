@@ -22,6 +22,7 @@ export class ListColumn {
 
   /** REQUIRES: the row does not have it. */
   add(row: number, value: number): void {
+    if (this.#only.get(row) === 0) return this.#only.set(row, value);
     const list = this.#lists.get(row);
     if (list !== undefined && list.length >= exactMax) list.push(value);
     else this.#set(row, this.get(row).concat(value));

@@ -51,27 +51,19 @@ export class NameTable {
 
   /** The row of that part of `text`, or `noRow`. */
   find(text: string, scope = 0, from = 0, to = text.length): number {
-    const hash = this.#hash(scope, text, from, to);
-    for (
-      let row = this.#first.get(this.#bucketOf(hash));
-      row !== noRow;
-      row = this.#next.get(row)
-    ) {
-      const isLikely = this.#hashes.get(row) === hash && this.#scopes.get(row) === scope;
-      if (isLikely && this.#texts.equals(row, text, from, to)) return row;
-    }
-    return noRow;
+    return this.#find(this.#hash(scope, text, from, to), text, scope, from, to);
   }
 
   /** The row that it has, or gets now. */
   intern(text: string, scope = 0): number {
-    const known = this.find(text, scope);
+    const hash = this.#hash(scope, text, 0, text.length);
+    const known = this.#find(hash, text, scope, 0, text.length);
     if (known !== noRow) return known;
     const row = this.#free === noRow ? this.#grow() : this.#free;
     this.#free = this.#next.get(row);
     this.#texts.set(row, text);
     this.#scopes.set(row, scope);
-    this.#hashes.set(row, this.#hash(scope, text, 0, text.length));
+    this.#hashes.set(row, hash);
     this.#link(row);
     this.#size++;
     return row;
@@ -84,6 +76,15 @@ export class NameTable {
     this.#next.set(row, this.#free);
     this.#free = row;
     this.#size--;
+  }
+
+  #find(hash: number, text: string, scope: number, from: number, to: number): number {
+    let row = this.#first.get(this.#bucketOf(hash));
+    for (; row !== noRow; row = this.#next.get(row)) {
+      const isLikely = this.#hashes.get(row) === hash && this.#scopes.get(row) === scope;
+      if (isLikely && this.#texts.equals(row, text, from, to)) break;
+    }
+    return row;
   }
 
   /** One row more, and one bucket, which takes its share from that without its highest bit. */

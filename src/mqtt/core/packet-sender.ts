@@ -84,14 +84,14 @@ export class PacketSender {
   /** False when the packet cannot be made small enough; nothing is sent then. */
   send(packet: Packet): boolean {
     if (!this.#open) return true;
-    for (const candidate of this.#candidates(packet)) {
-      const bytes = encodePacket(candidate, this.#limits.version);
-      if (bytes.length <= this.#limits.maxPacketSize) {
-        this.#output.write(bytes);
-        return true;
-      }
-    }
-    return false;
+    if (this.#limits.version !== 5 || !("properties" in packet)) return this.#sendIfFits(packet);
+    const always = packet.type === "connack" || packet.type === "disconnect";
+    const maySay = this.#limits.problemInformation || always;
+    if (maySay && this.#sendIfFits(packet)) return true;
+    const { userProperties: _users, ...withoutPairs } = packet.properties;
+    if (maySay && this.#sendIfFits({ ...packet, properties: withoutPairs })) return true;
+    const { reasonString: _reason, ...needed } = withoutPairs;
+    return this.#sendIfFits({ ...packet, properties: needed });
   }
 
   /** PUBACK, PUBREC, PUBREL, PUBCOMP. Before MQTT 5 the reason is not said. */
@@ -186,19 +186,10 @@ export class PacketSender {
     return "sent";
   }
 
-  /** The packet, then forms of it with less to say. */
-  *#candidates(packet: Packet): Iterable<Packet> {
-    if (this.#limits.version !== 5 || !("properties" in packet)) {
-      yield packet;
-      return;
-    }
-    const always = packet.type === "connack" || packet.type === "disconnect";
-    if (this.#limits.problemInformation || always) {
-      yield packet;
-      const { userProperties: _users, ...withoutPairs } = packet.properties;
-      yield { ...packet, properties: withoutPairs };
-    }
-    const { userProperties: _users, reasonString: _reason, ...needed } = packet.properties;
-    yield { ...packet, properties: needed };
+  #sendIfFits(packet: Packet): boolean {
+    const bytes = encodePacket(packet, this.#limits.version);
+    if (bytes.length > this.#limits.maxPacketSize) return false;
+    this.#output.write(bytes);
+    return true;
   }
 }

@@ -78,13 +78,14 @@ export class ServerConnection implements FrameSink, PlainOwner {
   readonly #sender: PacketSender;
   readonly #framer: PacketFramer;
   readonly #plain: PlainPackets;
-  readonly #acks: OwedAcks;
   readonly #keepAlive = new KeepAlive();
   readonly #auth = new AuthExchange();
   readonly #held: HeldBytes;
   #context: DecodeContext;
   /** Made for the first PUBLISH that is read by itself. */
   #intake: PublishIntake | undefined;
+  /** Made with the first: many clients only receive. */
+  #owedAcks: OwedAcks | undefined;
   #state: ConnectionState = "opening";
   #connect: ConnectPacket | undefined;
   #nowMs: number;
@@ -107,11 +108,6 @@ export class ServerConnection implements FrameSink, PlainOwner {
     this.#events = events;
     this.#sender = new PacketSender(output, noLimits);
     this.#context = decodeContextOf(settings, undefined);
-    this.#acks = new OwedAcks(
-      settings.receiveMaximum,
-      (first, packetId, code, properties) => this.#sendAck(first, packetId, code, properties),
-      (packetIds, count) => this.#sendPubacks(packetIds, count, reason.success),
-    );
     this.#held = new HeldBytes(settings.heldBytesMax);
     this.#nowMs = nowMs;
     this.#handshakeDeadlineMs = nowMs + settings.connectTimeoutMs;
@@ -148,7 +144,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
    * of yours.
    */
   get acksOwed(): number {
-    return this.#acks.count;
+    return this.#owedAcks?.count ?? 0;
   }
 
   /** False while what comes could only be held back: stop reading the transport. */
@@ -269,7 +265,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     properties: Properties = noProperties,
   ): void {
     if (this.#state === "ended") return;
-    this.#acks.complete(token, reasonCode, properties);
+    this.#acks().complete(token, reasonCode, properties);
   }
 
   /**
@@ -277,18 +273,18 @@ export class ServerConnection implements FrameSink, PlainOwner {
    * Undefined, and nothing was done, where they are more than our Receive Maximum has room for.
    */
   oweRun({ packetIds, count }: PublishRun): AckToken | undefined {
-    if (this.version === 5 && !this.#acks.quota.takeQos1(count)) return undefined;
-    return this.#acks.ofRun(packetIds, count);
+    if (this.version === 5 && !this.#acks().quota.takeQos1(count)) return undefined;
+    return this.#acks().ofRun(packetIds, count);
   }
 
   /** `completeAck` with success for `count` tokens of runs, from `first` on. */
   completeRun(first: AckToken, count: number): void {
-    if (this.#state !== "ended") this.#acks.completeRun(first, count);
+    if (this.#state !== "ended") this.#acks().completeRun(first, count);
   }
 
   /** Acks a whole run at once. REQUIRES: no ack is owed for what came before it. */
   ackRun({ packetIds, count }: PublishRun, reasonCode: ReasonCode): void {
-    assert(this.#acks.count === 0, "a run is acked before what came earlier");
+    assert(this.acksOwed === 0, "a run is acked before what came earlier");
     this.#sendPubacks(packetIds, count, reasonCode);
   }
 
@@ -373,7 +369,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
 
   mayTakeRun(qos: 0 | 1): boolean {
     if (qos === 0) return true;
-    return this.#settings.maximumQos > 0 && (this.version !== 5 || this.#acks.quota.hasRoom);
+    return this.#settings.maximumQos > 0 && (this.version !== 5 || this.#acks().quota.hasRoom);
   }
 
   /** Returns false when nothing more of the chunk may be read now. */
@@ -398,7 +394,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   #onPublish(bytes: Buffer, start: number, bodyStart: number, end: number): void {
-    this.#intake ??= new PublishIntake(this.#settings, this.#context, this.#acks.quota);
+    this.#intake ??= new PublishIntake(this.#settings, this.#context, this.#acks().quota);
     let publish: InboundPublish;
     try {
       publish = this.#intake.read(bytes, start, bodyStart, end);
@@ -407,7 +403,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
       return;
     }
     const { qos, packetId } = publish;
-    this.#events.onPublish(publish, qos === 0 ? 0 : this.#acks.ofPublish(qos, packetId));
+    this.#events.onPublish(publish, qos === 0 ? 0 : this.#acks().ofPublish(qos, packetId));
   }
 
   #onPacket(bytes: Buffer, start: number, bodyStart: number, end: number): void {
@@ -450,7 +446,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
         this.#events.onPubrec(packet.packetId, packet.reasonCode);
         return;
       case "pubrel": {
-        const token = this.#acks.ofPubrel(packet.packetId);
+        const token = this.#acks().ofPubrel(packet.packetId);
         this.#events.onPubrel(packet.packetId, packet.reasonCode, token);
         return;
       }
@@ -512,6 +508,15 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   // --- output and end -------------------------------------------------------------------------
+
+  #acks(): OwedAcks {
+    this.#owedAcks ??= new OwedAcks(
+      this.#settings.receiveMaximum,
+      (first, packetId, code, properties) => this.#sendAck(first, packetId, code, properties),
+      (packetIds, count) => this.#sendPubacks(packetIds, count, reason.success),
+    );
+    return this.#owedAcks;
+  }
 
   #send(packet: Packet): void {
     if (this.#state === "ended") return;

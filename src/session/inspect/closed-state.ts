@@ -23,10 +23,18 @@ export function packState(state: ClosedState | undefined): string {
   const { cursor, inFlight, dropped } = state;
   writer.reset();
   writer.varint(inFlight).varint(dropped);
-  for (const [shard, timeUs] of [...cursor].sort(([a], [b]) => a - b)) {
-    writer.varint(shard).varint(timeUs);
-  }
+  for (const [shard, timeUs] of byShard(cursor)) writer.varint(shard).varint(timeUs);
   return writer.finish().toString("latin1");
+}
+
+/** Mostly they are so already. */
+function byShard(positions: Positions): Positions {
+  let before = -1;
+  for (const shard of positions.keys()) {
+    if (shard < before) return new Map([...positions].sort(([a], [b]) => a - b));
+    before = shard;
+  }
+  return positions;
 }
 
 export function viewState(state: string): StateView | undefined {

@@ -26,12 +26,12 @@ export class TableEntry {
   }
 
   get connected(): ConnectedState | undefined {
-    return this.#columns.connected.get(this.#row);
+    return this.#columns.connected.get(this.#row());
   }
 
   /** Whose connection its client has, at another node of a cluster. */
   get elsewhere(): Owner | undefined {
-    return this.#columns.elsewhere.get(this.#row);
+    return this.#columns.elsewhere.get(this.#row());
   }
 
   get isConnectedSomewhere(): boolean {
@@ -40,34 +40,34 @@ export class TableEntry {
 
   /** Only the store knows how it stands. */
   get isUnknown(): boolean {
-    return this.#columns.isUnknown(this.#row);
+    return this.#columns.isUnknown(this.#row());
   }
 
   /** Undefined where an end without notice has left it unknown. */
   get state(): StateView | undefined {
-    return this.connected?.closedState ?? viewState(this.#columns.closed.get(this.#row));
+    return this.connected?.closedState ?? viewState(this.#columns.closed.get(this.#row()));
   }
 
   /** Its filters above QoS 0 that are not shared; not to be kept. */
   get counted(): readonly FilterRow[] {
-    return this.#columns.countedOf(this.#row);
+    return this.#columns.countedOf(this.#row());
   }
 
   /** Of all kinds. */
   get filterCount(): number {
-    return this.#columns.filterCount(this.#row);
+    return this.#columns.filterCount(this.#row());
   }
 
   listFilters(): string[] {
-    return this.#columns.listFilters(this.#row);
+    return this.#columns.listFilters(this.#row());
   }
 
   /** What the store has said, unless something newer is known by now. */
   learned(state: ClosedState): void {
-    if (this.isUnknown) this.#columns.closed.set(this.#row, packState(state));
+    if (this.isUnknown) this.#columns.closed.set(this.#row(), packState(state));
   }
 
-  get #row(): number {
+  #row(): number {
     const { deletedCount, levels } = this.#columns;
     return deletedCount === this.#deletedCount ? this.#firstRow : levels.find(this.#level);
   }

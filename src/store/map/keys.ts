@@ -51,8 +51,12 @@ export function mapKeyError(key: string): CodedError | undefined {
 
 /** REQUIRES: `mapKeyError` had nothing to say, or the key is only looked for. */
 export function encodeMapKey(key: string): Buffer {
+  return encodeMapKeyIn(key, Buffer.allocUnsafe(key.length));
+}
+
+/** In `bytes`, which has as many as the key has units, unless it needs more. */
+export function encodeMapKeyIn(key: string, bytes: Buffer): Buffer {
   // Most are short ASCII, for which a call out of JavaScript costs more than the loop.
-  const bytes = Buffer.allocUnsafe(key.length);
   for (let at = 0; at < key.length; at++) {
     const unit = key.charCodeAt(at);
     if (unit >= 0x80) return Buffer.from(key.replaceAll("/", separator), "utf8");

@@ -14,7 +14,7 @@ import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
 import { prefixEnd } from "../shard-store.ts";
-import { decodeMapKey, encodeMapKey } from "./keys.ts";
+import { decodeMapKey, encodeMapKey, encodeMapKeyIn } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
 import { RowCache, type RowCacheCounters } from "./row-cache.ts";
@@ -30,6 +30,8 @@ const gatherBytesMax = 512 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
+/** Keys and values of sessions are smaller. */
+const lentBytesMax = 256;
 
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
@@ -353,8 +355,22 @@ function toEntry(key: string, row: Buffer): MapEntry {
 function addRows(batch: KvBatch, rows: readonly Row[]): void {
   for (const { key, version } of rows) {
     const { timeUs, value } = version;
-    const name = encodeMapKey(key);
+    const name = encodeMapKeyIn(key, lendKey(key.length));
     if (value === undefined) batch.delete(name);
-    else batch.put(name, encodeMapValue(timeUs, value));
+    else batch.put(name, encodeMapValue(timeUs, value, lendValue));
   }
+}
+
+/** A batch copies what it is given, and a Buffer costs more to make than to fill. */
+const [lendKey, lendValue] = [createLender(), createLender()];
+
+/** What it gives is valid until the next call. */
+function createLender(): (sizeBytes: number) => Buffer {
+  const memory = Buffer.allocUnsafeSlow(lentBytesMax);
+  const views = new Array<Buffer | undefined>(lentBytesMax + 1);
+  return (sizeBytes) => {
+    if (sizeBytes > lentBytesMax) return Buffer.allocUnsafe(sizeBytes);
+    views[sizeBytes] ??= memory.subarray(0, sizeBytes);
+    return views[sizeBytes];
+  };
 }

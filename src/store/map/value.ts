@@ -18,8 +18,12 @@ export function versionBytes(version: Version, key: string): number {
   return versionOverheadBytes + key.length + (version.value?.length ?? 0);
 }
 
-export function encodeMapValue(timeUs: number, value: Uint8Array): Buffer {
-  const bytes = Buffer.allocUnsafe(headerBytes + value.length);
+export function encodeMapValue(
+  timeUs: number,
+  value: Uint8Array,
+  allocate: (sizeBytes: number) => Buffer = Buffer.allocUnsafe,
+): Buffer {
+  const bytes = allocate(headerBytes + value.length);
   bytes[0] = formatVersion;
   bytes.writeUInt32BE(Math.floor(timeUs / 2 ** 32), 1);
   bytes.writeUInt32BE(timeUs >>> 0, 5);

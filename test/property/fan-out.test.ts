@@ -1,0 +1,102 @@
+// However broadcasts are gathered, a receiver gets the frames that were published, in their order.
+
+import fc from "fast-check";
+import { expect, test } from "vitest";
+import { SimClock } from "../../src/base/index.ts";
+import { createBrokerCounters } from "../../src/broker/counters.ts";
+import { broadcastReceiversMin, FanOut } from "../../src/broker/fan-out.ts";
+import type { LiveRun } from "../../src/broker/live-run.ts";
+import type { LiveMatch } from "../../src/broker/live-subscriptions.ts";
+import {
+  decodeContextDefault,
+  encodePacket,
+  type PublishRun,
+  RunReader,
+} from "../../src/mqtt/index.ts";
+import type { LiveTarget } from "../../src/session/index.ts";
+import { amount } from "../support/amount.ts";
+import { publishing } from "../support/raw-mqtt.ts";
+
+const burst = fc.record({
+  publisher: fc.constantFrom("p", "p", "p", "q"),
+  version: fc.constantFrom<4 | 5>(4, 4, 4, 5),
+  qos: fc.constantFrom<0 | 1>(1, 1, 1, 1, 0),
+  topics: fc.constantFrom(["a"], ["a"], ["longer"], ["a", "ä"]),
+  // 370 of the smallest frames are more than a third of a run, and less than a third of its bytes.
+  count: fc.constantFrom(1, 2, 5, 370, 370),
+  sizeBytes: fc.constantFrom(0, 0, 0, 200),
+  pauseMs: fc.constantFrom(0, 0, 0, 0.5, 100),
+});
+type Burst = typeof burst extends fc.Arbitrary<infer T> ? T : never;
+
+function runOf({ version, qos, topics, count, sizeBytes }: Burst): PublishRun {
+  const frames = Array.from({ length: count }, (_, n) => {
+    const fields = qos === 0 ? { qos } : { qos, id: n + 1 };
+    const packet = publishing(topics[n % topics.length]!, "x".repeat(sizeBytes), fields);
+    return encodePacket(packet, version);
+  });
+  const context = { ...decodeContextDefault, version };
+  const reader = new RunReader();
+  const before = Buffer.alloc(3);
+  const bytes = Buffer.concat([before, ...frames]);
+  const run = reader.read(bytes, before.length, 1000, context, undefined)!;
+  reader.extend(run, 1000, context, { wayOf: () => reader });
+  expect(run.count).toBe(count);
+  return run;
+}
+
+/** All that a receiver may ask of each frame. */
+function linesOf(run: PublishRun, publisher: string): string[] {
+  return Array.from({ length: run.count }, (_, n) => {
+    const [frame, topic] = [run.frame(n), run.topicAt(n).text];
+    const isDescribed =
+      frame.length <= run.frameBytesMax && (run.isMixed || topic === run.topic.text);
+    const id = [run.idOffsets[n]! - run.starts[n]!, run.packetIds[n]];
+    return [publisher, run.version, run.qos, topic, id, isDescribed, frame.toString("hex")].join();
+  });
+}
+
+async function play(bursts: readonly Burst[], mayGather: boolean): Promise<number> {
+  const [clock, counters] = [new SimClock(), createBrokerCounters()];
+  const fanOut = new FanOut({ clock, counters, mayGather });
+  const [sent, got]: [string[], string[]] = [[], []];
+  const receiver = (take: (run: LiveRun) => void): LiveMatch => {
+    const deliverRun = (run: LiveRun): number => {
+      take(run);
+      return run.count;
+    };
+    return { target: { deliverRun } as unknown as LiveTarget, subscriptions: [] };
+  };
+  const matches = new Array(broadcastReceiversMin).fill(receiver(() => undefined));
+  matches[0] = receiver(({ frames, publisher }) => got.push(...linesOf(frames, publisher)));
+  for (const each of bursts) {
+    const run = runOf(each);
+    sent.push(...linesOf(run, each.publisher));
+    fanOut.deliverRun(matches, run, each.publisher);
+    // The next read comes into the same memory.
+    run.bytes.fill(0xff);
+    await clock.advance(each.pauseMs);
+  }
+  await clock.advance(20);
+  expect(got).toEqual(sent);
+  return counters.broadcastsGathered;
+}
+
+const bursts = fc.array(burst, { maxLength: 12, size: "max" });
+
+test("a receiver gets each frame of a broadcast once, as it came and in order", async () => {
+  let gathered = 0;
+  const property = fc.asyncProperty(bursts, async (all) => {
+    gathered += await play(all, true);
+  });
+  await fc.assert(property, { numRuns: amount(100, 300, 3000) });
+  expect(gathered).toBeGreaterThan(0);
+});
+
+test("more frames than a run has places for are not gathered into one", async () => {
+  const tiny = { publisher: "p", version: 4, qos: 1, sizeBytes: 0, pauseMs: 0 } as const;
+  const counts = [370, 5, 370, 370];
+  const all = counts.map((count) => ({ ...tiny, topics: ["a"], count }) as Burst);
+  expect(await play(all, true)).toBe(375);
+  expect(await play(all, false)).toBe(0);
+});
