@@ -207,6 +207,17 @@ describe("topics whose place is known", () => {
     }
   });
 
+  test("have the summary of their texts where one word stands at several levels", () => {
+    const table = new WordTable(1_000);
+    const [placed, plain] = [new OpenBlock(), new OpenBlock()];
+    for (const [n, topic] of ["1/2", "2/1", "2/2", "x/1"].entries()) {
+      const [ttv, varying] = [makeTtv({ timeUs: 100 + n, topic }), topic.split("/")];
+      placed.appendAt(sourceOf(ttv), table.place(1, varying, true));
+      plain.append(ttv, varying);
+    }
+    expect(summarize(placed)).toEqual(summarize(plain));
+  });
+
   test("keep one id for a text, also where words of two tables meet, or are kept in none", () => {
     const tables = [new WordTable(1_000), new WordTable(1_000)];
     const mixed = kept(([, core]) => tables[Number(core?.slice(1)) % 2]!);

@@ -59,6 +59,17 @@ describe("a run", () => {
     expect(seen(await readAll(m, await boot(m)))).toEqual(wanted);
   });
 
+  test("of one stream is replayed with each of its topics, however long", async () => {
+    const m = new StoreMachine({ seed: 8, ...oneShard });
+    const store = await boot(m);
+    const words = ["a", "ä", "x".repeat(200), "a", "a", "b/deeper", "ä", "a"];
+    const all = [...Array.from({ length: 20 }, (_, n) => `h${n}`), ...words].map((at) => `s/${at}`);
+    await m.clock.complete(appendRun(store, runOf(all, all)));
+    m.kill();
+    const { received } = await readAll(m, await boot(m));
+    expect(received.map(({ topic, value }) => [topic, value])).toEqual(all.map((at) => [at, at]));
+  });
+
   test("is in the log what its appends one by one would be", async () => {
     const entries: string[] = [];
     for (const asRun of [true, false]) {
