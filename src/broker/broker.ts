@@ -368,7 +368,8 @@ export class Broker implements ConnectionOwner {
     this.#overload.stop();
     this.#sys.stop();
     const tellNoMore = this.#tellWhatIsLeft();
-    await Promise.all(this.#listeners.map((listener) => listener.close()));
+    const closing = this.#listeners.map((listener) => listener.close());
+    await Promise.all([this.#parts.path.fanOut.stop(), ...closing]);
     const leastBatch = Math.ceil((this.#connections.size * closePaceMs) / closeMsMax);
     const closeBatchMax = Math.max(this.#settings.closeBatchMax, leastBatch);
     let inBatch = 0;
@@ -377,8 +378,6 @@ export class Broker implements ConnectionOwner {
         await sleep(clock, closePaceMs);
         inBatch = 0;
       }
-      // It is acked, and its publisher may be among the last to go.
-      this.#parts.path.fanOut.flush();
       connection.shutDown();
       inBatch++;
     }

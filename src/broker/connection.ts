@@ -436,6 +436,8 @@ export class ClientConnection
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
     this.#accepted?.flush();
+    // It may be the last member of a group that a waiting broadcast is for.
+    this.#parts.path.fanOut.flush();
     this.#accepted?.subscribes.unsubscribe(request);
     this.#reading.spendFilters(request.filters.length);
   }

@@ -1,11 +1,11 @@
-// Hands messages to those who are connected. Where broadcasts follow each other, one waits a moment for
-// the next of its publisher, who has its ack by then: most of what a receiver costs is the write, for
-// one message as for sixty (docs/decisions/127-gathered-broadcasts.md).
+// Hands messages to those who are connected. A burst for very many of them, and what follows it
+// closely, waits a moment for more of its publisher, who has its acks by then: a write costs about
+// as much for one message as for sixty (docs/decisions/127-gathered-broadcasts.md).
 //
-// Keeps: what waits goes to those who matched when it came, before anything else of its publisher and
-// before any other broadcast. One run waits at most, and none that came by itself.
+// Keeps: what waits goes to those who matched when it came, before anything else of its publisher
+// and before any other broadcast. One run waits at most.
 
-import type { Cancel, Clock } from "../base/index.ts";
+import { type Cancel, type Clock, sleep } from "../base/index.ts";
 import { PublishRun, runFramesMax } from "../mqtt/index.ts";
 import type { Ttv } from "../store/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -16,10 +16,11 @@ import type { LiveMatch } from "./live-subscriptions.ts";
 export const broadcastReceiversMin = 500;
 /** About as many are served in a millisecond, their acks included. */
 const receiversPerMs = 60;
-/** Of the time that serving them takes. */
+/** A broadcast waits this share of the time that serving its receivers takes. */
 const waitShare = 1 / 8;
+/** A publisher that has not filled a run by then is too far away to be waited for. */
 const waitMsMax = 20;
-/** Of more the bytes cost as much as the write. */
+/** At this size a receiver's bytes cost as much as its write: to gather more gains little. */
 const gatheredBytesMax = 8 * 1024;
 
 export type FanOutParts = {
@@ -42,9 +43,11 @@ export class FanOut {
   #gathered: Gathered | undefined;
   /** A broadcast before this time follows the last one. */
   #busyUntilMs = 0;
+  #mayGather: boolean;
 
   constructor(parts: FanOutParts) {
     this.#parts = parts;
+    this.#mayGather = parts.mayGather;
   }
 
   deliver(matches: readonly LiveMatch[], message: Ttv, stored: boolean): void {
@@ -75,9 +78,19 @@ export class FanOut {
 
   /** Only who waits for acks sends more because of them. */
   #mayGetMore(frames: PublishRun): boolean {
-    const { clock, mayGather } = this.#parts;
-    if (!mayGather || frames.qos === 0 || !hasRoom(frames, frames)) return false;
-    return frames.count > 1 || clock.elapsedMs() < this.#busyUntilMs;
+    if (!this.#mayGather || frames.qos === 0 || !hasRoom(frames, frames)) return false;
+    return frames.count > 1 || this.#isBusy();
+  }
+
+  #isBusy(): boolean {
+    return this.#parts.clock.elapsedMs() < this.#busyUntilMs;
+  }
+
+  /** Nothing waits from now on. Resolves when receivers have had the time that waiting took them. */
+  async stop(): Promise<void> {
+    this.#mayGather = false;
+    this.flush();
+    if (this.#isBusy()) await sleep(this.#parts.clock, waitMsMax);
   }
 
   /** Before anything else of this publisher takes effect. */

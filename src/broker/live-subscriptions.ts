@@ -1,8 +1,8 @@
 // The live trie: who is to get a message by direct fan-out, now. Sessions in memory are served this
 // way alone; durable ones only with what is not stored.
 //
-// Invariants: a target appears once in a match, with all of its subscriptions that match; a match never
-// names a target that has left.
+// Invariants: a target appears once in a match, with all of its subscriptions that match; a new match
+// never names a target that has left.
 
 import { SlimMap } from "../base/index.ts";
 import type { LiveSubscriptions, LiveTarget, Subscription } from "../session/index.ts";

@@ -81,7 +81,7 @@ export interface LiveSubscriptions {
   removeAll(target: LiveTarget): void;
 }
 
-/** A session as the fan-out sees it. */
+/** A session as the fan-out sees it. It may be handed what matched just before it left. */
 export interface LiveTarget {
   readonly clientId: string;
   /**

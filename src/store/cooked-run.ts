@@ -55,7 +55,7 @@ export type CommittedRun = {
   readonly live: LiveOffers;
 };
 
-/** Where an append stands in its entry, up to its frame: those of its stream differ in the topic. */
+/** Where an append stands in its entry, up to its frame. Others of its stream differ in topic. */
 type Head = {
   readonly place: Place;
   readonly from: number;

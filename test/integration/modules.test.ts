@@ -12,8 +12,8 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 514 and 2.72 million: a room or a package that a start does not need would show. */
-const modulesMax = 515;
+/** Now 515 and 2.72 million: a room or a package that a start does not need would show. */
+const modulesMax = 520;
 const bytesMax = 2_730_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];

@@ -4,9 +4,10 @@ import fc from "fast-check";
 import { expect, test } from "vitest";
 import { SimClock } from "../../src/base/index.ts";
 import { createBrokerCounters } from "../../src/broker/counters.ts";
-import { broadcastReceiversMin, FanOut } from "../../src/broker/fan-out.ts";
+import { broadcastReceiversMin } from "../../src/broker/fan-out.ts";
 import type { LiveRun } from "../../src/broker/live-run.ts";
 import type { LiveMatch } from "../../src/broker/live-subscriptions.ts";
+import { PublishPath, type PublishPathParts } from "../../src/broker/publish-path.ts";
 import {
   decodeContextDefault,
   encodePacket,
@@ -56,10 +57,11 @@ function linesOf(run: PublishRun, publisher: string): string[] {
   });
 }
 
-async function play(bursts: readonly Burst[], mayGather: boolean): Promise<number> {
+function open(receivers: number, peers?: object) {
   const [clock, counters] = [new SimClock(), createBrokerCounters()];
-  const fanOut = new FanOut({ clock, counters, mayGather });
-  const [sent, got]: [string[], string[]] = [[], []];
+  const parts = { clock, counters, peers, store: {} } as unknown as PublishPathParts;
+  const { fanOut } = new PublishPath(parts);
+  const got: string[] = [];
   const receiver = (take: (run: LiveRun) => void): LiveMatch => {
     const deliverRun = (run: LiveRun): number => {
       take(run);
@@ -67,36 +69,69 @@ async function play(bursts: readonly Burst[], mayGather: boolean): Promise<numbe
     };
     return { target: { deliverRun } as unknown as LiveTarget, subscriptions: [] };
   };
-  const matches = new Array(broadcastReceiversMin).fill(receiver(() => undefined));
+  const matches = new Array(receivers).fill(receiver(() => undefined));
   matches[0] = receiver(({ frames, publisher }) => got.push(...linesOf(frames, publisher)));
-  for (const each of bursts) {
+  /** Resolves with what was published. */
+  const publish = async (each: Burst): Promise<string[]> => {
     const run = runOf(each);
-    sent.push(...linesOf(run, each.publisher));
+    const lines = linesOf(run, each.publisher);
     fanOut.deliverRun(matches, run, each.publisher);
     // The next read comes into the same memory.
     run.bytes.fill(0xff);
     await clock.advance(each.pauseMs);
-  }
+    return lines;
+  };
+  return { clock, counters, got, publish };
+}
+
+/** Resolves with how many messages joined others. */
+async function play(bursts: readonly Burst[]): Promise<number> {
+  const { clock, counters, got, publish } = open(broadcastReceiversMin);
+  const sent: string[] = [];
+  for (const each of bursts) sent.push(...(await publish(each)));
   await clock.advance(20);
   expect(got).toEqual(sent);
   return counters.broadcastsGathered;
 }
 
+const pair: Burst = {
+  publisher: "p",
+  version: 4,
+  qos: 1,
+  topics: ["a"],
+  count: 2,
+  sizeBytes: 0,
+  pauseMs: 0,
+};
 const bursts = fc.array(burst, { maxLength: 12, size: "max" });
 
 test("a receiver gets each frame of a broadcast once, as it came and in order", async () => {
   let gathered = 0;
   const property = fc.asyncProperty(bursts, async (all) => {
-    gathered += await play(all, true);
+    gathered += await play(all);
   });
   await fc.assert(property, { numRuns: amount(100, 300, 3000) });
   expect(gathered).toBeGreaterThan(0);
 });
 
 test("more frames than a run has places for are not gathered into one", async () => {
-  const tiny = { publisher: "p", version: 4, qos: 1, sizeBytes: 0, pauseMs: 0 } as const;
-  const counts = [370, 5, 370, 370];
-  const all = counts.map((count) => ({ ...tiny, topics: ["a"], count }) as Burst);
-  expect(await play(all, true)).toBe(375);
-  expect(await play(all, false)).toBe(0);
+  const all = [370, 5, 370, 370].map((count) => ({ ...pair, count }) as Burst);
+  expect(await play(all)).toBe(375);
+});
+
+test("a broadcast waits 20 ms at most, and all of its own time behind one that left early", async () => {
+  const { clock, got, publish } = open(100_000);
+  await publish(pair);
+  await clock.advance(15);
+  await publish({ ...pair, publisher: "q" });
+  await clock.advance(19);
+  expect(got).toHaveLength(2);
+  await clock.advance(2);
+  expect(got).toHaveLength(4);
+});
+
+test("nothing waits at a node that has peers: they get a message before its ack leaves", async () => {
+  const { got, publish } = open(broadcastReceiversMin, {});
+  await publish(pair);
+  expect(got).toHaveLength(2);
 });

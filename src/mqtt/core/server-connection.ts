@@ -264,8 +264,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     reasonCode: ReasonCode = reason.success,
     properties: Properties = noProperties,
   ): void {
-    if (this.#state === "ended") return;
-    this.#acks().complete(token, reasonCode, properties);
+    if (this.#state !== "ended") this.#acks().complete(token, reasonCode, properties);
   }
 
   /**
@@ -519,8 +518,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   #send(packet: Packet): void {
-    if (this.#state === "ended") return;
-    if (!this.#sender.send(packet)) this.#endTooSmall();
+    if (this.#state !== "ended" && !this.#sender.send(packet)) this.#endTooSmall();
   }
 
   #sendAck(first: number, packetId: number, reasonCode: ReasonCode, properties: Properties): void {

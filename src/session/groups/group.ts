@@ -223,8 +223,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   // -------------------------------------------------------------- messages come in
 
   deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
-    if (this.#connected.length === 0) return;
     if (stored && this.#comesByCursor(message)) return;
+    if (this.#connected.length === 0) {
+      this.#context.counters.groupMessagesDropped++;
+      return;
+    }
     if (this.#returned.hasLive) {
       this.#wait(message);
       return;

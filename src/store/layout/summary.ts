@@ -90,7 +90,7 @@ function numberKeysOf(batch: TtvBatch): Uint32Array {
   return keys.found();
 }
 
-/** Each key once, in no order. As integers of 32 bits with sign on their way: those are no objects. */
+/** Each key once, in no order. They are handed on with a sign, so that none is an object. */
 function keysOf(batch: TtvBatch): Uint32Array {
   const { topicCount, places } = batch;
   const keys = new KeySet(topicCount + varyingWords(batch));
@@ -104,7 +104,7 @@ function addTexts(keys: KeySet, texts: readonly string[]): void {
   if (texts.length > 1) keys.add(topicKey(texts) | 0);
 }
 
-/** The same keys, out of what the block's dictionary has just brought into the processor's cache. */
+/** The same keys, out of words that encoding the block has just fetched from memory. */
 function addPlace(keys: KeySet, place: Place): void {
   const words = place.words as readonly Word[];
   for (let level = 0; level < words.length; level++) keys.add(keyOf(words[level] as Word, level));

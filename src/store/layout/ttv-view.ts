@@ -88,7 +88,7 @@ export function varyingWords(batch: TtvBatch): number {
   const { topicCount, places } = batch;
   let count = 0;
   for (let topic = 0; topic < topicCount; topic++) {
-    // Who asks goes on with the words of places, where there are any.
+    // Callers read the words of places next, so those are fetched from memory only once.
     count += (places?.[topic]?.words ?? batch.varying(topic)).length;
   }
   return count;

@@ -1,4 +1,4 @@
-// Broadcasts that follow each other leave together, and nobody can tell but by the clock.
+// Broadcasts that follow each other leave together, in order and to those whom they were acked for.
 
 import { expect, test } from "vitest";
 import { broadcastReceiversMin } from "../../../src/broker/fan-out.ts";
@@ -171,9 +171,40 @@ test("a will stays behind what its client has published", async () => {
   expect(payloadsOf(first)).toEqual(["1", "2", "gone"]);
 });
 
-test("a broker that stops sends what it has acked", async () => {
-  const { world, first, publisher, burst } = await open();
+test("who unsubscribes meanwhile gets what was acked first, also as the last of a group", async () => {
+  const { world, reader, publisher, burst } = await open();
+  const filter = "$share/workers/all/x";
+  const member = await reader("member", filter);
   await burst(publisher, "1", "2");
-  await world.restart();
-  expect(payloadsOf(first)).toEqual(["1", "2"]);
+  member.take();
+  member.say({ type: "unsubscribe", packetId: 9, filters: [filter], properties: {} });
+  await world.advance();
+  expect(member.take()).toEqual([
+    "publish all/x 1 q1 #1",
+    "publish all/x 2 q1 #2",
+    "unsuback #9 0x00",
+  ]);
+});
+
+test("what waited for a group whose last member has gone is counted as dropped", async () => {
+  const { world, reader, publisher, burst } = await open();
+  const member = await reader("member", "$share/workers/all/x");
+  await burst(publisher, "1", "2");
+  member.disconnect();
+  await world.advance();
+  expect(world.broker.sessions).toHaveProperty("counters.groupMessagesDropped", 2);
+});
+
+test("a broker that stops leaves time to take what has waited, also through a small window", async () => {
+  const { world, publisher, burst } = await open();
+  const narrow = await world.connect("narrow", { properties: { receiveMaximum: 1 } });
+  narrow.autoAck = true;
+  narrow.subscribe("all/x");
+  await world.advance();
+  await burst(publisher, "1", "2", "3");
+  const closing = world.broker.close();
+  await world.advance(18);
+  await burst(publisher, "4", "5");
+  await world.clock.complete(closing);
+  expect(payloadsOf(narrow)).toEqual(["1", "2", "3", "4", "5"]);
 });
