@@ -2,7 +2,7 @@
 // one by one for targets that take no runs. Scratch of a publish path: valid during one call.
 
 import type { PublishRun } from "../mqtt/index.ts";
-import type { MessageRun } from "../session/index.ts";
+import type { MessageRun, RunMessage } from "../session/index.ts";
 import type { Ttv } from "../store/index.ts";
 
 export class LiveRun implements MessageRun {
@@ -50,7 +50,7 @@ export class LiveRun implements MessageRun {
     const made = this.#messages[index];
     if (made !== undefined) return made;
     const { frames, publisher } = this;
-    const message: Ttv = {
+    const message: RunMessage = {
       topic: frames.topicAt(index).text,
       timeUs: 0,
       publisher,
@@ -60,6 +60,7 @@ export class LiveRun implements MessageRun {
       expiryUs: 0,
       expiryOffset: 0,
       frame: frames.frame(index),
+      kept: undefined,
     };
     this.#messages[index] = message;
     return message;

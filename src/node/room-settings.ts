@@ -165,6 +165,7 @@ export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
     restartGraceMs: mqtt.restartGraceMs,
     memoryQueueMax: mqtt.memoryQueueMax,
     memoryQueueBytesMax: mqtt.memoryQueueBytesMax,
+    memoryQueueTotalBytesMax: mqtt.memoryQueueTotalBytesMax,
   };
 }
 

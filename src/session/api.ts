@@ -33,6 +33,9 @@ export interface MessageRun {
   frameBytes(index: number): number;
 }
 
+/** One of a run by itself. Others come between two sessions that keep it, so it carries their copy. */
+export type RunMessage = Ttv & { kept: Ttv | undefined };
+
 /** How the messages of a run are delivered: alike but for their ids. */
 export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
   /** By message, at QoS 1. */

@@ -4,6 +4,7 @@ import type { Clock, Logger } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";
 import type { LiveSubscriptions, WillPublisher } from "./api.ts";
 import type { Checkpointer } from "./checkpointer.ts";
+import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
@@ -23,6 +24,7 @@ export type SessionContext = {
   readonly counters: SessionCounters;
   readonly groups: Groups;
   readonly table: SessionTable;
+  readonly memoryQueues: MemoryQueues;
   /** One per state shard. */
   checkpointer(shard: MapShard): Checkpointer;
 };

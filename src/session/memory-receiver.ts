@@ -11,6 +11,7 @@ import { reachStates } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import { keepMessage } from "./core/kept-message.ts";
+import { QueueAccount } from "./core/memory-queues.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
 import type { InFlightSource } from "./core/records.ts";
@@ -44,8 +45,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   #shared: SharedMember | undefined;
   readonly #pumps: Pump;
   readonly #subscriptions = new SlimMap<string, Subscription>();
-  #waiting = new Queue<Waiting>();
-  #waitingBytes = 0;
+  readonly #waiting = new Queue<Waiting>();
+  readonly #account: QueueAccount;
   #turn: "live" | "retained" = "live";
   #stopped = false;
   /**
@@ -58,6 +59,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     this.#context = context;
     this.clientId = clientId;
     this.#link = link;
+    this.#account = new QueueAccount(context.memoryQueues);
     this.#outbound = createOutbound(context, this, link, new PacketIds());
     this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
     this.#jobs = new RetainedJobs(context, this);
@@ -179,7 +181,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     if (this.#stopped) return;
     this.#stopped = true;
     this.#jobs.stop();
-    this.#waiting = new Queue();
+    while (this.#waiting.size > 0) this.#shift();
     this.#context.live.removeAll(this);
     this.#shared?.stop();
   }
@@ -199,7 +201,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       if (this.#jobs.ready) this.#turn = "retained";
       return;
     }
-    this.#wait(message, choice);
+    // Sending may have ended it.
+    if (!this.#stopped) this.#wait(message, choice);
   }
 
   deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
@@ -212,26 +215,25 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     return this.#outbound.dispatchRun(run);
   }
 
-  #wait(message: Ttv, choice: Choice): void {
-    const { settings, counters, logger } = this.#context;
-    const bytes = this.#waitingBytes + message.frame.length;
-    const isFull =
-      this.#waiting.size >= settings.memoryQueueMax ||
-      (this.#waiting.size > 0 && bytes > settings.memoryQueueBytesMax);
-    if (isFull) {
-      counters.memoryQueueFull++;
-      logger.warn("session.memory_queue_full", {
-        clientId: this.clientId,
-        messages: this.#waiting.size,
-        bytes: this.#waitingBytes,
-      });
-      this.stop();
-      this.#link.end(quotaExceeded);
-      return;
-    }
-    this.#waitingBytes = bytes;
+  #wait(passing: Ttv, choice: Choice): void {
+    const message = keepMessage(passing);
     this.#mayHaveMore = true;
-    this.#waiting.push({ message: keepMessage(message), choice });
+    this.#waiting.push({ message, choice });
+    this.#account.add(message);
+    const limit = this.#account.limitPassed();
+    if (limit === undefined) return;
+    const { counters, logger } = this.#context;
+    const { count: messages, sizeBytes: bytes } = this.#account;
+    counters.memoryQueueFull++;
+    logger.warn("session.memory_queue_full", { clientId: this.clientId, messages, bytes, limit });
+    this.stop();
+    this.#link.end(quotaExceeded);
+  }
+
+  /** Nothing where it has stopped meanwhile. */
+  #shift(): void {
+    const first = this.#waiting.shift();
+    if (first !== undefined) this.#account.remove(first.message);
   }
 
   #send(message: Ttv, choice: Choice): "taken" | "wait" {
@@ -281,7 +283,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       const next = this.#waiting.first;
       if (next === undefined) break;
       if (!this.#sendWaiting(next)) break;
-      this.#waiting.shift();
+      this.#shift();
       if (this.#jobs.ready) this.#turn = "retained";
     }
   }
@@ -292,7 +294,6 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     } else if (this.#send(message, choice) === "wait") {
       return false;
     }
-    this.#waitingBytes -= message.frame.length;
     return true;
   }
 }

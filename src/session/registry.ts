@@ -24,6 +24,7 @@ import { Claiming } from "./claiming.ts";
 import { Closing } from "./closing.ts";
 import type { SessionContext } from "./context.ts";
 import { willAtConnect } from "./core/deadline.ts";
+import { MemoryQueues } from "./core/memory-queues.ts";
 import { decodeDue, decodeLive } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
@@ -142,6 +143,7 @@ export class SessionRegistry implements Sessions {
       settings,
       counters: this.counters,
       table: this.#table,
+      memoryQueues: new MemoryQueues(settings),
       checkpointer: (shard) => this.#checkpointer(shard),
       get groups(): Groups {
         return groups;

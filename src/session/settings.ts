@@ -51,6 +51,8 @@ export type SessionSettings = {
   /** Messages waiting for a window slot of an expiry-0 session; at the brim it ends with 0x97. */
   readonly memoryQueueMax: number;
   readonly memoryQueueBytesMax: number;
+  /** Memory of all such queues together, those of shared groups included. */
+  readonly memoryQueueTotalBytesMax: number;
   /** Sessions ended by timers at the same time. */
   readonly timerJobsMax: number;
 };
@@ -79,6 +81,7 @@ export const sessionSettingsDefault: SessionSettings = {
   liveTopicsMax: 10_000,
   memoryQueueMax: 100_000,
   memoryQueueBytesMax: 16 * 1024 * 1024,
+  memoryQueueTotalBytesMax: 256 * 1024 * 1024,
   timerJobsMax: 16,
 };
 

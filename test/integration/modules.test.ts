@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 515 and 2.72 million: a room or a package that a start does not need would show. */
+/** Now 516 and 2.73 million: a room or a package that a start does not need would show. */
 const modulesMax = 520;
-const bytesMax = 2_730_000;
+const bytesMax = 2_760_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

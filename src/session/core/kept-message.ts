@@ -1,6 +1,7 @@
 // Messages that outlive the call that brought them.
 
 import type { Ttv } from "../../store/index.ts";
+import type { RunMessage } from "../api.ts";
 
 let keptFrom: Ttv | undefined;
 let keptFrame: Buffer | undefined;
@@ -10,12 +11,20 @@ let kept: Ttv | undefined;
  * A copy that outlives the call. Many sessions keep the same message one after the other: they
  * share the last copy. The frame is compared too, in case the caller fills one object again.
  */
-export function keepMessage(message: Ttv): Ttv {
+export function keepMessage(message: Ttv | RunMessage): Ttv {
+  if ("kept" in message) {
+    message.kept ??= copyOf(message);
+    return message.kept;
+  }
   if (message === keptFrom && message.frame === keptFrame && kept !== undefined) return kept;
-  const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = message;
-  const frame = Buffer.from(message.frame);
-  kept = { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
+  kept = copyOf(message);
   keptFrom = message;
   keptFrame = message.frame;
   return kept;
+}
+
+function copyOf(message: Ttv): Ttv {
+  const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = message;
+  const frame = Buffer.from(message.frame);
+  return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
 }

@@ -7,6 +7,7 @@
 import { Queue } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
+import { QueueAccount } from "../core/memory-queues.ts";
 import type { Assignment } from "./assignments.ts";
 
 /** Bodies read at a time. */
@@ -27,9 +28,9 @@ export class Returned {
   #sorted: Assignment[] | undefined;
   readonly #bodies = new Map<Assignment, Ttv>();
   /** Those that came back are older than those that wait for room. */
-  #liveSent = new Queue<Ttv>();
-  #liveUnsent = new Queue<Ttv>();
-  #liveBytes = 0;
+  readonly #liveSent = new Queue<Ttv>();
+  readonly #liveUnsent = new Queue<Ttv>();
+  readonly #live: QueueAccount;
   #reading = false;
 
   /** `ready`: bodies have come, or may be asked for again. */
@@ -37,18 +38,15 @@ export class Returned {
     this.#context = context;
     this.#group = group;
     this.#ready = ready;
+    this.#live = new QueueAccount(context.memoryQueues);
   }
 
   get size(): number {
-    return this.#stored.size + this.#liveCount;
+    return this.#stored.size + this.#live.count;
   }
 
   get hasLive(): boolean {
-    return this.#liveCount > 0;
-  }
-
-  get #liveCount(): number {
-    return this.#liveSent.size + this.#liveUnsent.size;
+    return this.#live.count > 0;
   }
 
   add(assignment: Assignment): void {
@@ -57,16 +55,9 @@ export class Returned {
   }
 
   addLive(message: Ttv, sent: boolean): void {
-    const { settings, counters } = this.#context;
     this.#liveOf(sent).push(message);
-    this.#liveBytes += message.frame.length;
-    const isOver = (): boolean =>
-      this.#liveCount > settings.memoryQueueMax ||
-      (this.#liveCount > 1 && this.#liveBytes > settings.memoryQueueBytesMax);
-    while (isOver()) {
-      this.#takeLive();
-      counters.groupMessagesDropped++;
-    }
+    this.#live.add(message);
+    while (this.#live.limitPassed() !== undefined) this.#dropOldest();
   }
 
   remove(assignment: Assignment): void {
@@ -94,7 +85,7 @@ export class Returned {
   putBack({ message, assignment, sent }: NextReturned): void {
     if (assignment === undefined) {
       this.#liveOf(sent).unshift(message);
-      this.#liveBytes += message.frame.length;
+      this.#live.add(message);
       return;
     }
     this.#stored.add(assignment);
@@ -104,10 +95,12 @@ export class Returned {
 
   /** Nobody is connected any more: what is not stored goes with the last who might have taken it. */
   dropLive(): void {
-    this.#context.counters.groupMessagesDropped += this.#liveCount;
-    this.#liveSent = new Queue();
-    this.#liveUnsent = new Queue();
-    this.#liveBytes = 0;
+    while (this.hasLive) this.#dropOldest();
+  }
+
+  #dropOldest(): void {
+    this.#takeLive();
+    this.#context.counters.groupMessagesDropped++;
   }
 
   /** Drops everything; how many there were. */
@@ -127,7 +120,7 @@ export class Returned {
     const sent = this.#liveSent.size > 0;
     const message = this.#liveOf(sent).shift();
     if (message === undefined) return undefined;
-    this.#liveBytes -= message.frame.length;
+    this.#live.remove(message);
     return { message, assignment: undefined, sent };
   }
 

@@ -114,3 +114,19 @@ test.each(kinds)(
     }
   },
 );
+
+test("sessions that keep the messages of a run share one copy of each", async () => {
+  const sessions = { memoryQueueTotalBytesMax: 100_000 };
+  const world = await BrokerWorld.start({ isWhole: true, sessions });
+  for (let n = 0; n < 4; n++) {
+    const stalled = await world.connect(`s${n}`, { properties: { receiveMaximum: 1 } });
+    stalled.subscribe("t");
+  }
+  const publisher = await world.connect("publisher");
+  // Half of the limit holds 37 of these for all four, or 13 for each by itself.
+  const payload = "x".repeat(600);
+  publisher.say(...Array.from({ length: 30 }, (_, n) => publishing("t", payload, { id: n + 1 })));
+  await world.advance();
+  expect(world.broker.counters.publishesQos1).toBe(30);
+  expect(world.events("session.memory_queue_full")).toEqual([]);
+});

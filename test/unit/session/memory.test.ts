@@ -117,3 +117,76 @@ describe("an expiry-0 session", () => {
     expect(s.pubcomp(1)).toBe(0x82);
   });
 });
+
+describe("the queues of all sessions in memory", () => {
+  const settings = { memoryQueueTotalBytesMax: 100_000 };
+  const payload = "x".repeat(600);
+
+  async function stalled(world: World, name: string, filter: string) {
+    const client = await world.client(name).connect({ expiryS: 0, receiveMaximum: 1 });
+    await client.subscribe(filter, { qos: 1 });
+    return client;
+  }
+
+  /** Messages to `t` until a session is ended. */
+  async function fill(world: World): Promise<number> {
+    const before = world.sessions.counters.memoryQueueFull;
+    for (let n = 0; n < 1000; n++) {
+      if (world.sessions.counters.memoryQueueFull > before) return n;
+      await world.publish("p", "t", payload);
+    }
+    return Number.POSITIVE_INFINITY;
+  }
+
+  test("have one limit: who holds more than its share ends, and who holds little stays", async () => {
+    const world = await World.start({ settings });
+    const [hog, modest] = [await stalled(world, "hog", "h"), await stalled(world, "modest", "m")];
+    for (let n = 0; n < 45; n++) await world.publish("p", "h", payload);
+    for (let n = 0; n < 15; n++) await world.publish("p", "m", payload);
+    expect(world.sessions.counters.memoryQueueFull).toBe(0);
+    await world.publish("p", "h", payload);
+    expect(hog.take().at(-1)).toBe("end 0x97");
+    expect(modest.take()).not.toContain("end 0x97");
+  });
+
+  test("never hold more than the limit, however modest each was when it grew", async () => {
+    const world = await World.start({ settings });
+    let heldCount = 0;
+    for (let n = 1; n <= 40 && world.sessions.counters.memoryQueueFull === 0; n++) {
+      await stalled(world, `s${n}`, `t${n}`);
+      const count = Math.max(1, Math.floor(48 / n));
+      for (let sent = 0; sent <= count; sent++) await world.publish("p", `t${n}`, payload);
+      heldCount += count;
+    }
+    expect(heldCount).toBeGreaterThan(90);
+    expect(heldCount).toBeLessThan(115);
+  });
+
+  test("count a message once, however many of them hold it", async () => {
+    const world = await World.start({ settings });
+    for (let n = 0; n < 4; n++) await stalled(world, `s${n}`, "t");
+    // Each by itself would be 13.
+    expect(await fill(world)).toBeGreaterThan(35);
+  });
+
+  test("get back what was sent, and what was held for sessions and groups that have gone", async () => {
+    const world = await World.start({ settings });
+    await stalled(world, "first", "t");
+    const count = await fill(world);
+    const reader = await stalled(world, "reader", "r");
+    const member = await stalled(world, "member", "$share/g/r");
+    for (let n = 0; n < 20; n++) await world.publish("p", "r", payload);
+    for (let id = 1; id <= 20; id++) reader.puback(id);
+    await member.drop();
+    await stalled(world, "second", "t");
+    expect(await fill(world)).toBe(count);
+  });
+
+  test("count those of shared groups, which drop their oldest", async () => {
+    const world = await World.start({ settings });
+    await stalled(world, "member", "$share/g/t");
+    for (let n = 0; n < 100; n++) await world.publish("p", "t", payload);
+    expect(world.sessions.counters.groupMessagesDropped).toBeGreaterThan(45);
+    expect(world.sessions.counters.groupMessagesDropped).toBeLessThan(55);
+  });
+});

@@ -173,6 +173,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     min: 64 * kib,
     max: gib,
   }),
+  memoryQueueTotalBytesMax: size({
+    doc: "Memory of all these queues. Above half of it, one with more than an equal share is full.",
+    reload: "restart",
+    fallback: "256MiB",
+    min: 64 * kib,
+    max: 64 * gib,
+  }),
   storeQos0: flag({
     doc: "Whether QoS 0 messages are stored for durable sessions.",
     reload: "restart",
