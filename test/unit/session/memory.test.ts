@@ -140,6 +140,12 @@ describe("the queues of all sessions in memory", () => {
 
   test("have one limit: who holds more than its share ends, and who holds little stays", async () => {
     const world = await World.start({ settings });
+    // Queues that have gone take no share.
+    for (let n = 0; n < 10; n++) {
+      const former = await stalled(world, "former", "f");
+      for (const text of ["sent", "waits"]) await world.publish("p", "f", text);
+      await former.drop();
+    }
     const [hog, modest] = [await stalled(world, "hog", "h"), await stalled(world, "modest", "m")];
     for (let n = 0; n < 45; n++) await world.publish("p", "h", payload);
     for (let n = 0; n < 15; n++) await world.publish("p", "m", payload);
