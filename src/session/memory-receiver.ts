@@ -11,7 +11,7 @@ import { reachStates } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import { keepMessage } from "./core/kept-message.ts";
-import { QueueAccount } from "./core/memory-queues.ts";
+import { type MemoryQueueLimits, QueueAccount } from "./core/memory-queues.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
 import type { InFlightSource } from "./core/records.ts";
@@ -59,7 +59,9 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     this.#context = context;
     this.clientId = clientId;
     this.#link = link;
-    this.#account = new QueueAccount(context.memoryQueues);
+    this.#account = new QueueAccount(context.memoryQueues, () =>
+      this.#endFull("memoryQueueTotalBytesMax"),
+    );
     this.#outbound = createOutbound(context, this, link, new PacketIds());
     this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
     this.#jobs = new RetainedJobs(context, this);
@@ -219,9 +221,13 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     const message = keepMessage(passing);
     this.#mayHaveMore = true;
     this.#waiting.push({ message, choice });
-    this.#account.add(message);
+    this.#account.add(message, choice.identifiers.length);
     const limit = this.#account.limitPassed();
-    if (limit === undefined) return;
+    if (limit === undefined) this.#context.memoryQueues.relieve();
+    else this.#endFull(limit);
+  }
+
+  #endFull(limit: keyof MemoryQueueLimits): void {
     const { counters, logger } = this.#context;
     const { count: messages, sizeBytes: bytes } = this.#account;
     counters.memoryQueueFull++;
@@ -233,7 +239,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   /** Nothing where it has stopped meanwhile. */
   #shift(): void {
     const first = this.#waiting.shift();
-    if (first !== undefined) this.#account.remove(first.message);
+    if (first !== undefined) this.#account.remove(first.message, first.choice.identifiers.length);
   }
 
   #send(message: Ttv, choice: Choice): "taken" | "wait" {

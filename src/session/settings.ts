@@ -110,7 +110,8 @@ export function createSessionCounters() {
     groupsClaimed: "times that this node of a cluster began to deal for a shared group",
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",
-    groupMessagesDropped: "messages of shared groups that nobody was left to take",
+    groupMessagesDropped:
+      "messages of shared groups that nobody was left to take, or no queue had room for",
     memoryQueueFull: "expiry-0 sessions ended because their queue was full",
     subscriptionsRefused:
       "subscriptions refused by subscriptionsMax, subscriptionBytesMax or quota",

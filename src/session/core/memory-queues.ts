@@ -1,9 +1,8 @@
 // What waits in memory for sessions and groups that keep nothing: limits of each queue, and one of all
 // together (docs/decisions/128-memory-queues.md). What happens at the brim is up to a queue's owner.
 //
-// Keeps: a message counts once, however many queues hold it. Above half of the total a queue may have
-// an equal share of that half, so that those who do not read meet the brim and others do not. One
-// message is admitted whatever its size.
+// Keeps: a message counts once, however many queues hold it. Above the total the longest queues give
+// way, whichever has grown last: who does not read cannot have those ended who hold less.
 
 import type { Ttv } from "../../store/index.ts";
 
@@ -16,26 +15,46 @@ export type MemoryQueueLimits = {
 /** Of the heap, beside its frame: a place in a queue, and a message. */
 const placeBytes = 112;
 const messageBytes = 256;
+/** Of a subscription identifier, in an array that grew by pushes. */
+const identifierBytes = 12;
+/** Of the total, after a relief: the next search for the longest queues is far away. */
+const relievedShare = 3 / 4;
 
 /** Of a node. */
 export class MemoryQueues {
   readonly limits: MemoryQueueLimits;
   sizeBytes = 0;
   /** Those that hold something. */
-  queueCount = 0;
+  readonly holders = new Set<QueueAccount>();
   readonly #places = new Map<Ttv, number>();
+  #isRelieving = false;
 
   constructor(limits: MemoryQueueLimits) {
     this.limits = limits;
   }
 
-  count(message: Ttv, places: 1 | -1): void {
+  count(message: Ttv, identifierCount: number, places: 1 | -1): void {
     const before = this.#places.get(message) ?? 0;
     const after = before + places;
     if (after === 0) this.#places.delete(message);
     else this.#places.set(message, after);
     const isAlone = before === 0 || after === 0;
-    this.sizeBytes += places * (placeBytes + (isAlone ? messageBytes + message.frame.length : 0));
+    const sharedBytes = isAlone ? messageBytes + message.frame.length : 0;
+    this.sizeBytes += places * (placeBytes + identifierCount * identifierBytes + sharedBytes);
+  }
+
+  /** May end any session in memory: call it where a delivery may end its own. */
+  relieve(): void {
+    const bytesMax = this.limits.memoryQueueTotalBytesMax;
+    if (this.sizeBytes <= bytesMax || this.#isRelieving) return;
+    this.#isRelieving = true;
+    try {
+      for (const queue of [...this.holders].sort((a, b) => b.heapBytes - a.heapBytes)) {
+        while (queue.count > 0 && this.sizeBytes > relievedShare * bytesMax) queue.giveWay();
+      }
+    } finally {
+      this.#isRelieving = false;
+    }
   }
 }
 
@@ -44,34 +63,41 @@ export class QueueAccount {
   count = 0;
   /** Of its frames. */
   sizeBytes = 0;
+  /** REQUIRES: removes at least one message. */
+  readonly giveWay: () => void;
   readonly #all: MemoryQueues;
+  #identifierCount = 0;
 
-  constructor(all: MemoryQueues) {
+  constructor(all: MemoryQueues, giveWay: () => void) {
     this.#all = all;
+    this.giveWay = giveWay;
   }
 
-  add(message: Ttv): void {
-    if (this.count++ === 0) this.#all.queueCount++;
+  /** As if no other queue held its messages. */
+  get heapBytes(): number {
+    const fixedBytes = this.count * (placeBytes + messageBytes);
+    return this.sizeBytes + fixedBytes + this.#identifierCount * identifierBytes;
+  }
+
+  add(message: Ttv, identifierCount = 0): void {
+    if (this.count++ === 0) this.#all.holders.add(this);
     this.sizeBytes += message.frame.length;
-    this.#all.count(message, 1);
+    this.#identifierCount += identifierCount;
+    this.#all.count(message, identifierCount, 1);
   }
 
-  remove(message: Ttv): void {
-    if (--this.count === 0) this.#all.queueCount--;
+  remove(message: Ttv, identifierCount = 0): void {
+    if (--this.count === 0) this.#all.holders.delete(this);
     this.sizeBytes -= message.frame.length;
-    this.#all.count(message, -1);
+    this.#identifierCount -= identifierCount;
+    this.#all.count(message, identifierCount, -1);
   }
 
-  /** The limit that it is above, if any. */
+  /** The limit of one queue that it is above, if any. One message may have any size. */
   limitPassed(): keyof MemoryQueueLimits | undefined {
-    const { limits, sizeBytes: totalBytes, queueCount } = this.#all;
+    const { limits } = this.#all;
     if (this.count <= 1) return undefined;
     if (this.count > limits.memoryQueueMax) return "memoryQueueMax";
-    if (this.sizeBytes > limits.memoryQueueBytesMax) return "memoryQueueBytesMax";
-    const halfBytes = limits.memoryQueueTotalBytesMax / 2;
-    if (totalBytes <= halfBytes) return undefined;
-    const ownBytes = this.sizeBytes + this.count * (placeBytes + messageBytes);
-    const isWithin = totalBytes <= 2 * halfBytes && ownBytes <= halfBytes / queueCount;
-    return isWithin ? undefined : "memoryQueueTotalBytesMax";
+    return this.sizeBytes > limits.memoryQueueBytesMax ? "memoryQueueBytesMax" : undefined;
   }
 }

@@ -322,6 +322,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   #wait(message: Ttv): void {
     if (message.qos === 0) this.#context.counters.qos0Dropped++;
     else this.#returned.addLive(keepMessage(message), false);
+    this.#context.memoryQueues.relieve();
   }
 
   /** Stored messages come through the cursor, but for those from before there was one. */

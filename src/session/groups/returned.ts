@@ -38,7 +38,7 @@ export class Returned {
     this.#context = context;
     this.#group = group;
     this.#ready = ready;
-    this.#live = new QueueAccount(context.memoryQueues);
+    this.#live = new QueueAccount(context.memoryQueues, () => this.#dropOldest());
   }
 
   get size(): number {

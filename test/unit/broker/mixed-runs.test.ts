@@ -123,10 +123,10 @@ test("sessions that keep the messages of a run share one copy of each", async ()
     stalled.subscribe("t");
   }
   const publisher = await world.connect("publisher");
-  // Half of the limit holds 37 of these for all four, or 13 for each by itself.
+  // The limit holds 75 of these for all four, or 25 for each by itself.
   const payload = "x".repeat(600);
-  publisher.say(...Array.from({ length: 30 }, (_, n) => publishing("t", payload, { id: n + 1 })));
+  publisher.say(...Array.from({ length: 60 }, (_, n) => publishing("t", payload, { id: n + 1 })));
   await world.advance();
-  expect(world.broker.counters.publishesQos1).toBe(30);
+  expect(world.broker.counters.publishesQos1).toBe(60);
   expect(world.events("session.memory_queue_full")).toEqual([]);
 });

@@ -138,41 +138,46 @@ describe("the queues of all sessions in memory", () => {
     return Number.POSITIVE_INFINITY;
   }
 
-  test("have one limit: who holds more than its share ends, and who holds little stays", async () => {
+  test("have one limit: the longest ends, though it is another that grows", async () => {
     const world = await World.start({ settings });
-    // Queues that have gone take no share.
-    for (let n = 0; n < 10; n++) {
-      const former = await stalled(world, "former", "f");
-      for (const text of ["sent", "waits"]) await world.publish("p", "f", text);
-      await former.drop();
-    }
-    const [hog, modest] = [await stalled(world, "hog", "h"), await stalled(world, "modest", "m")];
-    for (let n = 0; n < 45; n++) await world.publish("p", "h", payload);
-    for (let n = 0; n < 15; n++) await world.publish("p", "m", payload);
-    expect(world.sessions.counters.memoryQueueFull).toBe(0);
-    await world.publish("p", "h", payload);
+    const [modest, hog] = [await stalled(world, "modest", "t"), await stalled(world, "hog", "h")];
+    for (let n = 0; n < 5; n++) await world.publish("p", "t", payload);
+    for (let n = 0; n < 80; n++) await world.publish("p", "h", payload);
+    expect(await fill(world)).toBeLessThan(25);
     expect(hog.take().at(-1)).toBe("end 0x97");
     expect(modest.take()).not.toContain("end 0x97");
   });
 
-  test("never hold more than the limit, however modest each was when it grew", async () => {
+  test("never hold more than the limit, though each has one message only", async () => {
     const world = await World.start({ settings });
-    let heldCount = 0;
-    for (let n = 1; n <= 40 && world.sessions.counters.memoryQueueFull === 0; n++) {
+    for (let n = 1; n <= 10; n++) {
       await stalled(world, `s${n}`, `t${n}`);
-      const count = Math.max(1, Math.floor(48 / n));
-      for (let sent = 0; sent <= count; sent++) await world.publish("p", `t${n}`, payload);
-      heldCount += count;
+      for (const text of ["sent", "x".repeat(30_000)]) await world.publish("p", `t${n}`, text);
+      expect(n - world.sessions.counters.memoryQueueFull).toBeLessThanOrEqual(3);
     }
-    expect(heldCount).toBeGreaterThan(90);
-    expect(heldCount).toBeLessThan(115);
+    expect(world.sessions.counters.memoryQueueFull).toBe(8);
+  });
+
+  test("count subscription identifiers, and get their memory back", async () => {
+    const world = await World.start({ settings });
+    const counts = [];
+    for (const name of ["first", "second"]) {
+      const client = await stalled(world, name, "t");
+      for (const [at, filter] of ["t", "+", "#", "t/#", "+/#"].entries()) {
+        await client.subscribe(filter, { qos: 1, identifier: at + 1 });
+      }
+      counts.push(await fill(world));
+    }
+    await stalled(world, "plain", "t");
+    expect(counts[1]).toBe(counts[0]);
+    expect(await fill(world)).toBeGreaterThan(counts[0]! + 3);
   });
 
   test("count a message once, however many of them hold it", async () => {
     const world = await World.start({ settings });
     for (let n = 0; n < 4; n++) await stalled(world, `s${n}`, "t");
-    // Each by itself would be 13.
-    expect(await fill(world)).toBeGreaterThan(35);
+    // Each by itself would be 26.
+    expect(await fill(world)).toBeGreaterThan(70);
   });
 
   test("get back what was sent, and what was held for sessions and groups that have gone", async () => {
@@ -191,8 +196,8 @@ describe("the queues of all sessions in memory", () => {
   test("count those of shared groups, which drop their oldest", async () => {
     const world = await World.start({ settings });
     await stalled(world, "member", "$share/g/t");
-    for (let n = 0; n < 100; n++) await world.publish("p", "t", payload);
-    expect(world.sessions.counters.groupMessagesDropped).toBeGreaterThan(45);
-    expect(world.sessions.counters.groupMessagesDropped).toBeLessThan(55);
+    for (let n = 0; n < 110; n++) await world.publish("p", "t", payload);
+    expect(world.sessions.counters.groupMessagesDropped).toBeGreaterThan(22);
+    expect(world.sessions.counters.groupMessagesDropped).toBeLessThan(30);
   });
 });

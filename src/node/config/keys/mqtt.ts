@@ -174,7 +174,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   memoryQueueTotalBytesMax: size({
-    doc: "Memory of all these queues. Above half of it, one with more than an equal share is full.",
+    doc: "Memory of all these queues. Above it the longest count as full, until a quarter is free.",
     reload: "restart",
     fallback: "256MiB",
     min: 64 * kib,
