@@ -3,6 +3,9 @@
 import type { Ttv } from "../../store/index.ts";
 import type { RunMessage } from "../api.ts";
 
+/** Of the heap: its object and that of its frame. */
+const objectBytes = 256;
+
 let keptFrom: Ttv | undefined;
 let keptFrame: Buffer | undefined;
 let kept: Ttv | undefined;
@@ -21,6 +24,11 @@ export function keepMessage(message: Ttv | RunMessage): Ttv {
   keptFrom = message;
   keptFrame = message.frame;
   return kept;
+}
+
+/** What a kept message takes of memory, at most: its texts may have two bytes to a character. */
+export function keptBytes({ frame, topic, publisher }: Ttv): number {
+  return objectBytes + frame.length + 2 * (topic.length + publisher.length);
 }
 
 function copyOf(message: Ttv): Ttv {

@@ -5,6 +5,7 @@
 // way, whichever has grown last: who does not read cannot have those ended who hold less.
 
 import type { Ttv } from "../../store/index.ts";
+import { keptBytes } from "./kept-message.ts";
 
 export type MemoryQueueLimits = {
   readonly memoryQueueMax: number;
@@ -12,9 +13,8 @@ export type MemoryQueueLimits = {
   readonly memoryQueueTotalBytesMax: number;
 };
 
-/** Of the heap, beside its frame: a place in a queue, and a message. */
+/** Of the heap: a place in a queue. */
 const placeBytes = 112;
-const messageBytes = 256;
 /** Of a subscription identifier, in an array that grew by pushes. */
 const identifierBytes = 12;
 /** Of the total, after a relief: the next search for the longest queues is far away. */
@@ -39,8 +39,8 @@ export class MemoryQueues {
     if (after === 0) this.#places.delete(message);
     else this.#places.set(message, after);
     const isAlone = before === 0 || after === 0;
-    const sharedBytes = isAlone ? messageBytes + message.frame.length : 0;
-    this.sizeBytes += places * (placeBytes + identifierCount * identifierBytes + sharedBytes);
+    const sharedBytes = isAlone ? keptBytes(message) : 0;
+    this.sizeBytes += places * (placeBytesOf(identifierCount) + sharedBytes);
   }
 
   /** May end any session in memory: call it where a delivery may end its own. */
@@ -63,33 +63,28 @@ export class QueueAccount {
   count = 0;
   /** Of its frames. */
   sizeBytes = 0;
+  /** As if no other queue held its messages. */
+  heapBytes = 0;
   /** REQUIRES: removes at least one message. */
   readonly giveWay: () => void;
   readonly #all: MemoryQueues;
-  #identifierCount = 0;
 
   constructor(all: MemoryQueues, giveWay: () => void) {
     this.#all = all;
     this.giveWay = giveWay;
   }
 
-  /** As if no other queue held its messages. */
-  get heapBytes(): number {
-    const fixedBytes = this.count * (placeBytes + messageBytes);
-    return this.sizeBytes + fixedBytes + this.#identifierCount * identifierBytes;
-  }
-
   add(message: Ttv, identifierCount = 0): void {
     if (this.count++ === 0) this.#all.holders.add(this);
     this.sizeBytes += message.frame.length;
-    this.#identifierCount += identifierCount;
+    this.heapBytes += placeBytesOf(identifierCount) + keptBytes(message);
     this.#all.count(message, identifierCount, 1);
   }
 
   remove(message: Ttv, identifierCount = 0): void {
     if (--this.count === 0) this.#all.holders.delete(this);
     this.sizeBytes -= message.frame.length;
-    this.#identifierCount -= identifierCount;
+    this.heapBytes -= placeBytesOf(identifierCount) + keptBytes(message);
     this.#all.count(message, identifierCount, -1);
   }
 
@@ -100,4 +95,8 @@ export class QueueAccount {
     if (this.count > limits.memoryQueueMax) return "memoryQueueMax";
     return this.sizeBytes > limits.memoryQueueBytesMax ? "memoryQueueBytesMax" : undefined;
   }
+}
+
+function placeBytesOf(identifierCount: number): number {
+  return placeBytes + identifierCount * identifierBytes;
 }

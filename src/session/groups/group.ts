@@ -375,7 +375,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     this.#pumpScheduled = true;
     this.#context.clock.soon(() => {
       this.#pumpScheduled = false;
-      if (!this.#closed) this.#pump();
+      if (this.#closed) return;
+      this.#pump();
+      // What has come back and found no room waits too, though nothing more may be published.
+      this.#context.memoryQueues.relieve();
     });
   }
 

@@ -173,6 +173,33 @@ describe("the queues of all sessions in memory", () => {
     expect(await fill(world)).toBeGreaterThan(counts[0]! + 3);
   });
 
+  test.each([
+    ["topics", "p", `long/${"t".repeat(5000)}`],
+    ["names of publishers", "p".repeat(5000), "long/t"],
+  ])("count %s, also to find the longest", async (_what, publisher, topic) => {
+    const world = await World.start({ settings });
+    const [modest, hog] = [await stalled(world, "m", "t"), await stalled(world, "h", "long/+")];
+    for (let n = 0; n < 20; n++) await world.publish("p", "t", payload);
+    for (let n = 0; n < 10; n++) await world.publish(publisher, topic, "x");
+    expect(hog.take().at(-1)).toBe("end 0x97");
+    expect(modest.take()).not.toContain("end 0x97");
+  });
+
+  test("keep their limit when members leave and give back what they had in flight", async () => {
+    const world = await World.start({ settings });
+    const keeper = await stalled(world, "keeper", "own");
+    await world.publish("p", "own", "fills its window");
+    for (let n = 0; n < 10; n++) {
+      await keeper.subscribe(`$share/g/t${n}`, { qos: 1 });
+      const passer = await stalled(world, "passer", `$share/g/t${n}`);
+      await world.publish("p", `t${n}`, "x".repeat(30_000));
+      await passer.drop();
+      await world.advance(1);
+    }
+    expect(world.sessions.counters.groupMessagesReturned).toBe(10);
+    expect(world.sessions.counters.groupMessagesDropped).toBe(8);
+  });
+
   test("count a message once, however many of them hold it", async () => {
     const world = await World.start({ settings });
     for (let n = 0; n < 4; n++) await stalled(world, `s${n}`, "t");
