@@ -352,6 +352,16 @@ export function asBuffer(bytes: Uint8Array): Buffer {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
+/**
+ * A copy for what is kept long. `Buffer.from` cuts a small one out of a slab of Node's pool, and all
+ * of that slab lives as long as the copy does. This takes about a microsecond more.
+ */
+export function unpooledCopy(bytes: Uint8Array): Buffer {
+  const copy = Buffer.allocUnsafeSlow(bytes.length);
+  copy.set(bytes);
+  return copy;
+}
+
 /** Eight big-endian bytes of a non-negative safe integer: keys that sort by number. */
 export function u64Key(value: number): Buffer {
   if (!isUint53(value)) outOfRange("u64", value);

@@ -1,7 +1,7 @@
 // From a CONNECT packet to what the session room is asked, and to what CONNACK says. Pure: nothing of
 // a CONNECT that is refused here has taken effect.
 
-import type { Random } from "../base/index.ts";
+import { type Random, unpooledCopy } from "../base/index.ts";
 import {
   type ConnectPacket,
   createFrame,
@@ -80,7 +80,7 @@ function willOf(will: NonNullable<ConnectPacket["will"]>): Will {
     retain,
     delayS: willDelayS,
     version: frame.version,
-    frame: frame.bytes,
+    frame: unpooledCopy(frame.bytes),
     messageExpiryS: properties.messageExpiryS,
     expiryOffset: frame.expiryOffset,
   };

@@ -54,9 +54,12 @@ const entryOverheadBytes = 250;
 /** What a page takes beside its entries and its name, as measured. */
 const pageOverheadBytes = 350;
 
+/** Of Node's buffer pool. Frames of a page lie side by side: the first and the last keep others alive. */
+const slabBytes = 8 * 1024;
+
 /** An empty page counts too, and its name: a filter may be as long as a message. */
 function pageBytes({ page }: KeptPage, name: string): number {
-  let bytes = pageOverheadBytes + 2 * name.length;
+  let bytes = pageOverheadBytes + 2 * name.length + Math.min(2, page.entries.length) * slabBytes;
   for (const { message } of page.entries) {
     bytes += message.frame.length + 4 * message.topic.length + entryOverheadBytes;
   }

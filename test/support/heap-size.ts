@@ -70,3 +70,9 @@ function ask(
     socket.send(JSON.stringify({ id, method, params }));
   });
 }
+
+/** Of all the memory that these are parts of. */
+export function bytesKeptAlive(parts: readonly Uint8Array[]): number {
+  const wholes = new Set(parts.map(({ buffer }) => buffer));
+  return [...wholes].reduce((sum, { byteLength }) => sum + byteLength, 0);
+}

@@ -8,7 +8,13 @@
 
 import { toError } from "../../base/index.ts";
 import { createFrame } from "../../mqtt/index.ts";
-import type { Delivery, SessionLink } from "../../session/index.ts";
+import {
+  type Delivery,
+  keepMessage,
+  keptBytes,
+  leavePool,
+  type SessionLink,
+} from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import { hookPublishOf } from "./content.ts";
 import type { Decided, Forwarded, HookRunner } from "./runner.ts";
@@ -62,7 +68,7 @@ export class ForwardGate implements SessionLink {
       this.#await(Promise.resolve(decided));
       return "sent";
     }
-    if (this.#bytes + message.frame.length > this.#parts.bytesMax) {
+    if (this.#bytes + keptBytes(message) > this.#parts.bytesMax) {
       this.#isFull = true;
       return "full";
     }
@@ -100,9 +106,11 @@ export class ForwardGate implements SessionLink {
     return decided instanceof Promise ? decided.then(verdictOf) : verdictOf(decided);
   }
 
-  #wait(message: Ttv, delivery: Delivery): void {
-    this.#waiting.push({ message: keptOf(message), delivery: { ...delivery } });
-    this.#bytes += message.frame.length;
+  #wait(lent: Ttv, delivery: Delivery): void {
+    const message = keepMessage(lent);
+    leavePool(message);
+    this.#waiting.push({ message, delivery: { ...delivery } });
+    this.#bytes += keptBytes(message);
   }
 
   #await(decided: Promise<Verdict>): void {
@@ -156,7 +164,7 @@ export class ForwardGate implements SessionLink {
 
   #leave(how: "sent" | "refused"): void {
     const { message, delivery } = this.#waiting.shift() as Waiting;
-    this.#bytes -= message.frame.length;
+    this.#bytes -= keptBytes(message);
     if (how === "refused" && delivery.qos > 0) this.#parts.complete(delivery);
   }
 }
@@ -166,11 +174,4 @@ function changed(message: Ttv, content: HookPublish | undefined): Ttv {
   const { topic, timeUs, publisher, qos, retain, expiryUs } = message;
   const { bytes: frame, expiryOffset } = createFrame(content);
   return { topic, timeUs, publisher, form: "v5", qos, retain, expiryUs, expiryOffset, frame };
-}
-
-/** A message is only lent, and may look its fields up when it is asked for them. */
-function keptOf(message: Ttv): Ttv {
-  const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = message;
-  const frame = Buffer.from(message.frame);
-  return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
 }

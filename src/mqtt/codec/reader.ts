@@ -5,6 +5,7 @@
 // is an ordinary character. Bytes handed out are copies, numbers and strings own nothing.
 
 import { isUtf8 } from "node:buffer";
+import { unpooledCopy } from "../../base/index.ts";
 import { malformed, mqttErrors } from "../errors.ts";
 import { reason } from "./reasons.ts";
 
@@ -96,22 +97,23 @@ export class PacketReader {
     return decodeText(this.#bytes, start, start + length, what);
   }
 
+  /** With memory of its own: what came with CONNECT lives as long as the connection. */
   binary(what: string): Buffer {
-    return this.#copy(this.u16(what), what);
+    return unpooledCopy(this.#view(this.u16(what), what));
   }
 
   /** All that is left, which may be nothing. */
   rest(): Buffer {
-    return this.#copy(this.remaining, "rest");
+    return Buffer.from(this.#view(this.remaining, "rest"));
   }
 
   expectEnd(what: string): void {
     if (this.remaining > 0) throw malformed(`${what} is followed by ${this.remaining} stray bytes`);
   }
 
-  #copy(size: number, what: string): Buffer {
+  #view(size: number, what: string): Buffer {
     const start = this.#take(size, what);
-    return Buffer.from(this.#bytes.subarray(start, start + size));
+    return this.#bytes.subarray(start, start + size);
   }
 
   #take(size: number, what: string): number {

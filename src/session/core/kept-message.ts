@@ -1,5 +1,7 @@
-// Messages that outlive the call that brought them.
+// Messages that outlive the call that brought them. A small frame is copied into a slab of Node's
+// buffer pool, which is cheap and keeps the whole slab alive: who keeps many for long has them leave it.
 
+import { unpooledCopy } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { RunMessage } from "../api.ts";
 
@@ -24,6 +26,12 @@ export function keepMessage(message: Ttv | RunMessage): Ttv {
   keptFrom = message;
   keptFrame = message.frame;
   return kept;
+}
+
+/** Gives its frame memory of its own, for all who share it. REQUIRES: it came from `keepMessage`. */
+export function leavePool(message: { frame: Buffer }): void {
+  const { frame } = message;
+  if (frame.buffer.byteLength > frame.length) message.frame = unpooledCopy(frame);
 }
 
 /** What a kept message takes of memory, at most: its texts may have two bytes to a character. */

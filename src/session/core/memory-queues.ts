@@ -2,10 +2,12 @@
 // together (docs/decisions/128-memory-queues.md). What happens at the brim is up to a queue's owner.
 //
 // Keeps: a message counts once, however many queues hold it. Above the total the longest queues give
-// way, whichever has grown last: who does not read cannot have those ended who hold less.
+// way, whichever has grown last: who does not read cannot have those ended who hold less. Slabs of Node's
+// buffer pool that frames keep alive are no larger than their messages counted at the last sweep, but
+// for those begun since.
 
 import type { Ttv } from "../../store/index.ts";
-import { keptBytes } from "./kept-message.ts";
+import { keptBytes, leavePool } from "./kept-message.ts";
 
 export type MemoryQueueLimits = {
   readonly memoryQueueMax: number;
@@ -19,6 +21,8 @@ const placeBytes = 112;
 const identifierBytes = 12;
 /** Of the total, after a relief: the next search for the longest queues is far away. */
 const relievedShare = 3 / 4;
+/** Of slabs begun between two sweeps: what waits for a moment hardly ever meets one. */
+const unsweptBytesMax = 16 * 1024 * 1024;
 
 /** Of a node. */
 export class MemoryQueues {
@@ -28,6 +32,8 @@ export class MemoryQueues {
   readonly holders = new Set<QueueAccount>();
   readonly #places = new Map<Ttv, number>();
   #isRelieving = false;
+  #lastSlab: ArrayBufferLike | undefined;
+  #unsweptBytes = 0;
 
   constructor(limits: MemoryQueueLimits) {
     this.limits = limits;
@@ -41,6 +47,38 @@ export class MemoryQueues {
     const isAlone = before === 0 || after === 0;
     const sharedBytes = isAlone ? keptBytes(message) : 0;
     this.sizeBytes += places * (placeBytesOf(identifierCount) + sharedBytes);
+    if (before === 0) this.#noteSlab(message.frame);
+  }
+
+  #noteSlab({ buffer, length }: Buffer): void {
+    if (buffer === this.#lastSlab || buffer.byteLength === length) return;
+    this.#lastSlab = buffer;
+    this.#unsweptBytes += buffer.byteLength;
+    if (this.#unsweptBytes > unsweptBytesMax) this.#sweep();
+  }
+
+  /** Messages leave slabs of which they use little. Those of one slab came one after the other. */
+  #sweep(): void {
+    this.#unsweptBytes = 0;
+    let slab: ArrayBufferLike | undefined;
+    let unpaidBytes = 0;
+    const neighbours: Ttv[] = [];
+    const finishSlab = (): void => {
+      if (unpaidBytes > 0) neighbours.forEach(leavePool);
+      neighbours.length = 0;
+    };
+    for (const message of this.#places.keys()) {
+      const { buffer, length } = message.frame;
+      if (buffer !== slab) {
+        if (buffer.byteLength === length) continue;
+        finishSlab();
+        slab = buffer;
+        unpaidBytes = buffer.byteLength;
+      }
+      neighbours.push(message);
+      unpaidBytes -= keptBytes(message);
+    }
+    finishSlab();
   }
 
   /** May end any session in memory: call it where a delivery may end its own. */
@@ -58,7 +96,7 @@ export class MemoryQueues {
   }
 }
 
-/** Of one queue. REQUIRES: all that is added is removed. */
+/** Of one queue. REQUIRES: all that is added came from `keepMessage`, and is removed. */
 export class QueueAccount {
   count = 0;
   /** Of its frames. */

@@ -15,7 +15,7 @@ import type { Delivery, MessageRun } from "../api.ts";
 import { isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
-import { keepMessage } from "./kept-message.ts";
+import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
 import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
 import { type Manner, PlainSender } from "./plain-sender.ts";
@@ -321,12 +321,14 @@ export class Outbound {
       subscriptionIds: identifiers,
     } as const;
     if (this.blocked) {
-      const size = message.frame.length;
+      const size = keptBytes(message);
       const admitted =
         this.#queuedQos0Bytes === 0 || this.#queuedQos0Bytes + size <= this.#bytesMax;
       if (!admitted) return "wait";
       this.#queuedQos0Bytes += size;
-      this.#queue.push({ kind: "qos0", message: keepMessage(message), delivery });
+      const kept = keepMessage(message);
+      leavePool(kept);
+      this.#queue.push({ kind: "qos0", message: kept, delivery });
       return "taken";
     }
     const result = this.#outlet.publish(message, delivery);
@@ -422,7 +424,7 @@ export class Outbound {
       if (result === "full") return false;
       this.#outlet.count(result === "sent" ? "delivered" : "tooLargeDropped");
     }
-    this.#queuedQos0Bytes -= item.message.frame.length;
+    this.#queuedQos0Bytes -= keptBytes(item.message);
     return true;
   }
 

@@ -27,7 +27,7 @@ import {
   type Question,
   type ShardSummary,
 } from "./questions.ts";
-import { keptTtv, RecentTtvs } from "./recent.ts";
+import { RecentTtvs } from "./recent.ts";
 
 /** Where the replicas of log shards are. */
 export interface Whereabouts {
@@ -332,7 +332,7 @@ export class PlacedLog implements ShardSource {
     if (this.#recent !== undefined) return this.#recent;
     const recent = new RecentTtvs(this.dispatchedUs);
     this.#recent = recent;
-    this.log.live.tap = (ttv) => recent.add(keptTtv(ttv));
+    this.log.live.tap = (ttv) => recent.add(ttv);
     return recent;
   }
 

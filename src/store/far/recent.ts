@@ -3,6 +3,7 @@
 //
 // Keeps: it has every TTV above `afterUs` that was dispatched. At the brim the oldest go.
 
+import { unpooledCopy } from "../../base/index.ts";
 import type { DeliverableTtv } from "../api.ts";
 import { firstAfter } from "../core/by-time.ts";
 import { sparseTtvsMax } from "../sparse/batch.ts";
@@ -12,6 +13,8 @@ import { type Page, pageBytesMax, pageBytesOf } from "./questions.ts";
 const recentBytesMax = 4 * 1024 * 1024;
 /** The object, its reference and its texts. */
 const ttvOverheadBytes = 256;
+/** Frames lie side by side, as they go in the order they came. In Node's pool each could keep 8 KiB. */
+const chunkBytes = 64 * 1024;
 
 export class RecentTtvs {
   #afterUs: number;
@@ -19,6 +22,8 @@ export class RecentTtvs {
   /** Those before it are gone. */
   #first = 0;
   #sizeBytes = 0;
+  #chunk = Buffer.alloc(0);
+  #chunkUsedBytes = 0;
 
   constructor(afterUs: number) {
     this.#afterUs = afterUs;
@@ -28,11 +33,23 @@ export class RecentTtvs {
     return this.#afterUs;
   }
 
-  /** Takes it over, with its frame. */
+  /** Copies it. */
   add(ttv: DeliverableTtv): void {
     while (this.#sizeBytes > recentBytesMax) this.#dropFirst();
-    this.#ttvs.push(ttv);
+    this.#ttvs.push(withFrame(ttv, this.#copy(ttv.frame)));
     this.#sizeBytes += sizeOf(ttv);
+  }
+
+  #copy(frame: Buffer): Buffer {
+    if (frame.length > chunkBytes / 8) return unpooledCopy(frame);
+    if (this.#chunkUsedBytes + frame.length > this.#chunk.length) {
+      this.#chunk = Buffer.allocUnsafeSlow(chunkBytes);
+      this.#chunkUsedBytes = 0;
+    }
+    const start = this.#chunkUsedBytes;
+    this.#chunk.set(frame, start);
+    this.#chunkUsedBytes += frame.length;
+    return this.#chunk.subarray(start, this.#chunkUsedBytes);
   }
 
   dropUntil(untilUs: number): void {
@@ -74,8 +91,11 @@ export class RecentTtvs {
 
 /** With a frame of its own. */
 export function keptTtv(ttv: DeliverableTtv): DeliverableTtv {
+  return withFrame(ttv, Buffer.from(ttv.frame));
+}
+
+function withFrame(ttv: DeliverableTtv, frame: Buffer): DeliverableTtv {
   const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, ref } = ttv;
-  const frame = Buffer.from(ttv.frame);
   return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame, ref };
 }
 

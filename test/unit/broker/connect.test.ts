@@ -1,9 +1,13 @@
 import { describe, expect, test, vi } from "vitest";
 import { CodedError } from "../../../src/base/index.ts";
+import type { Client } from "../../../src/broker/access.ts";
+import { connectRequestOf } from "../../../src/broker/connect-path.ts";
 import type { Broker } from "../../../src/broker/index.ts";
-import { encodePacket } from "../../../src/mqtt/index.ts";
+import { type ConnectPacket, encodePacket } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
+import { bytesKeptAlive } from "../../support/heap-size.ts";
 import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+import { client5, decodeOne } from "../mqtt/support.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const will = { topic: "will", payload: Buffer.from("gone"), qos: 1, retain: false } as const;
@@ -408,4 +412,29 @@ describe("a CONNECT that races an operator's end of its session", () => {
     await world.advance();
     expect([c.take(), world.broker.sessions.counts().durable]).toEqual([["connack 0x88"], 0]);
   });
+});
+
+test("what a connection keeps of its CONNECT keeps no slab of the buffer pool alive", () => {
+  const small = Buffer.from("small");
+  const sent: ConnectPacket = {
+    type: "connect",
+    level: 5,
+    bridge: false,
+    clientId: "c",
+    cleanStart: true,
+    keepAliveS: 0,
+    password: small,
+    will: { ...will, properties: { correlationData: small } },
+    properties: { authenticationMethod: "m", authenticationData: small },
+  };
+  const packet = decodeOne(encodePacket(sent, 5), client5) as ConnectPacket;
+  const connection = { client: { clientId: "c" } as Client, hasEnded: () => false };
+  const kept = [
+    packet.password!,
+    packet.properties.authenticationData!,
+    packet.will!.payload,
+    packet.will!.properties.correlationData!,
+    connectRequestOf(packet, connection, 0).will!.frame,
+  ];
+  expect(bytesKeptAlive(kept)).toBe(Buffer.concat(kept).length);
 });

@@ -2,6 +2,7 @@
 
 import { describe, expect, test } from "vitest";
 import type { ForwardChange } from "../../../src/broker/index.ts";
+import type { SessionRegistry } from "../../../src/session/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 
 const large = { payload: Buffer.alloc(200) };
@@ -87,4 +88,15 @@ describe.each([
       expect(second.take()).toEqual(["connack 0x00 present", "pubrel #1"]);
     },
   );
+});
+
+test("small messages that wait for a hook are bounded by the memory that they take", async () => {
+  const hooks = [{ authorizeForward: () => new Promise<boolean>(() => undefined) }];
+  const world = await BrokerWorld.start({ hooks, settings: { publishBytesMax: 30_000 } });
+  (await world.connect("s")).subscribe("a");
+  const p = await world.connect("p");
+  for (let n = 0; n < 1000; n++) p.publish("a", "x", { qos: 0 });
+  await world.advance();
+  const { counters } = world.broker.sessions as SessionRegistry;
+  expect(counters.qos0Dropped).toBeGreaterThan(880);
 });

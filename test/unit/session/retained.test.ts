@@ -471,6 +471,18 @@ test("pages of filters that nothing matches count against the cache with the len
   expect(retained.pageCount).toBeLessThan(60);
 });
 
+test("a page of one small message counts against the cache with the slab that it keeps", async () => {
+  const world = await World.start({ settings: { retainedCacheBytesMax: 100_000 } });
+  const retained = world.sessions.retained as RetainedStore;
+  await world.publish("p", "t", "x", { retain: true });
+  for (let countMax = 1; countMax <= 100; countMax++) {
+    let after: string | undefined;
+    do after = (await world.clock.complete(retained.readPage("+", after, countMax))).next;
+    while (after !== undefined);
+  }
+  expect(retained.pageCount).toBe(11);
+});
+
 test("a SUBSCRIBE reads only the shards that have something retained in its branch", async () => {
   const world = await World.start();
   await world.publish("p", "fleet/1/state", "before", { retain: true });

@@ -1,0 +1,86 @@
+// What waits for long keeps little more memory alive than is counted for it, whatever else was cut out
+// of Node's buffer pool meanwhile.
+
+import { expect, test } from "vitest";
+import { keepMessage } from "../../../src/session/core/kept-message.ts";
+import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-queues.ts";
+import { Outbound } from "../../../src/session/core/outbound.ts";
+import type { Outlet } from "../../../src/session/core/outlet.ts";
+import { PacketIds } from "../../../src/session/core/packet-ids.ts";
+import { sessionSettingsDefault } from "../../../src/session/index.ts";
+import type { Ttv } from "../../../src/store/index.ts";
+import { bytesKeptAlive } from "../../support/heap-size.ts";
+
+const mib = 1024 * 1024;
+
+function messageOf(text: string): Ttv {
+  const facts = { topic: "t", publisher: "p", form: "raw", qos: 1, retain: false } as const;
+  const frame = Buffer.alloc(text.length, text);
+  return { ...facts, timeUs: 0, expiryUs: 0, expiryOffset: 0, frame };
+}
+
+function createQueue() {
+  const account = new QueueAccount(new MemoryQueues(sessionSettingsDefault), () => undefined);
+  const add = (text: string): Ttv => {
+    const message = keepMessage(messageOf(text));
+    account.add(message);
+    return message;
+  };
+  const pass = (count: number): void => {
+    for (let n = 0; n < count; n++) account.remove(add("x".repeat(4000)));
+  };
+  return { account, add, pass };
+}
+
+const keptAlive = (messages: Ttv[]): number => bytesKeptAlive(messages.map(({ frame }) => frame));
+
+test("small frames that wait between large ones that pass do not keep a slab each", () => {
+  const { add, pass } = createQueue();
+  const texts = Array.from({ length: 8000 }, (_, n) => `${n}`);
+  const waiting = texts.map((text) => {
+    pass(2);
+    return add(text);
+  });
+  expect(keptAlive(waiting)).toBeLessThan(17 * mib);
+  expect(waiting.map(({ frame }) => `${frame}`)).toEqual(texts);
+});
+
+test("frames that fill their slabs are not copied again, until their neighbours have gone", () => {
+  const { account, add, pass } = createQueue();
+  // The first and the last share their slabs with others.
+  const waiting = Array.from({ length: 2200 }, () => add("x".repeat(100))).slice(100, -100);
+  const frames = waiting.map(({ frame }) => frame);
+  pass(5000);
+  expect(waiting.every(({ frame }, at) => frame === frames[at])).toBe(true);
+  const left = waiting.filter((_, at) => at % 100 === 50);
+  for (const message of waiting) if (!left.includes(message)) account.remove(message);
+  pass(5000);
+  expect(keptAlive(left)).toBe(left.length * 100);
+});
+
+test("QoS 0 behind a message that cannot leave is bounded by the memory that it takes", () => {
+  const sent: Ttv[] = [];
+  const publish = (message: Ttv) => {
+    sent.push(message);
+    return "sent";
+  };
+  const outlet = { publish, changed: () => undefined, count: () => undefined } as unknown as Outlet;
+  const limits = { countMax: 10, bytesMax: 30_000 };
+  const outbound = new Outbound({ outlet, ids: new PacketIds(), durable: true, ...limits });
+  const dispatch = (qos: 0 | 2) => {
+    const message = messageOf("x");
+    const choice = { qos, retain: false, identifiers: [], owed: false };
+    return outbound.dispatch({
+      message,
+      choice,
+      source: { kind: "retained", message },
+      dup: false,
+    });
+  };
+  dispatch(2);
+  const takenCount = Array.from({ length: 1000 }, () => dispatch(0)).indexOf("wait");
+  expect(takenCount).toBe(114);
+  outbound.committed(outbound.collect());
+  outbound.pump(0);
+  expect(keptAlive(sent.slice(1))).toBe(takenCount);
+});
