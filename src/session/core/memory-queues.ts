@@ -4,7 +4,7 @@
 // Keeps: a message counts once, however many queues hold it. Above the total the longest queues give
 // way, whichever has grown last: who does not read cannot have those ended who hold less. Slabs of Node's
 // buffer pool that frames keep alive are no larger than their messages counted at the last sweep, but
-// for those begun since.
+// for a fixed number.
 
 import type { Ttv } from "../../store/index.ts";
 import { keptBytes, leavePool } from "./kept-message.ts";
@@ -23,6 +23,8 @@ const identifierBytes = 12;
 const relievedShare = 3 / 4;
 /** Of slabs begun between two sweeps: what waits for a moment hardly ever meets one. */
 const unsweptBytesMax = 16 * 1024 * 1024;
+/** So few messages keep 8 MiB of slabs at most, and to ask a frame for its slab takes time. */
+const unwatchedMax = 1024;
 
 /** Of a node. */
 export class MemoryQueues {
@@ -47,7 +49,7 @@ export class MemoryQueues {
     const isAlone = before === 0 || after === 0;
     const sharedBytes = isAlone ? keptBytes(message) : 0;
     this.sizeBytes += places * (placeBytesOf(identifierCount) + sharedBytes);
-    if (before === 0) this.#noteSlab(message.frame);
+    if (before === 0 && this.#places.size > unwatchedMax) this.#noteSlab(message.frame);
   }
 
   #noteSlab({ buffer, length }: Buffer): void {

@@ -41,12 +41,14 @@ test("small frames that wait between large ones that pass do not keep a slab eac
     pass(2);
     return add(text);
   });
-  expect(keptAlive(waiting)).toBeLessThan(17 * mib);
+  expect(keptAlive(waiting)).toBeLessThan(25 * mib);
   expect(waiting.map(({ frame }) => `${frame}`)).toEqual(texts);
 });
 
 test("frames that fill their slabs are not copied again, until their neighbours have gone", () => {
   const { account, add, pass } = createQueue();
+  // Few messages are not swept.
+  for (let n = 0; n < 1024; n++) add("stays");
   // The first and the last share their slabs with others.
   const waiting = Array.from({ length: 2200 }, () => add("x".repeat(100))).slice(100, -100);
   const frames = waiting.map(({ frame }) => frame);
