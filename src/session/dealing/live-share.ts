@@ -3,13 +3,15 @@
 //
 // Keeps: a stored message is dealt here or by the cursor, never by both. Where this replica knows no
 // start of the group, the group may have begun a moment ago: the message waits for a barrier, and
-// those behind it wait in order, bounded: at the brim what comes is dropped and counted.
+// those behind it wait in order, bounded by itself and with all queues in memory: at the brim the
+// newest are dropped and counted. Were it the oldest, a slow barrier would come back to none of its own.
 
 import { sleep } from "../../base/index.ts";
 import type { Positions, Ttv } from "../../store/index.ts";
 import type { Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { keepMessage } from "../core/kept-message.ts";
+import { QueueAccount } from "../core/memory-queues.ts";
 import { SharedGroup } from "../groups/group.ts";
 import { type Member, sharedTopicFilter } from "../groups/member.ts";
 import { groupKeys } from "../keys.ts";
@@ -23,13 +25,17 @@ export class LiveShare extends SharedGroup {
   readonly #rows: GroupRows;
   readonly #startKey: string;
   readonly #waiting: Waiting[] = [];
-  #waitingBytes = 0;
+  readonly #account: QueueAccount;
+  /** Of the first that wait: they came before the barrier that is under way. */
+  #askedCount = 0;
+  #isDeciding = false;
 
   constructor(context: SessionContext, rows: GroupRows, name: string) {
     super(context, { name, filter: sharedTopicFilter(name) ?? name });
     this.#context = context;
     this.#rows = rows;
     this.#startKey = groupKeys(name).start;
+    this.#account = new QueueAccount(context.memoryQueues, () => this.#dropNewest());
   }
 
   /** A stored session cannot bind what was on its way when the group began: it gets it at QoS 1. */
@@ -41,16 +47,20 @@ export class LiveShare extends SharedGroup {
   override deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
     const start = stored ? this.#rows.start(this.#startKey) : undefined;
     const isKnown = !stored || start !== undefined;
-    const mayPass = this.#waiting.length === 0 || (!stored && message.qos === 0);
+    const mayPass = !this.#isDeciding || (!stored && message.qos === 0);
     if (isKnown && mayPass) return this.#deal({ message, stored }, start);
-    const { settings, counters } = this.#context;
-    const { memoryQueueMax, memoryQueueBytesMax } = settings;
-    if (this.#waiting.length >= memoryQueueMax || this.#waitingBytes > memoryQueueBytesMax) {
-      counters.groupMessagesDropped++;
-      return;
-    }
-    this.#waitingBytes += message.frame.length;
-    if (this.#waiting.push({ message: keepMessage(message), stored }) === 1) void this.#decide();
+    const kept = keepMessage(message);
+    this.#waiting.push({ message: kept, stored });
+    this.#account.add(kept);
+    if (this.#account.limitPassed() !== undefined) this.#dropNewest();
+    this.#context.memoryQueues.relieve();
+    if (!this.#isDeciding) void this.#decide();
+  }
+
+  #dropNewest(): void {
+    this.#account.remove((this.#waiting.pop() as Waiting).message);
+    this.#askedCount = Math.min(this.#askedCount, this.#waiting.length);
+    this.#context.counters.groupMessagesDropped++;
   }
 
   #deal({ message, stored }: Waiting, start: Positions | undefined): void {
@@ -64,8 +74,9 @@ export class LiveShare extends SharedGroup {
   /** Never rejects. */
   async #decide(): Promise<void> {
     const { store, clock, settings } = this.#context;
+    this.#isDeciding = true;
     while (this.#waiting.length > 0) {
-      const count = this.#waiting.length;
+      this.#askedCount = this.#waiting.length;
       // Without a quorum it is asked again, for as long as somebody is here.
       const found = await readStart(store, this.clientId).catch(() => "unknown" as const);
       const isOpen = found === "beginning" || found === "unknown";
@@ -73,11 +84,12 @@ export class LiveShare extends SharedGroup {
         await sleep(clock, settings.retryDelayMs);
         continue;
       }
-      for (const waiting of this.#waiting.slice(0, count)) {
-        this.#waitingBytes -= waiting.message.frame.length;
-        this.#deal(waiting, typeof found === "string" ? undefined : found);
-      }
-      this.#waiting.splice(0, count);
+      // Out of the account first: dealing may make queues give way, this one too.
+      const decided = this.#waiting.splice(0, this.#askedCount);
+      for (const { message } of decided) this.#account.remove(message);
+      const start = typeof found === "string" ? undefined : found;
+      for (const waiting of decided) this.#deal(waiting, start);
     }
+    this.#isDeciding = false;
   }
 }
