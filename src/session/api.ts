@@ -208,6 +208,8 @@ export interface Sessions {
   /** Detaches who is still attached (as `shutdown`) and commits everything. The store is next. */
   close(): Promise<void>;
   counts(): { readonly durable: number; readonly connected: number };
+  /** Of all queues in memory, as `memoryQueueTotalBytesMax` counts. */
+  readonly memoryQueuesBytes: number;
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where
    * that is not known, or reading all sessions is faster than reading these.

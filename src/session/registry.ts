@@ -302,6 +302,10 @@ export class SessionRegistry implements Sessions {
     return { durable, connected: this.#active.size };
   }
 
+  get memoryQueuesBytes(): number {
+    return this.#context.memoryQueues.sizeBytes;
+  }
+
   listMaybeOwed(shards: readonly number[]): Promise<string[] | undefined> {
     return this.#lookUp.listMaybeOwed(shards);
   }

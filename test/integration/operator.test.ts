@@ -99,6 +99,22 @@ describe("the admin port", () => {
       expect(metricsReference(text)).toBe(await readFile(page, "utf8"));
     }));
 
+  test("a gauge shows what waits in memory for a client that does not read", () =>
+    operated(async ({ url, broker }) => {
+      const waitingBytes = async (): Promise<number> => {
+        const text = await (await fetch(`${url}/metrics`)).text();
+        return Number(/^flagstone_session_memory_queues_bytes (\d+)$/m.exec(text)?.[1]);
+      };
+      const stalled = await connect(broker.port, "s", { properties: { receiveMaximum: 1 } });
+      stalled.handleMessage = () => undefined;
+      await stalled.subscribeAsync("t", { qos: 1 });
+      expect(await waitingBytes()).toBe(0);
+      const publisher = await connect(broker.port, "p");
+      for (let n = 0; n < 4; n++) await publisher.publishAsync("t", "x".repeat(10_000), { qos: 1 });
+      expect(Math.floor((await waitingBytes()) / 10_000)).toBe(3);
+      await Promise.all([stalled.endAsync(true), publisher.endAsync()]);
+    }));
+
   test("requests that are no HTTP, or far too large, harm nobody", () =>
     operated(async ({ url, broker, key }) => {
       const { connect: dial } = await import("node:net");

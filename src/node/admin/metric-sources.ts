@@ -113,6 +113,11 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
     ...optionalCounters("session", (broker.sessions as { counters?: unknown }).counters),
     gauge("clients_connected", "connections now", () => broker.counts().connections),
     gauge("sessions_durable", "durable sessions", () => broker.sessions.counts().durable),
+    gauge(
+      "session_memory_queues_bytes",
+      "what waits in memory for sessions and groups, as mqtt.memoryQueueTotalBytesMax counts it",
+      () => broker.sessions.memoryQueuesBytes,
+    ),
     gauge("live_filters", "filters served by direct fan-out", () => broker.counts().liveFilters),
   ];
 }
