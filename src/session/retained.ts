@@ -54,7 +54,7 @@ const entryOverheadBytes = 250;
 /** What a page takes beside its entries and its name, as measured. */
 const pageOverheadBytes = 350;
 
-/** Of Node's buffer pool. Frames of a page lie side by side: the first and the last keep others alive. */
+/** Of Node's buffer pool. The frames of a page lie side by side, and share one at each end. */
 const slabBytes = 8 * 1024;
 
 /** An empty page counts too, and its name: a filter may be as long as a message. */

@@ -1,5 +1,5 @@
 // Messages that outlive the call that brought them. A small frame is copied into a slab of Node's
-// buffer pool, which is cheap and keeps the whole slab alive: who keeps many for long has them leave it.
+// buffer pool, which is cheap and keeps the whole slab alive: what waits long has to leave it.
 
 import { unpooledCopy } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";

@@ -2,9 +2,9 @@
 // together (docs/decisions/128-memory-queues.md). What happens at the brim is up to a queue's owner.
 //
 // Keeps: a message counts once, however many queues hold it. Above the total the longest queues give
-// way, whichever has grown last: who does not read cannot have those ended who hold less. Slabs of Node's
-// buffer pool that frames keep alive are no larger than their messages counted at the last sweep, but
-// for a fixed number.
+// way, whichever has grown last: who does not read cannot have those ended who hold less.
+// But for a fixed number, the slabs of Node's buffer pool that frames keep alive are no larger than
+// what their messages counted at the last sweep.
 
 import type { Ttv } from "../../store/index.ts";
 import { keptBytes, leavePool } from "./kept-message.ts";

@@ -4,7 +4,7 @@
 // Keeps: a stored message is dealt here or by the cursor, never by both. Where this replica knows no
 // start of the group, the group may have begun a moment ago: the message waits for a barrier, and
 // those behind it wait in order, bounded by itself and with all queues in memory: at the brim the
-// newest are dropped and counted. Were it the oldest, a slow barrier would come back to none of its own.
+// newest are dropped and counted. Were it the oldest, a slow barrier would find none left to deal.
 
 import { sleep } from "../../base/index.ts";
 import type { Positions, Ttv } from "../../store/index.ts";
