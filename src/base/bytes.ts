@@ -305,16 +305,17 @@ export class ByteReader {
 
   #longVarint(): number {
     const start = this.#offset;
-    let value = 0;
-    let scale = 1;
-    for (;;) {
-      const byte = this.u8();
+    const buffer = this.#buffer;
+    for (let at = start, value = 0, scale = 1; scale < varintScaleMax; at++, scale *= 0x80) {
+      if (at >= buffer.length) throw bytesErrors.truncated({ need: 1, offset: at });
+      const byte = buffer[at] as number;
       value += (byte & 0x7f) * scale;
-      if (value > Number.MAX_SAFE_INTEGER) throw bytesErrors.varintOverflow({ offset: start });
-      if (byte < 0x80) return value;
-      scale *= 0x80;
-      if (scale >= varintScaleMax) throw bytesErrors.varintOverflow({ offset: start });
+      if (value > Number.MAX_SAFE_INTEGER) break;
+      if (byte >= 0x80) continue;
+      this.#offset = at + 1;
+      return value;
     }
+    throw bytesErrors.varintOverflow({ offset: start });
   }
 
   raw(size: number): Buffer {
@@ -331,7 +332,7 @@ export class ByteReader {
   string(): string {
     const size = this.varint();
     this.skip(size);
-    return this.#buffer.toString("utf8", this.#offset - size, this.#offset);
+    return this.#buffer.toString(undefined, this.#offset - size, this.#offset);
   }
 
   skip(size: number): void {

@@ -3,7 +3,8 @@
 
 import type { MapEntry, MapShard } from "../store/index.ts";
 
-const pageMax = 1000;
+/** So few that the rows of a page are collected young, also while all shards are listed at once. */
+const pageMax = 250;
 /** Of rows whose sizes are not known before. */
 const pageBytes = 1024 * 1024;
 const pageCountFirst = 4;

@@ -16,8 +16,8 @@ import { storeErrors } from "./errors.ts";
 /** First and longest wait between attempts. */
 const retryDelayMsMin = 100;
 const retryDelayMsMax = 5_000;
-/** Rows of one page of a scan. */
-const pageRows = 1_000;
+/** Rows of one page of a scan: so few that they are collected young. */
+const pageRows = 250;
 
 export type DurableKvParts = {
   readonly driver: KvDriver;

@@ -36,6 +36,18 @@ test("texts that are replaced or cleared give their memory back", () => {
   expect(column.sizeBytes).toBeLessThanOrEqual(2048);
 });
 
+test("a new page has room for texts like those before it, but not for huge ones", () => {
+  const roomAfter = (length: number): number => {
+    const column = new TextColumn();
+    for (let row = 0; row < 256; row++) column.set(row, "x".repeat(length));
+    const before = column.sizeBytes;
+    column.set(256, "x");
+    return column.sizeBytes - before;
+  };
+  expect(roomAfter(40)).toBeGreaterThanOrEqual(256 * 40);
+  expect(roomAfter(10_000)).toBeLessThan(20_000);
+});
+
 test("a list has what was added and not deleted, from none to many and back", () => {
   const random = new SeededRandom(1);
   const column = new ListColumn();

@@ -11,6 +11,8 @@ const pageRows = 1 << pageBits;
 /** Room behind a packing: so much, and a share of what is there. */
 const roomBytesMin = 512;
 const roomShare = 1 / 4;
+/** A new page has room for what the one before holds, up to this: else it is packed a dozen times. */
+const firstBytesMax = 16 * 1024;
 
 export class TextColumn {
   readonly #pages: Array<Page | undefined> = [];
@@ -32,7 +34,7 @@ export class TextColumn {
 
   set(row: number, text: string): void {
     const at = row >>> pageBits;
-    if (text !== "") this.#pages[at] ??= new Page();
+    if (text !== "") this.#pages[at] ??= new Page(this.#pages[at - 1]?.liveBytes ?? 0);
     this.#pages[at]?.set(spanOf(row), text);
   }
 }
@@ -44,9 +46,17 @@ function spanOf(row: number): number {
 class Page {
   /** Of each row: where it begins, and its bytes, negative where a unit has two. */
   readonly #spans = new Int32Array(2 * pageRows);
-  #bytes = Buffer.allocUnsafeSlow(roomBytesMin);
+  #bytes: Buffer;
   #endBytes = 0;
   #liveBytes = 0;
+
+  constructor(expectedBytes: number) {
+    this.#bytes = Buffer.allocUnsafeSlow(roomBytesMin + Math.min(expectedBytes, firstBytesMax));
+  }
+
+  get liveBytes(): number {
+    return this.#liveBytes;
+  }
 
   get sizeBytes(): number {
     return this.#bytes.length;
@@ -72,10 +82,12 @@ class Page {
   set(span: number, text: string): void {
     const isWide = isBeyondLatin1(text);
     const sizeBytes = isWide ? 2 * text.length : text.length;
-    this.#liveBytes += sizeBytes - Math.abs(this.#spans[span + 1] as number);
+    const replacedBytes = Math.abs(this.#spans[span + 1] as number);
+    this.#liveBytes += sizeBytes - replacedBytes;
     this.#spans[span + 1] = 0;
     const isFull = this.#endBytes + sizeBytes > this.sizeBytes;
-    if (isFull || this.sizeBytes > 4 * (this.#liveBytes + roomBytesMin)) this.#pack();
+    const isSparse = replacedBytes > 0 && this.sizeBytes > 4 * (this.#liveBytes + roomBytesMin);
+    if (isFull || isSparse) this.#pack();
     const bytes = this.#bytes;
     const start = this.#endBytes;
     if (isWide) bytes.write(text, start, "utf16le");

@@ -24,7 +24,8 @@ export function entriesOfBatch(record: LevelLogRecord): {
   entries: LevelEntry[];
   isWhole: boolean;
 } {
-  const { bytes, suspects } = record;
+  const { suspects } = record;
+  const bytes = Buffer.concat(record.pieces);
   const touches = (from: number, to: number): boolean =>
     suspects.some((suspect) => from < suspect.to && suspect.from < to);
   const nothing = { entries: [], isWhole: false };

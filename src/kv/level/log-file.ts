@@ -19,7 +19,8 @@ const typeLast = 4;
 export type Suspect = { readonly from: number; readonly to: number };
 
 export type LevelLogRecord = {
-  readonly bytes: Buffer;
+  /** Views of the file, to be joined by who wants its bytes. */
+  readonly pieces: readonly Buffer[];
   readonly suspects: readonly Suspect[];
   /** Offset in the file behind the record. */
   readonly endOffset: number;
@@ -74,8 +75,8 @@ function join(parts: readonly Fragment[]): LevelLogRecord {
     if (!isGood) suspects.push({ from: at, to: at + bytes.length });
     at += bytes.length;
   }
-  const bytes = Buffer.concat(parts.map((part) => part.bytes));
-  return { bytes, suspects, endOffset: (parts.at(-1) as Fragment).endOffset };
+  const pieces = parts.map((part) => part.bytes);
+  return { pieces, suspects, endOffset: (parts.at(-1) as Fragment).endOffset };
 }
 
 function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fragment> {

@@ -29,9 +29,9 @@ export function readManifest(log: LevelLog): LevelState | undefined {
   const tables = new Map<number, number>();
   const mentioned = new Set<number>();
   let logNumber: number | undefined;
-  for (const { bytes, suspects } of log.records) {
+  for (const { pieces, suspects } of log.records) {
     if (suspects.length > 0) return undefined;
-    const edit = readEdit(bytes);
+    const edit = readEdit(Buffer.concat(pieces));
     if (edit === undefined) return undefined;
     for (const number of edit.deleted) tables.delete(number);
     for (const [number, sizeBytes] of edit.added) {

@@ -65,8 +65,13 @@ export function encodeMapKeyIn(key: string, bytes: Buffer): Buffer {
   return bytes;
 }
 
+/** Of one call. A text in which something was replaced is a chain of pieces until it is read. */
+const scratch = Buffer.allocUnsafeSlow(256);
+
 export function decodeMapKey(bytes: Buffer): string {
-  return bytes.toString("utf8").replaceAll(separator, "/");
+  if (bytes.length > scratch.length) return bytes.toString("utf8").replaceAll(separator, "/");
+  for (let at = 0; at < bytes.length; at++) scratch[at] = bytes[at] || slash;
+  return scratch.toString(undefined, 0, bytes.length);
 }
 
 /** First position after `key` and everything below it. */

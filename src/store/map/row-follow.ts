@@ -7,6 +7,9 @@
 import type { Cancel } from "../../base/index.ts";
 import type { MapEntry, MapShard, MapWatcher } from "../api.ts";
 
+/** So few that the rows of a page are collected young, also while all shards are listed at once. */
+const pageMaxDefault = 250;
+
 export interface RowFollower {
   /** A row as it stands now. One that is known may come again, unchanged. */
   put(key: string, value: Buffer): void;
@@ -21,7 +24,7 @@ export async function followRows(
   shard: Pick<MapShard, "list" | "watch">,
   prefix: string,
   follower: RowFollower,
-  { pageMax = 1_000 }: { readonly pageMax?: number } = {},
+  { pageMax = pageMaxDefault }: { readonly pageMax?: number } = {},
 ): Promise<Cancel> {
   const follow = new RowFollow(shard, prefix, follower, pageMax);
   const cancel = shard.watch(prefix, follow);
