@@ -101,8 +101,9 @@ async function runOnce(scenario, broker, core, count, call = measuredCall) {
   if (!isSmoke) await settle();
   const found = { [scenario.name]: await call(scenario, broker, core, name, count) };
   const behind = peerScenarios.find((one) => one.name === scenario.next);
-  if (behind !== undefined) found[behind.name] = await call(behind, broker, core, name, count);
-  return found;
+  if (behind === undefined) return found;
+  if (behind.restsFirst && !isSmoke) await rested(broker.pid);
+  return { ...found, [behind.name]: await call(behind, broker, core, name, count) };
 }
 
 /** Warms the broker up and finds how many messages make a run of the wanted length. */

@@ -4,7 +4,7 @@
 // `rate` names the field of mqttload's result that counts; `atLeast` is the ratio that Flagstone is to
 // reach, to which peer, and by which scenario of that peer where it is another one; `atMost` bounds
 // figures of Flagstone's own. `countMax` keeps a run of a slow peer short; `warmCount` is of one more
-// run in Flagstone's warm-up.
+// run in Flagstone's warm-up. `restsFirst`: it begins when the broker has finished with the one before.
 
 const pairs = ["-P", "4", "-S", "4"];
 const fixed = ["-t", "%RUN/%i", "-f", "%RUN/%i"];
@@ -143,6 +143,8 @@ export const peerScenarios = [
     args: ["connect", "-j", "50", "-c", "0"],
     rate: "conn_per_s",
     countFlag: "-S",
+    // Else a broker that closes sessions behind their sockets would pay for that here.
+    restsFirst: true,
     atLeast: { ratio: 1.5, peer: "nats" },
   },
   {
