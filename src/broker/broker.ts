@@ -2,8 +2,8 @@
 // it stops. It builds the paths that connections share and owns the session room.
 //
 // Order at start: `load` (filters of stored sessions), then the store's own start, then `start`, then
-// connections. `close` goes the other way: nothing new is accepted, clients are told 0x8B in paced
-// batches, what was taken from them is finished, and the sessions commit.
+// connections. `close` goes the other way: nothing new is accepted, what was acked has a short time to
+// reach sessions in memory, clients are told 0x8B in paced batches, and the sessions commit.
 
 import {
   type ByteConnection,
@@ -18,7 +18,14 @@ import {
   sleep,
 } from "../base/index.ts";
 import { RunReader } from "../mqtt/index.ts";
-import type { LiveSubscriptions, Sessions, Will, WillPublisher } from "../session/index.ts";
+import {
+  type GroupPage,
+  type LiveSubscriptions,
+  type Sessions,
+  settlesWithin,
+  type Will,
+  type WillPublisher,
+} from "../session/index.ts";
 import type { Store } from "../store/index.ts";
 import { type AccessPort, allowAll, Rights } from "./access.ts";
 import { RightsService, type RightsSource } from "./acl/rights-service.ts";
@@ -86,6 +93,9 @@ const nothing: ConnectionHandlers = {
 };
 
 const drainTellMs = 1000;
+/** Between two looks at all connections, while a stop waits for their messages. */
+const deliveryLookMs = 10;
+const groupsPageMax = 1000;
 /** Longer than an election. */
 const strandedMs = 10_000;
 
@@ -364,23 +374,15 @@ export class Broker implements ConnectionOwner {
 
   async #close(): Promise<void> {
     const { clock } = this.#components;
-    const { closePaceMs, closeMsMax, lingerMs } = this.#settings;
+    const { lingerMs } = this.#settings;
     this.#overload.stop();
     this.#sys.stop();
     const tellNoMore = this.#tellWhatIsLeft();
+    // A member serves each client until its turn, which may be far off: the cluster goes on anyway.
+    if (this.#peers === undefined) for (const one of this.#connections) one.takeNoPublishes();
     const closing = this.#listeners.map((listener) => listener.close());
-    await Promise.all([this.#parts.path.fanOut.stop(), ...closing]);
-    const leastBatch = Math.ceil((this.#connections.size * closePaceMs) / closeMsMax);
-    const closeBatchMax = Math.max(this.#settings.closeBatchMax, leastBatch);
-    let inBatch = 0;
-    for (const connection of [...this.#connections]) {
-      if (inBatch >= closeBatchMax) {
-        await sleep(clock, closePaceMs);
-        inBatch = 0;
-      }
-      connection.shutDown();
-      inBatch++;
-    }
+    await Promise.all([this.#deliverTaken(), ...closing]);
+    await this.#letClientsGo();
     await Promise.race([this.#empty(), sleep(clock, lingerMs)]);
     for (const connection of this.#connections) connection.destroy();
     await Promise.race([this.#parts.path.idle(), sleep(clock, lingerMs)]);
@@ -388,6 +390,51 @@ export class Broker implements ConnectionOwner {
     this.#peers?.close();
     this.#parts.turn.stop();
     tellNoMore();
+  }
+
+  /** Until nothing that was taken would be lost with a connection; `closeDeliveryMs` at most. */
+  async #deliverTaken(): Promise<void> {
+    const { clock, path, settings } = this.#parts;
+    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs;
+    path.fanOut.flush();
+    await settlesWithin(clock, settings.closeDeliveryMs, path.idle());
+    while (clock.elapsedMs() < untilMs && this.#hasUndelivered())
+      await sleep(clock, deliveryLookMs);
+  }
+
+  #hasUndelivered(): boolean {
+    for (const one of this.#connections) if (one.memorySession?.unfinishedCount) return true;
+    return this.#countWaitingInGroups() > 0;
+  }
+
+  /** In those that keep nothing. */
+  #countWaitingInGroups(): number {
+    let count = 0;
+    for (let after: string | undefined = ""; after !== undefined; ) {
+      const page = { after, countMax: groupsPageMax };
+      const { groups, next }: GroupPage = this.sessions.sharedGroups.list({ backlog: true }, page);
+      for (const { durable, returned } of groups) if (!durable) count += returned;
+      after = next;
+    }
+    return count;
+  }
+
+  /** In paced batches. First those who await acks: none shall leave for a subscriber that has gone. */
+  async #letClientsGo(): Promise<void> {
+    const { clock, logger } = this.#components;
+    const { closePaceMs, closeMsMax } = this.#settings;
+    const all = [...this.#connections].sort((a, b) => Number(b.awaitsAcks) - Number(a.awaitsAcks));
+    const leastBatch = Math.ceil((all.length * closePaceMs) / closeMsMax);
+    const closeBatchMax = Math.max(this.#settings.closeBatchMax, leastBatch);
+    const undelivered = { clients: 0, messages: this.#countWaitingInGroups() };
+    for (const [index, connection] of all.entries()) {
+      if (index > 0 && index % closeBatchMax === 0) await sleep(clock, closePaceMs);
+      const count = connection.memorySession?.unfinishedCount ?? 0;
+      if (count > 0) undelivered.clients++;
+      undelivered.messages += count;
+      connection.shutDown();
+    }
+    if (undelivered.messages > 0) logger.warn("broker.stopped_undelivered", undelivered);
   }
 
   /** Each second, for who waits for the end. Returns the end of it. */

@@ -88,6 +88,7 @@ export class ClientConnection
   /** PUBLISHes since the last charge to the rates. */
   #published = 0;
   #isPaced = false;
+  #takesPublishes = true;
   /** The broker ends it, and lets the session stay. */
   #leaves: "shutdown" | "moved" | undefined;
   #cancelLinger: Cancel | undefined;
@@ -135,6 +136,16 @@ export class ClientConnection
 
   get isDurable(): boolean {
     return this.#accepted?.session.durable ?? false;
+  }
+
+  /** Some of what it has published is not answered yet. */
+  get awaitsAcks(): boolean {
+    return this.#core.acksOwed > 0;
+  }
+
+  /** What it publishes from now on stays unanswered, and its own. It is read on, for its acks. */
+  takeNoPublishes(): void {
+    this.#takesPublishes = false;
   }
 
   /** The broker stops. */
@@ -369,6 +380,10 @@ export class ClientConnection
     if (qos === 0) counters.publishesQos0++;
     else if (qos === 1) counters.publishesQos1++;
     else counters.publishesQos2++;
+    if (!this.#takesPublishes) {
+      counters.publishesAtStop++;
+      return;
+    }
     if (qos === 0 && this.#parts.isSheddingQos0()) {
       counters.qos0Shed++;
       return;
@@ -383,7 +398,7 @@ export class ClientConnection
 
   takesRuns(qos: 0 | 1): boolean {
     if (this.#accepted?.takesRuns !== true || this.#tap.isWatched) return false;
-    return qos > 0 || !this.#parts.isSheddingQos0();
+    return this.#takesPublishes && (qos > 0 || !this.#parts.isSheddingQos0());
   }
 
   wayOf(topic: KnownTopic, qos: 0 | 1): object | undefined {

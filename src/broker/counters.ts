@@ -38,6 +38,7 @@ export function createBrokerCounters() {
     publishesHeld: "PUBLISHes held back because they could not be stored at once",
     publishesRefused: "PUBLISHes at QoS 1 and 2 refused because they could not be stored",
     publishesAbandoned: "PUBLISHes not acknowledged because their connection ended first",
+    publishesAtStop: "PUBLISHes neither taken nor acknowledged because the broker was stopping",
     qos0Unstored: "QoS 0 PUBLISHes not stored or not retained because the store took none",
     qos0Shed: "QoS 0 PUBLISHes dropped because the broker was overloaded",
     ratePauses: "times that a client was not read because it, its address or all were too fast",

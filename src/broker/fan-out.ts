@@ -5,7 +5,7 @@
 // Keeps: what waits goes to those who matched when it came, before anything else of its publisher
 // and before any other broadcast. One run waits at most.
 
-import { type Cancel, type Clock, sleep } from "../base/index.ts";
+import type { Cancel, Clock } from "../base/index.ts";
 import { PublishRun, runFramesMax } from "../mqtt/index.ts";
 import type { Ttv } from "../store/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -43,11 +43,9 @@ export class FanOut {
   #gathered: Gathered | undefined;
   /** A broadcast before this time follows the last one. */
   #busyUntilMs = 0;
-  #mayGather: boolean;
 
   constructor(parts: FanOutParts) {
     this.#parts = parts;
-    this.#mayGather = parts.mayGather;
   }
 
   deliver(matches: readonly LiveMatch[], message: Ttv, stored: boolean): void {
@@ -78,19 +76,8 @@ export class FanOut {
 
   /** Only who waits for acks sends more because of them. */
   #mayGetMore(frames: PublishRun): boolean {
-    if (!this.#mayGather || frames.qos === 0 || !hasRoom(frames, frames)) return false;
-    return frames.count > 1 || this.#isBusy();
-  }
-
-  #isBusy(): boolean {
-    return this.#parts.clock.elapsedMs() < this.#busyUntilMs;
-  }
-
-  /** Nothing waits from now on. Resolves when receivers have had the time that waiting took them. */
-  async stop(): Promise<void> {
-    this.#mayGather = false;
-    this.flush();
-    if (this.#isBusy()) await sleep(this.#parts.clock, waitMsMax);
+    if (!this.#parts.mayGather || frames.qos === 0 || !hasRoom(frames, frames)) return false;
+    return frames.count > 1 || this.#parts.clock.elapsedMs() < this.#busyUntilMs;
   }
 
   /** Before anything else of this publisher takes effect. */

@@ -92,10 +92,14 @@ export class PublishPath implements WillPublisher {
     return this.#parts.rights.may("publish", client, topic);
   }
 
+  /** Whether a message at this QoS is stored where somebody wants it. */
+  mayStore(qos: Qos): boolean {
+    return qos > 0 || this.#parts.storeQos0;
+  }
+
   /** Whether a plain publish would be stored. */
   isWanted(topic: string | NotedTopic, qos: Qos): boolean {
-    const { store, storeQos0 } = this.#parts;
-    return (qos > 0 || storeQos0) && store.interest.wants(topic);
+    return this.mayStore(qos) && this.#parts.store.interest.wants(topic);
   }
 
   /** One object for all that is stored, else its subscribers; undefined for what is refused. */

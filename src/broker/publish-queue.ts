@@ -8,8 +8,8 @@
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
 // - Else plain publishes go by the read (stored-batch.ts); whatever else comes is behind a batch.
-// - `blocked` says that the client must not be read.
-// - Nothing is appended behind a message that has failed until its client is told so.
+// - Nothing is appended behind a message that has failed until its client is told so, nor behind an
+//   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
 // it, as with one that is refused then, all that waits behind: the client sends them again, in order.
 
@@ -26,7 +26,7 @@ import { PublishEffects } from "./publish-effects.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
 import type { PublishPlan } from "./publish-plan.ts";
-import { type Publish, type Release, writes } from "./publish-step.ts";
+import { isKept, type Publish, type Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
 import { hasPassed, isOnItsWay, isWaiting, type Step, StepLine } from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
@@ -57,6 +57,7 @@ export class PublishQueue implements StoreWaitOwner {
     parts.path.register(owner.client.clientId, this);
   }
 
+  /** The client must not be read. */
   get blocked(): boolean {
     return this.#isBlocked;
   }
@@ -187,6 +188,7 @@ export class PublishQueue implements StoreWaitOwner {
     if (this.#batch?.admits(run) === false) this.flush();
     if (run.qos === 0 || !path.takesBatches || this.#isStuck() || this.#isEnded) return false;
     if (this.#steps.isUnsettled || path.store.refusalOf(run.topic.text) !== undefined) return false;
+    if (this.#steps.mayOvertake(run)) return false;
     const token = this.#owner.oweRun(run);
     if (token === undefined) return false;
     let batch = this.#batch;
@@ -249,6 +251,7 @@ export class PublishQueue implements StoreWaitOwner {
 
   #add(step: Publish): void {
     this.#steps.add(step);
+    if (!isKept(step) && this.#parts.path.mayStore(step.message.qos)) this.#steps.noteUnkept(step);
     if (step.plan !== undefined) {
       if (this.#mayWrite(step)) {
         this.#write(step);
@@ -280,7 +283,7 @@ export class PublishQueue implements StoreWaitOwner {
     const plan = step.plan as PublishPlan;
     if (!step.isDecided && path.mustDecide(step.message, plan)) {
       this.#decide(step, plan);
-    } else if (this.#steps.isUnsettled) {
+    } else if (this.#steps.isUnsettled || this.#steps.wouldOvertake(step)) {
       this.#steps.move(step, "behind");
     } else {
       this.#record(step, plan);
@@ -321,7 +324,7 @@ export class PublishQueue implements StoreWaitOwner {
       if (step.kind !== "publish") continue;
       const { state, plan } = step;
       if (state === "writing" || state === "done" || state === "dropped") continue;
-      if (state !== "behind") break;
+      if (state !== "behind" || this.#steps.wouldOvertake(step)) break;
       moved = true;
       if (plan?.append === undefined && step.isDecided) this.#steps.move(step, "done");
       else if (this.#mayWrite(step)) this.#record(step, plan as PublishPlan);

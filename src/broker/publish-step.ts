@@ -46,6 +46,11 @@ export type Publish = {
   error: CodedError | undefined;
 };
 
+/** The message goes into the log, as far as is known now. */
+export function isKept({ plan }: Publish): boolean {
+  return plan?.append?.keep === true;
+}
+
 /** Something of it goes to the store. */
 export function writes({ plan }: Publish): boolean {
   return plan?.retained !== undefined || plan?.append !== undefined;

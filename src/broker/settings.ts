@@ -74,6 +74,8 @@ export type BrokerSettings = {
   readonly hookTimeoutMs: number;
   /** How long a closed connection may take to send its rest. */
   readonly lingerMs: number;
+  /** How long a stop waits for what was acked to reach those who keep nothing; the rest is told. */
+  readonly closeDeliveryMs: number;
   /** Clients let go at once when the broker stops, and the pause before the next ones. */
   readonly closeBatchMax: number;
   readonly closePaceMs: number;
@@ -117,6 +119,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   serverReference: "",
   hookTimeoutMs: 5000,
   lingerMs: 5000,
+  closeDeliveryMs: 2000,
   closeBatchMax: 500,
   closePaceMs: 10,
   closeMsMax: Number.POSITIVE_INFINITY,

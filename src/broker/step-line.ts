@@ -2,7 +2,8 @@
 //
 // Keeps: the counts are of the states that `move` has set: nobody sets a state by itself.
 
-import { type Publish, type Release, type StepState, writes } from "./publish-step.ts";
+import type { PublishRun } from "../mqtt/index.ts";
+import { isKept, type Publish, type Release, type StepState, writes } from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 
 export type Step = Publish | Release | StoredBatch;
@@ -16,6 +17,8 @@ export class StepLine {
   #behind = 0;
   #failed = 0;
   #refused = 0;
+  /** By topic, the last one that was noted: it spares nearly all others a search of the line. */
+  #unkept: Map<string, Publish> | undefined;
 
   get length(): number {
     return this.#steps.length;
@@ -62,6 +65,33 @@ export class StepLine {
     this.grown(step.count, step.sizeBytes);
   }
 
+  /** It is not stored, or may not be, while a later one of its topic and QoS may. */
+  noteUnkept(step: Publish): void {
+    this.#unkept ??= new Map();
+    this.#unkept.set(step.message.topic, step);
+  }
+
+  /** Stored now, it could reach a reader before one of its topic that is yet to be fanned out. */
+  wouldOvertake(step: Publish): boolean {
+    const { topic } = step.message;
+    if (this.#unkept?.has(topic) !== true || !isKept(step)) return false;
+    for (const before of this.#steps) {
+      if (before === step) break;
+      if (before.kind === "publish" && !isKept(before) && isAlike(before, step)) return true;
+    }
+    return false;
+  }
+
+  /** The same may be so for some of these. */
+  mayOvertake(run: PublishRun): boolean {
+    const unkept = this.#unkept;
+    if (unkept === undefined || unkept.size === 0) return false;
+    for (let index = 0; index < (run.isMixed ? run.count : 1); index++) {
+      if (unkept.has(run.topicAt(index).text)) return true;
+    }
+    return false;
+  }
+
   /** A step that is here already has taken more. */
   grown(messages: number, bytes: number): void {
     this.#messages += messages;
@@ -88,6 +118,9 @@ export class StepLine {
       const step = this.#steps[index] as Step;
       this.#count(step.state, -1);
       this.grown(-step.count, -step.sizeBytes);
+      if (step.kind === "publish" && this.#unkept?.get(step.message.topic) === step) {
+        this.#unkept.delete(step.message.topic);
+      }
     }
     this.#steps.splice(0, count);
   }
@@ -131,6 +164,10 @@ export class StepLine {
 
 function isPublishIn(step: Step, state: StepState): step is Publish {
   return step.kind === "publish" && step.state === state;
+}
+
+function isAlike({ message: one }: Publish, { message: other }: Publish): boolean {
+  return one.topic === other.topic && one.qos === other.qos;
 }
 
 /** Stored, or all of it that was to be written is. */

@@ -154,6 +154,7 @@ export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
     ...sessionSettingsDefault,
     // What may have been sent at QoS 0 is dropped after a crash: as little as can be.
     ...(mqtt.storeQos0 && { sentAheadAloneMs: sessionSettingsDefault.sentAheadMs }),
+    storeQos0: mqtt.storeQos0,
     sessionsPerUserMax: sessions.perUserMax,
     takeoverWaitMs: sessions.takeoverWaitMs,
     backlogMax: sessions.backlogMax,

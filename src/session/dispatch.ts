@@ -6,6 +6,7 @@
 //   unfinished below it is in flight.
 // - What was recorded above the stored cursor is recognised when it comes again.
 // - Owed messages come first, then live and retained ones in turn.
+// - What is not stored does not overtake what is, of the same publisher, topic and QoS.
 // - Nothing is taken before `open` and after `stop`.
 
 import { SlimSet } from "../base/index.ts";
@@ -28,12 +29,16 @@ import type { Reservation } from "./core/reservation.ts";
 import { Pump } from "./pump.ts";
 import { Resends } from "./resends.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
+import { nowhere } from "./sending.ts";
+import { type Unstored, UnstoredLines } from "./unstored-lines.ts";
 
 /** The session, as its dispatch sees it. */
 export interface DispatchHost {
   readonly clientId: string;
   /** What the session reads with now. */
   filters(): SubscriberFilter<Subscription>[];
+  /** The one in effect. */
+  subscription(filter: string): Subscription | undefined;
   /** Slots may have become free. */
   freed(): void;
   /** So many messages were gone before they were taken. */
@@ -65,6 +70,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   readonly #recovered = new SlimSet<string>();
   #subscriber: Subscriber<Subscription> | undefined;
   #resends: Resends | undefined;
+  /** From the first message on that had to wait. */
+  #unstored: UnstoredLines | undefined;
   #dropped: number;
   #trim: BacklogTrim | undefined;
   #mayTrim: boolean;
@@ -139,6 +146,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#adoptPositions();
     this.#subscriber?.close();
     this.#trim?.close();
+    this.#unstored?.drop();
   }
 
   /** The store knows best how far this session has got past what does not match. */
@@ -156,6 +164,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   removeFilter(filter: string): void {
     this.#subscriber?.removeFilter(filter);
+    // What they have waited for may never be offered now.
+    if (this.#unstored?.isEmpty === false) this.#pumps.soon(() => this.pump());
   }
 
   /** Passes over everything that was not sent yet. */
@@ -185,7 +195,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#offering = true;
     let taken: boolean;
     try {
+      this.#unstored?.passed(ttv.ref.shard, ttv.timeUs - 1);
       taken = this.#take(ttv, matches);
+      if (taken) this.#unstored?.passed(ttv.ref.shard, ttv.timeUs);
     } finally {
       // A fault is the store's to count: it offers again later, and must find the session as before.
       this.#offering = false;
@@ -204,6 +216,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const choice = chooseDelivery(anyMessage, matches, host.clientId);
     if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
     const { shard } = run.ref;
+    if (this.#unstored?.has(shard) === true) return 0;
     const lastUs = run.timeUs(run.count - 1);
     const dup = reservation.inDoubt(shard, run.timeUs(0));
     if (dup !== reservation.inDoubt(shard, lastUs) || !reservation.allows(shard, lastUs)) return 0;
@@ -230,6 +243,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
   moved(shard: number, positionUs: number): void {
     // Not worth a write of its own: a cursor above the last match is at the tail anyway.
     if (this.#state !== "stopped") this.#cursor.set(shard, positionUs);
+    this.#unstored?.passed(shard, positionUs);
+  }
+
+  reachedTail(shard: number): void {
+    this.#unstored?.passed(shard, Number.POSITIVE_INFINITY);
   }
 
   missed(report: MissedReport): void {
@@ -306,6 +324,59 @@ export class Dispatch implements SubscriberPort<Subscription> {
     if (reservation.wanted) host.renew();
   }
 
+  // -------------------------------------------------------------- what is not stored
+
+  /** A message that goes at QoS 0. False: it would overtake nothing, and is the caller's to send. */
+  takeUnstored(message: Ttv, subscriptions: readonly Subscription[]): boolean {
+    const { store, settings } = this.#context;
+    if ((message.qos === 0 && !settings.storeQos0) || this.#isClear(subscriptions)) return false;
+    const shard = store.shardOf(message.topic, message.publisher);
+    const afterUs = this.#waitingUntilUs(shard, subscriptions);
+    const unstored = { message, subscriptions, afterUs };
+    if (afterUs === 0 && this.#unstored?.has(shard) !== true) {
+      this.#sendUnstored(unstored);
+      return true;
+    }
+    this.#unstored ??= new UnstoredLines(this.#context, (next) => this.#sendUnstored(next));
+    this.#unstored.add(shard, unstored);
+    // The time is only a bound: no offer may come for it.
+    this.#pumps.soon(() => this.pump());
+    return true;
+  }
+
+  #isClear(subscriptions: readonly Subscription[]): boolean {
+    const subscriber = this.#subscriber;
+    if (subscriber === undefined || this.#parts.outbound.blocked) return false;
+    for (const { filter } of subscriptions) if (subscriber.waitingOf(filter)) return false;
+    return this.#unstored?.isEmpty !== false;
+  }
+
+  /** 0: nothing waits for these. Before there is a reader anything may. */
+  #waitingUntilUs(shard: number, subscriptions: readonly Subscription[]): number {
+    const subscriber = this.#subscriber;
+    if (subscriber === undefined) return this.#context.store.tail().get(shard) ?? 0;
+    let untilUs = 0;
+    for (const { filter } of subscriptions) {
+      untilUs = Math.max(untilUs, subscriber.waitingOf(filter)?.get(shard) ?? 0);
+    }
+    return untilUs;
+  }
+
+  /** Through the window's queue, where stored ones may stand. */
+  #sendUnstored({ message, subscriptions }: Unstored): void {
+    const { host, outbound, jobs } = this.#parts;
+    const { counters, clock } = this.#context;
+    const left = subscriptions.filter(({ filter }) => host.subscription(filter) !== undefined);
+    const choice = chooseDelivery(message, left, host.clientId);
+    if (message.expiryUs !== 0 && isExpired(message, clock.wallUs())) {
+      counters.expiredDropped++;
+      return;
+    }
+    const outcome = choice && outbound.dispatch({ message, choice, source: nowhere, dup: false });
+    if (outcome === "taken") jobs.noteLive(message);
+    else counters.qos0Dropped++;
+  }
+
   // -------------------------------------------------------------- going on
 
   /** Sends what may be sent: owed messages first, then live and retained ones in turn. */
@@ -337,6 +408,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.#subscriber = this.#startLive();
       this.#liveWaits = true;
     }
+    this.#unstored?.sendFree((shard, one) => this.#waitingUntilUs(shard, one.subscriptions) === 0);
     if (outbound.blocked) return;
     if (jobs.ready && (this.#turn === "retained" || !this.#liveWaits)) {
       if (jobs.sendOne()) {

@@ -14,22 +14,15 @@ import { keepMessage } from "./core/kept-message.ts";
 import { type MemoryQueueLimits, QueueAccount } from "./core/memory-queues.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
-import type { InFlightSource } from "./core/records.ts";
 import { asksRetained } from "./durable-subscriptions.ts";
 import { sessionErrors } from "./errors.ts";
 import { FilterBudget, filterLimits } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
-import { createOutbound, type SendingHost } from "./sending.ts";
+import { createOutbound, nowhere, type SendingHost } from "./sending.ts";
 
 const quotaExceeded = 0x97;
-
-/** Nothing is read again: the message is gone with the session. */
-const nowhere: InFlightSource = {
-  kind: "log",
-  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
-};
 
 type Waiting = { readonly message: Ttv; readonly choice: Choice };
 
@@ -81,6 +74,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
 
   get subscriptionCount(): number {
     return this.#subscriptions.size;
+  }
+
+  get unfinishedCount(): number {
+    return this.#waiting.size + this.#outbound.inFlightCount;
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {

@@ -55,6 +55,10 @@ export class MemorySession implements Session {
     return this.#receiver?.subscriptionCount ?? 0;
   }
 
+  get unfinishedCount(): number {
+    return this.#receiver?.unfinishedCount ?? 0;
+  }
+
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     return this.#receiving().subscribe(subscriptions);
   }

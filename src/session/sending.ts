@@ -8,7 +8,14 @@ import type { Choice } from "./core/choose.ts";
 import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet, SendResult } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
+import type { InFlightSource } from "./core/records.ts";
 import type { SessionCounters } from "./settings.ts";
+
+/** Of a message that is not stored: nothing is read again. */
+export const nowhere: InFlightSource = {
+  kind: "log",
+  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
+};
 
 /** The session, as its window sees it. */
 export interface SendingHost {

@@ -25,6 +25,8 @@ export type SessionSettings = {
   readonly takeoverWaitMs: number;
   /** Messages that wait for an absent client: the newest are kept at its return. */
   readonly backlogMax: number;
+  /** The broker stores QoS 0 too: what comes unstored at QoS 0 may have stored ones before it. */
+  readonly storeQos0: boolean;
   /** Which member of a shared group gets a message. */
   readonly sharedStrategy: SharedStrategy;
   /** How long after a start absent clients' wills and expiries that fell due do not count. */
@@ -67,6 +69,7 @@ export const sessionSettingsDefault: SessionSettings = {
   sessionsPerUserMax: 100_000,
   takeoverWaitMs: 2000,
   backlogMax: Number.POSITIVE_INFINITY,
+  storeQos0: false,
   sharedStrategy: "round_robin",
   restartGraceMs: 30_000,
   checkpointDelayMs: 50,
@@ -103,7 +106,8 @@ export function createSessionCounters() {
     resent: "messages sent again after a reconnect",
     expiredDropped: "messages dropped because their expiry had passed",
     tooLargeDropped: "messages above a client's Maximum Packet Size",
-    qos0Dropped: "QoS 0 messages dropped at a full connection",
+    qos0Dropped:
+      "QoS 0 messages dropped at a full connection, or while they waited for stored ones",
     bodyGone: "in-flight messages whose body had been removed before the resend",
     missed: "messages that retention or damage removed before a session got them",
     backlogDropped: "messages dropped by backlogMax when their client came back",

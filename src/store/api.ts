@@ -339,6 +339,11 @@ export interface Subscriber<T = unknown> {
   positions(): Map<ShardNumber, number>;
   /** True when nothing that matches is left to offer on any shard. */
   readonly atTail: boolean;
+  /**
+   * By shard, a time up to which applied TTVs of this filter may still be to offer, also while their
+   * publishers are being told. Undefined when there are none.
+   */
+  waitingOf(filter: string): Positions | undefined;
   /** Room again: offers resume, round-robin over the shards. */
   wake(): void;
   /**

@@ -120,6 +120,21 @@ test("a node that stops hands its leaderships over, then sends its clients to th
   for (const machine of [second, third]) expect(memberOf(machine).leaderless()).toEqual([]);
 });
 
+test("a member that stops delivers what waits in memory, and takes publishes until a client's turn", async () => {
+  const [first] = await start("stop and deliver", { cluster: { moveRate: 1 } });
+  const reader = await SimClient.connect(first, "reader", { properties: { receiveMaximum: 1 } });
+  await reader.ask(subscribePacket("t", 1), "suback");
+  reader.isMute = true;
+  const writer = await SimClient.connect(first, "writer");
+  await writer.ask(publishPacket("t", "1", 1), "puback");
+  const closed = brokerOf(first).close();
+  await writer.ask(publishPacket("t", "2", 1), "puback");
+  reader.isMute = false;
+  reader.say({ type: "puback", packetId: 1, reasonCode: 0, properties: {} });
+  await first.clock.complete(closed);
+  expect(reader.payloads("t")).toEqual(["1", "2"]);
+});
+
 test("a store node that stops has handed its leaderships over: nobody waits for an election", async () => {
   const [first, ...others] = await start("store node", { cluster: { storeOnly: true } });
   expect(first.parts?.broker).toBeUndefined();

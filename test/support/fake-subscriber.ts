@@ -36,6 +36,11 @@ export class FakeSubscriber<T> implements Subscriber<T> {
     return this.#store.logShards.every((shard) => this.#next(shard) === undefined);
   }
 
+  waitingOf(): Map<ShardNumber, number> | undefined {
+    const waiting = [...this.#store.tail()].filter(([shard]) => this.#next(shard) !== undefined);
+    return waiting.length === 0 ? undefined : new Map(waiting);
+  }
+
   position(shard: ShardNumber): number {
     return this.#positions.get(shard) ?? 0;
   }

@@ -13,6 +13,7 @@ import { isCodedError, type Logger, SlimMap, toError } from "../../base/index.ts
 import type {
   DeliverableTtv,
   MissedReport,
+  Positions,
   ShardNumber,
   Subscriber,
   SubscriberFilter,
@@ -167,6 +168,20 @@ export class SubscriberState implements Subscriber, UseOwner {
 
   get atTail(): boolean {
     return this.#readers.every((reader) => this.#isAtTail(reader));
+  }
+
+  waitingOf(filter: string): Positions | undefined {
+    let waiting: Map<ShardNumber, number> | undefined;
+    for (const reader of this.#readers) {
+      const { source } = reader;
+      const positionUs = this.#positionOf(reader);
+      const use = positionUs < source.appliedUs ? this.#uses.get(filter) : undefined;
+      if (use === undefined) continue;
+      const untilUs = Math.min(use.lastMatchUs(source.ordinal), source.appliedUs);
+      if (untilUs <= Math.max(positionUs, use.startUs(source.number))) continue;
+      waiting = (waiting ?? new Map()).set(source.number, untilUs);
+    }
+    return waiting;
   }
 
   position(shard: ShardNumber): number {

@@ -166,3 +166,7 @@ test("where QoS 0 is stored, sessions reserve no further ahead than on a cluster
   const settings = sessionSettings(createSettings({ mqtt: { storeQos0: true } }));
   expect(settings.sentAheadAloneMs).toBe(settings.sentAheadMs);
 });
+
+test("where QoS 0 is stored, sessions know it, and keep its order", () => {
+  expect(sessionSettings(createSettings({ mqtt: { storeQos0: true } })).storeQos0).toBe(true);
+});

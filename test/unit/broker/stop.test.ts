@@ -1,0 +1,146 @@
+// An orderly stop takes no more publishes, and lets what was acked reach those who keep nothing.
+
+import { expect, test } from "vitest";
+import { brokerSettingsDefault } from "../../../src/broker/index.ts";
+import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
+import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
+
+const { closeDeliveryMs } = brokerSettingsDefault;
+
+/** `s` takes one message at a time. It is the first to be let go, and `p` much later. */
+async function start(filter = "t", options: BrokerWorldOptions = {}) {
+  const settings = { closeBatchMax: 1, closePaceMs: 100 };
+  const world = await BrokerWorld.start({ isWhole: true, settings, ...options });
+  const s = await world.connect("s", { properties: { receiveMaximum: 1 } });
+  s.subscribe(filter, { qos: 2 });
+  const p = await world.connect("p");
+  s.take();
+  return { world, s, p };
+}
+
+/** Each message takes it a while. */
+function ackSlowly(world: BrokerWorld, client: RawMqtt): void {
+  client.onPacket = (packet) => {
+    if (packet.type === "publish") {
+      world.clock.schedule(50, () => client.ack("puback", packet.packetId));
+    }
+  };
+}
+
+const three = [1, 2, 3].map((id) => publishing("t", `${id}`, { id }));
+const allThree = [1, 2, 3].map((id) => `publish t ${id} q1 #${id}`);
+
+test("nothing is acked from the moment that the broker stops", async () => {
+  const { world, p } = await start();
+  const closing = world.broker.close();
+  await world.advance(30);
+  p.say(...three, publishing("t", "4", { qos: 2, id: 4 }));
+  await world.clock.complete(closing);
+  expect(p.take()).toEqual(["disconnect 0x8b"]);
+  expect(world.broker.counters.publishesAtStop).toBe(4);
+});
+
+test.each(["t", "$share/g/t"])("what waits for %s is delivered before 0x8B", async (filter) => {
+  const { world, s, p } = await start(filter);
+  ackSlowly(world, s);
+  p.say(...three);
+  await world.advance(5);
+  const startMs = world.clock.elapsedMs();
+  await world.clock.complete(world.broker.close());
+  expect(s.take()).toEqual([...allThree, "disconnect 0x8b"]);
+  expect(world.clock.elapsedMs() - startMs).toBeLessThan(closeDeliveryMs / 2);
+  expect(world.events("broker.stopped_undelivered")).toEqual([]);
+});
+
+test("a group is waited for whose member has nothing in flight, but a full connection", async () => {
+  const world = await BrokerWorld.start({ settings: { outboundBufferBytesMax: 1 } });
+  const s = await world.connect("s");
+  s.subscribe("$share/g/t", { qos: 0 });
+  const p = await world.connect("p");
+  s.transport.pause();
+  for (let id = 1; id <= 20; id++) p.publish("t", "x".repeat(60_000), { id });
+  await world.advance(500);
+  const closing = world.broker.close();
+  await world.advance(100);
+  s.transport.resume();
+  await world.clock.complete(closing);
+  expect(s.packets.filter(({ type }) => type === "publish")).toHaveLength(20);
+});
+
+test("a subscriber that goes on publishing is still heard when it acks", async () => {
+  const { world, s, p } = await start();
+  ackSlowly(world, s);
+  p.say(...three);
+  await world.advance(5);
+  const closing = world.broker.close();
+  s.publish("other", "x");
+  await world.clock.complete(closing);
+  expect(s.take()).toEqual([...allThree, "disconnect 0x8b"]);
+});
+
+test("an exchange at QoS 2 is finished", async () => {
+  const { world, s, p } = await start();
+  p.publish("t", "1", { qos: 2 });
+  await world.advance();
+  const closing = world.broker.close();
+  await world.advance(100);
+  s.autoAck = true;
+  s.ack("pubrec", 1);
+  await world.clock.complete(closing);
+  expect(s.take()).toEqual(["publish t 1 q2 #1", "pubrel #1", "disconnect 0x8b"]);
+});
+
+/** A message for `s` waits behind one that the store has not answered. */
+async function startBehindStore() {
+  const { world, s, p } = await start();
+  s.autoAck = true;
+  world.store.interest.add("kept", new Map());
+  world.store.keepsAnswers = true;
+  p.say(publishing("kept", "1", { id: 1 }), publishing("t", "2", { id: 2 }));
+  await world.advance();
+  return { world, s, p, closing: world.broker.close() };
+}
+
+test("what was taken before the stop is acked and delivered", async () => {
+  const { world, s, p, closing } = await startBehindStore();
+  await world.advance(50);
+  world.store.kept[0]!.commit();
+  await world.clock.complete(closing);
+  expect(p.take()).toEqual(["puback #1", "puback #2", "disconnect 0x8b"]);
+  expect(s.take()).toEqual(["publish t 2 q1 #1", "disconnect 0x8b"]);
+});
+
+test("what the store finishes too late is not acked when its subscriber has gone", async () => {
+  const { world, p, closing } = await startBehindStore();
+  await world.advance(closeDeliveryMs + 50);
+  world.store.kept[0]!.commit();
+  await world.clock.complete(closing);
+  expect(p.take()).toEqual(["disconnect 0x8b"]);
+});
+
+test.each(["t", "$share/g/t"])(
+  "a stalled subscriber of %s does not hold the stop, and what it misses is told",
+  async (filter) => {
+    const { world, s, p } = await start(filter);
+    p.say(...three);
+    await world.advance();
+    const closing = world.broker.close();
+    await world.advance(closeDeliveryMs + 50);
+    expect(s.take()).toEqual([allThree[0], "disconnect 0x8b"]);
+    await world.clock.complete(closing);
+    expect(world.events("broker.stopped_undelivered")).toEqual([{ clients: 1, messages: 3 }]);
+  },
+);
+
+test("the backlog of a durable session is not waited for", async () => {
+  const { world, p } = await start("other");
+  const durable = await world.connect("d", { properties: { sessionExpiryS: 60 } });
+  durable.subscribe("t");
+  await world.advance();
+  p.say(...three);
+  await world.advance();
+  const closing = world.broker.close();
+  await world.advance(300);
+  expect(durable.isClosed).toBe(true);
+  await world.clock.complete(closing);
+});
