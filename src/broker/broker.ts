@@ -47,6 +47,7 @@ import { Moves, type References } from "./moves.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
+import { DisconnectLine } from "./reading.ts";
 import type { BrokerSettings } from "./settings.ts";
 import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
 import type { SysFacts } from "./sys-values.ts";
@@ -204,6 +205,7 @@ export class Broker implements ConnectionOwner {
       log,
       turn,
       portions: new Portions(clock, counters, () => store.catchUpTtvs ?? 0),
+      disconnects: new DisconnectLine(clock),
       runs,
       path,
       sessions,

@@ -14,6 +14,7 @@ import type { Moves } from "./moves.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { Portions } from "./portions.ts";
 import type { PublishPath } from "./publish-path.ts";
+import type { DisconnectLine } from "./reading.ts";
 import type { BrokerSettings } from "./settings.ts";
 import type { SysTopics } from "./sys-topics.ts";
 import type { Tap } from "./tap.ts";
@@ -28,6 +29,7 @@ export type ConnectionParts = {
   readonly log: LimitedLog;
   readonly turn: WriteTurn;
   readonly portions: Portions;
+  readonly disconnects: DisconnectLine;
   readonly runs: RunReader;
   readonly path: PublishPath;
   readonly sessions: Sessions;

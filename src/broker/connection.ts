@@ -58,6 +58,7 @@ export interface ConnectionOwner {
   closed(connection: ClientConnection): void;
 }
 
+const disconnectFirstByte = 0xe0;
 const nobody: Client = { clientId: "", user: undefined };
 
 export class ClientConnection
@@ -150,6 +151,7 @@ export class ClientConnection
 
   /** The broker stops. */
   shutDown(): void {
+    this.#parts.disconnects.serve(this.client.clientId);
     this.#leaves = "shutdown";
     const { reasonCode, properties } = this.#parts.moves.stopping(this.#terms.name);
     if (this.#core.state === "deciding" && reasonCode === reason.serverShuttingDown) {
@@ -195,7 +197,19 @@ export class ClientConnection
 
   onData(bytes: Buffer): void {
     this.#parts.counters.bytesReceived += bytes.length;
+    // In the midst of a packet this byte only makes it wait.
+    if (bytes[0] === disconnectFirstByte) this.#lineUp();
     this.#reading.take(bytes);
+  }
+
+  #lineUp(): void {
+    const { disconnects, peers } = this.#parts;
+    if (!this.isAccepted || this.hasEnded()) return;
+    // Its next CONNECT may come to another node, and would set off the will.
+    if (peers !== undefined && this.#core.connectPacket.will !== undefined) return;
+    if (disconnects.join(this.client.clientId, () => this.#reading.goOn())) {
+      this.#reading.standInLine();
+    }
   }
 
   read(bytes: Buffer): number {
@@ -302,6 +316,7 @@ export class ClientConnection
     });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
+    parts.disconnects.serve(this.client.clientId);
     const { session, sessionPresent, tookOver } = await sessions.connect(request, link);
     // Both nodes count it: whichever the clients fight at tells of it.
     if (tookOver) noteTakeover(parts, this.#names());

@@ -1,6 +1,7 @@
 // When one client is read. Its transport is paused while CONNECT waits for its answer, while its
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
-// read what it asked for. The keep alive stands still while the broker is the cause.
+// read what it asked for, or says DISCONNECT in a crowd. The keep alive stands still while the
+// broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
@@ -45,6 +46,8 @@ export class Reading {
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
+  /** It waits until `goOn`. */
+  #isInLine = false;
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
@@ -81,12 +84,22 @@ export class Reading {
 
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
-    const waits = this.#unread.length > 0 || this.isSpent;
+    const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
     const readBytes = waits ? 0 : this.#read(bytes, this.#parts.portions.allow(bytes.length));
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
       this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
     }
     this.update();
+  }
+
+  /** Nothing is read until `goOn`. */
+  standInLine(): void {
+    this.#isInLine = true;
+  }
+
+  goOn(): void {
+    this.#isInLine = false;
+    this.#takeTurn();
   }
 
   /** These are read before all others. REQUIRES: nobody changes them. */
@@ -121,7 +134,7 @@ export class Reading {
     const isBehind = this.#isTooFast || this.#owner.isBlocked;
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
-    const isHeld = isBehind || (mayRead && hasUnread);
+    const isHeld = isBehind || this.#isInLine || (mayRead && hasUnread);
     if (isHeld) {
       core.pauseKeepAlive(clock.elapsedMs());
     } else if (this.#isHeld) {
@@ -158,7 +171,8 @@ export class Reading {
 
   #mayRead(): boolean {
     const { core, output } = this.#parts;
-    if (this.#isTooFast || this.#owner.isBlocked || !core.readingWanted) return false;
+    if (this.#isTooFast || this.#isInLine) return false;
+    if (this.#owner.isBlocked || !core.readingWanted) return false;
     // Answers to a peer that has gone never leave.
     return this.#close !== undefined || !output.isOver();
   }
@@ -192,4 +206,49 @@ export class Reading {
     this.#close = undefined;
     close();
   }
+}
+
+/** A few milliseconds, as for connections that are cut. */
+export const disconnectsPerTurnMax = 32;
+
+/**
+ * DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few
+ * (docs/decisions/126-departures.md). It is no longer than the connections are many.
+ */
+export class DisconnectLine {
+  readonly #clock: Clock;
+  readonly #waiting = new Map<string, () => void>();
+  #servedCount = 0;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** False: this turn has room for it. Else `read` is called in a later one. */
+  join(clientId: string, read: () => void): boolean {
+    if (this.#takeRoom()) return false;
+    this.#waiting.set(clientId, read);
+    return true;
+  }
+
+  /** Before the broker ends this client's connection: what it has said of its will comes first. */
+  serve(clientId: string): void {
+    const read = this.#waiting.get(clientId);
+    this.#waiting.delete(clientId);
+    read?.();
+  }
+
+  #takeRoom(): boolean {
+    if (this.#servedCount === disconnectsPerTurnMax) return false;
+    if (this.#servedCount++ === 0) this.#clock.soon(this.#beginTurn);
+    return true;
+  }
+
+  readonly #beginTurn = (): void => {
+    this.#servedCount = 0;
+    for (const clientId of this.#waiting.keys()) {
+      if (!this.#takeRoom()) return;
+      this.serve(clientId);
+    }
+  };
 }
