@@ -137,6 +137,20 @@ function addCursorRules(rule: AddKvRule): void {
     }
   });
 
+  rule(
+    "a cursor for keys of text gives their text, within bounds that are any bytes",
+    async (kv) => {
+      await put(kv, { a: "1", "b\0\ufeff😀": "2", "¿": "3", À: "4" });
+      const cursor = kv.cursor({ gt: key("a"), lt: Uint8Array.of(0xc2, 0xc0), keys: "text" });
+      const seen = (await cursor.next(10)).map(([name, value]) => [String(name), value]);
+      deepEqual(seen, [
+        ["b\0\ufeff😀", Buffer.from("2")],
+        ["¿", Buffer.from("3")],
+      ]);
+      await cursor.close();
+    },
+  );
+
   rule("a cursor shows the store as it was when it was made", async (kv) => {
     await put(kv, { a: "1", b: "1", c: "1" });
     const cursor = kv.cursor({});

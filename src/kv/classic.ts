@@ -34,6 +34,8 @@ import {
   type KvOptions,
   type KvRange,
   type KvSalvage,
+  type KvTextKey,
+  type KvTextRange,
   kvErrors,
 } from "./kv.ts";
 import { decodeProof, levelFault, takeProof } from "./level/check.ts";
@@ -315,7 +317,9 @@ class ClassicKv implements Kv {
     );
   }
 
-  cursor(range: KvRange): KvCursor {
+  cursor(range: KvTextRange): KvCursor<KvTextKey>;
+  cursor(range: KvRange): KvCursor;
+  cursor(range: KvRange): KvCursor<KvTextKey> {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
     return new ClassicCursor(this.#level, this.#writes, range);
   }
@@ -456,16 +460,24 @@ class ClassicBatch implements KvBatch {
   }
 }
 
+/** Keys come as strings, and go as the bytes they are: a bound need not be UTF-8. */
+const textKeys = {
+  name: "text",
+  format: "utf8",
+  encode: (key: KvTextKey) => key as string,
+  decode: (key: string): KvTextKey => key,
+} as const;
+
 // classic-level 3.0.0 ends an iterator that is sought outside its range, and aborts the whole
 // process (an assertion of LevelDB) when the store is empty at that. So no seek outside the range
 // reaches it: before the beginning it is clamped, behind the end the cursor is at its end without
 // asking. The upper bound of a reverse walk cannot be clamped to, being exclusive; LevelDB does
 // not get it: the walk begins by a seek to it and drops the entry found at the bound itself.
-class ClassicCursor implements KvCursor {
+class ClassicCursor implements KvCursor<KvTextKey> {
   readonly #store: WriteQueue;
   readonly #bounds: KvBounds;
   readonly #isReverse: boolean;
-  readonly #iterator: LevelIterator<Level, Buffer, Buffer>;
+  readonly #iterator: LevelIterator<Level, KvTextKey, Buffer>;
   #dropsUpperBound = false;
   #isAtEnd = false;
   #isClosed = false;
@@ -477,7 +489,8 @@ class ClassicCursor implements KvCursor {
     this.#bounds = bounds;
     this.#isReverse = isReverse;
     const lowerBound = bounds.gte === undefined ? {} : { gte: bounds.gte };
-    this.#iterator = level.iterator({
+    this.#iterator = level.iterator<KvTextKey, Buffer>({
+      keyEncoding: "keys" in range ? textKeys : "buffer",
       reverse: isReverse,
       highWaterMarkBytes: cursorBytes,
       ...(isReverse ? lowerBound : bounds),
@@ -485,15 +498,15 @@ class ClassicCursor implements KvCursor {
     if (isReverse && bounds.lt !== undefined) this.seek(bounds.lt);
   }
 
-  async next(countMax: number): Promise<KvEntry[]> {
+  async next(countMax: number): Promise<KvEntry<KvTextKey>[]> {
     this.#refuseClosed();
     if (this.#isAtEnd) return [];
     const entries = await guarded(this.#store.path, this.#iterator.nextv(countMax));
     if (!this.#dropsUpperBound) return entries;
     this.#dropsUpperBound = false;
     const { lt } = this.#bounds;
-    const [first] = entries;
-    if (lt === undefined || first === undefined || Buffer.compare(first[0], lt) < 0) return entries;
+    const first = entries[0]?.[0] as Buffer | undefined;
+    if (lt === undefined || first === undefined || Buffer.compare(first, lt) < 0) return entries;
     entries.shift();
     return entries.length > 0 ? entries : this.next(countMax);
   }

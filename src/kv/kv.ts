@@ -57,7 +57,14 @@ export type KvRange = {
   readonly reverse?: boolean;
 };
 
-export type KvEntry = readonly [key: Buffer, value: Buffer];
+/**
+ * A walk forwards over keys that are UTF-8. A driver may give them as strings, which cost less to make
+ * and to collect than Buffers: `String(key)` is the text either way.
+ */
+export type KvTextRange = Omit<KvRange, "reverse"> & { readonly keys: "text" };
+export type KvTextKey = Buffer | string;
+
+export type KvEntry<Key = Buffer> = readonly [key: Key, value: Buffer];
 
 /**
  * Collects puts and deletes in order (bytes are copied); nothing happens before `write`. Used once.
@@ -72,9 +79,9 @@ export interface KvBatch {
 }
 
 /** A consistent snapshot taken when the cursor was made. Close it; closing twice is no error. */
-export interface KvCursor {
+export interface KvCursor<Key = Buffer> {
   /** Up to `countMax` next entries and about 1 MiB; empty only at the end of the range. */
-  next(countMax: number): Promise<KvEntry[]>;
+  next(countMax: number): Promise<KvEntry<Key>[]>;
   /**
    * Moves to the first key of the range at or after `key`, or at or before it when `reverse`;
    * from a key before the range's beginning that is its first entry. Not while a `next` is under
@@ -91,6 +98,7 @@ export interface Kv {
   get(key: Uint8Array): Promise<Buffer | undefined>;
   getMany(keys: readonly Uint8Array[]): Promise<Array<Buffer | undefined>>;
   batch(): KvBatch;
+  cursor(range: KvTextRange): KvCursor<KvTextKey>;
   cursor(range: KvRange): KvCursor;
   /** Deletes a range, in several batches when it is large; durable like unsynced batches. */
   clear(range: KvRange): Promise<void>;

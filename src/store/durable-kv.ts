@@ -10,7 +10,16 @@
 // mends it from its files, and everything fails from then on.
 
 import { type Clock, type CodedError, isCodedError, type Logger, toError } from "../base/index.ts";
-import type { Kv, KvBatch, KvCursor, KvDriver, KvOptions, KvRange } from "../kv/index.ts";
+import type {
+  Kv,
+  KvBatch,
+  KvCursor,
+  KvDriver,
+  KvOptions,
+  KvRange,
+  KvTextKey,
+  KvTextRange,
+} from "../kv/index.ts";
 import { storeErrors } from "./errors.ts";
 
 /** First and longest wait between attempts. */
@@ -66,7 +75,9 @@ export class DurableKv {
     return this.steady(() => this.#kv.get(key));
   }
 
-  async cursor(range: KvRange): Promise<KvCursor> {
+  cursor(range: KvTextRange): Promise<KvCursor<KvTextKey>>;
+  cursor(range: KvRange): Promise<KvCursor>;
+  async cursor(range: KvRange): Promise<KvCursor<KvTextKey>> {
     await this.#usable();
     return this.#kv.cursor(range);
   }
@@ -88,6 +99,8 @@ export class DurableKv {
   }
 
   /** All rows of a range, in order, page by page. */
+  scan(range: KvTextRange, visit: (key: KvTextKey, value: Buffer) => void): Promise<void>;
+  scan(range: KvRange, visit: (key: Buffer, value: Buffer) => void): Promise<void>;
   async scan(range: KvRange, visit: (key: Buffer, value: Buffer) => void): Promise<void> {
     if (this.isEmpty) return;
     let rest = range;
@@ -99,7 +112,7 @@ export class DurableKv {
           const last = entries.at(-1);
           if (last === undefined) return;
           const { gte: _, ...end } = rest;
-          rest = { ...end, gt: last[0] };
+          rest = { ...end, gt: Buffer.from(last[0]) };
           for (const [key, value] of entries) visit(key, value);
         }
       } finally {

@@ -271,6 +271,12 @@ export class ShardStore {
     return this.#kv.scan({ gte: prefix, lt: prefixEnd(prefix) }, visit);
   }
 
+  /** The same where keys are UTF-8. */
+  scanTexts(prefix: Buffer, visit: (key: string, value: Buffer) => void): Promise<void> {
+    const range = { gte: prefix, lt: prefixEnd(prefix), keys: "text" } as const;
+    return this.#kv.scan(range, (key, value) => visit(String(key), value));
+  }
+
   close(): Promise<void> {
     return this.#kv.close();
   }

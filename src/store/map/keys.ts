@@ -65,13 +65,8 @@ export function encodeMapKeyIn(key: string, bytes: Buffer): Buffer {
   return bytes;
 }
 
-/** Of one call. A text in which something was replaced is a chain of pieces until it is read. */
-const scratch = Buffer.allocUnsafeSlow(256);
-
-export function decodeMapKey(bytes: Buffer): string {
-  if (bytes.length > scratch.length) return bytes.toString("utf8").replaceAll(separator, "/");
-  for (let at = 0; at < bytes.length; at++) scratch[at] = bytes[at] || slash;
-  return scratch.toString(undefined, 0, bytes.length);
+export function decodeMapKey(stored: Buffer | string): string {
+  return String(stored).replaceAll(separator, "/");
 }
 
 /** First position after `key` and everything below it. */

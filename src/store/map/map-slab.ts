@@ -148,7 +148,7 @@ export class MapSlab {
     const { afterKey, countMax } = options;
     const from = afterKey === undefined ? { gte: start } : { gt: encodeMapKey(afterKey) };
     const range = start.length === 0 ? from : { lt: prefixEnd(start), ...from };
-    const cursor = await this.#kv.cursor(range);
+    const cursor = await this.#kv.cursor({ ...range, keys: "text" });
     const entries: MapEntry[] = [];
     try {
       while (entries.length < countMax) {

@@ -283,8 +283,8 @@ export class InterestTable<Use> implements InterestFace {
     const met = new NumberColumn();
     this.#loads.add(met);
     try {
-      await store.scan(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
-        const text = filterOf(key);
+      await store.scanTexts(Buffer.from([rowPrefix.lastMatch]), (key, value) => {
+        const text = key.slice(1);
         const row = this.rowOf(text);
         if (row === undefined || !this.#isCounted(row)) this.#gone[ordinal]?.add(text);
         if (row === undefined) return;
