@@ -151,7 +151,6 @@ export class ClientConnection
 
   /** The broker stops. */
   shutDown(): void {
-    this.#parts.disconnects.serve(this.client.clientId);
     this.#leaves = "shutdown";
     const { reasonCode, properties } = this.#parts.moves.stopping(this.#terms.name);
     if (this.#core.state === "deciding" && reasonCode === reason.serverShuttingDown) {
@@ -197,8 +196,7 @@ export class ClientConnection
 
   onData(bytes: Buffer): void {
     this.#parts.counters.bytesReceived += bytes.length;
-    // In the midst of a packet this byte only makes it wait.
-    if (bytes[0] === disconnectFirstByte) this.#lineUp();
+    if (bytes[0] === disconnectFirstByte && this.#reading.isBetweenPackets) this.#lineUp();
     this.#reading.take(bytes);
   }
 
@@ -210,6 +208,10 @@ export class ClientConnection
     if (disconnects.join(this.client.clientId, () => this.#reading.goOn())) {
       this.#reading.standInLine();
     }
+  }
+
+  beforeDisconnect(): void {
+    this.#reading.goOn();
   }
 
   read(bytes: Buffer): number {
@@ -529,7 +531,7 @@ export class ClientConnection
     if (accepted === undefined) return;
     accepted.end();
     this.#hooks?.closed(end.cause);
-    const kind = this.#leaves;
+    const kind = end.cause === "client_disconnect" ? undefined : this.#leaves;
     const cause = kind === undefined ? detachCauseOf(end, settings.sessionExpiryMaxS) : { kind };
     this.#detach(accepted.session, cause);
   }

@@ -67,6 +67,11 @@ export class Reading {
     return this.#isPaused;
   }
 
+  /** The next byte of the transport begins a packet. */
+  get isBetweenPackets(): boolean {
+    return this.#unread.length === 0 && this.#parts.core.isBetweenPackets;
+  }
+
   /** Nothing more is to be read in this turn. */
   get isSpent(): boolean {
     return this.#cost >= costMax;
@@ -92,14 +97,17 @@ export class Reading {
     this.update();
   }
 
-  /** Nothing is read until `goOn`. */
+  /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
   standInLine(): void {
     this.#isInLine = true;
   }
 
+  /** No limit holds DISCONNECT back, and nothing else is read: a fan-out may be under way. */
   goOn(): void {
+    if (!this.#isInLine) return;
     this.#isInLine = false;
-    this.#takeTurn();
+    for (const bytes of this.#unread.splice(0)) this.#owner.read(bytes);
+    this.update();
   }
 
   /** These are read before all others. REQUIRES: nobody changes them. */
@@ -231,7 +239,7 @@ export class DisconnectLine {
     return true;
   }
 
-  /** Before the broker ends this client's connection: what it has said of its will comes first. */
+  /** Before this client's session is taken over: what it has said of its will comes first. */
   serve(clientId: string): void {
     const read = this.#waiting.get(clientId);
     this.#waiting.delete(clientId);

@@ -158,6 +158,10 @@ export class ServerConnection implements FrameSink, PlainOwner {
     return !this.#held.isEmpty;
   }
 
+  get isBetweenPackets(): boolean {
+    return this.#framer.pendingBytes === 0;
+  }
+
   /** When `tick` has something to do at the earliest; undefined: not before another input. */
   get deadlineMs(): number | undefined {
     if (this.#state === "ended") return undefined;
@@ -328,6 +332,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
 
   /** Ends the connection: MQTT 5 clients are told why, others find it closed. */
   disconnect(reasonCode: ReasonCode, properties: Properties = noProperties): void {
+    this.#events.beforeDisconnect?.();
     if (this.#state === "ended") return;
     if (this.#state === "connected") {
       this.#endWithDisconnect("server_disconnect", reasonCode, properties, undefined);
@@ -485,10 +490,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   #onAuth(packet: AuthPacket): void {
     const method = this.connectPacket.properties.authenticationMethod;
     const fault = this.#auth.take(packet, method, this.#state === "connected");
-    if (fault !== undefined) {
-      this.#fail(fault);
-      return;
-    }
+    if (fault !== undefined) return this.#fail(fault);
     if (this.#state === "deciding") this.#handshakeDeadlineMs = undefined;
     this.#events.onAuth(packet);
   }
@@ -497,10 +499,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     const { reasonCode, properties } = packet;
     const { sessionExpiryS } = properties;
     const fault = disconnectFault(this.connectPacket, properties);
-    if (fault !== undefined) {
-      this.#fail(fault);
-      return;
-    }
+    if (fault !== undefined) return this.#fail(fault);
     const publishWill = this.#state === "connected" && reasonCode !== reason.normalDisconnection;
     const cause = "client_disconnect";
     this.#finish({ cause, reasonCode, publishWill, sessionExpiryS, error: undefined });

@@ -117,6 +117,8 @@ export interface ServerEvents extends RunWays {
    * read, which the owner hands in again before anything else.
    */
   wantsBreak?(): boolean;
+  /** `disconnect` was called: the last moment to hand in a DISCONNECT that the client has sent. */
+  beforeDisconnect?(): void;
   /** Asked before a run is looked for. False: it would be declined, whatever it is. */
   takesRuns?(qos: 0 | 1): boolean;
   /**

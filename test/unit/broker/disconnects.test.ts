@@ -1,26 +1,31 @@
 // A crowd that says DISCONNECT in one turn leaves in many, and what each has said of its will holds.
 
 import { expect, test } from "vitest";
-import type { ByteConnection, ConnectionHandlers } from "../../../src/base/index.ts";
 import { settle } from "../../../src/base/sim-clock.ts";
 import { disconnectsPerTurnMax } from "../../../src/broker/reading.ts";
-import { encodePacket } from "../../../src/mqtt/index.ts";
-import { BrokerWorld } from "../../support/broker-world.ts";
-import { connecting } from "../../support/raw-mqtt.ts";
+import { encodePacket, type Properties } from "../../../src/mqtt/index.ts";
+import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
+import { connecting, publishing } from "../../support/raw-mqtt.ts";
 
 const crowdCount = 10 * disconnectsPerTurnMax;
 const lastId = `c${crowdCount - 1}`;
 const will = { topic: "will", payload: Buffer.from("gone"), qos: 1, retain: false } as const;
-const fields = { will: { ...will, properties: {} }, properties: { sessionExpiryS: 3600 } };
+const subscribed = { qos: 1, noLocal: false, retainAsPublished: false, retainHandling: 0 } as const;
+const disconnect = Buffer.from([0xe0, 0]);
 
 /** Without the network, which would spread them over time. */
-function connect({ broker }: BrokerWorld, clientId: string): ConnectionHandlers {
+function connect(
+  { broker }: BrokerWorld,
+  clientId: string,
+  properties: Properties = { sessionExpiryS: 3600 },
+) {
   const nothing = (): void => undefined;
   const calls = { write: nothing, pause: nothing, resume: nothing, end: nothing, destroy: nothing };
-  const transport: ByteConnection = { remote: `${clientId}:1`, unsentBytes: 0, ...calls };
+  const transport = { remote: `${clientId}:1`, unsentBytes: 0, ...calls };
   const handlers = broker.accept(transport);
+  const fields = { will: { ...will, properties: {} }, properties };
   handlers.onData(encodePacket(connecting(clientId, fields), 5));
-  return handlers;
+  return Object.assign(handlers, { transport });
 }
 
 /** All have said DISCONNECT and closed, in the turn that is under way. */
@@ -29,7 +34,7 @@ async function leaveTogether() {
   const crowd = Array.from({ length: crowdCount }, (_, index) => connect(world, `c${index}`));
   await world.advance(500);
   for (const one of crowd) {
-    one.onData(Buffer.from([0xe0, 0]));
+    one.onData(disconnect);
     one.onClose(undefined);
   }
   return world;
@@ -61,4 +66,60 @@ test("a stop reads the DISCONNECTs that wait", async () => {
   await settle();
   await world.clock.complete(closing);
   expect(world.broker.counters).toMatchObject({ disconnects: crowdCount, endsServer: 0 });
+});
+
+/** The last of the crowd keeps nothing and has `t`; `p` stays. `fillTurn` lets the others leave. */
+async function startWithLast(options: BrokerWorldOptions = {}) {
+  const world = await BrokerWorld.start(options);
+  const others = Array.from({ length: disconnectsPerTurnMax }, (_, at) => connect(world, `c${at}`));
+  const last = connect(world, lastId, { receiveMaximum: 1 });
+  const p = connect(world, "p");
+  await world.advance(500);
+  const filters = [{ filter: "t", options: subscribed }];
+  last.onData(encodePacket({ type: "subscribe", packetId: 1, filters, properties: {} }, 5));
+  await world.advance();
+  const fillTurn = () => {
+    for (const one of others) one.onData(disconnect);
+  };
+  return { world, last, p, fillTurn };
+}
+
+test("a client whose DISCONNECT waits has no will when its queue runs full meanwhile", async () => {
+  const { world, last, p, fillTurn } = await startWithLast({ sessions: { memoryQueueMax: 2 } });
+  fillTurn();
+  last.onData(disconnect);
+  for (let id = 1; id <= 5; id++) p.onData(encodePacket(publishing("t", "x", { id }), 5));
+  await world.advance(500);
+  expect(world.broker.sessions).toMatchObject({
+    counters: { memoryQueueFull: 1, willsPublished: 0 },
+  });
+});
+
+test("nor when an operator ends it meanwhile", async () => {
+  const { world, last, fillTurn } = await startWithLast();
+  fillTurn();
+  last.onData(disconnect);
+  world.broker.clients.kick(lastId);
+  await world.advance(500);
+  expect(world.broker.sessions).toHaveProperty("counters.willsPublished", 0);
+});
+
+test("a DISCONNECT is read in its turn though the client has ceased to be read meanwhile", async () => {
+  const { world, last, fillTurn } = await startWithLast({
+    settings: { outboundBufferBytesMax: 1000 },
+  });
+  fillTurn();
+  last.onData(disconnect);
+  last.transport.unsentBytes = 10_000;
+  await world.advance(500);
+  expect(world.broker.counters.disconnects).toBe(disconnectsPerTurnMax + 1);
+});
+
+test("its first byte in the midst of another packet is no DISCONNECT, and does not wait", async () => {
+  const { world, p, fillTurn } = await startWithLast();
+  const packet = encodePacket(publishing("t", "x", { id: 1 }), 5);
+  p.onData(packet.subarray(0, -1));
+  fillTurn();
+  p.onData(disconnect.subarray(0, 1));
+  expect(world.broker.counters.publishesQos1).toBe(1);
 });
