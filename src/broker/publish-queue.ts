@@ -26,9 +26,16 @@ import { PublishEffects } from "./publish-effects.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
 import type { PublishPlan } from "./publish-plan.ts";
-import { isKept, type Publish, type Release, writes } from "./publish-step.ts";
+import { type Publish, type Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
-import { hasPassed, isOnItsWay, isWaiting, type Step, StepLine } from "./step-line.ts";
+import {
+  hasPassed,
+  isOnItsWay,
+  isWaiting,
+  type Step,
+  StepLine,
+  wouldOvertake,
+} from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
 import { StoredBatch } from "./stored-batch.ts";
 
@@ -97,6 +104,8 @@ export class PublishQueue implements StoreWaitOwner {
       isDecided: false,
       state: plan === undefined ? "done" : "open",
       isRepeat,
+      follows: undefined,
+      isOver: false,
       error: undefined,
     });
   }
@@ -251,7 +260,7 @@ export class PublishQueue implements StoreWaitOwner {
 
   #add(step: Publish): void {
     this.#steps.add(step);
-    if (!isKept(step) && this.#parts.path.mayStore(step.message.qos)) this.#steps.noteUnkept(step);
+    if (this.#parts.path.mayStore(step.message.qos)) this.#steps.noteTopic(step);
     if (step.plan !== undefined) {
       if (this.#mayWrite(step)) {
         this.#write(step);
@@ -283,7 +292,7 @@ export class PublishQueue implements StoreWaitOwner {
     const plan = step.plan as PublishPlan;
     if (!step.isDecided && path.mustDecide(step.message, plan)) {
       this.#decide(step, plan);
-    } else if (this.#steps.isUnsettled || this.#steps.wouldOvertake(step)) {
+    } else if (this.#steps.isUnsettled || wouldOvertake(step)) {
       this.#steps.move(step, "behind");
     } else {
       this.#record(step, plan);
@@ -324,7 +333,7 @@ export class PublishQueue implements StoreWaitOwner {
       if (step.kind !== "publish") continue;
       const { state, plan } = step;
       if (state === "writing" || state === "done" || state === "dropped") continue;
-      if (state !== "behind" || this.#steps.wouldOvertake(step)) break;
+      if (state !== "behind" || this.#steps.haltsAt(step)) break;
       moved = true;
       if (plan?.append === undefined && step.isDecided) this.#steps.move(step, "done");
       else if (this.#mayWrite(step)) this.#record(step, plan as PublishPlan);
@@ -378,7 +387,7 @@ export class PublishQueue implements StoreWaitOwner {
       this.#isDraining = false;
       this.#steps.drop(settled);
     }
-    if (this.#steps.behind > 0 && this.#goOn()) {
+    if (this.#steps.mayGoOn && this.#goOn()) {
       this.#drain();
       return;
     }

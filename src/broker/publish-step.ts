@@ -43,6 +43,10 @@ export type Publish = {
   isDecided: boolean;
   state: StepState;
   isRepeat: boolean;
+  /** The last one of its topic and QoS that was in the line when it came, and not surely stored. */
+  follows: Publish | undefined;
+  /** It has left the line. */
+  isOver: boolean;
   error: CodedError | undefined;
 };
 

@@ -17,8 +17,10 @@ export class StepLine {
   #behind = 0;
   #failed = 0;
   #refused = 0;
-  /** By topic, the last one that was noted: it spares nearly all others a search of the line. */
-  #unkept: Map<string, Publish> | undefined;
+  /** By QoS and topic, the last one that is not surely stored. */
+  readonly #unkept: Array<Map<string, Publish> | undefined> = [];
+  /** Until steps leave, or one is `behind` that has been here before. */
+  #isHalted = false;
 
   get length(): number {
     return this.#steps.length;
@@ -55,6 +57,11 @@ export class StepLine {
     return this.#deciding + this.#behind + this.#failed + this.#refused > 0;
   }
 
+  /** False spares each packet of a long read a walk through the line. */
+  get mayGoOn(): boolean {
+    return this.#behind > 0 && !this.#isHalted;
+  }
+
   at(index: number): Step | undefined {
     return this.#steps[index];
   }
@@ -65,26 +72,25 @@ export class StepLine {
     this.grown(step.count, step.sizeBytes);
   }
 
-  /** It is not stored, or may not be, while a later one of its topic and QoS may. */
-  noteUnkept(step: Publish): void {
-    this.#unkept ??= new Map();
-    this.#unkept.set(step.message.topic, step);
+  /** Of the one that was added last, at a QoS that may be stored. */
+  noteTopic(step: Publish): void {
+    const { topic, qos } = step.message;
+    step.follows = this.#unkept[qos]?.get(topic);
+    // A repeat is not fanned out.
+    if (isKept(step) || step.isRepeat) return;
+    this.#unkept[qos] ??= new Map();
+    this.#unkept[qos].set(topic, step);
   }
 
-  /** Stored now, it could reach a reader before one of its topic that is yet to be fanned out. */
-  wouldOvertake(step: Publish): boolean {
-    const { topic } = step.message;
-    if (this.#unkept?.has(topic) !== true || !isKept(step)) return false;
-    for (const before of this.#steps) {
-      if (before === step) break;
-      if (before.kind === "publish" && !isKept(before) && isAlike(before, step)) return true;
-    }
-    return false;
+  /** Whether the first that is `behind` has to stay there: then `mayGoOn` is false for now. */
+  haltsAt(first: Publish): boolean {
+    this.#isHalted = wouldOvertake(first);
+    return this.#isHalted;
   }
 
-  /** The same may be so for some of these. */
+  /** `wouldOvertake` may be true of some of these. */
   mayOvertake(run: PublishRun): boolean {
-    const unkept = this.#unkept;
+    const unkept = this.#unkept[run.qos];
     if (unkept === undefined || unkept.size === 0) return false;
     for (let index = 0; index < (run.isMixed ? run.count : 1); index++) {
       if (unkept.has(run.topicAt(index).text)) return true;
@@ -99,6 +105,7 @@ export class StepLine {
   }
 
   move(step: Step, state: StepState): void {
+    if (state === "behind" && step.state !== "open") this.#isHalted = false;
     this.#count(step.state, -1);
     step.state = state;
     this.#count(state, 1);
@@ -118,11 +125,18 @@ export class StepLine {
       const step = this.#steps[index] as Step;
       this.#count(step.state, -1);
       this.grown(-step.count, -step.sizeBytes);
-      if (step.kind === "publish" && this.#unkept?.get(step.message.topic) === step) {
-        this.#unkept.delete(step.message.topic);
-      }
+      if (step.kind === "publish") this.#forget(step);
     }
     this.#steps.splice(0, count);
+    this.#isHalted = false;
+  }
+
+  #forget(step: Publish): void {
+    const { topic, qos } = step.message;
+    step.isOver = true;
+    // Else each would keep all before it alive.
+    step.follows = undefined;
+    if (this.#unkept[qos]?.get(topic) === step) this.#unkept[qos].delete(topic);
   }
 
   /** As they are now: what the store answers at once leaves the line while one goes through it. */
@@ -166,8 +180,10 @@ function isPublishIn(step: Step, state: StepState): step is Publish {
   return step.kind === "publish" && step.state === state;
 }
 
-function isAlike({ message: one }: Publish, { message: other }: Publish): boolean {
-  return one.topic === other.topic && one.qos === other.qos;
+/** Stored now, it could reach a reader before one of its topic that is yet to be fanned out. */
+export function wouldOvertake(step: Publish): boolean {
+  const { follows } = step;
+  return follows?.isOver === false && !isKept(follows) && isKept(step);
 }
 
 /** Stored, or all of it that was to be written is. */

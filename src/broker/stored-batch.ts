@@ -102,6 +102,8 @@ export class StoredBatch implements AppendRun {
           count: 1,
           sizeBytes: message.frame.length,
           isDecided: false,
+          follows: undefined,
+          isOver: false,
           isRepeat: false,
           state: error === undefined ? "done" : "open",
           error,

@@ -197,7 +197,6 @@ export class Dispatch implements SubscriberPort<Subscription> {
     try {
       this.#unstored?.passed(ttv.ref.shard, ttv.timeUs - 1);
       taken = this.#take(ttv, matches);
-      if (taken) this.#unstored?.passed(ttv.ref.shard, ttv.timeUs);
     } finally {
       // A fault is the store's to count: it offers again later, and must find the session as before.
       this.#offering = false;

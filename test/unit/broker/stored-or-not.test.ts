@@ -2,6 +2,7 @@
 // all else straight from the publisher. Where a topic changes between the two, its order holds.
 
 import { describe, expect, test, vi } from "vitest";
+import { StepLine } from "../../../src/broker/step-line.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type PublishFields, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -186,4 +187,30 @@ test.each<[string, PublishFields]>([
   await world.advance();
   expect(payloadsOf(s)).toBe("12");
   expect(p.take()).toEqual(["puback #1", "puback #2", "puback #3"]);
+});
+
+test("a repeat at QoS 2, which nobody is sent, holds nothing back", async () => {
+  const { world, publish } = await start();
+  world.store.keepsAnswers = true;
+  await publish("t", "1", { qos: 2, id: 1 });
+  await publish("t", "1", { qos: 2, id: 1 });
+  await publish("t", "2", { qos: 2, id: 2 });
+  expect(world.store.kept).toHaveLength(2);
+});
+
+test("what comes behind a message that waits so does not walk through the line, each for itself", async () => {
+  const { world, s, p, interest, packet, publish } = await start();
+  world.store.keepsAnswers = true;
+  await publish("t", "slow");
+  world.store.keepsAnswers = false;
+  await publish("live", "1");
+  interest.add("live", none);
+  const walks = vi.spyOn(StepLine.prototype, "list");
+  p.say(...Array.from({ length: 50 }, () => packet("live", "2")));
+  await world.advance();
+  expect(walks).toHaveBeenCalledOnce();
+  walks.mockRestore();
+  world.store.kept[0]!.commit();
+  await world.advance();
+  expect(payloadsOf(s)).toBe(`1${"2".repeat(50)}`);
 });
