@@ -19,7 +19,6 @@ import {
 } from "../base/index.ts";
 import { RunReader } from "../mqtt/index.ts";
 import {
-  type GroupPage,
   type LiveSubscriptions,
   type Sessions,
   settlesWithin,
@@ -96,7 +95,6 @@ const nothing: ConnectionHandlers = {
 const drainTellMs = 1000;
 /** Between two looks at all connections, while a stop waits for their messages. */
 const deliveryLookMs = 10;
-const groupsPageMax = 1000;
 /** Longer than an election. */
 const strandedMs = 10_000;
 
@@ -406,19 +404,7 @@ export class Broker implements ConnectionOwner {
 
   #hasUndelivered(): boolean {
     for (const one of this.#connections) if (one.memorySession?.unfinishedCount) return true;
-    return this.#countWaitingInGroups() > 0;
-  }
-
-  /** In those that keep nothing. */
-  #countWaitingInGroups(): number {
-    let count = 0;
-    for (let after: string | undefined = ""; after !== undefined; ) {
-      const page = { after, countMax: groupsPageMax };
-      const { groups, next }: GroupPage = this.sessions.sharedGroups.list({ backlog: true }, page);
-      for (const { durable, returned } of groups) if (!durable) count += returned;
-      after = next;
-    }
-    return count;
+    return this.sessions.sharedGroups.countUnstored() > 0;
   }
 
   /** In paced batches. First those who await acks: none shall leave for a subscriber that has gone. */
@@ -428,7 +414,7 @@ export class Broker implements ConnectionOwner {
     const all = [...this.#connections].sort((a, b) => Number(b.awaitsAcks) - Number(a.awaitsAcks));
     const leastBatch = Math.ceil((all.length * closePaceMs) / closeMsMax);
     const closeBatchMax = Math.max(this.#settings.closeBatchMax, leastBatch);
-    const undelivered = { clients: 0, messages: this.#countWaitingInGroups() };
+    const undelivered = { clients: 0, messages: this.sessions.sharedGroups.countUnstored() };
     for (const [index, connection] of all.entries()) {
       if (index > 0 && index % closeBatchMax === 0) await sleep(clock, closePaceMs);
       const count = connection.memorySession?.unfinishedCount ?? 0;

@@ -204,7 +204,7 @@ export interface Sessions {
   /** The operator's view of durable sessions. */
   readonly inspector: SessionInspector;
   /** The operator's view of shared groups. */
-  readonly sharedGroups: GroupInspector;
+  readonly sharedGroups: GroupsOfNode;
   /** Detaches who is still attached (as `shutdown`) and commits everything. The store is next. */
   close(): Promise<void>;
   counts(): { readonly durable: number; readonly connected: number };
@@ -476,4 +476,9 @@ export type GroupPage = {
 export interface GroupInspector {
   /** In order of their filters. @throws SESSION_PAGE_INVALID. */
   list(query: GroupQuery, page: PageRequest): GroupPage;
+}
+
+export interface GroupsOfNode extends GroupInspector {
+  /** Messages that wait for a member here in memory only, over all groups. */
+  countUnstored(): number;
 }

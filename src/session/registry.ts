@@ -11,7 +11,7 @@ import type {
   ConnectOutcome,
   ConnectRequest,
   DetachCause,
-  GroupInspector,
+  GroupsOfNode,
   LiveSubscriptions,
   Retained,
   SessionInspector,
@@ -93,7 +93,7 @@ export class SessionRegistry implements Sessions {
   readonly #timeline: Timeline;
   readonly #turnstile = new Turnstile();
   readonly inspector: SessionInspector;
-  readonly sharedGroups: GroupInspector;
+  readonly sharedGroups: GroupsOfNode;
   readonly #table: SessionTable;
   readonly #wills: WillFirer;
   readonly #keptWills: KeptWills;

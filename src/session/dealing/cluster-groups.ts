@@ -147,6 +147,12 @@ export class ClusterGroups implements NodeGroups {
     return pageOfGroups(names, (name) => this.#summary(name), query, page);
   }
 
+  countUnstored(): number {
+    let count = 0;
+    for (const { live } of this.#desks.values()) count += live.unstoredCount;
+    return count;
+  }
+
   #summary(name: string): GroupSummary {
     const desk = this.group(name);
     return {

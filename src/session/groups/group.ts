@@ -89,6 +89,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     return this.#created;
   }
 
+  /** Messages that wait in memory only. */
+  get unstoredCount(): number {
+    return this.#returned.liveCount;
+  }
+
   /** As an operator sees it. */
   get summary(): GroupSummary {
     const store = this.#stored;

@@ -3,7 +3,7 @@
 
 import { toError } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
-import type { GroupInspector, GroupPage, GroupQuery, GroupSummary, PageRequest } from "../api.ts";
+import type { GroupPage, GroupQuery, GroupSummary, GroupsOfNode, PageRequest } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import type { InFlightRecord } from "../core/records.ts";
 import { checkedCount } from "../inspect/page.ts";
@@ -16,7 +16,7 @@ import { type Groups, sharedTopicFilter } from "./member.ts";
 import { boundName, boundRefs, listGroups, readStoredGroup } from "./stored-group.ts";
 
 /** As the registry has them: of a node by itself, or of one of a cluster. */
-export interface NodeGroups extends Groups, GroupInspector {
+export interface NodeGroups extends Groups, GroupsOfNode {
   loadInterest(member: string, filter: string, start: Positions): void;
   load(): Promise<void>;
   start(): void;
@@ -71,6 +71,12 @@ export class SharedGroups implements NodeGroups {
 
   list(query: GroupQuery, page: PageRequest): GroupPage {
     return pageOfGroups(this.#groups.keys(), (name) => this.group(name).summary, query, page);
+  }
+
+  countUnstored(): number {
+    let count = 0;
+    for (const group of this.#groups.values()) count += group.unstoredCount;
+    return count;
   }
 
   // -------------------------------------------------------------- start and end

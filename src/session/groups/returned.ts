@@ -45,6 +45,10 @@ export class Returned {
     return this.#stored.size + this.#live.count;
   }
 
+  get liveCount(): number {
+    return this.#live.count;
+  }
+
   get hasLive(): boolean {
     return this.#live.count > 0;
   }

@@ -1,6 +1,6 @@
 // An orderly stop takes no more publishes, and lets what was acked reach those who keep nothing.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { brokerSettingsDefault } from "../../../src/broker/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
@@ -143,4 +143,11 @@ test("the backlog of a durable session is not waited for", async () => {
   await world.advance(300);
   expect(durable.isClosed).toBe(true);
   await world.clock.complete(closing);
+});
+
+test("a stop does not page through the groups, which sorts all of them for each page", async () => {
+  const { world } = await start("$share/g/t");
+  const list = vi.spyOn(world.broker.sessions.sharedGroups, "list");
+  await world.clock.complete(world.broker.close());
+  expect(list).not.toHaveBeenCalled();
 });
