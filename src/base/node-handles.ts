@@ -128,7 +128,8 @@ function findStreams(): Streams | undefined {
 
 /**
  * Behaves as a socket does. A paused one is read once more, so that a peer that just leaves is noticed.
- * When the peer has ended, what is queued is still sent.
+ * When the peer has ended, what is queued is still sent. When it has reset the connection, what it sent
+ * before is still read, up to a pause: a write may hear of the reset first.
  */
 class HandleConnection implements ByteConnection {
   readonly remote: string;
@@ -138,6 +139,8 @@ class HandleConnection implements ByteConnection {
   #handlers: ConnectionHandlers | undefined;
   #state: "open" | "ended" | "ended by peer" | "closed" = "open";
   #isPaused = false;
+  /** Of a write that failed; 0 while none has. */
+  #writeErrno = 0;
   /** Came during a pause; nothing more is read until it is handed on. */
   #held: Buffer | undefined;
 
@@ -157,13 +160,13 @@ class HandleConnection implements ByteConnection {
   }
 
   write(bytes: Uint8Array): void {
-    if (this.#state !== "open" || bytes.length === 0) return;
+    if (this.#state !== "open" || this.#writeErrno !== 0 || bytes.length === 0) return;
     const { streams, request } = this.#shared;
     const errno = this.#handle.writeBuffer(request, bytes);
     if (errno === 0 && streams.streamBaseState[streams.kLastWriteWasAsync] === 0) return;
     this.#shared.request = new streams.WriteWrap();
     if (errno === 0) this.#awaitWritten(request, bytes);
-    else this.#closeOn(errno);
+    else this.#writeFailed(errno);
   }
 
   pause(): void {
@@ -195,6 +198,7 @@ class HandleConnection implements ByteConnection {
     if (result < 0) return this.#depart(result);
     const bytes = readBuffer.subarray(0, result);
     if (!this.#isPaused) return this.#handlers?.onData(bytes);
+    if (this.#writeErrno !== 0) return this.#closeOn(this.#writeErrno);
     this.#held = Buffer.from(bytes);
     this.#handle.readStop();
   }
@@ -214,7 +218,8 @@ class HandleConnection implements ByteConnection {
 
   #readsEnded(errno: number): void {
     if (this.#state === "closed") return;
-    if (getSystemErrorName(errno) !== "EOF") this.#closeOn(errno);
+    if (this.#writeErrno !== 0) this.#closeOn(this.#writeErrno);
+    else if (getSystemErrorName(errno) !== "EOF") this.#closeOn(errno);
     else if (this.unsentBytes === 0) this.#close(undefined);
     else this.#state = "ended by peer";
   }
@@ -224,13 +229,21 @@ class HandleConnection implements ByteConnection {
     // Nothing else keeps them from the garbage collector.
     request.bytes = bytes;
     request.oncomplete = (errno) => {
-      this.#closeOn(errno);
+      if (errno !== 0) return this.#writeFailed(errno);
       if (this.#state === "closed") return;
       this.unsentBytes -= bytes.length;
       if (this.unsentBytes > 0) return;
       if (this.#state === "ended by peer") this.#close(undefined);
       else this.#handlers?.onDrain();
     };
+  }
+
+  #writeFailed(errno: number): void {
+    this.#writeErrno ||= errno;
+    const isReset = ["EPIPE", "ECONNRESET"].includes(getSystemErrorName(errno));
+    const isRead = this.#held === undefined && this.#state !== "ended by peer";
+    // Else no end of its reads is sure to come.
+    if (!isReset || !isRead) this.#closeOn(errno);
   }
 
   #closeOn(errno: number): void {

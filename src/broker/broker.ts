@@ -381,9 +381,10 @@ export class Broker implements ConnectionOwner {
     // A member serves each client until its turn, which may be far off: the cluster goes on anyway.
     if (this.#peers === undefined) for (const one of this.#connections) one.takeNoPublishes();
     const closing = this.#listeners.map((listener) => listener.close());
-    await Promise.all([this.#deliverTaken(), ...closing]);
+    const [waitedMs] = await Promise.all([this.#deliverTaken(), ...closing]);
     await this.#letClientsGo();
-    await Promise.race([this.#empty(), sleep(clock, lingerMs)]);
+    // Who reads nothing is not waited for twice.
+    await Promise.race([this.#empty(), sleep(clock, Math.max(0, lingerMs - waitedMs))]);
     for (const connection of this.#connections) connection.destroy();
     await Promise.race([this.#parts.path.idle(), sleep(clock, lingerMs)]);
     await this.#closeSessions();
@@ -392,14 +393,20 @@ export class Broker implements ConnectionOwner {
     tellNoMore();
   }
 
-  /** Until nothing that was taken would be lost with a connection; `closeDeliveryMs` at most. */
-  async #deliverTaken(): Promise<void> {
+  /**
+   * Until nothing that was taken would be lost with a connection; `closeDeliveryMs` at most. Resolves
+   * with the milliseconds that it took.
+   */
+  async #deliverTaken(): Promise<number> {
     const { clock, path, settings } = this.#parts;
-    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs;
+    const beganMs = clock.elapsedMs();
+    const untilMs = beganMs + settings.closeDeliveryMs;
     path.fanOut.flush();
     await settlesWithin(clock, settings.closeDeliveryMs, path.idle());
-    while (clock.elapsedMs() < untilMs && this.#hasUndelivered())
+    while (clock.elapsedMs() < untilMs && this.#hasUndelivered()) {
       await sleep(clock, deliveryLookMs);
+    }
+    return clock.elapsedMs() - beganMs;
   }
 
   #hasUndelivered(): boolean {

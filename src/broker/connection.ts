@@ -388,6 +388,11 @@ export class ClientConnection
 
   // -------------------------------------------------------------- what the client says
 
+  passesOverPublish(): boolean {
+    if (!this.#takesPublishes) this.#parts.counters.publishesAtStop++;
+    return !this.#takesPublishes;
+  }
+
   onPublish(publish: InboundPublish, token: AckToken): void {
     const { counters, path } = this.#parts;
     const { qos, topic } = publish;
@@ -397,10 +402,6 @@ export class ClientConnection
     if (qos === 0) counters.publishesQos0++;
     else if (qos === 1) counters.publishesQos1++;
     else counters.publishesQos2++;
-    if (!this.#takesPublishes) {
-      counters.publishesAtStop++;
-      return;
-    }
     if (qos === 0 && this.#parts.isSheddingQos0()) {
       counters.qos0Shed++;
       return;

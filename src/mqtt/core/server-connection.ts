@@ -398,13 +398,13 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   #onPublish(bytes: Buffer, start: number, bodyStart: number, end: number): void {
+    if (this.#events.passesOverPublish?.() === true) return;
     this.#intake ??= new PublishIntake(this.#settings, this.#context, this.#acks().quota);
     let publish: InboundPublish;
     try {
       publish = this.#intake.read(bytes, start, bodyStart, end);
     } catch (error) {
-      this.#failOrThrow(error);
-      return;
+      return this.#failOrThrow(error);
     }
     const { qos, packetId } = publish;
     this.#events.onPublish(publish, qos === 0 ? 0 : this.#acks().ofPublish(qos, packetId));

@@ -119,6 +119,11 @@ export interface ServerEvents extends RunWays {
   wantsBreak?(): boolean;
   /** `disconnect` was called: the last moment to hand in a DISCONNECT that the client has sent. */
   beforeDisconnect?(): void;
+  /**
+   * Asked for each PUBLISH outside of a run. True: it is not read, is owed no ack and takes no slot of
+   * the Receive Maximum. REQUIRES: once true it stays so, and no run is taken: acks have an order.
+   */
+  passesOverPublish?(): boolean;
   /** Asked before a run is looked for. False: it would be declined, whatever it is. */
   takesRuns?(qos: 0 | 1): boolean;
   /**

@@ -1,6 +1,7 @@
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import net from "node:net";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { afterEach, expect, test, vi } from "vitest";
 import type { ByteConnection } from "../../../src/base/index.ts";
 import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
@@ -131,6 +132,40 @@ test("a reset under a write that waits is told once, as an error", async () => {
   connection.write(much);
   connection.end();
   expect([heard.closes.length, heard.drains]).toEqual([1, 0]);
+});
+
+/** The write is the first to hear of the reset. */
+async function writeBehindReset(prepare: (connection: ByteConnection) => unknown) {
+  await listening();
+  const { client, connection, heard } = await dial();
+  await new Promise((resolve) => client.write("hello ", resolve));
+  await expect.poll(() => heard.text).toBe("hello ");
+  prepare(connection);
+  client.write("bye");
+  client.resetAndDestroy();
+  connection.write(Buffer.from("unheard"));
+  await expect.poll(() => heard.closes).toMatchObject([{ code: "NETWORK_FAILED" }]);
+  return heard.text;
+}
+
+test("what came before a reset is read, though a write has met the reset", async () => {
+  expect(await writeBehindReset(() => undefined)).toBe("hello bye");
+});
+
+test("a reset that a write has met ends a paused connection too", async () => {
+  expect(await writeBehindReset((connection) => connection.pause())).toBe("hello ");
+});
+
+test("a write that meets a reset ends a connection that is not read any more", async () => {
+  await listening();
+  const { client, connection, heard } = await dial();
+  connection.pause();
+  await new Promise((resolve) => client.write("held", resolve));
+  await nextTurn();
+  await nextTurn();
+  client.resetAndDestroy();
+  connection.write(Buffer.from("unheard"));
+  await expect.poll(() => heard.closes).toMatchObject([{ code: "NETWORK_FAILED" }]);
 });
 
 test("connections that come in a crowd are served together, 32 at a time", async () => {

@@ -5,7 +5,7 @@ import { brokerSettingsDefault } from "../../../src/broker/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
-const { closeDeliveryMs } = brokerSettingsDefault;
+const { closeDeliveryMs, lingerMs } = brokerSettingsDefault;
 
 /** `s` takes one message at a time. It is the first to be let go, and `p` much later. */
 async function start(filter = "t", options: BrokerWorldOptions = {}) {
@@ -76,6 +76,41 @@ test("a subscriber that goes on publishing is still heard when it acks", async (
   s.publish("other", "x");
   await world.clock.complete(closing);
   expect(s.take()).toEqual([...allThree, "disconnect 0x8b"]);
+});
+
+test("what is not taken at a stop does not count against the Receive Maximum", async () => {
+  const { world, s, p } = await start();
+  ackSlowly(world, s);
+  p.say(...three);
+  await world.advance(5);
+  const closing = world.broker.close();
+  for (let id = 1; id <= 1500; id++) s.publish("other", "x", { id });
+  await world.clock.complete(closing);
+  expect(s.take()).toEqual([...allThree, "disconnect 0x8b"]);
+});
+
+test("a PUBCOMP does not wait behind a publish that is not taken", async () => {
+  const { world, p } = await start();
+  p.publish("t", "1", { qos: 2, id: 1 });
+  await world.advance();
+  const closing = world.broker.close();
+  p.publish("t", "2", { qos: 2, id: 2 });
+  p.ack("pubrel", 1);
+  await world.clock.complete(closing);
+  expect(p.take()).toEqual(["pubrec #1", "pubcomp #1", "disconnect 0x8b"]);
+});
+
+test("a subscriber that reads nothing is not waited for twice", async () => {
+  const world = await BrokerWorld.start();
+  const s = await world.connect("s");
+  s.subscribe("t");
+  const p = await world.connect("p");
+  s.transport.pause();
+  for (let id = 1; id <= 20; id++) p.publish("t", "x".repeat(60_000), { id });
+  await world.advance(500);
+  const startMs = world.clock.elapsedMs();
+  await world.clock.complete(world.broker.close());
+  expect(world.clock.elapsedMs() - startMs).toBeLessThan(lingerMs + 500);
 });
 
 test("an exchange at QoS 2 is finished", async () => {
