@@ -53,31 +53,11 @@ export async function levelFault(
   }
   const state = await readState(disk, path, files);
   if (typeof state === "string") return state;
-  const folder = { disk, path, files, state, read: createReader(disk, path) };
   return (
     missingTable(files, state) ??
-    (proof === undefined ? undefined : await proofFault(folder, proof)) ??
-    (await tablesFault(folder, options.verifyBytesMax))
+    (proof === undefined ? undefined : await proofFault(disk, path, { files, state, proof })) ??
+    (await tablesFault(disk, path, { files, state, budgetBytes: options.verifyBytesMax }))
   );
-}
-
-type Folder = {
-  readonly disk: Disk;
-  readonly path: string;
-  readonly files: LevelFiles;
-  readonly state: KnownState;
-  /** A whole file, valid until the next is asked for. */
-  readonly read: (name: string) => Promise<Buffer>;
-};
-
-/** All files go through one piece of memory: what a start has taken at once stays resident. */
-function createReader(disk: Disk, path: string): Folder["read"] {
-  let memory = Buffer.alloc(0);
-  const zeros = (sizeBytes: number): Buffer => {
-    if (sizeBytes > memory.length) memory = Buffer.allocUnsafeSlow(2 * sizeBytes);
-    return memory.subarray(0, sizeBytes).fill(0);
-  };
-  return (name) => readLevelFile(disk, path, name, zeros);
 }
 
 export type KnownState = LevelState & { readonly manifest: number };
@@ -110,9 +90,16 @@ function missingTable(files: LevelFiles, state: LevelState): string | undefined 
   return undefined;
 }
 
+type Proved = {
+  readonly files: LevelFiles;
+  readonly state: KnownState;
+  readonly proof: LevelProof;
+};
+
 async function proofFault(
-  { files, state, read }: Folder,
-  proof: LevelProof,
+  disk: Disk,
+  path: string,
+  { files, state, proof }: Proved,
 ): Promise<string | undefined> {
   if (state.manifest < proof.manifest) return `${manifestName(state.manifest)} is an older one`;
   const oldest = proof.logs[0]?.[0] ?? 0;
@@ -121,15 +108,22 @@ async function proofFault(
     if (number < state.logNumber) continue;
     const name = logName(number);
     if (!files.logs.includes(number)) return `${name} is missing`;
-    const log = readLevelLog(await read(name));
+    const log = readLevelLog(await readLevelFile(disk, path, name));
     if (log.goodBytes < sizeBytes) return `${name} is damaged at offset ${log.goodBytes}`;
   }
   return undefined;
 }
 
+type Tables = {
+  readonly files: LevelFiles;
+  readonly state: LevelState;
+  readonly budgetBytes: number;
+};
+
 async function tablesFault(
-  { disk, path, files, state, read }: Folder,
-  budgetBytes: number,
+  disk: Disk,
+  path: string,
+  { files, state, budgetBytes }: Tables,
 ): Promise<string | undefined> {
   let leftBytes = budgetBytes;
   for (const [number, sizeBytes] of [...state.tables].sort(([a], [b]) => b - a)) {
@@ -137,7 +131,7 @@ async function tablesFault(
     const isVerified = leftBytes > 0;
     leftBytes -= sizeBytes;
     const fault = isVerified
-      ? tableFault(await read(name))
+      ? tableFault(await readLevelFile(disk, path, name))
       : await withLevelFile(disk, path, name, tableIndexFault);
     if (fault !== undefined) return `${name}: ${fault}`;
   }

@@ -78,19 +78,11 @@ export async function withLevelFile<T>(
   }
 }
 
-/**
- * The bytes of a file; pages that the medium does not give back are zeros, and fail checksums.
- * `zeros` gives the memory for them.
- */
-export async function readLevelFile(
-  disk: Disk,
-  folder: string,
-  name: string,
-  zeros: (sizeBytes: number) => Buffer = Buffer.alloc,
-): Promise<Buffer> {
+/** The bytes of a file; pages that the medium does not give back are zeros, and fail checksums. */
+export async function readLevelFile(disk: Disk, folder: string, name: string): Promise<Buffer> {
   const file = await disk.open(joinPath(folder, name), "read");
   try {
-    const bytes = zeros(await file.sizeBytes());
+    const bytes = Buffer.alloc(await file.sizeBytes());
     try {
       return bytes.subarray(0, await file.read(bytes, 0));
     } catch (error) {
