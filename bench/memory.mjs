@@ -6,6 +6,7 @@
 // its full size. Sessions, each with a filter of its own, are counted behind a restart: what their making
 // has left in caches, which are bounded, is not theirs. Garbage that is not collected yet counts.
 // A start leaves about as much of that whatever it has read: so the last line is of further ones.
+// `startMs` is how long that start took, by the node's own `ready` line.
 
 import { mkdirSync, rmSync } from "node:fs";
 import { parseArgs } from "node:util";
@@ -22,6 +23,8 @@ const { values } = parseArgs({
 /** Made by one call: each is a connection for a moment. */
 const sessionsEach = 5000;
 let runNumber = 0;
+/** Of the last start. */
+let banner = "";
 
 /** Resident bytes of the broker while so many are connected. */
 async function rssWith(broker, count, args = []) {
@@ -33,8 +36,12 @@ async function rssWith(broker, count, args = []) {
 }
 
 async function withBroker(use) {
+  banner = "";
   const broker = await startBroker(brokerOf("flagstone"), {
     dir: values.dir,
+    onOutput: (text) => {
+      banner += text;
+    },
     extra: ["sessions.perUserMax=0"],
   });
   try {
@@ -44,10 +51,10 @@ async function withBroker(use) {
   }
 }
 
-function tell(scenario, count, { before, after }, bytesAsked) {
+function tell(scenario, count, { before, after, startMs }, bytesAsked) {
   const figures = { bytesEach: Math.round((after - before) / count), bytesAsked };
   const rssMib = Math.round(after / 2 ** 20);
-  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib })}\n`);
+  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib, startMs })}\n`);
 }
 
 async function idleConnections(scenario, count, args) {
@@ -69,7 +76,8 @@ async function sessionsAway(scenario, count) {
     return without;
   });
   const after = await withBroker((broker) => rssWith(broker, 1));
-  tell(scenario, count, { before, after }, 300);
+  const startMs = Number(/^ready .* ms=(\d+)/m.exec(banner)?.[1]);
+  tell(scenario, count, { before, after, startMs }, 300);
 }
 
 buildLoad();
