@@ -22,10 +22,8 @@ class Rows {
 
   readonly store = {
     checkpoint: { timeUs: 0 },
-    scan: async (prefix: Buffer, visit: (key: Buffer, value: Buffer) => void) => {
-      for (const [text, value] of this.rows) {
-        visit(Buffer.concat([prefix, Buffer.from(text)]), value);
-      }
+    scanTexts: async (prefix: Buffer, visit: (key: string, value: Buffer) => void) => {
+      for (const [text, value] of this.rows) visit(`${prefix}${text}`, value);
     },
   } as unknown as ShardStore;
 
