@@ -332,7 +332,7 @@ export class ByteReader {
   string(): string {
     const size = this.varint();
     this.skip(size);
-    return this.#buffer.toString(undefined, this.#offset - size, this.#offset);
+    return this.#buffer.toString("utf8", this.#offset - size, this.#offset);
   }
 
   skip(size: number): void {

@@ -241,9 +241,9 @@ class HandleConnection implements ByteConnection {
   #writeFailed(errno: number): void {
     this.#writeErrno ||= errno;
     const isReset = ["EPIPE", "ECONNRESET"].includes(getSystemErrorName(errno));
-    const isRead = this.#held === undefined && this.#state !== "ended by peer";
+    const isReading = this.#held === undefined && this.#state !== "ended by peer";
     // Else no end of its reads is sure to come.
-    if (!isReset || !isRead) this.#closeOn(errno);
+    if (!isReset || !isReading) this.#closeOn(errno);
   }
 
   #closeOn(errno: number): void {

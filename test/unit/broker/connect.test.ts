@@ -7,6 +7,7 @@ import { type ConnectPacket, encodePacket } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
 import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+import { connect5 } from "../mqtt/conversation.ts";
 import { client5, decodeOne } from "../mqtt/support.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
@@ -417,12 +418,7 @@ describe("a CONNECT that races an operator's end of its session", () => {
 test("what a connection keeps of its CONNECT keeps no slab of the buffer pool alive", () => {
   const small = Buffer.from("small");
   const sent: ConnectPacket = {
-    type: "connect",
-    level: 5,
-    bridge: false,
-    clientId: "c",
-    cleanStart: true,
-    keepAliveS: 0,
+    ...connect5,
     password: small,
     will: { ...will, properties: { correlationData: small } },
     properties: { authenticationMethod: "m", authenticationData: small },
