@@ -35,6 +35,7 @@ export class NodeConnection implements ByteConnection {
   serve(handlers: ConnectionHandlers): void {
     this.#handlers = handlers;
     const socket = this.#socket;
+    readBeforeReset(socket);
     socket.on("data", (bytes: Buffer) => {
       if (!socket.destroyed) handlers.onData(bytes);
     });
@@ -167,6 +168,38 @@ export class StagedConnection implements ByteConnection {
     this.#inner?.destroy();
     this.#socket.destroy();
   }
+}
+
+/**
+ * A write may hear of a reset before all that the peer has sent is read, its DISCONNECT among it, and a
+ * stream destroys itself when a write fails. So such a write fails only behind a turn of the loop in
+ * which nothing was read. Nothing follows a reset: that turn comes.
+ */
+export function readBeforeReset(socket: net.Socket): void {
+  const { _write: write, _writev: writev } = socket;
+  socket._write = (chunk, encoding, done) =>
+    write.call(socket, chunk, encoding, behindReads(socket, done));
+  if (writev)
+    socket._writev = (chunks, done) => writev.call(socket, chunks, behindReads(socket, done));
+}
+
+type Written = (error?: Error | null) => void;
+
+function behindReads(socket: net.Socket, done: Written): Written {
+  return (error) => {
+    if (!error || !isReset(errnoOf(error))) return done(error);
+    const look = (bytesBefore: number | undefined): void => {
+      if (socket.bytesRead === bytesBefore) done(error);
+      else setImmediate(look, socket.bytesRead);
+    };
+    // The reads of this turn may be over.
+    setImmediate(look, undefined);
+  };
+}
+
+/** Of a write: the peer has gone. */
+export function isReset(errno: string): boolean {
+  return errno === "EPIPE" || errno === "ECONNRESET";
 }
 
 export function remoteOf(socket: net.Socket): string {

@@ -14,7 +14,7 @@ import {
   formatAddress,
   networkErrors,
 } from "./network.ts";
-import type { Accept } from "./node-connection.ts";
+import { type Accept, isReset } from "./node-connection.ts";
 import { depart } from "./node-departures.ts";
 
 /** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
@@ -240,10 +240,9 @@ class HandleConnection implements ByteConnection {
 
   #writeFailed(errno: number): void {
     this.#writeErrno ||= errno;
-    const isReset = ["EPIPE", "ECONNRESET"].includes(getSystemErrorName(errno));
     const isReading = this.#held === undefined && this.#state !== "ended by peer";
     // Else no end of its reads is sure to come.
-    if (!isReset || !isReading) this.#closeOn(errno);
+    if (!isReset(getSystemErrorName(errno)) || !isReading) this.#closeOn(errno);
   }
 
   #closeOn(errno: number): void {

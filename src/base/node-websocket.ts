@@ -15,7 +15,7 @@ import {
   type PeerCertificate,
   type WebSocketRules,
 } from "./network.ts";
-import { errnoOf, type Served } from "./node-connection.ts";
+import { errnoOf, readBeforeReset, type Served } from "./node-connection.ts";
 import { depart } from "./node-departures.ts";
 
 export type Upgrade = {
@@ -76,6 +76,7 @@ export class WebSocketDoor {
   }
 
   handle(socket: net.Socket, waiting: Waiting): void {
+    readBeforeReset(socket);
     this.#waiting.set(socket, waiting);
     this.#http.emit("connection", socket);
   }

@@ -1,0 +1,91 @@
+// A write that meets a reset, on connections that are made of Node's sockets.
+
+import { once } from "node:events";
+import net from "node:net";
+import tls from "node:tls";
+import { describe, expect, onTestFinished, test } from "vitest";
+import WebSocket from "ws";
+import { type ByteConnection, type ListenOptions, nodeNetwork } from "../../../src/base/index.ts";
+import { authority, server } from "../../support/certificates.ts";
+
+const host = "127.0.0.1";
+const secure: ListenOptions = {
+  tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
+};
+const framed: ListenOptions = {
+  webSocket: {
+    path: "/mqtt",
+    origins: [],
+    isOpen: true,
+    messageBytesMax: 100_000,
+    strangerBytesMax: 100_000,
+  },
+};
+const proxied: ListenOptions = { proxy: { trusts: () => true, headerWaitMs: 5000, waitingMax: 1 } };
+
+/** Resolves behind the handshakes, with the way to say something. */
+async function shakeHands(below: net.Socket, options: ListenOptions) {
+  if (options.proxy) below.write("PROXY TCP4 203.0.113.7 10.0.0.1 50312 1883\r\n");
+  const socket = options.tls ? tls.connect({ socket: below, host, ca: authority }) : below;
+  socket.on("error", () => undefined);
+  if (!options.webSocket) return (text: string) => void socket.write(text);
+  const webSocket = new WebSocket(`ws://${host}/mqtt`, "mqtt", { createConnection: () => socket });
+  await once(webSocket, "open");
+  return (text: string) => webSocket.send(Buffer.from(text));
+}
+
+async function dial(options: ListenOptions) {
+  const heard = { text: "", closes: 0 };
+  const made: ByteConnection[] = [];
+  const accept = (connection: ByteConnection) => {
+    made.push(connection);
+    return {
+      onData: (bytes: Uint8Array) => {
+        if (heard.closes === 0) heard.text += Buffer.from(bytes).toString();
+      },
+      onDrain: () => undefined,
+      onClose: () => void heard.closes++,
+    };
+  };
+  const listener = await nodeNetwork.listen({ host, port: 0 }, accept, options);
+  onTestFinished(() => listener.close());
+  const below = net.connect({ ...listener.address, noDelay: true });
+  await once(below, "connect");
+  const say = await shakeHands(below, options);
+  say("hello ");
+  await expect.poll(() => heard.text, { timeout: 10_000 }).toBe("hello ");
+  return { connection: made[0]!, heard, say, reset: () => below.resetAndDestroy() };
+}
+
+describe.each([
+  ["TLS", secure],
+  ["WebSocket", framed],
+  ["WebSocket in TLS", { ...secure, ...framed }],
+  ["TCP behind a PROXY header", proxied],
+])("%s", (_name, options) => {
+  test("what came before a reset is read, though a write has met the reset", async () => {
+    const { connection, heard, say, reset } = await dial(options);
+    say("bye");
+    reset();
+    connection.write(Buffer.from("unheard"));
+    connection.write(Buffer.from("unheard too"));
+    await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
+  });
+
+  test("a reset that a write has met ends a paused connection too", async () => {
+    const { connection, heard, say, reset } = await dial(options);
+    connection.pause();
+    say("bye");
+    reset();
+    connection.write(Buffer.from("unheard"));
+    await expect.poll(() => heard.closes).toBe(1);
+  });
+
+  test.each(["end", "destroy"] as const)("%s behind such a write is told once", async (call) => {
+    const { connection, heard, reset } = await dial(options);
+    reset();
+    connection.write(Buffer.from("unheard"));
+    connection[call]();
+    await expect.poll(() => heard.closes).toBe(1);
+  });
+});
