@@ -61,6 +61,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   #stored: GroupStore | undefined;
   /** The end of what was stored before. */
   #ending: Promise<void> = Promise.resolve();
+  /** Ends under way. It is kept until they are over: a new group of its name would meet its rows. */
+  #endingCount = 0;
   #created: Promise<void> = Promise.resolve();
   /** What its cursor had passed when it became live: not dealt a second time. */
   #passed: Positions = new Map();
@@ -423,7 +425,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       if (mayBeDealt && !(store.isDrained && this.#returned.size === 0)) return;
       this.#end(store);
     }
-    if (this.#connected.length === 0) this.#events?.emptied(this);
+    if (this.#connected.length === 0 && this.#endingCount === 0) this.#events?.emptied(this);
   }
 
   #end(store: GroupStore): void {
@@ -434,13 +436,18 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     counters.groupMessagesDropped += this.#returned.clear();
     this.#unsure.clear();
     this.#context.store.interest.remove(this.filter);
+    this.#endingCount++;
     this.#ending = this.#created
       .then(() => store.remove())
       .catch((error: CodedError) => {
         // Found and removed by whoever makes the group again, or by the next start.
         logger.warn("session.group_not_removed", { group: this.clientId, error });
       })
-      .then(() => store.release());
+      .then(() => {
+        store.release();
+        this.#endingCount--;
+        this.#endIfOver();
+      });
   }
 
   /** At the end of the broker. REQUIRES: no member is connected. */

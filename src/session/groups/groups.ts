@@ -1,5 +1,5 @@
 // The shared groups of this node, by their whole filters. A group is here while somebody is connected
-// to it or a durable session subscribes to it.
+// to it, a durable session subscribes to it, or its rows are being removed.
 
 import { toError } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";

@@ -406,6 +406,28 @@ describe("between live and durable", () => {
     expect(payloads(a)).toEqual(names(3));
   });
 
+  test("a group that is made again waits for the removal of the one before", async () => {
+    const world = await World.start();
+    const a = await member(world, "a");
+    for (let round = 0; round < 5; round++) {
+      await world.clock.complete(
+        a.session!.unsubscribe([shared]).then(() => a.subscribeLater(shared)),
+      );
+    }
+    await a.drop();
+    await publish(world, 3);
+    await world.crash();
+    await a.connect();
+    await world.advance(100);
+    expect(payloads(a)).toEqual(names(3));
+    await a.unsubscribe(shared);
+    await world.advance(1000);
+    expect(world.warned).toEqual([]);
+    expect(groupKeysOf(world)).toEqual([]);
+    expect(world.store.interest.counts.size).toBe(0);
+    expect(world.sessions.sharedGroups.list({}, { countMax: 1 }).total).toBe(0);
+  });
+
   test("a QoS 0 member does not make it durable", async () => {
     const world = await World.start();
     const a = await member(world, "a", { qos: 0 });
