@@ -410,7 +410,7 @@ export class Broker implements ConnectionOwner {
   }
 
   #hasUndelivered(): boolean {
-    for (const one of this.#connections) if (one.memorySession?.unfinishedCount) return true;
+    for (const one of this.#connections) if (one.unfinishedCount > 0) return true;
     return this.sessions.sharedGroups.countUnstored() > 0;
   }
 
@@ -424,7 +424,7 @@ export class Broker implements ConnectionOwner {
     const undelivered = { clients: 0, messages: this.sessions.sharedGroups.countUnstored() };
     for (const [index, connection] of all.entries()) {
       if (index > 0 && index % closeBatchMax === 0) await sleep(clock, closePaceMs);
-      const count = connection.memorySession?.unfinishedCount ?? 0;
+      const count = connection.unfinishedCount;
       if (count > 0) undelivered.clients++;
       undelivered.messages += count;
       connection.shutDown();

@@ -131,6 +131,11 @@ export class ClientConnection
     return session?.durable === false ? session : undefined;
   }
 
+  /** Messages that would be lost with it. */
+  get unfinishedCount(): number {
+    return this.hasEnded() ? 0 : (this.#accepted?.session.unfinishedCount ?? 0);
+  }
+
   get isBlocked(): boolean {
     return this.#accepted?.isBlocked ?? false;
   }

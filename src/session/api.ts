@@ -239,8 +239,11 @@ export interface Session {
   /** Those in effect, shared ones whole. */
   subscriptions(): Iterable<Subscription>;
   readonly subscriptionCount: number;
-  /** Of a session in memory: messages at QoS 1 and 2 that wait or are in flight, lost at its end. */
-  readonly unfinishedCount?: number;
+  /**
+   * Messages that would be lost with the connection. Of a session in memory: those at QoS 1 and 2 that
+   * wait or are in flight. Of a durable one: those at QoS 0 that wait in memory.
+   */
+  readonly unfinishedCount: number;
   /** True per filter that existed. Durable when it resolves. */
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]>;
   /** Starts the paging of retained messages for these results. */

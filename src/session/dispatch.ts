@@ -325,6 +325,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   // -------------------------------------------------------------- what is not stored
 
+  get unstoredCount(): number {
+    return this.#unstored?.count ?? 0;
+  }
+
   /** A message that goes at QoS 0. False: it would overtake nothing, and is the caller's to send. */
   takeUnstored(message: Ttv, subscriptions: readonly Subscription[]): boolean {
     const { store, settings } = this.#context;

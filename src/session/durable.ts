@@ -253,6 +253,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return this.#subscriptions.size;
   }
 
+  get unfinishedCount(): number {
+    return this.#dispatch.unstoredCount + this.#outbound.queuedQos0Count;
+  }
+
   *subscriptions(): Iterable<Subscription> {
     for (const { subscription } of this.#subscriptions.current()) yield subscription;
   }

@@ -36,6 +36,10 @@ export class UnstoredLines {
     return this.#lines.size === 0;
   }
 
+  get count(): number {
+    return this.#account.count;
+  }
+
   has(shard: ShardNumber): boolean {
     return this.#lines.has(shard);
   }

@@ -76,6 +76,11 @@ export class Outbound {
     return first !== undefined && !isQos0(first) && !this.#mayLeave(first);
   }
 
+  /** Messages at QoS 0 that wait behind others. */
+  get queuedQos0Count(): number {
+    return this.#queuedQos0Bytes === 0 ? 0 : this.#queue.filter(isQos0).length;
+  }
+
   /** Messages of an earlier connection are still to be sent. */
   get resuming(): boolean {
     return this.#resendsLeft > 0;

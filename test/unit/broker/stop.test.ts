@@ -21,7 +21,7 @@ async function start(filter = "t", options: BrokerWorldOptions = {}) {
 /** Each message takes it a while. */
 function ackSlowly(world: BrokerWorld, client: RawMqtt): void {
   client.onPacket = (packet) => {
-    if (packet.type === "publish") {
+    if (packet.type === "publish" && packet.packetId > 0) {
       world.clock.schedule(50, () => client.ack("puback", packet.packetId));
     }
   };
@@ -178,6 +178,58 @@ test("the backlog of a durable session is not waited for", async () => {
   await world.advance(300);
   expect(durable.isClosed).toBe(true);
   await world.clock.complete(closing);
+});
+
+/** What is published to `a/kept` is stored for `d`, the rest is not. */
+async function startDurable(receiveMaximum = 1, options: BrokerWorldOptions = {}) {
+  const { world, p } = await start("other", options);
+  const d = await world.connect("d", { properties: { sessionExpiryS: 60, receiveMaximum } });
+  d.subscribe("a/kept", { qos: 2 });
+  d.subscribe("a/#", { qos: 0 });
+  await world.advance(100);
+  d.take();
+  return { world, d, p };
+}
+
+/** Takes longer than `d` waits for its turn to be let go. */
+const behindBacklog = [
+  ...Array.from({ length: 10 }, (_, at) => publishing("a/kept", "x", { id: at + 1 })),
+  publishing("a/free", "last", { id: 11 }),
+];
+
+test("an unstored message that waits behind a backlog is delivered before 0x8B", async () => {
+  const { world, d, p } = await startDurable();
+  ackSlowly(world, d);
+  p.say(...behindBacklog);
+  await world.advance(20);
+  await world.clock.complete(world.broker.close());
+  expect(d.take().slice(-2)).toEqual(["publish a/free last q0", "disconnect 0x8b"]);
+  expect(world.events("broker.stopped_undelivered")).toEqual([]);
+});
+
+test("an unstored message that waits in the window of a full connection is delivered too", async () => {
+  const { world, d, p } = await startDurable(100, { settings: { outboundBufferBytesMax: 1 } });
+  d.transport.pause();
+  const large = Array.from({ length: 10 }, (_, at) =>
+    publishing("a/kept", "x".repeat(60_000), { qos: 2, id: at + 1 }),
+  );
+  p.say(...large);
+  await world.advance(100);
+  p.publish("a/free", "last", { id: 11 });
+  await world.advance(100);
+  const closing = world.broker.close();
+  await world.advance(100);
+  d.transport.resume();
+  await world.clock.complete(closing);
+  expect(d.take().slice(-2)).toEqual(["publish a/free last q0", "disconnect 0x8b"]);
+});
+
+test("of a stalled durable session only what is not stored is told as undelivered", async () => {
+  const { world, p } = await startDurable();
+  p.say(...behindBacklog);
+  await world.advance(20);
+  await world.clock.complete(world.broker.close());
+  expect(world.events("broker.stopped_undelivered")).toEqual([{ clients: 1, messages: 1 }]);
 });
 
 test("a stop does not page through the groups, which sorts all of them for each page", async () => {
