@@ -1,5 +1,6 @@
 // `flagstone explain CODE`: what an error code means and what to do, offline. `flagstone explain
-// FILTER`: which streams and blocks of a node a topic filter would read.
+// FILTER`: which streams and blocks of a node a topic filter would read. Events of the log have no
+// table to be explained from: their names are refused, and not taken for filters.
 
 import { askCommand, type Shown } from "../admin/ask.ts";
 import { grouped, tableOf } from "../admin/output.ts";
@@ -16,9 +17,25 @@ export const explain: Command = askCommand({
   show: async (input) => {
     const [wanted] = input.arguments;
     if (wanted === undefined || (await isCode(wanted))) return codes(wanted);
+    if (isEventName(wanted) && input.options.text("database") === undefined) throw noEvents(wanted);
     return filterCost(wanted, input);
   },
 });
+
+/** `room.thing_happened`. Topics have dots too: only rooms that write to the log count. */
+export function isEventName(text: string): boolean {
+  return /^(admin|aedes|broker|cluster|log|node|raft|session|store|trace)(\.[a-z0-9_]+)+$/.test(
+    text,
+  );
+}
+
+function noEvents(name: string): Error {
+  const reason =
+    `"${name}" looks like an event of the log; explain takes an error code or a topic filter. ` +
+    "Where the line has a code, explain that; else look for the event in docs/operating. " +
+    "For a topic of this name, add --database";
+  return cliErrors.usage({ reason });
+}
 
 /** Topics have underscores too: in small letters only a code that there is counts as one. */
 async function isCode(text: string): Promise<boolean> {

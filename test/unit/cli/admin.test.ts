@@ -526,6 +526,11 @@ test("the filter of a shared group is explained as what the group reads", async 
   expect(await run(["explain", "$share/g/a/#", "-o", "json"])).toEqual(plain);
 });
 
+test("with a database, what looks like an event of the log is explained as a filter", async () => {
+  expect((await run(["explain", "store.orders"])).code).toBe(2);
+  expect((await run(["explain", "store.orders", "--database", "messages"])).code).toBe(0);
+});
+
 test("in a terminal an error names its code, in a command that explains it", async () => {
   const paper = createFakeIo({
     environment: { FLAGSTONE_KEY: world.adminKey, XDG_CONFIG_HOME: folder },

@@ -2,6 +2,7 @@ import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { CodedError, diskErrors } from "../../../src/base/index.ts";
+import { isEventName } from "../../../src/cli/commands/explain.ts";
 import { commandRows } from "../../../src/cli/commands/rows.ts";
 import { errorRows } from "../../../src/cli/error-tables.ts";
 import { exitCodeOf } from "../../../src/cli/exit-codes.ts";
@@ -163,6 +164,23 @@ test("explain of an unknown code is a usage error with what is near", async () =
   const { exit, error } = await cli("explain", "NODE_DATADIR_IN_USE");
   expect(exit).toBe(2);
   expect(error).toMatch(/did you mean .*\bNODE_DATA_DIR_IN_USE\b/);
+});
+
+test("explain of a log event says what it takes, and asks no node", async () => {
+  const { exit, error } = await cli("explain", "broker.stopped_undelivered");
+  expect(exit).toBe(2);
+  expect(error).toMatch(/event of the log.* an error code or a topic filter/);
+});
+
+test("explain tells every event of the source from a topic", () => {
+  const events = readdirSync(new URL("src", root), { recursive: true, encoding: "utf8" })
+    .filter((path) => path.endsWith(".ts"))
+    .flatMap(
+      (path) => read(`src/${path}`).match(/(?<=\.(debug|info|warn|error)\(\s*")[^"]+/g) ?? [],
+    );
+  expect(events).toContain("broker.stopped_undelivered");
+  expect(events.filter((event) => /^\S+\.\S+$/.test(event) && !isEventName(event))).toEqual([]);
+  expect(["sensors.room_1", "store.a/b", "store.#", "broker"].filter(isEventName)).toEqual([]);
 });
 
 test("explain knows every error table of the source", () => {
