@@ -178,6 +178,14 @@ export const nodeErrors = defineErrors({
     message: "cannot listen on {address} ({key}): {reason}",
     help: "Choose another port or address, or stop what holds it.",
   },
+  noWebAssembly: {
+    code: "NODE_NO_WEBASSEMBLY",
+    kind: "invalid",
+    message:
+      "cannot start: this Node.js has no WebAssembly, which its fetch needs; " +
+      "start it without --jitless, or do without {keys}",
+    help: "Look at NODE_OPTIONS too. MQTT and the store need none: `--admin-port off` is enough unless logins or rights are asked of a URL.",
+  },
   failed: {
     code: "NODE_FAILED",
     kind: "internal",

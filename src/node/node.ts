@@ -66,6 +66,7 @@ export async function composeNode(
   assemble: Assemble,
   openDir: typeof openDataDir = openDataDir,
 ): Promise<RunningNode> {
+  checkWebAssembly(settings);
   const { clock, logger } = components;
   const startedMs = clock.elapsedMs();
   const closer = new Closer();
@@ -135,6 +136,22 @@ export async function composeNode(
 function served<T>(part: T | undefined): T {
   if (part === undefined) throw nodeErrors.storeOnly();
   return part;
+}
+
+/**
+ * Without it the first use of Node's `fetch`, `Request` or `Response` ends the process, by a rejection
+ * that nobody can catch. @throws NODE_NO_WEBASSEMBLY.
+ */
+function checkWebAssembly({ admin, authentication, authorization }: Settings): void {
+  if ("WebAssembly" in globalThis) return;
+  const needs = {
+    "admin.enabled": admin.enabled,
+    "authentication.http.url": authentication.http.url !== "",
+    "authentication.jwt.jwksUrl": authentication.jwt.jwksUrl !== "",
+    "authorization.http.url": authorization.http.url !== "",
+  };
+  const keys = Object.entries(needs).flatMap(([key, isSet]) => (isSet ? [key] : []));
+  if (keys.length > 0) throw nodeErrors.noWebAssembly({ keys: keys.join(", ") });
 }
 
 /** The HTTP interface is loaded only where there is to be one: it is a fifth of all modules. */
