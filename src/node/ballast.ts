@@ -2,9 +2,10 @@
 // cannot be opened and the log has no segment to go on with; the room of the ballast lets a node
 // start, serve reads, and write the progress and deletes by which it gets room again.
 //
-// Invariants: it is made only where it leaves three times its size free, in small synced steps, some
-// time after a start, so that it never competes with one; whoever spends it holds the lock of the
-// directory. It refuses nobody: who may write on a nearly full volume is the store's matter.
+// Invariants: it is made only where it leaves three times its size free, in small synced steps with
+// rests between them, some time after a start, so that it never competes with one; whoever spends it
+// holds the lock of the directory. It refuses nobody: who may write on a nearly full volume is the
+// store's matter.
 
 import {
   type Cancel,
@@ -36,7 +37,10 @@ const volumeShare = 1 / 16;
 const roomToMake = 4;
 
 const checkMs = 10_000;
-const stepBytes = mib;
+/** A flush of the log may have to wait for a step. */
+const stepBytes = mib / 4;
+/** Behind a step the disk is left to others for so many times as long. */
+const restSteps = 4;
 
 /** Whether the error says that there is no room, whichever room of the house it comes from. */
 export function isFullError(error: unknown): boolean {
@@ -87,6 +91,7 @@ class BallastKeeper implements Ballast {
   readonly #settingBytes: number;
   readonly #components: BallastComponents;
   #cancel: Cancel | undefined;
+  #endRest: Cancel | undefined;
   #work: Promise<void> = Promise.resolve();
   #stopped = false;
   #isSpending = false;
@@ -108,6 +113,7 @@ class BallastKeeper implements Ballast {
   spend(): void {
     if (this.#isSpending || this.#stopped) return;
     this.#isSpending = true;
+    this.#endRest?.();
     this.#then(async () => {
       await spendBallast(this.#dir, this.#components);
       this.#isSpending = false;
@@ -117,6 +123,7 @@ class BallastKeeper implements Ballast {
   async close(): Promise<void> {
     this.#stopped = true;
     this.#cancel?.();
+    this.#endRest?.();
     await this.#work;
   }
 
@@ -143,7 +150,7 @@ class BallastKeeper implements Ballast {
   }
 
   async #make(sizeBytes: number): Promise<void> {
-    const { disk, random } = this.#components;
+    const { disk, random, clock } = this.#components;
     const path = joinPath(this.#dir, halfName);
     await disk.remove(path);
     const file = await disk.open(path, "create");
@@ -152,8 +159,10 @@ class BallastKeeper implements Ballast {
       // Drawn bytes: a file system that compresses would keep no room for zeros.
       const step = random.bytes(stepBytes);
       for (let at = 0; at < sizeBytes && !this.#isUnwanted(); at += stepBytes) {
+        const startMs = clock.elapsedMs();
         await writeFully(file, step, at);
         await syncFully(file);
+        await this.#rest(clock.elapsedMs() - startMs);
       }
       isWhole = !this.#isUnwanted();
     } finally {
@@ -163,6 +172,17 @@ class BallastKeeper implements Ballast {
     if (!isWhole) return;
     await disk.rename(path, joinPath(this.#dir, ballastName));
     await disk.syncDir(this.#dir);
+  }
+
+  #rest(stepMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      if (this.#isUnwanted()) return resolve();
+      const cancel = this.#components.clock.schedule(restSteps * stepMs, resolve);
+      this.#endRest = () => {
+        cancel();
+        resolve();
+      };
+    });
   }
 
   #isUnwanted(): boolean {

@@ -11,9 +11,14 @@ import { ballastBytes, ballastName, createBallast } from "../../../src/node/ball
 
 const mib = 2 ** 20;
 
-async function world(capacityBytes: number, settingBytes = 64 * mib) {
+async function world(capacityBytes: number, settingBytes = 64 * mib, syncMs = 1) {
   const clock = new SimClock();
-  const disk = new SimDisk({ clock, random: new SeededRandom(1), capacityBytes });
+  const disk = new SimDisk({
+    clock,
+    random: new SeededRandom(1),
+    capacityBytes,
+    syncMs: [syncMs, syncMs],
+  });
   const events: string[] = [];
   const logger: Logger = { ...silentLogger, warn: (event) => events.push(event) };
   const random = new SeededRandom(2);
@@ -37,6 +42,28 @@ describe("the ballast", () => {
     disk.crash();
     expect((await clock.complete(disk.open(`data/${ballastName}`, "read"))).path).toBeDefined();
   });
+
+  test("leaves four fifths of the disk's time to the log while it is made", async () => {
+    const { ballast, pass, disk } = await world(2 ** 30, 16 * mib, 10);
+    ballast.start();
+    await pass(10_000);
+    const { writes } = disk.counters;
+    await pass(500);
+    expect(disk.counters.writes - writes).toBe(10);
+  });
+
+  test.each(["close", "spend"] as const)(
+    "a %s does not wait for the end of a rest",
+    async (call) => {
+      const { ballast, names, pass } = await world(2 ** 30, 16 * mib, 1000);
+      ballast.start();
+      await pass(11_500);
+      expect(await names()).toEqual([`${ballastName}.new`]);
+      void ballast[call]();
+      await pass(100);
+      expect(await names()).toEqual([]);
+    },
+  );
 
   test("takes at most a sixteenth of the volume, and nothing of a tiny one", () => {
     const of = (totalBytes: number): number =>
