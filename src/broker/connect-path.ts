@@ -87,11 +87,16 @@ function willOf(will: NonNullable<ConnectPacket["will"]>): Will {
 }
 
 /** What CONNACK tells of the broker's decisions, besides what the protocol core adds. */
-export function answerProperties(packet: ConnectPacket, request: ConnectRequest): Properties {
-  return {
-    ...(packet.clientId === "" && { assignedClientId: request.clientId }),
-    ...(request.expiryS !== askedExpiryS(packet) && { sessionExpiryS: request.expiryS }),
-  };
+export function answerProperties(
+  packet: ConnectPacket,
+  request: ConnectRequest,
+  data: Buffer | undefined,
+): Properties {
+  const properties: { -readonly [Name in keyof Properties]: Properties[Name] } = {};
+  if (packet.clientId === "") properties.assignedClientId = request.clientId;
+  if (request.expiryS !== askedExpiryS(packet)) properties.sessionExpiryS = request.expiryS;
+  if (data !== undefined) properties.authenticationData = data;
+  return properties;
 }
 
 export function authData(data: Buffer | undefined): Properties {

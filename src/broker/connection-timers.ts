@@ -11,7 +11,9 @@ export class ConnectionTimers {
   readonly #core: ServerConnection;
   #waits: Set<Cancel> | undefined;
   #isStopped = false;
-  #alarm: { readonly atMs: number; readonly cancel: Cancel } | undefined;
+  /** Until it has rung and been judged. */
+  #cancelAlarm: Cancel | undefined;
+  #alarmMs = 0;
 
   constructor(clock: Clock, core: ServerConnection) {
     this.#clock = clock;
@@ -22,18 +24,21 @@ export class ConnectionTimers {
   watch(): void {
     const deadlineMs = this.#core.deadlineMs;
     if (deadlineMs === undefined) return;
-    if (this.#alarm !== undefined && this.#alarm.atMs <= deadlineMs) return;
-    this.#alarm?.cancel();
-    const judge = (): void => {
-      if (this.#alarm !== alarm) return;
-      this.#alarm = undefined;
+    if (this.#cancelAlarm !== undefined && this.#alarmMs <= deadlineMs) return;
+    this.#cancelAlarm?.();
+    this.#alarmMs = deadlineMs;
+    const delayMs = deadlineMs - this.#clock.elapsedMs();
+    this.#cancelAlarm = this.#clock.schedule(delayMs, this.#ring.bind(this));
+  }
+
+  #ring(): void {
+    const rung = this.#cancelAlarm;
+    this.#clock.soon(() => {
+      if (this.#cancelAlarm !== rung) return;
+      this.#cancelAlarm = undefined;
       this.#core.tick(this.#clock.elapsedMs());
       this.watch();
-    };
-    const delayMs = deadlineMs - this.#clock.elapsedMs();
-    const cancel = this.#clock.schedule(delayMs, () => this.#clock.soon(judge));
-    const alarm = { atMs: deadlineMs, cancel };
-    this.#alarm = alarm;
+    });
   }
 
   /** Nothing happens once they have been stopped: what is late must not act on what has ended. */
@@ -49,8 +54,8 @@ export class ConnectionTimers {
 
   stop(): void {
     this.#isStopped = true;
-    this.#alarm?.cancel();
-    this.#alarm = undefined;
+    this.#cancelAlarm?.();
+    this.#cancelAlarm = undefined;
     for (const cancel of this.#waits ?? []) cancel();
     this.#waits = undefined;
   }

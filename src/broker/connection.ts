@@ -42,7 +42,7 @@ import {
 import type { Ticket } from "./limits/admission.ts";
 import { deviceProfileOf } from "./limits/devices.ts";
 import type { ListenerTerms } from "./listener-terms.ts";
-import { Login, type LoginOutcome, type LoginOwner } from "./login.ts";
+import { type LetIn, Login, type LoginOutcome, type LoginOwner } from "./login.ts";
 import { type AnsweredClient, PublishAnswers } from "./publish-answers.ts";
 import { openDurableInbox } from "./qos2-inbox.ts";
 import { Reading, type ReadingOwner } from "./reading.ts";
@@ -296,7 +296,7 @@ export class ClientConnection
     }
     const request = connectRequestOf(packet, this, settings.sessionExpiryMaxS);
     waitFor(clock, settings.connectWaitMs, this.#openSession(request), {
-      value: (opened) => this.#accept(packet, request, opened, outcome),
+      value: this.#accept.bind(this, request, outcome),
       error: (error) => this.#unavailable(error),
       late: () => this.#unavailable(undefined),
       // Refused by then: as if the client had never been there.
@@ -340,12 +340,7 @@ export class ClientConnection
     }
   }
 
-  #accept(
-    packet: ConnectPacket,
-    request: ConnectRequest,
-    opened: Opened,
-    { data }: Extract<LoginOutcome, { kind: "in" }>,
-  ): void {
+  #accept(request: ConnectRequest, { data }: LetIn, opened: Opened): void {
     if (this.#core.state !== "deciding") {
       // The transport went while the session was made.
       this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
@@ -358,10 +353,7 @@ export class ClientConnection
     this.#tap.connected(sessionPresent, session.durable);
     this.#ticket.decided();
     this.#transport.admitted?.();
-    const properties = {
-      ...answerProperties(packet, request),
-      ...authData(data),
-    };
+    const properties = answerProperties(this.#core.connectPacket, request, data);
     const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());
     if (unread !== undefined) this.#reading.putBack(unread);
     this.#accepted.flush();

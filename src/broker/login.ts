@@ -33,7 +33,7 @@ export type LoginOutcome =
     }
   | { readonly kind: "refused"; readonly reasonCode: ReasonCode; readonly why: string };
 
-type LetIn = Extract<LoginOutcome, { kind: "in" }>;
+export type LetIn = Extract<LoginOutcome, { kind: "in" }>;
 
 export type LoginParts = {
   readonly auth: AuthPort;

@@ -54,6 +54,13 @@ const holdMsMax = 1_000;
 
 type RequestedFilter = SubscribeRequest["filters"][number];
 
+/** A SUBSCRIBE: `wanted` are those of its filters that have no refusal. */
+type Asked = {
+  readonly request: SubscribeRequest;
+  readonly refusals: ReadonlyArray<ReasonCode | undefined>;
+  readonly wanted: readonly Subscription[];
+};
+
 export class SubscribePath {
   readonly #parts: SubscribePathParts;
   /** The last request under way that names a filter. */
@@ -75,50 +82,55 @@ export class SubscribePath {
 
   /** `refused`: what was decided before, by filter. */
   subscribe(request: SubscribeRequest, refused: ReadonlyArray<ReasonCode | undefined> = []): void {
-    const { core, session, subscribed } = this.#parts;
+    const { clock, session, settings } = this.#parts;
     const refusals = request.filters.map((filter, at) => refused[at] ?? this.#faultOf(filter));
     const wanted = request.filters
       .filter((_, at) => refusals[at] === undefined)
       .map((filter) => subscriptionOf(filter, request.subscriptionId));
-    const answer = (codes: readonly ReasonCode[]): void => {
-      let next = 0;
-      const all = refusals.map((refusal) => refusal ?? (codes[next++] as ReasonCode));
-      this.#count(all);
-      this.#parts.tap.suback(request.packetId, all);
-      core.suback(request.packetId, all, reasonsIn(request));
-    };
-    if (wanted.length === 0) {
-      answer([]);
-      return;
-    }
+    const asked = { request, refusals, wanted };
+    if (wanted.length === 0) return this.#answer(asked, []);
     this.#begin();
     for (const { filter } of wanted) this.#lastAsked.set(filter, request);
-    const { clock, settings } = this.#parts;
     waitFor(clock, settings.subscribeWaitMs, this.#subscribed(session.subscribe(wanted)), {
-      value: (results) => {
-        const granted = results.filter(isGranted);
-        for (const { subscription } of granted) this.#unwanted.delete(subscription.filter);
-        this.#forget(request, wanted);
-        answer(results.map((result) => result.reasonCode));
-        session.sendRetained(granted);
-        subscribed?.(granted);
-        this.#parts.sys.greet(this.#parts.owner.client.clientId, granted);
-        this.#end();
-      },
+      value: this.#grant.bind(this, asked),
       error: (error) => {
-        this.#forget(request, wanted);
+        this.#forget(asked);
         this.#failed("subscribe", error);
-        answer(wanted.map(() => reason.implementationSpecificError));
+        this.#answer(asked, []);
       },
       late: () => {
         this.#late("subscribe");
-        answer(wanted.map(() => reason.implementationSpecificError));
+        this.#answer(asked, []);
       },
       valueAfter: (results) => {
         this.#takeBack(request, results);
-        this.#forget(request, wanted);
+        this.#forget(asked);
       },
     });
+  }
+
+  #grant(asked: Asked, results: readonly SubscribeResult[]): void {
+    const { session, subscribed, sys, owner } = this.#parts;
+    const granted = results.filter(isGranted);
+    for (const { subscription } of granted) this.#unwanted.delete(subscription.filter);
+    this.#forget(asked);
+    this.#answer(asked, results);
+    session.sendRetained(granted);
+    subscribed?.(granted);
+    sys.greet(owner.client.clientId, granted);
+    this.#end();
+  }
+
+  /** What was wanted and has no result has failed. */
+  #answer({ request, refusals }: Asked, results: readonly SubscribeResult[]): void {
+    const { core, tap } = this.#parts;
+    let next = 0;
+    const codes = refusals.map(
+      (refusal) => refusal ?? results[next++]?.reasonCode ?? reason.implementationSpecificError,
+    );
+    this.#count(codes);
+    tap.suback(request.packetId, codes);
+    core.suback(request.packetId, codes, reasonsIn(request));
   }
 
   unsubscribe(request: UnsubscribeRequest): void {
@@ -190,7 +202,7 @@ export class SubscribePath {
     });
   }
 
-  #forget(request: SubscribeRequest, wanted: readonly Subscription[]): void {
+  #forget({ request, wanted }: Asked): void {
     for (const { filter } of wanted) {
       if (this.#lastAsked.get(filter) === request) this.#lastAsked.delete(filter);
     }

@@ -1,7 +1,7 @@
 // A promise with a limit on the wait. Whoever waits is told once; what comes later is told apart,
 // since it may have to be undone.
 
-import type { Clock } from "../base/index.ts";
+import type { Cancel, Clock } from "../base/index.ts";
 
 export type Waiter<T> = {
   value(value: T): void;
@@ -18,21 +18,33 @@ export function waitFor<T>(
   promise: Promise<T>,
   waiter: Waiter<T>,
 ): void {
-  let isLate = false;
-  const cancel = clock.schedule(waitMs, () => {
-    isLate = true;
-    waiter.late();
-  });
-  promise.then(
-    (value) => {
-      cancel();
-      if (isLate) waiter.valueAfter?.(value);
-      else waiter.value(value);
-    },
-    (error: unknown) => {
-      cancel();
-      // After `late` the failure has been told already.
-      if (!isLate) waiter.error(error);
-    },
-  );
+  const wait = new Wait(clock, waitMs, waiter);
+  promise.then(wait.resolved.bind(wait), wait.rejected.bind(wait));
+}
+
+/** Of bound methods and not of closures, whose compiled code is lost (docs/decisions/053-shapes.md). */
+class Wait<T> {
+  readonly #waiter: Waiter<T>;
+  readonly #cancel: Cancel;
+  #isLate = false;
+
+  constructor(clock: Clock, waitMs: number, waiter: Waiter<T>) {
+    this.#waiter = waiter;
+    this.#cancel = clock.schedule(waitMs, () => {
+      this.#isLate = true;
+      waiter.late();
+    });
+  }
+
+  resolved(value: T): void {
+    this.#cancel();
+    if (this.#isLate) this.#waiter.valueAfter?.(value);
+    else this.#waiter.value(value);
+  }
+
+  /** After `late` the failure has been told already. */
+  rejected(error: unknown): void {
+    this.#cancel();
+    if (!this.#isLate) this.#waiter.error(error);
+  }
 }

@@ -65,16 +65,15 @@ export class Claiming {
     const cursor = context.store.tail();
     const reservation = this.#createReservation(link, undefined);
     const ids = reservation.renewal(this.#horizon(cursor), cursor);
+    const isBlank = lookUp.isSurelyAbsent(request.clientId);
     const writes: MapWrite[] = [
       { key: keys.cursor, value: encodeCursor({ positions: cursor, dropped: 0 }) },
       { key: keys.ids, value: encodeIds(ids) },
       this.#liveWrite(request, keys),
-      willWrite(request, keys),
-      { key: keys.claim, value: encodeClaim(claim) },
     ];
-    const guards = lookUp.isSurelyAbsent(request.clientId)
-      ? []
-      : [{ key: keys.claim, timeUs: undefined }];
+    if (request.will !== undefined || !isBlank) writes.push(willWrite(request, keys));
+    writes.push({ key: keys.claim, value: encodeClaim(claim) });
+    const guards = isBlank ? [] : [{ key: keys.claim, timeUs: undefined }];
     // Whole even with a huge will: rows without their claim are taken for damage.
     const epoch = await this.#claim(request.clientId, { writes, guards, isWhole: true });
     reservation.committed(ids);

@@ -3,7 +3,7 @@
 //
 // REQUIRES, everywhere: the client's turn at the turnstile.
 
-import { isCodedError, sleep } from "../base/index.ts";
+import { type CodedError, isCodedError, sleep } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
 import type { DetachCause, Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
@@ -11,6 +11,7 @@ import { deadlines } from "./core/deadline.ts";
 import { encodeClaim, encodeClosed, encodeDue } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { interestOf } from "./groups/interest.ts";
+import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import {
   deleteKey,
   eraseStoredSession,
@@ -249,25 +250,10 @@ export class Closing {
   }
 
   #commitOnce(session: DurableSession, more: () => MapWrite[]): Promise<void> {
+    const isShared = this.#options.context.owner !== undefined;
     return new Promise((resolve, reject) => {
-      let settle: ReturnType<DurableSession["collectExact"]>["settle"] | undefined;
-      this.#writer(session.clientId).submit({
-        build: () => {
-          if (session.abandoned) return undefined;
-          const exact = session.collectExact();
-          settle = exact.settle;
-          const { keys, epoch } = session;
-          const writes = [...exact.writes, ...more()];
-          if (this.#options.context.owner === undefined) return guarded(keys, epoch, writes);
-          // Never twice: a will that another node has published since would be marked again.
-          return { writes, guards: guardsOf({ keys, epoch, closedAtUs: undefined }) };
-        },
-        done: (error) => {
-          settle?.(error);
-          if (error === undefined) resolve();
-          else reject(error);
-        },
-      });
+      const writer = this.#writer(session.clientId);
+      writer.submit(new LastWrite({ session, more, isShared, resolve, reject }));
     });
   }
 
@@ -277,6 +263,43 @@ export class Closing {
 
   #writer(clientId: string) {
     return this.#options.context.checkpointer(this.#shard(clientId)).writer;
+  }
+}
+
+type LastWriteParts = {
+  readonly session: DurableSession;
+  readonly more: () => MapWrite[];
+  /** Other nodes write too. */
+  readonly isShared: boolean;
+  readonly resolve: () => void;
+  readonly reject: (error: CodedError) => void;
+};
+
+/** The exact state of a stopped session, as it is when the write has its turn. */
+class LastWrite implements StateOperation {
+  readonly #parts: LastWriteParts;
+  #settle: ((error: CodedError | undefined) => void) | undefined;
+
+  constructor(parts: LastWriteParts) {
+    this.#parts = parts;
+  }
+
+  build(): BuiltWrites | undefined {
+    const { session, more, isShared } = this.#parts;
+    if (session.abandoned) return undefined;
+    const exact = session.collectExact();
+    this.#settle = exact.settle;
+    const { keys, epoch } = session;
+    const writes = [...exact.writes, ...more()];
+    if (!isShared) return guarded(keys, epoch, writes);
+    // Never twice: a will that another node has published since would be marked again.
+    return { writes, guards: guardsOf({ keys, epoch, closedAtUs: undefined }) };
+  }
+
+  done(error: CodedError | undefined): void {
+    this.#settle?.(error);
+    if (error === undefined) this.#parts.resolve();
+    else this.#parts.reject(error);
   }
 }
 

@@ -48,6 +48,8 @@ type Change = {
   readonly after: SubscriptionRecord | undefined;
 };
 
+type Then = (error: CodedError | undefined) => void;
+
 const nothingAsked = Promise.resolve();
 const quotaExceeded = 0x97;
 const unspecifiedError = 0x83;
@@ -220,11 +222,7 @@ export class DurableSubscriptions {
     return { filter, before, after };
   }
 
-  #submit(
-    changes: readonly Change[],
-    jobs: readonly MapWrite[],
-    then: (error: CodedError | undefined) => void,
-  ): void {
+  #submit(changes: readonly Change[], jobs: readonly MapWrite[], then: Then): void {
     const built = this.#build(changes, jobs);
     const grows = changes.some(({ before }) => before === undefined);
     const endWait = grows ? this.#context.store.expectGrowth?.(built.writes) : undefined;
@@ -233,29 +231,35 @@ export class DurableSubscriptions {
         endWait?.();
         return built;
       },
-      done: (error) => {
-        if (isCodedError(error, "STORE_FATE_UNKNOWN") && !this.#host.isStopped) {
-          this.#submit(changes, jobs, then);
-          return;
-        }
-        for (const { filter, after } of changes)
-          if (isLasting(after)) this.#interest.release(filter);
-        if (error !== undefined) {
-          this.#undo(changes);
-          then(error);
-          return;
-        }
-        this.#apply(changes);
-        this.#whenCounted(changes, then);
-      },
+      done: this.#written.bind(this, changes, jobs, then),
     });
+  }
+
+  #written(
+    changes: readonly Change[],
+    jobs: readonly MapWrite[],
+    then: Then,
+    error: CodedError | undefined,
+  ): void {
+    if (isCodedError(error, "STORE_FATE_UNKNOWN") && !this.#host.isStopped) {
+      this.#submit(changes, jobs, then);
+      return;
+    }
+    for (const { filter, after } of changes) if (isLasting(after)) this.#interest.release(filter);
+    if (error !== undefined) {
+      this.#undo(changes);
+      then(error);
+      return;
+    }
+    this.#apply(changes);
+    this.#whenCounted(changes, then);
   }
 
   /**
    * On a cluster: when what retained messages are compared with is known. At a node by itself: when
    * the shared groups that the subscriptions need are durable.
    */
-  #whenCounted(changes: readonly Change[], then: (error: CodedError | undefined) => void): void {
+  #whenCounted(changes: readonly Change[], then: Then): void {
     const { store } = this.#context;
     const done = (): void => then(undefined);
     if (store.isShared) {

@@ -175,13 +175,12 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   /** What is refused for a newer claim ends the connection. */
   submit({ build, done }: StateOperation): void {
-    this.#checkpointer.writer.submit({
-      build,
-      done: (error, timeUs) => {
-        done(error, timeUs);
-        if (isCodedError(error, "STORE_GUARD_FAILED") && !this.#stopped) this.fenced();
-      },
-    });
+    this.#checkpointer.writer.submit({ build, done: this.#written.bind(this, done) });
+  }
+
+  #written(done: StateOperation["done"], error: CodedError | undefined, timeUs: number): void {
+    done(error, timeUs);
+    if (isCodedError(error, "STORE_GUARD_FAILED") && !this.#stopped) this.fenced();
   }
 
   /** As it stands in the store, the incarnation spelled out. */

@@ -152,20 +152,21 @@ export function encodeClaim(record: ClaimRecord): Buffer {
 }
 
 export function decodeClaim(bytes: Uint8Array): ClaimRecord {
-  const read = (input: ByteReader, found: number): ClaimRecord => {
-    const flags = input.u8();
-    return {
-      clientId: input.string(),
-      user: (flags & 1) === 0 ? undefined : input.string(),
-      protocol: input.u8(),
-      expiryS: input.u32(),
-      incarnation: input.varint(),
-      bootUs: input.varint(),
-      removing: (flags & 2) !== 0,
-      owner: found < claimWithOwner ? undefined : readOwner(input),
-    };
+  return decode("claim", bytes, readClaim, claimWithOwner);
+}
+
+function readClaim(input: ByteReader, found: number): ClaimRecord {
+  const flags = input.u8();
+  return {
+    clientId: input.string(),
+    user: (flags & 1) === 0 ? undefined : input.string(),
+    protocol: input.u8(),
+    expiryS: input.u32(),
+    incarnation: input.varint(),
+    bootUs: input.varint(),
+    removing: (flags & 2) !== 0,
+    owner: found < claimWithOwner ? undefined : readOwner(input),
   };
-  return decode("claim", bytes, read, claimWithOwner);
 }
 
 function writeOwner(out: ByteWriter, owner: Owner | undefined): ByteWriter {

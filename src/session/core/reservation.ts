@@ -35,7 +35,7 @@ export class Reservation {
   readonly #settings: ReservationSettings;
   readonly #size: number;
   /** Durable: a message at or below may be sent. */
-  readonly #sentUntil: Map<number, number>;
+  #sentUntil = noTimes;
   /** From owners that ended without notice. */
   readonly #doubtUntil: Times;
   #reservedEnd: number;
@@ -51,7 +51,6 @@ export class Reservation {
     const start = last.exact ? last.next : last.reservedEnd;
     this.ids = new PacketIds(start, start);
     this.#reservedEnd = start;
-    this.#sentUntil = new Map();
     this.#doubtUntil = doubtBehind(last);
   }
 
@@ -127,7 +126,7 @@ export class Reservation {
     this.#renewing = false;
     this.#reservedEnd = Math.max(this.#reservedEnd, record.reservedEnd);
     this.ids.extend(this.#reservedEnd);
-    for (const [shard, timeUs] of record.sentUntil) this.#sentUntil.set(shard, timeUs);
+    this.#sentUntil = record.sentUntil;
   }
 
   /** The write failed: it is wanted as before. */

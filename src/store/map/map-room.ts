@@ -59,7 +59,7 @@ export class MapRoom {
     this.#proposedBytes -= ownBytes;
     this.#uncopiedBytes += sizeBytes;
     this.churn.writtenBytes += sizeBytes;
-    this.churn.hasDeleted ||= rows.some(({ version }) => version.value === undefined);
+    this.churn.hasDeleted ||= rows.some(({ value }) => value === undefined);
     this.#member.expect(sizeBytes - placesOfRow * ownBytes);
   }
 
@@ -93,7 +93,7 @@ export function expectRows(group: Group, writes: readonly MapWrite[]): Cancel {
 
 function bytesOfAll(rows: readonly Row[]): number {
   let sizeBytes = 0;
-  for (const { key, version } of rows) sizeBytes += bytesOf(key, version.value);
+  for (const { key, value } of rows) sizeBytes += bytesOf(key, value);
   return sizeBytes;
 }
 

@@ -507,7 +507,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #applyRows(rows: readonly Row[], timeUs: number): void {
     for (const row of rows) {
       this.#slab.set(row);
-      this.#watches.applied(row.key, row.version.value);
+      this.#watches.applied(row.key, row.value);
     }
     this.#proposed.applied(timeUs);
     this.room.applied(rows);

@@ -78,16 +78,16 @@ export class MapSlab {
   }
 
   set(row: Row): void {
-    const { key, version } = row;
+    const { key, timeUs, value } = row;
     const before = this.#overlay.get(key);
     // The first write of an overlay knows whether the store has the key.
     const { isNew } = before ?? row;
-    let deltaBytes = before === undefined ? 0 : -versionBytes(before.version, key);
-    if (isNew && version.value === undefined) {
+    let deltaBytes = before === undefined ? 0 : -versionBytes(before, key);
+    if (isNew && value === undefined) {
       this.#overlay.delete(key);
     } else {
-      this.#overlay.set(key, isNew === row.isNew ? row : { key, version, isNew });
-      deltaBytes += versionBytes(version, key);
+      this.#overlay.set(key, isNew === row.isNew ? row : { key, timeUs, value, isNew });
+      deltaBytes += versionBytes(row, key);
     }
     this.#overlayBytes += deltaBytes;
     this.#onMemory(deltaBytes);
@@ -99,7 +99,7 @@ export class MapSlab {
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
     const unwritten = this.#overlay.get(key) ?? this.#sealed.get(key);
-    return unwritten?.version ?? this.#cache.get(key) ?? this.#absent.get(key);
+    return unwritten ?? this.#cache.get(key) ?? this.#absent.get(key);
   }
 
   /** Those that are there; undefined when only the disk knows of one. */
@@ -310,11 +310,12 @@ export class MapSlab {
   }
 
   #written(rows: readonly Row[]): void {
-    for (const { key, version } of rows) {
+    for (const row of rows) {
+      const { key } = row;
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
       this.#absent.delete(key);
-      this.#cache.set(key, this.#overlay.has(key) ? absent : version);
+      this.#cache.set(key, this.#overlay.has(key) ? absent : row);
     }
   }
 
@@ -353,8 +354,7 @@ function toEntry(key: string, row: Buffer): MapEntry {
 }
 
 function addRows(batch: KvBatch, rows: readonly Row[]): void {
-  for (const { key, version } of rows) {
-    const { timeUs, value } = version;
+  for (const { key, timeUs, value } of rows) {
     const name = encodeMapKeyIn(key, lendKey(key.length));
     if (value === undefined) batch.delete(name);
     else batch.put(name, encodeMapValue(timeUs, value, lendValue));

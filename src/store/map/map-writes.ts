@@ -65,7 +65,7 @@ export function decodeRows(reader: ByteReader, timeUs: number): Row[] {
   for (let left = reader.varint(); left > 0; left--) {
     const key = reader.string();
     const value = reader.u8() === 0 ? undefined : Buffer.from(reader.bytes());
-    rows.push({ key, version: { timeUs, value }, isNew: false });
+    rows.push({ key, timeUs, value, isNew: false });
   }
   return rows;
 }
@@ -89,7 +89,8 @@ export class CookedWrites implements Item {
     encodeWrites(writer, this.#writes);
     this.rows = this.#writes.map(({ key, value, isNew = false }) => ({
       key,
-      version: { timeUs, value: value && Buffer.from(value) },
+      timeUs,
+      value: value && Buffer.from(value),
       isNew,
     }));
   }

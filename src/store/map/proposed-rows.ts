@@ -53,16 +53,14 @@ export class ProposedRows {
   #indexAll(): ReadonlyMap<string, Version> | undefined {
     for (let next = this.#unindexed.shift(); next !== undefined; next = this.#unindexed.shift()) {
       this.#index ??= new Map();
-      for (const { key, version } of next.rows) this.#index.set(key, version);
+      for (const row of next.rows) this.#index.set(row.key, row);
       this.#indexed.push(next);
     }
     return this.#index;
   }
 
   #unindex(rows: readonly Row[]): void {
-    for (const { key, version } of rows) {
-      if (this.#index?.get(key) === version) this.#index.delete(key);
-    }
+    for (const row of rows) if (this.#index?.get(row.key) === row) this.#index.delete(row.key);
   }
 }
 

@@ -11,7 +11,7 @@ const versionOverheadBytes = 128;
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
 /** A write with its commit time. `isNew`: see `MapWrite`. */
-export type Row = { readonly key: string; readonly version: Version; readonly isNew: boolean };
+export type Row = Version & { readonly key: string; readonly isNew: boolean };
 
 /** What it takes in memory, about. */
 export function versionBytes(version: Version, key: string): number {

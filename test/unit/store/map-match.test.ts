@@ -17,7 +17,7 @@ async function slabWith(keys: Iterable<string>): Promise<{ bench: KvBench; slab:
   const bench = new KvBench();
   const slab = new MapSlab(await bench.openKv(), bench.clock, bench.counters);
   let timeUs = 0;
-  for (const key of keys) slab.set({ key, version: { timeUs: ++timeUs, value }, isNew: false });
+  for (const key of keys) slab.set({ key, timeUs: ++timeUs, value, isNew: false });
   await bench.run(slab.sync());
   return { bench, slab };
 }
@@ -51,7 +51,7 @@ describe("keys", () => {
 
 test("a key that was deleted is in memory only once it is looked for", async () => {
   const { bench, slab } = await slabWith(["ended", "lasts"]);
-  slab.set({ key: "ended", version: { timeUs: 3, value: undefined }, isNew: false });
+  slab.set({ key: "ended", timeUs: 3, value: undefined, isNew: false });
   expect(slab.peek("ended")?.timeUs).toBe(3);
   await bench.run(slab.sync());
   expect([slab.peek("ended"), slab.peek("lasts")?.timeUs]).toEqual([undefined, 2]);
@@ -161,7 +161,8 @@ test("few absent keys are remembered, and none that has come since", async () =>
   // Too large for the cache of rows, which would hide an absence that was kept.
   slab.set({
     key: absent(299),
-    version: { timeUs: 2, value: Buffer.alloc(16 * 2 ** 20) },
+    timeUs: 2,
+    value: Buffer.alloc(16 * 2 ** 20),
     isNew: false,
   });
   await bench.run(slab.sync());

@@ -24,22 +24,20 @@ test("a key has its newest version that is not applied, whenever it is first ask
       } else if ("apply" in each) {
         appliedUs = Math.min(timeUs, appliedUs + each.apply);
         proposed.applied(appliedUs);
-        model = model.filter(({ version }) => version.timeUs > appliedUs);
+        model = model.filter((row) => row.timeUs > appliedUs);
       } else if ("ask" in each) {
-        expect(proposed.get(each.ask)).toBe(model.findLast((row) => row.key === each.ask)?.version);
+        expect(proposed.get(each.ask)).toBe(model.findLast((row) => row.key === each.ask));
       } else if (each.depose === 0) {
         proposed.clear();
         model = [];
       }
       expect(proposed.isEmpty).toBe(model.length === 0);
     }
-    expect(new Map(proposed.entries())).toEqual(
-      new Map(model.map((row) => [row.key, row.version])),
-    );
+    expect(new Map(proposed.entries())).toEqual(new Map(model.map((row) => [row.key, row])));
   });
   fc.assert(property);
 });
 
 function rowOf(key: string, timeUs: number): Row {
-  return { key, version: { timeUs, value: undefined }, isNew: false };
+  return { key, timeUs, value: undefined, isNew: false };
 }

@@ -14,7 +14,7 @@ async function rig() {
   });
   let timeUs = 0;
   const set = (key: string, value?: Buffer, isNew = false): void =>
-    slab.set({ key, version: { timeUs: ++timeUs, value }, isNew });
+    slab.set({ key, timeUs: ++timeUs, value, isNew });
   return { bench, slab, set, memory, writes: vi.spyOn(kv, "write") };
 }
 
@@ -92,7 +92,7 @@ test("a row that still waits while a copy is made is among the changes of the ne
   const copier = { changed: (key: string) => changed.add(key), write: () => changed.clear() };
   const { clock, counters } = bench;
   const slab = new MapSlab(await bench.openKv(), clock, counters, undefined, copier as never);
-  slab.set({ key: "k", version: { timeUs: 1, value }, isNew: false });
+  slab.set({ key: "k", timeUs: 1, value, isNew: false });
   await slab.copy({ index: 1, timeUs: 0 });
   await bench.run(slab.sync());
   expect([...changed]).toEqual(["k"]);
