@@ -466,8 +466,9 @@ export class ClientConnection
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
     this.#accepted?.flush();
-    // It may be the last member of a group that a waiting broadcast is for.
-    this.#parts.path.fanOut.flush();
+    for (const { filter } of request.filters) {
+      if (filter !== undefined) this.#parts.path.fanOut.flushFor(filter.filter);
+    }
     this.#accepted?.subscribes.unsubscribe(request);
     this.#reading.spendFilters(request.filters.length);
   }

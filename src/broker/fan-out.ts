@@ -8,6 +8,7 @@
 import type { Cancel, Clock } from "../base/index.ts";
 import { PublishRun, runFramesMax } from "../mqtt/index.ts";
 import type { Ttv } from "../store/index.ts";
+import { matches as filterMatches, splitTopic, type TopicFilter } from "../topic/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { LiveRun } from "./live-run.ts";
 import type { LiveMatch } from "./live-subscriptions.ts";
@@ -83,6 +84,13 @@ export class FanOut {
   /** Before anything else of this publisher takes effect. */
   flushOf(publisher: string): void {
     if (this.#gathered?.publisher === publisher) this.flush();
+  }
+
+  /** Before this filter is given up: its client may be the last member of a group. */
+  flushFor(filter: TopicFilter): void {
+    // All topics of what waits match the same filters.
+    const topic = this.#gathered?.frames.topic.text;
+    if (topic !== undefined && filterMatches(filter, splitTopic(topic))) this.flush();
   }
 
   flush(): void {

@@ -1,37 +1,47 @@
 // A trie of filters that remembers what its owner made of the match of a topic.
 //
 // - Topics that match the same filters share one result: 10,000 topics for 10,000 subscribers of "#"
-//   are one list, which the processor's cache holds too.
-// - A change forgets its branch only: the topic of an exact filter, else those of its first level.
-// - Bounded in topics, in results and in the values of all; at any bound everything is forgotten.
+//   are one list, which the processor's cache holds too. It lasts until one of those filters changes,
+//   and no longer: nothing here holds a value that was removed.
+// - A change makes the topics of its branch walk the trie again (branch-versions.ts), and no others.
+// - Bounded in topics, in results and in the values of all; at a bound all of them are forgotten.
 // - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
 //   by a walk that keeps nothing.
 
+import { SlimMap, SlimSet } from "../base/index.ts";
+import { BranchVersions } from "./branch-versions.ts";
 import type { TopicFilter } from "./filter.ts";
 import { HitRate } from "./hit-rate.ts";
 import { FilterTrie, type Trie } from "./trie.ts";
-import { firstLevelOf, rememberedTopicMax } from "./words.ts";
+import { rememberedTopicMax } from "./words.ts";
 
 /** Values in all results, for each topic that may be remembered; and so many results. */
 const valuesPerTopic = 8;
 
-/** The filters on the way to it are those of its result. */
-type Shared<R> = { result: R | undefined; next: Map<unknown, Shared<R>> | undefined };
+/** The marks on the way to it are those of the filters of its result. */
+type Shared<R> = {
+  before: Shared<R> | undefined;
+  mark: unknown;
+  next: SlimMap<unknown, Shared<R>> | undefined;
+  result: R | undefined;
+  valueCount: number;
+};
+
+/** Where a topic has led, as of this version of the filters. */
+type Known<R> = { shared: Shared<R>; version: number };
 
 export class CachedTrie<V, R extends object> {
   readonly #trie: Trie<V>;
   readonly #topicsMax: number;
   readonly #resultOf: (values: V[]) => R;
-  readonly #results = new Map<string, R>();
-  /** Topics by their first level. */
-  readonly #branches = new Map<string, string[]>();
+  readonly #topics = new Map<string, Known<R>>();
+  readonly #versions = new BranchVersions();
   readonly #hits = new HitRate();
-  #shared: Shared<R> | undefined;
-  #version = 0;
-  /** Since everything was last forgotten. */
-  #topicsTaken = 0;
-  #resultsTaken = 0;
-  #valuesTaken = 0;
+  #root = createShared<R>(undefined, undefined);
+  /** All but the root, by their marks. */
+  readonly #marked = new Map<unknown, SlimSet<Shared<R>>>();
+  #sharedCount = 0;
+  #valueCount = 0;
 
   /** `resultOf` gets, and may keep, the values of all that match. `trie` is changed only here. */
   constructor(topicsMax: number, resultOf: (values: V[]) => R, trie: Trie<V> = new FilterTrie()) {
@@ -45,108 +55,129 @@ export class CachedTrie<V, R extends object> {
     return this.#trie.filterCount;
   }
 
-  /** Topics whose results are remembered. */
+  /** Topics that are remembered. */
   get cachedCount(): number {
-    return this.#results.size;
+    return this.#topics.size;
   }
 
   /** Grows with each change of the filters. */
   get version(): number {
-    return this.#version;
+    return this.#versions.version;
+  }
+
+  /** True: what `match` said of the topic at that version still holds. Nothing does of -1. */
+  isUnchanged(topic: string, version: number): boolean {
+    return this.#versions.isUnchanged(topic, version);
   }
 
   add(filter: TopicFilter, value: V): void {
-    if (this.#trie.add(filter, value)) this.#forget(filter);
+    const mark = this.#markOf(filter);
+    if (this.#trie.add(filter, value)) this.#changed(filter, mark);
   }
 
   remove(filter: TopicFilter, value: V): void {
-    if (this.#trie.remove(filter, value)) this.#forget(filter);
+    const mark = this.#markOf(filter);
+    if (this.#trie.remove(filter, value)) this.#changed(filter, mark);
   }
 
   /** The result may be kept, not changed: later changes of filters do not show in it. */
   match(topic: string): R {
-    if (!this.#hits.asks()) return this.#search(topic);
-    const known = this.#results.get(topic);
-    if (known !== undefined) {
-      this.#hits.hit();
-      return known;
+    if (!this.#hits.asks()) return this.#search(topic).result as R;
+    const known = this.#topics.get(topic);
+    if (known === undefined) return this.#learn(topic);
+    this.#hits.hit();
+    if (known.shared.result === undefined || !this.isUnchanged(topic, known.version)) {
+      known.shared = this.#search(topic);
     }
+    known.version = this.version;
+    return known.shared.result as R;
+  }
+
+  #learn(topic: string): R {
     this.#hits.missed();
-    if (this.#topicsTaken >= this.#topicsMax) this.#forgetAll();
-    const result = this.#search(topic);
-    if (topic.length <= rememberedTopicMax) this.#remember(topic, result);
-    return result;
+    const shared = this.#search(topic);
+    if (topic.length <= rememberedTopicMax) {
+      if (this.#topics.size >= this.#topicsMax) this.#topics.clear();
+      this.#topics.set(topic, { shared, version: this.version });
+    }
+    return shared.result as R;
   }
 
-  #search(topic: string): R {
-    return this.#sharedFor(topic).result ?? this.#make(topic);
-  }
-
-  #remember(topic: string, result: R): void {
-    this.#topicsTaken++;
-    this.#results.set(topic, result);
-    const first = firstLevelOf(topic);
-    const branch = this.#branches.get(first);
-    if (branch === undefined) this.#branches.set(first, [topic]);
-    else branch.push(topic);
-  }
-
-  #make(topic: string): R {
+  /** What it gives has a result. */
+  #search(topic: string): Shared<R> {
+    let shared = this.#trie.foldMarks(topic, this.#root, this.#behind);
+    if (shared.result !== undefined) return shared;
     const values: V[] = [];
     this.#trie.match(topic, (value) => values.push(value));
-    const resultsMax = this.#topicsMax * valuesPerTopic;
+    if (!this.#hasRoomFor(values.length)) {
+      this.#forgetAll();
+      shared = this.#trie.foldMarks(topic, this.#root, this.#behind);
+    }
+    shared.result = this.#resultOf(values);
+    shared.valueCount = values.length;
+    this.#valueCount += values.length;
+    return shared;
+  }
+
+  #hasRoomFor(valueCount: number): boolean {
+    const sharedMax = this.#topicsMax * valuesPerTopic;
     // Beside the bound, so that the one list of a large broadcast never pushes itself out.
-    const valuesMax = resultsMax + this.#trie.valueCount;
-    if (this.#resultsTaken >= resultsMax || this.#valuesTaken + values.length > valuesMax) {
-      this.#forgetAll();
-    }
-    this.#resultsTaken++;
-    this.#valuesTaken += values.length;
-    const result = this.#resultOf(values);
-    this.#sharedFor(topic).result = result;
-    return result;
+    const valuesMax = sharedMax + this.#trie.valueCount;
+    return this.#sharedCount <= sharedMax && this.#valueCount + valueCount <= valuesMax;
   }
 
-  #sharedFor(topic: string): Shared<R> {
-    this.#shared ??= { result: undefined, next: undefined };
-    return this.#trie.foldMarks(topic, this.#shared, sharedBehind);
+  readonly #behind = (before: Shared<R>, mark: unknown): Shared<R> =>
+    before.next?.get(mark) ?? this.#extend(before, mark);
+
+  #extend(before: Shared<R>, mark: unknown): Shared<R> {
+    const shared = createShared(before, mark);
+    before.next ??= new SlimMap();
+    before.next.set(mark, shared);
+    const alike = this.#marked.get(mark) ?? new SlimSet();
+    alike.add(shared);
+    this.#marked.set(mark, alike);
+    this.#sharedCount++;
+    return shared;
   }
 
-  #forget({ words }: TopicFilter): void {
-    this.#version++;
-    this.#shared = undefined;
-    if (this.#results.size === 0) return;
-    const first = words[0] as string;
-    if (isWildcard(first)) {
-      this.#forgetAll();
-    } else if (words.some(isWildcard)) {
-      for (const topic of this.#branches.get(first) ?? []) this.#results.delete(topic);
-      this.#branches.delete(first);
-    } else {
-      this.#results.delete(words.join("/"));
+  #markOf(filter: TopicFilter): unknown {
+    return this.#marked.size === 0 ? undefined : this.#trie.markOf(filter);
+  }
+
+  /** `mark`: the filter's until now. */
+  #changed(filter: TopicFilter, mark: unknown): void {
+    this.#versions.changed(filter);
+    const alike = this.#marked.get(mark);
+    if (alike === undefined) return;
+    // It grows by what lies behind them. A mark may be on one way twice.
+    const gone = new Set(alike.values());
+    for (const shared of gone) {
+      for (const next of shared.next?.values() ?? []) gone.add(next);
+      this.#drop(shared);
     }
+  }
+
+  /** Topics may still lead to it: it keeps nothing. */
+  #drop(shared: Shared<R>): void {
+    const { before, mark } = shared;
+    before?.next?.delete(mark);
+    const alike = this.#marked.get(mark);
+    alike?.delete(shared);
+    if (alike?.size === 0) this.#marked.delete(mark);
+    this.#sharedCount--;
+    this.#valueCount -= shared.valueCount;
+    Object.assign(shared, createShared(undefined, undefined));
   }
 
   #forgetAll(): void {
-    this.#results.clear();
-    this.#branches.clear();
-    this.#shared = undefined;
-    this.#topicsTaken = 0;
-    this.#resultsTaken = 0;
-    this.#valuesTaken = 0;
+    this.#topics.clear();
+    this.#marked.clear();
+    this.#root = createShared(undefined, undefined);
+    this.#sharedCount = 0;
+    this.#valueCount = 0;
   }
 }
 
-function sharedBehind<R>(shared: Shared<R>, mark: unknown): Shared<R> {
-  shared.next ??= new Map();
-  let next = shared.next.get(mark);
-  if (next === undefined) {
-    next = { result: undefined, next: undefined };
-    shared.next.set(mark, next);
-  }
-  return next;
-}
-
-function isWildcard(word: string): boolean {
-  return word === "+" || word === "#";
+function createShared<R>(before: Shared<R> | undefined, mark: unknown): Shared<R> {
+  return { before, mark, next: undefined, result: undefined, valueCount: 0 };
 }

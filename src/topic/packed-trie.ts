@@ -76,6 +76,10 @@ export class PackedTrie implements Trie<number> {
     return this.#values.get(node) || undefined;
   }
 
+  markOf({ text }: TopicFilter): number | undefined {
+    return this.find(text);
+  }
+
   has(value: number): boolean {
     return this.#nodes.get(value) !== root;
   }

@@ -39,7 +39,7 @@ export type Step<A, Mark = unknown> = (before: A, mark: Mark) => A;
 /** What a cache of matches asks of a trie. */
 export type Trie<V> = Pick<
   FilterTrie<V>,
-  "filterCount" | "valueCount" | "add" | "remove" | "match" | "foldMarks"
+  "filterCount" | "valueCount" | "add" | "remove" | "match" | "markOf" | "foldMarks"
 >;
 
 /** REQUIRES: no value is undefined. */
@@ -99,10 +99,19 @@ export class FilterTrie<V> {
 
   /** The values of exactly this filter. */
   valuesOf(filter: TopicFilter): readonly V[] {
-    const node = this.#pathOf(filter)?.at(-1);
     const values: V[] = [];
-    visitHeld(isWide(filter) ? node?.below : node?.here, (value) => values.push(value));
+    visitHeld(this.#heldBy(filter), (value) => values.push(value));
     return values;
+  }
+
+  /** What `foldMarks` has for exactly this filter; undefined while it has no value. */
+  markOf(filter: TopicFilter): unknown {
+    return this.#heldBy(filter);
+  }
+
+  #heldBy(filter: TopicFilter): Held<V> {
+    const node = this.#pathOf(filter)?.at(-1);
+    return isWide(filter) ? node?.below : node?.here;
   }
 
   match(topic: string, visit: Visit<V>): void {
@@ -115,8 +124,9 @@ export class FilterTrie<V> {
   }
 
   /**
-   * Folds a mark for each filter that matches, at a cost that does not depend on its values. Until the
-   * next change equal marks mean equal values. Only levels that some filter names are cut out.
+   * Folds a mark for each filter that matches, at a cost that does not depend on its values. A mark
+   * means the same values until its filter changes; that of a single value is the value. Only
+   * levels that some filter names are cut out.
    */
   foldMarks<A>(topic: string, start: A, step: Step<A>): A {
     const root = this.#root;

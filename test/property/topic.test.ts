@@ -8,26 +8,12 @@ import {
   intersects,
   matches,
   PackedTrie,
-  parseTopicFilter,
   splitTopic,
   type TopicFilter,
   TopicIndex,
 } from "../../src/topic/index.ts";
 import { amount } from "../support/amount.ts";
-
-const word = fc.constantFrom("", "a", "b", "c", "$S");
-const topic = fc
-  .array(word, { minLength: 1, maxLength: 4 })
-  .map((words) => words.join("/"))
-  .filter((text) => text.length > 0);
-const filter: fc.Arbitrary<TopicFilter> = fc
-  .tuple(
-    fc.array(fc.oneof({ weight: 2, arbitrary: word }, fc.constant("+")), { maxLength: 4 }),
-    fc.boolean(),
-  )
-  .map(([words, wide]) => (wide ? [...words, "#"] : words).join("/"))
-  .filter((text) => text.length > 0)
-  .map((text) => parseTopicFilter(text));
+import { filter, topic } from "../support/topic-arbitraries.ts";
 
 /** Every topic of up to five levels over the words above; one level more than a filter has. */
 const allTopics: string[][] = [];
@@ -56,7 +42,10 @@ test("a trie that remembers answers as one that does not, whatever is added and 
           plain.match(name, (each) => values.push(each));
           return values;
         });
-        expect(names.map((name) => cached.match(name))).toEqual(wanted);
+        // Some are asked for only behind several changes.
+        for (const [at, name] of names.entries()) {
+          if ((at + index) % 3 !== 0) expect(cached.match(name)).toEqual(wanted[at]);
+        }
       }
     }),
     { numRuns: amount(50, 200, 5000) },

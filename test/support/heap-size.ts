@@ -1,6 +1,8 @@
 // What the heap of a launched broker holds after it has been collected, by way of its inspector: a
 // process as the system sees it keeps what it once took, and says little.
 
+import { Session } from "node:inspector/promises";
+import { setImmediate } from "node:timers/promises";
 import WebSocket from "ws";
 import type { BrokerProcess } from "./broker-process.ts";
 
@@ -69,6 +71,18 @@ function ask(
     socket.on("message", hear).once("close", () => reject(new Error(`${method}: closed`)));
     socket.send(JSON.stringify({ id, method, params }));
   });
+}
+
+/** Of the test's own process. */
+export async function collectGarbage(): Promise<void> {
+  // What a WeakRef has given is kept until the turn ends.
+  await setImmediate();
+  const session = new Session();
+  session.connect();
+  await session.post("HeapProfiler.collectGarbage");
+  // Not within its answer, which holds the inspector.
+  await setImmediate();
+  session.disconnect();
 }
 
 /** Of all the memory that these are parts of. */

@@ -9,7 +9,7 @@
 
 import {
   covers,
-  matches,
+  FilterTrie,
   parseTopicFilter,
   splitTopic,
   type TopicFilter,
@@ -112,62 +112,86 @@ export function hasPlaceholder({ filter }: Grant): boolean {
   return filter.search(placeholder) >= 0;
 }
 
-/** Answers remembered for each client; all are forgotten when one more comes. */
-const answersMax = 64;
 /** Longer topics are asked about each time: clients choose them, and would choose our memory. */
 const rememberedLengthMax = 256;
-const shift: Readonly<Record<AccessAction, number>> = { publish: 0, receive: 2, subscribe: 4 };
-const known = 1;
-const allowed = 2;
 
-/** All rules that concern one client. */
+/** What rules say is a bit for each effect and way of access; that of several is all of their bits. */
+const sayings = {
+  allow: { read: 1, write: 2, both: 3 },
+  deny: { read: 4, write: 8, both: 12 },
+} as const;
+
+/** Of each list that a message was judged by; it goes with the list. */
+const tries = new WeakMap<readonly Rule[], FilterTrie<number>>();
+
+/** All rules that concern one client. A topic costs what its levels do, however many rules there are. */
 export class ClientRules {
   readonly #lists: ReadonlyArray<readonly Rule[]>;
-  readonly #answers = new Map<string, number>();
+  /** From its first message on. */
+  #tries: ReadonlyArray<FilterTrie<number>> | undefined;
+  #lastTopic: string | undefined;
+  #lastSaid = 0;
 
-  /** Lists may be shared by many clients. */
+  /** Lists may be shared by many clients. REQUIRES: nobody changes them. */
   constructor(lists: ReadonlyArray<readonly Rule[]>) {
     this.#lists = lists.filter((list) => list.length > 0);
   }
 
   may(action: AccessAction, topic: string): boolean {
-    const bits = this.#answers.get(topic) ?? 0;
-    const mine = bits >>> shift[action];
-    if ((mine & known) !== 0) return (mine & allowed) !== 0;
-    const answer = this.#decide(action, topic) === "allow";
-    if (topic.length > rememberedLengthMax) return answer;
-    if (this.#answers.size >= answersMax) this.#answers.clear();
-    this.#answers.set(topic, bits | ((known | (answer ? allowed : 0)) << shift[action]));
-    return answer;
+    const way = wayOf(action);
+    const said = this.#said(action, topic);
+    return (said & sayings.deny[way]) === 0 && (said & sayings.allow[way]) !== 0;
   }
 
   /** Whether a rule says no, which is more than that none says yes. */
   isDenied(action: AccessAction, topic: string): boolean {
-    return this.#decide(action, topic) === "deny";
+    return (this.#said(action, topic) & sayings.deny[wayOf(action)]) !== 0;
   }
 
-  #decide(action: AccessAction, topic: string): "allow" | "deny" | "silent" {
-    const other = action === "publish" ? "read" : "write";
-    const isInside = action === "subscribe" ? insideOf(topic) : matcherOf(topic);
-    let isAllowed = false;
+  #said(action: AccessAction, topic: string): number {
+    return action === "subscribe" ? this.#saidOfFilter(topic) : this.#saidOfTopic(topic);
+  }
+
+  #saidOfTopic(topic: string): number {
+    if (topic === this.#lastTopic) return this.#lastSaid;
+    this.#tries ??= this.#lists.map(trieOf);
+    let said = 0;
+    for (const trie of this.#tries) said = trie.foldMarks(topic, said, withSaid);
+    this.#lastTopic = topic.length <= rememberedLengthMax ? topic : undefined;
+    this.#lastSaid = said;
+    return said;
+  }
+
+  #saidOfFilter(text: string): number {
+    const inner = parseTopicFilter(text, { levelsMax: 65_535, controlCharacters: "allow" });
+    let said = 0;
     for (const list of this.#lists) {
-      for (const rule of list) {
-        if (rule.access === other || (isAllowed && rule.effect === "allow")) continue;
-        if (!isInside(rule.filter)) continue;
-        if (rule.effect === "deny") return "deny";
-        isAllowed = true;
+      for (const { effect, access, filter } of list) {
+        if (covers(filter, inner)) said |= sayings[effect][access];
       }
     }
-    return isAllowed ? "allow" : "silent";
+    return said;
   }
 }
 
-function matcherOf(topic: string): (filter: TopicFilter) => boolean {
-  const words = splitTopic(topic);
-  return (filter) => matches(filter, words);
+function wayOf(action: AccessAction): "read" | "write" {
+  return action === "publish" ? "write" : "read";
 }
 
-function insideOf(text: string): (filter: TopicFilter) => boolean {
-  const inner = parseTopicFilter(text, { levelsMax: 65_535, controlCharacters: "allow" });
-  return (filter) => covers(filter, inner);
+/** A filter has one value, which so is its mark: what all rules with that filter say. */
+function trieOf(list: readonly Rule[]): FilterTrie<number> {
+  const known = tries.get(list);
+  if (known !== undefined) return known;
+  const trie = new FilterTrie<number>();
+  for (const { effect, access, filter } of list) {
+    const [before = 0] = trie.valuesOf(filter);
+    trie.remove(filter, before);
+    trie.add(filter, before | sayings[effect][access]);
+  }
+  tries.set(list, trie);
+  return trie;
+}
+
+function withSaid(said: number, mark: unknown): number {
+  return said | (mark as number);
 }

@@ -218,16 +218,15 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   /**
-   * The first half of `match`, without a look-up while the filters stay the same; it holds as long.
-   * Topics share their list.
+   * The first half of `match`, without a look-up while the filters of its branch stay the same; it
+   * holds until any changes. Topics share their list.
    */
   rowsAt(topic: string, place: Place | undefined): readonly FilterRow[] {
-    const { version } = this.#trie;
-    if (place?.matchesVersion === version) return place.matches;
-    const rows = this.#rowsOf(topic);
+    const isKnown = place !== undefined && this.#trie.isUnchanged(topic, place.matchesVersion);
+    const rows = isKnown ? place.matches : this.#rowsOf(topic);
     if (place === undefined || rows.length > placedRowsMax) return rows;
     place.matches = rows;
-    place.matchesVersion = version;
+    place.matchesVersion = this.#trie.version;
     return rows;
   }
 

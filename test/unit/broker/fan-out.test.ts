@@ -186,6 +186,18 @@ test("who unsubscribes meanwhile gets what was acked first, also as the last of 
   ]);
 });
 
+test("who gives up another filter meanwhile does not end the wait", async () => {
+  const { world, reader, first, publisher, burst } = await open();
+  const other = await reader("other", "all/y");
+  await burst(publisher, "1", "2");
+  other.say({ type: "unsubscribe", packetId: 9, filters: ["all/y"], properties: {} });
+  await burst(publisher, "3", "4");
+  expect(other.take().at(-1)).toBe("unsuback #9 0x00");
+  expect(payloadsOf(first)).toEqual([]);
+  await world.advance(200);
+  expect(payloadsOf(first)).toEqual(["1", "2", "3", "4"]);
+});
+
 test("what waited for a group whose last member has gone is counted as dropped", async () => {
   const { world, reader, publisher, burst } = await open();
   const member = await reader("member", "$share/workers/all/x");

@@ -1,10 +1,11 @@
 // Rows of last matches: what waits for a checkpoint, which may never come.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
 import { WordTable } from "../../../src/store/core/place.ts";
 import { InterestTable } from "../../../src/store/pools/interest.ts";
 import type { RowChange, RowPieces, ShardStore } from "../../../src/store/shard-store.ts";
+import { CachedTrie } from "../../../src/topic/index.ts";
 
 const nowhere: ReadonlyMap<number, number> = new Map();
 
@@ -69,6 +70,21 @@ test("topics of more than a kilobyte are matched and not remembered", () => {
     expect(table.wants(`t/${"x".repeat(length)}`)).toBe(true);
   }
   expect(table.cachedCount).toBe(1);
+});
+
+test("a place keeps its matches while filters of other branches come and go", () => {
+  const table = createTable();
+  const place = new WordTable(10).place(1, [], true);
+  const wide = table.add("t/#", nowhere);
+  expect(table.rowsAt("t/1", place)).toEqual([wide]);
+  const matches = vi.spyOn(CachedTrie.prototype, "match");
+  table.add("t/2/#", nowhere);
+  expect([table.rowsAt("t/1", place), matches.mock.calls]).toEqual([[wide], []]);
+  matches.mockRestore();
+  const narrow = table.add("t/+", nowhere);
+  expect(table.rowsAt("t/1", place)).toEqual([wide, narrow]);
+  table.remove("t/#");
+  expect(table.rowsAt("t/1", place)).toEqual([narrow]);
 });
 
 test("a filter that has a row waits until it is removed, once in each shard", () => {

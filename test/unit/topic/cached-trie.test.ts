@@ -1,5 +1,11 @@
-import { expect, test } from "vitest";
-import { CachedTrie, parseTopicFilter, rememberedTopicMax } from "../../../src/topic/index.ts";
+import { expect, test, vi } from "vitest";
+import {
+  CachedTrie,
+  FilterTrie,
+  parseTopicFilter,
+  rememberedTopicMax,
+} from "../../../src/topic/index.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 
 function trieWithCrowd(): CachedTrie<number, number[]> {
   const trie = new CachedTrie(100, (values: number[]) => values);
@@ -31,15 +37,65 @@ test("where each of many filters has a topic of its own, not all results are kep
 });
 
 test.each([
-  ["elsewhere/#", 3],
-  ["a/1", 2],
-  ["a/+", 1],
-  ["+/1", 0],
-])("a change of %s leaves %i of three topics remembered", (filter, count) => {
+  ["elsewhere/#", []],
+  ["a/3/#", []],
+  ["a/1", ["a/1", "a/1/x"]],
+  ["a/1/#", ["a/1", "a/1/x"]],
+  ["a/+", ["a/1", "a/1/x", "a/2"]],
+  ["+/1", ["a/1", "a/1/x", "a/2", "b/1"]],
+])("behind a change of %s the trie is walked again for %j, once", (filter, walked) => {
+  const filters = new FilterTrie<number>();
+  const trie = new CachedTrie(100, (values: number[]) => values, filters);
+  const topics = ["a/1", "a/1/x", "a/2", "b/1"];
+  for (const topic of topics) trie.match(topic);
+  const walks = vi.spyOn(filters, "foldMarks");
+  trie.add(parseTopicFilter(filter), 1);
+  for (const topic of [...topics, ...topics]) trie.match(topic);
+  expect(walks.mock.calls.map(([topic]) => topic)).toEqual(walked);
+});
+
+test("topics that came before and behind changes of other filters share one list", () => {
   const trie = trieWithCrowd();
-  for (const topic of ["a/1", "a/2", "b/1"]) trie.match(topic);
-  trie.add(parseTopicFilter(filter), -1);
-  expect(trie.cachedCount).toBe(count);
+  const first = trie.match("t/first");
+  for (let n = 0; n < 2000; n++) {
+    const own = parseTopicFilter(`+/own/${n}`);
+    trie.add(own, -1);
+    expect(trie.match("t/first")).toBe(first);
+    expect(trie.match(`t/${n}`)).toBe(first);
+    trie.remove(own, -1);
+  }
+});
+
+test("the room of lists whose filters have gone is free again", () => {
+  const trie = new CachedTrie(10, (values: number[]) => values);
+  trie.add(parseTopicFilter("#"), 0);
+  const lasting = trie.match("lasting");
+  for (let n = 1; n <= 1000; n++) {
+    const [wide, narrow] = [parseTopicFilter(`t/${n}/#`), parseTopicFilter("t/+/x")];
+    trie.add(wide, n);
+    trie.add(narrow, -n);
+    expect(trie.match(`t/${n}/x`)).toEqual([0, n, -n]);
+    trie.remove(wide, n);
+    trie.remove(narrow, -n);
+  }
+  expect(trie.match("lasting")).toBe(lasting);
+});
+
+test("a value that was removed is let go, though its topic never comes again", async () => {
+  const trie = new CachedTrie(100, (values: object[]) => values);
+  const [wide, narrow] = [parseTopicFilter("t/#"), parseTopicFilter("t/x")];
+  trie.add(narrow, {});
+  const refs = [{}, {}].map((value) => {
+    trie.add(wide, value);
+    trie.match("t/x");
+    return new WeakRef(value);
+  });
+  for (const ref of refs) {
+    trie.remove(wide, ref.deref()!);
+    trie.match("t/y");
+  }
+  await collectGarbage();
+  expect([trie.cachedCount, ...refs.map((ref) => ref.deref())]).toEqual([2, undefined, undefined]);
 });
 
 test("of a flood of topics that never come again few are remembered, and all are answered", () => {

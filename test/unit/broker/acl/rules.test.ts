@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { RuleAccess } from "../../../../src/broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../../../src/broker/acl/rule-file.ts";
 import { ClientRules, type Rule } from "../../../../src/broker/acl/rules.ts";
@@ -149,28 +149,18 @@ describe("rules", () => {
     expect(accessOf("").authorizeWill(alice, "b/phone")).toBe(false);
   });
 
-  test("long topics are answered and not remembered: clients would choose how much memory", () => {
-    let asked = 0;
-    const list = {
-      length: 1,
-      *[Symbol.iterator]() {
-        asked++;
-        yield { effect: "allow", access: "both", filter: parseTopicFilter("a/#") } as const;
-      },
-    };
-    const rules = new ClientRules([list as unknown as readonly Rule[]]);
-    for (let n = 0; n < 3; n++) expect(rules.may("publish", `a/${"x".repeat(300)}`)).toBe(true);
-    expect(asked).toBe(3);
-    for (let n = 0; n < 3; n++) expect(rules.may("publish", "a/b")).toBe(true);
-    expect(asked).toBe(4);
-  });
-
-  test("answers are remembered in bounded number", () => {
-    const access = accessOf("everyone\ntopic readwrite t/+\n");
-    for (let n = 0; n < 1000; n++) {
-      expect(access.authorize("publish", alice, `t/${n}`)).toBe(true);
-      expect(access.authorize("publish", alice, `u/${n}`)).toBe(false);
+  test("a list is gone through once, for all its clients and their messages", () => {
+    const list: Rule[] = [{ effect: "allow", access: "both", filter: parseTopicFilter("t/+") }];
+    const passes = vi.spyOn(list, Symbol.iterator as never);
+    for (const rules of [new ClientRules([list]), new ClientRules([list])]) {
+      for (let n = 0; n < 100; n++) {
+        expect([rules.may("publish", `t/${n}`), rules.may("receive", `u/${n}`)]).toEqual([
+          true,
+          false,
+        ]);
+      }
     }
+    expect(passes).toHaveBeenCalledOnce();
   });
 });
 
