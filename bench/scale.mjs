@@ -121,11 +121,12 @@ async function pointAt(broker, series, n) {
 }
 
 /** One run of each of its costs. A replay can be had once, and ends the backlog: it comes last. */
-async function takeTurn({ broker, prepared, costs }, turnsLeft) {
+async function takeTurn(series, { n, broker, prepared, costs }, turnsLeft) {
   for (const { args, same, found } of costs) {
     if (same && turnsLeft > 1) continue;
     if (!isSmoke) await settle();
-    const result = await run(broker, args, same ? prepared : nextName());
+    const end = await series.beside?.(broker, n);
+    const result = await run(broker, args, same ? prepared : nextName()).finally(end);
     found.push({ us: Number(((result.broker_cpu_s * 1e6) / handledBy(result)).toFixed(2)) });
   }
 }
@@ -134,11 +135,16 @@ async function measure(series, dir) {
   const [brokers, points] = [[], []];
   try {
     for (const n of pointsOf(series)) {
-      const place = { dir: join(dir, String(n)), core: cores.broker, extra: series.settings?.(n) };
+      const place = {
+        dir: join(dir, String(n)),
+        core: cores.broker,
+        extra: series.settings?.(n, dir),
+      };
       brokers.push(await startBroker(brokerOf("flagstone"), place));
       points.push(await pointAt(brokers.at(-1), series, n));
     }
-    for (let left = runs; left > 0; left--) for (const point of points) await takeTurn(point, left);
+    for (let left = runs; left > 0; left--)
+      for (const point of points) await takeTurn(series, point, left);
   } finally {
     for (const broker of brokers) await broker.stop();
     rmSync(dir, { recursive: true, force: true });

@@ -1,13 +1,33 @@
 // What `bench:scale` varies. A series has `points` and measures, at each, the cost of one message with
 // all else alike; `growthMax` bounds the dearest point over the cheapest one before it.
 //
-// `prepare` and `costs` are calls of mqttload with a size `n`; `%RUN` as everywhere.
+// `prepare` and `costs` are calls of mqttload with a size `n`; `%RUN` as everywhere. `settings` may leave
+// files in the folder that it is given. `beside` begins what goes on during a run, and gives its end.
+
+import { mkdirSync, writeFileSync } from "node:fs";
+import { resolve } from "node:path";
+import { changeFilters } from "./changing-filters.mjs";
 
 const thousand = 1000;
 const storeArgs = ["store", "-q", "1", "-P", "4", "-S", "1", "-t", "%RUN/%i", "-f", "%RUN/#"];
 const replayArgs = ["replay", ...storeArgs.slice(1)];
 const four = ["-P", "4", "-S", "4", "-t", "%RUN/%i", "-f", "%RUN/%i"];
 const durable = ["pubsub", "-q", "1", "-c", "0", ...four];
+const spread = [
+  "pubsub",
+  "-q",
+  "1",
+  "-P",
+  "4",
+  "-S",
+  "4",
+  "-t",
+  "t/%i/%r",
+  "-f",
+  "t/%i/#",
+  "-R",
+  "1000",
+];
 /** Sessions made by one call: each is a connection for a moment. */
 const sessionsEach = 10 * thousand;
 
@@ -24,6 +44,14 @@ function sessionBatches(n) {
     batches.push(["connect", "-c", "0", "-f", "%RUN/%i", "-j", "50", "-S", String(count)]);
   }
   return batches;
+}
+
+function ruleSettings(n, dir) {
+  const others = Array.from({ length: n - 1 }, (_, at) => `topic readwrite t/site-${at}/#`);
+  const file = resolve(dir, `rules-${n}`);
+  mkdirSync(dir, { recursive: true });
+  writeFileSync(file, [...others, "topic readwrite t/#", ""].join("\n"));
+  return ["authorization.sources=[rule_file]", `authorization.ruleFile=${file}`];
 }
 
 /** `costs`: `{ name, args, same }`; `same` uses the run name of the (only) preparation. */
@@ -98,5 +126,41 @@ export const scaleSeries = [
     settings: (n) => [`databases.messages.shards=${n}`],
     prepare: () => [],
     costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "100000"] }],
+  },
+  {
+    name: "rules",
+    about: "rules of access that hold for each client, and 4,000 topics",
+    points: decades(1, 10_000),
+    settings: ruleSettings,
+    prepare: () => [],
+    costs: () => [{ name: "clean 4x4", args: [...spread, "-n", "600000"] }],
+  },
+  {
+    name: "changes",
+    about: "filters that come or go in a second beside 4,000 topics; their own cost is in it",
+    points: [4, 40, 400],
+    beside: changeFilters,
+    prepare: () => [],
+    costs: () => [
+      { name: "clean 4x4", args: [...spread, "-n", "600000"] },
+      {
+        name: "fan-out to 2,000",
+        args: [
+          "fanout",
+          "-q",
+          "1",
+          "-w",
+          "20",
+          "-t",
+          "all",
+          "-f",
+          "all",
+          "-S",
+          "2000",
+          "-n",
+          "1000",
+        ],
+      },
+    ],
   },
 ];

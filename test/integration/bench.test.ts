@@ -46,6 +46,8 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
     "subscribers",
     "connections",
     "shards",
+    "rules",
+    "changes",
   ]);
 });
 

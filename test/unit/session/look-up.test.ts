@@ -127,6 +127,15 @@ test("behind a crowd of new sessions the claim of one more is not looked up", as
   expect(await guardsOfNew(world, "last")).toEqual([]);
 });
 
+test("a will that damage has left without its session is not the next one's", async () => {
+  const world = await World.start();
+  await overwrite(world, "session/s/will", Buffer.from("left"));
+  await world.client("s").connect();
+  const will = world.store.state("s").get("session/s/will");
+  await world.advance(100);
+  expect(await will).toBeUndefined();
+});
+
 test("behind such a crowd a session is still resumed that damage has taken out of the table", async () => {
   const world = await World.start();
   await world.client("s").connect();
