@@ -171,9 +171,10 @@ export class StagedConnection implements ByteConnection {
 }
 
 /**
- * A write may hear of a reset before all that the peer has sent is read, its DISCONNECT among it, and a
- * stream destroys itself when a write fails. So such a write fails only behind a turn of the loop in
- * which nothing was read. Nothing follows a reset: that turn comes.
+ * A write may hear of a reset before all that the peer has sent is read, its DISCONNECT among it,
+ * and a stream destroys itself when a write fails. So such a write fails only behind a turn of the
+ * loop in which nothing was read. A peer on a Unix socket may have ended its reading alone, and go
+ * on sending: it is served until it pauses.
  */
 export function readBeforeReset(socket: net.Socket): void {
   const { _write: write, _writev: writev } = socket;

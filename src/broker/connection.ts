@@ -466,9 +466,7 @@ export class ClientConnection
   onUnsubscribe(request: UnsubscribeRequest): void {
     this.#tap.unsubscribe(request);
     this.#accepted?.flush();
-    for (const { filter } of request.filters) {
-      if (filter !== undefined) this.#parts.path.fanOut.flushFor(filter.filter);
-    }
+    this.#parts.path.fanOut.flushFor(request.filters.flatMap(({ filter }) => filter?.filter ?? []));
     this.#accepted?.subscribes.unsubscribe(request);
     this.#reading.spendFilters(request.filters.length);
   }

@@ -86,11 +86,12 @@ export class FanOut {
     if (this.#gathered?.publisher === publisher) this.flush();
   }
 
-  /** Before this filter is given up: its client may be the last member of a group. */
-  flushFor(filter: TopicFilter): void {
+  /** Before these filters are given up: their client may be the last member of a group. */
+  flushFor(filters: readonly TopicFilter[]): void {
+    if (this.#gathered === undefined) return;
     // All topics of what waits match the same filters.
-    const topic = this.#gathered?.frames.topic.text;
-    if (topic !== undefined && filterMatches(filter, splitTopic(topic))) this.flush();
+    const words = splitTopic(this.#gathered.frames.topic.text);
+    if (filters.some((filter) => filterMatches(filter, words))) this.flush();
   }
 
   flush(): void {

@@ -74,7 +74,7 @@ export type BrokerSettings = {
   readonly hookTimeoutMs: number;
   /** How long a closed connection may take to send its rest. */
   readonly lingerMs: number;
-  /** How long a stop waits for what is only in memory to reach its subscribers; the rest is told. */
+  /** How long a stop waits for what is only in memory to reach its readers; the rest is told. */
   readonly closeDeliveryMs: number;
   /** Clients let go at once when the broker stops, and the pause before the next ones. */
   readonly closeBatchMax: number;

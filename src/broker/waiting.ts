@@ -22,7 +22,7 @@ export function waitFor<T>(
   promise.then(wait.resolved.bind(wait), wait.rejected.bind(wait));
 }
 
-/** Of bound methods and not of closures, whose compiled code is lost (docs/decisions/053-shapes.md). */
+/** Its ends are methods, which keep their compiled code (docs/decisions/053-shapes.md). */
 class Wait<T> {
   readonly #waiter: Waiter<T>;
   readonly #cancel: Cancel;

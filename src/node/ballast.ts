@@ -3,9 +3,9 @@
 // start, serve reads, and write the progress and deletes by which it gets room again.
 //
 // Invariants: it is made only where it leaves three times its size free, in small synced steps with
-// rests between them, some time after a start, so that it never competes with one; whoever spends it
-// holds the lock of the directory. It refuses nobody: who may write on a nearly full volume is the
-// store's matter.
+// rests between them, some time after a start, so that it never competes with one; whoever spends
+// it holds the lock of the directory. It refuses nobody: who may write on a nearly full volume is
+// the store's matter.
 
 import {
   type Cancel,

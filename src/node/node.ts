@@ -139,8 +139,8 @@ function served<T>(part: T | undefined): T {
 }
 
 /**
- * Without it the first use of Node's `fetch`, `Request` or `Response` ends the process, by a rejection
- * that nobody can catch. @throws NODE_NO_WEBASSEMBLY.
+ * Without it the first use of Node's `fetch`, `Request` or `Response` ends the process, by a
+ * rejection that nobody can catch. @throws NODE_NO_WEBASSEMBLY.
  */
 function checkWebAssembly({ admin, authentication, authorization }: Settings): void {
   if ("WebAssembly" in globalThis) return;

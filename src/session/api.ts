@@ -240,8 +240,8 @@ export interface Session {
   subscriptions(): Iterable<Subscription>;
   readonly subscriptionCount: number;
   /**
-   * Messages that would be lost with the connection. Of a session in memory: those at QoS 1 and 2 that
-   * wait or are in flight. Of a durable one: those at QoS 0 that wait in memory.
+   * Messages that would be lost with the connection. Of a session in memory: those at QoS 1 and 2
+   * that wait or are in flight. Of a durable one: those at QoS 0 that wait in memory.
    */
   readonly unfinishedCount: number;
   /** True per filter that existed. Durable when it resolves. */

@@ -2,7 +2,7 @@
 //
 // A filter matches only topics of its branch: those that begin with its levels before the first
 // wildcard. So a change notes its number for that branch, and a topic asks the branches it lies in.
-// Branches share a place by their hash: a change is never missed, but may be seen where there is none.
+// Branches share a place by their hash: no change is missed, but one may be seen where none is.
 
 import type { TopicFilter } from "./filter.ts";
 
@@ -24,6 +24,11 @@ export class BranchVersions {
 
   changed({ text }: TopicFilter): void {
     this.#changedAt[placeOf(branchHash(text))] = ++this.#version;
+  }
+
+  /** As a change of the root. */
+  changedAll(): void {
+    this.#changedAt[placeOf(hashBasis)] = ++this.#version;
   }
 
   /** True: no filter that matches the topic has changed behind that version. Any has behind -1. */

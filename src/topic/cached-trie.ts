@@ -1,9 +1,9 @@
 // A trie of filters that remembers what its owner made of the match of a topic.
 //
 // - Topics that match the same filters share one result: 10,000 topics for 10,000 subscribers of "#"
-//   are one list, which the processor's cache holds too. It lasts until one of those filters changes,
-//   and no longer: nothing here holds a value that was removed.
-// - A change makes the topics of its branch walk the trie again (branch-versions.ts), and no others.
+//   are one list, which the processor's cache holds too. It lasts until one of those filters
+//   changes: nothing here holds a value that was removed.
+// - A change makes the topics of its branch walk the trie again (branch-versions.ts).
 // - Bounded in topics, in results and in the values of all; at a bound all of them are forgotten.
 // - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
 //   by a walk that keeps nothing.
@@ -17,6 +17,10 @@ import { rememberedTopicMax } from "./words.ts";
 
 /** Values in all results, for each topic that may be remembered; and so many results. */
 const valuesPerTopic = 8;
+/** Steps on the ways to all results, for each of those. */
+const stepsPerResult = 2;
+/** A change that concerns more takes too long to go through them: everything is forgotten. */
+const droppedMax = 1024;
 
 /** The marks on the way to it are those of the filters of its result. */
 type Shared<R> = {
@@ -41,6 +45,7 @@ export class CachedTrie<V, R extends object> {
   /** All but the root, by their marks. */
   readonly #marked = new Map<unknown, SlimSet<Shared<R>>>();
   #sharedCount = 0;
+  #resultCount = 0;
   #valueCount = 0;
 
   /** `resultOf` gets, and may keep, the values of all that match. `trie` is changed only here. */
@@ -60,7 +65,7 @@ export class CachedTrie<V, R extends object> {
     return this.#topics.size;
   }
 
-  /** Grows with each change of the filters. */
+  /** Grows with each change of the filters, and when all results are forgotten. */
   get version(): number {
     return this.#versions.version;
   }
@@ -115,15 +120,17 @@ export class CachedTrie<V, R extends object> {
     }
     shared.result = this.#resultOf(values);
     shared.valueCount = values.length;
+    this.#resultCount++;
     this.#valueCount += values.length;
     return shared;
   }
 
   #hasRoomFor(valueCount: number): boolean {
-    const sharedMax = this.#topicsMax * valuesPerTopic;
+    const resultsMax = this.#topicsMax * valuesPerTopic;
+    if (this.#resultCount >= resultsMax) return false;
+    if (this.#sharedCount > resultsMax * stepsPerResult) return false;
     // Beside the bound, so that the one list of a large broadcast never pushes itself out.
-    const valuesMax = sharedMax + this.#trie.valueCount;
-    return this.#sharedCount <= sharedMax && this.#valueCount + valueCount <= valuesMax;
+    return this.#valueCount + valueCount <= resultsMax + this.#trie.valueCount;
   }
 
   readonly #behind = (before: Shared<R>, mark: unknown): Shared<R> =>
@@ -149,9 +156,11 @@ export class CachedTrie<V, R extends object> {
     this.#versions.changed(filter);
     const alike = this.#marked.get(mark);
     if (alike === undefined) return;
+    if (alike.size > droppedMax) return this.#forgetAll();
     // It grows by what lies behind them. A mark may be on one way twice.
     const gone = new Set(alike.values());
     for (const shared of gone) {
+      if (gone.size + (shared.next?.size ?? 0) > droppedMax) return this.#forgetAll();
       for (const next of shared.next?.values() ?? []) gone.add(next);
       this.#drop(shared);
     }
@@ -165,15 +174,19 @@ export class CachedTrie<V, R extends object> {
     alike?.delete(shared);
     if (alike?.size === 0) this.#marked.delete(mark);
     this.#sharedCount--;
+    if (shared.result !== undefined) this.#resultCount--;
     this.#valueCount -= shared.valueCount;
     Object.assign(shared, createShared(undefined, undefined));
   }
 
   #forgetAll(): void {
+    // Who has kept a result asks again: it would not be the one that other topics share.
+    this.#versions.changedAll();
     this.#topics.clear();
     this.#marked.clear();
     this.#root = createShared(undefined, undefined);
     this.#sharedCount = 0;
+    this.#resultCount = 0;
     this.#valueCount = 0;
   }
 }

@@ -9,13 +9,13 @@
 
 import {
   covers,
-  FilterTrie,
   parseTopicFilter,
   splitTopic,
   type TopicFilter,
   topicFilterFault,
 } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
+import { RuleIndex, sayings } from "./rule-index.ts";
 
 /** `topic` is a filter for `subscribe`. */
 export type AccessAction = "publish" | "subscribe" | "receive";
@@ -115,20 +115,14 @@ export function hasPlaceholder({ filter }: Grant): boolean {
 /** Longer topics are asked about each time: clients choose them, and would choose our memory. */
 const rememberedLengthMax = 256;
 
-/** What rules say is a bit for each effect and way of access; that of several is all of their bits. */
-const sayings = {
-  allow: { read: 1, write: 2, both: 3 },
-  deny: { read: 4, write: 8, both: 12 },
-} as const;
-
 /** Of each list that a message was judged by; it goes with the list. */
-const tries = new WeakMap<readonly Rule[], FilterTrie<number>>();
+const indexes = new WeakMap<readonly Rule[], RuleIndex>();
 
-/** All rules that concern one client. A topic costs what its levels do, however many rules there are. */
+/** All rules that concern one client. */
 export class ClientRules {
   readonly #lists: ReadonlyArray<readonly Rule[]>;
   /** From its first message on. */
-  #tries: ReadonlyArray<FilterTrie<number>> | undefined;
+  #indexes: readonly RuleIndex[] | undefined;
   #lastTopic: string | undefined;
   #lastSaid = 0;
 
@@ -154,9 +148,9 @@ export class ClientRules {
 
   #saidOfTopic(topic: string): number {
     if (topic === this.#lastTopic) return this.#lastSaid;
-    this.#tries ??= this.#lists.map(trieOf);
+    this.#indexes ??= this.#lists.map(indexOf);
     let said = 0;
-    for (const trie of this.#tries) said = trie.foldMarks(topic, said, withSaid);
+    for (const index of this.#indexes) said |= index.saidOf(topic);
     this.#lastTopic = topic.length <= rememberedLengthMax ? topic : undefined;
     this.#lastSaid = said;
     return said;
@@ -178,20 +172,8 @@ function wayOf(action: AccessAction): "read" | "write" {
   return action === "publish" ? "write" : "read";
 }
 
-/** A filter has one value, which so is its mark: what all rules with that filter say. */
-function trieOf(list: readonly Rule[]): FilterTrie<number> {
-  const known = tries.get(list);
-  if (known !== undefined) return known;
-  const trie = new FilterTrie<number>();
-  for (const { effect, access, filter } of list) {
-    const [before = 0] = trie.valuesOf(filter);
-    trie.remove(filter, before);
-    trie.add(filter, before | sayings[effect][access]);
-  }
-  tries.set(list, trie);
-  return trie;
-}
-
-function withSaid(said: number, mark: unknown): number {
-  return said | (mark as number);
+function indexOf(list: readonly Rule[]): RuleIndex {
+  const index = indexes.get(list) ?? new RuleIndex(list);
+  indexes.set(list, index);
+  return index;
 }

@@ -61,7 +61,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   #stored: GroupStore | undefined;
   /** The end of what was stored before. */
   #ending: Promise<void> = Promise.resolve();
-  /** Ends under way. It is kept until they are over: a new group of its name would meet its rows. */
+  /** Ends under way. It is kept meanwhile: a new group of its name would meet its rows. */
   #endingCount = 0;
   #created: Promise<void> = Promise.resolve();
   /** What its cursor had passed when it became live: not dealt a second time. */

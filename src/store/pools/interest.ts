@@ -218,8 +218,8 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   /**
-   * The first half of `match`, without a look-up while the filters of its branch stay the same; it
-   * holds until any changes. Topics share their list.
+   * The first half of `match`, without a look-up while the filters of its branch stay the same.
+   * What it gives is valid until the next change of any filter. Topics share their list.
    */
   rowsAt(topic: string, place: Place | undefined): readonly FilterRow[] {
     const isKnown = place !== undefined && this.#trie.isUnchanged(topic, place.matchesVersion);

@@ -31,8 +31,10 @@ test("where each of many filters has a topic of its own, not all results are kep
   // Too long to be remembered: the bound of topics is never met.
   const topics = Array.from({ length: 1000 }, (_, n) => `t/${n}`.padEnd(rememberedTopicMax + 1));
   for (const [n, topic] of topics.entries()) trie.add(parseTopicFilter(topic), n);
+  const { version } = trie;
   const lists = topics.map((topic) => trie.match(topic));
   expect(trie.match(topics[900]!)).toBe(lists[900]);
+  expect(trie.isUnchanged(topics[0]!, version)).toBe(false);
   expect(trie.match(topics[0]!)).not.toBe(lists[0]);
 });
 
@@ -79,6 +81,29 @@ test("the room of lists whose filters have gone is free again", () => {
     trie.remove(narrow, -n);
   }
   expect(trie.match("lasting")).toBe(lasting);
+});
+
+test.each(["#", "d/+/c"])(
+  "a change of %s, which very many lists have, forgets all at once",
+  (text) => {
+    const trie = new CachedTrie(10_000, (values: number[]) => values);
+    trie.add(parseTopicFilter(text), 0);
+    for (let n = 1; n <= 2000; n++) {
+      trie.add(parseTopicFilter(`d/${n}/c`), n);
+      trie.match(`d/${n}/c`);
+    }
+    trie.remove(parseTopicFilter(text), 0);
+    expect([trie.cachedCount, trie.match("d/1/c")]).toEqual([0, [1]]);
+  },
+);
+
+test("a filter for all devices beside one for each does not halve the lists that are kept", () => {
+  const trie = new CachedTrie(100, (values: number[]) => values);
+  trie.add(parseTopicFilter("d/+"), 0);
+  const topics = Array.from({ length: 700 }, (_, n) => `d/${n}`);
+  for (const [n, topic] of topics.entries()) trie.add(parseTopicFilter(topic), n + 1);
+  const lists = topics.map((topic) => trie.match(topic));
+  expect(trie.match("d/0")).toBe(lists[0]);
 });
 
 test("a value that was removed is let go, though its topic never comes again", async () => {

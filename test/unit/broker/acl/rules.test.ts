@@ -3,7 +3,7 @@ import { RuleAccess } from "../../../../src/broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../../../src/broker/acl/rule-file.ts";
 import { ClientRules, type Rule } from "../../../../src/broker/acl/rules.ts";
 import type { AccessAction, Client } from "../../../../src/broker/index.ts";
-import { parseTopicFilter } from "../../../../src/topic/index.ts";
+import { FilterTrie, parseTopicFilter } from "../../../../src/topic/index.ts";
 
 const text = `# what strangers may see
 topic read news/#
@@ -149,18 +149,24 @@ describe("rules", () => {
     expect(accessOf("").authorizeWill(alice, "b/phone")).toBe(false);
   });
 
-  test("a list is gone through once, for all its clients and their messages", () => {
-    const list: Rule[] = [{ effect: "allow", access: "both", filter: parseTopicFilter("t/+") }];
-    const passes = vi.spyOn(list, Symbol.iterator as never);
-    for (const rules of [new ClientRules([list]), new ClientRules([list])]) {
-      for (let n = 0; n < 100; n++) {
-        expect([rules.may("publish", `t/${n}`), rules.may("receive", `u/${n}`)]).toEqual([
-          true,
-          false,
-        ]);
-      }
-    }
-    expect(passes).toHaveBeenCalledOnce();
+  test("a long list is indexed part by part, once for all its clients, and holds meanwhile", () => {
+    const list = Array.from({ length: 1200 }, (_, n) => allowing(`t/${n}/+`));
+    const moves = vi.spyOn(FilterTrie.prototype, "add");
+    const counts = [0, 1, 2, 3].map(() => {
+      expect(new ClientRules([list]).may("publish", "t/1199/x")).toBe(true);
+      return moves.mock.calls.length;
+    });
+    moves.mockRestore();
+    expect(counts).toEqual([500, 1000, 1200, 1200]);
+  });
+
+  test("a rule of very many levels takes no room in a trie, and holds", () => {
+    const deep = "level/".repeat(100);
+    const rules = new ClientRules([[allowing(`${deep}+`)]]);
+    const moves = vi.spyOn(FilterTrie.prototype, "add");
+    const answers = [`${deep}x`, `${deep}x/y`].map((topic) => rules.may("publish", topic));
+    expect([answers, moves.mock.calls]).toEqual([[true, false], []]);
+    moves.mockRestore();
   });
 });
 
@@ -181,3 +187,7 @@ describe("a rule file is refused whole for", () => {
     expect(() => parseRuleFile(broken)).toThrow(where);
   });
 });
+
+function allowing(filter: string): Rule {
+  return { effect: "allow", access: "both", filter: parseTopicFilter(filter) };
+}
