@@ -49,20 +49,24 @@ export class LiveRun implements MessageRun {
   message(index: number): Ttv {
     const made = this.#messages[index];
     if (made !== undefined) return made;
-    const { frames, publisher } = this;
-    const message: RunMessage = {
-      topic: frames.topicAt(index).text,
-      timeUs: 0,
-      publisher,
-      form: frames.version === 5 ? "v5" : "v4",
-      qos: frames.qos,
-      retain: false,
-      expiryUs: 0,
-      expiryOffset: 0,
-      frame: frames.frame(index),
-      kept: undefined,
-    };
+    const message = messageAt(this.frames, index, this.publisher);
     this.#messages[index] = message;
     return message;
   }
+}
+
+/** Its frame is a view, valid as long as the run. */
+export function messageAt(frames: PublishRun, index: number, publisher: string): RunMessage {
+  return {
+    topic: frames.topicAt(index).text,
+    timeUs: 0,
+    publisher,
+    form: frames.version === 5 ? "v5" : "v4",
+    qos: frames.qos,
+    retain: false,
+    expiryUs: 0,
+    expiryOffset: 0,
+    frame: frames.frame(index),
+    kept: undefined,
+  };
 }

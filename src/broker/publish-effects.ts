@@ -13,6 +13,7 @@ import type { LiveMatch } from "./live-subscriptions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { Publish } from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
+import type { WaitingRun } from "./waiting-run.ts";
 
 export class PublishEffects {
   readonly #owner: PublishOwner;
@@ -48,6 +49,25 @@ export class PublishEffects {
       this.#owner.ackRun(run, isMatched ? reason.success : reason.noMatchingSubscribers);
     }
     if (isMatched) path.fanOut.deliverRun(matches, run, this.#owner.client.clientId);
+  }
+
+  /** Subscriptions may have changed since its topics were found to go the same way. */
+  runDone(run: WaitingRun): void {
+    const { path } = this.#parts;
+    const { frames } = run;
+    const matches = path.match(frames.topic.text);
+    const isAlike =
+      !frames.isMixed || frames.topics.every(({ text }) => path.match(text) === matches);
+    if (!isAlike) {
+      for (const step of run.steps()) this.done(step);
+      return;
+    }
+    if (matches.length === 0) {
+      for (let at = 0; at < frames.count; at++) this.#acknowledge(run.tokenAt(at), matches, false);
+      return;
+    }
+    if (frames.qos > 0) this.#owner.ackRow(run.token, frames.count);
+    path.fanOut.deliverRun(matches, frames, this.#owner.client.clientId);
   }
 
   /** Of a QoS 2 message that was taken before. */

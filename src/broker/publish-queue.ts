@@ -7,7 +7,8 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Else plain publishes go by the read (stored-batch.ts); whatever else comes is behind a batch.
+// - Else plain publishes go by the read (stored-batch.ts, waiting-run.ts); whatever else comes is
+//   behind a batch.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
@@ -38,6 +39,7 @@ import {
 } from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
 import { StoredBatch } from "./stored-batch.ts";
+import { WaitingRun, waitingRunCountMin } from "./waiting-run.ts";
 
 export class PublishQueue implements StoreWaitOwner {
   /** Its connection lasts. Hooks may hand more on behind its end, and before `end`. */
@@ -127,13 +129,14 @@ export class PublishQueue implements StoreWaitOwner {
   }
 
   /**
-   * A run that needs no write is acked and fanned out at once; one that is stored goes into a batch.
+   * A run that needs no write is acked and fanned out in its turn; a stored one goes into a batch.
    * False: nothing was done, each has to come by itself. REQUIRES: `takesRuns`, and as `publish`.
    */
   publishRun(run: PublishRun): boolean {
     const { path } = this.#parts;
     if (path.isWanted(run.topic, run.qos)) return this.#collect(run);
-    if (this.#steps.length > 0 || path.isUnsure(run.qos)) return false;
+    if (path.isUnsure(run.qos)) return false;
+    if (this.#steps.length > 0) return this.#lineUp(run);
     this.#effects.runNow(run);
     if (path.isCrowded) this.#update();
     return true;
@@ -209,6 +212,19 @@ export class PublishQueue implements StoreWaitOwner {
     assert(batch.token + batch.count === token, "what is answered in between ends a batch");
     batch.add(run);
     this.#steps.grown(run.count, run.end - run.start);
+    return true;
+  }
+
+  #lineUp(run: PublishRun): boolean {
+    if (run.count < waitingRunCountMin) return false;
+    this.flush();
+    if (this.#isStuck() || this.#steps.isUnsettled || this.#isEnded) return false;
+    const token = run.qos === 0 ? 0 : this.#owner.oweRun(run);
+    if (token === undefined) return false;
+    const step = new WaitingRun(run, this.#owner.client.clientId, token);
+    this.#steps.add(step);
+    if (this.#parts.path.mayStore(run.qos)) this.#steps.noteTopics(step);
+    this.#drain();
     return true;
   }
 
@@ -404,6 +420,7 @@ export class PublishQueue implements StoreWaitOwner {
       case "done":
         if (step.kind === "publish") this.#effects.done(step);
         else if (step.kind === "batch") this.#effects.batchDone(step);
+        else if (step.kind === "run") this.#effects.runDone(step);
         else this.#owner.ack(step.token, step.reasonCode);
         return true;
       case "failed":

@@ -31,6 +31,9 @@ export type Release = {
   error: CodedError | undefined;
 };
 
+/** A message, or a run of them, that may have to be fanned out before a later one is stored. */
+export type Unkept = Pick<Publish, "plan" | "isOver">;
+
 export type Publish = {
   readonly kind: "publish";
   readonly token: AckToken;
@@ -44,14 +47,14 @@ export type Publish = {
   state: StepState;
   isRepeat: boolean;
   /** The last one of its topic and QoS that was in the line when it came, and not surely stored. */
-  follows: Publish | undefined;
+  follows: Unkept | undefined;
   /** It has left the line. */
   isOver: boolean;
   error: CodedError | undefined;
 };
 
 /** The message goes into the log, as far as is known now. */
-export function isKept({ plan }: Publish): boolean {
+export function isKept({ plan }: Unkept): boolean {
   return plan?.append?.keep === true;
 }
 

@@ -2,11 +2,19 @@
 //
 // Keeps: the counts are of the states that `move` has set: nobody sets a state by itself.
 
-import type { PublishRun } from "../mqtt/index.ts";
-import { isKept, type Publish, type Release, type StepState, writes } from "./publish-step.ts";
+import type { KnownTopic, PublishRun } from "../mqtt/index.ts";
+import {
+  isKept,
+  type Publish,
+  type Release,
+  type StepState,
+  type Unkept,
+  writes,
+} from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
+import type { WaitingRun } from "./waiting-run.ts";
 
-export type Step = Publish | Release | StoredBatch;
+export type Step = Publish | Release | StoredBatch | WaitingRun;
 
 export class StepLine {
   #steps: Step[] = [];
@@ -18,7 +26,7 @@ export class StepLine {
   #failed = 0;
   #refused = 0;
   /** By QoS and topic, the last one that is not surely stored. */
-  readonly #unkept: Array<Map<string, Publish> | undefined> = [];
+  readonly #unkept: Array<Map<string, Unkept> | undefined> = [];
   /** Until steps leave, or one is `behind` that has been here before. */
   #isHalted = false;
 
@@ -82,6 +90,14 @@ export class StepLine {
     this.#unkept[qos].set(topic, step);
   }
 
+  /** The same for a run. */
+  noteTopics(run: WaitingRun): void {
+    const { frames } = run;
+    const unkept = this.#unkept[frames.qos] ?? new Map<string, Unkept>();
+    this.#unkept[frames.qos] = unkept;
+    for (const { text } of topicsOf(frames)) unkept.set(text, run);
+  }
+
   /** Whether the first that is `behind` has to stay there: then `mayGoOn` is false for now. */
   haltsAt(first: Publish): boolean {
     this.#isHalted = wouldOvertake(first);
@@ -92,10 +108,7 @@ export class StepLine {
   mayOvertake(run: PublishRun): boolean {
     const unkept = this.#unkept[run.qos];
     if (unkept === undefined || unkept.size === 0) return false;
-    for (let index = 0; index < (run.isMixed ? run.count : 1); index++) {
-      if (unkept.has(run.topicAt(index).text)) return true;
-    }
-    return false;
+    return topicsOf(run).some(({ text }) => unkept.has(text));
   }
 
   /** A step that is here already has taken more. */
@@ -126,6 +139,7 @@ export class StepLine {
       this.#count(step.state, -1);
       this.grown(-step.count, -step.sizeBytes);
       if (step.kind === "publish") this.#forget(step);
+      else if (step.kind === "run") this.#forgetRun(step);
     }
     this.#steps.splice(0, count);
     this.#isHalted = false;
@@ -137,6 +151,12 @@ export class StepLine {
     // Else each would keep all before it alive.
     step.follows = undefined;
     if (this.#unkept[qos]?.get(topic) === step) this.#unkept[qos].delete(topic);
+  }
+
+  #forgetRun(run: WaitingRun): void {
+    run.isOver = true;
+    const unkept = this.#unkept[run.frames.qos];
+    for (const { text } of topicsOf(run.frames)) if (unkept?.get(text) === run) unkept.delete(text);
   }
 
   /** As they are now: what the store answers at once leaves the line while one goes through it. */
@@ -158,13 +178,24 @@ export class StepLine {
   }
 
   listBehind(step: Step): Step[] {
-    return this.#steps.slice(this.#steps.indexOf(step) + 1);
+    return this.#listFrom(this.#steps.indexOf(step) + 1);
   }
 
   /** The first that is held, and all behind it. */
   listFromHeld(): Step[] {
     const first = this.firstHeld();
-    return first === undefined ? [] : this.#steps.slice(this.#steps.indexOf(first));
+    return first === undefined ? [] : this.#listFrom(this.#steps.indexOf(first));
+  }
+
+  /** For who decides on each message: those of runs become steps of their own. */
+  #listFrom(index: number): Step[] {
+    const steps = this.#steps.splice(index).flatMap((step): Step | Step[] => {
+      if (step.kind !== "run" || step.state === "dropped") return step;
+      this.move(step, "dropped");
+      return [...step.steps(), step];
+    });
+    for (const step of steps) this.#steps.push(step);
+    return steps;
   }
 
   #count(state: StepState, by: 1 | -1): void {
@@ -174,6 +205,10 @@ export class StepLine {
     else if (state === "failed") this.#failed += by;
     else if (state === "refused") this.#refused += by;
   }
+}
+
+function topicsOf(run: PublishRun): readonly KnownTopic[] {
+  return run.isMixed ? run.topics.slice(0, run.count) : [run.topic];
 }
 
 function isPublishIn(step: Step, state: StepState): step is Publish {

@@ -1,5 +1,5 @@
-// Publishes that go into the store by the read give what the same publishes give one by one: also
-// where the store refuses, fails some of them, or answers late, and where clients go away meanwhile.
+// Publishes that go into the store by the read, or wait for it as runs, give what they give one by one:
+// also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile.
 //
 // What becomes of an append is decided by its message, and how a write is cut by its step, so that both
 // are the same both times.
@@ -42,7 +42,7 @@ const often = <T>(usual: T, ...others: T[]): fc.Arbitrary<T> =>
 const sent: fc.Arbitrary<Sent[]> = fc
   .tuple(
     fc.record({
-      topic: fc.constantFrom("s/1", "s/1", "s/2", "s/3", "live", "nobody"),
+      topic: fc.constantFrom("s/1", "s/1", "s/2", "s/3", "live/1", "live/2", "nobody"),
       qos: fc.constantFrom<Qos>(0, 1, 1, 1, 1, 1, 2),
       retain: often(false, true),
     }),
@@ -100,7 +100,7 @@ async function play(steps: readonly Step[]): Promise<Record<string, readonly str
     clean: await world.connect("clean", { level: 4, cleanStart: true }),
   };
   clients.durable?.say(subscribing(["s/+"], { qos: 1 }));
-  clients.clean?.say(subscribing(["s/1", "live"], { qos: 1 }));
+  clients.clean?.say(subscribing(["s/1", "live/+"], { qos: 1 }));
   const gone = new Set<string>();
   const goOn = async (name: string): Promise<void> => {
     if (clients[name]?.isClosed === false) return;

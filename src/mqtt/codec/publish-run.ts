@@ -40,19 +40,22 @@ export class PublishRun {
   /** Bytes of the largest frame. */
   frameBytesMax = 0;
   /** By frame; `starts[count]` is `end`. */
-  readonly starts = new Uint32Array(runFramesMax + 1);
+  readonly starts: Uint32Array;
   /** Behind the topic: of the packet id at QoS 1. */
-  readonly idOffsets = new Uint32Array(runFramesMax);
+  readonly idOffsets: Uint32Array;
   /** 0 at QoS 0. */
-  readonly packetIds = new Uint16Array(runFramesMax);
+  readonly packetIds: Uint16Array;
 
-  constructor(topic: KnownTopic) {
+  constructor(topic: KnownTopic, countMax = runFramesMax) {
     this.topic = topic;
+    this.starts = new Uint32Array(countMax + 1);
+    this.idOffsets = new Uint32Array(countMax);
+    this.packetIds = new Uint16Array(countMax);
   }
 
   /** A copy that outlasts the call, in memory of its own of that size. REQUIRES: `first` fits. */
-  static startedWith(first: PublishRun, sizeBytes: number): PublishRun {
-    const run = new PublishRun(first.topic);
+  static startedWith(first: PublishRun, sizeBytes: number, countMax = runFramesMax): PublishRun {
+    const run = new PublishRun(first.topic, countMax);
     run.bytes = Buffer.allocUnsafeSlow(sizeBytes);
     run.qos = first.qos;
     run.version = first.version;
