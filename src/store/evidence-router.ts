@@ -12,6 +12,7 @@ import { assertPresent, type CodedError, isCodedError, SlimMap } from "../base/i
 import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
 import { type EvidenceItem, itemOf } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
+import { defaultDatabase } from "./routes.ts";
 
 export type EvidenceRouterParts = {
   /** The publisher's shard of `messages`. */
@@ -165,7 +166,7 @@ export class EvidenceRouter implements EvidenceFace {
     const { publisher, evidence, keep } = request;
     const home = this.#parts.home(publisher);
     if (!keep || evidence === undefined || !home.isRouted(itemOf(publisher, evidence))) {
-      if (this.holdsBack(publisher)) this.#appendLast(home, request, done);
+      if (this.#holdsBack(publisher)) this.#appendLast(home, request, done);
       else home.append(request, done);
       return;
     }
@@ -184,8 +185,13 @@ export class EvidenceRouter implements EvidenceFace {
     }
   }
 
+  /** Whether an append without evidence to that database would wait behind others of its publisher. */
+  wouldQueue(publisher: string, database: string): boolean {
+    return database === defaultDatabase ? this.#holdsBack(publisher) : this.#queues.has(publisher);
+  }
+
   /** Its appends to `messages` wait in its queue too. */
-  holdsBack(publisher: string): boolean {
+  #holdsBack(publisher: string): boolean {
     return this.#heldBack.size > 0 && this.#heldBack.has(publisher);
   }
 

@@ -42,10 +42,13 @@ export class Routes {
     this.#known.clear();
   }
 
-  /** None of these topics is routed away from `messages`. */
-  keepsAll(topics: readonly string[]): boolean {
+  /** All of these topics belong to one database. */
+  areAlike(topics: readonly string[]): boolean {
     if (this.#routes.size === 0) return true;
-    return topics.every((topic) => this.databaseOf(topic) === defaultDatabase);
+    const first = this.databaseOf(topics[0] ?? "");
+    return topics.every(
+      (topic, at) => topic === topics[at - 1] || this.databaseOf(topic) === first,
+    );
   }
 
   databaseOf(topic: string): string {

@@ -392,12 +392,12 @@ export class LocalStore implements Store {
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const fault = runError(run);
     if (fault !== undefined) return done(fault, { from: 0, count: run.topics.length, timeUs: 0 });
-    const { group } = this.#databases.get(defaultDatabase);
+    const { group, logFronts, record } = this.#databases.byTopic(run.topics[0] ?? "");
     const isPlain = this.#failure === undefined && !group.isRefusing;
-    const isDirect = isPlain && !this.evidence.holdsBack(run.publisher);
-    const home = isDirect ? this.#databases.home(run.publisher) : undefined;
-    if (home?.appendRun !== undefined && this.#databases.routes.keepsAll(run.topics)) {
-      home.appendRun(run, done);
+    const isDirect = isPlain && !this.evidence.wouldQueue(run.publisher, record.name);
+    const shard = isDirect ? shardOf(logFronts, run.publisher) : undefined;
+    if (shard?.appendRun !== undefined && this.#databases.routes.areAlike(run.topics)) {
+      shard.appendRun(run, done);
       return;
     }
     // One by one each finds its database, or hears why it is refused.

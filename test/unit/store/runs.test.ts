@@ -112,6 +112,22 @@ describe("a run", () => {
     expect(Object.fromEntries(counts)).toMatchObject({ messages: 4, other: 2 });
   });
 
+  test("goes whole into the one database of its topics, but not past QoS 2 that waits", async () => {
+    const m = new StoreMachine({ seed: 3, ...oneShard });
+    const store = await boot(m);
+    await m.clock.complete(store.operator.createDatabase({ name: "routed", topics: ["r/#"] }));
+    const whole = await m.clock.complete(appendRun(store, runOf(["r/1", "r/1"], ["a", "b"])));
+    expect(whole.map(({ count }) => count)).toEqual([2]);
+    const claim = { incarnation: 1, ownerEpoch: 1 };
+    await m.clock.complete(store.evidence.open("p", claim));
+    const evidence = { ...claim, packetId: 1 };
+    void append(store, appendRequest("r/1", "c", { publisher: "p", qos: 2, evidence }));
+    await m.clock.complete(appendRun(store, runOf(["r/1", "r/1"], ["d", "e"])));
+    expect((await readAll(m, store)).values.join("")).toBe("abcde");
+    await m.clock.complete(store.checkpoint());
+    expect(store.operator.databases().find(({ name }) => name === "routed")?.ttvs).toBe(5);
+  });
+
   test("loses one append that no entry can hold, and no other", async () => {
     const m = new StoreMachine({ seed: 5, ...oneShard });
     const store = await boot(m);
