@@ -22,15 +22,25 @@ import { type DealOutcome, type GroupHost, GroupStore } from "./group-store.ts";
 import type { Member, MemberGroup } from "./member.ts";
 import { type NextReturned, Returned } from "./returned.ts";
 import type { StoredGroup } from "./stored-group.ts";
-import { MemberChoice } from "./strategy.ts";
+import { type Candidate, MemberChoice } from "./strategy.ts";
 
-type Connected = {
+/** A class: a literal with a getter of its own is kept as a dictionary, and slow to read. */
+class Connected implements Candidate {
   readonly clientId: string;
   readonly member: Member;
   /** One, as `chooseDelivery` takes it. */
   subscriptions: readonly [Subscription];
-  readonly inFlightCount: number;
-};
+
+  constructor(member: Member, subscription: Subscription) {
+    this.clientId = member.clientId;
+    this.member = member;
+    this.subscriptions = [subscription];
+  }
+
+  get inFlightCount(): number {
+    return this.member.inFlightCount;
+  }
+}
 
 /** A live group keeps nothing: its messages have no place in the log. */
 const nowhere: InFlightSource = {
@@ -196,14 +206,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       return;
     }
     const isFirst = this.#connected.length === 0;
-    this.#connected.push({
-      clientId: member.clientId,
-      member,
-      subscriptions: [subscription],
-      get inFlightCount() {
-        return member.inFlightCount;
-      },
-    });
+    this.#connected.push(new Connected(member, subscription));
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -280,6 +283,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   /**
    * Asks the members in turn. "acked": whoever took it has to ack it. `before` is called for each, and
    * may decide itself; it comes before the message is sent, since the ack may come at once.
+   *
+   * Once one has said "wait" the message cannot be refused by all, so those without room for it
+   * have nothing to add and are passed over. QoS 0 needs no slot.
    */
   #deal(
     outgoing: Omit<Outgoing, "choice"> & { readonly dealt: Dealt },
@@ -291,9 +297,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const first = this.#choice.first(members, message);
     let refused = 0;
     let skipped = 0;
+    let passesFull = false;
     for (let step = 0; step < members.length; step++) {
       const at = (first + step) % members.length;
       const { member, subscriptions } = members[at] as Connected;
+      if (passesFull && !member.hasRoom && subscriptions[0].qos > 0) continue;
       const choice = chooseDelivery(message, subscriptions, "") as Choice;
       const decided = before(member, choice);
       if (decided === "taken") return "taken";
@@ -310,6 +318,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
         dealt: isAcked ? dealt : undefined,
       });
       if (outcome === "too_large") refused++;
+      if (outcome === "wait") passesFull = message.qos > 0;
       if (outcome !== "taken") continue;
       this.#choice.took(members, at);
       this.#context.counters.groupMessagesDealt++;

@@ -16,7 +16,7 @@ export interface Member extends Candidate {
   readonly sessionEpoch: number;
   /** Unfinished messages that its client takes. */
   readonly windowMax: number;
-  /** A slot is free, and nothing else comes first. */
+  /** A slot is free, and nothing else comes first. False: `deal` takes nothing above QoS 0. */
   readonly hasRoom: boolean;
   /** "wait": no room now; `MemberGroup.freed` is called when there is. */
   deal(outgoing: Outgoing): "taken" | "wait" | "too_large";
@@ -109,7 +109,7 @@ export class SharedMember implements Member {
   }
 
   get hasRoom(): boolean {
-    return !this.#isBusy && this.#host.outbound.admits(0);
+    return this.#host.outbound.admits(0) && !this.#isBusy;
   }
 
   get #isBusy(): boolean {

@@ -19,6 +19,8 @@ export class MemberChoice {
   readonly #strategy: SharedStrategy;
   #next = 0;
   #sticky: string | undefined;
+  /** Where the sticky one was found last: it is looked for only when members have changed. */
+  #found: { readonly member: Candidate; readonly at: number } | undefined;
 
   constructor(strategy: SharedStrategy) {
     this.#strategy = strategy;
@@ -32,7 +34,7 @@ export class MemberChoice {
       case "least_inflight":
         return this.#leastBusy(members);
       case "sticky": {
-        const at = members.findIndex(({ clientId }) => clientId === this.#sticky);
+        const at = this.#findSticky(members);
         return at < 0 ? this.#next % members.length : at;
       }
       case "hash_client":
@@ -46,17 +48,28 @@ export class MemberChoice {
   took(members: readonly Candidate[], index: number): void {
     this.#next = index + 1;
     if (this.#strategy !== "sticky") return;
-    const isKnown = members.some(({ clientId }) => clientId === this.#sticky);
-    if (!isKnown) this.#sticky = members[index]?.clientId;
+    if (this.#findSticky(members) < 0) this.#sticky = members[index]?.clientId;
   }
 
-  /** Of equals the one behind the last: an idle group takes turns. */
+  /** -1: it is not among them. */
+  #findSticky(members: readonly Candidate[]): number {
+    const found = this.#found;
+    if (found !== undefined && members[found.at] === found.member) return found.at;
+    const at = members.findIndex(({ clientId }) => clientId === this.#sticky);
+    this.#found = at < 0 ? undefined : { member: members[at] as Candidate, at };
+    return at;
+  }
+
+  /** Of equals the one behind the last: an idle group takes turns. None has less than an idle one. */
   #leastBusy(members: readonly Candidate[]): number {
     let best = this.#next % members.length;
-    for (let step = 1; step < members.length; step++) {
+    let least = (members[best] as Candidate).inFlightCount;
+    for (let step = 1; step < members.length && least > 0; step++) {
       const at = (this.#next + step) % members.length;
       const count = (members[at] as Candidate).inFlightCount;
-      if (count < (members[best] as Candidate).inFlightCount) best = at;
+      if (count >= least) continue;
+      best = at;
+      least = count;
     }
     return best;
   }

@@ -1,0 +1,85 @@
+// A shared group whose members have no room: few are asked, and nothing else depends on that.
+
+import { afterEach, describe, expect, test, vi } from "vitest";
+import { SharedMember } from "../../../src/session/groups/member.ts";
+import { type TestClient, World } from "../../support/session-world.ts";
+
+const shared = "$share/g/t/#";
+
+afterEach(() => vi.restoreAllMocks());
+
+function payloads(client: TestClient): string[] {
+  return client.take().map((line) => line.split(" ").at(-1)!);
+}
+
+describe.each([
+  ["live", 0],
+  ["durable", 3600],
+])("a %s group of full members", (_kind, expiryS) => {
+  /** Each holds one message, under packet id 1. */
+  async function fill(count: number) {
+    const world = await World.start();
+    const members: TestClient[] = [];
+    for (let n = 0; n < count; n++) {
+      const client = await world.client(`c${n}`).connect({ expiryS, receiveMaximum: 1 });
+      await client.subscribe(shared);
+      members.push(client);
+    }
+    const publish = async (payload: string, qos: 0 | 1 = 1): Promise<void> => {
+      await world.publish("p", "t/x", payload, { qos });
+      await world.advance(100);
+    };
+    for (const _ of members) await publish("held");
+    for (const client of members) expect(payloads(client)).toEqual(["1", "held"]);
+    return { world, members, publish };
+  }
+
+  test("an ack does not make it offer what waits to every member", async () => {
+    const { world, members, publish } = await fill(30);
+    await publish("m1");
+    await publish("m2");
+    const deal = vi.spyOn(SharedMember.prototype, "deal");
+    members[20]!.puback(1);
+    await world.advance(100);
+    expect(payloads(members[20]!)).toEqual(["m1"]);
+    // The one that has room, and for each try the one whose turn it is.
+    expect(deal.mock.calls.length).toBeLessThan(6);
+    members[7]!.puback(1);
+    await world.advance(100);
+    expect(payloads(members[7]!)).toEqual(["m2"]);
+  });
+
+  test("what is too large for all is dropped without waiting for room", async () => {
+    const { world, members, publish } = await fill(3);
+    for (const client of members) client.maxBytes = 50;
+    await publish("x".repeat(100));
+    expect(world.sessions.counters.tooLargeDropped).toBe(1);
+  });
+
+  test("what fits only one of them waits for that one", async () => {
+    const { world, members, publish } = await fill(3);
+    members[0]!.maxBytes = 50;
+    members[2]!.maxBytes = 50;
+    await publish("x".repeat(100));
+    members[0]!.puback(1);
+    await world.advance(100);
+    members[1]!.puback(1);
+    await world.advance(100);
+    expect(members.map(payloads)).toEqual([[], ["x".repeat(100)], []]);
+  });
+
+  test("a message at QoS 0 needs no slot", async () => {
+    const { members, publish } = await fill(3);
+    members[0]!.room = 0;
+    await publish("m", 0);
+    expect(members.map(payloads)).toEqual([[], ["m"], []]);
+  });
+
+  test("a member at QoS 0 needs no slot", async () => {
+    const { members, publish } = await fill(3);
+    await members[2]!.subscribe(shared, { qos: 0 });
+    members[2]!.take();
+    await publish("m");
+    expect(members.map(payloads)).toEqual([[], [], ["m"]]);
+  });
+});
