@@ -1,7 +1,8 @@
 // Which branches of the topic tree may have retained messages in one state shard, so that a SUBSCRIBE
 // for a branch that has none reads nothing (docs/decisions/116-retained-branches.md).
 //
-// A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c". It may say
+// A Bloom filter of the beginnings of all topics: "a", "a/b" and "a/b/c" for "a/b/c"; and of their
+// words by level, "b" second and "c" third, for what a filter has behind a wildcard. It may say
 // "perhaps" of an empty branch, never "no" of one with a row. Rows are noted when put or applied;
 // those from before are listed when it is first asked, and until that is done everything may be there.
 // Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
@@ -12,7 +13,7 @@ import type { MapShard } from "../store/index.ts";
 import { retainedPrefix } from "./keys.ts";
 import { pagesOf } from "./listing.ts";
 
-/** 256 KiB, from the first row on. With 100,000 branches one of 120 that are empty is read in vain. */
+/** 256 KiB, from the first row on. With 100,000 branches and words one "no" of 120 is missed. */
 const bitCount = 2 ** 21;
 /** Deeper levels count as the branch above them. */
 const levelsMax = 8;
@@ -51,15 +52,17 @@ export class RetainedBranches {
     if (this.#listing?.isWhole !== true) return true;
     const bits = this.#bits;
     if (bits === undefined) return false;
-    const hash = branchHashes(filter).at(-1);
-    return hash === undefined || bitsOf(hash).every((bit) => isSet(bits, bit));
+    const words = filter.split("/", levelsMax);
+    const hashes = [...branchHashes(words).slice(-1), ...wordHashes(words)];
+    return hashes.every((hash) => bitsOf(hash).every((bit) => isSet(bits, bit)));
   }
 
   /** A row is there, or on its way. */
   note(key: string): void {
     this.#bits ??= new Uint8Array(bitCount / 8);
     const bits = this.#bits;
-    for (const hash of branchHashes(key.slice(retainedPrefix.length))) {
+    const words = key.slice(retainedPrefix.length).split("/", levelsMax);
+    for (const hash of [...branchHashes(words), ...wordHashes(words)]) {
       for (const bit of bitsOf(hash))
         bits[bit >>> 3] = (bits[bit >>> 3] as number) | (1 << (bit & 7));
     }
@@ -83,11 +86,21 @@ export class RetainedBranches {
 }
 
 /** Of the first level, the first two and so on, of a topic or filter, up to a wildcard. */
-function branchHashes(text: string): number[] {
+function branchHashes(words: readonly string[]): number[] {
   const hashes: number[] = [];
-  for (const word of text.split("/", levelsMax)) {
+  for (const word of words) {
     if (word === "+" || word === "#") break;
     hashes.push(hash32(word, hashes.at(-1)));
+  }
+  return hashes;
+}
+
+/** Of each word with its level. That of the first level is a branch. */
+function wordHashes(words: readonly string[]): number[] {
+  const hashes: number[] = [];
+  for (let level = 1; level < words.length; level++) {
+    const word = words[level] as string;
+    if (word !== "+" && word !== "#") hashes.push(hash32(word, hash32("", level)));
   }
   return hashes;
 }

@@ -8,11 +8,18 @@
 // for wills `putIf`.
 //
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
-// comes back at once: pages are kept under a byte budget until something is put into their shard, by
-// whichever node. A shard that has nothing in the branch of a filter is not read
-// (retained-branches.ts).
+// comes back at once: pages are kept under a byte budget until something that their filter matches
+// is put or cleared in their shard, by whichever node (retained-revisions.ts). A shard that has
+// nothing in the branch of a filter is not read (retained-branches.ts).
 
-import { type CodedError, createLru, isCodedError, type Lru, toError } from "../base/index.ts";
+import {
+  assertPresent,
+  type CodedError,
+  createLru,
+  isCodedError,
+  type Lru,
+  toError,
+} from "../base/index.ts";
 import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
 import { hasWildcard } from "../topic/index.ts";
 import type { Retained } from "./api.ts";
@@ -22,6 +29,7 @@ import { sessionErrors } from "./errors.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { RetainedBranches } from "./retained-branches.ts";
+import { RetainedRevisions } from "./retained-revisions.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -92,8 +100,8 @@ export class RetainedStore implements Retained {
   readonly #pages: Lru<KeptPage>;
   /** Pages that are being read. */
   readonly #reading = new Map<string, { revision: number; page: Promise<RetainedPage> }>();
-  /** Counts what was put, as it is applied, by state shard: a page is of one count. */
-  readonly #revisions = new Map<number, number>();
+  /** By state shard: a page is of one revision of its filter. */
+  readonly #revisions = new Map<number, RetainedRevisions>();
   readonly #branches = new Map<number, RetainedBranches>();
   readonly owned: OwnedPuts;
 
@@ -104,10 +112,7 @@ export class RetainedStore implements Retained {
     this.owned = new OwnedPuts(options);
     this.#pages = createLru(options.cacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
-      const changed = (): undefined => {
-        this.#revisions.set(shard.number, (this.#revisions.get(shard.number) ?? 0) + 1);
-      };
-      shard.watch(retainedPrefix, { applied: changed, replaced: changed });
+      this.#revisions.set(shard.number, new RetainedRevisions(shard));
       this.#branches.set(
         shard.number,
         new RetainedBranches(shard, (reason) => options.onUnlisted?.(shard.number, reason)),
@@ -207,7 +212,8 @@ export class RetainedStore implements Retained {
     after: string | undefined,
     countMax: number,
   ): Promise<RetainedPage> {
-    const revision = this.#revisions.get(shard.number) ?? 0;
+    const revisions = assertPresent(this.#revisions.get(shard.number), "a state shard is watched");
+    const revision = revisions.of(filter);
     const name = `${countMax} ${filter} ${after ?? ""}`;
     const kept = this.#reading.get(name) ?? this.#pages.get(name);
     if (kept?.revision === revision) return Promise.resolve(kept.page);
@@ -219,8 +225,7 @@ export class RetainedStore implements Retained {
     };
     page.then((read) => {
       over();
-      const isCurrent = (this.#revisions.get(shard.number) ?? 0) === revision;
-      if (isCurrent) this.#pages.set(name, { revision, page: read });
+      if (revisions.of(filter) === revision) this.#pages.set(name, { revision, page: read });
     }, over);
     return page;
   }

@@ -100,3 +100,11 @@ test("a listing that would read too much gives up, and everything may be there",
   expect(counts).toEqual([4, ...new Array(124).fill(1)]);
   expect([branches.mayHave("b"), reasons.length]).toEqual([true, 1]);
 });
+
+test("a word that no topic has at its level turns a filter away, behind wildcards too", async () => {
+  const shard = new PagedRows();
+  shard.rows = rowsOf(["site/d1/cfg", "site/reply/cfg"]);
+  const branches = await listed(shard);
+  const filters = ["site/+/reply/7", "+/d2/#", "+/+/d1", "site/+/cfg", "+/reply/#"];
+  expect(filters.filter((filter) => branches.mayHave(filter))).toEqual(filters.slice(3));
+});

@@ -460,7 +460,8 @@ test("pages of filters that nothing matches count against the cache with the len
   await clock.advance(100);
   const readAll = async (level: string): Promise<void> => {
     for (let n = 0; n < 5000; n++) {
-      await clock.complete(retained.readPage(`+/${n}/${level}`, undefined, 10));
+      // So deep that the shard cannot tell whether it has these words.
+      await clock.complete(retained.readPage(`${"+/".repeat(8)}${n}/${level}`, undefined, 10));
     }
   };
   await readAll("x");
