@@ -64,8 +64,8 @@ export interface DoorPort {
 
 /** What connections do, while they do it. */
 export interface TapPort {
-  /** Returns the end of it. */
-  listen(listener: TapListener): () => void;
+  /** To all clients, or to one, which leaves the others their speed. Returns the end of it. */
+  listen(listener: TapListener, clientId?: string): () => void;
 }
 
 export type UserInfo = { readonly name: string; readonly form: string; readonly sinceUs: number };

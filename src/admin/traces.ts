@@ -73,7 +73,8 @@ export class Traces {
       unlogged: 0,
       end: undefined,
     };
-    const silence = tap.listen((event) => this.#take(live, event));
+    const clientId = spec.filter === undefined ? spec.clientId : undefined;
+    const silence = tap.listen((event) => this.#take(live, event), clientId);
     const cancel = clock.schedule(spec.minutes * 60_000, () => live.end?.());
     live.end = () => {
       silence();

@@ -2,8 +2,9 @@
 // that subscribe to the `diagnostics_channel`s below. Never payloads, passwords, authentication data or
 // the values of properties.
 //
-// Nobody watching costs two comparisons a message. Watchers are called within the turn: what they throw
-// is theirs, and they must not keep what they get.
+// Nobody watching costs a few comparisons a message, and watching one client costs the others a
+// look-up: they keep their runs. Watchers are called within the turn: what they throw is theirs,
+// and they must not keep what they get.
 
 import { type Channel, channel } from "node:diagnostics_channel";
 import {
@@ -50,34 +51,54 @@ export type AckPacket = "PUBACK" | "PUBREC" | "PUBCOMP";
 const filtersShown = 20;
 
 export class Tap {
+  /** Of all clients. */
   readonly #listeners = new Set<TapListener>();
+  /** Of one client, by its id. No set is empty. */
+  readonly #named = new Map<string, Set<TapListener>>();
   readonly #connections: Channel = channel(connectionChannelName);
   readonly #messages: Channel = channel(messageChannelName);
 
+  /** Of all clients. */
   get watchesConnections(): boolean {
     return this.#listeners.size > 0 || this.#connections.hasSubscribers;
   }
 
+  /** Of all clients. */
   get watchesMessages(): boolean {
     return this.#listeners.size > 0 || this.#messages.hasSubscribers;
   }
 
-  /** Returns the end of it. */
-  listen(listener: TapListener): () => void {
-    this.#listeners.add(listener);
+  /** Somebody has named this client. */
+  watchesClient(clientId: string): boolean {
+    return this.#named.size > 0 && this.#named.has(clientId);
+  }
+
+  /** To all clients, or to one, which need not be connected yet. Returns the end of it. */
+  listen(listener: TapListener, clientId?: string): () => void {
+    if (clientId === undefined) {
+      this.#listeners.add(listener);
+      return () => void this.#listeners.delete(listener);
+    }
+    const listeners = this.#named.get(clientId) ?? new Set();
+    this.#named.set(clientId, listeners.add(listener));
     return () => {
-      this.#listeners.delete(listener);
+      if (listeners.delete(listener) && listeners.size === 0) this.#named.delete(clientId);
     };
   }
 
   ofConnection(event: TapEvent): void {
     this.#connections.publish(event);
-    for (const listener of this.#listeners) listener(event);
+    this.#tell(event);
   }
 
   ofMessage(event: TapEvent): void {
     this.#messages.publish(event);
+    this.#tell(event);
+  }
+
+  #tell(event: TapEvent): void {
     for (const listener of this.#listeners) listener(event);
+    for (const listener of this.#named.get(event.clientId) ?? []) listener(event);
   }
 }
 
@@ -93,9 +114,13 @@ export class ConnectionTap {
     this.#of = of;
   }
 
-  /** Somebody wants to hear of each packet. */
+  /** Somebody wants to hear of each packet of this connection. */
   get isWatched(): boolean {
-    return this.#tap.watchesMessages || this.#tap.watchesConnections;
+    return this.#tap.watchesMessages || this.#tap.watchesConnections || this.#isNamed;
+  }
+
+  get #isNamed(): boolean {
+    return this.#tap.watchesClient(this.#of.client.clientId);
   }
 
   connect(packet: ConnectPacket, listener: string): void {
@@ -161,27 +186,27 @@ export class ConnectionTap {
   }
 
   publish({ topic, qos, retain, dup, packetId, sizeBytes }: InboundPublish): void {
-    if (!this.#tap.watchesMessages) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed) return;
     const facts = { qos, retain, dup, packetId, sizeBytes };
     this.#tap.ofMessage({ event: "publish", clientId: this.#of.client.clientId, topic, facts });
   }
 
   publishRefused(topic: string, reasonCode: ReasonCode): void {
-    if (!this.#tap.watchesMessages) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed) return;
     const facts = { reason: reasonName(reasonCode) };
     const { clientId } = this.#of.client;
     this.#tap.ofMessage({ event: "publish_refused", clientId, topic, facts });
   }
 
   deliver(topic: string, sizeBytes: number, delivery: Delivery, result: string): void {
-    if (!this.#tap.watchesMessages) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed) return;
     const { qos, dup, retain, packetId } = delivery;
     const facts = { result, qos, dup, retain, packetId: packetId ?? 0, sizeBytes };
     this.#tap.ofMessage({ event: "deliver", clientId: this.#of.client.clientId, topic, facts });
   }
 
   #tell(event: TapEvent["event"], facts: () => TapFacts): void {
-    if (!this.#tap.watchesConnections) return;
+    if (!this.#tap.watchesConnections && !this.#isNamed) return;
     this.#tap.ofConnection({ event, clientId: this.#of.client.clientId, facts: facts() });
   }
 }

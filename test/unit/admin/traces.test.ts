@@ -62,7 +62,7 @@ describe("a trace", () => {
     ]);
     expect(traces.stop(long.id)).toMatchObject({ state: "ended", lines: 1 });
     traces.stop(short.id);
-    expect(tap.watchesMessages).toBe(false);
+    expect(tap.watchesClient("a")).toBe(false);
     expect(logged.filter(({ event }) => event === "trace.ended")).toHaveLength(2);
   });
 
