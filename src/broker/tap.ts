@@ -116,10 +116,10 @@ export class ConnectionTap {
 
   /** Somebody wants to hear of each packet of this connection. */
   get isWatched(): boolean {
-    return this.#tap.watchesMessages || this.#tap.watchesConnections || this.#isNamed;
+    return this.#tap.watchesMessages || this.#tap.watchesConnections || this.#isNamed();
   }
 
-  get #isNamed(): boolean {
+  #isNamed(): boolean {
     return this.#tap.watchesClient(this.#of.client.clientId);
   }
 
@@ -186,27 +186,27 @@ export class ConnectionTap {
   }
 
   publish({ topic, qos, retain, dup, packetId, sizeBytes }: InboundPublish): void {
-    if (!this.#tap.watchesMessages && !this.#isNamed) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed()) return;
     const facts = { qos, retain, dup, packetId, sizeBytes };
     this.#tap.ofMessage({ event: "publish", clientId: this.#of.client.clientId, topic, facts });
   }
 
   publishRefused(topic: string, reasonCode: ReasonCode): void {
-    if (!this.#tap.watchesMessages && !this.#isNamed) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed()) return;
     const facts = { reason: reasonName(reasonCode) };
     const { clientId } = this.#of.client;
     this.#tap.ofMessage({ event: "publish_refused", clientId, topic, facts });
   }
 
   deliver(topic: string, sizeBytes: number, delivery: Delivery, result: string): void {
-    if (!this.#tap.watchesMessages && !this.#isNamed) return;
+    if (!this.#tap.watchesMessages && !this.#isNamed()) return;
     const { qos, dup, retain, packetId } = delivery;
     const facts = { result, qos, dup, retain, packetId: packetId ?? 0, sizeBytes };
     this.#tap.ofMessage({ event: "deliver", clientId: this.#of.client.clientId, topic, facts });
   }
 
   #tell(event: TapEvent["event"], facts: () => TapFacts): void {
-    if (!this.#tap.watchesConnections && !this.#isNamed) return;
+    if (!this.#tap.watchesConnections && !this.#isNamed()) return;
     this.#tap.ofConnection({ event, clientId: this.#of.client.clientId, facts: facts() });
   }
 }

@@ -109,10 +109,10 @@ export class SharedMember implements Member {
   }
 
   get hasRoom(): boolean {
-    return this.#host.outbound.admits(0) && !this.#isBusy;
+    return this.#host.outbound.admits(0) && !this.#isBusy();
   }
 
-  get #isBusy(): boolean {
+  #isBusy(): boolean {
     const host = this.#host;
     if (!host.mayTake()) return true;
     return host.outbound.blocked && (!host.outbound.awaitsBinding || host.ownWaits());
@@ -125,7 +125,7 @@ export class SharedMember implements Member {
   deal(outgoing: Outgoing): "taken" | "wait" | "too_large" {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
-    if (this.#isBusy) return "wait";
+    if (this.#isBusy()) return "wait";
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
     if (!link.fits(message, delivery)) return "too_large";
@@ -153,7 +153,7 @@ export class SharedMember implements Member {
 
   /** There may be room. */
   freed(): void {
-    if (this.#groups.size === 0 || this.#isBusy) return;
+    if (this.#groups.size === 0 || this.#isBusy()) return;
     for (const group of this.#groups.values()) group.freed();
   }
 
