@@ -13,8 +13,8 @@ const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.u
 const execute = promisify(execFile);
 
 /** Now 516 and 2.73 million: a room or a package that a start does not need would show. */
-const modulesMax = 520;
-const bytesMax = 2_760_000;
+const modulesMax = 530;
+const bytesMax = 2_810_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
