@@ -401,8 +401,9 @@ export class Broker implements ConnectionOwner {
     const { clock, path, settings } = this.#parts;
     const beganMs = clock.elapsedMs();
     const untilMs = beganMs + settings.closeDeliveryMs;
-    path.fanOut.flush();
     await settlesWithin(clock, settings.closeDeliveryMs, path.idle());
+    // Not before: a run that has waited behind a write may be gathered too.
+    path.fanOut.flush();
     while (clock.elapsedMs() < untilMs && this.#hasUndelivered()) {
       await sleep(clock, deliveryLookMs);
     }

@@ -1,6 +1,6 @@
 // A run that is not stored, and stands behind something of its client that is being written: one step
 // of the queue (publish-queue.ts) for all its messages, which are acked and fanned out in their turn.
-// Where something before it has failed each becomes a step of its own.
+// Where a failure before it may take them along, each becomes a step of its own.
 
 import { type AckToken, PublishRun } from "../mqtt/index.ts";
 import { messageAt } from "./live-run.ts";

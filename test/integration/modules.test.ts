@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 516 and 2.73 million: a room or a package that a start does not need would show. */
+/** Now 521 and 2.78 million: a room or a package that a start does not need would show. */
 const modulesMax = 530;
 const bytesMax = 2_810_000;
 

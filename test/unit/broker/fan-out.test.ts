@@ -207,6 +207,19 @@ test("what waited for a group whose last member has gone is counted as dropped",
   expect(world.broker.sessions).toHaveProperty("counters.groupMessagesDropped", 2);
 });
 
+test("a run that waits behind a write while the broker stops is not left in a gathering", async () => {
+  const { world, reader, first, publisher, say } = await open();
+  // For nobody who would make the stop wait.
+  await reader("keeper", "$kept", 3600);
+  world.store.keepsAnswers = true;
+  await say(publisher, ["$kept", "0"], ...[..."1234"].map((n): [string, string] => ["all/x", n]));
+  const closed = world.broker.close();
+  await world.advance(1);
+  world.store.kept[0]!.commit();
+  await world.clock.complete(closed);
+  expect(payloadsOf(first)).toEqual(["1", "2", "3", "4"]);
+});
+
 test("a broker that stops leaves time to take what has waited, also through a small window", async () => {
   const { world, publisher, burst } = await open();
   const narrow = await world.connect("narrow", { properties: { receiveMaximum: 1 } });
