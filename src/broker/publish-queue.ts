@@ -7,8 +7,7 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Else plain publishes go by the read (stored-batch.ts, waiting-run.ts); whatever else comes is
-//   behind a batch.
+// - Else plain publishes go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
