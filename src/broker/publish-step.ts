@@ -53,6 +53,26 @@ export type Publish = {
   error: CodedError | undefined;
 };
 
+/** One message of a batch or run that falls apart: `done`, or `open` with what the store said. */
+export function partOf(part: Pick<Publish, "token" | "message" | "plan" | "error">): Publish {
+  const { token, message, plan, error } = part;
+  return {
+    kind: "publish",
+    token,
+    packetId: 0,
+    count: 1,
+    sizeBytes: message.frame.length,
+    message,
+    plan,
+    isDecided: false,
+    state: error === undefined ? "done" : "open",
+    isRepeat: false,
+    follows: undefined,
+    isOver: false,
+    error,
+  };
+}
+
 /** The message goes into the log, as far as is known now. */
 export function isKept({ plan }: Unkept): boolean {
   return plan?.append?.keep === true;

@@ -6,7 +6,7 @@ import type { CodedError } from "../base/index.ts";
 import type { AckToken, MqttVersion, PublishRun } from "../mqtt/index.ts";
 import type { AppendRun, AppendRunSpan, NotedTopic } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
-import type { Publish, StepState } from "./publish-step.ts";
+import { type Publish, partOf, type StepState } from "./publish-step.ts";
 
 /** What a batch takes at most; the store cuts it as it likes. */
 const messagesMax = 1024;
@@ -93,21 +93,7 @@ export class StoredBatch implements AppendRun {
     for (const { from, count, timeUs, error } of this.told) {
       for (let index = from; index < from + count; index++) {
         const message = this.message(index, error === undefined ? timeUs + index - from : 0);
-        steps.push({
-          kind: "publish",
-          token: this.token + index,
-          packetId: 0,
-          message,
-          plan: keptPlan,
-          count: 1,
-          sizeBytes: message.frame.length,
-          isDecided: false,
-          follows: undefined,
-          isOver: false,
-          isRepeat: false,
-          state: error === undefined ? "done" : "open",
-          error,
-        });
+        steps.push(partOf({ token: this.token + index, message, plan: keptPlan, error }));
       }
     }
     return steps;

@@ -4,7 +4,7 @@
 
 import { type AckToken, PublishRun } from "../mqtt/index.ts";
 import { messageAt } from "./live-run.ts";
-import type { Publish, StepState } from "./publish-step.ts";
+import { type Publish, partOf, type StepState } from "./publish-step.ts";
 
 /** To copy a run costs what so many messages do by themselves. */
 export const waitingRunCountMin = 4;
@@ -46,21 +46,7 @@ export class WaitingRun {
     const { frames } = this;
     return Array.from({ length: frames.count }, (_, index) => {
       const message = messageAt(frames, index, this.#publisher);
-      return {
-        kind: "publish",
-        token: this.tokenAt(index),
-        packetId: 0,
-        count: 1,
-        sizeBytes: message.frame.length,
-        message,
-        plan: undefined,
-        isDecided: false,
-        state: "done",
-        isRepeat: false,
-        follows: undefined,
-        isOver: false,
-        error: undefined,
-      };
+      return partOf({ token: this.tokenAt(index), message, plan: undefined, error: undefined });
     });
   }
 }

@@ -4,7 +4,8 @@
 //   are one list, which the processor's cache holds too. It lasts until one of those filters
 //   changes: nothing here holds a value that was removed.
 // - A change makes the topics of its branch walk the trie again (branch-versions.ts).
-// - Bounded in topics, in results and in the values of all; at a bound all of them are forgotten.
+// - Bounded in topics, which are all forgotten at the brim; and in results and their values, at
+//   whose brim everything is.
 // - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
 //   by a walk that keeps nothing.
 
