@@ -396,7 +396,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #pumpOnce(): void {
     if (this.#state === "stopped") return;
     const { outbound, jobs } = this.#parts;
-    if (outbound.blocked) outbound.pump(this.#context.clock.wallUs());
+    if (outbound.blocked && !outbound.awaitsBinding) outbound.pump(this.#context.clock.wallUs());
     if (outbound.resuming) {
       this.#resends ??= this.#createResends();
       this.#resends.read();

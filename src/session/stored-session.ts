@@ -14,7 +14,7 @@ import {
   storeErrors,
 } from "../store/index.ts";
 import type { Will } from "./api.ts";
-import type { CollectedChanges } from "./core/in-flight.ts";
+import type { CollectedChanges, InFlight } from "./core/in-flight.ts";
 import {
   type ClaimRecord,
   type ClosedRecord,
@@ -323,7 +323,7 @@ async function markRemoving({ writer, session, dropsWill }: Removal): Promise<nu
 export function changeWrites(keys: SessionKeys, changed: ChangedState): MapWrite[] {
   const { changes, jobs, ids, cursor } = changed;
   const writes: MapWrite[] = changes.puts.map(({ entry, record, isNew }) => ({
-    key: keys.out(entry.sendNumber),
+    key: keyOf(entry, keys),
     value: encodeInFlight(record),
     isNew,
   }));
@@ -333,8 +333,13 @@ export function changeWrites(keys: SessionKeys, changed: ChangedState): MapWrite
     const value = record === undefined ? undefined : encodeJob(record);
     writes.push({ key: keys.job(filter), value });
   }
-  for (const sendNumber of changes.deletes) writes.push(deleteKey(keys.out(sendNumber)));
+  for (const entry of changes.deletes) writes.push(deleteKey(keyOf(entry, keys)));
   return writes;
+}
+
+function keyOf(entry: InFlight, keys: SessionKeys): string {
+  entry.key ??= keys.out(entry.sendNumber);
+  return entry.key;
 }
 
 export function deleteKey(key: string): MapWrite {

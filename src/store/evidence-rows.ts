@@ -2,6 +2,8 @@
 //
 // Most publishers never have a row, and each of them is opened when it connects. So a bit is kept for
 // the hash of every owner that has or had one: where it is not set, the store is not asked.
+// And most ids are released before a checkpoint has seen them. Of these nothing is left: an id is
+// taken only while it is free, so the store has no row to delete that is not noted already.
 
 import { assertPresent, ByteWriter, hash32 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
@@ -11,13 +13,16 @@ export type RowOwner = { readonly publisher: string; readonly incarnation: numbe
 export type TakenId = RowOwner & { readonly packetId: number };
 
 /** A number is the owner epoch of a claim. */
-export type Mark = "taken" | "routed" | "released" | number;
+type Mark = "taken" | "routed" | number;
 
 /** Of an owner. By packet id: whether it is routed; and the owner epoch of its claim, 0 for none. */
 export type OwnerRows = { readonly ids: Map<number, boolean>; claimUs: number };
 
-/** By the name of their owner, then by packet id. */
-type DirtyRows = Map<string, Map<number, Mark>>;
+/** Of one owner, by packet id. An id that is in both is put. */
+type Changes = { readonly deletes: Set<number>; readonly puts: Map<number, Mark> };
+
+/** By the name of their owner. */
+type DirtyRows = Map<string, Changes>;
 
 /** Values of rows. */
 const taken = Buffer.from([1]);
@@ -43,17 +48,34 @@ export class EvidenceRows {
   /** Resolves when the owners that an earlier process has left have their bits. */
   #surveyed: Promise<void> | undefined;
   #isSurveyed = false;
+  #hasLostReleases = false;
 
   constructor(store: ShardStore) {
     this.#store = store;
   }
 
-  mark(owner: RowOwner, packetId: number, mark: Mark): void {
-    const name = ownerName(owner);
-    const ids = this.#dirty.get(name);
-    if (ids !== undefined) return void ids.set(packetId, mark);
-    this.#dirty.set(name, new Map([[packetId, mark]]));
-    this.#noteOwner(name);
+  /** REQUIRES: the id is free. */
+  take(id: TakenId, mark: "taken" | "routed"): void {
+    const { deletes, puts } = this.#changesOf(id);
+    if (this.#hasLostReleases) deletes.add(id.packetId);
+    puts.set(id.packetId, mark);
+  }
+
+  claim(owner: RowOwner, ownerEpoch: number): void {
+    const { deletes, puts } = this.#changesOf(owner);
+    // It may take the place of an earlier one.
+    deletes.add(claimId);
+    puts.set(claimId, ownerEpoch);
+  }
+
+  release(owner: RowOwner, packetId: number): void {
+    const { deletes, puts } = this.#changesOf(owner);
+    if (!puts.delete(packetId)) deletes.add(packetId);
+  }
+
+  /** The log has a hole: an id that is taken behind it may still have its row. */
+  entriesLost(): void {
+    this.#hasLostReleases = true;
   }
 
   /** Without the store: true only where it has no row. */
@@ -82,9 +104,12 @@ export class EvidenceRows {
       });
     }
     for (const rows of [this.#flushing, this.#dirty]) {
-      for (const [packetId, mark] of rows?.get(name) ?? []) {
-        if (packetId === claimId) found.claimUs = typeof mark === "number" ? mark : 0;
-        else if (mark === "released") ids.delete(packetId);
+      const changes = rows?.get(name);
+      if (changes === undefined) continue;
+      if (changes.deletes.has(claimId)) found.claimUs = 0;
+      for (const packetId of changes.deletes) ids.delete(packetId);
+      for (const [packetId, mark] of changes.puts) {
+        if (typeof mark === "number") found.claimUs = mark;
         else ids.set(packetId, mark === "routed");
       }
     }
@@ -100,11 +125,9 @@ export class EvidenceRows {
       await this.#store.scan(allRows, (key) => names.add(key.toString("latin1")));
     }
     for (const rows of [this.#flushing, this.#dirty]) {
-      for (const [owner, ids] of rows ?? []) {
-        for (const [packetId, mark] of ids) {
-          if (mark === "released") names.delete(rowName(owner, packetId));
-          else names.add(rowName(owner, packetId));
-        }
+      for (const [owner, { deletes, puts }] of rows ?? []) {
+        for (const packetId of deletes) names.delete(rowName(owner, packetId));
+        for (const packetId of puts.keys()) names.add(rowName(owner, packetId));
       }
     }
     return [...names].map(parseRowName).filter(({ packetId }) => packetId !== claimId);
@@ -116,13 +139,10 @@ export class EvidenceRows {
     this.#dirty = new Map();
     const rows = this.#flushing;
     return (batch) => {
-      for (const [owner, ids] of rows) {
-        for (const [packetId, mark] of ids) {
-          const key = Buffer.from(rowName(owner, packetId), "latin1");
-          if (mark === "released") batch.delete(key);
-          else if (typeof mark === "number") batch.put(key, encodeClaim(mark));
-          else batch.put(key, mark === "routed" ? routed : taken);
-        }
+      for (const [owner, { deletes, puts }] of rows) {
+        const keyOf = (packetId: number) => Buffer.from(rowName(owner, packetId), "latin1");
+        for (const packetId of deletes) if (!puts.has(packetId)) batch.delete(keyOf(packetId));
+        for (const [packetId, mark] of puts) batch.put(keyOf(packetId), encodeMark(mark));
       }
     };
   }
@@ -134,11 +154,28 @@ export class EvidenceRows {
       this.#committedCount++;
       return;
     }
-    // Newer changes win over what could not be written.
-    for (const [owner, ids] of this.#dirty) {
-      rows.set(owner, new Map([...(rows.get(owner) ?? []), ...ids]));
+    // Newer changes win over those that have failed, which may be in the store all the same.
+    for (const [name, failed] of rows) {
+      const { deletes, puts } = this.#changesNamed(name);
+      for (const [packetId, mark] of failed.puts) {
+        if (!deletes.has(packetId) && !puts.has(packetId)) puts.set(packetId, mark);
+      }
+      for (const packetId of [...failed.deletes, ...failed.puts.keys()]) deletes.add(packetId);
     }
-    this.#dirty = rows;
+  }
+
+  #changesOf(owner: RowOwner): Changes {
+    return this.#changesNamed(ownerName(owner));
+  }
+
+  #changesNamed(name: string): Changes {
+    let changes = this.#dirty.get(name);
+    if (changes === undefined) {
+      changes = { deletes: new Set(), puts: new Map() };
+      this.#dirty.set(name, changes);
+      this.#noteOwner(name);
+    }
+    return changes;
   }
 
   async #survey(): Promise<void> {
@@ -176,8 +213,9 @@ export function ownerName({ publisher, incarnation }: RowOwner): string {
   return lastNamed.name;
 }
 
-function encodeClaim(ownerEpoch: number): Buffer {
-  return new ByteWriter(9).u8(claimMark).u64(ownerEpoch).finish();
+function encodeMark(mark: Mark): Buffer {
+  if (typeof mark === "number") return new ByteWriter(9).u8(claimMark).u64(mark).finish();
+  return mark === "routed" ? routed : taken;
 }
 
 function rowName(owner: string, packetId: number): string {

@@ -225,7 +225,7 @@ export class EvidenceTable {
   }
 
   applyClaimed(item: EvidenceItem): void {
-    this.#rows.mark(item, claimId, item.ownerEpoch);
+    this.#rows.claim(item, item.ownerEpoch);
     this.#countDown(item);
   }
 
@@ -259,7 +259,7 @@ export class EvidenceTable {
   }
 
   applyTaken(item: EvidenceItem): void {
-    this.#rows.mark(item, item.packetId, item.routed === true ? "routed" : "taken");
+    this.#rows.take(item, item.routed === true ? "routed" : "taken");
     this.#settle(item, undefined);
   }
 
@@ -269,7 +269,7 @@ export class EvidenceTable {
   }
 
   applyReleased(item: EvidenceItem): void {
-    this.#rows.mark(item, item.packetId, "released");
+    this.#rows.release(item, item.packetId);
     this.#settleRelease(item, undefined);
   }
 
@@ -279,9 +279,11 @@ export class EvidenceTable {
 
   /** `ids` are those of `decideEnd`. */
   applyEnded(publisher: string, incarnation: number, ids: readonly number[]): void {
-    for (const packetId of ids) {
-      this.#rows.mark({ publisher, incarnation }, packetId, "released");
-    }
+    for (const packetId of ids) this.#rows.release({ publisher, incarnation }, packetId);
+  }
+
+  entriesLost(): void {
+    this.#rows.entriesLost();
   }
 
   /** Forgets what is decided: whoever has a publisher open has to open it again. */

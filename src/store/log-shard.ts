@@ -454,8 +454,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #applyRun(item: CookedRun, firstUs: number): boolean {
     const slab = this.generations.forApply(firstUs);
     if (slab !== undefined && slab.lts !== item.lts) return false;
-    const counted = slab === undefined ? "ttvsSkipped" : "ttvsAppended";
-    this.counters[counted] += item.count;
+    this.counters[slab === undefined ? "ttvsSkipped" : "ttvsAppended"] += item.count;
     if (slab !== undefined) item.applyTo(slab, { firstUs, live: this.live });
     return true;
   }
@@ -475,6 +474,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   entriesLost(): void {
     this.#relearns = true;
+    this.evidence.entriesLost();
   }
 
   claim(): void {

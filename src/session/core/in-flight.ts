@@ -46,6 +46,8 @@ export type InFlight = {
   dealt: Dealt | undefined;
   /** Its shared group may still ask for the record. */
   awaitsGroup: boolean;
+  /** Of its record, from the first write on: it is written up to three times, and hashed once. */
+  key: string | undefined;
 };
 
 /** `isNew`: no write has had its record before, not even one that failed. */
@@ -53,13 +55,13 @@ type Put = { readonly entry: InFlight; readonly record: InFlightRecord; readonly
 
 export type CollectedChanges = {
   readonly puts: readonly Put[];
-  readonly deletes: readonly number[];
+  readonly deletes: readonly InFlight[];
 };
 
 export class InFlightTable {
   readonly #byId = new SlimMap<number, InFlight>();
   readonly #dirty = new SlimSet<InFlight>();
-  readonly #deletes = new SlimSet<number>();
+  readonly #deletes = new SlimSet<InFlight>();
   /** Finished; their records stay until their groups have forgotten them. */
   readonly #awaiting = new SlimSet<InFlight>();
   #nextSendNumber = 1;
@@ -130,14 +132,14 @@ export class InFlightTable {
     this.#dirty.delete(entry);
     if (!entry.stored) return;
     if (entry.awaitsGroup) this.#awaiting.add(entry);
-    else this.#deletes.add(entry.sendNumber);
+    else this.#deletes.add(entry);
   }
 
   /** The group asks no more. True: the record of a finished entry may go now. */
   forgotten(entry: InFlight): boolean {
     entry.awaitsGroup = false;
     if (!this.#awaiting.delete(entry)) return false;
-    this.#deletes.add(entry.sendNumber);
+    this.#deletes.add(entry);
     return true;
   }
 
@@ -164,7 +166,7 @@ export class InFlightTable {
     for (const { entry } of changes.puts) {
       if (this.#byId.get(entry.packetId) === entry) this.#dirty.add(entry);
     }
-    for (const sendNumber of changes.deletes) this.#deletes.add(sendNumber);
+    for (const entry of changes.deletes) this.#deletes.add(entry);
   }
 }
 
@@ -197,5 +199,6 @@ export function entryOf(sendNumber: number, record: InFlightRecord, exact: boole
     kept: true,
     dealt: undefined,
     awaitsGroup: false,
+    key: undefined,
   };
 }

@@ -73,7 +73,8 @@ export class Outbound {
   /** What holds the others up is a flush, not the client. */
   get awaitsBinding(): boolean {
     const first = this.#queue[0];
-    return first !== undefined && !isQos0(first) && !this.#mayLeave(first);
+    if (first === undefined || isQos0(first) || this.#mayLeave(first)) return false;
+    return first.stage === "waiting" && this.#isCurrent(first);
   }
 
   /** Messages at QoS 0 that wait behind others. */
@@ -400,6 +401,7 @@ export class Outbound {
       kept: outgoing.dealt === undefined,
       dealt: outgoing.dealt,
       awaitsGroup: false,
+      key: undefined,
     };
   }
 

@@ -258,5 +258,6 @@ export function sentEntry(owed: OwedMessage): InFlight {
     kept: true,
     dealt: undefined,
     awaitsGroup: false,
+    key: undefined,
   };
 }

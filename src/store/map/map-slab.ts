@@ -25,7 +25,7 @@ const absentBytesMax = 256 * 1024;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
 /** Writes wait so long for others, or until they are so many. */
-const gatherMs = 50;
+const gatherMs = 250;
 const gatherBytesMax = 512 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;

@@ -149,7 +149,7 @@ test("a finished message keeps its record until its shared group has forgotten i
   table.remove(entry);
   expect([table.has(5), table.hasChanges]).toEqual([false, false]);
   expect(table.forgotten(entry)).toBe(true);
-  expect(table.collect().deletes).toEqual([1]);
+  expect(table.collect().deletes).toEqual([entry]);
 });
 
 describe("in-flight records", () => {
@@ -180,9 +180,9 @@ describe("in-flight records", () => {
     table.remove(entry);
     table.failed(first);
     const second = table.collect();
-    expect([second.puts.length, second.deletes]).toEqual([0, [1]]);
+    expect([second.puts.length, second.deletes]).toEqual([0, [entry]]);
     table.failed(second);
-    expect(table.collect().deletes).toEqual([1]);
+    expect(table.collect().deletes).toEqual([entry]);
   });
 
   test("a record is new to its first write alone, whatever became of that", () => {
@@ -198,7 +198,7 @@ describe("in-flight records", () => {
     table.restore(entryOf(1, record, true));
     table.restore(entryOf(9, record, true));
     expect(table.get(5)?.sendNumber).toBe(9);
-    expect(table.collect().deletes).toEqual([1]);
+    expect(table.collect().deletes).toMatchObject([{ sendNumber: 1 }]);
     expect(table.takeSendNumbers(1)).toBe(10);
   });
 

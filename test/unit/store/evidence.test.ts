@@ -1,7 +1,10 @@
+import fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
 import { type CodedError, sleep } from "../../../src/base/index.ts";
+import type { KvBatch } from "../../../src/kv/index.ts";
 import { storeErrors } from "../../../src/store/errors.ts";
 import { type EvidenceItem, EvidenceTable } from "../../../src/store/evidence.ts";
+import { firstCheckpoint } from "../../../src/store/shard-store.ts";
 import { KvBench } from "../../support/store-parts.ts";
 
 const claim = { incarnation: 3, ownerEpoch: 4 };
@@ -154,6 +157,58 @@ describe("rows", () => {
     const next = new EvidenceTable(store);
     await kv.run(next.open("p", claim));
     expect(next.list("p", claim)).toEqual([1, 300]);
+  });
+
+  test("ids that come and go between two checkpoints cost the second nothing", async () => {
+    const { table } = await bench();
+    for (let id = 1; id <= 1000; id++) {
+      table.applyTaken(item(id));
+      table.applyReleased(item(id));
+    }
+    const batch = { put: vi.fn(), delete: vi.fn() };
+    table.capture()(batch as unknown as KvBatch);
+    expect([batch.put.mock.calls, batch.delete.mock.calls]).toEqual([[], []]);
+  });
+
+  test("behind a hole in the log, a release removes the row whose own release is lost", async () => {
+    const { kv, store, table } = await bench();
+    table.applyTaken(item(1));
+    await kv.save(store, table, 1);
+    table.entriesLost();
+    table.applyTaken(item(1));
+    table.applyReleased(item(1));
+    await kv.save(store, table, 2);
+    expect(await kv.run(new EvidenceTable(store).unreleased())).toEqual([]);
+  });
+
+  test("the rows are the ids that are taken, whatever has become of each checkpoint", async () => {
+    const toggles = fc.array(fc.integer({ min: 1, max: 3 }), { maxLength: 4 });
+    const fate = fc.constantFrom("committed", "failed", "failed but written");
+    const rounds = fc.array(fc.record({ before: toggles, during: toggles, fate }));
+    const play = fc.asyncProperty(rounds, async (all) => {
+      const { kv, store, table } = await bench();
+      const taken = new Set<number>();
+      const toggle = (id: number): void => {
+        if (taken.delete(id)) return table.applyReleased(item(id));
+        taken.add(id);
+        table.applyTaken(item(id));
+      };
+      const check = async (of: EvidenceTable): Promise<void> => {
+        expect(new Set((await kv.run(of.taken("p", 3))).keys())).toEqual(taken);
+        expect(new Set((await kv.run(of.unreleased())).map((id) => id.packetId))).toEqual(taken);
+      };
+      for (const { before, during, fate } of all) {
+        before.forEach(toggle);
+        const addRows = table.capture();
+        during.forEach(toggle);
+        if (fate !== "failed") await kv.run(store.commit(firstCheckpoint, { addRows }));
+        await check(table);
+        table.finish(fate === "committed");
+      }
+      await kv.save(store, table);
+      await check(new EvidenceTable(store));
+    });
+    await fc.assert(play);
   });
 
   test("a checkpoint that failed is made up for by the next one, newer changes win", async () => {
