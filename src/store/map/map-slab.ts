@@ -4,8 +4,8 @@
 // Applied writes go to the overlay at once and to the store in batches, for which they wait a moment:
 // many rows are replaced or deleted by then, and of a new row that is deleted the store never hears.
 // After a crash the log brings back what the store lost.
-// An overlay is sealed when its writing begins, and thrown away when that ends (why not emptied:
-// proposed-rows.ts). A key is answered by overlay, sealed overlay, cache, store, in this order.
+// An overlay is sealed when its writing begins, and thrown away when that ends. A key is answered by
+// overlay, sealed overlay, cache, store, in this order.
 
 import { type Cancel, type Clock, createLru, isCodedError, toError } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
@@ -17,6 +17,7 @@ import { prefixEnd } from "../shard-store.ts";
 import { decodeMapKey, encodeMapKey, encodeMapKeyIn } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
+import { Overlay } from "./overlay.ts";
 import { RowCache, type RowCacheCounters } from "./row-cache.ts";
 import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } from "./value.ts";
 
@@ -24,8 +25,8 @@ import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } 
 const absentBytesMax = 256 * 1024;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
-/** Writes wait so long for others, or until they are so many. */
-const gatherMs = 250;
+/** Writes wait so long, or until they are so many: each time all that is in flight is written. */
+const gatherMs = 1000;
 const gatherBytesMax = 512 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
@@ -43,13 +44,11 @@ export class MapSlab {
   readonly #clock: Clock;
   readonly #onMemory: (deltaBytes: number) => void;
   readonly #copier: MapCopier | undefined;
-  #overlay = new Map<string, Row>();
-  #sealed = noRows;
+  #overlay = new Overlay();
+  #sealed = new Overlay();
   readonly #cache: RowCache;
   readonly #absent = createLru<Version>(absentBytesMax, versionBytes);
   readonly #loads = new Map<string, Load>();
-  #overlayBytes = 0;
-  #sealedBytes = 0;
   #gathering: Cancel | undefined;
   #writing: Promise<void> | undefined;
   #closed = false;
@@ -78,27 +77,15 @@ export class MapSlab {
   }
 
   set(row: Row): void {
-    const { key, timeUs, value } = row;
-    const before = this.#overlay.get(key);
-    // The first write of an overlay knows whether the store has the key.
-    const { isNew } = before ?? row;
-    let deltaBytes = before === undefined ? 0 : -versionBytes(before, key);
-    if (isNew && value === undefined) {
-      this.#overlay.delete(key);
-    } else {
-      this.#overlay.set(key, isNew === row.isNew ? row : { key, timeUs, value, isNew });
-      deltaBytes += versionBytes(row, key);
-    }
-    this.#overlayBytes += deltaBytes;
-    this.#onMemory(deltaBytes);
-    const load = this.#loads.get(key);
+    this.#onMemory(this.#overlay.set(row));
+    const load = this.#loads.get(row.key);
     if (load !== undefined) load.overtaken = true;
     this.#gather();
   }
 
   /** Without disk: undefined when only the disk knows. */
   peek(key: string): Version | undefined {
-    const unwritten = this.#overlay.get(key) ?? this.#sealed.get(key);
+    const unwritten = this.#overlay.rows.get(key) ?? this.#sealed.rows.get(key);
     return unwritten ?? this.#cache.get(key) ?? this.#absent.get(key);
   }
 
@@ -198,7 +185,8 @@ export class MapSlab {
 
   /** Resolves when the overlay is small enough for more; undefined when it is. */
   room(): Promise<void> | undefined {
-    return this.#overlay.size + this.#sealed.size < overlayKeysMax ? undefined : this.#settled();
+    const count = this.#overlay.rows.size + this.#sealed.rows.size;
+    return count < overlayKeysMax ? undefined : this.#settled();
   }
 
   /** Everything set before the call is in the store and synced; resolves with the proof of it. */
@@ -237,9 +225,9 @@ export class MapSlab {
     // Else the store may have rows of which the copy has not heard.
     if (this.#failure === undefined) await this.#copier?.close();
     this.#dropSealed();
-    this.#onMemory(-this.#overlayBytes);
-    this.#overlayBytes = 0;
-    for (const known of [this.#overlay, this.#cache, this.#absent]) known.clear();
+    this.#onMemory(-this.#overlay.sizeBytes);
+    this.#overlay = new Overlay();
+    for (const known of [this.#cache, this.#absent]) known.clear();
   }
 
   async #read(key: string, load: Load): Promise<Version> {
@@ -273,7 +261,7 @@ export class MapSlab {
   }
 
   #gather(): void {
-    if (this.#overlayBytes >= gatherBytesMax) return this.#kick();
+    if (this.#overlay.sizeBytes >= gatherBytesMax) return this.#kick();
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
     this.#gathering ??= this.#clock.schedule(gatherMs, this.#kick);
   }
@@ -294,13 +282,12 @@ export class MapSlab {
       this.#fail(toError(error));
     }
     this.#writing = undefined;
-    if (this.#overlay.size > 0) this.#gather();
+    if (this.#overlay.rows.size > 0) this.#gather();
   }
 
   async #writeOverlay(): Promise<void> {
-    [this.#sealed, this.#sealedBytes] = [this.#overlay, this.#overlayBytes];
-    [this.#overlay, this.#overlayBytes] = [new Map(), 0];
-    const rows = [...this.#sealed.values()];
+    [this.#sealed, this.#overlay] = [this.#overlay, new Overlay()];
+    const rows = [...this.#sealed.rows.values()];
     for (let at = 0; at < rows.length; at += batchKeysMax) {
       const taken = rows.slice(at, at + batchKeysMax);
       await this.#kv.write((batch) => addRows(batch, taken));
@@ -315,13 +302,13 @@ export class MapSlab {
       // Not before: a copy reads the store.
       this.#copier?.changed(key);
       this.#absent.delete(key);
-      this.#cache.set(key, this.#overlay.has(key) ? absent : row);
+      this.#cache.set(key, this.#overlay.rows.has(key) ? absent : row);
     }
   }
 
   #dropSealed(): void {
-    this.#onMemory(-this.#sealedBytes);
-    [this.#sealed, this.#sealedBytes] = [noRows, 0];
+    this.#onMemory(-this.#sealed.sizeBytes);
+    this.#sealed = new Overlay();
   }
 
   /** Of every row with this prefix the store has the version of now, or a later one. */
@@ -338,14 +325,10 @@ export class MapSlab {
   }
 
   #hasUnwritten(prefix: string): boolean {
-    for (const rows of [this.#overlay, this.#sealed]) {
-      for (const key of rows.keys()) if (key.startsWith(prefix)) return true;
-    }
-    return false;
+    return this.#overlay.hasPrefix(prefix) || this.#sealed.hasPrefix(prefix);
   }
 }
 
-const noRows: ReadonlyMap<string, Row> = new Map();
 const absent: Version = { timeUs: 0, value: undefined };
 
 function toEntry(key: string, row: Buffer): MapEntry {

@@ -274,9 +274,9 @@ describe("the next process", () => {
   });
 
   test.each([
-    [300, "kill"],
-    [2_000, "kill"],
-    [300, "close"],
+    [1_300, "kill"],
+    [3_000, "kill"],
+    [1_300, "close"],
   ])("copies a row that the log has lost, %i ms before a %s", async (ms, end) => {
     const { m, store } = await copied(5);
     await write(m, store, "k/1", "only in the store");

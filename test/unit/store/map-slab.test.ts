@@ -26,7 +26,7 @@ test("rows of many turns share a batch, which nobody has to ask for", async () =
     set(`k/${turn}`, value);
     await bench.clock.advance(1);
   }
-  await bench.clock.advance(300);
+  await bench.clock.advance(1100);
   expect(writes).toHaveBeenCalledTimes(1);
 });
 
@@ -104,7 +104,7 @@ test("of a new row that is deleted soon the store never hears", async () => {
   set("k", Buffer.alloc(9));
   set("k");
   expect(memory.heldBytes).toBe(0);
-  await bench.clock.advance(100);
+  await bench.clock.advance(1100);
   expect(writes).not.toHaveBeenCalled();
   expect((await bench.run(slab.load("k"))).value).toBeUndefined();
 });
@@ -167,7 +167,7 @@ test("a row on its way to a slow store is read from memory, and a listing waits 
     return this.write(fill);
   });
   set("a/1", value);
-  await bench.clock.advance(300);
+  await bench.clock.advance(1100);
   expect(writes).toHaveBeenCalledTimes(1);
   expect(slab.peek("a/1")?.value).toEqual(value);
   expect(await bench.run(slab.list("a/", { countMax: 9 }))).toMatchObject([{ key: "a/1", value }]);
