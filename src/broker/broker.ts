@@ -39,6 +39,7 @@ import type { Hooks } from "./hooks/types.ts";
 import { LimitedLog } from "./limited-log.ts";
 import { Admission } from "./limits/admission.ts";
 import { Flapping } from "./limits/flapping.ts";
+import { Openings } from "./limits/openings.ts";
 import { Overload } from "./limits/overload.ts";
 import { type ListenerTerms, openTerms } from "./listener-terms.ts";
 import { LiveTrie } from "./live-subscriptions.ts";
@@ -208,6 +209,7 @@ export class Broker implements ConnectionOwner {
       path,
       sessions,
       flapping,
+      openings: new Openings(settings.connectionsMax),
       isSheddingQos0,
       hooks,
       sys,

@@ -79,6 +79,7 @@ function countServerEnd(
     if (reasonCode === reason.badUserNameOrPassword) counters.clientsBadCredentials++;
     if (reasonCode === reason.notAuthorized) counters.clientsNotAuthorized++;
     if (reasonCode === reason.serverUnavailable) counters.clientsUnavailable++;
+    if (reasonCode === reason.serverBusy) counters.clientsBusy++;
     if (reasonCode === reason.connectionRateExceeded) counters.clientsHeld++;
   }
 }

@@ -9,6 +9,7 @@ import type { HookRunner } from "./hooks/runner.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { Ticket } from "./limits/admission.ts";
 import type { Flapping } from "./limits/flapping.ts";
+import type { Openings } from "./limits/openings.ts";
 import type { ListenerTerms } from "./listener-terms.ts";
 import type { Moves } from "./moves.ts";
 import type { LivePeers } from "./peers/ports.ts";
@@ -34,6 +35,7 @@ export type ConnectionParts = {
   readonly path: PublishPath;
   readonly sessions: Sessions;
   readonly flapping: Flapping;
+  readonly openings: Openings;
   readonly isSheddingQos0: () => boolean;
   readonly hooks: HookRunner | undefined;
   readonly sys: SysTopics;

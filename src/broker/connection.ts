@@ -247,7 +247,7 @@ export class ClientConnection
   // -------------------------------------------------------------- CONNECT
 
   onConnect(packet: ConnectPacket): void {
-    const { settings, random, clock, flapping, reservedUser, rights } = this.#parts;
+    const { settings, random, clock, reservedUser, rights } = this.#parts;
     const clientId = clientIdOf(packet, random);
     this.client = { clientId, user: undefined };
     this.#tap.connect(packet, this.#terms.name);
@@ -267,11 +267,7 @@ export class ClientConnection
       this,
     );
     this.#login = login;
-    if (flapping.isSlowed(clientId, this.#nowMs())) {
-      this.#timers.after(settings.flappingDelayMs, () => login.start(packet));
-    } else {
-      login.start(packet);
-    }
+    login.start(packet);
   }
 
   answerAuth(reasonCode: ReasonCode, data: Buffer | undefined): void {
@@ -280,8 +276,7 @@ export class ClientConnection
 
   loginDecided(outcome: LoginOutcome): void {
     if (this.#core.state !== "deciding") return;
-    const packet = this.#core.connectPacket;
-    const { settings, rights, clock, log } = this.#parts;
+    const { settings, flapping, log } = this.#parts;
     if (outcome.kind === "refused") {
       const { reasonCode, why } = outcome;
       log.warn("broker.login_refused", { ...this.#names(), listener: this.#terms.name, why });
@@ -289,13 +284,28 @@ export class ClientConnection
       this.#core.refuseConnect(reasonCode);
       return;
     }
-    const fault = willFault(packet, this.client, rights);
+    // From here on it waits for the broker, which must not cost its neighbours their places.
+    this.#ticket.decided();
+    if (flapping.isSlowed(this.client.clientId, this.#nowMs())) {
+      this.#timers.after(settings.flappingDelayMs, () => this.#awaitSession(outcome));
+    } else {
+      this.#awaitSession(outcome);
+    }
+  }
+
+  #awaitSession(outcome: LetIn): void {
+    const { settings, rights, clock, openings } = this.#parts;
+    const packet = this.#core.connectPacket;
+    const { clientId } = this.client;
+    let fault = willFault(packet, this.client, rights);
+    if (fault === undefined && !openings.enter(clientId)) fault = reason.serverBusy;
     if (fault !== undefined) {
       this.#core.refuseConnect(fault);
       return;
     }
     const request = connectRequestOf(packet, this, settings.sessionExpiryMaxS);
-    waitFor(clock, settings.connectWaitMs, this.#openSession(request), {
+    const opening = this.#openSession(request).finally(() => openings.leave(clientId));
+    waitFor(clock, settings.connectWaitMs, opening, {
       value: this.#accept.bind(this, request, outcome),
       error: (error) => this.#unavailable(error),
       late: () => this.#unavailable(undefined),
@@ -351,7 +361,6 @@ export class ClientConnection
     this.#accepted = new AcceptedClient(this.#parts, own, opened);
     this.#parts.counters.clientsConnected++;
     this.#tap.connected(sessionPresent, session.durable);
-    this.#ticket.decided();
     this.#transport.admitted?.();
     const properties = answerProperties(this.#core.connectPacket, request, data);
     const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());

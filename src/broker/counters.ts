@@ -18,6 +18,7 @@ export function createBrokerCounters() {
     clientsNotAuthorized: "CONNECTs refused for want of rights",
     clientsHeld: "CONNECTs refused unseen because too many before them had been wrong",
     clientsUnavailable: "CONNECTs refused because the session could not be opened",
+    clientsBusy: "CONNECTs refused because too many waited for a session, of their id or in all",
     clientsMoved: "clients sent to other nodes",
     connectTimeouts: "connections closed because no complete CONNECT came in time",
     disconnects: "connections ended by the client's DISCONNECT",

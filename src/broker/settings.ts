@@ -34,7 +34,7 @@ export type BrokerSettings = {
   readonly subscribesMax: number;
   /** Connections at once, whatever their state; beyond they are closed at once. */
   readonly connectionsMax: number;
-  /** Connections of one address that have not been accepted yet; beyond they are closed. */
+  /** Connections of one address that have not logged in yet; beyond they are closed. */
   readonly preAuthSocketsPerAddress: number;
   /** Connections of one address, whatever their state; beyond they are closed at once. */
   readonly connectionsPerAddressMax: number;
@@ -52,7 +52,7 @@ export type BrokerSettings = {
   readonly throttle: ThrottleSettings;
   /** Takeovers of one client id that are told, and slowed down. */
   readonly flapping: FlappingSettings;
-  /** How long the CONNECT of an id that flaps waits. */
+  /** How long the CONNECT of an id that flaps waits behind its login. */
   readonly flappingDelayMs: number;
   /** Clients that take less than they can say. */
   readonly devices: readonly DeviceProfile[];

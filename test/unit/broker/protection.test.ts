@@ -1,5 +1,6 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { flappingSettingsDefault } from "../../../src/broker/limits/flapping.ts";
+import { openingsPerClientMax } from "../../../src/broker/limits/openings.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -115,6 +116,68 @@ describe("R43: two clients that fight over an id", () => {
     other.connect("other");
     await world.advance(60);
     expect(other.take()).toEqual(["connack 0x00"]);
+  });
+});
+
+describe("CONNECTs that wait for the broker", () => {
+  /** No session is opened until what it returns is called. */
+  function holdSessions({ broker: { sessions } }: BrokerWorld): () => void {
+    const connect = sessions.connect.bind(sessions);
+    let release = (): void => undefined;
+    const released = new Promise<void>((resolve) => {
+      release = resolve;
+    });
+    vi.spyOn(sessions, "connect").mockImplementation(async (request, link) => {
+      await released;
+      return connect(request, link);
+    });
+    return release;
+  }
+
+  test("who has logged in and waits for its session takes no place of its address", async () => {
+    const world = await BrokerWorld.start({ settings: { preAuthSocketsPerAddress: 2 } });
+    const release = holdSessions(world);
+    const fleet: RawMqtt[] = [];
+    for (let n = 0; n < 10; n++) fleet.push(await world.connect(`c${n}`, durable));
+    release();
+    await world.advance(200);
+    expect(fleet.map((c) => c.take())).toEqual(fleet.map(() => ["connack 0x00"]));
+  });
+
+  test("an id that is slowed down takes no place of its address", async () => {
+    const flapping = { ...flappingSettingsDefault, unhurriedMax: 1 };
+    const world = await BrokerWorld.start({ settings: { flapping, preAuthSocketsPerAddress: 2 } });
+    for (let n = 0; n < 6; n++) await world.connect("twin");
+    const other = await world.connect("other");
+    expect([other.isClosed, world.broker.counters.clientsConnected]).toEqual([false, 3]);
+  });
+
+  test("too many of one id are refused, abandoned ones counted; other ids are not", async () => {
+    const world = await BrokerWorld.start();
+    const release = holdSessions(world);
+    for (let n = 0; n < openingsPerClientMax; n++) (await world.connect("twin", durable)).drop();
+    const five = await world.connect("twin", durable);
+    const four = await world.connect("twin", { level: 4 });
+    const other = await world.connect("other", durable);
+    release();
+    await world.advance(5000);
+    const heard = [five.take(), four.take(), other.take()];
+    expect(heard).toEqual([["connack 0x89"], ["connack 0x03"], ["connack 0x00"]]);
+    expect(world.broker.counters.clientsBusy).toBe(2);
+    expect((await world.connect("twin", durable)).isClosed).toBe(false);
+  });
+
+  test("no more wait than connectionsMax, abandoned ones counted", async () => {
+    const world = await BrokerWorld.start({ settings: { connectionsMax: 3 } });
+    const release = holdSessions(world);
+    for (let n = 0; n < 3; n++) {
+      (await world.connect(`c${n}`, durable)).drop();
+      await world.advance();
+    }
+    expect((await world.connect("late")).take()).toEqual(["connack 0x89"]);
+    release();
+    await world.advance(200);
+    expect((await world.connect("late")).isClosed).toBe(false);
   });
 });
 
