@@ -44,6 +44,7 @@ import { Overload } from "./limits/overload.ts";
 import { type ListenerTerms, openTerms } from "./listener-terms.ts";
 import { LiveTrie } from "./live-subscriptions.ts";
 import { Moves, type References } from "./moves.ts";
+import { OutboundTotal } from "./outbound-total.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
@@ -173,7 +174,9 @@ export class Broker implements ConnectionOwner {
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
     const runs = new RunReader();
-    const turn = new WriteTurn(clock, createChunkPool(), counters, () => peers?.flush());
+    const total = new OutboundTotal(settings.outboundTotalBytesMax, { clock, counters, log });
+    const pool = createChunkPool();
+    const turn = new WriteTurn({ clock, pool, total, counters }, () => peers?.flush());
     const sessions = this.sessions;
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
@@ -297,6 +300,11 @@ export class Broker implements ConnectionOwner {
 
   counts(): { readonly connections: number; readonly liveFilters: number } {
     return { connections: this.#connections.size, liveFilters: this.#live.filterCount };
+  }
+
+  /** Of all outbound buffers, as `outboundTotalBytesMax` counts. */
+  get outboundBytes(): number {
+    return this.#parts.turn.total.sizeBytes;
   }
 
   /** Connected clients, for the operator. */

@@ -239,6 +239,7 @@ export class ClientConnection
     this.#reading.closeBehindUnread(() => {
       this.#core.transportClosed();
       this.#cancelLinger?.();
+      this.#output.closed();
       this.#ticket.closed();
       this.#owner.closed(this);
     });

@@ -54,6 +54,8 @@ export function createBrokerCounters() {
     deliveriesTooLargeForDevice: "messages not sent because of a device profile's size",
     deliveriesPaced: "messages not taken because of a device profile's pace",
     deliveriesFull: "messages not taken because a client's outbound buffer was full",
+    outboundTotalFull: "times that a client got no more because all outbound buffers held too much",
+    outboundCuts: "connections cut because they had stalled while all outbound buffers held much",
     subscribes: "filters subscribed",
     subscribesRefused: "filters refused",
     subscribesLate: "SUBSCRIBEs and UNSUBSCRIBEs that failed because their commit took too long",

@@ -73,12 +73,16 @@ export class ClientLink implements SessionLink {
       counters.deliveriesFull++;
       return "full";
     }
-    if (!this.#keepsPace()) return "full";
+    if (!this.#keepsPace()) {
+      output.unused();
+      return "full";
+    }
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
     const { topic } = message;
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topic };
     const result = core.sendPublish(frameOf(message), options);
+    if (result !== "sent") output.unused();
     if (result === "ended") return "full";
     if (result === "too_large") counters.deliveriesTooLarge++;
     else if (qos === 0) counters.deliveriesQos0++;
@@ -94,7 +98,11 @@ export class ClientLink implements SessionLink {
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
     const { waitingBytes } = output;
-    if (!output.admits(sizeBytes) || !core.sendRun(frames, count, delivery)) return false;
+    if (!output.admits(sizeBytes)) return false;
+    if (!core.sendRun(frames, count, delivery)) {
+      output.unused();
+      return false;
+    }
     output.tookRun(waitingBytes);
     if (run.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;

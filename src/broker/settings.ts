@@ -26,6 +26,8 @@ export type BrokerSettings = {
   readonly storeQos0: boolean;
   /** Bytes queued to one connection; at the brim QoS 0 is dropped, other messages wait. */
   readonly outboundBufferBytesMax: number;
+  /** The same of all together; from half of it on, connections that have stalled are cut. */
+  readonly outboundTotalBytesMax: number;
   /** Bytes of one client's publishes that are not finished; beyond it is not read. */
   readonly publishBytesMax: number;
   /** The same as a count: clients before MQTT 5 know no Receive Maximum. */
@@ -93,6 +95,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   connectWaitMs: 15_000,
   storeQos0: false,
   outboundBufferBytesMax: 4 * 1024 * 1024,
+  outboundTotalBytesMax: 512 * 1024 * 1024,
   publishBytesMax: 4 * 1024 * 1024,
   publishesMax: 2000,
   subscribesMax: 100,

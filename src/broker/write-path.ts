@@ -3,6 +3,7 @@
 // - `WriteTurn` collects the connections that have something to send and writes them together.
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
+//   So is the bound of all together (outbound-total.ts).
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
 // - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
@@ -12,6 +13,7 @@
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
 import { ChunkPool, OutputBuffer } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
+import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
 
 /** Of each size of chunks. */
 const keptBytesMax = 4 * 1024 * 1024;
@@ -29,26 +31,30 @@ export function createChunkPool(): ChunkPool {
   return new ChunkPool(keptBytesMax, surplusBytesMax);
 }
 
+export type WriteTurnParts = {
+  readonly clock: Clock;
+  readonly pool: ChunkPool;
+  readonly total: OutboundTotal;
+  readonly counters: BrokerCounters;
+};
+
 export class WriteTurn {
   readonly pool: ChunkPool;
+  readonly total: OutboundTotal;
   readonly counters: BrokerCounters;
-  readonly #clock: Clock;
+  readonly clock: Clock;
   /** What has to leave before any answer that is said here. */
   readonly #before: () => void;
   #dirty: ConnectionOutput[] = [];
   #scheduled = false;
   #cancelTrim: Cancel | undefined;
 
-  constructor(
-    clock: Clock,
-    pool: ChunkPool,
-    counters: BrokerCounters,
-    before: () => void = () => undefined,
-  ) {
-    this.#clock = clock;
+  constructor(parts: WriteTurnParts, before: () => void = () => undefined) {
+    this.clock = parts.clock;
+    this.pool = parts.pool;
+    this.total = parts.total;
+    this.counters = parts.counters;
     this.#before = before;
-    this.pool = pool;
-    this.counters = counters;
   }
 
   get isBroadcast(): boolean {
@@ -59,20 +65,20 @@ export class WriteTurn {
     this.#dirty.push(output);
     if (this.#scheduled) return;
     this.#scheduled = true;
-    this.#clock.soon(this.#run);
+    this.clock.soon(this.#run);
   }
 
   /** REQUIRES: the connections have ended. */
   stop(): void {
     this.#cancelTrim?.();
     this.#trim();
+    this.total.stop();
   }
 
   /** REQUIRES: nobody reads the chunk any more. */
   release(chunk: Buffer): void {
     this.pool.release(chunk);
-    if (this.pool.surplusBytes > 0)
-      this.#cancelTrim ??= this.#clock.schedule(surplusMs, this.#trim);
+    if (this.pool.surplusBytes > 0) this.#cancelTrim ??= this.clock.schedule(surplusMs, this.#trim);
   }
 
   readonly #trim = (): void => {
@@ -89,14 +95,20 @@ export class WriteTurn {
   };
 }
 
-export class ConnectionOutput {
+export class ConnectionOutput implements Holder {
   readonly buffer: OutputBuffer;
+  busySinceMs: number | undefined;
+  countedBytes = 0;
   readonly #turn: WriteTurn;
   readonly #transport: ByteConnection;
   readonly #bytesMax: number;
   readonly #onRoom: () => void;
   /** Chunks that the network has not taken yet. */
   #lent: Buffer[] | undefined;
+  /** Of them, also what has left: they are held until all has. */
+  #lentBytes = 0;
+  /** What it holds is let go with its transport. */
+  #isClosed = false;
   #refused = false;
   /** Of this turn, and of the last one that had any. */
   #runs = 0;
@@ -111,16 +123,43 @@ export class ConnectionOutput {
     this.buffer = new OutputBuffer(turn.pool, () => turn.add(this));
   }
 
+  get remote(): string {
+    return this.#transport.remote;
+  }
+
   get waitingBytes(): number {
     return this.buffer.pendingBytes + this.#transport.unsentBytes;
   }
 
-  /** Room for a message of this size? One is always admitted. */
+  /** Room for a message of this size? One is admitted whatever its size, if the total has room. */
   admits(sizeBytes: number): boolean {
     const waiting = this.waitingBytes;
-    if (waiting === 0 || waiting + sizeBytes <= this.#bytesMax) return true;
+    const fits = waiting === 0 || waiting + sizeBytes <= this.#bytesMax;
+    if (fits && this.#takeFromTotal(sizeBytes)) return true;
     this.#refused = true;
     return false;
+  }
+
+  #takeFromTotal(sizeBytes: number): boolean {
+    if (this.#heldBytes + sizeBytes <= ownBytesMax) return true;
+    if (!this.#turn.total.admits(this)) return false;
+    this.#count(sizeBytes);
+    return true;
+  }
+
+  get #heldBytes(): number {
+    return this.buffer.pendingBytes + this.#lentBytes;
+  }
+
+  #count(comingBytes: number): void {
+    const sizeBytes = this.#heldBytes + comingBytes;
+    const counts = sizeBytes > ownBytesMax && !this.#isClosed;
+    this.#turn.total.count(this, counts ? sizeBytes : 0);
+  }
+
+  /** What was admitted has not been put in. */
+  unused(): void {
+    this.#count(0);
   }
 
   /** Answers have piled up to twice the bound: the peer does not read what it asks for. */
@@ -141,9 +180,31 @@ export class ConnectionOutput {
     if (this.#runs > 0) this.#runsBefore = this.#runs;
     this.#runs = 0;
     if (this.#transport.unsentBytes === 0) this.#write();
-    if (!this.#refused || this.waitingBytes > this.#bytesMax / 2) return;
+    else this.#count(0);
+    // Those who have waited come before its own next message.
+    this.#turn.total.wakeWaiting();
+    if (this.#refused && this.waitingBytes <= this.#bytesMax / 2) this.wake();
+  }
+
+  wake(): void {
     this.#refused = false;
     this.#onRoom();
+  }
+
+  cut(): void {
+    this.#transport.destroy();
+    this.#close();
+  }
+
+  /** The transport has gone. */
+  closed(): void {
+    this.#close();
+    this.#turn.total.wakeWaiting();
+  }
+
+  #close(): void {
+    this.#isClosed = true;
+    this.#turn.total.forget(this);
   }
 
   /** The network has taken everything. */
@@ -157,6 +218,7 @@ export class ConnectionOutput {
     this.buffer.drain((bytes) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
+      this.#lentBytes += bytes.length;
     });
     this.#lent = undefined;
     this.#transport.end();
@@ -169,11 +231,16 @@ export class ConnectionOutput {
       if (this.#transport.unsentBytes === 0) return this.#turn.release(chunk);
       this.#lent ??= [];
       this.#lent.push(chunk);
+      this.#lentBytes += bytes.length;
+      this.busySinceMs ??= this.#turn.clock.elapsedMs();
     });
     if (this.#transport.unsentBytes === 0) this.#reclaim();
+    this.#count(0);
   }
 
   #reclaim(): void {
+    this.#lentBytes = 0;
+    this.busySinceMs = undefined;
     if (this.#lent === undefined) return;
     for (const chunk of this.#lent) this.#turn.release(chunk);
     this.#lent = undefined;

@@ -227,6 +227,7 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
     storeQos0: mqtt.storeQos0,
     outboundBufferBytesMax: mqtt.outboundBufferBytesMax,
     publishBytesMax: mqtt.publishBytesMax,
+    outboundTotalBytesMax: mqtt.outboundTotalBytesMax,
     publishesMax: mqtt.publishesMax,
     connectionsMax: mqtt.connectionsMax,
     preAuthSocketsPerAddress: mqtt.preAuthSocketsPerAddress,

@@ -118,6 +118,11 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
       "what waits in memory for sessions and groups, as mqtt.memoryQueueTotalBytesMax counts it",
       () => broker.sessions.memoryQueuesBytes,
     ),
+    gauge(
+      "broker_outbound_bytes",
+      "what waits for the network, as mqtt.outboundTotalBytesMax counts it",
+      () => broker.outboundBytes,
+    ),
     gauge("live_filters", "filters served by direct fan-out", () => broker.counts().liveFilters),
   ];
 }

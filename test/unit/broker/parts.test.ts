@@ -5,6 +5,7 @@ import { ConnectionTimers } from "../../../src/broker/connection-timers.ts";
 import { createBrokerCounters } from "../../../src/broker/counters.ts";
 import { LimitedLog } from "../../../src/broker/limited-log.ts";
 import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
+import { OutboundTotal } from "../../../src/broker/outbound-total.ts";
 import { waitFor } from "../../../src/broker/waiting.ts";
 import { ConnectionOutput, createChunkPool, WriteTurn } from "../../../src/broker/write-path.ts";
 import { ChunkPool, type ServerConnection } from "../../../src/mqtt/index.ts";
@@ -148,10 +149,16 @@ describe("LimitedLog", () => {
   });
 });
 
+function createTurn(clock: SimClock, pool: ChunkPool): WriteTurn {
+  const counters = createBrokerCounters();
+  const total = new OutboundTotal(2 ** 30, { clock, counters, log: { warn: () => undefined } });
+  return new WriteTurn({ clock, pool, total, counters });
+}
+
 test("the chunks of a broadcast are there for the next one, and let go after some seconds", async () => {
   const clock = new SimClock();
   const pool = createChunkPool();
-  const turn = new WriteTurn(clock, pool, createBrokerCounters());
+  const turn = createTurn(clock, pool);
   const chunks = new Set(Array.from({ length: 5000 }, () => pool.acquire(2000)));
   for (const chunk of chunks) turn.release(chunk);
   const again = Array.from(chunks, () => pool.acquire(2000));
@@ -186,7 +193,7 @@ describe("ConnectionOutput", () => {
       },
       destroy: () => undefined,
     };
-    const turn = new WriteTurn(clock, pool, createBrokerCounters());
+    const turn = createTurn(clock, pool);
     const output = new ConnectionOutput(turn, transport, 1000, () => {
       rooms++;
     });

@@ -113,6 +113,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     min: 64 * kib,
     max: gib,
   }),
+  outboundTotalBytesMax: size({
+    doc: "The same of all connections together. From half on, those stalled for a minute are cut.",
+    reload: "restart",
+    fallback: "512MiB",
+    min: mib,
+    max: 64 * gib,
+  }),
   publishWait: duration({
     doc: "How long a message that cannot be stored is held back before it is refused; on a cluster 4 s at least.",
     reload: "restart",

@@ -1,0 +1,115 @@
+// What waits for the network, of all connections together (docs/decisions/132-outbound-total.md).
+//
+// Keeps: a connection may always hold a little. More is admitted to one whose network is busy while
+// half of the total is free, and to others until all is taken. Who finds no room is told, in the
+// order they came. Nobody is cut while half is free, or whose network goes on taking its writes.
+
+import type { Cancel, Clock } from "../base/index.ts";
+import type { BrokerCounters } from "./counters.ts";
+import type { LimitedLog } from "./limited-log.ts";
+
+/** What a connection may hold whatever the others do: about what it costs by itself. */
+export const ownBytesMax = 16 * 1024;
+/** A write that takes so long has stalled: 4 MiB leave in that time at 70 KB a second. */
+export const stallMs = 60_000;
+const lookMs = 5000;
+
+export interface Holder {
+  readonly remote: string;
+  /** Since when its network is busy with one write; undefined: it has taken all. */
+  readonly busySinceMs: number | undefined;
+  /** Kept by the total. */
+  countedBytes: number;
+  /** The total has room again. */
+  wake(): void;
+  /** Its count is given up at once. */
+  cut(): void;
+}
+
+export type OutboundTotalParts = {
+  readonly clock: Clock;
+  readonly counters: Pick<BrokerCounters, "outboundTotalFull" | "outboundCuts">;
+  readonly log: Pick<LimitedLog, "warn">;
+};
+
+export class OutboundTotal {
+  /** Of those that hold more than their own. */
+  sizeBytes = 0;
+  readonly #bytesMax: number;
+  readonly #parts: OutboundTotalParts;
+  readonly #holders = new Set<Holder>();
+  readonly #waiting = new Set<Holder>();
+  #cancelLook: Cancel | undefined;
+
+  constructor(bytesMax: number, parts: OutboundTotalParts) {
+    this.#bytesMax = bytesMax;
+    this.#parts = parts;
+  }
+
+  get #isCrowded(): boolean {
+    return this.sizeBytes >= this.#bytesMax / 2;
+  }
+
+  /** Whether it may hold more than its own. The last message may pass the total. */
+  admits(holder: Holder): boolean {
+    const isBusy = holder.busySinceMs !== undefined;
+    if (isBusy ? !this.#isCrowded : this.sizeBytes < this.#bytesMax) return true;
+    this.#parts.counters.outboundTotalFull++;
+    // A busy one asks again when its network has taken the write.
+    if (!isBusy) this.#waiting.add(holder);
+    return false;
+  }
+
+  /** What it holds now; 0: no more than its own. */
+  count(holder: Holder, sizeBytes: number): void {
+    if (sizeBytes === holder.countedBytes) return;
+    if (sizeBytes === 0) this.#holders.delete(holder);
+    else if (holder.countedBytes === 0) this.#holders.add(holder);
+    this.sizeBytes += sizeBytes - holder.countedBytes;
+    holder.countedBytes = sizeBytes;
+    this.#lookLater();
+  }
+
+  forget(holder: Holder): void {
+    this.#waiting.delete(holder);
+    this.count(holder, 0);
+  }
+
+  /** Sessions send meanwhile: not to be called within a delivery. */
+  wakeWaiting(): void {
+    if (this.#waiting.size === 0) return;
+    // One that is refused again goes to the end, and then there is no room.
+    for (const holder of this.#waiting) {
+      if (this.sizeBytes >= this.#bytesMax) return;
+      this.#waiting.delete(holder);
+      holder.wake();
+    }
+  }
+
+  /** REQUIRES: the connections have ended. */
+  stop(): void {
+    this.#cancelLook?.();
+  }
+
+  #lookLater(): void {
+    if (!this.#isCrowded) return;
+    this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
+      if (this.#isCrowded) this.#cutStalled();
+      this.#cancelLook = undefined;
+      this.#lookLater();
+    });
+  }
+
+  #cutStalled(): void {
+    const { clock, counters, log } = this.#parts;
+    const nowMs = clock.elapsedMs();
+    for (const holder of this.#holders) {
+      const { busySinceMs = nowMs, remote, countedBytes } = holder;
+      if (nowMs - busySinceMs < stallMs) continue;
+      counters.outboundCuts++;
+      log.warn("broker.outbound_stalled", { remote, sizeBytes: countedBytes });
+      holder.cut();
+    }
+    this.wakeWaiting();
+  }
+}
