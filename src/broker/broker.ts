@@ -135,7 +135,7 @@ export class Broker implements ConnectionOwner {
     const service = rightsSource && new RightsService(rightsSource, { clock, counters, log });
     const rights = new Rights(access, settings, service);
     this.rights = rights;
-    const live = new LiveTrie(settings.topicCacheMax);
+    const live = new LiveTrie(settings.topicCacheMax, counters);
     this.#live = live;
     const { storeQos0, serverReference } = settings;
     const { references } = components;

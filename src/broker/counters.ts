@@ -60,6 +60,8 @@ export function createBrokerCounters() {
     subscribesRefused: "filters refused",
     subscribesLate: "SUBSCRIBEs and UNSUBSCRIBEs that failed because their commit took too long",
     unsubscribes: "filters unsubscribed",
+    topicCacheFull: "times that more topics were in use than their subscribers are remembered for",
+    matchesForgotten: "times that all lists of subscribers were forgotten, to be made anew",
     willsDenied: "wills dropped for want of rights",
     rightsAsked: "questions for the http source of rules",
     rightsUnanswered: "questions for the http source that got no usable answer, or were too many",

@@ -8,6 +8,7 @@ import { SlimMap } from "../base/index.ts";
 import type { LiveSubscriptions, LiveTarget, Subscription } from "../session/index.ts";
 import {
   CachedTrie,
+  type CachedTrieCounters,
   parseTopicFilter,
   type TopicFilter,
   type TopicLimits,
@@ -29,8 +30,8 @@ export class LiveTrie implements LiveSubscriptions {
   readonly #targets = new Map<LiveTarget, SlimMap<string, Held>>();
   #storedTakers = 0;
 
-  constructor(topicCacheMax: number) {
-    this.#trie = new CachedTrie(topicCacheMax, byTarget);
+  constructor(topicCacheMax: number, counters?: CachedTrieCounters) {
+    this.#trie = new CachedTrie(topicCacheMax, byTarget, undefined, counters);
   }
 
   get filterCount(): number {

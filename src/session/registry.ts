@@ -128,6 +128,7 @@ export class SessionRegistry implements Sessions {
       },
       onUnlisted: (shard, reason) => logger.info("session.retained_unlisted", { shard, reason }),
       cacheBytesMax: settings.retainedCacheBytesMax,
+      counters: this.counters,
       owns: (clientId) => this.#owns(clientId),
       afterWills: (clientId) => this.#across?.afterWills(clientId),
     });

@@ -31,13 +31,17 @@ type Shape = {
   readonly isOpen: boolean;
 };
 
+export type RevisionCounters = { retainedFiltersFull: number; retainedShapesFull: number };
+
 export class RetainedRevisions {
+  readonly #counters: RevisionCounters | undefined;
   /** Holds the shape of every filter that has a revision. */
   readonly #shapes = new Map<number, Shape>();
   readonly #revisions = new Map<number, number>();
   #last = 0;
 
-  constructor(shard: Pick<MapShard, "watch">) {
+  constructor(shard: Pick<MapShard, "watch">, counters?: RevisionCounters) {
+    this.#counters = counters;
     shard.watch(retainedPrefix, {
       applied: (key) => this.#applied(key),
       replaced: () => void this.#forgetAll(),
@@ -55,7 +59,10 @@ export class RetainedRevisions {
     const shape = this.#shapeFor(words);
     const key = keyOf(shape, hashesOf(words));
     const isFull = this.#revisions.size >= filtersMax;
-    if (isFull && !this.#revisions.has(key)) this.#forgetAll();
+    if (isFull && !this.#revisions.has(key)) {
+      if (this.#counters !== undefined) this.#counters.retainedFiltersFull++;
+      this.#forgetAll();
+    }
     this.#shapes.set(shape.id, shape);
     const revision = this.#revisions.get(key) ?? ++this.#last;
     this.#revisions.set(key, revision);
@@ -67,7 +74,9 @@ export class RetainedRevisions {
     if (this.#shapes.size < shapesMax || this.#shapes.has(shape.id)) return shape;
     // Branches have no more shapes than there are levels.
     const plus = words.indexOf("+");
-    return plus < 0 ? shape : shapeOf([...words.slice(0, plus), "#"]);
+    if (plus < 0) return shape;
+    if (this.#counters !== undefined) this.#counters.retainedShapesFull++;
+    return shapeOf([...words.slice(0, plus), "#"]);
   }
 
   #applied(key: string): void {

@@ -29,7 +29,7 @@ import { sessionErrors } from "./errors.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { RetainedBranches } from "./retained-branches.ts";
-import { RetainedRevisions } from "./retained-revisions.ts";
+import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -51,6 +51,7 @@ export type RetainedOptions = PutOwners & {
   /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
   readonly onUnlisted?: (shard: number, reason: string) => void;
   readonly cacheBytesMax: number;
+  readonly counters?: RevisionCounters;
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
@@ -112,7 +113,7 @@ export class RetainedStore implements Retained {
     this.owned = new OwnedPuts(options);
     this.#pages = createLru(options.cacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
-      this.#revisions.set(shard.number, new RetainedRevisions(shard));
+      this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(
         shard.number,
         new RetainedBranches(shard, (reason) => options.onUnlisted?.(shard.number, reason)),

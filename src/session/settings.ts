@@ -123,6 +123,8 @@ export function createSessionCounters() {
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedExpired: "retained messages deleted because their expiry had passed",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
+    retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
+    retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",
     checkpointWrites: "writes made for session state",
     checkpointKeys: "keys written by checkpoints of sessions",
     writesFailed: "writes of session state that failed and are tried again",

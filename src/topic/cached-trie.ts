@@ -35,10 +35,13 @@ type Shared<R> = {
 /** Where a topic has led, as of this version of the filters. */
 type Known<R> = { shared: Shared<R>; version: number };
 
+export type CachedTrieCounters = { topicCacheFull: number; matchesForgotten: number };
+
 export class CachedTrie<V, R extends object> {
   readonly #trie: Trie<V>;
   readonly #topicsMax: number;
   readonly #resultOf: (values: V[]) => R;
+  readonly #counters: CachedTrieCounters | undefined;
   readonly #topics = new Map<string, Known<R>>();
   readonly #versions = new BranchVersions();
   readonly #hits = new HitRate();
@@ -50,7 +53,13 @@ export class CachedTrie<V, R extends object> {
   #valueCount = 0;
 
   /** `resultOf` gets, and may keep, the values of all that match. `trie` is changed only here. */
-  constructor(topicsMax: number, resultOf: (values: V[]) => R, trie: Trie<V> = new FilterTrie()) {
+  constructor(
+    topicsMax: number,
+    resultOf: (values: V[]) => R,
+    trie: Trie<V> = new FilterTrie(),
+    counters?: CachedTrieCounters,
+  ) {
+    this.#counters = counters;
     this.#trie = trie;
     this.#topicsMax = topicsMax;
     this.#resultOf = resultOf;
@@ -103,7 +112,7 @@ export class CachedTrie<V, R extends object> {
     this.#hits.missed();
     const shared = this.#search(topic);
     if (topic.length <= rememberedTopicMax) {
-      if (this.#topics.size >= this.#topicsMax) this.#topics.clear();
+      if (this.#topics.size >= this.#topicsMax) this.#forgetTopics();
       this.#topics.set(topic, { shared, version: this.version });
     }
     return shared.result as R;
@@ -180,7 +189,13 @@ export class CachedTrie<V, R extends object> {
     Object.assign(shared, createShared(undefined, undefined));
   }
 
+  #forgetTopics(): void {
+    if (this.#counters !== undefined) this.#counters.topicCacheFull++;
+    this.#topics.clear();
+  }
+
   #forgetAll(): void {
+    if (this.#counters !== undefined) this.#counters.matchesForgotten++;
     // Who has kept a result asks again: it would not be the one that other topics share.
     this.#versions.changedAll();
     this.#topics.clear();

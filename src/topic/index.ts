@@ -1,6 +1,6 @@
 // The face of the topic room.
 
-export { CachedTrie } from "./cached-trie.ts";
+export { CachedTrie, type CachedTrieCounters } from "./cached-trie.ts";
 export * from "./errors.ts";
 export {
   covers,

@@ -158,3 +158,14 @@ test("filters that have a revision are bounded, and one that was forgotten misse
   shard.write("retained/b/first", "m");
   expect(revisions.of("+/first")).not.toBe(before);
 });
+
+test("filters and shapes beyond their bounds are counted", () => {
+  const counters = { retainedFiltersFull: 0, retainedShapesFull: 0 };
+  const revisions = new RetainedRevisions(new PagedRows(), counters);
+  for (let n = 0; n <= 16_384; n++) revisions.of(`a/${n}/#`);
+  expect(counters).toEqual({ retainedFiltersFull: 1, retainedShapesFull: 0 });
+  for (let n = 1; n <= 32; n++) {
+    revisions.of([...n.toString(2).padStart(6, "0")].join("/").replaceAll("1", "+"));
+  }
+  expect(counters).toEqual({ retainedFiltersFull: 1, retainedShapesFull: 1 });
+});

@@ -138,3 +138,13 @@ test("many topics that do come again are all remembered in the end", () => {
   for (let n = 0; n < 20 * 12_001; n++) trie.match(`t/${n % 12_001}`);
   expect(trie.cachedCount).toBe(12_001);
 });
+
+test("each time that topics or lists are forgotten at their brim is counted", () => {
+  const counters = { topicCacheFull: 0, matchesForgotten: 0 };
+  const trie = new CachedTrie(2, (values: number[]) => values, undefined, counters);
+  for (const topic of ["a", "b", "a", "c"]) trie.match(topic);
+  expect(counters).toEqual({ topicCacheFull: 1, matchesForgotten: 0 });
+  for (let n = 0; n < 20; n++) trie.add(parseTopicFilter(`t/${n}`), n);
+  for (let n = 0; n < 20; n++) trie.match(`t/${n}`);
+  expect(counters.matchesForgotten).toBe(1);
+});
