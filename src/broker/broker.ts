@@ -39,10 +39,12 @@ import type { Hooks } from "./hooks/types.ts";
 import { LimitedLog } from "./limited-log.ts";
 import { Admission } from "./limits/admission.ts";
 import { Flapping } from "./limits/flapping.ts";
+import { Openings } from "./limits/openings.ts";
 import { Overload } from "./limits/overload.ts";
 import { type ListenerTerms, openTerms } from "./listener-terms.ts";
 import { LiveTrie } from "./live-subscriptions.ts";
 import { Moves, type References } from "./moves.ts";
+import { OutboundTotal } from "./outbound-total.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
@@ -133,7 +135,7 @@ export class Broker implements ConnectionOwner {
     const service = rightsSource && new RightsService(rightsSource, { clock, counters, log });
     const rights = new Rights(access, settings, service);
     this.rights = rights;
-    const live = new LiveTrie(settings.topicCacheMax);
+    const live = new LiveTrie(settings.topicCacheMax, counters);
     this.#live = live;
     const { storeQos0, serverReference } = settings;
     const { references } = components;
@@ -172,7 +174,9 @@ export class Broker implements ConnectionOwner {
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
     const runs = new RunReader();
-    const turn = new WriteTurn(clock, createChunkPool(), counters, () => peers?.flush());
+    const total = new OutboundTotal(settings.outboundTotalBytesMax, { clock, counters, log });
+    const pool = createChunkPool();
+    const turn = new WriteTurn({ clock, pool, total, counters }, () => peers?.flush());
     const sessions = this.sessions;
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
@@ -208,6 +212,7 @@ export class Broker implements ConnectionOwner {
       path,
       sessions,
       flapping,
+      openings: new Openings(settings.connectionsMax),
       isSheddingQos0,
       hooks,
       sys,
@@ -295,6 +300,11 @@ export class Broker implements ConnectionOwner {
 
   counts(): { readonly connections: number; readonly liveFilters: number } {
     return { connections: this.#connections.size, liveFilters: this.#live.filterCount };
+  }
+
+  /** Of all outbound buffers, as `outboundTotalBytesMax` counts. */
+  get outboundBytes(): number {
+    return this.#parts.turn.total.sizeBytes;
   }
 
   /** Connected clients, for the operator. */

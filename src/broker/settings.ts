@@ -26,6 +26,8 @@ export type BrokerSettings = {
   readonly storeQos0: boolean;
   /** Bytes queued to one connection; at the brim QoS 0 is dropped, other messages wait. */
   readonly outboundBufferBytesMax: number;
+  /** The same of all together; from half of it on, connections that have stalled are cut. */
+  readonly outboundTotalBytesMax: number;
   /** Bytes of one client's publishes that are not finished; beyond it is not read. */
   readonly publishBytesMax: number;
   /** The same as a count: clients before MQTT 5 know no Receive Maximum. */
@@ -34,7 +36,7 @@ export type BrokerSettings = {
   readonly subscribesMax: number;
   /** Connections at once, whatever their state; beyond they are closed at once. */
   readonly connectionsMax: number;
-  /** Connections of one address that have not been accepted yet; beyond they are closed. */
+  /** Connections of one address that have not logged in yet; beyond they are closed. */
   readonly preAuthSocketsPerAddress: number;
   /** Connections of one address, whatever their state; beyond they are closed at once. */
   readonly connectionsPerAddressMax: number;
@@ -52,7 +54,7 @@ export type BrokerSettings = {
   readonly throttle: ThrottleSettings;
   /** Takeovers of one client id that are told, and slowed down. */
   readonly flapping: FlappingSettings;
-  /** How long the CONNECT of an id that flaps waits. */
+  /** How long the CONNECT of an id that flaps waits behind its login. */
   readonly flappingDelayMs: number;
   /** Clients that take less than they can say. */
   readonly devices: readonly DeviceProfile[];
@@ -93,6 +95,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   connectWaitMs: 15_000,
   storeQos0: false,
   outboundBufferBytesMax: 4 * 1024 * 1024,
+  outboundTotalBytesMax: 512 * 1024 * 1024,
   publishBytesMax: 4 * 1024 * 1024,
   publishesMax: 2000,
   subscribesMax: 100,
