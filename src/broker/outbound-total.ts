@@ -46,14 +46,14 @@ export class OutboundTotal {
     this.#parts = parts;
   }
 
-  get #isCrowded(): boolean {
+  #isCrowded(): boolean {
     return this.sizeBytes >= this.#bytesMax / 2;
   }
 
   /** Whether it may hold more than its own. The last message may pass the total. */
   admits(holder: Holder): boolean {
     const isBusy = holder.busySinceMs !== undefined;
-    if (isBusy ? !this.#isCrowded : this.sizeBytes < this.#bytesMax) return true;
+    if (isBusy ? !this.#isCrowded() : this.sizeBytes < this.#bytesMax) return true;
     this.#parts.counters.outboundTotalFull++;
     // A busy one asks again when its network has taken the write.
     if (!isBusy) this.#waiting.add(holder);
@@ -92,9 +92,9 @@ export class OutboundTotal {
   }
 
   #lookLater(): void {
-    if (!this.#isCrowded) return;
+    if (!this.#isCrowded()) return;
     this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
-      if (this.#isCrowded) this.#cutStalled();
+      if (this.#isCrowded()) this.#cutStalled();
       this.#cancelLook = undefined;
       this.#lookLater();
     });

@@ -141,18 +141,18 @@ export class ConnectionOutput implements Holder {
   }
 
   #takeFromTotal(sizeBytes: number): boolean {
-    if (this.#heldBytes + sizeBytes <= ownBytesMax) return true;
+    if (this.#heldBytes() + sizeBytes <= ownBytesMax) return true;
     if (!this.#turn.total.admits(this)) return false;
     this.#count(sizeBytes);
     return true;
   }
 
-  get #heldBytes(): number {
+  #heldBytes(): number {
     return this.buffer.pendingBytes + this.#lentBytes;
   }
 
   #count(comingBytes: number): void {
-    const sizeBytes = this.#heldBytes + comingBytes;
+    const sizeBytes = this.#heldBytes() + comingBytes;
     const counts = sizeBytes > ownBytesMax && !this.#isClosed;
     this.#turn.total.count(this, counts ? sizeBytes : 0);
   }

@@ -295,13 +295,13 @@ class SocketClient implements MqttClient {
     if (protocol === undefined || this.#lost !== undefined || this.#isEnding) return;
     for (let task = this.#waiting[0]; task !== undefined; task = this.#waiting[0]) {
       const { message } = task;
-      if (message.qos > 0 ? !protocol.hasRoom : this.#unsentBytes > unsentBytesMax) return;
+      if (message.qos > 0 ? !protocol.hasRoom : this.#unsentBytes() > unsentBytesMax) return;
       this.#waiting.shift();
       this.#send(protocol, task);
     }
   }
 
-  get #unsentBytes(): number {
+  #unsentBytes(): number {
     return this.#output.pendingBytes + (this.#connection?.unsentBytes ?? 0);
   }
 

@@ -124,7 +124,7 @@ export class Forwarder implements ShardFronts {
     }
   }
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.clock.elapsedMs();
   }
 
@@ -137,12 +137,12 @@ export class Forwarder implements ShardFronts {
       awaits: (timeUs: number) => replica.whenApplied(timeUs, () => queue.land()),
     };
     const queue = new ForwardQueue({ shard, name }, send, place, this.#settings);
-    queue.setLeader(peers.leaderOf(shard), this.#nowMs);
+    queue.setLeader(peers.leaderOf(shard), this.#nowMs());
     this.#places.set(shard, { replica, queue, calls });
     return (request, done) => {
       if (this.#isClosed || !this.#places.has(shard)) return done(storeErrors.closed(), 0, 0);
-      queue.setLeader(peers.leaderOf(shard), this.#nowMs);
-      queue.ask(request, this.#nowMs, (error, timeUs, refusal) => {
+      queue.setLeader(peers.leaderOf(shard), this.#nowMs());
+      queue.ask(request, this.#nowMs(), (error, timeUs, refusal) => {
         replica.callSafely(() => done(error, timeUs, refusal));
       });
     };
@@ -183,7 +183,7 @@ export class Forwarder implements ShardFronts {
       case "returned":
         return calls?.returned(message);
       default:
-        return queue.receive(message, this.#nowMs);
+        return queue.receive(message, this.#nowMs());
     }
   }
 
@@ -265,8 +265,8 @@ export class Forwarder implements ShardFronts {
   #plan(): void {
     this.#cancel = this.#parts.clock.schedule(tickMs, () => {
       for (const [shard, { queue, calls }] of this.#places) {
-        queue.setLeader(this.#parts.peers.leaderOf(shard), this.#nowMs);
-        queue.tick(this.#nowMs);
+        queue.setLeader(this.#parts.peers.leaderOf(shard), this.#nowMs());
+        queue.tick(this.#nowMs());
         calls?.tick();
       }
       this.#plan();

@@ -88,7 +88,7 @@ export class ForwardedLog implements LogFront {
     owner.ids.delete(packetId);
     const asked: ShardRequest = { kind: "release", item };
     this.#parts.ask(asked, (lost, _, why) => {
-      done(this.#isDropped ? undefined : (lost ?? errorOf(why, asked)), why === refusals.none);
+      done(this.#isDropped() ? undefined : (lost ?? errorOf(why, asked)), why === refusals.none);
     });
   }
 
@@ -177,7 +177,7 @@ export class ForwardedLog implements LogFront {
     await this.#ask({ kind: "release_hold", name });
   }
 
-  get #isDropped(): boolean {
+  #isDropped(): boolean {
     return this.#parts.replica.failure?.code === "STORE_DATABASE_DROPPED";
   }
 
@@ -186,7 +186,7 @@ export class ForwardedLog implements LogFront {
     try {
       await work;
     } catch (error) {
-      if (!this.#isDropped) throw error;
+      if (!this.#isDropped()) throw error;
     }
   }
 

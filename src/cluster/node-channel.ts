@@ -201,7 +201,7 @@ export class MemberChannel implements NodeChannel {
 
   // ---------------------------------------------------------------- links
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.clock.elapsedMs();
   }
 
@@ -209,7 +209,7 @@ export class MemberChannel implements NodeChannel {
     const known = this.#peers.get(node);
     if (known !== undefined) return known;
     const link = { link: 1, parts: 0, sentBytes: 0, takenBytes: 0, isHeard: false };
-    const made = { node, ...link, heard: undefined, heardAtMs: this.#nowMs, isReached: false };
+    const made = { node, ...link, heard: undefined, heardAtMs: this.#nowMs(), isReached: false };
     this.#peers.set(node, made);
     return made;
   }
@@ -219,7 +219,7 @@ export class MemberChannel implements NodeChannel {
     const { beatMs, silentMsMax } = this.#settings;
     const wanted = new Set(members().filter((node) => node !== this.node));
     for (const peer of this.#peers.values()) {
-      const isSilent = this.#nowMs - peer.heardAtMs > silentMsMax;
+      const isSilent = this.#nowMs() - peer.heardAtMs > silentMsMax;
       if (peer.isReached && (isSilent || !wanted.has(peer.node))) this.#lose(peer);
     }
     for (const node of wanted) this.#sendBeat(this.#peer(node));
@@ -235,7 +235,7 @@ export class MemberChannel implements NodeChannel {
   }
 
   #onBeat(peer: Peer, { own, parts, heard }: ChannelNote & { kind: "beat" }): void {
-    peer.heardAtMs = this.#nowMs;
+    peer.heardAtMs = this.#nowMs();
     const { isReached, link, heard: before } = peer;
     if (before?.start !== own.start || before.link !== own.link) {
       this.#lose(peer);
@@ -338,7 +338,7 @@ export class MemberChannel implements NodeChannel {
       return;
     }
     // On a slow link beats wait behind a long word.
-    peer.heardAtMs = this.#nowMs;
+    peer.heardAtMs = this.#nowMs();
     if (isLast) this.#onLetter(peer, Buffer.concat(heard.pieces.splice(0)));
     if (heard.bytes - heard.toldBytes > this.#settings.windowBytesMax / 4) this.#sendBeat(peer);
   }

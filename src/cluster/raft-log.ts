@@ -198,7 +198,7 @@ export class RaftLog implements ShardLog, StateMachine {
   release(index: number): void {
     this.#releasedIndex = Math.max(this.#releasedIndex, index);
     this.#bytes.release(index);
-    this.#kept.checkpointed(index, this.#nowMs);
+    this.#kept.checkpointed(index, this.#nowMs());
     this.#takeSnapshot();
   }
 
@@ -377,7 +377,7 @@ export class RaftLog implements ShardLog, StateMachine {
     const cutIndex =
       extent === "all" || this.#isAlone(group) || group.status().repairing
         ? this.#releasedIndex
-        : this.#kept.cutIndex(this.#nowMs);
+        : this.#kept.cutIndex(this.#nowMs());
     const index = Math.min(cutIndex, this.#releasedIndex, group.appliedIndex, this.#takenIndex);
     if (index <= group.snapshotIndex) return;
     this.#fences = this.#fencesFrom(group.snapshotIndex);
@@ -385,7 +385,7 @@ export class RaftLog implements ShardLog, StateMachine {
     group.snapshotAt(index);
   }
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.clock.elapsedMs();
   }
 

@@ -188,7 +188,7 @@ export class RosterClient {
   async spoken(nodes: readonly number[]): Promise<Map<number, Spoken>> {
     const found = new Map<number, Spoken>();
     const ask = async (node: number): Promise<void> => {
-      const said = node === this.group.node ? this.#spoken : await this.#askSpoken(node);
+      const said = node === this.group.node ? this.#spoken() : await this.#askSpoken(node);
       if (said !== undefined) found.set(node, said);
     };
     await Promise.all(nodes.map(ask));
@@ -305,7 +305,7 @@ export class RosterClient {
     return { node, kind: note.what };
   }
 
-  get #spoken(): Spoken {
+  #spoken(): Spoken {
     return { ...this.versions, inForce: this.roster.version };
   }
 
@@ -352,7 +352,7 @@ export class RosterClient {
       if (kind === undefined) return; // an answer would be a question
       this.#tell(from, { ...note, what: kind });
     } else if (note.kind === "speaks" && note.spoken === undefined) {
-      this.#tell(from, { ...note, spoken: this.#spoken });
+      this.#tell(from, { ...note, spoken: this.#spoken() });
     } else if (note.kind === "ready" && note.isReady === undefined) {
       this.#tell(from, { ...note, isReady: this.#isReady });
     } else if (note.kind === "leads" && note.groups === undefined) {

@@ -30,7 +30,7 @@ export class FillPace {
   noteFlush(usedShare: number): void {
     this.#usedShare = usedShare;
     this.#isBusy = true;
-    if (!this.#isAhead) this.#endPause?.();
+    if (!this.#isAhead()) this.#endPause?.();
   }
 
   /** No more pauses. */
@@ -42,14 +42,14 @@ export class FillPace {
   /** Resolves when the step behind this share of the segment is due. */
   async due(filledShare: number): Promise<void> {
     this.#filledShare = filledShare;
-    while (this.#isBusy && this.#isAhead && !this.#isHurried) {
+    while (this.#isBusy && this.#isAhead() && !this.#isHurried) {
       this.#isBusy = false;
       await this.#pause();
       this.#endPause = undefined;
     }
   }
 
-  get #isAhead(): boolean {
+  #isAhead(): boolean {
     return this.#filledShare > lead * this.#usedShare;
   }
 

@@ -109,7 +109,7 @@ export class DurableSubscriptions {
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     if (!this.#context.store.isShared) return this.#subscribe(subscriptions);
     return this.#inTurn(async () => {
-      await reachLogs(this.#barrierParts);
+      await reachLogs(this.#barrierParts());
       this.#throwIfStopped();
       const before = subscriptions.map(({ filter }) => this.#wanted.get(filter));
       const results = await this.#subscribe(subscriptions);
@@ -132,7 +132,7 @@ export class DurableSubscriptions {
     return turn;
   }
 
-  get #barrierParts(): BarrierParts {
+  #barrierParts(): BarrierParts {
     const { store, clock } = this.#context;
     return { store, clock, throwIfStopped: () => this.#throwIfStopped() };
   }
@@ -330,7 +330,7 @@ export class DurableSubscriptions {
 
   async #startJobs(changes: readonly Change[]): Promise<void> {
     if (!changes.some(({ filter, after }) => after !== undefined && this.#jobs.has(filter))) return;
-    await Promise.all([reachStates(this.#barrierParts), reachLogs(this.#barrierParts)]);
+    await Promise.all([reachStates(this.#barrierParts()), reachLogs(this.#barrierParts())]);
     this.#noteStarts(changes);
   }
 

@@ -302,7 +302,7 @@ export class Databases {
 
   /** Goes on removing what a process before this one has not finished. */
   async resumeRemovals(): Promise<void> {
-    for (const record of await readCatalogue(this.#meta)) {
+    for (const record of await readCatalogue(this.#meta())) {
       if (record.isDropped) this.#removeSoon(record);
     }
   }
@@ -319,7 +319,7 @@ export class Databases {
     const removal = this.removalOf(spec.name);
     if (removal !== undefined) return removal.then(() => this.create(spec));
     return this.#change(async () => {
-      const record = await createDatabase(this.#meta, spec);
+      const record = await createDatabase(this.#meta(), spec);
       if (record.layout === "log") this.announce(record);
       let covered: Promise<void> | undefined;
       const database = await this.open(record, (entered) => {
@@ -340,7 +340,7 @@ export class Databases {
     return this.#change(async () => {
       const database = this.get(name);
       const record = alterRecord(database.record, change);
-      await putDatabase(this.#meta, record);
+      await putDatabase(this.#meta(), record);
       const isLaidOutAnew =
         JSON.stringify(record.layoutOptions) !== JSON.stringify(database.record.layoutOptions);
       this.follow(database, record);
@@ -360,7 +360,7 @@ export class Databases {
       checkMeant(database.record, shard);
       if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
       const record = { ...database.record, isDropped: true };
-      await putDatabase(this.#meta, record);
+      await putDatabase(this.#meta(), record);
       this.retire(database);
       await this.release(database);
       this.#removeSoon(record);
@@ -410,7 +410,7 @@ export class Databases {
     for (const { closer } of [...this.#open.values()].reverse()) await closer.close();
   }
 
-  get #meta(): CatalogueRows {
+  #meta(): CatalogueRows {
     return this.#parts.catalogue ?? this.mapShard("meta", "");
   }
 
@@ -424,7 +424,7 @@ export class Databases {
   async #takeBack(record: DatabaseRecord): Promise<void> {
     for (const number of record.shards) this.#parts.interest.removeShard(number);
     const dropped = { ...record, isDropped: true };
-    await putDatabase(this.#meta, dropped);
+    await putDatabase(this.#meta(), dropped);
     this.#removeSoon(dropped);
   }
 
@@ -446,7 +446,7 @@ export class Databases {
         this.#parts.log.forget(number);
         await opener.remove(record.name, number);
       }
-      await forgetDatabase(this.#meta, record.name);
+      await forgetDatabase(this.#meta(), record.name);
     });
   }
 }

@@ -106,13 +106,17 @@ export class ShardOpener {
     try {
       const dir = await this.#makeDir(database.name, number);
       const store = await this.#openStore(dir, number, closer);
-      const { kv, damage, copy, left, folder } = await openMapStore(dir, store, this.#mendParts);
+      const { kv, damage, copy, left, folder } = await openMapStore(dir, store, this.#mendParts());
       const isLocal = this.#parts.shardLogs === undefined;
       const knownIndex = typeof copy === "string" ? 0 : copy.index;
       if (isLocal) {
         const log = this.#makeLocalLog(dir, number);
-        await rebuildMapStore({ ...this.#mendParts, dir, store, log }, kv);
-      } else if (damage !== undefined && knownIndex !== store.checkpoint.index && this.#hasOthers) {
+        await rebuildMapStore({ ...this.#mendParts(), dir, store, log }, kv);
+      } else if (
+        damage !== undefined &&
+        knownIndex !== store.checkpoint.index &&
+        this.#hasOthers()
+      ) {
         // What is left of it would differ from the other replicas.
         await kv.close();
         throw storeErrors.replicaDamaged({ dir, reason: damage.reason });
@@ -120,19 +124,19 @@ export class ShardOpener {
       const makeSlab = (opened: DurableKv, found?: LeftCopy): MapSlab =>
         new MapSlab(
           opened,
-          this.#mendParts.clock,
+          this.#mendParts().clock,
           this.#parts.slabCounters,
           (deltaBytes) => member.rowsChanged(deltaBytes),
-          new MapCopier({ dir, ...this.#mendParts }, this.#parts.mapCopySizes, found),
+          new MapCopier({ dir, ...this.#mendParts() }, this.#parts.mapCopySizes, found),
         );
       let place = folder;
       const stage: StageMap = async (source) => {
         const { phase } = this.#parts;
         const own = map.supply(store);
-        const staged = await stageMap(source, { dir, store, own, phase, kv: this.#mendParts });
+        const staged = await stageMap(source, { dir, store, own, phase, kv: this.#mendParts() });
         const settle = async (): Promise<void> => {
           place = staged.folder;
-          await removeMaps(dir, place, this.#mendParts);
+          await removeMaps(dir, place, this.#mendParts());
         };
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };
@@ -154,7 +158,7 @@ export class ShardOpener {
         this.#parts.logger.error("store.map_mended", { ...fields, fromIndex, isComplete });
       }
       if (damage !== undefined || copy === "damaged" || store.isMended) await proveAgain(shard);
-      if (damage !== undefined) await endMending(kv.path, this.#mendParts);
+      if (damage !== undefined) await endMending(kv.path, this.#mendParts());
       const size = remembered(
         async () => (await this.#sizeOf(dir, place)) + (await this.#besideBytes(dir)),
       );
@@ -176,7 +180,7 @@ export class ShardOpener {
       const store = await this.#openStore(dir, number, closer);
       if (this.#parts.shardLogs === undefined) {
         const log = this.#makeLocalLog(dir, number);
-        await rebuildLogStore({ ...this.#mendParts, dir, store, log });
+        await rebuildLogStore({ ...this.#mendParts(), dir, store, log });
       }
       const log = await this.#recoverLog(dir, store, context, closer);
       const size = remembered(
@@ -211,7 +215,7 @@ export class ShardOpener {
       if (parseFolderName(entry.name) === undefined) continue;
       for (const name of storeNames) await kv.destroy(joinPath(dir, entry.name, name));
     }
-    await removeMaps(dir, undefined, this.#mendParts);
+    await removeMaps(dir, undefined, this.#mendParts());
     await kv.destroy(joinPath(dir, "store"));
     await disk.removeDir(dir);
     await disk.syncDir(joinPath(this.#parts.dir, database));
@@ -227,10 +231,10 @@ export class ShardOpener {
     await interest.load(ordinal, store);
     const load = (): Promise<LogState> => this.#loadLog(dir, store, context, () => log);
     const { phase } = this.#parts;
-    const place = { dir, store, phase, kv: this.#mendParts };
-    const mayWait = (): boolean => this.#hasOthers && log.shard.failure === undefined;
+    const place = { dir, store, phase, kv: this.#mendParts() };
+    const mayWait = (): boolean => this.#hasOthers() && log.shard.failure === undefined;
     const onWaiting = (is: boolean) => this.#parts.shardLogs?.noteWaiting?.(store.shard, is);
-    const withRoom = createRoomWait({ dir, ...this.#mendParts, mayWait, onWaiting });
+    const withRoom = createRoomWait({ dir, ...this.#mendParts(), mayWait, onWaiting });
     const log: LogShard = new LogShard({
       ordinal,
       interest,
@@ -282,12 +286,12 @@ export class ShardOpener {
         logger,
         phase,
         kv: {
-          ...this.#mendParts,
-          hasOthers: this.#hasOthers,
+          ...this.#mendParts(),
+          hasOthers: this.#hasOthers(),
           refuse: (reason) => this.#refuse(dir, reason),
         },
         whenCopied: (run) => store.whenCopied(run),
-        staged: () => stagedFolders({ dir, ...this.#mendParts }, store.checkpoint.index),
+        staged: () => stagedFolders({ dir, ...this.#mendParts() }, store.checkpoint.index),
         logged: async (visit) => {
           // Entries of a replicated log are judged by their fences, which are not known here.
           if (shardLogs === undefined) await visitLogged(wal, store.shard, logger, visit);
@@ -321,24 +325,24 @@ export class ShardOpener {
   }
 
   async #openStore(dir: string, number: ShardNumber, closer: Closer): Promise<ShardStore> {
-    const parts = { ...this.#mendParts, hasOthers: this.#hasOthers };
+    const parts = { ...this.#mendParts(), hasOthers: this.#hasOthers() };
     return closer.own(await openShardStore(dir, number, parts));
   }
 
   /** Its readers would miss what others have, and who copies from it would. */
   async #refuse(dir: string, reason: string): Promise<void> {
-    if (!this.#hasOthers) return;
+    if (!this.#hasOthers()) return;
     const error = storeErrors.replicaDamaged({ dir, reason });
-    const marking = markDamaged(joinPath(dir, "store"), this.#mendParts);
+    const marking = markDamaged(joinPath(dir, "store"), this.#mendParts());
     await marking.finally(() => this.#parts.onFailure(error));
     throw error;
   }
 
-  get #hasOthers(): boolean {
+  #hasOthers(): boolean {
     return this.#parts.shardLogs?.hasOthers === true;
   }
 
-  get #mendParts(): MendParts {
+  #mendParts(): MendParts {
     const { kv, clock, logger, disk, quarantineDir } = this.#parts;
     return { driver: kv, clock, logger, disk, quarantineDir };
   }
@@ -363,7 +367,7 @@ export class ShardOpener {
 
   #makeLocalLog(dir: string, number: ShardNumber, epoch = (): number => 0): LocalLog {
     const { log, logger } = this.#parts;
-    const backlogs = new Backlogs({ dir, ...this.#mendParts });
+    const backlogs = new Backlogs({ dir, ...this.#mendParts() });
     return new LocalLog(number, { log, logger, backlogs, sender: this.#sender, epoch });
   }
 

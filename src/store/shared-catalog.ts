@@ -82,7 +82,7 @@ export class SharedCatalogue {
 
   /** What is to be open, as far as this replica knows. */
   async read(): Promise<DatabaseRecord[]> {
-    return this.#admit(await readCatalogue(this.#meta));
+    return this.#admit(await readCatalogue(this.#meta()));
   }
 
   /**
@@ -91,9 +91,9 @@ export class SharedCatalogue {
    */
   async ensure(spec: DatabaseSpec): Promise<void> {
     const find = async () =>
-      (await readCatalogue(this.#meta)).find(({ name }) => name === spec.name);
+      (await readCatalogue(this.#meta())).find(({ name }) => name === spec.name);
     if (isAsWanted(await find(), spec)) return;
-    await this.#meta.barrier();
+    await this.#meta().barrier();
     const found = await find();
     if (found === undefined || found.isDropped) return this.#make(spec);
     if (isSame(fitDatabase(found, spec), found)) return;
@@ -107,7 +107,7 @@ export class SharedCatalogue {
       this.#exchanges++;
       void this.#untilCurrent(() => undefined);
     };
-    this.#unwatch = this.#meta.watch(cataloguePrefix, { applied, replaced });
+    this.#unwatch = this.#meta().watch(cataloguePrefix, { applied, replaced });
     void this.#untilCurrent(onCurrent);
   }
 
@@ -131,7 +131,7 @@ export class SharedCatalogue {
   async create(spec: DatabaseSpec): Promise<OpenDatabase> {
     const { databases, replicas } = this.#parts;
     await this.#beforeChange();
-    await createDatabase(this.#meta, spec, await replicas.origin());
+    await createDatabase(this.#meta(), spec, await replicas.origin());
     await this.#settled();
     return databases.get(spec.name);
   }
@@ -140,7 +140,7 @@ export class SharedCatalogue {
   async alter(name: string, change: DatabaseChange): Promise<OpenDatabase> {
     await this.#beforeChange();
     const spec = { ...change, name };
-    const before = await replaceDatabase(this.#meta, name, (record) => fitDatabase(record, spec));
+    const before = await replaceDatabase(this.#meta(), name, (record) => fitDatabase(record, spec));
     await this.#settled();
     const database = this.#parts.databases.get(name);
     if (!isSame(before.layoutOptions, database.record.layoutOptions)) {
@@ -152,7 +152,7 @@ export class SharedCatalogue {
   async drop(name: string, shard?: ShardNumber): Promise<void> {
     if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
     await this.#beforeChange();
-    await replaceDatabase(this.#meta, name, (record) => void checkMeant(record, shard));
+    await replaceDatabase(this.#meta(), name, (record) => void checkMeant(record, shard));
     await this.#following;
   }
 
@@ -163,14 +163,14 @@ export class SharedCatalogue {
     await this.#following;
   }
 
-  get #meta(): MapShard {
+  #meta(): MapShard {
     return this.#parts.databases.mapShard("meta", "");
   }
 
   /** A barrier of `meta`, behind which its rows are one state. */
   async #pass(): Promise<void> {
     const exchanges = this.#exchanges;
-    await this.#meta.barrier();
+    await this.#meta().barrier();
     if (exchanges !== this.#exchanges) return this.#pass();
     if (this.#passed === exchanges || this.#unwatch === undefined) return;
     this.#passed = exchanges;
@@ -193,7 +193,7 @@ export class SharedCatalogue {
     // Nodes that do not follow begin every shard with the first members of the cluster.
     const origin = (await replicas.refusal()) === undefined ? await replicas.origin() : undefined;
     try {
-      await createDatabase(this.#meta, spec, origin);
+      await createDatabase(this.#meta(), spec, origin);
     } catch (error) {
       if (!isCodedError(error, "STORE_DATABASE_EXISTS")) throw error;
       await this.ensure(spec); // another node was sooner
@@ -248,7 +248,7 @@ export class SharedCatalogue {
     const passed = this.#passed;
     const { next, records } = await this.#look();
     if (passed !== this.#exchanges) return;
-    const live = new Set([this.#meta.number, ...records.flatMap(({ shards }) => shards)]);
+    const live = new Set([this.#meta().number, ...records.flatMap(({ shards }) => shards)]);
     const isGone = (shard: ShardNumber): boolean => shard < next && !live.has(shard);
     const gone = databases.list.filter(({ record }) => record.shards.some(isGone));
     for (const database of gone) databases.retire(database);
@@ -270,8 +270,8 @@ export class SharedCatalogue {
   async #look(): Promise<{ next: ShardNumber; records: DatabaseRecord[] }> {
     for (let attempt = 1; ; attempt++) {
       try {
-        const next = await readNextShard(this.#meta);
-        return { next, records: await readCatalogue(this.#meta) };
+        const next = await readNextShard(this.#meta());
+        return { next, records: await readCatalogue(this.#meta()) };
       } catch (error) {
         if (attempt >= readAttemptsMax || this.#isClosed) throw error;
         await sleep(this.#parts.clock, retryMs);

@@ -242,7 +242,7 @@ export class LocalStore implements Store {
   async openMaps(): Promise<void> {
     const { shards, stateShards = shards, retention, topics, databases } = this.#settings;
     await this.#databases.open(metaDatabase);
-    const catalogue = this.#catalogue;
+    const catalogue = this.#catalogue();
     await this.#databases.resumeRemovals();
     await this.#ensure(catalogue, { name: "state", layout: "map", shards: stateShards });
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;
@@ -260,7 +260,7 @@ export class LocalStore implements Store {
     }
   }
 
-  get #catalogue(): CatalogueRows {
+  #catalogue(): CatalogueRows {
     const { maps } = this.#databases.get("meta");
     return this.#components.catalogue ?? assertPresent(maps[0], "meta has one shard");
   }
@@ -285,7 +285,7 @@ export class LocalStore implements Store {
   }
 
   async start(): Promise<void> {
-    const catalogue = this.#catalogue;
+    const catalogue = this.#catalogue();
     // What another node has made since is opened by following.
     const records = this.#shared === undefined ? await readCatalogue(catalogue) : this.#announced;
     const opened = await Promise.allSettled(
@@ -341,7 +341,7 @@ export class LocalStore implements Store {
   }
 
   get refusal(): CodedError | undefined {
-    return this.#failure ?? this.#homeGroup.gate.refusal;
+    return this.#failure ?? this.#homeGroup().gate.refusal;
   }
 
   get growthRefusal(): CodedError | undefined {
@@ -450,7 +450,7 @@ export class LocalStore implements Store {
   onceWritable(listener: () => void, topic?: string): Cancel {
     const databases = this.#databases;
     const open = topic === undefined ? databases.find(defaultDatabase) : databases.byTopic(topic);
-    return (open?.member ?? this.#homeGroup.gate).onceWritable(listener);
+    return (open?.member ?? this.#homeGroup().gate).onceWritable(listener);
   }
 
   /** Who says up to where the sessions have everything: asked near a quota. */
@@ -540,7 +540,7 @@ export class LocalStore implements Store {
 
   // -------------------------------------------------------------- inside
 
-  get #homeGroup(): Group {
+  #homeGroup(): Group {
     return this.#databases.find(defaultDatabase)?.group ?? this.#groups.of(defaultDatabase);
   }
 

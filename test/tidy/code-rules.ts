@@ -137,6 +137,17 @@ export function spreadsRule(tree: FileTree): Fault[] {
   );
 }
 
+/** Each use of `get #x()` is a call into the runtime (docs/decisions/053-shapes.md). */
+export function gettersRule(tree: FileTree): Fault[] {
+  const message = "a private getter: make it a method";
+  return codeIn(tree, "src").flatMap((path) =>
+    (tree.get(path) ?? "")
+      .split("\n")
+      .flatMap((text, index) => (/^\s*get #/.test(text) ? [index + 1] : []))
+      .map((line) => ({ rule: "getters", path, line, message })),
+  );
+}
+
 export function sizesRule(tree: FileTree): Fault[] {
   const faults: Fault[] = [];
   for (const path of ["src", "test", "scripts"].flatMap((folder) => codeIn(tree, folder))) {

@@ -144,6 +144,9 @@ const planted: Record<RuleName, Record<string, Record<string, string | null>>> =
       "src/kv/kv.ts": `${head}export const a = { ...{ b: 1 }, c: 2 };\n`,
     },
   },
+  getters: {
+    "a private getter": { "src/kv/kv.ts": `${head}class A {\n  get #b() {}\n}\n` },
+  },
   sizes: {
     "a file of 601 lines": { "src/kv/kv.ts": head + "export {};\n".repeat(599) },
     "a test of 601 lines": { "test/unit/kv/kv.test.ts": head + "export {};\n".repeat(599) },

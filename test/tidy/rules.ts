@@ -23,6 +23,7 @@ export const rules = {
   declarations: code.declarationsRule,
   events: code.eventsRule,
   spreads: code.spreadsRule,
+  getters: code.gettersRule,
   skipped: code.skippedRule,
   markers: code.markersRule,
   versions: project.versionsRule,

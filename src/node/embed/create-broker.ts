@@ -187,9 +187,9 @@ class LocalBroker implements EmbeddedBroker {
     const manual = options.clock === "manual" ? new ManualClock() : undefined;
     this.#manual = manual;
     this.#machine =
-      options.memory === true ? new MemoryMachine(this.#base, options.seed) : undefined;
+      options.memory === true ? new MemoryMachine(this.#base(), options.seed) : undefined;
     this.clock = {
-      wallUs: () => this.#base.wallUs(),
+      wallUs: () => this.#base().wallUs(),
       advance: async (durationMs) => {
         if (manual === undefined) throw nodeErrors.clockNotManual();
         checkArgument("the time of clock.advance", durationMs, durationRule);
@@ -202,25 +202,25 @@ class LocalBroker implements EmbeddedBroker {
     this.failed.catch(() => undefined); // it is for those who look
   }
 
-  get #base(): Clock {
+  #base(): Clock {
     return this.#manual ?? systemClock;
   }
 
-  get #running(): RunningNode {
+  #running(): RunningNode {
     if (this.#node !== undefined) return this.#node;
     throw this.#closed === undefined ? nodeErrors.crashed() : nodeErrors.closed();
   }
 
   get listeners(): readonly BoundListener[] {
-    return this.#running.listeners;
+    return this.#running().listeners;
   }
 
   get admin(): AdminAddress | undefined {
-    return this.#running.admin;
+    return this.#running().admin;
   }
 
   get readyMs(): number {
-    return this.#running.readyMs;
+    return this.#running().readyMs;
   }
 
   get host(): string {
@@ -239,7 +239,7 @@ class LocalBroker implements EmbeddedBroker {
   async start(): Promise<void> {
     const { logger = silentLogger } = this.#options;
     const settings = this.#settings();
-    const process = new MortalProcess({ clock: this.#base, network: nodeNetwork, logger });
+    const process = new MortalProcess({ clock: this.#base(), network: nodeNetwork, logger });
     const components = this.#components(process);
     this.#isPrivate ??=
       this.#machine !== undefined && !settings.admin.enabled && settings.cluster.name === "";
@@ -264,7 +264,7 @@ class LocalBroker implements EmbeddedBroker {
 
   transact: Inside["transact"] = (...args) => this.#inside((inside) => inside.transact(...args));
 
-  history: Inside["history"] = (...args) => this.#running.inside.history(...args);
+  history: Inside["history"] = (...args) => this.#running().inside.history(...args);
 
   on<E extends BrokerEventName>(event: E, listener: BrokerListener<E>): Cancel {
     return this.#events.on(event, listener);
@@ -289,7 +289,7 @@ class LocalBroker implements EmbeddedBroker {
   }
 
   async #inside<T>(call: (inside: Inside) => Promise<T>): Promise<T> {
-    return call(this.#running.inside);
+    return call(this.#running().inside);
   }
 
   async #crash(machine: MemoryMachine): Promise<void> {

@@ -50,7 +50,7 @@ export class WriteWatch {
 
   /** Whether the oldest write has been under way for longer than so many elections. */
   hangsFor(elections: number): boolean {
-    return this.#hangsMs() > elections * this.#patienceMs;
+    return this.#hangsMs() > elections * this.#patienceMs();
   }
 
   /**
@@ -61,7 +61,7 @@ export class WriteWatch {
   tickVotes(): boolean {
     if (this.#flights.holdsVote) {
       const ticksMax = Math.ceil(
-        (votesElectionsMax * this.#patienceMs) / this.#host.settings.tickMs,
+        (votesElectionsMax * this.#patienceMs()) / this.#host.settings.tickMs,
       );
       this.#votesTicks = Math.min(this.#votesTicks + 2, ticksMax);
       return true;
@@ -101,7 +101,7 @@ export class WriteWatch {
     return nodes.find((node) => node > this.#place.node) ?? nodes[0];
   }
 
-  get #patienceMs(): number {
+  #patienceMs(): number {
     const { settings, writePace } = this.#host;
     return Math.max(settings.raft.electionTicks * settings.tickMs, writePace.allowedMs);
   }

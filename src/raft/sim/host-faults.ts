@@ -251,7 +251,7 @@ export class HostFaults {
     this.#restartLater(node, "kill");
   }
 
-  get #mayDamage(): boolean {
+  #mayDamage(): boolean {
     const { length } = this.#nodes;
     if (length < 3) return false;
     // Where a change of membership is under way a majority may hang on any one.
@@ -277,7 +277,7 @@ export class HostFaults {
       this.#rotSlots(node, 1);
       return;
     }
-    if (!this.#mayDamage) return;
+    if (!this.#mayDamage()) return;
     if (name === "meta") {
       this.#rotSlots(node, 2);
       return;

@@ -66,20 +66,20 @@ export class Sweeps {
     // Of somebody who is not seen from here: nothing else would bring it to mind.
     const led = this.#led.get(shard);
     if (led === undefined || this.#absence.sinceMs(owner) === undefined) return;
-    if (led.duesMs.length < duesMax) led.duesMs.push(this.#nowMs + this.#graceMs);
+    if (led.duesMs.length < duesMax) led.duesMs.push(this.#nowMs() + this.#graceMs());
   }
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.context.clock.elapsedMs();
   }
 
-  get #graceMs(): number {
+  #graceMs(): number {
     return this.#parts.context.settings.restartGraceMs;
   }
 
   #look(): void {
     const { context, nodes } = this.#parts;
-    const nowMs = this.#nowMs;
+    const nowMs = this.#nowMs();
     const gone = this.#absence.look(this.#present(), nowMs);
     for (const shard of context.store.stateShards) {
       if (!nodes.leads(shard.number)) {
@@ -93,7 +93,7 @@ export class Sweeps {
         isBusy: false,
       };
       this.#led.set(shard, led);
-      if (gone > 0) led.duesMs.push(nowMs + this.#graceMs);
+      if (gone > 0) led.duesMs.push(nowMs + this.#graceMs());
       if (!led.isBusy) void this.#sweep(shard, led, nowMs);
     }
     this.#cancel = context.clock.schedule(lookMs, () => this.#look());
@@ -101,8 +101,8 @@ export class Sweeps {
 
   /** When those that are away count as gone. */
   #duesMs(): number[] {
-    const dues = [...this.#absence.sinces()].map((sinceMs) => sinceMs + this.#graceMs);
-    return dues.filter((dueMs) => dueMs > this.#nowMs);
+    const dues = [...this.#absence.sinces()].map((sinceMs) => sinceMs + this.#graceMs());
+    return dues.filter((dueMs) => dueMs > this.#nowMs());
   }
 
   #present(): Owner[] {
@@ -117,7 +117,7 @@ export class Sweeps {
   /** Never rejects. */
   async #sweep(shard: MapShard, led: Led, nowMs: number): Promise<void> {
     const { timers, timeline, context } = this.#parts;
-    const isNew = nowMs - led.sinceMs < Math.min(reachMsMax, this.#graceMs / 3);
+    const isNew = nowMs - led.sinceMs < Math.min(reachMsMax, this.#graceMs() / 3);
     const open = led.duesMs.filter((dueMs) => isNew || dueMs > nowMs);
     const isDue = open.length < led.duesMs.length;
     led.duesMs = open;
@@ -150,7 +150,7 @@ export class Sweeps {
   async #adoptWills(shard: MapShard): Promise<void> {
     const { wills, context } = this.#parts;
     const marks = await shard.list(firePrefix, { countMax: marksMax });
-    const leftUs = context.clock.wallUs() - this.#graceMs * 1000;
+    const leftUs = context.clock.wallUs() - this.#graceMs() * 1000;
     const left = marks.filter(({ timeUs }) => timeUs < leftUs);
     if (left.length > 0 && !this.#isStopped) await wills.adopt(left);
   }
@@ -168,8 +168,8 @@ export class Sweeps {
   #lostUs(owner: Owner | undefined): number | undefined {
     const sinceMs = this.#absence.sinceMs(owner);
     if (sinceMs === undefined) return undefined;
-    const goneMs = this.#nowMs - sinceMs;
-    if (goneMs < this.#graceMs) return undefined;
+    const goneMs = this.#nowMs() - sinceMs;
+    if (goneMs < this.#graceMs()) return undefined;
     return this.#parts.timeline.nowUs() - Math.round(goneMs * 1000);
   }
 }

@@ -145,7 +145,7 @@ export class Dealer implements GroupHost {
       (this.#places.get(owner.node) ?? this.#addPlace(owner)).line.look();
     }
     for (const [node, untilMs] of this.#awaitedUntilMs) {
-      if (untilMs > this.#nowMs) continue;
+      if (untilMs > this.#nowMs()) continue;
       this.#awaitedUntilMs.delete(node);
       this.ready();
     }
@@ -323,7 +323,7 @@ export class Dealer implements GroupHost {
   }
 
   #await(node: number): void {
-    this.#awaitedUntilMs.set(node, this.#nowMs + this.#parts.context.settings.restartGraceMs);
+    this.#awaitedUntilMs.set(node, this.#nowMs() + this.#parts.context.settings.restartGraceMs);
   }
 
   #nextRound({ queue, line, forgotten }: Place, isFirst: boolean): Round {
@@ -339,7 +339,7 @@ export class Dealer implements GroupHost {
       queue.delete(open);
       deals.push(deal);
       open.stage = "out";
-      if (open.qos === 2 && binds(open)) open.dueMs = this.#nowMs + bindMs;
+      if (open.qos === 2 && binds(open)) open.dueMs = this.#nowMs() + bindMs;
     }
     const head = { group: this.#name, epoch: this.#epoch, isFirst, figures: this.figures };
     return { forgotten: forgotten.splice(0), deals, ...head };
@@ -430,7 +430,7 @@ export class Dealer implements GroupHost {
     else assignment.back(fate === "sent");
   }
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.context.clock.elapsedMs();
   }
 
@@ -439,12 +439,12 @@ export class Dealer implements GroupHost {
     open.seat = undefined;
     open.stage = "out";
     const graceMs = binds(open) ? 0 : this.#parts.context.settings.restartGraceMs;
-    open.dueMs = Math.min(open.dueMs, this.#nowMs + graceMs);
+    open.dueMs = Math.min(open.dueMs, this.#nowMs() + graceMs);
   }
 
   #lookIntoDue(): void {
     const { counters, logger } = this.#parts.context;
-    const nowMs = this.#nowMs;
+    const nowMs = this.#nowMs();
     const byClient = new Map<string, Open[]>();
     for (const open of this.#open.values()) {
       if (open.stage !== "out" || open.dueMs > nowMs) continue;

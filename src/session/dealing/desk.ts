@@ -149,7 +149,7 @@ export class Desk implements MemberGroup {
     for (const deal of deals) {
       const seat = this.#seats.get(deal.seat);
       if (seat === undefined || seat.isFull) this.#fates.set(deal.ticket, "unsent");
-      else if (seat.waiting.push(deal) === 1) seat.sinceMs = this.#nowMs;
+      else if (seat.waiting.push(deal) === 1) seat.sinceMs = this.#nowMs();
     }
     for (const seat of this.#seats.values()) this.#serve(seat);
     const seats = this.#seatsChanged ? [...this.#seats.values()].map(wordOf) : undefined;
@@ -180,7 +180,7 @@ export class Desk implements MemberGroup {
   /** A few times a second. */
   look(): void {
     for (const seat of this.#seats.values()) {
-      if (seat.waiting.length === 0 || this.#nowMs - seat.sinceMs < stalledMsMax) continue;
+      if (seat.waiting.length === 0 || this.#nowMs() - seat.sinceMs < stalledMsMax) continue;
       seat.isFull = true;
       this.#giveBack(seat);
     }
@@ -206,7 +206,7 @@ export class Desk implements MemberGroup {
 
   // -------------------------------------------------------------- handing out
 
-  get #nowMs(): number {
+  #nowMs(): number {
     return this.#parts.context.clock.elapsedMs();
   }
 
@@ -233,7 +233,7 @@ export class Desk implements MemberGroup {
     // Taken out first: the member may leave while it is being sent to.
     for (let deal = seat.waiting.shift(); deal !== undefined; deal = seat.waiting.shift()) {
       if (this.#handOut(seat, deal)) {
-        seat.sinceMs = this.#nowMs;
+        seat.sinceMs = this.#nowMs();
         continue;
       }
       seat.waiting.unshift(deal);

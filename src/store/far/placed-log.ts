@@ -95,15 +95,15 @@ export class PlacedLog implements ShardSource {
 
   /** As last told, within seconds; undefined where the replica here counts. */
   get summary(): ShardSummary | undefined {
-    return this.#isElsewhere ? this.#summary : undefined;
+    return this.#isElsewhere() ? this.#summary : undefined;
   }
 
-  get #isElsewhere(): boolean {
-    return !this.#isCurrent || this.#parts.whereabouts.isElsewhere(this.number);
+  #isElsewhere(): boolean {
+    return !this.#isCurrent() || this.#parts.whereabouts.isElsewhere(this.number);
   }
 
   /** The replica here has all that is applied. */
-  get #isCurrent(): boolean {
+  #isCurrent(): boolean {
     return this.log.appliedUs >= this.appliedUs;
   }
 
@@ -124,7 +124,7 @@ export class PlacedLog implements ShardSource {
   // -------------------------------------------------------------- reading
 
   pageCursor(uses: readonly FilterUse[], span: Span, wake: () => void): ReaderCursor | undefined {
-    if (this.#isCurrent) return undefined;
+    if (this.#isCurrent()) return undefined;
     const { afterUs } = span;
     const cursor = new PageCursor(this.number, uses, this.#held);
     const recent = this.#recent;
@@ -150,7 +150,7 @@ export class PlacedLog implements ShardSource {
   }
 
   missedToTail(positionUs: number, wants: readonly MissingWant[]): MissedReport {
-    if (this.#isCurrent) return this.log.missedToTail(positionUs, wants);
+    if (this.#isCurrent()) return this.log.missedToTail(positionUs, wants);
     const toUs = this.appliedUs;
     const fromUs = Math.min(positionUs, toUs);
     const count = Math.min(toUs - fromUs, this.#summary.ttvs + this.followedCount);
@@ -158,7 +158,7 @@ export class PlacedLog implements ShardSource {
   }
 
   async fetch(ref: TtvRef): Promise<Ttv | undefined> {
-    const isHere = (): boolean => ref.timeUs <= this.log.appliedUs || !this.#isElsewhere;
+    const isHere = (): boolean => ref.timeUs <= this.log.appliedUs || !this.#isElsewhere();
     if (isHere()) {
       const found = await this.log.fetch(ref);
       // It may have been cleared meanwhile.
@@ -171,7 +171,7 @@ export class PlacedLog implements ShardSource {
   /** Evidence as of now or later, by packet id: whether it is routed. */
   async takenIds(publisher: string, incarnation: number): Promise<ReadonlyMap<number, boolean>> {
     const atUs = this.appliedUs;
-    if (this.#isCurrent) {
+    if (this.#isCurrent()) {
       const ids = await this.log.evidence.taken(publisher, incarnation);
       if (this.log.appliedUs >= atUs) return ids;
     }
@@ -181,20 +181,20 @@ export class PlacedLog implements ShardSource {
 
   /** Undefined: the replica here knows. */
   askWriterResult(stamp: WriterStamp): Promise<number | undefined> | undefined {
-    if (this.#isCurrent) return undefined;
+    if (this.#isCurrent()) return undefined;
     const asked = this.#insist({ kind: "result", atUs: this.appliedUs, stamp });
     return asked.then((answer) => decodeNumbers(answer)[0]);
   }
 
   /** Publishes at QoS 2 whose evidence is not released. */
   async countUnreleased(): Promise<number> {
-    if (this.#isCurrent) return (await this.log.evidence.unreleased()).length;
+    if (this.#isCurrent()) return (await this.log.evidence.unreleased()).length;
     return decodeNumbers(await this.#insist({ kind: "unreleased", atUs: this.appliedUs }))[0] ?? 0;
   }
 
   /** Behind it `summary` is no older than what is applied now. */
   async refresh(): Promise<void> {
-    if (!this.#isElsewhere) return;
+    if (!this.#isElsewhere()) return;
     this.#summary = decodeSummary(await this.#insist({ kind: "facts", atUs: this.appliedUs }));
   }
 
@@ -268,7 +268,7 @@ export class PlacedLog implements ShardSource {
 
   /** Ends without a page where its reader can do without, or has to look anew. */
   async #fill(cursor: PageCursor, question: Question & { kind: "page" }): Promise<void> {
-    while (!cursor.isClosed && !this.#isCurrent) {
+    while (!cursor.isClosed && !this.#isCurrent()) {
       try {
         cursor.fill(decodePage(this.number, await this.#ask(question)));
         return;
@@ -322,7 +322,7 @@ export class PlacedLog implements ShardSource {
 
   /** @throws STORE_REPLICA_UNREACHED where this one cannot, and codes of bytes that make no sense. */
   async answer(question: Uint8Array): Promise<Uint8Array> {
-    if (!this.#isCurrent) throw storeErrors.replicaUnreached({ shard: this.number });
+    if (!this.#isCurrent()) throw storeErrors.replicaUnreached({ shard: this.number });
     return answerQuestion(this, decodeQuestion(question), this.#parts.subscribe(this));
   }
 

@@ -264,7 +264,7 @@ export class LogSlab implements SlabSource {
   /** Everything sealed before the call is in the stores. @throws STORE_CLOSED, KV_CORRUPT. */
   async flush(): Promise<void> {
     const sealed = this.#sealedCount;
-    while (this.#isUsable && (this.#writtenCount < sealed || this.#topics.length > 0)) {
+    while (this.#isUsable() && (this.#writtenCount < sealed || this.#topics.length > 0)) {
       this.#kick();
       await this.#writing;
     }
@@ -336,7 +336,7 @@ export class LogSlab implements SlabSource {
     await this.#writing;
   }
 
-  get #isUsable(): boolean {
+  #isUsable(): boolean {
     return !this.#closed && this.#failure === undefined;
   }
 

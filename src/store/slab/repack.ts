@@ -136,7 +136,7 @@ class StreamPacker {
   add(ttv: Ttv, varying: readonly string[]): void {
     if (ttv.expiryUs > 0 && ttv.expiryUs <= this.#nowUs) {
       this.#run.push([ttv, varying]);
-      if (this.#run.length >= expiredRunMin || this.#runningGap !== undefined) this.#dropRun();
+      if (this.#run.length >= expiredRunMin || this.#runningGap() !== undefined) this.#dropRun();
       return;
     }
     this.#keepRun();
@@ -171,7 +171,7 @@ class StreamPacker {
   }
 
   /** The last that was made, if it is a gap of what has expired: it may grow. */
-  get #runningGap(): BlockRow | undefined {
+  #runningGap(): BlockRow | undefined {
     const last = this.#block.count === 0 ? this.rows.at(-1) : undefined;
     return last !== undefined && gapOf(last) === "expired" ? last : undefined;
   }
@@ -196,7 +196,7 @@ class StreamPacker {
   }
 
   #addGap(row: BlockRow): void {
-    const running = gapOf(row) === "expired" ? this.#runningGap : undefined;
+    const running = gapOf(row) === "expired" ? this.#runningGap() : undefined;
     if (running === undefined) {
       this.rows.push(row);
       return;
