@@ -1,7 +1,7 @@
 // The rows of QoS 2 evidence: what was applied since the last checkpoint, over the shard store.
 //
 // Most publishers never have a row, and each of them is opened when it connects. So a bit is kept for
-// the hash of every owner that has or had one: where it is not set, the store is not asked.
+// the hash of every owner that has or had one in the store: where it is not set, the store is not asked.
 // And most ids are released before a checkpoint has seen them. Of these nothing is left: an id is
 // taken only while it is free, so the store has no row to delete that is not noted already.
 
@@ -43,7 +43,7 @@ export class EvidenceRows {
   #flushing: DirtyRows | undefined;
   /** Checkpoints that went into the store: whoever scans it meanwhile scans again. */
   #committedCount = 0;
-  /** From the first owner on. */
+  /** From the first row on. */
   #mayHaveRows: Uint8Array | undefined;
   /** Resolves when the owners that an earlier process has left have their bits. */
   #surveyed: Promise<void> | undefined;
@@ -81,9 +81,11 @@ export class EvidenceRows {
   /** Without the store: true only where it has no row. */
   isBlank(owner: RowOwner): boolean {
     if (!this.#isSurveyed) return false;
-    if (this.#mayHaveRows === undefined) return true;
-    const bit = hash32(ownerName(owner)) % ownerBits;
-    return ((this.#mayHaveRows[bit >>> 3] as number) & (1 << (bit & 7))) === 0;
+    if (this.#mayHaveRows === undefined && this.#dirty.size === 0) return true;
+    const name = ownerName(owner);
+    if ((this.#dirty.get(name)?.puts.size ?? 0) > 0) return false;
+    const bit = hash32(name) % ownerBits;
+    return ((this.#mayHaveRows?.[bit >>> 3] ?? 0) & (1 << (bit & 7))) === 0;
   }
 
   async load(owner: RowOwner): Promise<OwnerRows> {
@@ -138,6 +140,7 @@ export class EvidenceRows {
     this.#flushing = this.#dirty;
     this.#dirty = new Map();
     const rows = this.#flushing;
+    for (const [name, { puts }] of rows) if (puts.size > 0) this.#noteOwner(name);
     return (batch) => {
       for (const [owner, { deletes, puts }] of rows) {
         const keyOf = (packetId: number) => Buffer.from(rowName(owner, packetId), "latin1");
@@ -173,7 +176,6 @@ export class EvidenceRows {
     if (changes === undefined) {
       changes = { deletes: new Set(), puts: new Map() };
       this.#dirty.set(name, changes);
-      this.#noteOwner(name);
     }
     return changes;
   }

@@ -34,6 +34,17 @@ describe("taking", () => {
     expect(next.list("p", claim)).toEqual([1]);
   });
 
+  test("nor for a publisher whose ids no checkpoint has seen", async () => {
+    const { kv, store, table, open } = await bench();
+    await kv.run(table.open("other", claim));
+    table.applyTaken(item(1));
+    table.applyReleased(item(1));
+    await kv.save(store, table);
+    const scans = vi.spyOn(store, "scan");
+    await open();
+    expect(scans).not.toHaveBeenCalled();
+  });
+
   test("an id is new once; its repeats wait until the first is durable", async () => {
     const { table, open } = await bench();
     await open();
@@ -59,6 +70,8 @@ describe("taking", () => {
   test("two connections that open at once share what is decided", async () => {
     const { kv, store, table } = await bench();
     // It has had a row, so each opening reads the store; the second takes longer.
+    table.applyTaken(item(9));
+    await kv.save(store, table);
     table.applyReleased(item(9));
     await kv.run(table.open("other", claim));
     const scan = store.scan.bind(store);
