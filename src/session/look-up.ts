@@ -1,4 +1,4 @@
-// The stored session that is resumed or has fallen due, read with as little of the disk as will do.
+// The stored session that is resumed, taken over or due, read with as little of the disk as will do.
 //
 // At a node by itself the table has every durable session, and knows which of them have left no more
 // than their few fixed rows: of most clients nothing is read, or those rows by their keys. Filters are
@@ -8,9 +8,15 @@
 import type { ShardNumber } from "../store/index.ts";
 import { ClaimSurvey } from "./claim-survey.ts";
 import type { SessionContext } from "./context.ts";
+import type { DurableSession } from "./durable.ts";
 import { mayBeOwed } from "./inspect/entry.ts";
 import { gentleSlices } from "./inspect/turns.ts";
-import { readKnownSession, readStoredSession, type StoredSession } from "./stored-session.ts";
+import {
+  readKnownSession,
+  readSessionOf,
+  readStoredSession,
+  type StoredSession,
+} from "./stored-session.ts";
 
 /** A session that is read by itself costs as much as so many in a listing of all. */
 const singleReadCost = 4;
@@ -52,8 +58,25 @@ export class SessionLookUp {
     const shard = store.state(clientId);
     const entry = table.get(clientId);
     if (!this.#isTableWhole() || entry === undefined) return readStoredSession(shard, clientId);
-    const isBare = table.takeBare(clientId);
-    return readKnownSession(shard, clientId, { filters: entry.listFilters(), isBare });
+    const bare = table.takeBare(clientId) ? (["closed"] as const) : undefined;
+    return readKnownSession(shard, clientId, { filters: entry.listFilters(), bare });
+  }
+
+  /**
+   * Of one that is taken over here. `epoch`: its own where its last state is written, else that of
+   * its fence. REQUIRES: as `read`. @throws as `readSessionOf`.
+   */
+  readStopped(session: DurableSession, epoch: number): Promise<StoredSession | undefined> {
+    const { store, table } = this.#context;
+    const { clientId, will } = session;
+    const shard = store.state(clientId);
+    const entry = table.get(clientId);
+    if (!this.#isTableWhole() || entry === undefined || epoch !== session.epoch) {
+      return readSessionOf(shard, clientId, epoch);
+    }
+    const rows = will === undefined ? [] : (["will"] as const);
+    const bare = session.isBare ? rows : undefined;
+    return readKnownSession(shard, clientId, { filters: entry.listFilters(), bare });
   }
 
   /** See `Sessions.listMaybeOwed`. */

@@ -45,7 +45,7 @@ import { createSessionCounters, type SessionCounters, type SessionSettings } fro
 import { settlesWithin } from "./settles-within.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
-import { readSessionOf, type StoredSession } from "./stored-session.ts";
+import type { StoredSession } from "./stored-session.ts";
 import { Timeline } from "./timeline.ts";
 import { SessionTimers } from "./timers.ts";
 import { Turnstile } from "./turnstile.ts";
@@ -403,11 +403,9 @@ export class SessionRegistry implements Sessions {
   ): Promise<ConnectOutcome> {
     active.stop();
     this.#phase("takeover.stopped");
-    const epoch = active.durable ? await this.#lastCommit(active) : undefined;
+    const epoch = active.durable ? await this.#lastCommit(active) : 0;
     this.#phase("takeover.committed");
-    const { clientId } = request;
-    const shard = this.#context.store.state(clientId);
-    const stored = epoch === undefined ? undefined : await readSessionOf(shard, clientId, epoch);
+    const stored = active.durable ? await this.#lookUp.readStopped(active, epoch) : undefined;
     this.counters.sessionsTakenOver++;
     return this.#attach(request, link, { active, stored, takenOver: true });
   }

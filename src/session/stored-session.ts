@@ -129,19 +129,23 @@ export async function readSessionOf(
   throw storeErrors.guardFailed({ key: stored.keys.claim });
 }
 
+/** What a session without jobs and messages in flight may have beside claim, cursor and ids. */
+export type BareRow = "closed" | "will";
+
 /**
- * The same by keys, as far as they are known. `isBare`: it has no will, no job and nothing in flight.
+ * The same by keys, as far as they are known. `bare`: undefined where its own rows are not.
  * REQUIRES: it has these filters, and nobody writes to it.
  */
 export async function readKnownSession(
   shard: MapShard,
   clientId: string,
-  known: { readonly filters: readonly string[]; readonly isBare: boolean },
+  known: { readonly filters: readonly string[]; readonly bare: readonly BareRow[] | undefined },
 ): Promise<StoredSession | undefined> {
   const keys = sessionKeys(clientId);
-  const own = known.isBare
-    ? getAll(shard, [keys.claim, keys.closed, keys.cursor, keys.ids])
-    : listAll(shard, keys.prefix);
+  const own =
+    known.bare === undefined
+      ? listAll(shard, keys.prefix)
+      : getAll(shard, [keys.claim, keys.cursor, keys.ids, ...known.bare.map((row) => keys[row])]);
   const subs = getAll(shard, known.filters.map((filter) => keys.sub(filter)).sort());
   if (Array.isArray(own) && Array.isArray(subs)) return sessionIn(keys, own, subs);
   const [entries, subEntries] = await Promise.all([own, subs]);

@@ -56,8 +56,6 @@ describe("connecting", () => {
     await (await world.client("s").connect({ expiryS: 0 })).drop();
     await world.client("s").connect({ expiryS: 60 });
     expect(walks).toEqual([]);
-    await world.client("s").connect({ expiryS: 60 });
-    expect(walks).not.toEqual([]);
   });
 
   test("a session resumed with expiry 0 stays durable until that connection ends", async () => {

@@ -69,6 +69,31 @@ test("a session that left with a message in flight is listed, though it was bare
   expect(s.take().at(-1)).toMatch(/dup.* a m$/);
 });
 
+test("a quiet session is taken over by its keys, with its filters and its will", async () => {
+  const world = await World.start();
+  const watcher = await world.client("watcher").connect();
+  await watcher.subscribe("w");
+  const s = await world.client("s").connect({ will: willOf("w", "bye") });
+  await s.subscribe("a");
+  const reads = noteReads(world);
+  const next = await world.client("s").connect();
+  await world.advance(100);
+  expect(reads.prefixes).toEqual([]);
+  expect([...next.session!.subscriptions()].map(({ filter }) => filter)).toEqual(["a"]);
+  expect(watcher.take().at(-1)).toMatch(/ w bye$/);
+});
+
+test("a session that is taken over with a message in flight is listed", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  s.autoAck = false;
+  await world.publish("p", "a", "m");
+  const next = await world.client("s").connect();
+  await world.advance(100);
+  expect(next.take().at(-1)).toMatch(/dup.* a m$/);
+});
+
 test("a session whose will waits is listed", async () => {
   const world = await World.start();
   const content = { version: 5, frame: Buffer.from("bye"), expiryOffset: 0 } as const;
