@@ -1,4 +1,5 @@
 import { describe, expect, test } from "vitest";
+import type { DurableSession } from "../../../src/session/durable.ts";
 import { World } from "../../support/session-world.ts";
 
 describe("delivery", () => {
@@ -133,6 +134,21 @@ describe("delivery", () => {
     expect(s.take()).toEqual([]);
     await world.advance(10);
     expect(s.take()).toEqual(["publish 1 q2 t two", "publish 2 q1 t one"]);
+  });
+
+  test("nor for ever, where the client refuses that one before it has got it", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t", { qos: 2 });
+    s.take();
+    const sent = [2, 1].map((qos) =>
+      world.publishLater("p", "t", `m${qos}`, { qos: qos as 1 | 2 }),
+    );
+    await world.clock.runUntil(() => (s.session as DurableSession).closedState.inFlight === 2);
+    s.pubrec(1, 0x80);
+    await world.clock.complete(Promise.all(sent));
+    await world.advance(10);
+    expect(s.take()).toEqual(["publish 2 q1 t m1"]);
   });
 });
 

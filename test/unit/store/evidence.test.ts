@@ -336,6 +336,8 @@ describe("an owner that claimed in the log", () => {
     table.applyClaimed(byOwner(4));
     await kv.save(store, table);
     expect([...(await kv.run(table.taken("p", claim.incarnation)))]).toEqual([]);
+    table.decideClaim(byOwner(5));
+    table.applyClaimed(byOwner(5));
     const ids = await kv.run(table.decideEnd("p", claim.incarnation));
     table.applyEnded("p", claim.incarnation, ids);
     await kv.save(store, table, 2);
