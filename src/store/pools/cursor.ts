@@ -115,6 +115,10 @@ export class ShardCursor {
     this.#heads.moveFirst(next < batch.count ? batch.timeUs(next) : positionUs + 1);
   }
 
+  ignores(use: FilterUse): boolean {
+    return use.startUs(this.#source.number) >= this.#untilUs;
+  }
+
   /** A damaged block was passed since the last call. */
   takeMissed(): MissedReport | undefined {
     const missed = this.#missed;
@@ -184,6 +188,8 @@ export class ShardCursor {
     const { number, ordinal } = this.#source;
     const byStream = new Map<number, Head>();
     for (const use of this.#uses) {
+      // It may have been given up since.
+      if (this.ignores(use)) continue;
       const startUs = use.startUs(number);
       const lastMatchUs = (): number => use.lastMatchUs(ordinal);
       if (lastMatchUs() <= Math.max(afterUs, startUs)) continue;

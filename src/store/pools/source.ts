@@ -56,6 +56,8 @@ export interface ReaderCursor {
   /** Of times up to `limitUs`, which that of `peek` is not above. */
   peekRun(limitUs: number): TtvRun | undefined;
   consume(count?: number): void;
+  /** True: it gives the same with this use as without, and asks nothing of it. */
+  ignores?(use: FilterUse): boolean;
   takeMissed(): MissedReport | undefined;
   relax(): void;
   close(): void;

@@ -26,6 +26,7 @@ import type { StoreIdentity } from "../identity.ts";
 import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
+import { createReader, letGo, type Reader, useChanged } from "./reader.ts";
 import { limitBy, type RouteOrder } from "./route-order.ts";
 import type { CursorItem, ReaderCursor, ShardSource } from "./source.ts";
 import type { TailRun } from "./tail-run.ts";
@@ -90,17 +91,6 @@ export const poolCounterHelp = {
   missedReports: "reports to readers of what was dropped or damaged before they got it",
 };
 
-type Reader = {
-  readonly source: ShardSource;
-  positionUs: number;
-  mode: "tail" | "behind";
-  cursor: ReaderCursor | undefined;
-  /** Since when its subscriber has no room for its next TTV. */
-  blockedMs: number | undefined;
-  /** So many are offered one by one before a run is looked for again: the last one was declined. */
-  singles: number;
-};
-
 /** TTVs of one shard before the next shard has its turn. */
 const sliceTtvs = 64;
 /** Slices in one turn of the event loop. */
@@ -111,23 +101,6 @@ const slicesPerTurn = 16;
  */
 const lightWriteBytesMax = 16 * 1024;
 const shortTurnTtvs = 128;
-
-function createReader(source: ShardSource, positionUs: number): Reader {
-  return {
-    source,
-    positionUs,
-    mode: "behind",
-    cursor: undefined,
-    blockedMs: undefined,
-    singles: 0,
-  };
-}
-
-/** What its cursor has read ahead is for others. */
-function letGo(reader: Reader): void {
-  reader.cursor?.close();
-  reader.cursor = undefined;
-}
 
 type Step = "blocked" | "idle" | "more" | Promise<void>;
 
@@ -271,7 +244,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     const replaced = this.#uses.get(filter.filter);
     this.#addUse(filter);
     // After the new use was added, so that the shared entry keeps what it knows.
-    if (replaced !== undefined) this.#parts.interest.removeUse(replaced.entry, replaced);
+    if (replaced !== undefined) this.#removeUse(replaced);
     this.wake();
   }
 
@@ -279,8 +252,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     const use = this.#uses.get(filter);
     if (use === undefined) return;
     this.#uses.delete(filter);
-    this.#parts.interest.removeUse(use.entry, use);
-    for (const reader of this.#readers) letGo(reader);
+    this.#removeUse(use);
   }
 
   close(): void {
@@ -595,6 +567,11 @@ export class SubscriberState implements Subscriber, UseOwner {
   #addUse(filter: SubscriberFilter): void {
     const use = new FilterUse(this.#parts.interest, this, filter);
     this.#uses.set(filter.filter, use);
-    for (const reader of this.#readers) letGo(reader);
+    for (const reader of this.#readers) useChanged(reader, use);
+  }
+
+  #removeUse(use: FilterUse): void {
+    this.#parts.interest.removeUse(use.entry, use);
+    for (const reader of this.#readers) useChanged(reader, use);
   }
 }

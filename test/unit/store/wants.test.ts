@@ -4,6 +4,7 @@ import { expect, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
 import { residualMatches } from "../../../src/store/core/structure.ts";
 import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
+import { ShardCursor } from "../../../src/store/pools/cursor.ts";
 import { createHead, matchedAt, runLength } from "../../../src/store/pools/head.ts";
 import type { Want } from "../../../src/store/pools/wants.ts";
 import { put, shardDir } from "../../support/lost-block.ts";
@@ -69,6 +70,37 @@ test("a reader passes no block behind its last match", async () => {
   }
   expect(passed[0]).toBeGreaterThan(0);
   expect(passed[1]).toBe(passed[0]);
+});
+
+test("a filter that begins behind a backlog comes and goes without a new cursor", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  for (const filter of ["d/#", "early"]) store.interest.add(filter, store.tail());
+  const send = (topic: string) => m.clock.complete(append(store, appendRequest(topic, topic)));
+  for (const topic of ["d/1", "d/2", "early", "d/3", "d/4"]) await send(topic);
+  const reader = new Reader(store, ["d/#"], new Map(), { room: 0 });
+  const { subscriber } = reader;
+  const take = async (count: number) => {
+    reader.room = count;
+    subscriber.wake();
+    await m.clock.advance(100);
+  };
+  const set = (filter: string, start = store.tail()) =>
+    subscriber.setFilter({ filter, start, durable: true, context: filter });
+  await take(1);
+  using closing = vi.spyOn(ShardCursor.prototype, "close");
+  set("gone");
+  set("late");
+  for (const topic of ["gone", "late"]) await send(topic);
+  subscriber.removeFilter("gone");
+  await take(1);
+  expect(closing).not.toHaveBeenCalled();
+  set("early", new Map());
+  await take(2);
+  // The new one begins at the tail, but the old one has gone.
+  set("d/#");
+  await take(9);
+  expect(reader.values).toEqual(["d/1", "d/2", "early", "d/3", "late"]);
 });
 
 test("a loss that is found when a resting slab wakes is told, behind the last match too", async () => {
