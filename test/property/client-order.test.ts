@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { ClientOrder } from "../../src/session/inspect/client-order.ts";
+import { Slices } from "../../src/base/index.ts";
+import { ClientOrder, changesAtOnceMax } from "../../src/session/inspect/client-order.ts";
 import { amount } from "../support/amount.ts";
 
 class Rows {
@@ -65,4 +66,27 @@ test("a walk passes over a row that has gone to another session since it began",
     expect(rows.list()).toEqual(["a", "b", "d"]);
   }
   expect(seen).toEqual(["b", "d"]);
+});
+
+const crowd = Array.from({ length: changesAtOnceMax + 1 }, (_, n) => `c${(n * 7919) % 10_007}`);
+
+test("sessions that come and go while very many are sorted are in order, each once", async () => {
+  const change = fc.tuple(fc.nat(crowd.length + 9), fc.constantFrom("", "a", "c5", "z"));
+  const turn = fc.record({
+    changes: fc.array(change, { maxLength: 3 }),
+    isListed: fc.constantFrom(false, false, false, false, false, true),
+  });
+  const property = fc.asyncProperty(fc.array(turn, { maxLength: 20 }), async (turns) => {
+    const rows = new Rows(crowd);
+    const check = () => expect(rows.list().join()).toBe(rows.names.filter(Boolean).sort().join());
+    const left = [...turns];
+    const slices = new Slices(1, async () => {
+      const { changes = [], isListed = false } = left.shift() ?? {};
+      for (const [row, name] of changes) rows.set(row, name && `${name}/${row}`);
+      if (isListed) check();
+    });
+    await Promise.all([rows.order.prepare(slices), rows.order.prepare(slices)]);
+    check();
+  });
+  await fc.assert(property, { numRuns: amount(30, 300) });
 });

@@ -144,6 +144,7 @@ export class Inspector implements SessionInspector {
   async subscriptionCount(prefix: string): Promise<number> {
     const slices = gentleSlices(this.#parts.context.clock);
     let count = 0;
+    await this.#parts.table.prepareOrder(slices);
     for (const entry of this.#parts.table.behind(prefix, "")) {
       count += entry.filterCount;
       const pause = slices.looked(1);
@@ -280,6 +281,7 @@ export class Inspector implements SessionInspector {
     let next: string | undefined;
     const { store, clock } = context;
     const slices = searchSlices(clock);
+    if (query.clientId === undefined) await table.prepareOrder(slices);
     const at = { store, nowUs: clock.wallUs() };
     for (const entry of table.among(query)) {
       const pause = slices.looked(1 + entry.counted.length);

@@ -4,7 +4,7 @@
 // A session costs a row with its filters and, while its client is away, its cursor: what the
 // deadline record of a closed session says, so that a start reads no more keys for it.
 
-import { noRow } from "../../base/index.ts";
+import { noRow, type Slices } from "../../base/index.ts";
 import type { FilterRow } from "../../store/index.ts";
 import type { SessionQuery } from "../api.ts";
 import type { Owner } from "../core/records.ts";
@@ -47,6 +47,11 @@ export class SessionTable {
   /** Sessions of a user. */
   countOf(user: string | undefined): number {
     return this.#columns.sessionsOf(user ?? "");
+  }
+
+  /** Before `among` or `behind`, for who can wait: they would sort very many new ones in one turn. */
+  prepareOrder(slices: Slices): Promise<void> {
+    return this.#columns.order.prepare(slices);
   }
 
   /** Where to look for what a query asks for, in order of client ids. */
