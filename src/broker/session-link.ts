@@ -96,7 +96,7 @@ export class ClientLink implements SessionLink {
     const { waitingBytes } = output;
     if (!output.admits(sizeBytes) || !core.sendRun(frames, count, delivery)) return false;
     output.tookRun(waitingBytes);
-    if (run.qos === 0) counters.deliveriesQos0 += count;
+    if (delivery.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;
   }

@@ -21,7 +21,7 @@ export type Delivery = {
 };
 
 /**
- * Messages of one publisher for the same subscriptions, none of them retained or with properties, in
+ * Messages of one publisher for the same subscriptions, none of them retained or expiring, in
  * the order they came. Only valid during the call that hands it out.
  */
 export interface MessageRun {
@@ -38,6 +38,8 @@ export type RunMessage = Ttv & { kept: Ttv | undefined };
 
 /** How the messages of a run are delivered: alike but for their ids. */
 export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
+  /** That of the run, or 0. */
+  readonly qos: 0 | 1;
   /** By message, at QoS 1. */
   readonly packetIds: Uint16Array;
 };
@@ -57,7 +59,7 @@ export interface SessionLink {
    */
   publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full";
   /**
-   * Queues the first `count` messages of a run at its QoS. False: nothing was queued, each has to
+   * Queues the first `count` messages of a run. False: nothing was queued, each has to
    * be tried by itself. REQUIRES: of QoS 0 or 1, not retained.
    */
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;

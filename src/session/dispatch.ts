@@ -19,11 +19,12 @@ import type {
   Ttv,
   TtvRun,
 } from "../store/index.ts";
-import type { Subscription } from "./api.ts";
+import type { MessageRun, Subscription } from "./api.ts";
 import { BacklogTrim } from "./backlog-trim.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import type { Outbound } from "./core/outbound.ts";
+import { runIdentifiersMax } from "./core/plain-sender.ts";
 import type { CursorRecord } from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
 import { Pump } from "./pump.ts";
@@ -56,9 +57,7 @@ export type DispatchParts = {
   readonly jobs: RetainedJobs;
 };
 
-/** Room for a run is judged by its stored bytes, to which each identifier adds up to five a message. */
-const runIdentifiersMax = 8;
-/** Stands for each message of a run. */
+/** Stands for each message of a run that has none of this session's own. */
 const anyMessage = { publisher: "", qos: 1, retain: false } as const;
 
 export class Dispatch implements SubscriberPort<Subscription> {
@@ -211,7 +210,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
-    if (run.qos !== 1 || run.retain || matches.some(({ noLocal }) => noLocal)) return 0;
+    if (run.qos !== 1 || run.retain) return 0;
+    if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
     const choice = chooseDelivery(anyMessage, matches, host.clientId);
     if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
     const { shard } = run.ref;
@@ -331,8 +331,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** A message that goes at QoS 0. False: it would overtake nothing, and is the caller's to send. */
   takeUnstored(message: Ttv, subscriptions: readonly Subscription[]): boolean {
-    const { store, settings } = this.#context;
-    if ((message.qos === 0 && !settings.storeQos0) || this.#isClear(subscriptions)) return false;
+    if (this.#overtakesNothing(message.qos, subscriptions)) return false;
+    const { store } = this.#context;
     const shard = store.shardOf(message.topic, message.publisher);
     const afterUs = this.#waitingUntilUs(shard, subscriptions);
     const unstored = { message, subscriptions, afterUs };
@@ -347,7 +347,16 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return true;
   }
 
-  #isClear(subscriptions: readonly Subscription[]): boolean {
+  /** As `LiveTarget.deliverRun`: what goes at QoS 0 and would overtake nothing leaves together. */
+  takeUnstoredRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
+    const { host, outbound } = this.#parts;
+    const choice = chooseDelivery(run, subscriptions, host.clientId);
+    if (choice?.qos !== 0 || !this.#overtakesNothing(run.qos, subscriptions)) return 0;
+    return outbound.plain.sendLive(run, choice);
+  }
+
+  #overtakesNothing(qos: number, subscriptions: readonly Subscription[]): boolean {
+    if (qos === 0 && !this.#context.settings.storeQos0) return true;
     const subscriber = this.#subscriber;
     if (subscriber === undefined || this.#parts.outbound.blocked) return false;
     for (const { filter } of subscriptions) if (subscriber.waitingOf(filter)) return false;

@@ -15,6 +15,7 @@ import type { MapWrite, Positions, PublisherClaim, SubscriberFilter, Ttv } from 
 import type {
   DetachCause,
   LiveTarget,
+  MessageRun,
   Session,
   SessionLink,
   SubscribeResult,
@@ -330,6 +331,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     if (choice === undefined || choice.qos !== 0) return;
     if (this.#dispatch.takeUnstored(message, subscriptions)) return;
     if (sendQos0(this.#context, this.#link, message, choice)) this.#jobs.noteLive(message);
+  }
+
+  deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
+    if (this.#stopped || !this.#opened) return run.count;
+    return this.#dispatch.takeUnstoredRun(run, subscriptions);
   }
 
   // -------------------------------------------------------------- state goes out

@@ -208,10 +208,9 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     if (this.#stopped) return run.count;
     const choice = chooseDelivery(run, subscriptions, this.clientId);
     if (choice === undefined) return run.count;
-    if (choice.qos !== run.qos || choice.identifiers.length > 0) return 0;
     // QoS 0 overtakes what waits, also when it comes one by one.
-    if (run.qos > 0 && this.#mayHaveMore && (this.#waiting.size > 0 || this.#jobs.ready)) return 0;
-    return this.#outbound.dispatchRun(run);
+    const isBehind = this.#mayHaveMore && (this.#waiting.size > 0 || this.#jobs.ready);
+    return choice.qos > 0 && isBehind ? 0 : this.#outbound.dispatchRun(run, choice);
   }
 
   #wait(passing: Ttv, choice: Choice): void {

@@ -300,6 +300,8 @@ export interface TtvRun {
   /** Equal ids are equal topics. */
   topicId(index: number): number;
   topic(index: number): string;
+  /** Whether this one has published any of them. */
+  hasAnyOf(publisher: string): boolean;
 }
 
 export interface SubscriberPort<T = unknown> {

@@ -43,8 +43,8 @@ const plain = fc.record({
     {},
     {},
     {},
-    {},
-    {},
+    { contentType: "text/plain", payloadFormat: 1 },
+    { responseTopic: "back", userProperties: [["k", "v".repeat(130)]] },
     { messageExpiryS: 9 },
     { topicAlias: 1 },
   ),
@@ -93,6 +93,7 @@ async function play(steps: readonly Step[]): Promise<Heard> {
     named: await world.connect("named"),
     shared: await world.connect("shared"),
     durable: await world.connect("durable", { properties: { sessionExpiryS: 100 } }),
+    quiet: await world.connect("quiet", { level: 4, cleanStart: false }),
     small: await world.connect("small", { properties: { maximumPacketSize: 100 } }),
   };
   clients.v4?.subscribe("a/+");
@@ -100,6 +101,8 @@ async function play(steps: readonly Step[]): Promise<Heard> {
   clients.named?.say(subscribing(["a/#"], {}, 1, { subscriptionIdentifiers: [7] }));
   clients.shared?.subscribe("$share/g/a/1");
   clients.durable?.subscribe("kept");
+  clients.durable?.say(subscribing(["a/2"], { qos: 0 }, 2, { subscriptionIdentifiers: [8] }));
+  clients.quiet?.subscribe("a/+", { qos: 0 });
   clients.small?.subscribe("+/+", { qos: 0, retainAsPublished: true });
   for (const [index, fields] of publishers.entries()) {
     const name = `p${index}`;

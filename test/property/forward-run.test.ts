@@ -20,14 +20,18 @@ const runs = fc.record({
   messages: fc.array(message, { minLength: 1, maxLength: 6 }),
   from: versions,
   to: versions,
-  dup: fc.boolean(),
+  manner: fc.constantFrom<{ qos: 0 | 1; dup: boolean }>(
+    { qos: 1, dup: false },
+    { qos: 1, dup: true },
+    { qos: 0, dup: false },
+  ),
   subscriptionIds: fc.array(fc.integer({ min: 1, max: 0xfffffff }), { maxLength: 2 }),
 });
 
 test("the frames of a run go out as each would by itself, in any form", () => {
   const forward = new RunForward();
   fc.assert(
-    fc.property(runs, ({ messages, from, to, dup, subscriptionIds }) => {
+    fc.property(runs, ({ messages, from, to, manner, subscriptionIds }) => {
       const frames = messages.map(({ topic, payloadBytes, propertyBytes }, n) => {
         const has = from === 5 && propertyBytes !== null;
         const properties = has ? { contentType: "c".repeat(propertyBytes) } : {};
@@ -40,13 +44,13 @@ test("the frames of a run go out as each would by itself, in any form", () => {
       const run = new StoredRun();
       run.fill({ frames: Buffer.concat([before, ...frames]), frameStart }, frames.length, from);
       const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
-      forward.plan(run, frames.length, to, { packetIds, dup, subscriptionIds });
+      forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds });
       const out = Buffer.alloc(5 + forward.sizeBytes);
-      forward.write(run, { packetIds, dup, subscriptionIds }, out, 5);
+      forward.write(run, { packetIds, ...manner, subscriptionIds }, out, 5);
       const each = frames.map((bytes, n) =>
         forwardPublish(
           { bytes, version: from, expiryOffset: 0 },
-          { version: to, qos: 1, dup, retain: false, packetId: packetIds[n]!, subscriptionIds },
+          { version: to, ...manner, retain: false, packetId: packetIds[n]!, subscriptionIds },
         ),
       );
       expect(out.toString("hex", 5)).toBe(Buffer.concat(each).toString("hex"));

@@ -1,7 +1,7 @@
 // The frames of a run for one receiver: the bytes that `forward.ts` makes of each (property test),
 // without an object for any.
 //
-// Where form agrees and nothing is added, they are one copy with ids patched. Otherwise each gets a new
+// Where form and QoS agree and nothing is added, they are one copy with ids patched. Otherwise each gets a new
 // head and its properties, between a copy of its topic and one of its payload.
 
 import { ByteSource, viewOf } from "../../base/index.ts";
@@ -9,6 +9,7 @@ import type { MqttVersion } from "./packets.ts";
 import type { FrameRun, RunOptions } from "./stored-run.ts";
 import { putVarint, varintSize } from "./writer.ts";
 
+const publishFirst = 0x30;
 const dupFlag = 0x08;
 const subscriptionIdentifierId = 0x0b;
 
@@ -20,6 +21,8 @@ export class RunForward {
   #count = 0;
   #version: MqttVersion = 4;
   #isAsItIs = false;
+  /** Of the packet id that each frame gets. */
+  #idBytes = 0;
   /** Properties that each frame gets. */
   #addedBytes = 0;
   /** Of the frame at hand: where its parts begin, and lengths as it goes out. */
@@ -33,11 +36,12 @@ export class RunForward {
   plan(run: FrameRun, count: number, version: MqttVersion, options: RunOptions): void {
     this.#count = count;
     this.#version = version;
+    this.#idBytes = 2 * options.qos;
     this.#addedBytes = 0;
     if (version === 5) {
       for (const id of options.subscriptionIds) this.#addedBytes += 1 + varintSize(id);
     }
-    this.#isAsItIs = version === run.version && this.#addedBytes === 0;
+    this.#isAsItIs = version === run.version && options.qos === run.qos && this.#addedBytes === 0;
     this.sizeBytes = this.#isAsItIs ? (run.starts[count] as number) - run.start : 0;
     this.frameBytesMax = this.#isAsItIs ? run.frameBytesMax : 0;
     if (this.#isAsItIs) return;
@@ -69,14 +73,14 @@ export class RunForward {
       target[at + 1] = packetId & 0xff;
     }
     if (!dup) return;
-    const first = firstByteOf(run, options);
+    const first = firstByteOf(options);
     for (let index = 0; index < count; index++) target[(starts[index] as number) + shift] = first;
   }
 
   #writeRebuilt(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
     const source = new ByteSource(run.bytes);
     const view = viewOf(target);
-    const first = firstByteOf(run, options);
+    const first = firstByteOf(options);
     let at = offset;
     const copy = (from: number, to: number): void => {
       source.copy(from, to, target, view, at);
@@ -87,7 +91,7 @@ export class RunForward {
       target[at] = first;
       at = putVarint(target, at + 1, this.#remaining);
       copy(this.#bodyStart, run.idOffsets[index] as number);
-      if (run.qos === 1) at = target.writeUInt16BE(options.packetIds[index] as number, at);
+      if (options.qos === 1) at = target.writeUInt16BE(options.packetIds[index] as number, at);
       if (this.#version === 5) {
         at = putVarint(target, at, this.#propertiesLength);
         copy(this.#propertiesStart, this.#payloadStart);
@@ -104,8 +108,9 @@ export class RunForward {
     let at = (starts[index] as number) + 1;
     while ((bytes[at] as number) >= 0x80) at++;
     this.#bodyStart = at + 1;
-    at = (idOffsets[index] as number) + (qos === 1 ? 2 : 0);
-    const headBytes = at - this.#bodyStart;
+    const topicEnd = idOffsets[index] as number;
+    const headBytes = topicEnd - this.#bodyStart + this.#idBytes;
+    at = topicEnd + 2 * qos;
     let ownBytes = 0;
     for (let shift = 0, more = version === 5; more; shift += 7) {
       const byte = bytes[at++] as number;
@@ -122,6 +127,6 @@ export class RunForward {
   }
 }
 
-function firstByteOf({ bytes, start }: FrameRun, { dup }: RunOptions): number {
-  return (bytes[start] as number) | (dup ? dupFlag : 0);
+function firstByteOf({ qos, dup }: RunOptions): number {
+  return publishFirst | (qos << 1) | (dup ? dupFlag : 0);
 }

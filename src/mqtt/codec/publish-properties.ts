@@ -62,6 +62,44 @@ export function skimPublishProperties(
   }
 }
 
+/** Scratch of `arePassedOn`. */
+const skimmed: PublishProperties = {
+  messageExpiryS: 0,
+  expiryOffset: 0,
+  topicAlias: 0,
+  aliasOffset: 0,
+  payloadFormat: 0,
+};
+
+/**
+ * Whether the properties whose length stands at `offset`, of a frame that ends at `end`, are sound and
+ * reach every receiver as they are: there is no expiry and no alias among them.
+ */
+export function arePassedOn(
+  bytes: Buffer,
+  offset: number,
+  end: number,
+  context: DecodeContext,
+): boolean {
+  let start = offset + 1;
+  let length = bytes[offset] as number;
+  if (length >= 0x80) {
+    const high = bytes[start++] ?? 0;
+    // Three bytes of length, or two where one would do.
+    if (high >= 0x80 || high === 0) return false;
+    length = (length & 0x7f) | (high << 7);
+  }
+  if (start + length > end) return false;
+  skimmed.expiryOffset = 0;
+  skimmed.aliasOffset = 0;
+  try {
+    skimPublishProperties(bytes, start, start + length, context, skimmed);
+  } catch {
+    return false; // `PublishReader` finds the same fault, and tells it
+  }
+  return skimmed.expiryOffset === 0 && skimmed.aliasOffset === 0;
+}
+
 const singleIds =
   (1 << payloadFormatId) |
   (1 << messageExpiryId) |

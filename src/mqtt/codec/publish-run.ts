@@ -1,7 +1,7 @@
 // Runs: consecutive plain PUBLISH frames of one topic, or of topics that go the same way, located
 // together and handed on without an object for each.
 //
-// Plain is: QoS 0 or 1, no DUP, no RETAIN, a topic in full, and in MQTT 5 no properties. Whatever else
+// Plain is: QoS 0 or 1, no DUP, no RETAIN, a topic in full, no alias and no expiry. Whatever else
 // a frame is, also a faulty one, ends the run before it: it is read by `PublishReader`, which knows
 // every rule. So a run holds only frames that `PublishReader` would have taken.
 //
@@ -12,6 +12,7 @@ import { HitRate } from "../../topic/index.ts";
 import type { DecodeContext } from "./decode-context.ts";
 import type { MqttVersion } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
+import { arePassedOn } from "./publish-properties.ts";
 import { type KnownTopic, passingTopic, TopicTable } from "./topic-table.ts";
 
 /** Frames in one run; a read of 64 KiB rarely holds more. */
@@ -164,7 +165,7 @@ export class RunReader {
     run.count = 0;
     run.frameBytesMax = 0;
     run.isMixed = false;
-    collect(run, topic, sizeBytesMax);
+    collect(run, topic, sizeBytesMax, context);
     return run.count === 0 ? undefined : run;
   }
 
@@ -178,7 +179,7 @@ export class RunReader {
       if (topic === undefined) return;
       way ??= ways.wayOf?.(run.topic, qos);
       if (way === undefined || ways.wayOf?.(topic, qos) !== way) return;
-      collect(run, topic, sizeBytesMax);
+      collect(run, topic, sizeBytesMax, context);
       if (run.count === count) return;
       run.isMixed = true;
     }
@@ -221,7 +222,12 @@ export class RunReader {
 }
 
 /** Adds the frames of `topic` that follow the run. REQUIRES: the next frame has that topic. */
-function collect(run: PublishRun, topic: KnownTopic, sizeBytesMax: number): void {
+function collect(
+  run: PublishRun,
+  topic: KnownTopic,
+  sizeBytesMax: number,
+  context: DecodeContext,
+): void {
   const { bytes, starts, idOffsets, packetIds, topics } = run;
   const limit = bytes.length;
   const first = bytes[run.start];
@@ -246,7 +252,8 @@ function collect(run: PublishRun, topic: KnownTopic, sizeBytesMax: number): void
     if ((((bytes[body] as number) << 8) | (bytes[body + 1] as number)) !== topicLength) break;
     const idAt = body + 2 + topicLength;
     if (count > run.count && !topic.equals(bytes, body + 2, idAt)) break;
-    if (run.version === 5 && bytes[idAt + idBytes] !== 0) break;
+    const hasProperties = run.version === 5 && bytes[idAt + idBytes] !== 0;
+    if (hasProperties && !arePassedOn(bytes, idAt + idBytes, end, context)) break;
     if (idBytes > 0) {
       const packetId = ((bytes[idAt] as number) << 8) | (bytes[idAt + 1] as number);
       if (packetId === 0) break;

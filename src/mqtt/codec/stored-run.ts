@@ -21,6 +21,8 @@ export interface FrameRun {
 
 /** How a run goes to one receiver. */
 export type RunOptions = {
+  /** That of the run, or 0. */
+  readonly qos: 0 | 1;
   /** By frame, at QoS 1. */
   readonly packetIds: Uint16Array;
   /** Never at QoS 0. */

@@ -12,7 +12,7 @@
 import { assert } from "../../base/index.ts";
 import type { Ttv, TtvRun } from "../../store/index.ts";
 import type { Delivery, MessageRun } from "../api.ts";
-import { isExpired } from "./choose.ts";
+import { type Choice, isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
@@ -147,12 +147,12 @@ export class Outbound {
   }
 
   /**
-   * Sends what it can of a run at its QoS, from the first message on, and returns how many that were.
+   * Sends what it can of a run, from the first message on, and returns how many that were.
    * The others are to be dispatched one by one. REQUIRES: the session keeps nothing.
    */
-  dispatchRun(run: MessageRun): number {
+  dispatchRun(run: MessageRun, choice: Choice): number {
     assert(!this.#durable, "what is owed stands somewhere");
-    return this.blocked ? 0 : this.plain.sendLive(run);
+    return this.blocked ? 0 : this.plain.sendLive(run, choice);
   }
 
   /** The same for what is owed, at QoS 1. REQUIRES: the session keeps what it owes. */

@@ -7,6 +7,7 @@
 
 import type { Positions, TtvRun } from "../../store/index.ts";
 import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
+import type { Choice } from "./choose.ts";
 import type { InFlightTable } from "./in-flight.ts";
 import type { Outgoing, Outlet } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
@@ -26,7 +27,9 @@ export type Manner = Pick<Delivery, "dup" | "subscriptionIds">;
 
 /** Packet ids of a run that is being sent: scratch of one call. */
 const rowIds = new Uint16Array(1024);
-const liveDelivery: RunDelivery = { dup: false, subscriptionIds: [], packetIds: rowIds };
+
+/** Room for a run is judged by its own bytes, to which each identifier adds up to five a message. */
+export const runIdentifiersMax = 8;
 
 /** With a whole reservation behind these, most packet ids still lie before its own comes again. */
 const stragglerBehind = 4096;
@@ -91,10 +94,14 @@ export class PlainSender {
   }
 
   /** Sends what it can of a run, from the first message on, and returns how many that were. */
-  sendLive(run: MessageRun): number {
-    if (run.qos === 1) return this.#sendRow(run, liveDelivery);
+  sendLive(run: MessageRun, choice: Choice): number {
+    const subscriptionIds = choice.identifiers;
+    if (subscriptionIds.length > runIdentifiersMax) return 0;
+    const qos = choice.qos === 0 ? 0 : 1;
+    const delivery: RunDelivery = { qos, dup: false, subscriptionIds, packetIds: rowIds };
+    if (qos === 1) return this.#sendRow(run, delivery);
     const { outlet } = this.#parts;
-    if (!outlet.publishRun(run, run.count, liveDelivery)) return 0;
+    if (!outlet.publishRun(run, run.count, delivery)) return 0;
     outlet.count("delivered", run.count);
     return run.count;
   }
@@ -102,7 +109,7 @@ export class PlainSender {
   /** The same for what is owed, at QoS 1. */
   sendOwed(run: TtvRun, { dup, subscriptionIds }: Manner): number {
     const { outlet, table } = this.#parts;
-    const count = this.#sendRow(run, { dup, subscriptionIds, packetIds: rowIds });
+    const count = this.#sendRow(run, { qos: 1, dup, subscriptionIds, packetIds: rowIds });
     if (count === 0) return 0;
     const firstId = rowIds[0] as number;
     this.#sent.owe(firstId, count, table.takeSendNumbers(count), run);

@@ -64,6 +64,14 @@ export class BatchRun implements TtvRun {
   topic(index: number): string {
     return topicAt(this.#batch, this.#origin.structure, this.#first + index);
   }
+
+  hasAnyOf(publisher: string): boolean {
+    const batch = this.#batch;
+    for (let at = this.#first; at < this.#first + this.count; at++) {
+      if (batch.publisher(batch.publisherId(at)) === publisher) return true;
+    }
+    return false;
+  }
 }
 
 const nothing = Buffer.alloc(0);

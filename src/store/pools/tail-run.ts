@@ -75,6 +75,10 @@ export class TailRun implements TtvRun {
     return this.#run.topics[this.#first + index] as string;
   }
 
+  hasAnyOf(publisher: string): boolean {
+    return this.#run.publisher === publisher;
+  }
+
   /** One by itself: one object for all readers. */
   ttv(index: number): DeliverableTtv {
     this.#ttvs ??= [];

@@ -95,7 +95,7 @@ test.each<[string, string, PublishFields]>([
   ["for few", "few", {}],
   ["at QoS 0", "all/x", { qos: 0 }],
   ["at QoS 2, for few", "few", { qos: 2 }],
-  ["with properties", "all/x", { properties: { contentType: "t" } }],
+  ["with an expiry", "all/x", { properties: { messageExpiryS: 60 } }],
   ["that is retained", "all/x", { retain: true }],
 ])("a later message of the publisher %s stays behind what waits", async (_, topic, fields) => {
   const { world, first, publisher, say, burst } = await open();
@@ -130,7 +130,7 @@ test.each<[string, PublishFields]>([
 
 test.each<[string, PublishFields]>([
   ["plain", {}],
-  ["odd", { properties: { contentType: "t" } }],
+  ["odd", { properties: { messageExpiryS: 60 } }],
 ])("another's %s broadcast stays behind what was acked before it", async (_, fields) => {
   const { world, first, publisher, say, burst } = await open();
   const other = await world.connect("other");

@@ -3,8 +3,9 @@
 import { expect, test, vi } from "vitest";
 import type { AccessPort } from "../../../src/broker/access.ts";
 import { ClientLink } from "../../../src/broker/session-link.ts";
+import type { Properties, SubscriptionOptions } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
+import { publishing, type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
 
 const access: AccessPort = {
   authorize: (action, { clientId }, topic) =>
@@ -129,4 +130,55 @@ test("sessions that keep the messages of a run share one copy of each", async ()
   await world.advance();
   expect(world.broker.counters.publishesQos1).toBe(60);
   expect(world.events("session.memory_queue_full")).toEqual([]);
+});
+
+type Manner = {
+  readonly sessionExpiryS: number;
+  readonly properties?: Properties;
+  readonly options?: Partial<SubscriptionOptions>;
+  readonly identified?: Properties;
+};
+
+const properties: Properties = { contentType: "text/plain", userProperties: [["k", "v"]] };
+const identified = { subscriptionIdentifiers: [7] };
+
+test.each<[string, Manner]>([
+  ["with properties for a clean session", { sessionExpiryS: 0, properties }],
+  ["with properties for a durable session", { sessionExpiryS: 100, properties }],
+  ["for a clean session at QoS 0", { sessionExpiryS: 0, options: { qos: 0 } }],
+  ["for a durable session at QoS 0", { sessionExpiryS: 100, options: { qos: 0 } }],
+  ["for a clean session with an identifier", { sessionExpiryS: 0, identified }],
+  ["of others for a session with No Local", { sessionExpiryS: 100, options: { noLocal: true } }],
+])("messages %s leave as one run", async (_, manner) => {
+  const { sessionExpiryS, properties = {}, options = {}, identified = {} } = manner;
+  const world = await BrokerWorld.start({ isWhole: true });
+  const reader = await world.connect("reader", { properties: { sessionExpiryS } });
+  reader.say(subscribing(["t"], options, 1, identified));
+  const publisher = await world.connect("publisher");
+  await world.advance(200);
+  using sending = vi.spyOn(ClientLink.prototype, "publishRun");
+  publisher.say(...[1, 2, 3].map((id) => publishing("t", `${id}`, { id, properties })));
+  await world.advance(200);
+  expect(sending.mock.calls.map(([, count]) => count)).toEqual([3]);
+  const got = reader.packets.filter((packet) => packet.type === "publish");
+  expect(got.map((each) => [`${each.payload}`, each.qos, each.properties])).toEqual(
+    ["1", "2", "3"].map((text) => [text, options.qos ?? 1, { ...properties, ...identified }]),
+  );
+});
+
+test("No Local keeps a session's own messages out of its runs, live and in a backlog", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, shards: 1 });
+  const own = await world.connect("own", { properties: { sessionExpiryS: 9, receiveMaximum: 1 } });
+  own.subscribe("t", { noLocal: true });
+  const other = await world.connect("other");
+  await world.advance(200);
+  // Its window is full behind the second, and the rest waits.
+  for (const [n, client] of [own, other, other, own, other].entries()) {
+    client.say(publishing("t", `${n}`, { id: n + 1 }));
+    await world.advance(200);
+  }
+  const again = await world.connect("own", { cleanStart: false });
+  await world.advance(200);
+  const got = again.packets.flatMap((each) => (each.type === "publish" ? `${each.payload}` : []));
+  expect(got).toEqual(["1", "2", "4"]);
 });

@@ -9,7 +9,7 @@ import { type PublishFields, publishing, type RawMqtt } from "../../support/raw-
 const sessionExpiryS = 3600;
 const none = new Map<number, number>();
 /** It comes by itself, not in a run. */
-const odd = { properties: { contentType: "t" } };
+const odd = { properties: { messageExpiryS: 60 } };
 
 /** `s` has `t` at QoS 0, and `own` at QoS 1 through a window of one. Another session wants `t`. */
 async function start(options: BrokerWorldOptions = {}) {

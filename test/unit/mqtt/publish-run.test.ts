@@ -40,7 +40,8 @@ describe("a run", () => {
     ["RETAIN", publishing("a", "x", { retain: true })],
     ["QoS 2", publishing("a", "x", { qos: 2 })],
     ["another QoS", publishing("a", "x", { qos: 0 })],
-    ["properties", publishing("a", "x", { properties: { messageExpiryS: 3 } })],
+    ["an expiry", publishing("a", "x", { properties: { contentType: "c", messageExpiryS: 3 } })],
+    ["an alias", publishing("a", "x", { properties: { topicAlias: 1 } })],
     ["another topic of its length", publishing("b", "x")],
   ])("ends before %s", (_what, packet) => {
     const plain = publishing("a", "x");
