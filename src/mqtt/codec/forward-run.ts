@@ -1,8 +1,8 @@
 // The frames of a run for one receiver: the bytes that `forward.ts` makes of each (property test),
 // without an object for any.
 //
-// Where form and QoS agree and nothing is added, they are one copy with ids patched. Otherwise each gets a new
-// head and its properties, between a copy of its topic and one of its payload.
+// Where form and QoS agree and nothing is added, they are one copy with ids patched. Otherwise each
+// gets a new head and its properties, between a copy of its topic and one of its payload.
 
 import { ByteSource, viewOf } from "../../base/index.ts";
 import type { MqttVersion } from "./packets.ts";
