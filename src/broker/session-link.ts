@@ -104,7 +104,7 @@ export class ClientLink implements SessionLink {
       return false;
     }
     output.tookRun(waitingBytes);
-    if (run.qos === 0) counters.deliveriesQos0 += count;
+    if (delivery.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;
   }
