@@ -476,7 +476,17 @@ export class BrokerHistory {
     const found = new Map<string, Message>();
     reader.onRetained = (topic, message) => found.set(topic, message);
     reader.connect();
-    await this.machine.clock.advance(200);
+    // A store whose disk was full may be closed until then.
+    for (let waitedMs = 0; waitedMs < recordsGoneMs; waitedMs += 200) {
+      await this.machine.clock.advance(200);
+      if (this.#retainedFaults(found).length === 0) break;
+    }
+    for (const fault of this.#retainedFaults(found)) this.#fault(fault);
+    reader.drop();
+  }
+
+  #retainedFaults(found: ReadonlyMap<string, Message>): string[] {
+    const faults: string[] = [];
     for (const { topic } of retainedTopics.values()) {
       const values = this.#values(topic);
       const at = values.findLastIndex(({ ackedAt }) => ackedAt !== undefined);
@@ -489,10 +499,10 @@ export class BrokerHistory {
       if (!isRight) {
         const last = values[at];
         const text = last === undefined ? "nothing" : formatMessage(last);
-        this.#fault(`retained on ${topic} is number ${value?.number}, last acked was ${text}`);
+        faults.push(`retained on ${topic} is number ${value?.number}, last acked was ${text}`);
       }
     }
-    reader.drop();
+    return faults;
   }
 
   /** Everything was answered: no in-flight record is left. */
