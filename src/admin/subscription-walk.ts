@@ -125,7 +125,7 @@ async function clientsBehind(
 ) {
   const look = { ...from, countMax: clientsPerPageMax };
   const live = await clients.live(look, slices);
-  const durable = sessions.clientIds(look);
+  const durable = await sessions.clientIds(look);
   // Of those in sight of both lists; behind the end of one the other knows more than is here.
   const ends = [
     live.hasMore ? live.clients.at(-1)?.clientId : undefined,

@@ -73,6 +73,8 @@ export interface ByteConnection {
   admitted?(): void;
   /** Bytes accepted by `write` that the peer's network has not taken yet. */
   readonly unsentBytes: number;
+  /** What the network has taken so far, also of a write that is not finished. Not cheap. */
+  readonly takenBytes?: number;
   /**
    * Queues bytes in order. They belong to the connection, unless `unsentBytes` is 0 after the call:
    * then all are with the network and the memory is the caller's again. No-op after `end`,

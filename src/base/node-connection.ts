@@ -52,6 +52,10 @@ export class NodeConnection implements ByteConnection {
     return this.#socket.writableLength;
   }
 
+  get takenBytes(): number {
+    return takenBy(this.#socket);
+  }
+
   write(bytes: Uint8Array): void {
     if (this.#isClosing || !this.#socket.writable || bytes.length === 0) return;
     this.#socket.write(bytes, this.#flushed);
@@ -140,6 +144,10 @@ export class StagedConnection implements ByteConnection {
     return this.#inner?.unsentBytes ?? 0;
   }
 
+  get takenBytes(): number {
+    return this.#inner?.takenBytes ?? 0;
+  }
+
   admitted(): void {
     this.#isAdmitted = true;
     this.#inner?.admitted?.();
@@ -182,6 +190,16 @@ export function readBeforeReset(socket: net.Socket): void {
     write.call(socket, chunk, encoding, behindReads(socket, done));
   if (writev)
     socket._writev = (chunks, done) => writev.call(socket, chunks, behindReads(socket, done));
+}
+
+/** What Node has below a socket; below that of TLS it has another. */
+type CountingHandle = { bytesWritten?: number; writeQueueSize?: number; _parent?: CountingHandle };
+
+/** A socket tells only of whole writes, its handle of each byte. 0 where it has none, or is closed. */
+export function takenBy(socket: object): number {
+  const own = (socket as { _handle?: CountingHandle | null })._handle;
+  const handle = own?._parent ?? own;
+  return (handle?.bytesWritten ?? 0) - (handle?.writeQueueSize ?? 0);
 }
 
 type Written = (error?: Error | null) => void;

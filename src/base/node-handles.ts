@@ -22,6 +22,8 @@ type Request = { oncomplete: (errno: number) => void; bytes?: Uint8Array };
 
 /** Those of Unix sockets lack the last three. */
 type Handle = {
+  readonly bytesWritten: number;
+  readonly writeQueueSize: number;
   onread: () => void;
   useUserBuffer(buffer: Buffer): void;
   readStart(): number;
@@ -157,6 +159,10 @@ class HandleConnection implements ByteConnection {
     this.#handle.onread = () => void this.#read();
     this.#handle.useUserBuffer(this.#shared.readBuffer);
     this.#closeOn(this.#handle.readStart());
+  }
+
+  get takenBytes(): number {
+    return this.#state === "closed" ? 0 : this.#handle.bytesWritten - this.#handle.writeQueueSize;
   }
 
   write(bytes: Uint8Array): void {

@@ -15,7 +15,7 @@ import {
   type PeerCertificate,
   type WebSocketRules,
 } from "./network.ts";
-import { errnoOf, readBeforeReset, type Served } from "./node-connection.ts";
+import { errnoOf, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
 import { depart } from "./node-departures.ts";
 
 export type Upgrade = {
@@ -193,6 +193,10 @@ class WebSocketConnection implements Served {
 
   get unsentBytes(): number {
     return this.#webSocket.bufferedAmount;
+  }
+
+  get takenBytes(): number {
+    return takenBy(this.#socket);
   }
 
   admitted(): void {

@@ -26,6 +26,7 @@ const poison = 0xdb;
 
 export class SimConnection implements ByteConnection {
   readonly remote: string;
+  takenBytes = 0;
   readonly #wire: SimWire;
   #peer: SimConnection | undefined;
   #left: (() => void) | undefined;
@@ -144,6 +145,7 @@ export class SimConnection implements ByteConnection {
       this.#inFlight.push(taken);
       this.#inFlightBytes += taken.length;
       this.#unsentBytes -= taken.length;
+      this.takenBytes += taken.length;
     }
   }
 

@@ -1,8 +1,8 @@
 // What waits for the network, of all connections together (docs/decisions/132-outbound-total.md).
 //
-// Keeps: a connection may always hold a little. More is admitted to one whose network is busy while
-// half of the total is free, and to others until all is taken. Who finds no room is told, in the
-// order they came. Nobody is cut while half is free, or whose network goes on taking its writes.
+// Keeps: a connection may always hold a little. More is admitted to one that is behind while half
+// of the total is free, and to others until all is taken. Who finds no room is told, in the order
+// they came. Once half is taken, all are cut whose networks have long taken nothing.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -10,16 +10,18 @@ import type { LimitedLog } from "./limited-log.ts";
 
 /** What a connection may hold whatever the others do: about what it costs by itself. */
 export const ownBytesMax = 16 * 1024;
-/** A write that takes so long has stalled: 4 MiB leave in that time at 70 KB a second. */
+/** A network that takes nothing for so long has stalled: TCP has tried some eight times. */
 export const stallMs = 60_000;
 const lookMs = 5000;
 
 export interface Holder {
   readonly remote: string;
-  /** Since when its network is busy with one write; undefined: it has taken all. */
-  readonly busySinceMs: number | undefined;
+  /** Its network was still busy with one write when the next was due. */
+  readonly isBehind: boolean;
   /** Kept by the total. */
   countedBytes: number;
+  /** Since a call first found its network where it is now; 0 where that has taken all. */
+  stalledMs(nowMs: number): number;
   /** The total has room again. */
   wake(): void;
   /** Its count is given up at once. */
@@ -52,11 +54,10 @@ export class OutboundTotal {
 
   /** Whether it may hold more than its own. The last message may pass the total. */
   admits(holder: Holder): boolean {
-    const isBusy = holder.busySinceMs !== undefined;
-    if (isBusy ? !this.#isCrowded() : this.sizeBytes < this.#bytesMax) return true;
+    if (holder.isBehind ? !this.#isCrowded() : this.sizeBytes < this.#bytesMax) return true;
     this.#parts.counters.outboundTotalFull++;
-    // A busy one asks again when its network has taken the write.
-    if (!isBusy) this.#waiting.add(holder);
+    // One that is behind asks again when its network has taken the write.
+    if (!holder.isBehind) this.#waiting.add(holder);
     return false;
   }
 
@@ -104,8 +105,8 @@ export class OutboundTotal {
     const { clock, counters, log } = this.#parts;
     const nowMs = clock.elapsedMs();
     for (const holder of this.#holders) {
-      const { busySinceMs = nowMs, remote, countedBytes } = holder;
-      if (nowMs - busySinceMs < stallMs) continue;
+      if (holder.stalledMs(nowMs) < stallMs) continue;
+      const { remote, countedBytes } = holder;
       counters.outboundCuts++;
       log.warn("broker.outbound_stalled", { remote, sizeBytes: countedBytes });
       holder.cut();

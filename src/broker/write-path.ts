@@ -42,7 +42,7 @@ export class WriteTurn {
   readonly pool: ChunkPool;
   readonly total: OutboundTotal;
   readonly counters: BrokerCounters;
-  readonly clock: Clock;
+  readonly #clock: Clock;
   /** What has to leave before any answer that is said here. */
   readonly #before: () => void;
   #dirty: ConnectionOutput[] = [];
@@ -50,7 +50,7 @@ export class WriteTurn {
   #cancelTrim: Cancel | undefined;
 
   constructor(parts: WriteTurnParts, before: () => void = () => undefined) {
-    this.clock = parts.clock;
+    this.#clock = parts.clock;
     this.pool = parts.pool;
     this.total = parts.total;
     this.counters = parts.counters;
@@ -65,7 +65,7 @@ export class WriteTurn {
     this.#dirty.push(output);
     if (this.#scheduled) return;
     this.#scheduled = true;
-    this.clock.soon(this.#run);
+    this.#clock.soon(this.#run);
   }
 
   /** REQUIRES: the connections have ended. */
@@ -78,7 +78,8 @@ export class WriteTurn {
   /** REQUIRES: nobody reads the chunk any more. */
   release(chunk: Buffer): void {
     this.pool.release(chunk);
-    if (this.pool.surplusBytes > 0) this.#cancelTrim ??= this.clock.schedule(surplusMs, this.#trim);
+    if (this.pool.surplusBytes > 0)
+      this.#cancelTrim ??= this.#clock.schedule(surplusMs, this.#trim);
   }
 
   readonly #trim = (): void => {
@@ -97,7 +98,7 @@ export class WriteTurn {
 
 export class ConnectionOutput implements Holder {
   readonly buffer: OutputBuffer;
-  busySinceMs: number | undefined;
+  isBehind = false;
   countedBytes = 0;
   readonly #turn: WriteTurn;
   readonly #transport: ByteConnection;
@@ -107,6 +108,8 @@ export class ConnectionOutput implements Holder {
   #lent: Buffer[] | undefined;
   /** Of them, also what has left: they are held until all has. */
   #lentBytes = 0;
+  /** Of the write under way, once `stalledMs` has looked. */
+  #progress: { readonly takenBytes: number | undefined; readonly atMs: number } | undefined;
   /** What it holds is let go with its transport. */
   #isClosed = false;
   #refused = false;
@@ -179,11 +182,22 @@ export class ConnectionOutput implements Holder {
   flush(): void {
     if (this.#runs > 0) this.#runsBefore = this.#runs;
     this.#runs = 0;
-    if (this.#transport.unsentBytes === 0) this.#write();
-    else this.#count(0);
+    // Not by the write alone: over TLS none is finished before the next turn.
+    this.isBehind = this.#transport.unsentBytes > 0;
+    if (this.isBehind) this.#count(0);
+    else this.#write();
     // Those who have waited come before its own next message.
     this.#turn.total.wakeWaiting();
     if (this.#refused && this.waitingBytes <= this.#bytesMax / 2) this.wake();
+  }
+
+  stalledMs(nowMs: number): number {
+    const { unsentBytes, takenBytes } = this.#transport;
+    if (unsentBytes === 0) return 0;
+    if (this.#progress === undefined || this.#progress.takenBytes !== takenBytes) {
+      this.#progress = { takenBytes, atMs: nowMs };
+    }
+    return nowMs - this.#progress.atMs;
   }
 
   wake(): void {
@@ -232,7 +246,6 @@ export class ConnectionOutput implements Holder {
       this.#lent ??= [];
       this.#lent.push(chunk);
       this.#lentBytes += bytes.length;
-      this.busySinceMs ??= this.#turn.clock.elapsedMs();
     });
     if (this.#transport.unsentBytes === 0) this.#reclaim();
     this.#count(0);
@@ -240,7 +253,7 @@ export class ConnectionOutput implements Holder {
 
   #reclaim(): void {
     this.#lentBytes = 0;
-    this.busySinceMs = undefined;
+    this.#progress = undefined;
     if (this.#lent === undefined) return;
     for (const chunk of this.#lent) this.#turn.release(chunk);
     this.#lent = undefined;

@@ -406,7 +406,7 @@ export interface SessionInspector {
     readonly prefix: string;
     readonly after: string;
     readonly countMax: number;
-  }): { readonly clientIds: readonly string[]; readonly hasMore: boolean };
+  }): Promise<{ readonly clientIds: readonly string[]; readonly hasMore: boolean }>;
   /** Reads the subscriptions of a durable session and nothing else of it; none without a session. */
   subscriptionsOf(clientId: string): Promise<readonly Subscription[]>;
   /** Whether a durable session may have a filter that is wanted: false is certain. From memory. */

@@ -152,7 +152,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   /** No job, nothing in flight, and no record of either. REQUIRES: its last state is written. */
   get isBare(): boolean {
-    return this.#jobs.isIdle && this.#outbound.table.isEmpty;
+    return this.#jobs.isIdle && !this.#jobs.hasChanges && this.#outbound.table.isEmpty;
   }
 
   /** Passes over what was not sent yet. Resolves when that is durable. */

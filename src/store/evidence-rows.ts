@@ -1,7 +1,7 @@
 // The rows of QoS 2 evidence: what was applied since the last checkpoint, over the shard store.
 //
 // Most publishers never have a row, and each of them is opened when it connects. So a bit is kept for
-// the hash of every owner that has or had one in the store: where it is not set, the store is not asked.
+// the hash of every owner that has or had one stored: where it is not set, the store is not asked.
 // And most ids are released before a checkpoint has seen them. Of these nothing is left: an id is
 // taken only while it is free, so the store has no row to delete that is not noted already.
 

@@ -54,7 +54,7 @@ export class Groups {
           lastRoomRefusal: () => this.#keeper?.lastRoomRefusal,
           onRows: () => this.grown(group),
           relieve: () => {
-            for (const { log } of this.shardsOf(group)) log?.relieve();
+            for (const { log, map } of this.shardsOf(group)) (log ?? map)?.relieve();
           },
           logShare: () => this.#logShare(group),
         },

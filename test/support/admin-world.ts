@@ -198,7 +198,7 @@ export function paperNode() {
     get: note("sessions.get", async (clientId: string) =>
       has(clientId) ? detail(clientId) : undefined,
     ),
-    clientIds: ({ prefix, after, countMax }) => {
+    clientIds: async ({ prefix, after, countMax }) => {
       const ids = all.map(({ clientId }) => clientId).filter((id) => id.startsWith(prefix));
       const rest = ids.filter((id) => id > after);
       return { clientIds: rest.slice(0, countMax), hasMore: rest.length > countMax };

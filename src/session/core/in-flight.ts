@@ -66,9 +66,9 @@ export class InFlightTable {
   readonly #awaiting = new SlimSet<InFlight>();
   #nextSendNumber = 1;
 
-  /** No record is there, or none that is to stay. */
+  /** No record is there, once what was collected is written. */
   get isEmpty(): boolean {
-    return this.#byId.size + this.#awaiting.size === 0;
+    return this.#byId.size + this.#awaiting.size + this.#deletes.size === 0;
   }
 
   get size(): number {

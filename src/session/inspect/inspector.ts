@@ -112,7 +112,8 @@ export class Inspector implements SessionInspector {
     };
   }
 
-  clientIds({ prefix, after, countMax }: Parameters<SessionInspector["clientIds"]>[0]) {
+  async clientIds({ prefix, after, countMax }: Parameters<SessionInspector["clientIds"]>[0]) {
+    await this.#parts.table.prepareOrder(searchSlices(this.#parts.context.clock));
     const clientIds: string[] = [];
     for (const { clientId } of this.#parts.table.behind(prefix, after)) {
       if (clientIds.length === countMax) return { clientIds, hasMore: true };

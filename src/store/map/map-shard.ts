@@ -337,7 +337,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       decision.done(error, 0);
       return;
     }
-    if (this.#waitsForNobody(decision) && this.#areKnown(decision.needs)) {
+    if (this.#waitsForNobody(decision) && decision.needs.every((key) => this.#peek(key))) {
       this.#decide(decision, nothingLoaded);
       return;
     }
@@ -357,8 +357,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return !this.#queue.some((other) => touches(other, keys));
   }
 
-  #areKnown(keys: readonly string[]): boolean {
-    return keys.every((key) => this.#peek(key) !== undefined);
+  relieve(): void {
+    this.#slab.relieve();
   }
 
   writesError(writes: readonly MapWrite[]): CodedError | undefined {

@@ -189,6 +189,11 @@ export class MapSlab {
     return count < overlayKeysMax ? undefined : this.#settled();
   }
 
+  /** What waits is written now: its memory is wanted. */
+  relieve(): void {
+    if (this.#overlay.sizeBytes > 0) this.#kick();
+  }
+
   /** Everything set before the call is in the store and synced; resolves with the proof of it. */
   async sync(): Promise<Uint8Array> {
     await this.#settled();

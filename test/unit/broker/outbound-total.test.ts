@@ -88,6 +88,22 @@ test("at the limit small messages pass, and large ones once stalled connections 
   expect(world.events("broker.outbound_stalled").length).toBe(5);
 });
 
+test("a line that takes minutes for one message is not cut", async () => {
+  const { world, p, stalled } = await start();
+  const slow = await stalled(2, "t");
+  p.publish("t", "x".repeat(900_000));
+  const startedMs = world.clock.elapsedMs();
+  for (let step = 0; step < 100 && slow.some(({ lines }) => lines.length === 0); step++) {
+    await world.advance(10_000);
+    for (const { transport } of slow) transport.resume();
+    await world.advance(0.15);
+    for (const { transport } of slow) transport.pause();
+  }
+  expect(world.clock.elapsedMs() - startedMs).toBeGreaterThan(1.5 * stallMs);
+  expect(slow.map(({ lines }) => lines.length)).toEqual([1, 1]);
+  expect(world.broker.counters.outboundCuts).toBe(0);
+});
+
 test("a connection that ends gives its room to those who wait", async () => {
   const { world, p, readers, stalled } = await start();
   const gone = await stalled(5, "stalled");

@@ -230,6 +230,19 @@ describe("ConnectionOutput", () => {
     expect(writes.map(String)).toEqual(["ab"]);
   });
 
+  test("a write that takes until the next turn, as each over TLS does, leaves nobody behind", async () => {
+    const { clock, output, setBusy, drain } = plot();
+    setBusy(true);
+    const turn = async () => {
+      output.buffer.write(Buffer.from("a"));
+      await clock.advance(0);
+      return output.isBehind;
+    };
+    expect([await turn(), await turn()]).toEqual([false, true]);
+    drain();
+    expect(output.isBehind).toBe(false);
+  });
+
   test("a burst of a broadcast leaves at once, unless its receiver got several in its last turn", async () => {
     const { clock, writes, crowd, run } = plot();
     const counts: string[] = [];

@@ -120,3 +120,14 @@ test("a repeat at QoS 2 is not refused: the next message under its id would be l
   await send("two");
   expect(s.take().slice(1)).toEqual(["publish t one q1 #1", "publish t two q1 #2"]);
 });
+
+test("rows that wait for their store do not keep a small write buffer full", async () => {
+  const world = await BrokerWorld.start({ quotaBytes: 16 * 2 ** 20, shards: 4, isWhole: true });
+  const p = await world.connect("p");
+  for (let id = 1; id <= 200; id++) {
+    p.publish(`r/${id}`, "x".repeat(10_000), { retain: true, id });
+    await world.advance(2);
+  }
+  await world.advance(100);
+  expect(p.take().length).toBe(200);
+});

@@ -94,6 +94,23 @@ test("a session that is taken over with a message in flight is listed", async ()
   expect(next.take().at(-1)).toMatch(/dup.* a m$/);
 });
 
+test("an ack behind the last write of a session that is taken over leaves no row to a clean start", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  s.autoAck = false;
+  await world.publish("p", "a", "m");
+  await world.advance(500);
+  const shard = world.store.state("s");
+  const { write } = shard;
+  vi.spyOn(shard, "write").mockImplementationOnce((...all) => {
+    write.apply(shard, all);
+    s.puback(1);
+  });
+  await world.client("s").connect({ clean: true });
+  expect(await world.clock.complete(shard.list("session/s/out/", { countMax: 9 }))).toEqual([]);
+});
+
 test("a session whose will waits is listed", async () => {
   const world = await World.start();
   const content = { version: 5, frame: Buffer.from("bye"), expiryOffset: 0 } as const;
