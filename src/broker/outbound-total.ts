@@ -12,7 +12,10 @@ import type { LimitedLog } from "./limited-log.ts";
 export const ownBytesMax = 16 * 1024;
 /** A network that takes nothing for so long has stalled: TCP has tried some eight times. */
 export const stallMs = 60_000;
-const lookMs = 5000;
+/** The same from `nearLimitShare` on. A system takes some 25 KB at once: 5 KB a second will do. */
+export const stallNearLimitMs = 5000;
+const nearLimitShare = 3 / 4;
+const lookMs = 1000;
 
 export interface Holder {
   readonly remote: string;
@@ -104,8 +107,10 @@ export class OutboundTotal {
   #cutStalled(): void {
     const { clock, counters, log } = this.#parts;
     const nowMs = clock.elapsedMs();
+    const isNearLimit = this.sizeBytes >= this.#bytesMax * nearLimitShare;
+    const patienceMs = isNearLimit ? stallNearLimitMs : stallMs;
     for (const holder of this.#holders) {
-      if (holder.stalledMs(nowMs) < stallMs) continue;
+      if (holder.stalledMs(nowMs) < patienceMs) continue;
       const { remote, countedBytes } = holder;
       counters.outboundCuts++;
       log.warn("broker.outbound_stalled", { remote, sizeBytes: countedBytes });

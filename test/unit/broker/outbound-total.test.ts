@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { stallMs } from "../../../src/broker/outbound-total.ts";
+import { stallMs, stallNearLimitMs } from "../../../src/broker/outbound-total.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import type { ConnectFields, RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -80,26 +80,37 @@ test("at the limit small messages pass, and large ones once stalled connections 
   const [quick] = await readers(1, "t");
   p.publish("stalled", large, { qos: 0 }).publish("t", "small", { id: 1 });
   p.publish("t", large, { id: 2 });
-  await world.advance(stallMs - 1000);
+  await world.advance(stallNearLimitMs - 1000);
   expect(quick!.take()).toEqual(["publish t small q1 #1"]);
-  await world.advance(10_000);
+  await world.advance(3000);
   expect(quick!.take().length).toBe(1);
   expect(world.broker.counters.outboundCuts).toBe(5);
   expect(world.events("broker.outbound_stalled").length).toBe(5);
 });
 
-test("a line that takes minutes for one message is not cut", async () => {
+test("near the limit those who stall are cut in seconds, before a burst fills the queue of another", async () => {
+  const { world, p, readers, stalled } = await start();
+  await stalled(5, "stalled");
+  const [quick] = await readers(1, "t");
+  p.publish("stalled", large, { qos: 0 });
+  await world.advance(2 * stallNearLimitMs);
+  for (let id = 1; id <= 100; id++) p.publish("t", large, { id });
+  await world.advance(5000);
+  expect([quick!.take().length, quick!.isClosed]).toEqual([100, false]);
+});
+
+test("a line that takes long for one message is not cut", async () => {
   const { world, p, stalled } = await start();
   const slow = await stalled(2, "t");
   p.publish("t", "x".repeat(900_000));
   const startedMs = world.clock.elapsedMs();
   for (let step = 0; step < 100 && slow.some(({ lines }) => lines.length === 0); step++) {
-    await world.advance(10_000);
+    await world.advance(stallNearLimitMs - 1500);
     for (const { transport } of slow) transport.resume();
-    await world.advance(0.15);
+    await world.advance(0.2); // the longest delay of the network
     for (const { transport } of slow) transport.pause();
   }
-  expect(world.clock.elapsedMs() - startedMs).toBeGreaterThan(1.5 * stallMs);
+  expect(world.clock.elapsedMs() - startedMs).toBeGreaterThan(3 * stallNearLimitMs);
   expect(slow.map(({ lines }) => lines.length)).toEqual([1, 1]);
   expect(world.broker.counters.outboundCuts).toBe(0);
 });

@@ -114,7 +114,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   outboundTotalBytesMax: size({
-    doc: "The same of all connections together. From half on, those stalled for a minute are cut.",
+    doc: "The same of all connections together. From half on, those that stall are cut.",
     reload: "restart",
     fallback: "512MiB",
     min: mib,
