@@ -230,6 +230,11 @@ export class ByteReader {
     this.#offset = offset;
   }
 
+  /** All of the input, for a look ahead. */
+  get source(): Buffer {
+    return this.#buffer;
+  }
+
   get offset(): number {
     return this.#offset;
   }

@@ -59,7 +59,7 @@ export class FanOut {
   deliverRun(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
     if (matches.length < broadcastReceiversMin) {
       this.flushOf(publisher);
-      this.#send(matches, frames, publisher);
+      this.#run.deliver(matches, frames, publisher);
       return;
     }
     const before = this.#gathered;
@@ -115,19 +115,9 @@ export class FanOut {
   }
 
   #broadcast(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
-    this.#send(matches, frames, publisher);
+    this.#run.deliver(matches, frames, publisher);
     // Twice, for slower machines: writes and acks are still to come.
     this.#busyUntilMs = this.#parts.clock.elapsedMs() + 2 * servingMs(matches);
-  }
-
-  #send(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
-    const run = this.#run;
-    run.begin(frames, publisher);
-    for (const { target, subscriptions } of matches) {
-      let index = target.deliverRun?.(run, subscriptions) ?? 0;
-      for (; index < run.count; index++) target.deliver(run.message(index), subscriptions, false);
-    }
-    run.end();
   }
 }
 

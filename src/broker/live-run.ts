@@ -4,6 +4,7 @@
 import type { PublishRun } from "../mqtt/index.ts";
 import type { MessageRun, RunMessage } from "../session/index.ts";
 import type { Ttv } from "../store/index.ts";
+import type { LiveMatch } from "./live-subscriptions.ts";
 
 export class LiveRun implements MessageRun {
   readonly kind = "live";
@@ -12,19 +13,21 @@ export class LiveRun implements MessageRun {
   /** Made when the first target asks for one. */
   readonly #messages: Array<Ttv | undefined> = [];
 
-  begin(frames: PublishRun, publisher: string): void {
+  /** Unstored. Nothing of `frames` is kept. */
+  deliver(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
     this.#frames = frames;
     this.publisher = publisher;
     this.#messages.length = 0;
-  }
-
-  /** Nothing of the run is kept. */
-  end(): void {
+    for (const { target, subscriptions } of matches) {
+      let index = target.deliverRun?.(this, subscriptions) ?? 0;
+      for (; index < frames.count; index++)
+        target.deliver(this.message(index), subscriptions, false);
+    }
     this.#frames = undefined;
     this.#messages.length = 0;
   }
 
-  /** REQUIRES: between `begin` and `end`. */
+  /** REQUIRES: within `deliver`. */
   get frames(): PublishRun {
     return this.#frames as PublishRun;
   }

@@ -110,6 +110,11 @@ export class PublishEffects {
     else this.#owner.refuse(token, message.topic, error as CodedError);
   }
 
+  /** Of a message at QoS 0 that was wanted. */
+  unstored(): void {
+    this.#parts.counters.qos0Unstored++;
+  }
+
   /** It was waiting when its client went, and is not in the log. */
   abandoned({ message, packetId }: Publish): void {
     this.#parts.counters.publishesAbandoned++;

@@ -30,7 +30,7 @@ import type { HookClient } from "./hooks/types.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { LiveMatch, LiveTrie } from "./live-subscriptions.ts";
 import type { LivePeers } from "./peers/ports.ts";
-import type { Message, PublishPlan } from "./publish-plan.ts";
+import { type Message, type PublishPlan, undecided } from "./publish-plan.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import { UnwantedCheck } from "./unwanted-check.ts";
 
@@ -59,9 +59,6 @@ export type PublishPathParts = {
 
 /** Publishes of one client. */
 type RegisteredQueue = { readonly isOpen?: boolean; idle(): Promise<void>; roomAgain?(): void };
-
-/** Nothing has to be written, as far as is known here. */
-const undecided: PublishPlan = { retained: undefined, append: undefined };
 
 /** The way of what is stored. */
 const intoStore = {};
@@ -170,20 +167,9 @@ export class PublishPath implements WillPublisher {
     done: (error: CodedError | undefined, plan: PublishPlan) => void,
     put?: Retained["put"],
   ): void {
-    const { topic, qos } = message;
     const ask = (): void => {
       if (plan.append?.keep === true || this.#unwanted === undefined) return done(undefined, plan);
-      this.#unwanted.ask((error) => {
-        if (error !== undefined) return done(error, plan);
-        const keep = this.isWanted(topic, qos);
-        const append =
-          plan.append === undefined
-            ? keep
-              ? { keep, evidence: undefined }
-              : undefined
-            : { ...plan.append, keep };
-        done(undefined, { retained: plan.retained, append });
-      });
+      this.#unwanted.ask((error) => done(error, this.decided(message, plan)));
     };
     if (plan.retained === undefined) return ask();
     const onPut = (error: CodedError | undefined): void => {
@@ -193,6 +179,18 @@ export class PublishPath implements WillPublisher {
     const isEmpty = plan.retained === "clear";
     if (put === undefined) this.#parts.retained().putOwned(message, isEmpty, onPut);
     else put(message, isEmpty, onPut);
+  }
+
+  /** The question of `decide` for a run, of which nothing is retained. REQUIRES: `isUnsure`. */
+  decideRun(done: (error: CodedError | undefined) => void): void {
+    this.#unwanted?.ask(done);
+  }
+
+  /** Its plan, once the question is answered. */
+  decided({ topic, qos }: Message, { retained, append }: PublishPlan): PublishPlan {
+    const keep = this.isWanted(topic, qos);
+    if (append !== undefined) return { retained, append: { ...append, keep } };
+    return { retained, append: keep ? { keep, evidence: undefined } : undefined };
   }
 
   /** Writes what the plan says. `done` when all of it is durable, or with the first error. */
@@ -249,7 +247,7 @@ export class PublishPath implements WillPublisher {
 
   /** Whether batches go into the store as they are. */
   get takesBatches(): boolean {
-    return this.#parts.store.appendRun !== undefined && !this.isShared;
+    return this.#parts.store.appendRun !== undefined;
   }
 
   /** REQUIRES: `takesBatches`. */
@@ -274,7 +272,7 @@ export class PublishPath implements WillPublisher {
         if (batch.topics[index] !== topic) {
           topic = batch.topics[index] as string;
           matches = live.match(topic);
-          if (matches.every(({ target }) => target.takes === "unstored")) matches = [];
+          if (!matches.some(takesStored)) matches = [];
         }
         if (matches.length === 0) continue;
         this.fanOut.deliver(matches, batch.message(index, timeUs + index - from), true);
@@ -458,6 +456,10 @@ export class PublishPath implements WillPublisher {
   #deadlineUs(messageExpiryS: number | undefined): number {
     return messageExpiryS === undefined ? 0 : this.#parts.clock.wallUs() + messageExpiryS * usPerS;
   }
+}
+
+function takesStored({ target, subscriptions }: LiveMatch): boolean {
+  return target.takesStored?.(subscriptions) ?? target.takes !== "unstored";
 }
 
 /** Waits for the parts of one publish. */

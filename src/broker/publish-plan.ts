@@ -10,3 +10,6 @@ export type PublishPlan = {
   readonly retained: "put" | "clear" | undefined;
   readonly append: Pick<AppendRequest, "keep" | "evidence" | "writer"> | undefined;
 };
+
+/** Nothing has to be written, as far as is known here. */
+export const undecided: PublishPlan = { retained: undefined, append: undefined };

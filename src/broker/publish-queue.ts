@@ -7,7 +7,7 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Else plain publishes go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
+// - Plain publishes go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
@@ -22,18 +22,19 @@ import {
   reason,
 } from "../mqtt/index.ts";
 import type { AppendOutcome } from "../store/index.ts";
+import { GivingUp } from "./giving-up.ts";
 import { PublishEffects } from "./publish-effects.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
-import type { PublishPlan } from "./publish-plan.ts";
+import { type PublishPlan, undecided } from "./publish-plan.ts";
 import { type Publish, type Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
 import {
   hasPassed,
   isOnItsWay,
-  isWaiting,
   type Step,
   StepLine,
+  topicsOf,
   wouldOvertake,
 } from "./step-line.ts";
 import { StoreWait, type StoreWaitOwner } from "./store-wait.ts";
@@ -46,6 +47,7 @@ export class PublishQueue implements StoreWaitOwner {
   readonly #owner: PublishOwner;
   readonly #parts: PublishQueueParts;
   readonly #effects: PublishEffects;
+  readonly #givingUp: GivingUp;
   readonly #wait: StoreWait;
   readonly #steps = new StepLine();
   /** The last step, while more may come into it. */
@@ -61,6 +63,7 @@ export class PublishQueue implements StoreWaitOwner {
     this.#owner = owner;
     this.#parts = parts;
     this.#effects = new PublishEffects(owner, parts);
+    this.#givingUp = new GivingUp(this.#steps, this.#effects);
     this.#wait = new StoreWait(this, parts);
     parts.path.register(owner.client.clientId, this);
   }
@@ -134,8 +137,7 @@ export class PublishQueue implements StoreWaitOwner {
   publishRun(run: PublishRun): boolean {
     const { path } = this.#parts;
     if (path.isWanted(run.topic, run.qos)) return this.#collect(run);
-    if (path.isUnsure(run.qos)) return false;
-    if (this.#steps.length > 0) return this.#lineUp(run);
+    if (this.#steps.length > 0 || path.isUnsure(run.qos)) return this.#lineUp(run);
     this.#effects.runNow(run);
     if (path.isCrowded) this.#update();
     return true;
@@ -217,14 +219,30 @@ export class PublishQueue implements StoreWaitOwner {
   #lineUp(run: PublishRun): boolean {
     if (run.count < waitingRunCountMin) return false;
     this.flush();
-    if (this.#isStuck() || this.#steps.isUnsettled || this.#isEnded) return false;
+    const { path } = this.#parts;
+    if (this.#isStuck() || this.#steps.hasFaults || this.#isEnded) return false;
     const token = run.qos === 0 ? 0 : this.#owner.oweRun(run);
     if (token === undefined) return false;
-    const step = new WaitingRun(run, this.#owner.client.clientId, token);
+    const state = path.isUnsure(run.qos) ? "deciding" : "done";
+    const step = new WaitingRun(run, this.#owner.client.clientId, token, state);
     this.#steps.add(step);
-    if (this.#parts.path.mayStore(run.qos)) this.#steps.noteTopics(step);
+    if (path.mayStore(run.qos)) this.#steps.noteTopics(step);
+    if (state === "deciding") path.decideRun((error) => this.#runDecided(step, error));
     this.#drain();
     return true;
+  }
+
+  #runDecided(run: WaitingRun, error: CodedError | undefined): void {
+    const { path } = this.#parts;
+    const isWanted = topicsOf(run.frames).some((topic) => path.isWanted(topic, run.frames.qos));
+    if (error === undefined && run.state === "deciding" && !isWanted) {
+      this.#steps.move(run, "done");
+    } else {
+      for (const step of this.#steps.partsOf(run)) {
+        this.#decided(step, error, path.decided(step.message, undecided));
+      }
+    }
+    this.#drain();
   }
 
   #recordBatch(batch: StoredBatch): void {
@@ -232,8 +250,9 @@ export class PublishQueue implements StoreWaitOwner {
     let isAtOnce = true;
     this.#parts.path.recordBatch(batch, (error, span) => {
       if (error === undefined) this.#wait.taken();
-      else if (this.#mayPass(error, batch.topics[span.from] as string)) {
-        if (isAtOnce) batch.untriedFrom = Math.min(batch.untriedFrom, span.from + 1);
+      else {
+        const isUntried = isAtOnce && this.#mayPass(error, batch.topics[span.from] as string);
+        if (isUntried) batch.untriedFrom = Math.min(batch.untriedFrom, span.from + 1);
         if (batch.state === "writing") this.#steps.move(batch, "failed");
         this.#update();
       }
@@ -269,7 +288,7 @@ export class PublishQueue implements StoreWaitOwner {
     if (plan === undefined || qos > 0) return plan;
     const refusal = this.#parts.path.refusalOf(topic, plan);
     if (refusal === undefined || refusal.kind === "retry") return plan;
-    this.#parts.counters.qos0Unstored++;
+    this.#effects.unstored();
     return undefined;
   }
 
@@ -328,27 +347,29 @@ export class PublishQueue implements StoreWaitOwner {
   #decide(step: Publish, plan: PublishPlan): void {
     this.#steps.move(step, "deciding");
     this.#parts.path.decide(step.message, plan, (error, decided) => {
-      // Else it has been refused with one before it.
-      if (step.state !== "deciding") return this.#drain();
-      if (error === undefined) {
-        step.plan = decided;
-        step.isDecided = true;
-        this.#steps.move(step, "behind");
-      } else {
-        this.#fail(step, error);
-      }
+      this.#decided(step, error, decided);
       this.#drain();
     });
+  }
+
+  #decided(step: Publish, error: CodedError | undefined, plan: PublishPlan): void {
+    // Else it has been refused with one before it.
+    if (step.state !== "deciding") return;
+    if (error !== undefined) return this.#fail(step, error);
+    step.plan = plan;
+    step.isDecided = true;
+    this.#steps.move(step, "behind");
   }
 
   /** Writes what waited for a decision, up to the next. True: there may be something to settle. */
   #goOn(): boolean {
     let moved = false;
     for (const step of this.#steps.list()) {
-      if (step.kind !== "publish") continue;
-      const { state, plan } = step;
-      if (state === "writing" || state === "done" || state === "dropped") continue;
-      if (state !== "behind" || this.#steps.haltsAt(step)) break;
+      const { kind, state } = step;
+      if (kind === "release" || state === "writing" || state === "done" || state === "dropped")
+        continue;
+      if (kind !== "publish" || state !== "behind" || this.#steps.haltsAt(step)) break;
+      const { plan } = step;
       moved = true;
       if (plan?.append === undefined && step.isDecided) this.#steps.move(step, "done");
       else if (this.#mayWrite(step)) this.#record(step, plan as PublishPlan);
@@ -389,7 +410,7 @@ export class PublishQueue implements StoreWaitOwner {
   // -------------------------------------------------------------- out, in order
 
   #drain(): void {
-    if (this.#isEnded) this.#drop(this.#steps.listFromHeld());
+    if (this.#isEnded) this.#givingUp.drop(this.#steps.listFromHeld());
     if (this.#isDraining) return;
     this.#isDraining = true;
     let settled = 0;
@@ -464,35 +485,9 @@ export class PublishQueue implements StoreWaitOwner {
     this.#steps.move(step, "refused");
     this.#effects.refused(step, !this.isOpen);
     // Asked anew: a refusal may be the end of the connection. Nobody sends QoS 0 again.
-    if (!this.isOpen && step.message.qos > 0) this.#drop(this.#steps.listBehind(step));
-    else if (isUnheard(step.error)) this.#refuse(this.#steps.listBehind(step), step.error);
+    if (!this.isOpen && step.message.qos > 0) this.#givingUp.drop(this.#steps.listBehind(step));
+    else if (isUnheard(step.error)) this.#givingUp.refuse(this.#steps.listBehind(step), step.error);
     return true;
-  }
-
-  /** Those that wait, of a client that is gone. QoS 0 that was not held is still delivered. */
-  #drop(steps: readonly Step[]): void {
-    for (const step of steps.filter(isWaiting)) {
-      if (step.message.qos > 0 || step.state === "held") {
-        this.#effects.abandoned(step);
-        this.#steps.move(step, "dropped");
-      } else if (step.state !== "done") {
-        this.#leaveUnstored(step);
-      }
-    }
-  }
-
-  /**
-   * Those that wait, with one that has waited in vain. The client may have left unnoticed, and send
-   * that one again to another node, behind which those that came after it shall be.
-   */
-  #refuse(steps: readonly Step[], error: CodedError | undefined): void {
-    if (this.#steps.behind + this.#steps.deciding + this.#steps.held === 0) return;
-    for (const step of steps) {
-      if (!isWaiting(step) || step.state === "done") continue;
-      step.error = error;
-      this.#steps.move(step, "refused");
-      if (step.message.qos === 0) this.#leaveUnstored(step);
-    }
   }
 
   /** Not when one behind it was stored meanwhile: that would turn their order round. */
@@ -544,15 +539,8 @@ export class PublishQueue implements StoreWaitOwner {
       this.tryAgain();
       return;
     }
-    this.#refuse(this.#steps.listFromHeld(), refusal);
+    this.#givingUp.refuse(this.#steps.listFromHeld(), refusal);
     this.#drain();
-  }
-
-  /** It is still delivered to those who are connected. */
-  #leaveUnstored(step: Publish): void {
-    this.#parts.counters.qos0Unstored++;
-    step.plan = undefined;
-    this.#steps.move(step, "done");
   }
 
   // -------------------------------------------------------------- state

@@ -62,7 +62,11 @@ export class StepLine {
 
   /** Some step may yet come to nothing, or has and its client is not told: none shall pass it. */
   get isUnsettled(): boolean {
-    return this.#deciding + this.#behind + this.#failed + this.#refused > 0;
+    return this.#deciding + this.#behind > 0 || this.hasFaults;
+  }
+
+  get hasFaults(): boolean {
+    return this.#failed + this.#refused > 0;
   }
 
   /** False spares each packet of a long read a walk through the line. */
@@ -95,7 +99,9 @@ export class StepLine {
     const { frames } = run;
     const unkept = this.#unkept[frames.qos] ?? new Map<string, Unkept>();
     this.#unkept[frames.qos] = unkept;
-    for (const { text } of topicsOf(frames)) unkept.set(text, run);
+    const topics = topicsOf(frames);
+    if (run.state === "deciding") run.follows = topics.map(({ text }) => unkept.get(text));
+    for (const { text } of topics) unkept.set(text, run);
   }
 
   /** Whether the first that is `behind` has to stay there: then `mayGoOn` is false for now. */
@@ -131,6 +137,13 @@ export class StepLine {
     this.#steps.splice(this.#steps.indexOf(batch), 1, ...steps);
   }
 
+  /** Its messages as steps of their own, which they become here if they are not yet. */
+  partsOf(run: WaitingRun): readonly Publish[] {
+    if (run.state !== "dropped")
+      this.#steps.splice(this.#steps.indexOf(run), 0, ...this.#part(run));
+    return run.parts;
+  }
+
   /** The first ones are over. */
   drop(count: number): void {
     if (count === 0) return;
@@ -155,6 +168,7 @@ export class StepLine {
 
   #forgetRun(run: WaitingRun): void {
     run.isOver = true;
+    run.follows = [];
     const unkept = this.#unkept[run.frames.qos];
     for (const { text } of topicsOf(run.frames)) if (unkept?.get(text) === run) unkept.delete(text);
   }
@@ -190,12 +204,17 @@ export class StepLine {
   /** For who decides on each message: those of runs become steps of their own. */
   #listFrom(index: number): Step[] {
     const steps = this.#steps.splice(index).flatMap((step): Step | Step[] => {
-      if (step.kind !== "run" || step.state === "dropped") return step;
-      this.move(step, "dropped");
-      return [...step.steps(), step];
+      return step.kind === "run" && step.state !== "dropped" ? [...this.#part(step), step] : step;
     });
     for (const step of steps) this.#steps.push(step);
     return steps;
+  }
+
+  #part(run: WaitingRun): readonly Publish[] {
+    run.parts = run.steps();
+    for (const { state } of run.parts) this.#count(state, 1);
+    this.move(run, "dropped");
+    return run.parts;
   }
 
   #count(state: StepState, by: 1 | -1): void {
@@ -207,7 +226,7 @@ export class StepLine {
   }
 }
 
-function topicsOf(run: PublishRun): readonly KnownTopic[] {
+export function topicsOf(run: PublishRun): readonly KnownTopic[] {
   return run.isMixed ? run.topics.slice(0, run.count) : [run.topic];
 }
 

@@ -275,7 +275,7 @@ async function openInto(
   await makeFolder(disk, joinPath(dir, "db"));
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
-  const forwarder = createForwarder(settings, { node, start, logs }, components);
+  const forwarder = createForwarder(settings, { node, start, logs, roster }, components);
   replicas = new ShardGroups({ host, logs, roster, forwarder, board, clock });
   const store = closer.own(
     await openStore(
@@ -429,16 +429,20 @@ function createTransport(
 
 function createForwarder(
   { writeWaitMs: waitMs = defaultForwardSettings.waitMs }: ClusterNodeSettings,
-  opened: { readonly node: number; readonly start: string; readonly logs: RaftLogs },
+  opened: Pick<ClusterNode, "node" | "roster"> & {
+    readonly start: string;
+    readonly logs: RaftLogs;
+  },
   { clock, logger }: ClusterNodeComponents,
 ): Forwarder {
-  const { node, start, logs } = opened;
+  const { node, start, logs, roster } = opened;
   const forwarder = new Forwarder({
     peers: logs,
     clock,
     logger,
     counters: logs.counters,
     name: `node ${node}.${start}`,
+    version: () => roster.roster.version,
     settings: { ...defaultForwardSettings, waitMs },
   });
   logs.onTold = (shard, from, bytes) => forwarder.receive(shard, from, bytes);

@@ -26,6 +26,7 @@ import {
   ForwardQueue,
   type ForwardSettings,
 } from "./core/forward-queue.ts";
+import { versionOf } from "./core/versions.ts";
 import type { ClusterCounters } from "./counters.ts";
 import { ForwardedLog } from "./log-front.ts";
 import { type Ask, MapFront } from "./map-front.ts";
@@ -48,6 +49,8 @@ export type ForwarderParts = {
   readonly counters: ClusterCounters;
   /** Names the writers of this process: no other has it, nor an earlier process. */
   readonly name: string;
+  /** Of the cluster, in force. */
+  readonly version: () => number;
   readonly settings?: ForwardSettings | undefined;
 };
 
@@ -92,7 +95,8 @@ export class Forwarder implements ShardFronts {
       refused: (error) => this.#refused(error),
     });
     const ask = this.#enter(replica, calls);
-    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call) });
+    const takesRuns = (): boolean => this.#parts.version() >= versionOf.runs;
+    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), takesRuns });
   }
 
   map(replica: MapReplica): MapShard {

@@ -7,6 +7,9 @@ import type { CodedError } from "../base/index.ts";
 import type {
   AppendDone,
   AppendRequest,
+  AppendRun,
+  AppendRunDone,
+  Decided,
   EvidenceItem,
   LogFront,
   LogReplica,
@@ -15,7 +18,7 @@ import type {
   ShardRequest,
   WriterStamp,
 } from "../store/index.ts";
-import { errorOf, refusals, storeErrors } from "../store/index.ts";
+import { appendEach, cutRun, errorOf, refusals, storeErrors } from "../store/index.ts";
 import { requestBytes } from "./core/request-codec.ts";
 import type { Ask } from "./map-front.ts";
 
@@ -32,6 +35,8 @@ export type LogFrontParts = {
   readonly ask: Ask;
   /** Has it carried out by the leader; resolves when it is applied here. */
   readonly call: (call: ShardCall) => Promise<number>;
+  /** Whoever may lead knows them. */
+  readonly takesRuns: () => boolean;
 };
 
 /** An entry has stamps and numbers beside the request. */
@@ -73,6 +78,24 @@ export class ForwardedLog implements LogFront {
       const told = (first?: number): void => replica.callSafely(() => this.#repeated(first, done));
       afar.then(told, () => told());
     });
+  }
+
+  appendRun(whole: AppendRun, done: AppendRunDone): void {
+    const { replica, ask, takesRuns } = this.#parts;
+    const pieces = takesRuns() ? cutRun(whole) : [];
+    const fits = pieces.every(({ bytesMax }) => !replica.sizeError(bytesMax + itemOverheadBytes));
+    if (pieces.length === 0 || !fits) return appendEach(whole, this, done);
+    let refusal = replica.failure;
+    for (const { from, run } of pieces) {
+      const count = run.topics.length;
+      const decided: Decided = (error, lastUs) => {
+        refusal ??= error;
+        done(error, { from, count, timeUs: error === undefined ? lastUs - count + 1 : 0 });
+      };
+      // Behind one that is refused at once none is tried.
+      if (refusal === undefined) ask({ kind: "run", run }, decided);
+      else decided(refusal, 0, 0);
+    }
   }
 
   /** Without a time its writer was opened anew since, or no replica tells. */

@@ -100,6 +100,8 @@ export interface LiveTarget {
    * then ignores it here.
    */
   deliver(message: Ttv, subscriptions: readonly Subscription[], stored: boolean): void;
+  /** False where `deliver` would pass over what is stored and matches these, whatever it `takes`. */
+  takesStored?(subscriptions: readonly Subscription[]): boolean;
   /**
    * A run of unstored messages, each of which matched `subscriptions`. Returns how many of them were
    * dealt with, from the first on; the others come one by one.

@@ -1,22 +1,19 @@
 // A run between its cooking and its `done`: many appends of one publisher as one item of their entry,
 // where they stand as the appends they are. Whoever replays the entry sees no difference.
 //
-// What is applied, and shown to readers at the tail, are the bytes of the run itself, stream by stream
-// in one piece: they belong to the store, and nobody changes them afterwards.
+// What is applied, and shown to readers at the tail, are the bytes of the run itself: they
+// belong to the store, and nobody changes them afterwards.
 
-import { asBuffer, ByteSource, type ByteWriter, type CodedError } from "../base/index.ts";
-import type { AppendRequest, AppendRun, AppendRunDone } from "./api.ts";
+import { asBuffer, assert, ByteSource, type ByteWriter, type CodedError } from "../base/index.ts";
+import type { AppendDone, AppendRequest, AppendRun, AppendRunDone, WriterStamp } from "./api.ts";
 import type { Lts } from "./core/lts.ts";
-import { writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import { notedPlace, type Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
-import type { LiveOffers } from "./live-offers.ts";
-import { logItemKind, namesBytesMax, runBodyFlags, topicBytesMax } from "./log-items.ts";
+import { beginRunAppend, logItemKind, namesBytesMax, topicBytesMax } from "./log-items.ts";
 import type { Item } from "./machine.ts";
 import type { Shard } from "./shard.ts";
-import type { LogSlab } from "./slab/log-slab.ts";
-import type { TtvRunSource } from "./types.ts";
+import type { RunSpan, TtvRunSource } from "./types.ts";
 
 const nothingLearned: readonly LtsRecord[] = [];
 
@@ -32,6 +29,8 @@ export type CookRunParts = {
   /** What topics have their places in now. */
   readonly lts: () => Lts;
   readonly done: AppendRunDone;
+  /** Goes with the last append. */
+  readonly writer: WriterStamp | undefined;
 };
 
 /** Cooks all of it, in as many items as it takes. */
@@ -50,11 +49,6 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
   }
 }
 
-export type CommittedRun = {
-  readonly firstUs: number;
-  readonly live: LiveOffers;
-};
-
 /** Where an append stands in its entry, up to its frame. Others of its stream differ in topic. */
 type Head = {
   readonly place: Place;
@@ -64,34 +58,37 @@ type Head = {
   readonly to: number;
 };
 
-export class CookedRun implements Item {
+export class CookedRun implements Item, RunSpan {
   readonly kind = logItemKind.append;
   readonly count: number;
   readonly sizeBytes: number;
   readonly isEarly = true;
   readonly hasOwnBytes = true;
   readonly lts: Lts;
+  readonly from: number;
+  readonly to: number;
+  readonly writer: WriterStamp | undefined;
+  /** By the append that brings it. */
+  learned: Map<number, readonly LtsRecord[]> | undefined;
   readonly #run: AppendRun;
   readonly #flags: number;
-  readonly #from: number;
-  readonly #to: number;
   readonly #done: AppendRunDone;
   /** Of the whole run, like its topics; undefined before it is learned. */
   readonly #places: Array<Place | undefined>;
-  #learned: Map<number, readonly LtsRecord[]> | undefined;
   #firstUs = 0;
 
   /** As many of the run as fit one item, from `from` on. */
   constructor(
-    { run, lts: ltsNow, done }: CookRunParts,
+    { run, lts: ltsNow, done, writer }: CookRunParts,
     places: Array<Place | undefined>,
     from: number,
   ) {
     const lts = ltsNow();
     this.lts = lts;
     this.#done = done;
+    this.writer = writer;
     this.#run = run;
-    this.#from = from;
+    this.from = from;
     this.#places = places;
     this.#flags = flagsOf({ form: run.form, qos: run.qos, retain: false });
     const { topics, starts } = run;
@@ -108,8 +105,9 @@ export class CookedRun implements Item {
       sizeBytes += bytes;
       places[at] = place;
     }
-    this.sizeBytes = sizeBytes;
-    this.#to = at;
+    assert(writer === undefined || at === topics.length, "a run with a stamp is one item");
+    this.sizeBytes = sizeBytes + (writer === undefined ? 0 : namesBytesMax(writer.name));
+    this.to = at;
     this.count = at - from;
   }
 
@@ -117,41 +115,25 @@ export class CookedRun implements Item {
   learn(): void {
     const { topics } = this.#run;
     const places = this.#places;
-    for (let at = this.#from; at < this.#to; at++) {
+    for (let at = this.from; at < this.to; at++) {
       if (places[at] !== undefined) continue;
-      if (at > this.#from && topics[at] === topics[at - 1]) {
+      if (at > this.from && topics[at] === topics[at - 1]) {
         places[at] = places[at - 1];
         continue;
       }
       const learned: LtsRecord[] = [];
       places[at] = this.lts.place(topics[at] as string, learned);
       if (learned.length === 0) continue;
-      this.#learned ??= new Map();
-      this.#learned.set(at, learned);
+      this.learned ??= new Map();
+      this.learned.set(at, learned);
     }
   }
 
-  /** Puts all of it into the slab, and before those who read there. REQUIRES: its trie is `lts`. */
-  applyTo(slab: LogSlab, { firstUs, live }: CommittedRun): void {
+  /** The whole run, of which it is a span. */
+  sourceAt(timeUs: number): TtvRunSource {
     const { topics, publisher, bytes, starts } = this.#run;
-    const places = this.#places;
-    const run: TtvRunSource = {
-      topics,
-      places,
-      publisher,
-      flags: this.#flags,
-      bytes: asBuffer(bytes),
-      starts,
-      firstUs: firstUs - this.#from,
-    };
-    for (const [at, learned] of this.#learned ?? []) slab.learn(learned, run.firstUs + at);
-    for (let from = this.#from, to = from; from < this.#to; from = to) {
-      const { stream } = places[from] as Place;
-      for (to++; to < this.#to && places[to]?.stream === stream; to++);
-      const span = { from, to };
-      slab.appendRun(run, span);
-      live.addRun(run, span, slab.generation);
-    }
+    const [places, flags, firstUs] = [this.#places, this.#flags, timeUs - this.from];
+    return { topics, places, publisher, flags, bytes: asBuffer(bytes), starts, firstUs };
   }
 
   encode(writer: ByteWriter, timeUs: number): void {
@@ -159,16 +141,19 @@ export class CookedRun implements Item {
     const { bytes, starts, topics } = this.#run;
     const places = this.#places;
     const source = new ByteSource(bytes);
+    const stampedAt = this.writer === undefined ? -1 : this.to - 1;
     let head: Head | undefined;
-    for (let at = this.#from; at < this.#to; at++) {
+    for (let at = this.from; at < this.to; at++) {
       const place = places[at] as Place;
-      if (place === head?.place) {
+      if (at === stampedAt) {
+        this.#encodeHead(writer, at, this.writer);
+      } else if (place === head?.place) {
         writer.again(head.from, head.to);
-      } else if (place.stream === head?.place.stream && !this.#learned?.has(at)) {
+      } else if (place.stream === head?.place.stream && !this.learned?.has(at)) {
         writer.again(head.from, head.topicFrom).string(topics[at] as string);
         writer.again(head.topicTo, head.to);
       } else {
-        head = this.#encodeHead(writer, at);
+        head = this.#encodeHead(writer, at, undefined);
       }
       const from = starts[at] as number;
       const to = starts[at + 1] as number;
@@ -177,26 +162,25 @@ export class CookedRun implements Item {
   }
 
   /** All before the frame. Undefined where no later one begins with the same bytes. */
-  #encodeHead(writer: ByteWriter, at: number): Head | undefined {
+  #encodeHead(writer: ByteWriter, at: number, stamp: WriterStamp | undefined): Head | undefined {
     const { topics, publisher } = this.#run;
     const place = this.#places[at] as Place;
-    const learned = this.#learned?.get(at) ?? nothingLearned;
+    const learned = this.learned?.get(at) ?? nothingLearned;
     const from = writer.length;
     // Their times follow each other.
-    if (at > this.#from) writer.u8(this.kind).u8(1);
-    writer.u8(runBodyFlags(learned));
-    if (learned.length > 0) writeLtsRecords(writer, learned);
+    if (at > this.from) writer.u8(this.kind).u8(1);
+    beginRunAppend(writer, stamp, learned);
     const topicFrom = writer.varint(place.stream).length;
     const topicTo = writer.string(topics[at] as string).length;
     const to = writer.string(publisher).u8(this.#flags).u8(0).u8(0).length;
-    const isUsual = at > this.#from && learned.length === 0;
+    const isUsual = at > this.from && learned.length === 0;
     return isUsual ? { place, from, topicFrom, topicTo, to } : undefined;
   }
 
   done(error: CodedError | undefined): void {
     const { count } = this;
     const timeUs = error === undefined ? this.#firstUs : 0;
-    this.#done(error, { from: this.#from, count, timeUs });
+    this.#done(error, { from: this.from, count, timeUs });
   }
 }
 
@@ -217,8 +201,61 @@ function placeOf({ topics, noted }: AppendRun, at: number, lts: Lts): Place | un
   return place;
 }
 
-/** The same as an append by itself. */
-export function requestOf(run: AppendRun, index: number): AppendRequest {
+/** Some appends of a run, as a run; `from`: where they begin in the whole. */
+export type RunPiece = {
+  readonly from: number;
+  readonly run: AppendRun;
+  readonly bytesMax: number;
+};
+
+/** In pieces of which each is one item, whatever has to be learned. They share its bytes. */
+export function cutRun(run: AppendRun): RunPiece[] {
+  const { publisher, form, qos, bytes } = run;
+  const pieces: RunPiece[] = [];
+  for (let from = 0; from < run.topics.length; ) {
+    const { to, bytesMax } = measureItem(run, from);
+    if (to - from === run.topics.length) return [{ from, run, bytesMax }];
+    const [topics, starts] = [run.topics.slice(from, to), run.starts.slice(from, to + 1)];
+    pieces.push({ from, run: { publisher, form, qos, topics, bytes, starts }, bytesMax });
+    from = to;
+  }
+  return pieces;
+}
+
+/** How far an item surely goes, and at least what it takes. */
+export function measureItem(run: AppendRun, from: number): { to: number; bytesMax: number } {
+  const { topics, starts, publisher } = run;
+  const max = Math.min(topics.length, from + itemAppendsMax);
+  let [to, headBytes, bytesMax] = [from, 0, 0];
+  for (; to < max; to++) {
+    if (to === from || !isSameTopic(run, to)) {
+      headBytes = topicBytesMax(topics[to] as string) + namesBytesMax(publisher);
+    }
+    const bytes = (starts[to + 1] as number) - (starts[to] as number) + headBytes;
+    if (to > from && bytesMax + bytes > itemBytesMax) break;
+    bytesMax += bytes;
+  }
+  return { to, bytesMax };
+}
+
+/** One by one. Behind one that finds a queue full none is tried: a smaller one would overtake it. */
+export function appendEach(
+  run: AppendRun,
+  target: { append(request: AppendRequest, done: AppendDone): void },
+  done: AppendRunDone,
+): void {
+  const { length } = run.topics;
+  let full: CodedError | undefined;
+  for (let from = 0; from < length; from++) {
+    if (full !== undefined) return done(full, { from, count: length - from, timeUs: 0 });
+    target.append(requestOf(run, from), (error, outcome) => {
+      if (error?.code === "STORE_LIMIT_REACHED") full = error;
+      done(error, { from, count: 1, timeUs: outcome?.kind === "stored" ? outcome.timeUs : 0 });
+    });
+  }
+}
+
+function requestOf(run: AppendRun, index: number): AppendRequest {
   const { publisher, form, qos, topics, bytes, starts } = run;
   return {
     topic: topics[index] as string,

@@ -20,8 +20,7 @@ import type { Decided, ShardRequest } from "./verdict.ts";
 export interface LogFront {
   readonly number: ShardNumber;
   append(request: AppendRequest, done: AppendDone): void;
-  /** Only where the shard is led here for ever. */
-  appendRun?(run: AppendRun, done: AppendRunDone): void;
+  appendRun(run: AppendRun, done: AppendRunDone): void;
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void;
   openEvidence(publisher: string, claim: PublisherClaim): Promise<void>;
   closeEvidence(publisher: string, claim: PublisherClaim): void;

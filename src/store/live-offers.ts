@@ -4,13 +4,12 @@
 // Readers hear of each TTV before of the next one, or of each run of them before of what follows it.
 // Where a shard is followed at another node too, a time counts from whichever has it first.
 
-import { assert } from "../base/index.ts";
 import type { DeliverableTtv, FilterRow, ShardNumber } from "./api.ts";
 import type { Place } from "./core/place.ts";
 import { sourceToDeliverable } from "./deliverable.ts";
 import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
 import { TailRun } from "./pools/tail-run.ts";
-import type { RunSpan, TtvRunSource, TtvSource } from "./types.ts";
+import { type RunSpan, sourceAt, type TtvRunSource, type TtvSource } from "./types.ts";
 
 type Offer = {
   readonly offered: DeliverableTtv | TailRun;
@@ -55,9 +54,12 @@ export class LiveOffers {
 
   /** The same for a span of a run, all of one stream. */
   addRun(run: TtvRunSource, span: RunSpan, generation: number): void {
-    assert(this.tap === undefined, "runs are appended only where a shard is led for ever");
     const { places } = run;
     const { stream } = places[span.from] as Place;
+    if (this.tap !== undefined || run.firstUs + span.from <= this.dispatchedUs) {
+      for (let at = span.from; at < span.to; at++) this.add(sourceAt(run, at), generation, stream);
+      return;
+    }
     for (let from = span.from, to = from; from < span.to; from = to) {
       const rows = this.#rowsAt(run, from);
       let isMixed = false;

@@ -3,12 +3,12 @@
 // append: flags u8 | evidence? | writer? | learned? | stream, topic, publisher, TTV flags, expiry,
 // expiry offset, frame? — the flags say which parts are there.
 
-import type { ByteReader, ByteWriter } from "../base/index.ts";
+import { ByteReader, ByteSource, ByteWriter } from "../base/index.ts";
 import type { AppendRequest, WriterStamp } from "./api.ts";
 import { readLtsRecords, writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import { type EvidenceItem, itemOf, readEvidence, writeEvidence } from "./evidence.ts";
-import type { Ttv } from "./types.ts";
+import type { Ttv, TtvRunSource } from "./types.ts";
 import { readStamp, writeStamp } from "./writers.ts";
 
 export const logItemKind = {
@@ -102,9 +102,17 @@ export function writeAppend(writer: ByteWriter, cooked: AppendParts): void {
   writer.varint(request.expiryUs).varint(request.expiryOffset).bytes(request.frame);
 }
 
-/** Of an append without evidence and writer: its topic, with what is learned of it, and its frame. */
-export function runBodyFlags(learned: readonly LtsRecord[]): number {
-  return learned.length === 0 ? hasBody : hasBody | hasLearned;
+/** Of an append without evidence, what stands before its stream. */
+export function beginRunAppend(
+  writer: ByteWriter,
+  stamp: WriterStamp | undefined,
+  learned: readonly LtsRecord[],
+): void {
+  writer.u8(
+    hasBody | (stamp === undefined ? 0 : hasWriter) | (learned.length === 0 ? 0 : hasLearned),
+  );
+  if (stamp !== undefined) writeStamp(writer, stamp);
+  if (learned.length > 0) writeLtsRecords(writer, learned);
 }
 
 export function readAppend(reader: ByteReader, timeUs: number): AppendItem {
@@ -128,6 +136,98 @@ export function readAppend(reader: ByteReader, timeUs: number): AppendItem {
     frame: reader.bytes(),
   };
   return { evidence, writer, learned, stream, ttv };
+}
+
+/** Appends as a run has them, with the stream of each; its frames are a copy. */
+export type ReadRun = Omit<TtvRunSource, "places" | "firstUs"> & {
+  readonly streams: readonly number[];
+  /** Of the last. */
+  readonly writer: WriterStamp | undefined;
+};
+
+/**
+ * Reads the append at `body` with those that follow it by a microsecond each, and differ from it in
+ * topic and frame alone: none brings evidence, an expiry or anything learned, and none but the last a
+ * stamp. Undefined where these are less than two: `body` has not moved then.
+ */
+export function readAppendRun(body: ByteReader, countMax: number): ReadRun | undefined {
+  const entry = body.source;
+  if (entry[body.offset] !== hasBody) return undefined;
+  const ahead = new ByteReader(entry, body.offset + 1);
+  const first = locateAppend(ahead);
+  if (first === undefined) return undefined;
+  const located = [first];
+  let writer: WriterStamp | undefined;
+  while (writer === undefined && located.length < countMax && continuesRun(entry, ahead.offset)) {
+    ahead.skip(2);
+    const stamp = ahead.u8() === hasBody ? undefined : readStamp(ahead);
+    const next = locateAppend(ahead);
+    if (next === undefined || !areEqual(entry, first.topicTo, next.topicTo, first.originBytes))
+      break;
+    located.push(next);
+    writer = stamp;
+  }
+  if (located.length < 2) return undefined;
+  body.skip((located.at(-1) as Located).frameTo - body.offset);
+  return gatherRun(entry, located, writer);
+}
+
+/** Offsets in the entry. Behind the topic stands its origin: the publisher and the TTV's flags. */
+type Located = {
+  readonly stream: number;
+  readonly topicFrom: number;
+  readonly topicTo: number;
+  readonly originBytes: number;
+  readonly frameFrom: number;
+  readonly frameTo: number;
+};
+
+function continuesRun(entry: Buffer, at: number): boolean {
+  if (entry[at] !== logItemKind.append || entry[at + 1] !== 1) return false;
+  return entry[at + 2] === hasBody || entry[at + 2] === (hasBody | hasWriter);
+}
+
+/** From its stream on. Undefined for one that expires. */
+function locateAppend(reader: ByteReader): Located | undefined {
+  const stream = reader.varint();
+  const topicBytes = reader.varint();
+  const topicFrom = reader.offset;
+  reader.skip(topicBytes);
+  const topicTo = reader.offset;
+  reader.skip(reader.varint() + 1);
+  const originBytes = reader.offset - topicTo;
+  if (reader.varint() !== 0 || reader.varint() !== 0) return undefined;
+  const frameBytes = reader.varint();
+  const frameFrom = reader.offset;
+  reader.skip(frameBytes);
+  return { stream, topicFrom, topicTo, originBytes, frameFrom, frameTo: reader.offset };
+}
+
+function gatherRun(entry: Buffer, located: Located[], writer: WriterStamp | undefined): ReadRun {
+  const sizeBytes = located.reduce((sum, one) => sum + one.frameTo - one.frameFrom, 0);
+  const [source, frames] = [new ByteSource(entry), new ByteWriter(sizeBytes)];
+  const [topics, streams, starts] = [[] as string[], [] as number[], [0]];
+  let [topic, lastFrom, lastBytes] = ["", 0, 0];
+  for (const { stream, topicFrom, topicTo, frameFrom, frameTo } of located) {
+    if (topicTo - topicFrom !== lastBytes || !areEqual(entry, lastFrom, topicFrom, lastBytes)) {
+      topic = entry.toString("utf8", topicFrom, topicTo);
+      lastFrom = topicFrom;
+      lastBytes = topicTo - topicFrom;
+    }
+    topics.push(topic);
+    streams.push(stream);
+    starts.push(frames.rawFrom(source, frameFrom, frameTo).length);
+  }
+  const origin = new ByteReader(entry, (located[0] as Located).topicTo);
+  const [publisher, flags] = [origin.string(), origin.u8()];
+  return { topics, streams, publisher, flags, bytes: frames.finish(), starts, writer };
+}
+
+/** From the end: that is where names mostly differ. */
+function areEqual(bytes: Buffer, one: number, other: number, sizeBytes: number): boolean {
+  for (let at = sizeBytes - 1; at >= 0; at--)
+    if (bytes[one + at] !== bytes[other + at]) return false;
+  return true;
 }
 
 /** Goes to the end of an item other than an append. False when its kind is not known. */

@@ -7,6 +7,7 @@
 
 import type { ByteWriter, CodedError } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
+import { measureItem } from "./cooked-run.ts";
 import { storeErrors } from "./errors.ts";
 import { asCodedError, type EvidenceItem, writeEvidence } from "./evidence.ts";
 import type { LogReplica, ShardCall } from "./fronts.ts";
@@ -19,7 +20,7 @@ import { type Decided, refusalOf, refusals, type ShardRequest } from "./verdict.
 type Said = { readonly error: CodedError | undefined; readonly refusal: number };
 
 const kinds: ReadonlySet<ShardRequest["kind"]> = new Set<ShardRequest["kind"]>([
-  ...(["append", "claim", "release", "open_writer", "close_writer"] as const),
+  ...(["append", "run", "claim", "release", "open_writer", "close_writer"] as const),
   ...(["hold", "release_hold"] as const),
 ]);
 
@@ -133,6 +134,11 @@ export class LedLog implements LogReplica {
     } catch (error) {
       return done(asCodedError(error), 0, 0);
     }
+    if (request.kind === "run") {
+      return log.appendStamped(request.run, stamp, (error, { count, timeUs }) => {
+        done(error, error === undefined ? timeUs + count - 1 : 0, 0);
+      });
+    }
     const decided: Decided = (error, timeUs, refusal) => {
       if (error !== undefined) log.writers.refuse(stamp, error);
       done(error, timeUs, refusal);
@@ -244,6 +250,7 @@ function evidenceOf(request: ShardRequest): EvidenceItem | undefined {
 
 function sizeOf(request: ShardRequest): number {
   if (request.kind === "append") return appendBytesMax(request.request);
+  if (request.kind === "run") return measureItem(request.run, 0).bytesMax;
   const item = evidenceOf(request);
   if (item !== undefined) return namesBytesMax(item.publisher);
   return "name" in request ? namesBytesMax(request.name) : 0;

@@ -30,9 +30,10 @@ import type {
   TtvRef,
   WriterStamp,
 } from "./api.ts";
+import { AppliedAppends } from "./applied-appends.ts";
 import { tellStore } from "./channel.ts";
 import { CookedAppend, type CookingReign } from "./cooked-append.ts";
-import { CookedRun, cookRun } from "./cooked-run.ts";
+import { cookRun } from "./cooked-run.ts";
 import type { CopySource } from "./copies/copy-source.ts";
 import { LogMove } from "./copies/log-move.ts";
 import type { StagedLog } from "./copies/log-staging.ts";
@@ -40,7 +41,6 @@ import { LogSupply } from "./copies/log-supply.ts";
 import type { StagedState } from "./copies/staged.ts";
 import type { Lts } from "./core/lts.ts";
 import { writeLtsRecords } from "./core/lts-codec.ts";
-import type { LtsRecord } from "./core/lts-trie.ts";
 import { countMissed, type MissingStretch, type MissingWant } from "./core/missing.ts";
 import { toPublicTtv } from "./deliverable.ts";
 import { storeErrors } from "./errors.ts";
@@ -54,13 +54,7 @@ import {
 import type { LogFront } from "./fronts.ts";
 import { type HoldTable, writeHold } from "./holds.ts";
 import { LiveOffers } from "./live-offers.ts";
-import {
-  type AppendItem,
-  learnedBytesMax,
-  logItemKind,
-  namesBytesMax,
-  readAppend,
-} from "./log-items.ts";
+import { learnedBytesMax, logItemKind, namesBytesMax, readAppend } from "./log-items.ts";
 import { applyToState, captureLog, type LogState } from "./log-state.ts";
 import type { CheckpointImage, Item, ShardMachine } from "./machine.ts";
 import { allAfter, MissedSpans } from "./missed-spans.ts";
@@ -74,7 +68,6 @@ import type { LogSlab } from "./slab/log-slab.ts";
 import type { RepackCounts, RepackParts } from "./slab/repack.ts";
 import { gainsByRepack, repackGeneration } from "./slab/repack-generation.ts";
 import { readStamped, Stamping } from "./stamped.ts";
-import { sourceOf, type TtvSource } from "./types.ts";
 import type { WriterTable } from "./writers.ts";
 
 export const logShardCounterHelp = {
@@ -111,8 +104,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #shard: Shard | undefined;
   readonly live: LiveOffers;
   #rotation: Promise<void> | undefined;
-  /** Replay passed a loss: streams of later entries may build on what is gone. */
-  #relearns: boolean;
+  readonly #appends = new AppliedAppends(this);
   readonly #missed = new MissedSpans();
   readonly #move = new LogMove();
   /** What is cooked for other nodes carries their stamps. */
@@ -125,7 +117,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     this.live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
     this.#reign = this.#newReign();
     this.#phase = parts.phase;
-    this.#relearns = parts.state.generations.isCurrentLost;
+    this.#appends.relearns = parts.state.generations.isCurrentLost;
   }
 
   /** Closes the circle of shard and machine; called once, before anything else. */
@@ -175,8 +167,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   async begin(): Promise<void> {
     this.live.dispatchedUs = this.appliedUs;
     // What was replayed in another way than it stands in the log must not be replayed again.
-    if (this.#relearns) await this.shard.checkpoint();
-    this.#relearns = false;
+    if (this.#appends.relearns) await this.shard.checkpoint();
+    this.#appends.relearns = false;
   }
 
   // -------------------------------------------------------------- cooking
@@ -199,7 +191,18 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Many appends of one publisher; see `AppendRun`. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const lts = (): Lts => this.generations.cooking.lts;
-    cookRun(this.shard, { run, lts, done });
+    cookRun(this.shard, { run, lts, done, writer: undefined });
+  }
+
+  /** As one item, whose last append has the stamp. REQUIRES: a piece of `cutRun`, decided as new. */
+  appendStamped(run: AppendRun, writer: WriterStamp, done: AppendRunDone): void {
+    const reign = this.#reign;
+    const lts = (): Lts => this.generations.cooking.lts;
+    const told: AppendRunDone = (error, span) => {
+      if (error !== undefined && reign === this.#reign) this.writers.refuse(writer, error);
+      done(error, span);
+    };
+    cookRun(this.shard, { run, lts, done: told, writer });
   }
 
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void {
@@ -417,7 +420,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   apply(kind: number, timeUs: number, body: ByteReader): void {
     if (kind === logItemKind.append) {
-      this.#applyAppend(readAppend(body, timeUs), timeUs);
+      this.#appends.apply(readAppend(body, timeUs), timeUs);
     } else if (kind === logItemKind.stamped) {
       const stamped = readStamped(body);
       if (stamped.kind !== 0) this.apply(stamped.kind, timeUs, body);
@@ -427,36 +430,12 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     }
   }
 
-  applyCooked(item: Item, timeUs: number, entry: ByteSource, endsAt: number): boolean {
-    if (this.#relearns) return false;
-    if (item instanceof CookedRun) return this.#applyRun(item, timeUs);
-    if (!(item instanceof CookedAppend)) return false;
-    const { request, place } = item;
-    const slab = place === undefined ? undefined : this.generations.forApply(timeUs);
-    // Cooked with what was learned then, and it has been learned anew since.
-    if (slab !== undefined && slab.lts !== item.lts) return false;
-    const { evidence, publisher, writer } = request;
-    if (evidence !== undefined) this.evidence.applyTaken(itemOf(publisher, evidence));
-    if (writer !== undefined) this.writers.applyResult(writer, timeUs);
-    if (place === undefined) return true;
-    if (slab === undefined) {
-      this.counters.ttvsSkipped++;
-      return true;
-    }
-    slab.learn(item.learned, timeUs);
-    item.committed(entry, endsAt);
-    slab.append(item, place);
-    this.counters.ttvsAppended++;
-    this.live.add(item, slab.generation, place.stream);
-    return true;
+  applyRun(kind: number, timeUs: number, body: ByteReader, countMax: number): number {
+    return kind === logItemKind.append ? this.#appends.applyRun(timeUs, body, countMax) : 0;
   }
 
-  #applyRun(item: CookedRun, firstUs: number): boolean {
-    const slab = this.generations.forApply(firstUs);
-    if (slab !== undefined && slab.lts !== item.lts) return false;
-    this.counters[slab === undefined ? "ttvsSkipped" : "ttvsAppended"] += item.count;
-    if (slab !== undefined) item.applyTo(slab, { firstUs, live: this.live });
-    return true;
+  applyCooked(item: Item, timeUs: number, entry: ByteSource, endsAt: number): boolean {
+    return this.#appends.applyCooked(item, timeUs, entry, endsAt);
   }
 
   dispatch(timeUs: number): void {
@@ -473,7 +452,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   entriesLost(): void {
-    this.#relearns = true;
+    this.#appends.relearns = true;
     this.evidence.entriesLost();
   }
 
@@ -501,7 +480,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       put: (state) => {
         this.depose(storeErrors.fateUnknown({ shard: this.number }));
         this.#state = state;
-        this.#relearns = state.generations.isCurrentLost;
+        this.#appends.relearns = state.generations.isCurrentLost;
         const tailUs = this.live.dispatchedUs;
         this.live.dispatch(this.appliedUs);
         this.#parts.onMoved(tailUs);
@@ -512,36 +491,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   capture(): CheckpointImage {
     const { ordinal, appliedUs } = this;
     return captureLog(this.#state, this.#parts.interest, { ordinal, appliedUs });
-  }
-
-  #applyAppend(item: AppendItem, timeUs: number): void {
-    if (item.evidence !== undefined) this.evidence.applyTaken(item.evidence);
-    if (item.writer !== undefined) this.writers.applyResult(item.writer, timeUs);
-    const { ttv } = item;
-    if (ttv === undefined) return;
-    const slab = this.generations.forApply(timeUs);
-    if (slab === undefined) {
-      this.counters.ttvsSkipped++;
-      return;
-    }
-    const source = sourceOf(ttv);
-    const stream = this.#store(slab, item, source);
-    this.live.add(source, slab.generation, stream);
-  }
-
-  #store(slab: LogSlab, item: AppendItem, ttv: TtvSource): number {
-    if (this.#relearns) {
-      const learned: LtsRecord[] = [];
-      slab.lts.place(ttv.topic, learned);
-      slab.learn(learned, ttv.timeUs);
-    } else {
-      slab.learn(item.learned, ttv.timeUs);
-    }
-    const place = assertPresent(slab.lts.lookup(ttv.topic), "an applied topic has its place");
-    assert(this.#relearns || place.stream === item.stream, "a topic keeps its stream");
-    slab.append(ttv, place);
-    this.counters.ttvsAppended++;
-    return place.stream;
   }
 
   // -------------------------------------------------------------- reading

@@ -32,6 +32,11 @@ export interface Item {
 export interface ShardMachine {
   apply(kind: number, timeUs: number, body: ByteReader): void;
   /**
+   * The same for it and some that follow it, a microsecond apart, where that is cheaper. Returns how
+   * many they were; 0: nothing was done or read, `apply` has to.
+   */
+  applyRun?(kind: number, timeUs: number, body: ByteReader, countMax: number): number;
+  /**
    * The same for an item that was cooked here, whose bytes in the entry end at `endsAt`: it need not
    * be decoded; all of them where it is several. False: nothing was done, `apply` has to.
    */

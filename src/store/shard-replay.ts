@@ -60,7 +60,7 @@ export async function replayEntries(
  * Applies what the log still has of the entries that are checkpointed already, to a slab that has lost
  * some of them. REQUIRES: items that hold absolute values; the entries behind are replayed next.
  */
-export async function replayCheckpointed(
+export async function replayAgain(
   checkpointIndex: number,
   { shard, log, machine }: Omit<ReplayParts, "applied">,
 ): Promise<{ readonly fromIndex: number | undefined }> {
@@ -82,9 +82,22 @@ async function replayEntry(payload: Buffer, machine: ShardMachine): Promise<numb
     timeUs += reader.varint();
     const ready = machine.beforeReplay(kind, new ByteReader(payload, reader.offset));
     if (ready !== undefined) await ready;
-    machine.apply(kind, timeUs, reader);
+    timeUs = applyRead(machine, kind, timeUs, reader);
   }
   return timeUs;
+}
+
+/** Applies the item at `body`, and maybe some behind it; returns the time of the last. */
+export function applyRead(
+  machine: ShardMachine,
+  kind: number,
+  timeUs: number,
+  body: ByteReader,
+  countMax = entryItemsMax,
+): number {
+  const count = countMax > 1 ? (machine.applyRun?.(kind, timeUs, body, countMax) ?? 0) : 0;
+  if (count === 0) machine.apply(kind, timeUs, body);
+  return timeUs + Math.max(0, count - 1);
 }
 
 /** @throws STORE_FORMAT_NEWER. */
@@ -97,11 +110,17 @@ export function checkVersion(entry: ShardEntry, shard: number): void {
   });
 }
 
-/** Dispatches the item at `beforeUs` and applies the one behind it; returns the time of that one. */
-export function applyNext(machine: ShardMachine, reader: ByteReader, beforeUs: number): number {
-  machine.dispatch(beforeUs);
-  const kind = reader.u8();
-  const timeUs = beforeUs + reader.varint();
-  machine.apply(kind, timeUs, reader);
-  return timeUs;
+/** Applies what was cooked as one item of `count`, and dispatches all but its end. */
+export function applyAll(
+  machine: ShardMachine,
+  kind: number,
+  firstUs: number,
+  body: ByteReader,
+  count: number,
+): void {
+  let timeUs = applyRead(machine, kind, firstUs, body, count);
+  for (let left = firstUs + count - 1 - timeUs; left > 0; left = firstUs + count - 1 - timeUs) {
+    machine.dispatch(timeUs);
+    timeUs = applyRead(machine, body.u8(), timeUs + body.varint(), body, left);
+  }
 }

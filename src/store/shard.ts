@@ -35,7 +35,7 @@ import {
   type WaitingEntry,
 } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
-import { applyNext, checkVersion, replayCheckpointed, replayEntries } from "./shard-replay.ts";
+import { applyAll, applyRead, checkVersion, replayAgain, replayEntries } from "./shard-replay.ts";
 import {
   type CheckpointRecord,
   type RecoveryPoint,
@@ -149,7 +149,7 @@ export class Shard {
   async replayAgain(): Promise<number | undefined> {
     const { log, machine } = this.#parts;
     const parts = { shard: this.number, log, machine };
-    return (await replayCheckpointed(this.#appliedIndex, parts)).fromIndex;
+    return (await replayAgain(this.#appliedIndex, parts)).fromIndex;
   }
 
   /** Brings back what the log holds above the checkpoint, then takes proposals. */
@@ -478,17 +478,15 @@ export class Shard {
       const item = cooked?.items[at];
       const endsAt = cooked?.ends[at] ?? 0;
       // One that is several is told of behind the last of them.
-      let left = (waiting?.items[at]?.count ?? 1) - 1;
+      const count = waiting?.items[at]?.count ?? 1;
       if (item !== undefined && machine.applyCooked?.(item, timeUs, source, endsAt) === true) {
         reader.skip(endsAt - reader.offset);
-        timeUs += left;
         isFree &&= item.hasOwnBytes === true;
       } else {
         isFree = false;
-        for (machine.apply(kind, timeUs, reader); left > 0; left--) {
-          timeUs = applyNext(machine, reader, timeUs);
-        }
+        applyAll(machine, kind, timeUs, reader, count);
       }
+      timeUs += count - 1;
       this.#appliedUs = timeUs;
       if (waiting !== undefined && waiting.told === at) this.#tell(waiting, undefined);
       machine.dispatch(timeUs);
@@ -525,7 +523,7 @@ export class Shard {
       const ready = machine.beforeReplay(kind, new ByteReader(entry.payload, reader.offset));
       if (ready !== undefined) await ready;
       if (this.#failure !== undefined) return;
-      machine.apply(kind, timeUs, reader);
+      timeUs = applyRead(machine, kind, timeUs, reader);
       this.#appliedUs = timeUs;
       machine.dispatch(timeUs);
     }

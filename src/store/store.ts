@@ -40,7 +40,7 @@ import {
 import type { CatalogueRows } from "./catalog-rows.ts";
 import { Checkpointer } from "./checkpointer.ts";
 import type { StoreComponents } from "./components.ts";
-import { requestOf } from "./cooked-run.ts";
+import { appendEach } from "./cooked-run.ts";
 import { dropCounterHelp } from "./database-drop.ts";
 import { Databases, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
@@ -396,17 +396,12 @@ export class LocalStore implements Store {
     const isPlain = this.#failure === undefined && !group.isRefusing;
     const isDirect = isPlain && !this.evidence.wouldQueue(run.publisher, record.name);
     const shard = isDirect ? shardOf(logFronts, run.publisher) : undefined;
-    if (shard?.appendRun !== undefined && this.#databases.routes.areAlike(run.topics)) {
+    if (shard !== undefined && this.#databases.routes.areAlike(run.topics)) {
       shard.appendRun(run, done);
       return;
     }
     // One by one each finds its database, or hears why it is refused.
-    for (let from = 0; from < run.topics.length; from++) {
-      this.append(requestOf(run, from), (error, outcome) => {
-        const timeUs = outcome?.kind === "stored" ? outcome.timeUs : 0;
-        done(error, { from, count: 1, timeUs });
-      });
-    }
+    appendEach(run, this, done);
   }
 
   shardOf(topic: string, publisher: string): ShardNumber {

@@ -52,6 +52,21 @@ export function sourceOf(ttv: Ttv): TtvSource {
   return { topic, timeUs, publisher, flags, expiryUs, expiryOffset, ...span };
 }
 
+export function sourceAt(run: TtvRunSource, index: number): TtvSource {
+  const { topics, publisher, flags, starts } = run;
+  return {
+    topic: topics[index] as string,
+    timeUs: run.firstUs + index,
+    publisher,
+    flags,
+    expiryUs: 0,
+    expiryOffset: 0,
+    bytes: new ByteSource(run.bytes),
+    from: starts[index] as number,
+    to: starts[index + 1] as number,
+  };
+}
+
 /** 0: the bare value. 4: a PUBLISH packet of MQTT 3.1.1. 5: one of MQTT 5. */
 export type FrameForm = 0 | 4 | 5;
 export type Qos = 0 | 1 | 2;

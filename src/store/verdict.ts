@@ -2,14 +2,16 @@
 // anything. A decided request is in the log with its number, so that it is decided once.
 
 import { type CodedError, isCodedError } from "../base/index.ts";
-import type { AppendRequest, MapGuard, MapWrite } from "./api.ts";
+import type { AppendRequest, AppendRun, MapGuard, MapWrite } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 import type { EvidenceItem } from "./evidence.ts";
 import type { Commit } from "./map/transaction.ts";
 
-/** What one node asks of the leader of a shard; the first six of a log, the others of a map. */
+/** What one node asks of the leader of a shard; the last two of a map, the others of a log. */
 export type ShardRequest =
   | { readonly kind: "append"; readonly request: AppendRequest }
+  /** All or none, and decided at the time of the last. REQUIRES: a piece of `cutRun`. */
+  | { readonly kind: "run"; readonly run: AppendRun }
   /** From now on older owners of a publisher are refused, whoever leads. */
   | { readonly kind: "claim"; readonly item: EvidenceItem }
   | { readonly kind: "release"; readonly item: EvidenceItem }

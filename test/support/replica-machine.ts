@@ -17,6 +17,7 @@ import {
   type ForwardSettings,
   type KeepSettings,
   RaftLogs,
+  releaseVersions,
 } from "../../src/cluster/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import { defaultLogSettings, openLog, type WriteAheadLog } from "../../src/log/index.ts";
@@ -222,6 +223,7 @@ export class ReplicaMachine {
     const forwarder = new Forwarder({
       ...{ peers: logs, clock, logger: this.logger, counters: logs.counters },
       name: `node ${this.node}.${this.#lives}`,
+      version: () => releaseVersions.max,
       settings: this.#world.forwarding,
     });
     logs.onTold = (shard, from, bytes) => forwarder.receive(shard, from, bytes);

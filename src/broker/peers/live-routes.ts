@@ -6,17 +6,39 @@
 // another node goes to clients of this one only; a shared group that has members on several nodes
 // gets one copy, at one of them.
 
-import type { LiveSubscriptions, LiveTarget, Subscription } from "../../session/index.ts";
+import {
+  decodeContextDefault,
+  type KnownTopic,
+  type MqttVersion,
+  mqttErrors,
+  RunReader,
+} from "../../mqtt/index.ts";
+import type {
+  LiveSubscriptions,
+  LiveTarget,
+  MessageRun,
+  Subscription,
+} from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
+import { LiveRun } from "../live-run.ts";
 import { interestWord, OwnInterest } from "./interest.ts";
 import { defaultOutboxSettings, Outbox, type OutboxSettings } from "./outbox.ts";
 import { type Addressees, decodeInterest, readMessages, type Want, wants } from "./peer-codec.ts";
 import type { LivePeers, LivePeersParts, PeerWords } from "./ports.ts";
 
-export type LiveRoutesParts = LivePeersParts & { readonly settings?: Partial<OutboxSettings> };
+export type LiveRoutesParts = LivePeersParts & {
+  readonly settings?: Partial<OutboxSettings>;
+  /** All nodes read runs. Default: no. */
+  readonly takesRuns?: () => boolean;
+};
 
 export const messagesWord = "live.messages";
 const heard = Buffer.alloc(0);
+/** Of a PUBLISH at QoS 0 and 1. */
+const plainFirstBytes = [0x30, 0x32];
+/** Frames were checked at the door of their node, by its limits. */
+const unlimited = { ...decodeContextDefault, userPropertiesMax: 65_535, topicLevelsMax: 65_535 };
+const anyFrame = { 4: { ...unlimited, version: 4 }, 5: { ...unlimited, version: 5 } } as const;
 
 /** For `createBroker`. */
 export function createLiveRoutes(words: PeerWords): (parts: LiveRoutesParts) => LiveRoutes {
@@ -34,6 +56,9 @@ export class LiveRoutes implements LivePeers {
   readonly #own: OwnInterest;
   readonly #peers = new Map<number, PeerTarget>();
   readonly #groups = new Map<string, RoutedGroup>();
+  readonly #runs = new RunReader();
+  readonly #ways = { wayOf: ({ text }: KnownTopic) => this.#parts.trie.match(text) };
+  readonly #run = new LiveRun();
   readonly #forget: () => void;
   #isCrowded = false;
   #isFlushPlanned = false;
@@ -43,8 +68,9 @@ export class LiveRoutes implements LivePeers {
     this.#parts = parts;
     this.#own = new OwnInterest(words, parts.clock);
     words.handle(interestWord, (from, bytes) => this.#hear(from, bytes));
+    const visitor = { message: this.#deliver.bind(this), run: this.#deliverRuns.bind(this) };
     words.handle(messagesWord, (_from, bytes) => {
-      readMessages(bytes, (message, to) => this.#deliver(message, to));
+      readMessages(bytes, visitor);
       return undefined;
     });
     this.#forget = words.onPeersChanged((node, isReached) => {
@@ -142,7 +168,7 @@ export class LiveRoutes implements LivePeers {
   }
 
   #addPeer(node: number): PeerTarget {
-    const { clock, counters, settings } = this.#parts;
+    const { clock, counters, settings, takesRuns = () => false } = this.#parts;
     const outbox = new Outbox({
       clock,
       counters,
@@ -151,7 +177,7 @@ export class LiveRoutes implements LivePeers {
       isReached: () => this.#words.peers().includes(node),
       changed: () => this.#crowdChanged(),
     });
-    const peer = new PeerTarget(outbox, () => this.#planFlush());
+    const peer = new PeerTarget(outbox, () => this.#planFlush(), takesRuns);
     this.#peers.set(node, peer);
     return peer;
   }
@@ -201,6 +227,22 @@ export class LiveRoutes implements LivePeers {
     }
   }
 
+  /** What was one run where it came may go several ways here. */
+  #deliverRuns(bytes: Buffer, version: MqttVersion, publisher: string): void {
+    const { trie, counters } = this.#parts;
+    const context = anyFrame[version];
+    for (let at = 0; at < bytes.length; ) {
+      const isPlain = plainFirstBytes.includes(bytes[at] as number);
+      const frames = isPlain && this.#runs.read(bytes, at, bytes.length, context, undefined);
+      if (!frames) throw mqttErrors.packetMalformed({ what: "no plain PUBLISH in a run" });
+      this.#runs.extend(frames, bytes.length, context, this.#ways);
+      at = frames.end;
+      counters.routedReceived += frames.count;
+      const matches = trie.match(frames.topic.text).filter(({ target }) => isOfThisNode(target));
+      this.#run.deliver(matches, frames, publisher);
+    }
+  }
+
   // -------------------------------------------------------------- shared groups
 
   #group(name: string, subscription: Subscription): RoutedGroup {
@@ -243,8 +285,10 @@ class PeerTarget implements LiveTarget {
   isComplete = false;
   readonly #wanted = new Map<string, Want>();
   readonly #added: () => void;
+  readonly #takesRuns: () => boolean;
 
-  constructor(outbox: Outbox, added: () => void) {
+  constructor(outbox: Outbox, added: () => void, takesRuns: () => boolean) {
+    this.#takesRuns = takesRuns;
     this.outbox = outbox;
     this.#added = added;
   }
@@ -259,9 +303,18 @@ class PeerTarget implements LiveTarget {
   }
 
   deliver(message: Ttv, subscriptions: readonly Subscription[], stored: boolean): void {
-    const isAll = ({ filter }: Subscription): boolean => this.#wanted.get(filter) === wants.all;
-    if (stored && !subscriptions.some(isAll)) return;
-    this.send(message, stored, undefined);
+    if (!stored || this.takesStored(subscriptions)) this.send(message, stored, undefined);
+  }
+
+  takesStored(subscriptions: readonly Subscription[]): boolean {
+    return subscriptions.some(({ filter }) => this.#wanted.get(filter) === wants.all);
+  }
+
+  deliverRun(run: MessageRun): number {
+    if (!(run instanceof LiveRun) || !this.#takesRuns()) return 0;
+    if (!this.outbox.addRun(run.frames, run.publisher)) return 0;
+    this.#added();
+    return run.count;
   }
 
   send(message: Ttv, stored: boolean, group: string | undefined): void {

@@ -5,9 +5,10 @@
 // everything is dropped, and all that is dropped is counted.
 
 import { ByteWriter, type Cancel, type Clock } from "../../base/index.ts";
+import type { PublishRun } from "../../mqtt/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { BrokerCounters } from "../counters.ts";
-import { type Addressees, writeAddressees, writeMessage } from "./peer-codec.ts";
+import { type Addressees, writeAddressees, writeMessage, writeRun } from "./peer-codec.ts";
 
 export type OutboxSettings = {
   /** A batch is closed when it has so much. */
@@ -82,6 +83,17 @@ export class Outbox {
     const groups = group === undefined ? [] : [group];
     this.#last = { message, isStored, isForAll: group === undefined, groups };
     this.#count++;
+  }
+
+  /** For all who are subscribed. False where some may have to be dropped: nothing was done. */
+  addRun(run: PublishRun, publisher: string): boolean {
+    const { batchBytes, waitingBytesSoft } = this.#parts.settings;
+    if (this.#waitingBytes + run.end - run.start > waitingBytesSoft) return false;
+    this.#finishLast();
+    if (this.#writer.length >= batchBytes) this.#closeBatch();
+    writeRun(this.#writer, run, publisher);
+    this.#count += run.count;
+    return true;
   }
 
   /** Sends all that is taken. */

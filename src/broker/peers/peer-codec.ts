@@ -2,6 +2,7 @@
 // (docs/formats/raft.md, "Between brokers").
 
 import { ByteReader, ByteWriter } from "../../base/index.ts";
+import type { MqttVersion, PublishRun } from "../../mqtt/index.ts";
 import type { Ttv, TtvForm } from "../../store/index.ts";
 
 /**
@@ -39,6 +40,7 @@ export function decodeInterest(bytes: Uint8Array): Interest {
 }
 
 const forms: readonly TtvForm[] = ["raw", "v4", "v5"];
+const isRun = 32;
 
 /** Copies the message; `writeTo` goes behind it. */
 export function writeMessage(writer: ByteWriter, message: Ttv): void {
@@ -61,14 +63,27 @@ export function writeAddressees(writer: ByteWriter, to: Addressees): void {
   for (const group of to.groups) writer.string(group);
 }
 
+/** Plain publishes, not stored and for all that are subscribed: their frames as they came. */
+export function writeRun(writer: ByteWriter, run: PublishRun, publisher: string): void {
+  writer.u8(isRun | forms.indexOf(run.version === 5 ? "v5" : "v4")).string(publisher);
+  writer.bytes(run.bytes.subarray(run.start, run.end));
+}
+
+export interface MessageVisitor {
+  message(message: Ttv, to: Addressees): void;
+  run(frames: Buffer, version: MqttVersion, publisher: string): void;
+}
+
 /** Frames are views. @throws as `decodeInterest`. */
-export function readMessages(
-  bytes: Uint8Array,
-  visit: (message: Ttv, to: Addressees) => void,
-): void {
+export function readMessages(bytes: Uint8Array, visitor: MessageVisitor): void {
   const reader = new ByteReader(bytes);
   while (reader.remaining > 0) {
     const flags = reader.u8();
+    if ((flags & isRun) !== 0) {
+      const publisher = reader.string();
+      visitor.run(reader.bytes(), forms[flags & 3] === "v5" ? 5 : 4, publisher);
+      continue;
+    }
     const [topic, publisher] = [reader.string(), reader.string()];
     const [timeUs, expiryUs, expiryOffset] = [reader.varint(), reader.varint(), reader.varint()];
     const frame = reader.bytes();
@@ -86,6 +101,6 @@ export function readMessages(
       qos: Math.min((flags >> 2) & 3, 2) as 0 | 1 | 2,
       retain: (flags & 16) !== 0,
     };
-    visit(message, { isStored: (marks & 1) !== 0, isForAll: (marks & 2) !== 0, groups });
+    visitor.message(message, { isStored: (marks & 1) !== 0, isForAll: (marks & 2) !== 0, groups });
   }
 }

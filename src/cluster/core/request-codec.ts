@@ -1,14 +1,16 @@
 // Requests of one node to the leader of a shard, as bytes (docs/formats/raft.md).
 
 import type { ByteReader, ByteWriter } from "../../base/index.ts";
-import type {
-  AppendRequest,
-  EvidenceItem,
-  MapWrite,
-  ShardCall,
-  ShardRequest,
-  TtvForm,
-  WriterStamp,
+import {
+  type AppendRequest,
+  type AppendRun,
+  type EvidenceItem,
+  type MapWrite,
+  measureItem,
+  type ShardCall,
+  type ShardRequest,
+  type TtvForm,
+  type WriterStamp,
 } from "../../store/index.ts";
 
 /** Read where bytes are none of what may stand there. */
@@ -19,7 +21,7 @@ const partsMax = 65_536;
 const forms: readonly TtvForm[] = ["raw", "v4", "v5"];
 const requestKinds = [
   ...(["append", "claim", "release", "open_writer", "close_writer"] as const),
-  ...(["hold", "release_hold", "write", "commit"] as const),
+  ...(["hold", "release_hold", "write", "commit", "run"] as const),
 ];
 const callKinds = ["rotate", "drop", "end_evidence"] as const;
 const append = { retain: 1, keep: 2, evidence: 4, writer: 8, routed: 16, all: 31 } as const;
@@ -29,6 +31,8 @@ export function writeRequest(to: ByteWriter, request: ShardRequest): void {
   switch (request.kind) {
     case "append":
       return writeAppend(to, request.request);
+    case "run":
+      return writeRun(to, request.run);
     case "claim":
     case "release":
       return writeOwner(to.string(request.item.publisher), request.item);
@@ -59,6 +63,8 @@ export function readRequest(from: ByteReader): ShardRequest {
   switch (kind) {
     case "append":
       return { kind, request: readAppend(from) };
+    case "run":
+      return { kind, run: readRun(from) };
     case "claim":
     case "release":
       return { kind, item: { publisher: readName(from), ...readOwner(from) } };
@@ -135,6 +141,12 @@ export function requestBytes(request: ShardRequest): number {
     add(topic, publisher, writer?.name ?? "");
     return sizeBytes + frame.length;
   }
+  if (request.kind === "run") {
+    const { publisher, topics, starts } = request.run;
+    add(publisher);
+    for (const topic of topics) sizeBytes += topic.length + 8;
+    return sizeBytes + (starts[topics.length] as number) - (starts[0] as number);
+  }
   if (request.kind === "claim" || request.kind === "release") add(request.item.publisher);
   else if ("name" in request) add(request.name);
   if (request.kind === "commit") {
@@ -149,7 +161,7 @@ export function requestBytes(request: ShardRequest): number {
   return sizeBytes;
 }
 
-/** The same with bytes of its own. */
+/** The same with bytes of its own. Those of a run are not lent. */
 export function ownedRequest(request: ShardRequest): ShardRequest {
   const owned = (writes: readonly MapWrite[]): MapWrite[] =>
     writes.map(({ key, value }) => ({ key, value: value && Buffer.from(value) }));
@@ -168,7 +180,7 @@ function writesOf(request: ShardRequest): readonly MapWrite[] {
 }
 
 function writeAppend(to: ByteWriter, request: AppendRequest): void {
-  const { topic, publisher, form, qos, evidence, writer, frame } = request;
+  const { topic, evidence, writer, frame } = request;
   to.u8(
     (request.retain ? append.retain : 0) |
       (request.keep ? append.keep : 0) |
@@ -176,7 +188,7 @@ function writeAppend(to: ByteWriter, request: AppendRequest): void {
       (writer === undefined ? 0 : append.writer) |
       (evidence?.routed === true ? append.routed : 0),
   );
-  to.string(topic).string(publisher).u8(forms.indexOf(form)).u8(qos);
+  writeOrigin(to.string(topic), request);
   to.varint(request.expiryUs).varint(request.expiryOffset);
   if (evidence !== undefined) writeOwner(to, evidence);
   if (writer !== undefined) to.string(writer.name).varint(writer.epoch).varint(writer.sequence);
@@ -185,10 +197,8 @@ function writeAppend(to: ByteWriter, request: AppendRequest): void {
 
 function readAppend(from: ByteReader): AppendRequest {
   const flags = readFlags(from, append.all);
-  const [topic, publisher] = [from.string(), readName(from)];
-  const form = forms[from.u8()];
-  const qos = from.u8();
-  if (form === undefined || qos > 2) throw new NoRequest();
+  const topic = from.string();
+  const { publisher, form, qos } = readOrigin(from);
   const [expiryUs, expiryOffset] = [from.varint(), from.varint()];
   const has = (flag: number): boolean => (flags & flag) !== 0;
   // One kind of repeat is enough.
@@ -200,7 +210,7 @@ function readAppend(from: ByteReader): AppendRequest {
     topic,
     publisher,
     form,
-    qos: qos as 0 | 1 | 2,
+    qos,
     expiryUs,
     expiryOffset,
     evidence,
@@ -209,6 +219,48 @@ function readAppend(from: ByteReader): AppendRequest {
     frame: from.bytes(),
     ...(writer && { writer }),
   };
+}
+
+function writeRun(to: ByteWriter, run: AppendRun): void {
+  const { topics, bytes, starts } = run;
+  writeOrigin(to, run);
+  to.varint(topics.length);
+  for (const [at, topic] of topics.entries()) {
+    const isOther = topic !== topics[at - 1];
+    to.varint(2 * ((starts[at + 1] as number) - (starts[at] as number)) + (isOther ? 1 : 0));
+    if (isOther) to.string(topic);
+  }
+  to.raw(bytes.subarray(starts[0], starts[topics.length]));
+}
+
+function readRun(from: ByteReader): AppendRun {
+  const { publisher, form, qos } = readOrigin(from);
+  const starts = [0];
+  let [topic, sizeBytes] = [undefined as string | undefined, 0];
+  const topics = readList(from, () => {
+    const head = from.varint();
+    if (head % 2 === 1) topic = from.string();
+    if (topic === undefined) throw new NoRequest();
+    sizeBytes += Math.floor(head / 2);
+    starts.push(sizeBytes);
+    return topic;
+  });
+  // A copy: readers at the tail keep views of it.
+  const run = { publisher, form, qos, topics, bytes: Buffer.from(from.raw(sizeBytes)), starts };
+  if (topics.length === 0 || measureItem(run, 0).to < topics.length) throw new NoRequest();
+  return run;
+}
+
+type Origin = Pick<AppendRequest, "publisher" | "form" | "qos">;
+
+function writeOrigin(to: ByteWriter, { publisher, form, qos }: Origin): void {
+  to.string(publisher).u8(forms.indexOf(form)).u8(qos);
+}
+
+function readOrigin(from: ByteReader): Origin {
+  const [publisher, form, qos] = [readName(from), forms[from.u8()], from.u8()];
+  if (form === undefined || qos > 2) throw new NoRequest();
+  return { publisher, form, qos: qos as 0 | 1 | 2 };
 }
 
 type Owner = Omit<EvidenceItem, "publisher">;

@@ -13,9 +13,11 @@ export const versionOf = {
   keptWills: 3,
   /** Moves are kept in the roster, and shards of messages may lie on some of the sites only. */
   placement: 4,
+  /** Messages go from node to node in runs. */
+  runs: 5,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.placement };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.runs };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

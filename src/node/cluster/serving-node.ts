@@ -6,7 +6,12 @@
 
 import { assertPresent, Closer, sleep } from "../../base/index.ts";
 import { LiveRoutes, type LiveRoutesParts } from "../../broker/peers/live-routes.ts";
-import { type ClusterNode, type ClusterNodeComponents, servingSites } from "../../cluster/index.ts";
+import {
+  type ClusterNode,
+  type ClusterNodeComponents,
+  servingSites,
+  versionOf,
+} from "../../cluster/index.ts";
 import { Across } from "../../session/across/across.ts";
 import { ClusterGroups } from "../../session/dealing/cluster-groups.ts";
 import type { Assemble, AssembleContext, Assembled } from "../assemble.ts";
@@ -40,7 +45,8 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
     const references = new ClientPlaces(opened.channel, components.clock, context.settings);
     places = references;
     const peers = (of: LiveRoutesParts): LiveRoutes => {
-      routes = new LiveRoutes(opened.channel, of);
+      const takesRuns = () => opened.roster.roster.version >= versionOf.runs;
+      routes = new LiveRoutes(opened.channel, { ...of, takesRuns });
       return routes;
     };
     const agreed = { ...context, components: { ...components, clock: opened.clock } };
