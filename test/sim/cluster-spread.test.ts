@@ -66,6 +66,22 @@ test("a message crosses to a node once, however many read it there", async () =>
   expect(logs.counters.replicaBytesTaken - before).toBeLessThan(105_000);
 });
 
+test("a run of a node without a replica is told its times, and crosses to readers there", async () => {
+  const { five, far } = await spread("run");
+  await five.append(far, "0");
+  const reader = await readAll(five, far);
+  await five.clock.advance(3_000);
+  const { topic } = reader.received[0]!;
+  const frames = { bytes: Buffer.from("123"), starts: [0, 1, 2, 3] };
+  const run = { publisher: "p", form: "raw", qos: 1, topics: [topic, topic, topic] } as const;
+  const done = vi.fn();
+  nodeOf(far).store.appendRun({ ...run, ...frames }, done);
+  await five.until(() => done.mock.calls.length > 0);
+  expect(reader.values).toEqual(["0", "1", "2", "3"]);
+  const { timeUs } = reader.received[1]!;
+  expect(done.mock.calls).toEqual([[undefined, { from: 0, count: 3, timeUs }]]);
+});
+
 test("a reader goes on at another replica, without a gap or a duplicate, when its own dies", async () => {
   const { five, leader, second, far } = await spread("fail-over");
   const reader = await readAll(five, far);

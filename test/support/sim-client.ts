@@ -99,8 +99,9 @@ export class SimClient {
     return this.received.slice(before).find(isIt) as Packet;
   }
 
-  say(packet: Packet): void {
-    this.#transport.write(encodePacket(packet, 5));
+  /** In one write. */
+  say(...packets: Packet[]): void {
+    this.#transport.write(Buffer.concat(packets.map((packet) => encodePacket(packet, 5))));
   }
 
   /** Waits for a packet of this type. */

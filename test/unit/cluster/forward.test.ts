@@ -311,6 +311,11 @@ const writes = [
   { key: "b", value: undefined },
 ];
 
+const run = {
+  ...({ publisher: "p", form: "v4", qos: 1, topics: ["é", "é", "", "b"] } as const),
+  ...{ bytes: Buffer.from("abcdef"), starts: [0, 1, 1, 4, 6] },
+};
+
 const requests: ShardRequest[] = [
   request("x"),
   { kind: "append", request: { ...request("").request, retain: true, keep: false, form: "v5" } },
@@ -346,6 +351,7 @@ const messages: ForwardMessage[] = [
   { kind: "open", token: 3, name: "node 1.2" },
   { kind: "opened", token: 3, epoch: 1_767_225_600_000_000 },
   { kind: "batch", name: "node 1.2", ...place, requests },
+  { kind: "batch", name: "n", ...place, requests: [{ kind: "run", run }] },
   {
     ...{ kind: "answers", ...place, fenced: true },
     verdicts: [
@@ -373,6 +379,20 @@ test("messages about writes come back as they were, and nothing else is one", ()
     expect(decodeForward(Buffer.concat([bytes, Buffer.from([0])]))).toBeUndefined();
   }
   expect(decodeForward(Buffer.from([9]))).toBeUndefined();
+});
+
+test.each([
+  ["is empty", 0, 1],
+  ["has more messages than an item", 257, 1],
+  ["has more bytes than an item", 2, 70_000],
+])("a run that %s is no request", (_, count, sizeBytes) => {
+  const topics = Array.from({ length: count }, () => "t");
+  const starts = Array.from({ length: count + 1 }, (_, at) => at * sizeBytes);
+  const odd = { ...run, topics, starts, bytes: Buffer.alloc(count * sizeBytes) };
+  const requests = [{ kind: "run", run: odd }] as const;
+  expect(
+    decodeForward(encodeForward({ kind: "batch", name: "n", ...place, requests })),
+  ).toBeUndefined();
 });
 
 test("bytes that were changed are another message or none, and never a fault", () => {

@@ -1,5 +1,6 @@
 import { describe, expect, test, vi } from "vitest";
 import type { AppendRun, AppendRunSpan, LocalStore, NotedTopic } from "../../../src/store/index.ts";
+import { LogSlab } from "../../../src/store/slab/log-slab.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -68,6 +69,27 @@ describe("a run", () => {
     m.kill();
     const { received } = await readAll(m, await boot(m));
     expect(received.map(({ topic, value }) => [topic, value])).toEqual(all.map((at) => [at, at]));
+  });
+
+  test("that is read from the log ends where publisher, form, QoS, RETAIN or expiry change", async () => {
+    const m = new StoreMachine({ seed: 9, ...oneShard });
+    const store = await boot(m);
+    await m.clock.complete(appendRun(store, runOf(["a", "ab", "b"], ["", "", ""])));
+    const odd = [{ publisher: "q" }, { publisher: "pp" }, { form: "v4" }, { qos: 2 }] as const;
+    const expiring = { expiryUs: m.clock.wallUs() + 1e9 };
+    const requests = [...odd, { retain: true }, expiring].flatMap((more) =>
+      ["a", "a", "ab", "b", "b", "a"].map((topic, at) =>
+        appendRequest(topic, `v${at}`, { publisher: "p", ...(at === 3 || at === 4 ? more : {}) }),
+      ),
+    );
+    await m.clock.complete(Promise.all(requests.map((request) => append(store, request))));
+    const hashOf = (of: LocalStore) => m.clock.complete(of.operator.logicalHash(of.logShards[0]!));
+    const before = await hashOf(store);
+    m.kill();
+    const whole = vi.spyOn(LogSlab.prototype, "appendRun");
+    expect(await hashOf(await boot(m))).toEqual(before);
+    expect(whole).toHaveBeenCalled();
+    whole.mockRestore();
   });
 
   test("is in the log what its appends one by one would be", async () => {
