@@ -9,7 +9,7 @@ export const clusterCounterHelp = {
   batchesRefused: "committed commands that no replica applies: cooked under another claim",
   proposalsRefused: "batches that the group did not take",
   forwardBatches: "batches of writes sent to leaders, this node included",
-  forwardRequests: "writes in them, repeats included",
+  forwardRequests: "requests in them, repeats included; a run of messages is one",
   forwardsRefused: "forwarded writes and openings that a leader could not take now",
   forwardsBroken: "messages about writes that made no sense here",
   copiesAdopted: "times that this node took over the state of a shard from another",

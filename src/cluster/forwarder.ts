@@ -95,8 +95,8 @@ export class Forwarder implements ShardFronts {
       refused: (error) => this.#refused(error),
     });
     const ask = this.#enter(replica, calls);
-    const takesRuns = (): boolean => this.#parts.version() >= versionOf.runs;
-    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), takesRuns });
+    const maySendRuns = (): boolean => this.#parts.version() >= versionOf.runs;
+    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), maySendRuns });
   }
 
   map(replica: MapReplica): MapShard {

@@ -36,7 +36,7 @@ export type LogFrontParts = {
   /** Has it carried out by the leader; resolves when it is applied here. */
   readonly call: (call: ShardCall) => Promise<number>;
   /** Whoever may lead knows them. */
-  readonly takesRuns: () => boolean;
+  readonly maySendRuns: () => boolean;
 };
 
 /** An entry has stamps and numbers beside the request. */
@@ -81,8 +81,8 @@ export class ForwardedLog implements LogFront {
   }
 
   appendRun(whole: AppendRun, done: AppendRunDone): void {
-    const { replica, ask, takesRuns } = this.#parts;
-    const pieces = takesRuns() ? cutRun(whole) : [];
+    const { replica, ask, maySendRuns } = this.#parts;
+    const pieces = maySendRuns() ? cutRun(whole) : [];
     const fits = pieces.every(({ bytesMax }) => !replica.sizeError(bytesMax + itemOverheadBytes));
     if (pieces.length === 0 || !fits) return appendEach(whole, this, done);
     let refusal = replica.failure;

@@ -107,7 +107,9 @@ export class AppliedAppends {
   }
 
   #applyCookedRun(item: CookedRun, firstUs: number): boolean {
-    const { generations, writers, counters } = this.#target;
+    // The bytes of one that was forwarded were only lent.
+    if (item.writer !== undefined) return false;
+    const { generations, counters } = this.#target;
     const slab = generations.forApply(firstUs);
     if (slab !== undefined && slab.lts !== item.lts) return false;
     if (slab === undefined) {
@@ -117,7 +119,6 @@ export class AppliedAppends {
       for (const [at, learned] of item.learned ?? []) slab.learn(learned, run.firstUs + at);
       this.#append(slab, run, item);
     }
-    if (item.writer !== undefined) writers.applyResult(item.writer, firstUs + item.count - 1);
     return true;
   }
 

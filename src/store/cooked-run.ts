@@ -17,8 +17,9 @@ import type { RunSpan, TtvRunSource } from "./types.ts";
 
 const nothingLearned: readonly LtsRecord[] = [];
 
-/** Most of one item, so that an entry has room for it beside others; a larger append goes alone. */
-const itemAppendsMax = 256;
+/** Most of one item, and of a run that nodes send each other: frozen with version 5 of a cluster. */
+export const runAppendsMax = 256;
+/** So that an entry has room for an item beside others; a larger append goes alone. */
 const itemBytesMax = 128 * 1024;
 const utf8BytesMax = 3;
 /** A note keeps its place beyond the bounds of the cache of places. */
@@ -92,7 +93,7 @@ export class CookedRun implements Item, RunSpan {
     this.#places = places;
     this.#flags = flagsOf({ form: run.form, qos: run.qos, retain: false });
     const { topics, starts } = run;
-    const max = Math.min(topics.length, from + itemAppendsMax);
+    const max = Math.min(topics.length, from + runAppendsMax);
     const namesBytes = namesBytesMax(run.publisher);
     let sizeBytes = 0;
     let at = from;
@@ -101,7 +102,8 @@ export class CookedRun implements Item, RunSpan {
       const place = at > from && isSameTopic(run, at) ? places[at - 1] : placeOf(run, at, lts);
       const topicBytes = place === undefined ? topicBytesMax(topic) : topic.length * utf8BytesMax;
       const bytes = (starts[at + 1] as number) - (starts[at] as number) + topicBytes + namesBytes;
-      if (at > from && sizeBytes + bytes > itemBytesMax) break;
+      // One with a stamp has been cut by who has sent it.
+      if (at > from && sizeBytes + bytes > itemBytesMax && writer === undefined) break;
       sizeBytes += bytes;
       places[at] = place;
     }
@@ -213,7 +215,7 @@ export function cutRun(run: AppendRun): RunPiece[] {
   const { publisher, form, qos, bytes } = run;
   const pieces: RunPiece[] = [];
   for (let from = 0; from < run.topics.length; ) {
-    const { to, bytesMax } = measureItem(run, from);
+    const { to, bytesMax } = measure(run, from, itemBytesMax);
     if (to - from === run.topics.length) return [{ from, run, bytesMax }];
     const [topics, starts] = [run.topics.slice(from, to), run.starts.slice(from, to + 1)];
     pieces.push({ from, run: { publisher, form, qos, topics, bytes, starts }, bytesMax });
@@ -222,17 +224,22 @@ export function cutRun(run: AppendRun): RunPiece[] {
   return pieces;
 }
 
-/** How far an item surely goes, and at least what it takes. */
-export function measureItem(run: AppendRun, from: number): { to: number; bytesMax: number } {
+/** At least what it takes as one item. REQUIRES: at most `runAppendsMax`. */
+export function runBytesMax(run: AppendRun): number {
+  return measure(run, 0, Number.POSITIVE_INFINITY).bytesMax;
+}
+
+/** How far it goes within the limit, whatever has to be learned, and at least what that takes. */
+function measure(run: AppendRun, from: number, limitBytes: number) {
   const { topics, starts, publisher } = run;
-  const max = Math.min(topics.length, from + itemAppendsMax);
+  const max = Math.min(topics.length, from + runAppendsMax);
   let [to, headBytes, bytesMax] = [from, 0, 0];
   for (; to < max; to++) {
     if (to === from || !isSameTopic(run, to)) {
       headBytes = topicBytesMax(topics[to] as string) + namesBytesMax(publisher);
     }
     const bytes = (starts[to + 1] as number) - (starts[to] as number) + headBytes;
-    if (to > from && bytesMax + bytes > itemBytesMax) break;
+    if (to > from && bytesMax + bytes > limitBytes) break;
     bytesMax += bytes;
   }
   return { to, bytesMax };

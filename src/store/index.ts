@@ -4,7 +4,7 @@ export type { Origin } from "./catalog.ts";
 export { type CatalogueRows, MemoryCatalogue } from "./catalog-rows.ts";
 export { type StoreEvent, storeChannelName } from "./channel.ts";
 export type { StoreComponents } from "./components.ts";
-export { appendEach, cutRun, measureItem } from "./cooked-run.ts";
+export { appendEach, cutRun, runAppendsMax } from "./cooked-run.ts";
 export type {
   CopyPage,
   CopySource,

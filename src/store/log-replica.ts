@@ -7,7 +7,7 @@
 
 import type { ByteWriter, CodedError } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
-import { measureItem } from "./cooked-run.ts";
+import { runBytesMax } from "./cooked-run.ts";
 import { storeErrors } from "./errors.ts";
 import { asCodedError, type EvidenceItem, writeEvidence } from "./evidence.ts";
 import type { LogReplica, ShardCall } from "./fronts.ts";
@@ -250,7 +250,7 @@ function evidenceOf(request: ShardRequest): EvidenceItem | undefined {
 
 function sizeOf(request: ShardRequest): number {
   if (request.kind === "append") return appendBytesMax(request.request);
-  if (request.kind === "run") return measureItem(request.run, 0).bytesMax;
+  if (request.kind === "run") return runBytesMax(request.run);
   const item = evidenceOf(request);
   if (item !== undefined) return namesBytesMax(item.publisher);
   return "name" in request ? namesBytesMax(request.name) : 0;

@@ -194,7 +194,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     cookRun(this.shard, { run, lts, done, writer: undefined });
   }
 
-  /** As one item, whose last append has the stamp. REQUIRES: a piece of `cutRun`, decided as new. */
+  /** As one item, whose last append has the stamp. REQUIRES: decided as new, and not too large. */
   appendStamped(run: AppendRun, writer: WriterStamp, done: AppendRunDone): void {
     const reign = this.#reign;
     const lts = (): Lts => this.generations.cooking.lts;

@@ -10,7 +10,7 @@ import type { Commit } from "./map/transaction.ts";
 /** What one node asks of the leader of a shard; the last two of a map, the others of a log. */
 export type ShardRequest =
   | { readonly kind: "append"; readonly request: AppendRequest }
-  /** All or none, and decided at the time of the last. REQUIRES: a piece of `cutRun`. */
+  /** All or none, and decided at the time of the last. REQUIRES: at most `runAppendsMax`. */
   | { readonly kind: "run"; readonly run: AppendRun }
   /** From now on older owners of a publisher are refused, whoever leads. */
   | { readonly kind: "claim"; readonly item: EvidenceItem }

@@ -29,7 +29,7 @@ import type { LivePeers, LivePeersParts, PeerWords } from "./ports.ts";
 export type LiveRoutesParts = LivePeersParts & {
   readonly settings?: Partial<OutboxSettings>;
   /** All nodes read runs. Default: no. */
-  readonly takesRuns?: () => boolean;
+  readonly maySendRuns?: () => boolean;
 };
 
 export const messagesWord = "live.messages";
@@ -168,7 +168,7 @@ export class LiveRoutes implements LivePeers {
   }
 
   #addPeer(node: number): PeerTarget {
-    const { clock, counters, settings, takesRuns = () => false } = this.#parts;
+    const { clock, counters, settings, maySendRuns = () => false } = this.#parts;
     const outbox = new Outbox({
       clock,
       counters,
@@ -177,7 +177,7 @@ export class LiveRoutes implements LivePeers {
       isReached: () => this.#words.peers().includes(node),
       changed: () => this.#crowdChanged(),
     });
-    const peer = new PeerTarget(outbox, () => this.#planFlush(), takesRuns);
+    const peer = new PeerTarget(outbox, () => this.#planFlush(), maySendRuns);
     this.#peers.set(node, peer);
     return peer;
   }
@@ -285,10 +285,10 @@ class PeerTarget implements LiveTarget {
   isComplete = false;
   readonly #wanted = new Map<string, Want>();
   readonly #added: () => void;
-  readonly #takesRuns: () => boolean;
+  readonly #maySendRuns: () => boolean;
 
-  constructor(outbox: Outbox, added: () => void, takesRuns: () => boolean) {
-    this.#takesRuns = takesRuns;
+  constructor(outbox: Outbox, added: () => void, maySendRuns: () => boolean) {
+    this.#maySendRuns = maySendRuns;
     this.outbox = outbox;
     this.#added = added;
   }
@@ -311,7 +311,7 @@ class PeerTarget implements LiveTarget {
   }
 
   deliverRun(run: MessageRun): number {
-    if (!(run instanceof LiveRun) || !this.#takesRuns()) return 0;
+    if (!(run instanceof LiveRun) || !this.#maySendRuns()) return 0;
     if (!this.outbox.addRun(run.frames, run.publisher)) return 0;
     this.#added();
     return run.count;

@@ -34,16 +34,16 @@ export const defaultForwardSettings: ForwardSettings = {
   waitMs: 15_000,
 };
 
-type Waiting = {
-  request: ShardRequest;
+type Asked = {
   readonly sinceMs: number;
-  readonly bytes: number;
   /** Undefined once its owner has been told. */
   done: Decided | undefined;
 };
 
-/** Decided, and not yet applied by the replica of this node. */
-type Landing = { readonly waiting: Waiting; readonly verdict: Verdict };
+type Waiting = Asked & { request: ShardRequest; readonly bytes: number };
+
+/** Decided, and not yet applied by the replica of this node. Its bytes are let go: none counts them. */
+type Landing = Asked & { readonly verdict: Verdict };
 
 /** The replica of the shard at this node. */
 export type LandingPlace = {
@@ -133,9 +133,9 @@ export class ForwardQueue {
 
   tick(nowMs: number): void {
     const { answerMs, waitMs } = this.#settings;
-    for (const waiting of [...this.#landing.map((each) => each.waiting), ...this.#waiting]) {
-      if (nowMs - waiting.sinceMs < waitMs) break;
-      this.#lose(waiting);
+    for (const asked of [...this.#landing, ...this.#waiting]) {
+      if (nowMs - asked.sinceMs < waitMs) break;
+      this.#lose(asked);
     }
     const isUnderWay = this.#isOpening || this.#sent > 0;
     if (!isUnderWay || nowMs - this.#sentMs < answerMs * this.#patience) return;
@@ -151,7 +151,7 @@ export class ForwardQueue {
 
   /** The node stops: what is under way may yet happen. */
   close(): void {
-    for (const { waiting } of this.#landing.splice(0)) this.#lose(waiting);
+    for (const landing of this.#landing.splice(0)) this.#lose(landing);
     for (const waiting of this.#waiting.splice(0)) this.#lose(waiting);
     this.#bytes = 0;
   }
@@ -160,10 +160,9 @@ export class ForwardQueue {
   land(): void {
     const appliedUs = this.#place.appliedUs();
     for (let first = this.#landing[0]; first !== undefined; first = this.#landing[0]) {
-      const { waiting, verdict } = first;
-      if (verdict.timeUs > appliedUs) return;
+      if (first.verdict.timeUs > appliedUs) return;
       this.#landing.shift();
-      this.#tell(waiting, undefined, verdict);
+      this.#tell(first, undefined, first.verdict);
     }
   }
 
@@ -199,7 +198,7 @@ export class ForwardQueue {
       this.#sent--;
       this.#patience = Math.max(patience.usual, neededMs / answerMs);
       this.#bytes -= waiting.bytes;
-      this.#landing.push({ waiting, verdict });
+      this.#landing.push({ sinceMs: waiting.sinceMs, done: waiting.done, verdict });
     }
     this.land();
     const last = this.#landing.at(-1);
@@ -261,16 +260,16 @@ export class ForwardQueue {
     this.#send(this.#leader, { kind: "batch", ...place, requests });
   }
 
-  #lose(waiting: Waiting): void {
-    if (waiting.done === undefined) return;
+  #lose(asked: Waiting | Landing): void {
+    if (asked.done === undefined) return;
     // It may stay, and what was lent goes back to its owner.
-    waiting.request = ownedRequest(waiting.request);
-    this.#tell(waiting, storeErrors.fateUnknown({ shard: this.#shard }), { timeUs: 0, refusal: 0 });
+    if ("request" in asked) asked.request = ownedRequest(asked.request);
+    this.#tell(asked, storeErrors.fateUnknown({ shard: this.#shard }), { timeUs: 0, refusal: 0 });
   }
 
-  #tell(waiting: Waiting, error: CodedError | undefined, { timeUs, refusal }: Verdict): void {
-    const { done } = waiting;
-    waiting.done = undefined;
+  #tell(asked: Asked, error: CodedError | undefined, { timeUs, refusal }: Verdict): void {
+    const { done } = asked;
+    asked.done = undefined;
     done?.(error, timeUs, refusal);
   }
 }

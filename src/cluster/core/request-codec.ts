@@ -6,7 +6,7 @@ import {
   type AppendRun,
   type EvidenceItem,
   type MapWrite,
-  measureItem,
+  runAppendsMax,
   type ShardCall,
   type ShardRequest,
   type TtvForm,
@@ -245,10 +245,8 @@ function readRun(from: ByteReader): AppendRun {
     starts.push(sizeBytes);
     return topic;
   });
-  // A copy: readers at the tail keep views of it.
-  const run = { publisher, form, qos, topics, bytes: Buffer.from(from.raw(sizeBytes)), starts };
-  if (topics.length === 0 || measureItem(run, 0).to < topics.length) throw new NoRequest();
-  return run;
+  if (topics.length === 0 || topics.length > runAppendsMax) throw new NoRequest();
+  return { publisher, form, qos, topics, bytes: from.raw(sizeBytes), starts };
 }
 
 type Origin = Pick<AppendRequest, "publisher" | "form" | "qos">;

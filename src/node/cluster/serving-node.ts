@@ -45,8 +45,8 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
     const references = new ClientPlaces(opened.channel, components.clock, context.settings);
     places = references;
     const peers = (of: LiveRoutesParts): LiveRoutes => {
-      const takesRuns = () => opened.roster.roster.version >= versionOf.runs;
-      routes = new LiveRoutes(opened.channel, { ...of, takesRuns });
+      const maySendRuns = () => opened.roster.roster.version >= versionOf.runs;
+      routes = new LiveRoutes(opened.channel, { ...of, maySendRuns });
       return routes;
     };
     const agreed = { ...context, components: { ...components, clock: opened.clock } };

@@ -1,6 +1,6 @@
 // Writes on their way to a leader that comes, goes, loses messages and answers late.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { type CodedError, SeededRandom } from "../../../src/base/index.ts";
 import {
   decodeForward,
@@ -292,6 +292,20 @@ describe("writes on their way to a leader", () => {
     expect([...answers]).toEqual([["a", "STORE_FATE_UNKNOWN"]]);
   });
 
+  test("a request that is decided is let go, however long the replica here stays behind", () => {
+    const { queue, replica, answers, append, stored, opened } = queueOf();
+    replica.appliedUs = 0;
+    queue.setLeader(2, 0);
+    const asked = append("a");
+    opened(1, 70);
+    stored(70, 1, 500);
+    // One that was kept would be copied when its owner is told.
+    const kind = vi.spyOn(asked, "kind", "get");
+    queue.tick(defaultForwardSettings.waitMs);
+    expect(answers.get("a")).toBe("STORE_FATE_UNKNOWN");
+    expect(kind).not.toHaveBeenCalled();
+  });
+
   test("a request that stays behind its owner's answer has bytes of its own", () => {
     const { queue, append, values, opened } = queueOf();
     const { frame } = append("lent").request;
@@ -382,17 +396,17 @@ test("messages about writes come back as they were, and nothing else is one", ()
 });
 
 test.each([
-  ["is empty", 0, 1],
-  ["has more messages than an item", 257, 1],
-  ["has more bytes than an item", 2, 70_000],
-])("a run that %s is no request", (_, count, sizeBytes) => {
+  [0, false],
+  [256, true],
+  [257, false],
+])("whether a run of %i messages is a request: %s", (count, isOne) => {
+  const sizeBytes = 1_000;
   const topics = Array.from({ length: count }, () => "t");
   const starts = Array.from({ length: count + 1 }, (_, at) => at * sizeBytes);
   const odd = { ...run, topics, starts, bytes: Buffer.alloc(count * sizeBytes) };
   const requests = [{ kind: "run", run: odd }] as const;
-  expect(
-    decodeForward(encodeForward({ kind: "batch", name: "n", ...place, requests })),
-  ).toBeUndefined();
+  const read = decodeForward(encodeForward({ kind: "batch", name: "n", ...place, requests }));
+  expect(read !== undefined).toBe(isOne);
 });
 
 test("bytes that were changed are another message or none, and never a fault", () => {
