@@ -64,6 +64,10 @@ export class MapFront implements MapShard {
     return this.#replica.list(prefix, options);
   }
 
+  scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    return this.#replica.scan(prefix, visit);
+  }
+
   match(
     prefix: string,
     filter: string,

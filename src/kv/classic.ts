@@ -108,8 +108,7 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
   try {
     const level = await startLevel(path, folder, options, disk);
     openPaths.add(path);
-    const stretchBytes = stretchBuffers * (options.writeBufferBytes ?? defaultWriteBufferBytes);
-    return new ClassicKv(path, level, { ...parts, stretchBytes });
+    return new ClassicKv(path, level, options, parts);
   } catch (error) {
     takenFolders.delete(folder);
     throw error;
@@ -290,14 +289,17 @@ class ClassicKv implements Kv {
   readonly #writes: WriteQueue;
   readonly #gets: GatheredGets;
   readonly #stretchBytes: number;
+  readonly #flushAtCloseBytes: number;
+  #writtenBytes = 0;
   #closing: Promise<void> | undefined;
 
-  constructor(path: string, level: Level, parts: Parts & { readonly stretchBytes: number }) {
+  constructor(path: string, level: Level, options: KvOptions, parts: Parts) {
     this.path = path;
     this.#level = level;
     this.#gets = new GatheredGets(level);
     this.#disk = parts.disk;
-    this.#stretchBytes = parts.stretchBytes;
+    this.#stretchBytes = stretchBuffers * (options.writeBufferBytes ?? defaultWriteBufferBytes);
+    this.#flushAtCloseBytes = options.flushAtCloseBytes ?? Number.POSITIVE_INFINITY;
     this.#gate = parts.gate;
     this.#writes = new WriteQueue(path);
   }
@@ -312,9 +314,13 @@ class ClassicKv implements Kv {
 
   batch(): KvBatch {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
-    return new ClassicBatch(this.#level, (batch, sync) =>
-      this.#writes.run(() => this.#gate.run(() => guarded(this.path, batch.write({ sync })))),
-    );
+    const made: KvBatch = new ClassicBatch(this.#level, (batch, sync) => {
+      this.#writtenBytes += made.sizeBytes;
+      return this.#writes.run(() =>
+        this.#gate.run(() => guarded(this.path, batch.write({ sync }))),
+      );
+    });
+    return made;
   }
 
   cursor(range: KvTextRange): KvCursor<KvTextKey>;
@@ -411,7 +417,12 @@ class ClassicKv implements Kv {
 
   async #close(): Promise<void> {
     await this.#writes.close();
+    const isWorth = this.#writtenBytes > this.#flushAtCloseBytes;
     try {
+      // A range without keys: only the memtable is written. Where that fails, its log stays.
+      if (isWorth && this.#writes.failure === undefined) {
+        await guarded(this.path, this.#level.compactRange(emptyKey, emptyKey));
+      }
       await guarded(this.path, this.#level.close());
     } finally {
       openPaths.delete(this.path);

@@ -124,6 +124,11 @@ export type KvOptions = {
   readonly proof?: Uint8Array | undefined;
   /** Bytes of tables whose checksums are all looked at before it is opened. Default 0. */
   readonly verifyBytesMax?: number;
+  /**
+   * Where more bytes were written, a close makes a table of what is in memory: the next opening has no
+   * write log to check and replay. Only to spare that work; nothing more is durable. Default: never.
+   */
+  readonly flushAtCloseBytes?: number;
 };
 
 /** What was found in a store that was mended. */

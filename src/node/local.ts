@@ -59,6 +59,7 @@ const componentRules: Rules<Components> = {
   exchanges: list,
   hooks: list,
   phase: call,
+  loaded: call,
   lockHolder: call,
   memoryBytes: call,
 };

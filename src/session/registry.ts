@@ -36,7 +36,6 @@ import { SessionTable } from "./inspect/table.ts";
 import { KeptWills } from "./kept-wills.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
 import { LeftWills } from "./left-wills.ts";
-import { eachEntry } from "./listing.ts";
 import { SessionLookUp } from "./look-up.ts";
 import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
@@ -259,12 +258,12 @@ export class SessionRegistry implements Sessions {
 
   /** Every durable session has exactly one key under one of the two. */
   async #loadDurable(shard: MapShard): Promise<void> {
-    await eachEntry(shard, livePrefix, ({ value }) => {
+    await shard.scan(livePrefix, (_, value) => {
       this.#durableCount++;
       const record = this.#readable(() => decodeLive(value));
       if (record !== undefined) this.#table.load(record.clientId, record.user, undefined);
     });
-    await eachEntry(shard, duePrefix, ({ value }) => {
+    await shard.scan(duePrefix, (_, value) => {
       this.#durableCount++;
       const record = this.#readable(() => decodeDue(value));
       if (record !== undefined) this.#table.load(record.clientId, record.user, record);

@@ -225,6 +225,12 @@ export interface MapShard {
   /** Entries in key order whose key begins with `prefix`, after `afterKey` when given. */
   list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]>;
   /**
+   * Visits all of them in one walk, which leaves far less garbage than a `list` for each page. Those
+   * that change meanwhile may be seen as they were. It may begin anew when the rows are exchanged for
+   * those of another replica.
+   */
+  scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void>;
+  /**
    * Entries under `prefix` whose remaining levels match an MQTT topic filter, in key order.
    * Skips from level to level: keys read stay near keys returned (`keysRead`).
    */

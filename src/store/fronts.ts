@@ -86,7 +86,7 @@ export interface LogReplica extends ShardReplica {
 
 export interface MapReplica
   extends ShardReplica,
-    Pick<MapShard, "number" | "appliedUs" | "get" | "list" | "match" | "watch" | "barrier"> {
+    Pick<MapShard, "appliedUs" | "get" | "list" | "scan" | "match" | "watch" | "barrier"> {
   /** Why quota or volume of this node have no room for these now. */
   roomRefusal(writes: readonly MapWrite[]): CodedError | undefined;
   /** Why these can never be written. */

@@ -32,6 +32,11 @@ export type KvDamage = {
 
 /** Bytes of tables that are verified at an opening. Rows that say nothing of themselves need it. */
 export const verifyBytesMax = 256 * 1024 * 1024;
+/**
+ * Of the stores that every start opens. The memtable of a replayed log stays with the thread that made
+ * it, up to 4 MiB for each; one of less than this is not worth the syncs of a table.
+ */
+export const flushAtCloseBytes = 256 * 1024;
 /** Level of the data directory above which names do not matter: `<database>/<shard>/…`. */
 const nameLevels = 2;
 

@@ -13,7 +13,13 @@
 import { ByteReader, type Disk, isCodedError, joinPath } from "../base/index.ts";
 import { DurableKv, type DurableKvParts } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
-import { endMending, type MendParts, openMarked, verifyBytesMax } from "./mending.ts";
+import {
+  endMending,
+  flushAtCloseBytes,
+  type MendParts,
+  openMarked,
+  verifyBytesMax,
+} from "./mending.ts";
 import { peekFacts, readFacts, type ShardFacts } from "./shard-facts.ts";
 import {
   type CheckpointRecord,
@@ -61,7 +67,7 @@ export async function openShardStore(
   const found = await readFacts(place);
   const facts = typeof found === "string" ? undefined : found;
   const path = joinPath(dir, "store");
-  const options = { proof: facts?.proof, verifyBytesMax };
+  const options = { proof: facts?.proof, verifyBytesMax, flushAtCloseBytes };
   const { kv, damage } = await openMarked(path, options, parts);
   try {
     const storedIndex = (await readCheckpoint(kv)).index;

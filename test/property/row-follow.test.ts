@@ -40,7 +40,7 @@ test("rows that are followed are the rows that are there, through writes and exc
             for (const name of known.keys()) if (!names.has(name)) known.delete(name);
           },
         };
-        const first = followRows(shard, prefix, follower, { pageMax: 2 });
+        const first = followRows(shard, prefix, follower);
         const waits: Array<Promise<unknown> | undefined> = [first];
         for (const each of steps) {
           if (each.kind === "write") shard.write(each.key, each.value);

@@ -438,6 +438,11 @@ export class FakeMapShard implements MapShard {
     return this.#read(() => this.#listNow(prefix, options).slice(0, options.countMax));
   }
 
+  async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    const entries = await this.list(prefix, { countMax: Number.POSITIVE_INFINITY });
+    for (const { key, value } of entries) visit(key, value);
+  }
+
   match(prefix: string, filter: string, options: { afterKey?: string; countMax: number }) {
     return this.#read(() => {
       const found = this.#listNow(prefix, options).filter((entry) =>

@@ -3,6 +3,8 @@
 
 import type { MapEntry, MapWatcher } from "../../src/store/index.ts";
 
+const pageRows = 2;
+
 /** Lists a few rows at a time, each page only when it is asked for, from what lay there before. */
 export class PagedRows {
   readonly number: number;
@@ -31,6 +33,18 @@ export class PagedRows {
       .map((key) => ({ key, timeUs: 1, value: Buffer.from(this.rows.get(key) ?? "", "latin1") }));
     await new Promise<void>((resolve) => this.#waiting.push(resolve));
     return page;
+  }
+
+  /** The same of all pages. */
+  async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    const rows = new Map(this.rows);
+    const keys = [...rows.keys()].filter((key) => key.startsWith(prefix)).sort();
+    for (let at = 0; at <= keys.length; at += pageRows) {
+      await new Promise<void>((resolve) => this.#waiting.push(resolve));
+      for (const key of keys.slice(at, at + pageRows)) {
+        visit(key, Buffer.from(rows.get(key)!, "latin1"));
+      }
+    }
   }
 
   write(key: string, value: string | undefined): void {

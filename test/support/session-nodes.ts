@@ -323,6 +323,7 @@ export class SessionNode implements SessionNodes {
           : sleep(this.clock, this.listMs).then(async () =>
               this.listed(await read().list(prefix, options)),
             ),
+      scan: (prefix, visit) => read().scan(prefix, visit),
       match: (prefix, filter, options) => read().match(prefix, filter, options),
       transact: (body) => shard.transact(body),
       watch: (prefix, watcher) =>

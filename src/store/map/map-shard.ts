@@ -51,7 +51,7 @@ import {
   touches,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
-import type { MapSlab } from "./map-slab.ts";
+import type { MapMatch, MapPage, MapSlab } from "./map-slab.ts";
 import {
   CookedWrites,
   decodeRows,
@@ -193,11 +193,11 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return this.#read((slab) => slab.list(prefix, options));
   }
 
-  match(
-    prefix: string,
-    filter: string,
-    options: { afterKey?: string; countMax: number },
-  ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }> {
+  scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    return this.#read((slab) => slab.scan(prefix, visit));
+  }
+
+  match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
     return this.#read((slab) => slab.match(prefix, filter, options));
   }
 

@@ -37,7 +37,8 @@ const lentBytesMax = 256;
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
 
-type MapMatch = { entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number };
+export type MapPage = { afterKey?: string; countMax: number };
+export type MapMatch = { entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number };
 
 export class MapSlab {
   readonly #kv: DurableKv;
@@ -118,19 +119,13 @@ export class MapSlab {
     return load.version;
   }
 
-  async list(
-    prefix: string,
-    options: { afterKey?: string; countMax: number },
-  ): Promise<MapEntry[]> {
+  async list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     await this.#settled(prefix);
     if (this.#kv.isEmpty) return [];
     return this.#kv.steady(() => this.#list(prefix, options));
   }
 
-  async #list(
-    prefix: string,
-    options: { afterKey?: string; countMax: number },
-  ): Promise<MapEntry[]> {
+  async #list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     const start = encodeMapKey(prefix);
     const { afterKey, countMax } = options;
     const from = afterKey === undefined ? { gte: start } : { gt: encodeMapKey(afterKey) };
@@ -149,20 +144,21 @@ export class MapSlab {
     return entries;
   }
 
-  async match(
-    prefix: string,
-    filter: string,
-    options: { afterKey?: string; countMax: number },
-  ): Promise<MapMatch> {
+  async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    await this.#settled(prefix);
+    const gte = encodeMapKey(prefix);
+    const range = gte.length === 0 ? {} : { gte, lt: prefixEnd(gte) };
+    await this.#kv.scan({ ...range, keys: "text" }, (key, row) =>
+      visit(decodeMapKey(key), decodeMapValue(row).value as Buffer),
+    );
+  }
+
+  async match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
     await this.#settled(prefix);
     return this.#kv.steady(() => this.#match(prefix, filter, options));
   }
 
-  async #match(
-    prefix: string,
-    filter: string,
-    options: { afterKey?: string; countMax: number },
-  ): Promise<MapMatch> {
+  async #match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
     const { afterKey, countMax } = options;
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;

@@ -1,7 +1,13 @@
 // Opens the store of a map shard; a damaged one is mended from its files and from the copy of its rows.
 
 import { joinPath } from "../../base/index.ts";
-import { type MendedKv, type MendParts, openMarked, verifyBytesMax } from "../mending.ts";
+import {
+  flushAtCloseBytes,
+  type MendedKv,
+  type MendParts,
+  openMarked,
+  verifyBytesMax,
+} from "../mending.ts";
 import { mapProofKey, type ShardStore } from "../shard-store.ts";
 import {
   type LeftCopy,
@@ -31,7 +37,7 @@ export async function openMapStore(
   const head = await readMapCopyHead(place);
   const left =
     typeof head !== "string" && "group" in head ? await takeLeftCopy(place, head) : undefined;
-  const options = { proof: await store.get(mapProofKey), verifyBytesMax };
+  const options = { proof: await store.get(mapProofKey), verifyBytesMax, flushAtCloseBytes };
   const folder = mapFolder(await mapCopyNumber(store));
   await removeMaps(dir, folder, parts);
   const { kv, damage } = await openMarked(joinPath(dir, folder), options, parts);

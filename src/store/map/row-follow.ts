@@ -5,10 +5,7 @@
 // applied never overrules that change.
 
 import type { Cancel } from "../../base/index.ts";
-import type { MapEntry, MapShard, MapWatcher } from "../api.ts";
-
-/** So few that the rows of a page are collected young, also while all shards are listed at once. */
-const pageMaxDefault = 250;
+import type { MapShard, MapWatcher } from "../api.ts";
 
 export interface RowFollower {
   /** A row as it stands now. One that is known may come again, unchanged. */
@@ -21,36 +18,28 @@ export interface RowFollower {
 
 /** Resolves when everything that is there has been told of. */
 export async function followRows(
-  shard: Pick<MapShard, "list" | "watch">,
+  shard: Pick<MapShard, "scan" | "watch">,
   prefix: string,
   follower: RowFollower,
-  { pageMax = pageMaxDefault }: { readonly pageMax?: number } = {},
 ): Promise<Cancel> {
-  const follow = new RowFollow(shard, prefix, follower, pageMax);
+  const follow = new RowFollow(shard, prefix, follower);
   const cancel = shard.watch(prefix, follow);
   await follow.begin();
   return cancel;
 }
 
 class RowFollow implements MapWatcher {
-  readonly #shard: Pick<MapShard, "list">;
+  readonly #shard: Pick<MapShard, "scan">;
   readonly #prefix: string;
   readonly #follower: RowFollower;
-  readonly #pageMax: number;
   /** Keys that were written since the listing that is under way began, and whether they are there. */
   #touched: Map<string, boolean> | undefined;
   #listing: Promise<void> = Promise.resolve();
 
-  constructor(
-    shard: Pick<MapShard, "list">,
-    prefix: string,
-    follower: RowFollower,
-    pageMax: number,
-  ) {
+  constructor(shard: Pick<MapShard, "scan">, prefix: string, follower: RowFollower) {
     this.#shard = shard;
     this.#prefix = prefix;
     this.#follower = follower;
-    this.#pageMax = pageMax;
   }
 
   begin(): Promise<void> {
@@ -72,19 +61,13 @@ class RowFollow implements MapWatcher {
   async #list(there: Set<string> | undefined): Promise<void> {
     const touched = new Map<string, boolean>();
     this.#touched = touched;
-    for (let from: { afterKey?: string } = {}; ; ) {
-      const page = await this.#shard.list(this.#prefix, { countMax: this.#pageMax, ...from });
-      // The rows were exchanged meanwhile: the listing that began then says what is there.
-      if (this.#touched !== touched) return this.#listing;
-      for (const { key, value } of page) {
-        if (touched.has(key)) continue;
-        there?.add(key);
-        this.#follower.put(key, value);
-      }
-      const last: MapEntry | undefined = page.at(-1);
-      if (last === undefined || page.length < this.#pageMax) break;
-      from = { afterKey: last.key };
-    }
+    await this.#shard.scan(this.#prefix, (key, value) => {
+      if (this.#touched !== touched || touched.has(key)) return;
+      there?.add(key);
+      this.#follower.put(key, value);
+    });
+    // The rows were exchanged meanwhile: the listing that began then says what is there.
+    if (this.#touched !== touched) return this.#listing;
     this.#touched = undefined;
     if (there === undefined) return;
     for (const [key, isThere] of touched) if (isThere) there.add(key);

@@ -133,8 +133,9 @@ export class InterestTable<Use> implements InterestFace {
     if (this.#refs.add(row, 1) !== 1) return row;
     // Its row was removed with the last subscription, or never was; unless that is still to be done.
     // It stays among those then: a checkpoint that is under way may have passed its new place.
-    for (const [ordinal, gone] of this.#gone.entries()) {
-      this.#times.mark(ordinal, row, gone?.has(filter) ? rowState.stale : rowState.missing);
+    for (let ordinal = 0; ordinal < this.#gone.length; ordinal++) {
+      const isGone = this.#gone[ordinal]?.has(filter);
+      this.#times.mark(ordinal, row, isGone ? rowState.stale : rowState.missing);
     }
     return row;
   }
@@ -363,7 +364,8 @@ export class InterestTable<Use> implements InterestFace {
     const filter = parseTopicFilter(text, topicLimits);
     const row = this.#freeRows.pop() ?? this.#rowsEnd++;
     this.#times.reach(row);
-    for (const [ordinal, shard] of this.#shards.entries()) {
+    for (let ordinal = 0; ordinal < this.#shards.length; ordinal++) {
+      const shard = this.#shards[ordinal] as ShardNumber;
       // What was applied before nobody has matched with this filter: it may have matched, and last.
       const latestUs = Math.max(start.get(shard) ?? 0, this.#appliedUs(ordinal));
       this.#times.set(ordinal, row, matchedAt(latestUs));

@@ -48,6 +48,25 @@ test("sync brings every log file and the folder to the medium", async () => {
   });
 });
 
+test.each([
+  ["much", "no write log to replay", 2000, false],
+  ["little", "its write log", 500, true],
+])("a store that was written %s to leaves %s, and holds its proof", async (_, __, size, hasLog) => {
+  await inFolder(async (path) => {
+    const driver = createClassicDriver({ disk: nodeDisk });
+    const [key, value] = [Buffer.from("a"), randomBytes(size)];
+    const kv = await driver.open(path, { flushAtCloseBytes: 1000 });
+    await kv.batch().put(key, value).write();
+    const proof = await kv.sync();
+    await kv.close();
+    const logs = fs.readdirSync(path).filter((name) => name.endsWith(".log"));
+    expect(logs.some((name) => fs.statSync(join(path, name)).size > 0)).toBe(hasLog);
+    const again = await driver.open(path, { proof });
+    expect(await again.get(key)).toEqual(value);
+    await again.close();
+  });
+});
+
 test("a log file that vanished since it was listed is no error", async () => {
   await inFolder(async (path) => {
     const ghosts: DirEntry[] = [];

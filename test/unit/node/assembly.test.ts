@@ -1,4 +1,6 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
+import { DurableKv } from "../../../src/store/durable-kv.ts";
 import { NodeMachine } from "../../support/node-machine.ts";
 
 function message(topic: string, text: string, qos: 0 | 1 | 2 = 1) {
@@ -47,6 +49,33 @@ test("nothing listens before the log is replayed", async () => {
   machine.kv.heal();
   await machine.complete(starting);
   await machine.connect();
+});
+
+test("nothing listens while the program deals with what the start has left", async () => {
+  const machine = new NodeMachine();
+  const starting = machine.start({}, { loaded: () => sleep(machine.clock, 10_000) });
+  await machine.clock.advance(5000);
+  await expect(machine.connect()).rejects.toMatchObject({ code: "CLI_CONNECT_FAILED" });
+  await machine.complete(starting);
+  await machine.connect();
+});
+
+test("a start opens no more cursors for many sessions than for one", async () => {
+  const cursorsWith = async (count: number): Promise<number> => {
+    const machine = new NodeMachine();
+    const config = { sessions: { perUserMax: 0 }, databases: { state: { shards: 1 } } };
+    const node = await machine.boot(config);
+    for (let at = 0; at < count; at++) {
+      const subscriber = await machine.connect({ ...durable, clientId: `s${at}` });
+      await machine.complete(subscriber.subscribe([`a/${at}`], 1));
+      await machine.complete(subscriber.end());
+    }
+    await machine.complete(node.close());
+    using cursor = vi.spyOn(DurableKv.prototype, "cursor");
+    await machine.boot(config);
+    return cursor.mock.calls.length;
+  };
+  expect(await cursorsWith(260)).toBe(await cursorsWith(1));
 });
 
 test("a clean stop does not wait for ever for a checkpoint that the volume does not take", async () => {

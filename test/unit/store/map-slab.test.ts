@@ -45,6 +45,18 @@ test("a listing waits for the rows under its prefix, and for no others", async (
   expect(await bench.run(slab.list("a/", { countMax: 9 }))).toMatchObject([{ key: "a/1", value }]);
 });
 
+test("a scan has the rows under its prefix, also those that are not written yet", async () => {
+  const { bench, slab, set } = await rig();
+  for (const key of ["a", "a/1/é", "a/2", "ab/1"]) set(key, value);
+  const scanned = async (prefix: string): Promise<Array<[string, Buffer]>> => {
+    const rows: Array<[string, Buffer]> = [];
+    await bench.run(slab.scan(prefix, (...row) => rows.push(row)));
+    return rows;
+  };
+  expect(await scanned("a/")).toEqual(["a/1/é", "a/2"].map((key) => [key, value]));
+  expect(await scanned("")).toHaveLength(4);
+});
+
 test("a listing has a row that is set again while it waits", async () => {
   const { bench, slab, set, writes } = await rig();
   set("other", Buffer.alloc(1024 * 1024));
