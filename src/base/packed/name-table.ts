@@ -18,9 +18,11 @@ export class NameTable {
   readonly #hash: NameHash;
   readonly #texts = new TextColumn();
   readonly #scopes = new NumberColumn();
-  readonly #hashes = new NumberColumn();
-  /** In the same bucket, or among the free rows. */
-  readonly #next = new NumberColumn();
+  /**
+   * Of each row its hash, and the next row in its bucket or among the free ones. Side by side: with a
+   * million names each step along a bucket waits for memory.
+   */
+  readonly #links = new NumberColumn();
   /** By bucket; there are as many as rows. */
   readonly #first = new NumberColumn();
   #free = noRow;
@@ -60,10 +62,10 @@ export class NameTable {
     const known = this.#find(hash, text, scope, 0, text.length);
     if (known !== noRow) return known;
     const row = this.#free === noRow ? this.#grow() : this.#free;
-    this.#free = this.#next.get(row);
+    this.#free = this.#links.get(nextAt(row));
     this.#texts.set(row, text);
     this.#scopes.set(row, scope);
-    this.#hashes.set(row, hash);
+    this.#links.set(hashAt(row), hash);
     this.#link(row);
     this.#size++;
     return row;
@@ -71,17 +73,17 @@ export class NameTable {
 
   /** REQUIRES: a name has it. */
   delete(row: number): void {
-    this.#relink(this.#bucketOf(this.#hashes.get(row)), row);
+    this.#relink(this.#bucketOf(this.#links.get(hashAt(row))), row);
     this.#texts.set(row, "");
-    this.#next.set(row, this.#free);
+    this.#links.set(nextAt(row), this.#free);
     this.#free = row;
     this.#size--;
   }
 
   #find(hash: number, text: string, scope: number, from: number, to: number): number {
     let row = this.#first.get(this.#bucketOf(hash));
-    for (; row !== noRow; row = this.#next.get(row)) {
-      const isLikely = this.#hashes.get(row) === hash && this.#scopes.get(row) === scope;
+    for (; row !== noRow; row = this.#links.get(nextAt(row))) {
+      const isLikely = this.#links.get(hashAt(row)) === hash && this.#scopes.get(row) === scope;
       if (isLikely && this.#texts.equals(row, text, from, to)) break;
     }
     return row;
@@ -98,15 +100,15 @@ export class NameTable {
     let row = this.#first.get(bucket);
     this.#first.set(bucket, noRow);
     while (row !== noRow) {
-      const next = this.#next.get(row);
+      const next = this.#links.get(nextAt(row));
       if (row !== without) this.#link(row);
       row = next;
     }
   }
 
   #link(row: number): void {
-    const bucket = this.#bucketOf(this.#hashes.get(row));
-    this.#next.set(row, this.#first.get(bucket));
+    const bucket = this.#bucketOf(this.#links.get(hashAt(row)));
+    this.#links.set(nextAt(row), this.#first.get(bucket));
     this.#first.set(bucket, row);
   }
 
@@ -115,6 +117,9 @@ export class NameTable {
     return (hash & mask) < this.#rowsEnd ? hash & mask : hash & (mask >> 1);
   }
 }
+
+const hashAt = (row: number): number => 2 * row;
+const nextAt = (row: number): number => 2 * row + 1;
 
 /** All bits up to the highest one of a positive number. */
 function maskOf(value: number): number {
