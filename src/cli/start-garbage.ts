@@ -5,10 +5,13 @@
 // generation, and only the inspector can ask for one. No port is opened for it.
 // Of the launcher only: a program that embeds Flagstone owns its process.
 
+import { setFlagsFromString } from "node:v8";
 import type { Logger } from "../base/index.ts";
 
 /** A start that reads nothing adds some 15 MiB, most of it code: not worth a collection of 60 ms. */
 const addedBytesMax = 32 * 1024 * 1024;
+/** Back in one step when there is work. Doubling, it was at a quarter behind a million messages. */
+const youngGrowthFactor = 16;
 
 export type Memory = {
   readonly residentBytes: () => number;
@@ -23,6 +26,7 @@ export const processMemory: Memory = {
     session.connect();
     await session.post("HeapProfiler.collectGarbage");
     session.disconnect();
+    setFlagsFromString(`--semi-space-growth-factor=${youngGrowthFactor}`);
   },
 };
 

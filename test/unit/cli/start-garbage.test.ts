@@ -23,7 +23,7 @@ test("a collection that is refused does not fail the start", async () => {
   expect(debug).toHaveBeenCalledOnce();
 });
 
-test("the V8 of this Node gives its young generation back, and says nothing", () => {
+test("the V8 of this Node gives its young generation back, and takes it again in one step", () => {
   const module = new URL("../../../dist/cli/start-garbage.js", import.meta.url);
   const program = `
     import { getHeapSpaceStatistics } from "node:v8";
@@ -32,7 +32,9 @@ test("the V8 of this Node gives its young generation back, and says nothing", ()
     Array.from({ length: 1e6 }, (_, at) => ({ at }));
     const before = young();
     await processMemory.shrink();
-    console.log(young() < before / 4);`;
+    const after = young();
+    for (const kept = []; young() <= 2 * after; ) kept.push({});
+    console.log(after < before / 4, young() >= 8 * after);`;
   const run = spawnSync(process.execPath, ["--input-type=module", "-e", program]);
-  expect([run.status, String(run.stdout), String(run.stderr)]).toEqual([0, "true\n", ""]);
+  expect([run.status, String(run.stdout), String(run.stderr)]).toEqual([0, "true true\n", ""]);
 });
