@@ -36,11 +36,6 @@ export type Components = {
   readonly resolver?: Resolver;
   /** Told the name of each phase that a room reaches: tests end the process there. */
   readonly phase?: (name: string) => void;
-  /**
-   * Awaited when a node by itself has read what is stored, before it serves anybody. A member of a
-   * cluster has no such moment.
-   */
-  readonly loaded?: () => Promise<void>;
   /** Where there is one: what may be shown and changed of the configuration. */
   readonly configuration?: ConfigurationView;
   /** Process id of the one that holds a lock file, where the system tells. */

@@ -83,7 +83,6 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
   const serving = await prepareServing(context, closer, { store });
   context.began("replaying the log");
   await store.start();
-  await components.loaded?.();
   const { parts, ...served } = await serving.begin();
   return { ...served, parts: { ...parts, log, store, syncTimes }, close: () => closer.close() };
 }

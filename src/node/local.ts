@@ -59,7 +59,6 @@ const componentRules: Rules<Components> = {
   exchanges: list,
   hooks: list,
   phase: call,
-  loaded: call,
   lockHolder: call,
   memoryBytes: call,
 };

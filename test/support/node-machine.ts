@@ -12,7 +12,6 @@ import {
 import type { ClientOptions, MqttClient, OnMessage } from "../../src/cli/mqtt-client.ts";
 import { createConnector } from "../../src/cli/mqtt-connection.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
-import type { Components } from "../../src/node/assemble.ts";
 import { createSettings } from "../../src/node/config/config.ts";
 import { startNode } from "../../src/node/local.ts";
 import type { RunningNode } from "../../src/node/node.ts";
@@ -39,7 +38,7 @@ export class NodeMachine {
   }
 
   /** Begins to start a process; its clock stands until the test turns it. */
-  start(config: object = {}, components: Partial<Components> = {}): Promise<RunningNode> {
+  start(config: object = {}): Promise<RunningNode> {
     this.#process = this.clock.createProcess();
     const small = {
       log: { segmentBytes: "128KiB" },
@@ -54,7 +53,6 @@ export class NodeMachine {
       network: this.network.host(),
       logger: this.#logger(),
       phase: (name) => this.phases.push(name),
-      ...components,
     });
   }
 

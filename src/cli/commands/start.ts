@@ -25,7 +25,6 @@ import { configOptions } from "../config-flags.ts";
 import { configAgain, configOf } from "../config-options.ts";
 import { exitCodes } from "../exit-codes.ts";
 import { reportError } from "../report.ts";
-import { watchStartGarbage } from "../start-garbage.ts";
 import { killPhase, type Phase, watchTestSignals } from "../test-hooks.ts";
 
 export const start: Command = {
@@ -71,8 +70,7 @@ async function runNode(
   const { logger, configuration } = components;
   io.outliveReader();
   const stopAsked = stopRequested(io, logger, () => configuration.onSignal());
-  const starting = startNode(settings, { ...components, loaded: watchStartGarbage(logger) });
-  const started = await Promise.race([starting, stopAsked]);
+  const started = await Promise.race([startNode(settings, components), stopAsked]);
   if (typeof started === "string") return endStart(started, logger, io);
   const node = started;
   const isStoreNode = node.member !== undefined && settings.cluster.storeOnly;

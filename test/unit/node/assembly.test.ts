@@ -1,5 +1,4 @@
 import { expect, test, vi } from "vitest";
-import { sleep } from "../../../src/base/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import { NodeMachine } from "../../support/node-machine.ts";
 
@@ -47,15 +46,6 @@ test("nothing listens before the log is replayed", async () => {
   await machine.clock.advance(5000);
   await expect(machine.connect()).rejects.toMatchObject({ code: "CLI_CONNECT_FAILED" });
   machine.kv.heal();
-  await machine.complete(starting);
-  await machine.connect();
-});
-
-test("nothing listens while the program deals with what the start has left", async () => {
-  const machine = new NodeMachine();
-  const starting = machine.start({}, { loaded: () => sleep(machine.clock, 10_000) });
-  await machine.clock.advance(5000);
-  await expect(machine.connect()).rejects.toMatchObject({ code: "CLI_CONNECT_FAILED" });
   await machine.complete(starting);
   await machine.connect();
 });
