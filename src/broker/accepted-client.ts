@@ -2,7 +2,7 @@
 // Each way is made when it is first taken, since most clients take one of them only; where there are
 // hooks both are made at once, and gates stand before them.
 
-import type { ServerConnection } from "../mqtt/index.ts";
+import type { Qos, ServerConnection } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import type { ClientHooks } from "./hooks/client-hooks.ts";
@@ -69,8 +69,8 @@ export class AcceptedClient {
   }
 
   /** Before hooks each publish is asked about by itself. */
-  get takesRuns(): boolean {
-    return this.#publishGate === undefined && this.queue.takesRuns;
+  takesRuns(qos: Qos): boolean {
+    return this.#publishGate === undefined && this.queue.takesRuns(qos);
   }
 
   /** What it has sent is more than may be under way. */

@@ -12,6 +12,7 @@ import {
   type InboundPublish,
   type KnownTopic,
   type PublishRun,
+  type Qos,
   type ReasonCode,
   reason,
   ServerConnection,
@@ -421,12 +422,12 @@ export class ClientConnection
     if (!this.#accepted?.queue.ackRepeat(publish, token)) this.answers.denied(token, topic);
   }
 
-  takesRuns(qos: 0 | 1): boolean {
-    if (this.#accepted?.takesRuns !== true || this.#tap.isWatched) return false;
+  takesRuns(qos: Qos): boolean {
+    if (this.#accepted?.takesRuns(qos) !== true || this.#tap.isWatched) return false;
     return this.#takesPublishes && (qos > 0 || !this.#parts.isSheddingQos0());
   }
 
-  wayOf(topic: KnownTopic, qos: 0 | 1): object | undefined {
+  wayOf(topic: KnownTopic, qos: Qos): object | undefined {
     return this.#parts.path.wayOf(this.client, topic, qos);
   }
 
@@ -436,7 +437,8 @@ export class ClientConnection
     if (this.#accepted?.queue.publishRun(run) !== true) return false;
     this.#published += run.count;
     if (run.qos === 0) counters.publishesQos0 += run.count;
-    else counters.publishesQos1 += run.count;
+    else if (run.qos === 1) counters.publishesQos1 += run.count;
+    else counters.publishesQos2 += run.count;
     return true;
   }
 

@@ -1,6 +1,7 @@
 // A run of plain publishes on its way to those who are connected: as the session room sees it, and
 // one by one for targets that take no runs. Scratch of a publish path: valid during one call.
 
+import { assert } from "../base/index.ts";
 import type { PublishRun } from "../mqtt/index.ts";
 import type { MessageRun, RunMessage } from "../session/index.ts";
 import type { Ttv } from "../store/index.ts";
@@ -15,6 +16,7 @@ export class LiveRun implements MessageRun {
 
   /** Unstored. Nothing of `frames` is kept. */
   deliver(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
+    assert(frames.qos < 2, "a run at QoS 2 is stored, or none");
     this.#frames = frames;
     this.publisher = publisher;
     this.#messages.length = 0;
@@ -33,7 +35,7 @@ export class LiveRun implements MessageRun {
   }
 
   get qos(): 0 | 1 {
-    return this.frames.qos;
+    return this.frames.qos as 0 | 1;
   }
 
   get count(): number {

@@ -19,6 +19,7 @@ import {
   canonicalFrame,
   type InboundPublish,
   type PublishRun,
+  type Qos,
   reason,
 } from "../mqtt/index.ts";
 import type { AppendOutcome } from "../store/index.ts";
@@ -125,9 +126,11 @@ export class PublishQueue implements StoreWaitOwner {
   }
 
   /** Nobody wants to be told of each message, and nothing waits for the store. */
-  get takesRuns(): boolean {
-    if (this.#parts.published !== undefined) return false;
-    return this.#steps.length === 0 || (this.#parts.path.takesBatches && !this.#isStuck());
+  takesRuns(qos: Qos): boolean {
+    const { published, path, inbox } = this.#parts;
+    if (published !== undefined) return false;
+    if (qos === 2 && (inbox.takeRun === undefined || path.isShared)) return false;
+    return (qos < 2 && this.#steps.length === 0) || (path.takesBatches && !this.#isStuck());
   }
 
   /**
@@ -137,6 +140,7 @@ export class PublishQueue implements StoreWaitOwner {
   publishRun(run: PublishRun): boolean {
     const { path } = this.#parts;
     if (path.isWanted(run.topic, run.qos)) return this.#collect(run);
+    if (run.qos === 2) return false;
     if (this.#steps.length > 0 || path.isUnsure(run.qos)) return this.#lineUp(run);
     this.#effects.runNow(run);
     if (path.isCrowded) this.#update();
@@ -156,6 +160,8 @@ export class PublishQueue implements StoreWaitOwner {
   release(packetId: number, token: AckToken): void {
     this.flush();
     if (this.#isEnded) return;
+    const known = this.#steps.length === 0 ? this.#parts.inbox.releaseNow?.(packetId) : undefined;
+    if (known !== undefined) return this.#owner.ack(token, known);
     const step: Release = {
       kind: "release",
       token,
@@ -202,11 +208,12 @@ export class PublishQueue implements StoreWaitOwner {
     if (run.qos === 0 || !path.takesBatches || this.#isStuck() || this.#isEnded) return false;
     if (this.#steps.isUnsettled || path.store.refusalOf(run.topic.text) !== undefined) return false;
     if (this.#steps.mayOvertake(run)) return false;
-    const token = this.#owner.oweRun(run);
+    const owe = () => this.#owner.oweRun(run);
+    const token = run.qos === 1 ? owe() : this.#parts.inbox.takeRun?.(run, owe);
     if (token === undefined) return false;
     let batch = this.#batch;
     if (batch === undefined) {
-      batch = new StoredBatch(this.#owner.client.clientId, run.version, token);
+      batch = new StoredBatch(this.#owner.client.clientId, run, token);
       this.#steps.add(batch);
       this.#batch = batch;
     }

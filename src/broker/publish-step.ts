@@ -54,12 +54,15 @@ export type Publish = {
 };
 
 /** One message of a batch or run that falls apart: `done`, or `open` with what the store said. */
-export function partOf(part: Pick<Publish, "token" | "message" | "plan" | "error">): Publish {
+export function partOf(
+  part: Pick<Publish, "token" | "message" | "plan" | "error">,
+  packetId = 0,
+): Publish {
   const { token, message, plan, error } = part;
   return {
     kind: "publish",
     token,
-    packetId: 0,
+    packetId,
     count: 1,
     sizeBytes: message.frame.length,
     message,

@@ -6,7 +6,13 @@
 // effects of a publish (a retained write) have been had before.
 
 import { type CodedError, SlimSet } from "../base/index.ts";
-import { InboundQos2, type ReasonCode, reason } from "../mqtt/index.ts";
+import {
+  type AckToken,
+  InboundQos2,
+  type PublishRun,
+  type ReasonCode,
+  reason,
+} from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
 import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
 
@@ -14,6 +20,11 @@ type Released = (error: CodedError | undefined, reasonCode: ReasonCode) => void;
 
 export interface Qos2Inbox {
   take(packetId: number): "new" | "repeat";
+  /**
+   * Only where ids need no evidence. Takes all ids of a run, and gives what `owe` gives. Undefined, and
+   * none is taken, where one is a repeat or `owe` declines.
+   */
+  takeRun?(run: PublishRun, owe: () => AckToken | undefined): AckToken | undefined;
   /** Whether the id is taken beyond this connection. */
   isKept(packetId: number): boolean;
   evidenceOf(packetId: number): AppendRequest["evidence"];
@@ -21,6 +32,8 @@ export interface Qos2Inbox {
   forget(packetId: number): void;
   /** PUBREL; `done` when it is durable, with what PUBCOMP says. */
   release(packetId: number, done: Released): void;
+  /** The same where there is nothing to make durable. */
+  releaseNow?(packetId: number): ReasonCode;
   close(): void;
 }
 
@@ -28,12 +41,20 @@ export function createMemoryInbox(): Qos2Inbox {
   const ids = new InboundQos2();
   return {
     take: (packetId) => (ids.receive(packetId) === "repeat" ? "repeat" : "new"),
+    takeRun: ({ packetIds, count }, owe) => {
+      let taken = 0;
+      while (taken < count && ids.receive(packetIds[taken] as number) === "new") taken++;
+      const token = taken === count ? owe() : undefined;
+      if (token === undefined) while (taken > 0) ids.release(packetIds[--taken] as number);
+      return token;
+    },
     isKept: () => false,
     evidenceOf: () => undefined,
     forget: (packetId) => {
       ids.release(packetId);
     },
     release: (packetId, done) => done(undefined, ids.release(packetId)),
+    releaseNow: (packetId) => ids.release(packetId),
     close: () => undefined,
   };
 }

@@ -3,7 +3,7 @@
 // has told of the last one. Where one of them failed each becomes a step of its own.
 
 import type { CodedError } from "../base/index.ts";
-import type { AckToken, MqttVersion, PublishRun } from "../mqtt/index.ts";
+import type { AckToken, PublishRun, Qos } from "../mqtt/index.ts";
 import type { AppendRun, AppendRunSpan, NotedTopic } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
 import { type Publish, partOf, type StepState } from "./publish-step.ts";
@@ -21,7 +21,7 @@ export class StoredBatch implements AppendRun {
   readonly kind = "batch";
   readonly publisher: string;
   readonly form: "v4" | "v5";
-  readonly qos = 1;
+  readonly qos: Qos;
   readonly topics: string[] = [];
   readonly noted: NotedTopic[] = [];
   readonly starts: number[] = [0];
@@ -34,10 +34,13 @@ export class StoredBatch implements AppendRun {
   /** What the store has told of, failures with their errors. */
   readonly told: Array<AppendRunSpan & { readonly error: CodedError | undefined }> = [];
   #toldCount = 0;
+  /** At QoS 2 alone: the id of one that is refused is free again. */
+  readonly #packetIds: number[] = [];
 
-  constructor(publisher: string, version: MqttVersion, token: AckToken) {
+  constructor(publisher: string, { version, qos }: PublishRun, token: AckToken) {
     this.publisher = publisher;
     this.form = version === 5 ? "v5" : "v4";
+    this.qos = qos;
     this.token = token;
   }
 
@@ -51,8 +54,10 @@ export class StoredBatch implements AppendRun {
 
   /** Whether these belong here: REQUIRES that nothing of the client has come between. */
   admits(run: PublishRun): boolean {
-    if (this.state !== "open" || this.count + run.count > messagesMax) return false;
-    return this.sizeBytes + run.end - run.start <= bytesMax;
+    if (this.state !== "open" || run.qos !== this.qos) return false;
+    return (
+      this.count + run.count <= messagesMax && this.sizeBytes + run.end - run.start <= bytesMax
+    );
   }
 
   /** Copies the frames of a run in the form in which they are stored. */
@@ -66,6 +71,7 @@ export class StoredBatch implements AppendRun {
       const id = (run.idOffsets[index] as number) + shift;
       this.bytes[id] = 0;
       this.bytes[id + 1] = 0;
+      if (this.qos === 2) this.#packetIds.push(run.packetIds[index] as number);
       const topic = run.topicAt(index);
       this.topics.push(topic.text);
       this.noted.push(topic);
@@ -93,7 +99,8 @@ export class StoredBatch implements AppendRun {
     for (const { from, count, timeUs, error } of this.told) {
       for (let index = from; index < from + count; index++) {
         const message = this.message(index, error === undefined ? timeUs + index - from : 0);
-        steps.push(partOf({ token: this.token + index, message, plan: keptPlan, error }));
+        const part = { token: this.token + index, message, plan: keptPlan, error };
+        steps.push(partOf(part, this.#packetIds[index]));
       }
     }
     return steps;
@@ -105,7 +112,7 @@ export class StoredBatch implements AppendRun {
       timeUs,
       publisher: this.publisher,
       form: this.form,
-      qos: 1,
+      qos: this.qos,
       retain: false,
       expiryUs: 0,
       expiryOffset: 0,

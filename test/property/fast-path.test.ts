@@ -34,9 +34,10 @@ const plain = fc.record({
     "a/ä",
     "own",
     "kept",
+    "kept",
     "no/body/there",
   ),
-  qos: fc.constantFrom<Qos>(0, 1, 1, 1, 1, 2),
+  qos: fc.constantFrom<Qos>(0, 1, 1, 1, 2, 2),
   retain: fc.constantFrom(false, false, false, false, false, true),
   dup: fc.constantFrom(false, false, false, false, false, true),
   properties: fc.constantFrom<Properties>(
@@ -100,7 +101,7 @@ async function play(steps: readonly Step[]): Promise<Heard> {
   clients.v5?.say(subscribing(["a/1", "+/+", "+"], { qos: 2 }, 1));
   clients.named?.say(subscribing(["a/#"], {}, 1, { subscriptionIdentifiers: [7] }));
   clients.shared?.subscribe("$share/g/a/1");
-  clients.durable?.subscribe("kept");
+  clients.durable?.subscribe("kept", { qos: 2 });
   clients.durable?.say(subscribing(["a/2"], { qos: 0 }, 2, { subscriptionIdentifiers: [8] }));
   clients.quiet?.subscribe("a/+", { qos: 0 });
   clients.small?.subscribe("+/+", { qos: 0, retainAsPublished: true });

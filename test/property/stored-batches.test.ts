@@ -1,5 +1,6 @@
 // Publishes that go into the store by the read, or wait for it as runs, give what they give one by one:
-// also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile.
+// also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile. At
+// QoS 2 ids come again and are released, also too early, and are more than the Receive Maximum.
 //
 // What becomes of an append is decided by its message, and how a write is cut by its step, so that both
 // are the same both times.
@@ -7,7 +8,7 @@
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import { PublishPath } from "../../src/broker/publish-path.ts";
-import { framePayload, type Qos } from "../../src/mqtt/index.ts";
+import { framePayload, type Packet, type Qos } from "../../src/mqtt/index.ts";
 import { type AppendRequest, storeErrors } from "../../src/store/index.ts";
 import { amount } from "../support/amount.ts";
 import { BrokerWorld } from "../support/broker-world.ts";
@@ -16,6 +17,8 @@ import { publishing, type RawMqtt, subscribing } from "../support/raw-mqtt.ts";
 
 /** Of one message: how its first attempts end. `never`: all of them. `refused`: for good. */
 type Luck = "good" | "later_once" | "later_never" | "at_once_never" | "refused";
+/** At QoS 2: it has the id of the one before; or that one, or it itself, is released at once. */
+type Habit = "plain" | "repeats" | "releases_former" | "releases_own";
 /** Of the whole store, while one write of a publisher comes in. */
 type Weather = "calm" | "full" | "full_for_long" | "dead";
 
@@ -24,6 +27,7 @@ type Sent = {
   readonly qos: Qos;
   readonly retain: boolean;
   readonly luck: Luck;
+  readonly habit: Habit;
 };
 
 /** Of one publisher, in two writes; it may go away right behind them. */
@@ -34,6 +38,8 @@ type Step = {
   readonly leaves: boolean;
   /** Of the messages, in the first write. */
   readonly share: number;
+  /** All ids of its publisher are released first, and used again. */
+  readonly releases: boolean;
 };
 
 const often = <T>(usual: T, ...others: T[]): fc.Arbitrary<T> =>
@@ -43,21 +49,34 @@ const sent: fc.Arbitrary<Sent[]> = fc
   .tuple(
     fc.record({
       topic: fc.constantFrom("s/1", "s/1", "s/2", "s/3", "live/1", "live/2", "nobody"),
-      qos: fc.constantFrom<Qos>(0, 1, 1, 1, 1, 1, 2),
+      qos: fc.constantFrom<Qos>(0, 1, 1, 1, 2, 2, 2),
       retain: often(false, true),
     }),
     fc.array(
-      often<Luck>("good", ...(["later_once", "later_never", "at_once_never", "refused"] as const)),
+      fc.record({
+        luck: often<Luck>("good", "later_once", "later_never", "at_once_never", "refused"),
+        habit: often<Habit>("plain", "repeats", "releases_former", "releases_own"),
+      }),
       { minLength: 1, maxLength: 8 },
     ),
   )
-  .map(([one, lucks]) => lucks.map((luck) => ({ ...one, luck })));
+  .map(([one, each]) => each.map((own) => ({ ...one, ...own })));
+
+/** Behind one that fails at once it is a matter of time whether an id is still taken: none repeats. */
+function timeless(all: readonly Sent[]): Sent[] {
+  const first = all.findIndex(({ luck }) => luck === "at_once_never");
+  return all.map((one, index) =>
+    first >= 0 && index > first && one.habit === "repeats" ? { ...one, habit: "plain" } : one,
+  );
+}
+
 const step: fc.Arbitrary<Step> = fc.record({
-  from: fc.nat(2),
-  sent: fc.array(sent, { minLength: 1, maxLength: 5 }).map((parts) => parts.flat()),
+  from: fc.constantFrom(0, 1, 2, 3, 3),
+  sent: fc.array(sent, { minLength: 1, maxLength: 5 }).map((parts) => timeless(parts.flat())),
   weather: often<Weather>("calm", "full", "full_for_long", "dead"),
   leaves: often(false, true),
   share: fc.constantFrom(0.3, 0.6, 1),
+  releases: fc.boolean(),
 });
 
 const full = storeErrors.bufferFull({ limitBytes: 1 });
@@ -67,7 +86,34 @@ const publishers = [
   { level: 4, cleanStart: true },
   { properties: { sessionExpiryS: 100 }, cleanStart: false },
   { properties: { sessionExpiryS: 100 }, cleanStart: false },
+  { cleanStart: true },
 ] as const;
+
+/** Of one publisher. Ids at QoS 2 are its own, and begin again once they are released. */
+class Ids {
+  #lastQos1 = 1000;
+  #lastQos2 = 0;
+
+  releaseAll(): Packet[] {
+    const packets = Array.from({ length: this.#lastQos2 }, (_, index) => pubrel(index + 1));
+    this.#lastQos2 = 0;
+    return packets;
+  }
+
+  packetsOf({ topic, qos, retain, luck, habit }: Sent, name: string): Packet[] {
+    const publish = (id: number) => publishing(topic, `${name} ${luck}`, { qos, retain, id });
+    if (qos < 2) return [publish(qos === 0 ? 0 : ++this.#lastQos1)];
+    const former = Math.max(1, this.#lastQos2);
+    const id = habit === "repeats" ? former : this.#lastQos2 + 1;
+    this.#lastQos2 = id;
+    if (habit === "releases_former") return [publish(id), pubrel(former)];
+    return habit === "releases_own" ? [publish(id), pubrel(id)] : [publish(id)];
+  }
+}
+
+function pubrel(packetId: number): Packet {
+  return { type: "pubrel", packetId, reasonCode: 0, properties: {} };
+}
 
 /** By the message, and by how often it was tried. */
 function fates(): (request: AppendRequest) => Fate | undefined {
@@ -88,10 +134,13 @@ function fates(): (request: AppendRequest) => Fate | undefined {
   };
 }
 
-async function play(steps: readonly Step[]): Promise<Record<string, readonly string[]>> {
+type Heard = Record<string, readonly string[]>;
+
+async function play(steps: readonly Step[], receiveMaximum: number): Promise<Heard> {
   const world = await BrokerWorld.start({
     // No multiple of the pause between two attempts.
     settings: { storeQos0: false, publishWaitMs: 450 },
+    mqtt: { receiveMaximum },
     isWhole: true,
   });
   const heard: Record<string, string[]> = {};
@@ -99,8 +148,8 @@ async function play(steps: readonly Step[]): Promise<Record<string, readonly str
     durable: await world.connect("durable", { properties: { sessionExpiryS: 1000 } }),
     clean: await world.connect("clean", { level: 4, cleanStart: true }),
   };
-  clients.durable?.say(subscribing(["s/+"], { qos: 1 }));
-  clients.clean?.say(subscribing(["s/1", "live/+"], { qos: 1 }));
+  clients.durable?.say(subscribing(["s/+"], { qos: 2 }));
+  clients.clean?.say(subscribing(["s/1", "live/+"], { qos: 2 }));
   const gone = new Set<string>();
   const goOn = async (name: string): Promise<void> => {
     if (clients[name]?.isClosed === false) return;
@@ -114,19 +163,16 @@ async function play(steps: readonly Step[]): Promise<Record<string, readonly str
   for (const client of Object.values(clients)) client.autoAck = true;
   for (const index of publishers.keys()) await goOn(`p${index}`);
   await world.advance();
-  let packetId = 1;
+  const ids = publishers.map(() => new Ids());
   world.store.fate = fates();
-  for (const [number, { from, sent, weather, leaves, share }] of steps.entries()) {
+  for (const [number, { from, sent, weather, leaves, share, releases }] of steps.entries()) {
     const name = `p${from}`;
     await goOn(name);
     if (weather === "dead") world.store.failAppends = dead;
     else if (weather !== "calm") world.store.refusal = full;
-    const packets = sent.map(({ topic, qos, retain, luck }, index) =>
-      publishing(topic, `${number}.${index} ${luck}`, {
-        ...{ qos, retain },
-        id: qos === 0 ? 0 : packetId++,
-      }),
-    );
+    const own = ids[from] as Ids;
+    const packets = releases ? own.releaseAll() : [];
+    packets.push(...sent.flatMap((one, index) => own.packetsOf(one, `${number}.${index}`)));
     const cut = Math.round(packets.length * share);
     clients[name]?.say(...packets.slice(0, cut));
     await world.advance(1);
@@ -145,7 +191,7 @@ async function play(steps: readonly Step[]): Promise<Record<string, readonly str
     // QoS 0 comes straight from its publisher, all else from the store: they have no common order.
     const direct = publishes.filter((line) => line.includes(" q0"));
     const stored = publishes.filter((line) => !line.includes(" q0"));
-    heard[name] = [...direct, ...stored, ...told.filter((line) => !isPublish(line))];
+    heard[name] = [...direct, ...stored, ...settled(told.filter((line) => !isPublish(line)))];
   }
   const { publishesStored, publishesRefused, publishesRetained } = world.broker.counters;
   heard.counted = [publishesStored, publishesRefused, publishesRetained].map(String);
@@ -158,22 +204,45 @@ const isPublish = (line: string): boolean => line.startsWith("publish ");
 /** Which message finds a connection first, by its publisher or by its reader, is a matter of turns. */
 const withoutId = (line: string): string => line.replace(/ #\d+/, "");
 
-test("publishes are answered and delivered alike, by the read and one by one", {
-  timeout: 600_000,
-}, async () => {
+/** Whether a PUBREL that comes before the refusal of its message still finds the id is one too. */
+function settled(answers: readonly string[]): string[] {
+  const refused = new Set<string | undefined>();
+  return answers.map((line) => {
+    const [type, id, reasonCode] = line.split(" ");
+    if (type === "pubrec" && Number(reasonCode) >= 0x80) refused.add(id);
+    return type === "pubcomp" && refused.delete(id) ? `${type} ${id}` : line;
+  });
+}
+
+async function compare(one: fc.Arbitrary<Step>, receiveMaximum: number): Promise<void> {
   let batches = 0;
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { minLength: 1, maxLength: 6 }), async (steps) => {
+    fc.asyncProperty(fc.array(one, { minLength: 1, maxLength: 6 }), async (steps) => {
       const writing = vi.spyOn(PublishPath.prototype, "recordBatch");
-      const fast = await play(steps);
+      const fast = await play(steps, receiveMaximum);
       batches += writing.mock.calls.filter(([batch]) => batch.topics.length > 1).length;
       writing.mockRestore();
       const asking = vi.spyOn(PublishPath.prototype, "takesBatches", "get").mockReturnValue(false);
-      const slow = await play(steps);
+      const slow = await play(steps, receiveMaximum);
       asking.mockRestore();
       expect(fast).toEqual(slow);
     }),
     { numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(8, 20)), endOnFailure: true },
   );
   expect(batches).toBeGreaterThan(0);
+}
+
+const long = { timeout: 600_000 };
+
+test("publishes are answered and delivered alike, by the read and one by one", long, async () => {
+  await compare(step, 1000);
+});
+
+test("the Receive Maximum ends a client at the same publish, both ways", long, async () => {
+  // In one write, and without failures: else it is a matter of time which slots are free again.
+  const calm = step.map((one): Step => {
+    const sent = one.sent.map((each) => ({ ...each, luck: "good" as const }));
+    return { ...one, sent, weather: "calm", share: 1 };
+  });
+  await compare(calm, 12);
 });

@@ -110,7 +110,7 @@ export class RunForward {
     this.#bodyStart = at + 1;
     const topicEnd = idOffsets[index] as number;
     const headBytes = topicEnd - this.#bodyStart + this.#idBytes;
-    at = topicEnd + 2 * qos;
+    at = qos === 0 ? topicEnd : topicEnd + 2;
     let ownBytes = 0;
     for (let shift = 0, more = version === 5; more; shift += 7) {
       const byte = bytes[at++] as number;

@@ -1,7 +1,7 @@
 // Runs: consecutive plain PUBLISH frames of one topic, or of topics that go the same way, located
 // together and handed on without an object for each.
 //
-// Plain is: QoS 0 or 1, no DUP, no RETAIN, a topic in full, no alias and no expiry. Whatever else
+// Plain is: no DUP, no RETAIN, a topic in full, no alias and no expiry. Whatever else
 // a frame is, also a faulty one, ends the run before it: it is read by `PublishReader`, which knows
 // every rule. So a run holds only frames that `PublishReader` would have taken.
 //
@@ -10,7 +10,7 @@
 
 import { HitRate } from "../../topic/index.ts";
 import type { DecodeContext } from "./decode-context.ts";
-import type { MqttVersion } from "./packets.ts";
+import type { MqttVersion, Qos } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
 import { arePassedOn } from "./publish-properties.ts";
 import { type KnownTopic, passingTopic, TopicTable } from "./topic-table.ts";
@@ -20,6 +20,7 @@ export const runFramesMax = 1024;
 
 const plainQos0 = 0x30;
 const plainQos1 = 0x32;
+const plainQos2 = 0x34;
 const pubackFirst = 0x40;
 const ackBytes = 4;
 const nothing = Buffer.alloc(0);
@@ -30,7 +31,7 @@ export class PublishRun {
   start = 0;
   end = 0;
   count = 0;
-  qos: 0 | 1 = 0;
+  qos: Qos = 0;
   version: MqttVersion = 4;
   /** Of the first frame. */
   topic: KnownTopic;
@@ -42,7 +43,7 @@ export class PublishRun {
   frameBytesMax = 0;
   /** By frame; `starts[count]` is `end`. */
   readonly starts: Uint32Array;
-  /** Behind the topic: of the packet id at QoS 1. */
+  /** Behind the topic: of the packet id above QoS 0. */
   readonly idOffsets: Uint32Array;
   /** 0 at QoS 0. */
   readonly packetIds: Uint16Array;
@@ -120,12 +121,17 @@ export class PubackRun {
 }
 
 export function isPlainPublish(firstByte: number): boolean {
-  return firstByte === plainQos0 || firstByte === plainQos1;
+  return firstByte === plainQos0 || firstByte === plainQos1 || firstByte === plainQos2;
+}
+
+/** REQUIRES: `isPlainPublish`. */
+export function plainQosOf(firstByte: number): Qos {
+  return ((firstByte - plainQos0) >>> 1) as Qos;
 }
 
 export interface RunWays {
   /** The same object for topics for which all is decided alike; undefined: it goes with no other. */
-  wayOf?(topic: KnownTopic, qos: 0 | 1): object | undefined;
+  wayOf?(topic: KnownTopic, qos: Qos): object | undefined;
 }
 
 /** Reads runs, for all connections of an owner: topics are known by their bytes to all of them. */
@@ -160,7 +166,7 @@ export class RunReader {
     run.start = offset;
     run.topic = topic;
     run.version = context.version;
-    run.qos = bytes[offset] === plainQos1 ? 1 : 0;
+    run.qos = plainQosOf(bytes[offset] as number);
     run.end = offset;
     run.count = 0;
     run.frameBytesMax = 0;
@@ -232,7 +238,7 @@ function collect(
   const limit = bytes.length;
   const first = bytes[run.start];
   const topicLength = topic.bytes.length;
-  const idBytes = run.qos === 1 ? 2 : 0;
+  const idBytes = run.qos === 0 ? 0 : 2;
   const fixedBytes = 2 + topicLength + idBytes + (run.version === 5 ? 1 : 0);
   let count = run.count;
   let largest = run.frameBytesMax;

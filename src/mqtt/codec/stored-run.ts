@@ -1,7 +1,7 @@
 // Frames that lie back to back, as the sender of a connection takes several at once: those of a run
 // that has just been received, or stored ones.
 
-import type { MqttVersion } from "./packets.ts";
+import type { MqttVersion, Qos } from "./packets.ts";
 import { runFramesMax } from "./publish-run.ts";
 
 /** Frames of PUBLISHes of one QoS, without DUP and RETAIN. Valid during the call. */
@@ -10,12 +10,12 @@ export interface FrameRun {
   /** Of the first frame. */
   readonly start: number;
   readonly version: MqttVersion;
-  readonly qos: 0 | 1;
+  readonly qos: Qos;
   /** Bytes of the largest frame, or more. */
   readonly frameBytesMax: number;
   /** By frame, and the end of the last one. */
   readonly starts: Uint32Array;
-  /** By frame: behind its topic, where its packet id is at QoS 1. */
+  /** By frame: behind its topic, where its packet id is above QoS 0. */
   readonly idOffsets: Uint32Array;
 }
 

@@ -58,17 +58,15 @@ export class AckQueue {
     return token;
   }
 
-  /** PUBACKs for all of these; their tokens follow the first, which is returned. */
-  pushPubacks(packetIds: Uint16Array, count: number): AckToken {
+  /** The same ack for all of these; their tokens follow the first, which is returned. */
+  pushRow(firstByte: number, packetIds: Uint16Array, count: number): AckToken {
     const first = this.#tail;
-    for (let index = 0; index < count; index++) {
-      this.push(ackFirst.puback, packetIds[index] as number);
-    }
+    for (let index = 0; index < count; index++) this.push(firstByte, packetIds[index] as number);
     return first;
   }
 
-  /** `complete` with success for `count` tokens of PUBACKs, from `first` on. */
-  completePubacks(first: AckToken, count: number): void {
+  /** `complete` with success for `count` tokens of one kind of ack, from `first` on. */
+  completeRow(first: AckToken, count: number): void {
     const slots = this.#slots;
     const isThere = first >= this.#head && first + count <= this.#tail;
     assert(slots !== undefined && isThere, "unknown ack tokens");
@@ -79,7 +77,9 @@ export class AckQueue {
       slots[at] = (slot & 0xff_ffff) | (reason.success << 24);
     }
     if (first !== this.#head) return;
-    for (let left = count; left > 0; ) left -= this.#emitPubacks(slots, left);
+    if ((((slots[first & (slots.length - 1)] as number) >>> 16) & 0xff) === ackFirst.puback) {
+      for (let left = count; left > 0; ) left -= this.#emitPubacks(slots, left);
+    }
     this.#emitFinished(slots);
   }
 

@@ -2,6 +2,7 @@
 // leaves the slot of our Receive Maximum that it frees.
 
 import type { Properties } from "../codec/properties.ts";
+import type { PublishRun } from "../codec/publish-run.ts";
 import type { ReasonCode } from "../codec/reasons.ts";
 import { type AckEmitter, AckQueue, type AckToken, type PubacksEmitter } from "./ack-queue.ts";
 import { ackFirst } from "./packet-sender.ts";
@@ -38,14 +39,14 @@ export class OwedAcks {
     return this.#queue.push(qos === 1 ? ackFirst.puback : ackFirst.pubrec, packetId);
   }
 
-  /** Of QoS 1 that came in a run. REQUIRES: as `ofPublish`. Their tokens follow the first. */
-  ofRun(packetIds: Uint16Array, count: number): AckToken {
-    return this.#queue.pushPubacks(packetIds, count);
+  /** Of a run above QoS 0. REQUIRES: as `ofPublish`. Their tokens follow the first. */
+  ofRun({ qos, packetIds, count }: PublishRun): AckToken {
+    return this.#queue.pushRow(qos === 1 ? ackFirst.puback : ackFirst.pubrec, packetIds, count);
   }
 
   /** `complete` with success for `count` tokens of a run, from `first` on. */
   completeRun(first: AckToken, count: number): void {
-    this.#queue.completePubacks(first, count);
+    this.#queue.completeRow(first, count);
   }
 
   ofPubrel(packetId: number): AckToken {

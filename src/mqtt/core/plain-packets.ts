@@ -1,29 +1,35 @@
-// What most bytes of a busy client are: plain PUBLISHes and PUBACKs, taken many at a time, before
-// they are looked at one by one. It decides nothing: what the owner does not want as a run, and what is
-// not plain, goes the way of every packet.
+// What most bytes of a busy client are: plain PUBLISHes and PUBACKs, taken many at a time, and the
+// bare acks of QoS 2, before they are decoded one by one. It decides nothing: what the owner does not
+// want as a run, and what is not plain, goes the way of every packet.
 
 import type { DecodeContext } from "../codec/decode-context.ts";
+import type { Qos } from "../codec/packets.ts";
 import {
   isPlainPublish,
   PubackRun,
   type PublishRun,
+  plainQosOf,
   type RunReader,
 } from "../codec/publish-run.ts";
+import { type ReasonCode, reason } from "../codec/reasons.ts";
 import type { KnownTopic } from "../codec/topic-table.ts";
+import { ackFirst } from "./packet-sender.ts";
 import type { ServerEvents } from "./server-types.ts";
 
 export interface PlainOwner {
   readonly context: DecodeContext;
   /** Whether runs of this QoS may be acked at once, as far as the connection's own rules go. */
-  mayTakeRun(qos: 0 | 1): boolean;
+  mayTakeRun(qos: Qos): boolean;
   /** Whole packets have come. */
   heard(): void;
+  /** PUBCOMP is owed from now on. */
+  onPubrel(packetId: number, reasonCode: ReasonCode): void;
   /** One packet as if by itself; false ends the chunk. */
   onFrame(bytes: Buffer, start: number, bodyStart: number, end: number): boolean;
 }
 
 const puback = 0x40;
-const pubackBytes = 4;
+const ackBytes = 4;
 /** Shared by all connections: a run lives as long as a call. */
 const pubacks = new PubackRun();
 
@@ -43,7 +49,24 @@ export class PlainPackets {
   take(bytes: Buffer, offset: number, sizeBytesMax: number): number {
     const first = bytes[offset] as number;
     if (first === puback) return this.#takeAcks(bytes, offset);
-    return isPlainPublish(first) ? this.#takeRun(bytes, offset, sizeBytesMax) : offset;
+    if (isPlainPublish(first)) return this.#takeRun(bytes, offset, sizeBytesMax);
+    const { pubrec, pubrel, pubcomp } = ackFirst;
+    const isOfQos2 = first === pubrec || first === pubrel || first === pubcomp;
+    return isOfQos2 ? this.#takeQos2Ack(bytes, offset) : offset;
+  }
+
+  /** One that says nothing but success is not decoded. */
+  #takeQos2Ack(bytes: Buffer, offset: number): number {
+    const end = offset + ackBytes;
+    if (end > bytes.length || bytes[offset + 1] !== 2) return offset;
+    const packetId = ((bytes[offset + 2] as number) << 8) | (bytes[offset + 3] as number);
+    if (packetId === 0) return offset;
+    this.#owner.heard();
+    const first = bytes[offset];
+    if (first === ackFirst.pubrec) this.#events.onPubrec(packetId, reason.success);
+    else if (first === ackFirst.pubrel) this.#owner.onPubrel(packetId, reason.success);
+    else this.#events.onPubcomp(packetId, reason.success);
+    return end;
   }
 
   #takeAcks(bytes: Buffer, offset: number): number {
@@ -54,15 +77,15 @@ export class PlainPackets {
     // Read before the call: within it another connection may read acks of its own.
     const { end } = pubacks;
     if (this.#events.onPubacks(pubacks.packetIds, pubacks.count)) return end;
-    for (let at = offset; at < end; at += pubackBytes) {
-      if (!this.#owner.onFrame(bytes, at, at + 2, at + pubackBytes)) return -(at + pubackBytes);
+    for (let at = offset; at < end; at += ackBytes) {
+      if (!this.#owner.onFrame(bytes, at, at + 2, at + ackBytes)) return -(at + ackBytes);
     }
     return end;
   }
 
   #takeRun(bytes: Buffer, offset: number, sizeBytesMax: number): number {
     const events = this.#events;
-    const qos = bytes[offset] === 0x30 ? 0 : 1;
+    const qos = plainQosOf(bytes[offset] as number);
     if (events.onPublishRun === undefined || !this.#owner.mayTakeRun(qos)) return offset;
     if (events.takesRuns?.(qos) === false) return offset;
     const run = this.#reader.read(bytes, offset, sizeBytesMax, this.#owner.context, this.#last);

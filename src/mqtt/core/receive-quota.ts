@@ -2,6 +2,8 @@
 // bounds (3.3.4-7, 4.9). QoS 1 counts until PUBACK, QoS 2 until PUBCOMP or a PUBREC that refuses.
 // A QoS 2 message sent again under its id is the same message.
 
+import type { PublishRun } from "../codec/publish-run.ts";
+
 export class ReceiveQuota {
   readonly #receiveMaximum: number;
   #qos1Count = 0;
@@ -21,7 +23,7 @@ export class ReceiveQuota {
     return this.#receiveMaximum;
   }
 
-  /** Room for one more at QoS 1. */
+  /** Room for one more. */
   get hasRoom(): boolean {
     return this.used < this.#receiveMaximum;
   }
@@ -35,10 +37,15 @@ export class ReceiveQuota {
     return true;
   }
 
-  /** Counts several at QoS 1, or none of them where they are too many. */
-  takeQos1(count: number): boolean {
+  /** Counts all of a run above QoS 0, or none of them where they may be too many. */
+  takeRun({ qos, packetIds, count }: Pick<PublishRun, "qos" | "packetIds" | "count">): boolean {
     if (this.used + count > this.#receiveMaximum) return false;
-    this.#qos1Count += count;
+    if (qos === 1) {
+      this.#qos1Count += count;
+      return true;
+    }
+    this.#qos2Ids ??= new Set();
+    for (let index = 0; index < count; index++) this.#qos2Ids.add(packetIds[index] as number);
     return true;
   }
 

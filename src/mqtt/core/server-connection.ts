@@ -21,6 +21,7 @@ import {
   type MqttVersion,
   type Packet,
   packetTypes,
+  type Qos,
   type SubscribePacket,
   type UnsubscribePacket,
 } from "../codec/packets.ts";
@@ -272,12 +273,12 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   /**
-   * Acks of a run at QoS 1 are owed from now on; the first of their tokens, which follow each other.
+   * Acks of a run above QoS 0 are owed from now on; the first of their tokens, which follow it.
    * Undefined, and nothing was done, where they are more than our Receive Maximum has room for.
    */
-  oweRun({ packetIds, count }: PublishRun): AckToken | undefined {
-    if (this.version === 5 && !this.#acks().quota.takeQos1(count)) return undefined;
-    return this.#acks().ofRun(packetIds, count);
+  oweRun(run: PublishRun): AckToken | undefined {
+    if (this.version === 5 && !this.#acks().quota.takeRun(run)) return undefined;
+    return this.#acks().ofRun(run);
   }
 
   /** `completeAck` with success for `count` tokens of runs, from `first` on. */
@@ -285,7 +286,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     if (this.#state !== "ended") this.#acks().completeRun(first, count);
   }
 
-  /** Acks a whole run at once. REQUIRES: no ack is owed for what came before it. */
+  /** Acks a whole run at QoS 1 at once. REQUIRES: no ack is owed for what came before it. */
   ackRun({ packetIds, count }: PublishRun, reasonCode: ReasonCode): void {
     assert(this.acksOwed === 0, "a run is acked before what came earlier");
     this.#sendPubacks(packetIds, count, reasonCode);
@@ -371,9 +372,13 @@ export class ServerConnection implements FrameSink, PlainOwner {
     this.#keepAlive.heard(this.#nowMs);
   }
 
-  mayTakeRun(qos: 0 | 1): boolean {
+  mayTakeRun(qos: Qos): boolean {
     if (qos === 0) return true;
-    return this.#settings.maximumQos > 0 && (this.version !== 5 || this.#acks().quota.hasRoom);
+    return qos <= this.#settings.maximumQos && (this.version !== 5 || this.#acks().quota.hasRoom);
+  }
+
+  onPubrel(packetId: number, reasonCode: ReasonCode): void {
+    this.#events.onPubrel(packetId, reasonCode, this.#acks().ofPubrel(packetId));
   }
 
   /** Returns false when nothing more of the chunk may be read now. */
@@ -449,18 +454,14 @@ export class ServerConnection implements FrameSink, PlainOwner {
       case "pubrec":
         this.#events.onPubrec(packet.packetId, packet.reasonCode);
         return;
-      case "pubrel": {
-        const token = this.#acks().ofPubrel(packet.packetId);
-        this.#events.onPubrel(packet.packetId, packet.reasonCode, token);
-        return;
-      }
+      case "pubrel":
+        return this.onPubrel(packet.packetId, packet.reasonCode);
       case "pubcomp":
         this.#events.onPubcomp(packet.packetId, packet.reasonCode);
         return;
       case "subscribe":
       case "unsubscribe":
-        this.#onFilters(packet);
-        return;
+        return this.#onFilters(packet);
       case "pingreq":
         this.#send({ type: "pingresp" });
         return;

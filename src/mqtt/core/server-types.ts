@@ -125,10 +125,10 @@ export interface ServerEvents extends RunWays {
    */
   passesOverPublish?(): boolean;
   /** Asked before a run is looked for. False: it would be declined, whatever it is. */
-  takesRuns?(qos: 0 | 1): boolean;
+  takesRuns?(qos: Qos): boolean;
   /**
-   * Plain PUBLISHes of one way, valid during the call. True: all of them were taken, and at QoS 1
-   * acked by `ackRun`; false: nothing was done, and they follow one by one through `onPublish`.
+   * Plain PUBLISHes of one way, valid during the call. True: all of them were taken, and above QoS 0
+   * acked by `ackRun` or owed by `oweRun`; false: nothing was done, and each follows by `onPublish`.
    */
   onPublishRun?(run: PublishRun): boolean;
   onPuback(packetId: number, reasonCode: ReasonCode): void;
