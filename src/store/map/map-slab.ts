@@ -25,9 +25,12 @@ import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } 
 const absentBytesMax = 256 * 1024;
 /** Keys of one batch of applied writes. */
 const batchKeysMax = 4_096;
-/** Writes wait so long, or until they are so many: each time all that is in flight is written. */
+/**
+ * Writes wait so long, or until they are so many: each time all that is in flight is written, and
+ * later deleted. The records of a full window are 200 KB.
+ */
 const gatherMs = 1000;
-const gatherBytesMax = 512 * 1024;
+const gatherBytesMax = 2 * 1024 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;

@@ -32,9 +32,19 @@ test("rows of many turns share a batch, which nobody has to ask for", async () =
 
 test("many bytes do not wait", async () => {
   const { bench, set, writes } = await rig();
-  set("k", Buffer.alloc(1024 * 1024));
+  set("k", Buffer.alloc(2 * 1024 * 1024));
   await bench.clock.advance(1);
   expect(writes).toHaveBeenCalledTimes(1);
+});
+
+test("the records of some full windows come and go before the store hears of them", async () => {
+  const { bench, set, writes } = await rig();
+  const keys = Array.from({ length: 8000 }, (_, n) => `session/s/out/${String(n).padStart(16)}`);
+  for (const key of keys) set(key, Buffer.alloc(20), true);
+  await bench.clock.advance(100);
+  for (const key of keys) set(key);
+  await bench.clock.advance(1100);
+  expect(writes).not.toHaveBeenCalled();
 });
 
 test("a listing waits for the rows under its prefix, and for no others", async () => {
@@ -47,7 +57,7 @@ test("a listing waits for the rows under its prefix, and for no others", async (
 
 test("a listing has a row that is set again while it waits", async () => {
   const { bench, slab, set, writes } = await rig();
-  set("other", Buffer.alloc(1024 * 1024));
+  set("other", Buffer.alloc(2 * 1024 * 1024));
   await bench.clock.runUntil(() => writes.mock.calls.length === 1);
   set("a/1", value);
   const listed = slab.list("a/", { countMax: 9 });
@@ -114,7 +124,7 @@ test("a row that comes and goes while the delete of an older one is written stay
   set("k", value);
   await bench.run(slab.sync());
   set("k");
-  set("large", Buffer.alloc(1024 * 1024));
+  set("large", Buffer.alloc(2 * 1024 * 1024));
   await bench.clock.runUntil(() => writes.mock.calls.length === 2);
   set("k", value, true);
   await bench.clock.advance(10);
