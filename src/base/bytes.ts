@@ -89,6 +89,13 @@ export class ByteWriter {
     return this.#buffer.subarray(0, this.#length);
   }
 
+  /** The few bytes written so far, in memory that is not the writer's. */
+  copy(): Buffer {
+    const copy = Buffer.allocUnsafe(this.#length);
+    for (let at = 0; at < copy.length; at++) copy[at] = this.#buffer[at] as number;
+    return copy;
+  }
+
   /** Starts again in the same memory. Views handed out before become invalid. */
   reset(): void {
     this.#length = 0;
@@ -102,9 +109,10 @@ export class ByteWriter {
   }
 
   u16(value: number): this {
+    if (value !== (value & 0xffff)) outOfRange("u16", value);
     this.#reserve(2);
-    this.#buffer.writeUInt16BE(value, this.#length);
-    this.#length += 2;
+    this.#buffer[this.#length++] = value >>> 8;
+    this.#buffer[this.#length++] = value;
     return this;
   }
 

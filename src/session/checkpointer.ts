@@ -61,6 +61,8 @@ export class Checkpointer {
   mark(session: Checkpointed, urgent: boolean): void {
     // Somebody's write went through: there is no reason to be slow any more.
     if (!this.#writer.failing) this.#failures = 0;
+    // It is collected in this turn, with all that has changed by then.
+    if (this.#urgent.has(session)) return;
     if (!urgent || this.#failures > 0) {
       this.#dirty.add(session);
       this.#arm(this.#delayMs());

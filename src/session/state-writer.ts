@@ -8,7 +8,7 @@
 
 import type { Clock, CodedError } from "../base/index.ts";
 import { isCodedError, Queue } from "../base/index.ts";
-import type { MapGuard, MapShard, MapWrite } from "../store/index.ts";
+import { countedBytes, type MapGuard, type MapShard, type MapWrite } from "../store/index.ts";
 import type { SessionCounters } from "./settings.ts";
 
 export type BuiltWrites = {
@@ -24,9 +24,12 @@ export type StateOperation = {
   done(error: CodedError | undefined, timeUs: number): void;
 };
 
-/** One entry of the store's log takes this much from many writers (DESIGN: transaction limit). */
-const writeOperationsMax = 1000;
-const writeBytesMax = 1024 * 1024;
+/** A full window at QoS 2 has two records and a delete for each message: they share one flush. */
+const writeRowsMax = 4000;
+/** To build an operation takes what so many rows do: a turn builds a thousand at most. */
+const operationRows = 3;
+/** As the store counts. The largest entry of its log has 1 MiB and more. */
+const writeBytesMax = 1_000_000;
 
 type Built = { readonly operation: StateOperation; readonly built: BuiltWrites };
 
@@ -106,12 +109,12 @@ export class StateWriter {
 
   #takeBatch(): Built[] {
     const batch: Built[] = [];
-    let operations = 0;
+    let rows = 0;
     let bytes = 0;
     while (this.#queue.size > 0) {
       const operation = this.#queue.first as StateOperation;
       // Built only when it is sure to be written now: building settles what it holds.
-      if (operations >= writeOperationsMax || bytes >= writeBytesMax) break;
+      if (rows >= writeRowsMax || bytes >= writeBytesMax) break;
       this.#queue.shift();
       const built = operation.build();
       if (built === undefined || built.writes.length === 0) {
@@ -119,7 +122,7 @@ export class StateWriter {
         continue;
       }
       batch.push({ operation, built });
-      operations += built.writes.length;
+      rows += operationRows + built.writes.length;
       bytes += sizeOf(built.writes);
     }
     return batch;
@@ -191,8 +194,8 @@ function splitWrites(writes: readonly MapWrite[]): MapWrite[][] {
   let part: MapWrite[] = [];
   let bytes = 0;
   for (const write of writes) {
-    const size = write.value?.length ?? 0;
-    if (part.length >= writeOperationsMax || (part.length > 0 && bytes + size > writeBytesMax)) {
+    const size = countedBytes(write);
+    if (part.length >= writeRowsMax || (part.length > 0 && bytes + size > writeBytesMax)) {
       parts.push(part);
       part = [];
       bytes = 0;
@@ -205,17 +208,17 @@ function splitWrites(writes: readonly MapWrite[]): MapWrite[][] {
 }
 
 function isOverLimit(batch: readonly Built[]): boolean {
-  let operations = 0;
+  let rows = 0;
   let bytes = 0;
   for (const { built } of batch) {
-    operations += built.writes.length;
+    rows += built.writes.length;
     bytes += sizeOf(built.writes);
   }
-  return operations > writeOperationsMax || bytes > writeBytesMax;
+  return rows > writeRowsMax || bytes > writeBytesMax;
 }
 
 function sizeOf(writes: readonly MapWrite[]): number {
   let bytes = 0;
-  for (const write of writes) bytes += write.key.length + (write.value?.length ?? 0);
+  for (const write of writes) bytes += countedBytes(write);
   return bytes;
 }

@@ -326,11 +326,10 @@ async function markRemoving({ writer, session, dropsWill }: Removal): Promise<nu
 /** Puts of in-flight records first and deletes last: such a write may be cut off anywhere. */
 export function changeWrites(keys: SessionKeys, changed: ChangedState): MapWrite[] {
   const { changes, jobs, ids, cursor } = changed;
-  const writes: MapWrite[] = changes.puts.map(({ entry, record, isNew }) => ({
-    key: keyOf(entry, keys),
-    value: encodeInFlight(record),
-    isNew,
-  }));
+  const writes: MapWrite[] = [];
+  for (const { entry, record, isNew } of changes.puts) {
+    writes.push({ key: keyOf(entry, keys), value: encodeInFlight(record), isNew, isGiven: true });
+  }
   writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
   if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });
   for (const { filter, record } of jobs) {

@@ -180,6 +180,8 @@ export type MapWrite = {
    * alone. Not checked, and not logged. Where it is wrong the older row may come back with that delete.
    */
   readonly isNew?: boolean;
+  /** The value belongs to the store from now on: it is not copied, and nobody changes it. */
+  readonly isGiven?: boolean;
 };
 
 /** Must hold when the writes are decided; `timeUs` undefined = the key is absent. */

@@ -30,6 +30,7 @@ export type {
 export { type GroupSettings, groupSettingsDefault } from "./group.ts";
 export { type LocalStoreOptions, type OpenedStore, openLocalStore } from "./local.ts";
 export { escapeLevel, mapKeyError, unescapeLevel } from "./map/keys.ts";
+export { countedBytes } from "./map/map-writes.ts";
 export { followRows, type RowFollower } from "./map/row-follow.ts";
 export { type Commit, TransactionRunner } from "./map/transaction.ts";
 export { MemoryMachine, memorySegmentBytes } from "./memory-machine.ts";

@@ -26,6 +26,8 @@ export type InFlight = {
   readonly source: InFlightSource;
   readonly sizeBytes: number;
   stage: Stage;
+  /** The table has it under its packet id. */
+  isCurrent: boolean;
   /** It may have been sent on an earlier connection. */
   dup: boolean;
   /** It was sent on this connection or is new on it: it holds a slot of the window. */
@@ -109,6 +111,7 @@ export class InFlightTable {
 
   add(entry: InFlight): void {
     this.#byId.set(entry.packetId, entry);
+    entry.isCurrent = true;
     this.changed(entry);
   }
 
@@ -120,6 +123,7 @@ export class InFlightTable {
     const older = this.#byId.get(entry.packetId);
     if (older !== undefined) this.remove(older);
     this.#byId.set(entry.packetId, entry);
+    entry.isCurrent = true;
     this.#nextSendNumber = Math.max(this.#nextSendNumber, entry.sendNumber + 1);
   }
 
@@ -129,6 +133,7 @@ export class InFlightTable {
 
   remove(entry: InFlight): void {
     this.#byId.delete(entry.packetId);
+    entry.isCurrent = false;
     this.#dirty.delete(entry);
     if (!entry.stored) return;
     if (entry.awaitsGroup) this.#awaiting.add(entry);
@@ -144,13 +149,13 @@ export class InFlightTable {
   }
 
   collect(): CollectedChanges {
-    const puts = this.#dirty.takeAll().map((entry) => {
+    const puts: Put[] = [];
+    for (const entry of this.#dirty.takeAll()) {
       const record = recordOf(entry);
-      const isNew = !entry.stored;
+      puts.push({ entry, record, isNew: !entry.stored });
       entry.stored = true;
       entry.storedSent = record.sent;
-      return { entry, record, isNew };
-    });
+    }
     return { puts, deletes: this.#deletes.takeAll() };
   }
 
@@ -189,6 +194,7 @@ export function entryOf(sendNumber: number, record: InFlightRecord, exact: boole
     identifiers,
     source,
     stage: record.released ? "released" : "waiting",
+    isCurrent: false,
     dup: record.sent || !exact,
     inWindow: false,
     message: source.kind === "retained" ? source.message : undefined,

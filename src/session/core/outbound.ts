@@ -391,6 +391,7 @@ export class Outbound {
       source: outgoing.source,
       sizeBytes: outgoing.message.frame.length,
       stage: "waiting",
+      isCurrent: false,
       dup: outgoing.dup,
       inWindow: false,
       message: undefined,
@@ -466,7 +467,7 @@ export class Outbound {
   }
 
   #isCurrent(entry: InFlight): boolean {
-    return this.table.get(entry.packetId) === entry;
+    return entry.isCurrent;
   }
 
   #finish(entry: InFlight): void {

@@ -248,6 +248,7 @@ export function sentEntry(owed: OwedMessage): InFlight {
     source: { kind: "log", ref },
     sizeBytes,
     stage: "sent",
+    isCurrent: false,
     dup: false,
     inWindow: true,
     message: undefined,

@@ -325,6 +325,9 @@ const releasedFlag = 16;
 const retainedFlag = 32;
 const groupFlag = 64;
 
+/** A message at QoS 2 has two records, and a writer costs more to make than one of them to write. */
+const scratch = new ByteWriter();
+
 export function encodeInFlight(record: InFlightRecord): Buffer {
   const flags =
     record.qos |
@@ -333,7 +336,9 @@ export function encodeInFlight(record: InFlightRecord): Buffer {
     (record.released ? releasedFlag : 0) |
     (record.source.kind === "retained" ? retainedFlag : 0) |
     (record.source.kind === "log" && record.source.group !== undefined ? groupFlag : 0);
-  const out = begin().u8(flags).u16(record.packetId).varint(record.sizeBytes);
+  scratch.reset();
+  const out = record.source.kind === "retained" ? begin() : scratch.u8(version);
+  out.u8(flags).u16(record.packetId).varint(record.sizeBytes);
   out.varint(record.identifiers.length);
   for (const identifier of record.identifiers) out.varint(identifier);
   if (record.source.kind === "retained") {
@@ -342,7 +347,7 @@ export function encodeInFlight(record: InFlightRecord): Buffer {
     writeRef(out, record.source.ref);
     if (record.source.group !== undefined) out.string(record.source.group);
   }
-  return out.finish();
+  return out === scratch ? out.copy() : out.finish();
 }
 
 export function decodeInFlight(bytes: Uint8Array): InFlightRecord {

@@ -1,6 +1,6 @@
 // What a map shard's writes look like in an entry, and what a transaction's reads are judged by.
 
-import type { ByteReader, ByteWriter, CodedError } from "../../base/index.ts";
+import { asBuffer, type ByteReader, type ByteWriter, type CodedError } from "../../base/index.ts";
 import { parseTopicFilter } from "../../topic/index.ts";
 import type { MapWrite } from "../api.ts";
 import { invalid } from "../arguments.ts";
@@ -44,10 +44,13 @@ const writeOverheadBytes = 16;
 /** At least what `encodeWrites` writes. */
 export function writesBytesMax(writes: readonly MapWrite[]): number {
   let sizeBytes = writeOverheadBytes;
-  for (const { key, value } of writes) {
-    sizeBytes += writeOverheadBytes + key.length * utf8BytesMax + (value?.length ?? 0);
-  }
+  for (const write of writes) sizeBytes += countedBytes(write);
   return sizeBytes;
+}
+
+/** What a write counts towards the largest entry. */
+export function countedBytes({ key, value }: MapWrite): number {
+  return writeOverheadBytes + key.length * utf8BytesMax + (value?.length ?? 0);
 }
 
 export function encodeWrites(writer: ByteWriter, writes: readonly MapWrite[]): void {
@@ -75,7 +78,7 @@ export class CookedWrites implements Item {
   readonly kind = mapItemKind.write;
   readonly sizeBytes: number;
   readonly done: Item["done"];
-  /** Once it is encoded. Values are copies: those of the caller are the caller's. */
+  /** Once it is encoded. Values are copies, unless they were given. */
   rows: readonly Row[] = [];
   readonly #writes: readonly MapWrite[];
 
@@ -87,11 +90,11 @@ export class CookedWrites implements Item {
 
   encode(writer: ByteWriter, timeUs: number): void {
     encodeWrites(writer, this.#writes);
-    this.rows = this.#writes.map(({ key, value, isNew = false }) => ({
-      key,
-      timeUs,
-      value: value && Buffer.from(value),
-      isNew,
-    }));
+    const rows: Row[] = [];
+    for (const { key, value, isNew = false, isGiven } of this.#writes) {
+      const kept = value && (isGiven ? asBuffer(value) : Buffer.from(value));
+      rows.push({ key, timeUs, value: kept, isNew });
+    }
+    this.rows = rows;
   }
 }

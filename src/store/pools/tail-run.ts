@@ -85,6 +85,7 @@ export class TailRun implements TtvRun {
     const made = this.#ttvs[index];
     if (made !== undefined) return made;
     const timeUs = this.timeUs(index);
+    const { shard, generation, stream } = this.ref;
     const ttv: DeliverableTtv = {
       topic: this.topic(index),
       timeUs,
@@ -95,7 +96,7 @@ export class TailRun implements TtvRun {
       expiryUs: 0,
       expiryOffset: 0,
       frame: this.frames.subarray(this.frameStart(index), this.frameStart(index + 1)),
-      ref: { timeUs, ...this.ref },
+      ref: { shard, generation, stream, timeUs },
     };
     this.#ttvs[index] = ttv;
     return ttv;

@@ -106,3 +106,11 @@ test("asBuffer shares the memory, also of a part", () => {
   expect([...part]).toEqual([9, 3]);
   expect(asBuffer(part)).toBe(part);
 });
+
+test("a copy outlasts what is written next", () => {
+  const writer = new ByteWriter();
+  const copy = writer.u16(0x0102).copy();
+  writer.reset();
+  writer.u16(0x0304);
+  expect(copy.toString("hex")).toBe("0102");
+});

@@ -1,11 +1,12 @@
 // Writes of session state: shared, split, in order, one at a time.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Checkpointer } from "../../../src/session/checkpointer.ts";
 import { createSessionCounters, sessionSettingsDefault } from "../../../src/session/settings.ts";
 import { type StateOperation, StateWriter } from "../../../src/session/state-writer.ts";
 import type { MapGuard, MapWrite } from "../../../src/store/index.ts";
+import { writesBytesMax } from "../../../src/store/map/map-writes.ts";
 import { amount } from "../../support/amount.ts";
 import { FakeStore, storeError } from "../../support/fake-store.ts";
 import { ModelClient } from "../../support/session-model.ts";
@@ -73,18 +74,45 @@ describe("the state writer", () => {
 
   test("one larger than a write is split in order; a failure ends it there", async () => {
     const { clock, store, writer, shard } = setUp();
-    const many = Array.from({ length: 2500 }, (_, n) => put(`k/${String(n).padStart(4, "0")}`));
+    const many = Array.from({ length: 9000 }, (_, n) => put(`k/${String(n).padStart(4, "0")}`));
     let outcome: string | undefined;
     writer.submit(
       operation(many, [], (error) => {
         outcome = error?.code ?? "ok";
       }),
     );
-    await clock.runUntil(() => shard.keys().length === 1000);
+    await clock.runUntil(() => shard.keys().length === 4000);
     store.failWrites = storeError("STORE_RETRY", "retry");
     await clock.complete(writer.idle());
     expect(outcome).toBe("STORE_RETRY");
-    expect(shard.keys()).toHaveLength(2000);
+    expect(shard.keys()).toHaveLength(8000);
+  });
+
+  test("the rows of a full window at QoS 2 are one write", async () => {
+    const { clock, store, writer } = setUp();
+    writer.submit(operation(Array.from({ length: 3002 }, (_, n) => put(`k/${n}`))));
+    await clock.complete(writer.idle());
+    expect(store.writeCount).toBe(1);
+  });
+
+  test("no more than a thousand operations are built for one write", async () => {
+    const { clock, store, writer } = setUp();
+    for (let n = 0; n < 1001; n++) writer.submit(operation([put(`k/${n}`)]));
+    await clock.complete(writer.idle());
+    expect(store.writeCount).toBe(2);
+  });
+
+  test("long keys make no write larger than the least that a log takes", async () => {
+    const { clock, writer, shard } = setUp();
+    const written = vi.spyOn(shard, "write");
+    const rows = (from: number, length: number) =>
+      Array.from({ length }, (_, n) => put(`${"k".repeat(1000)}/${from + n}`));
+    writer.submit(operation(rows(0, 900)));
+    for (let n = 1; n < 5; n++) writer.submit(operation(rows(1000 * n, 200)));
+    await clock.complete(writer.idle());
+    const sizes = written.mock.calls.map(([writes]) => writesBytesMax(writes));
+    expect(Math.max(...sizes)).toBeLessThan(1024 * 1024);
+    expect(shard.keys()).toHaveLength(1700);
   });
 
   test("a big value goes alone, small ones share, nothing above 1 MiB is shared", async () => {
@@ -110,7 +138,8 @@ describe("the state writer", () => {
 test("a checkpoint that is cut in parts by a crash repeats and loses nothing", async () => {
   for (const cutMs of [0.5, 1.5, 2.5, 3.5, 4.5, 6, 8].filter((_, at) => at % amount(3, 1) === 0)) {
     const world = await World.start({ settings: { inflightMax: 3000 } });
-    const model = new ModelClient(world, "s");
+    // With keys of this length a part has a thousand rows.
+    const model = new ModelClient(world, "s".repeat(290));
     await model.connect({});
     await model.client.subscribe("#", { qos: 2 });
     const sent = Array.from({ length: 2500 }, (_, n) =>
@@ -153,4 +182,20 @@ test("checkpoints keep their pace, also where a session changes before its turn 
   checkpointer.mark(session, false);
   await clock.advance(500);
   expect(times).toEqual([50, 250, 450]);
+});
+
+test("what changes while an urgent checkpoint is due goes with it, and what changes later by itself", async () => {
+  const { clock, writer } = setUp();
+  const counters = createSessionCounters();
+  const parts = { clock, counters, logger: silentLogger, phase: () => undefined };
+  const checkpointer = new Checkpointer(writer, parts, sessionSettingsDefault);
+  const collect = vi.fn(() => undefined);
+  const session = { clientId: "s", fenced: () => undefined, collect };
+  checkpointer.mark(session, true);
+  checkpointer.mark(session, false);
+  await clock.advance(500);
+  expect(collect).toHaveBeenCalledTimes(1);
+  checkpointer.mark(session, false);
+  await clock.advance(500);
+  expect(collect).toHaveBeenCalledTimes(2);
 });
