@@ -419,9 +419,10 @@ class ClassicKv implements Kv {
     await this.#writes.close();
     const isWorth = this.#writtenBytes > this.#flushAtCloseBytes;
     try {
-      // A range without keys: only the memtable is written. Where that fails, its log stays.
+      // A range without keys: only the memtable is written.
       if (isWorth && this.#writes.failure === undefined) {
-        await guarded(this.path, this.#level.compactRange(emptyKey, emptyKey));
+        const flushing = this.#gate.run(() => this.#level.compactRange(emptyKey, emptyKey));
+        await flushing.catch(() => undefined); // the next opening replays that log
       }
       await guarded(this.path, this.#level.close());
     } finally {

@@ -4,7 +4,7 @@
 // An operation builds its writes only when its turn has come, so that they hold the latest state. It
 // is guarded by its session's claim; when a guard fails in a shared write, each operation is tried
 // alone, so that a session that lost its claim does not hold up the others. An operation larger than
-// a write is split in order: its writes must be safe to be cut off after any of them.
+// a write is split in order: its writes must be safe to be cut off anywhere before a guarded key.
 
 import type { Clock, CodedError } from "../base/index.ts";
 import { isCodedError, Queue } from "../base/index.ts";
@@ -14,7 +14,7 @@ import type { SessionCounters } from "./settings.ts";
 export type BuiltWrites = {
   readonly writes: readonly MapWrite[];
   readonly guards: readonly MapGuard[];
-  /** Never split. For a few small rows beside one of any size, which no split makes smaller. */
+  /** Never split. For some small rows beside one of any size, which no split makes smaller. */
   readonly isWhole?: boolean;
 };
 
@@ -26,7 +26,7 @@ export type StateOperation = {
 
 /** A full window at QoS 2 has two records and a delete for each message: they share one flush. */
 const writeRowsMax = 4000;
-/** To build an operation takes what so many rows do: a turn builds a thousand at most. */
+/** An operation counts as so many rows more, for its building: a turn builds a thousand at most. */
 const operationRows = 3;
 /** As the store counts. The largest entry of its log has 1 MiB and more. */
 const writeBytesMax = 1_000_000;
@@ -123,7 +123,7 @@ export class StateWriter {
       }
       batch.push({ operation, built });
       rows += operationRows + built.writes.length;
-      bytes += sizeOf(built.writes);
+      bytes += sizeOf(built);
     }
     return batch;
   }
@@ -156,7 +156,7 @@ export class StateWriter {
   }
 
   #writeAlone({ operation, built }: Built, then: () => void): void {
-    const parts = built.isWhole ? [built.writes] : splitWrites(built.writes);
+    const parts = built.isWhole ? [built.writes] : splitWrites(built);
     const step = (index: number): void => {
       this.#write(parts[index] as MapWrite[], built.guards, (error, timeUs) => {
         if (error === undefined && index + 1 < parts.length) {
@@ -189,13 +189,15 @@ export class StateWriter {
   }
 }
 
-function splitWrites(writes: readonly MapWrite[]): MapWrite[][] {
+function splitWrites({ writes, guards }: BuiltWrites): MapWrite[][] {
   const parts: MapWrite[][] = [];
   let part: MapWrite[] = [];
   let bytes = 0;
   for (const write of writes) {
     const size = countedBytes(write);
-    if (part.length >= writeRowsMax || (part.length > 0 && bytes + size > writeBytesMax)) {
+    const isFull = part.length >= writeRowsMax || (part.length > 0 && bytes + size > writeBytesMax);
+    // Behind the write of a guarded key another part would fail that guard.
+    if (isFull && !guards.some((guard) => part.some(({ key }) => key === guard.key))) {
       parts.push(part);
       part = [];
       bytes = 0;
@@ -212,13 +214,15 @@ function isOverLimit(batch: readonly Built[]): boolean {
   let bytes = 0;
   for (const { built } of batch) {
     rows += built.writes.length;
-    bytes += sizeOf(built.writes);
+    bytes += sizeOf(built);
   }
   return rows > writeRowsMax || bytes > writeBytesMax;
 }
 
-function sizeOf(writes: readonly MapWrite[]): number {
+/** Guards go to the leader with it, on a cluster. */
+function sizeOf({ writes, guards }: BuiltWrites): number {
   let bytes = 0;
   for (const write of writes) bytes += countedBytes(write);
+  for (const { key } of guards) bytes += countedBytes({ key, value: undefined });
   return bytes;
 }

@@ -5,6 +5,7 @@
 // never leaves half a session.
 
 import {
+  countedBytes,
   type MapEntry,
   type MapGuard,
   type MapShard,
@@ -78,8 +79,9 @@ export type StoredSession = {
   readonly allKeys: readonly string[];
 };
 
-/** Deletes of one write of a removal: below the store's limit with what goes along. */
+/** Of the deletes of one write of a removal: an entry of the log has room for a will beside them. */
 const deletesMax = 900;
+const deletesBytesMax = 512 * 1024;
 
 /** What has changed of an attached session. */
 export type ChangedState = {
@@ -231,18 +233,15 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
   }
   // The will goes with the last ones: until then it may have to be published.
   const single = new Set([keys.claim, keys.closed, keys.live, keys.will]);
-  const many = allKeys.filter((key) => !single.has(key));
+  const parts = deletesInParts(allKeys.filter((key) => !single.has(key)));
+  const last = parts.pop() ?? [];
   if (isShared) await removal.groups.release?.(clientId);
   await store.evidence.end(clientId, session.incarnation);
-  if (!isShared && many.length > deletesMax) await mark();
-  while (many.length > deletesMax) {
-    const part = many.splice(0, deletesMax);
-    await writer.write(() => ({ writes: part.map(deleteKey), guards }));
-  }
+  if (!isShared && parts.length > 0) await mark();
+  for (const writes of parts) await writer.write(() => ({ writes, guards }));
   const dues = [...(closed === undefined ? [] : [closed.dueUs]), 0].map((us) => keys.due(us));
-  // What it is guarded by goes last, should it have to be cut in parts.
-  const rest = [...many, ...dues, ...single].map(deleteKey);
-  const timeUs = await writer.write(() => ({ writes: [...lastWrites, ...rest], guards }));
+  const writes = [...lastWrites, ...last, ...[...dues, ...single].map(deleteKey)];
+  const timeUs = await writer.write(() => ({ writes, guards, isWhole: true }));
   for (const { subscription } of session.subscriptions) {
     if (subscription.qos > 0) interest.leave(subscription.filter);
   }
@@ -269,16 +268,27 @@ export async function eraseStoredSession(
     ...entries.map((entry) => entry.key).filter((key) => key !== keys.claim),
     ...counting,
   ];
-  while (order.length > 0) {
-    const part = order.splice(0, deletesMax).map(deleteKey);
-    await writer.write(() => ({ writes: part, guards: [] }));
-  }
+  for (const writes of deletesInParts(order)) await writer.write(() => ({ writes, guards: [] }));
   await writer.write(() => ({ writes: [deleteKey(keys.claim)], guards: [] }));
   for (const entry of subEntries) {
     const filter = readableFilter(entry.value);
     if (filter !== undefined) interest.leave(filter);
   }
   return counting.length > 0;
+}
+
+function deletesInParts(keys: readonly string[]): MapWrite[][] {
+  const parts: MapWrite[][] = [];
+  let [part, bytes] = [[] as MapWrite[], 0];
+  for (const write of keys.map(deleteKey)) {
+    if (parts.length === 0 || part.length === deletesMax || bytes >= deletesBytesMax) {
+      [part, bytes] = [[], 0];
+      parts.push(part);
+    }
+    part.push(write);
+    bytes += countedBytes(write);
+  }
+  return parts;
 }
 
 /** All deadlines are gone through: the record that names its own may be what is damaged. */

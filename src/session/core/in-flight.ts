@@ -169,7 +169,7 @@ export class InFlightTable {
 
   failed(changes: CollectedChanges): void {
     for (const { entry } of changes.puts) {
-      if (this.#byId.get(entry.packetId) === entry) this.#dirty.add(entry);
+      if (entry.isCurrent) this.#dirty.add(entry);
     }
     for (const entry of changes.deletes) this.#deletes.add(entry);
   }

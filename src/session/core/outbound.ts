@@ -74,7 +74,7 @@ export class Outbound {
   get awaitsBinding(): boolean {
     const first = this.#queue[0];
     if (first === undefined || isQos0(first) || this.#mayLeave(first)) return false;
-    return first.stage === "waiting" && this.#isCurrent(first);
+    return first.stage === "waiting" && first.isCurrent;
   }
 
   /** Messages at QoS 0 that wait behind others. */
@@ -117,7 +117,7 @@ export class Outbound {
     let bytes = 0;
     for (const item of this.#queue) {
       if (wanted.length >= limit || bytes > this.#bytesMax) break;
-      if (isQos0(item) || !this.#isCurrent(item)) continue;
+      if (isQos0(item) || !item.isCurrent) continue;
       bytes += item.sizeBytes;
       if (item.message === undefined) wanted.push(item);
     }
@@ -126,7 +126,7 @@ export class Outbound {
 
   /** The body of an entry, or word that it is gone. */
   provide(entry: InFlight, message: Ttv | undefined): void {
-    if (!this.#isCurrent(entry)) return;
+    if (!entry.isCurrent) return;
     if (message !== undefined) {
       entry.message = message;
       return;
@@ -262,7 +262,7 @@ export class Outbound {
     this.tellGroups(changes);
     let sent = 0;
     for (const entry of this.#releases) {
-      if (this.#isCurrent(entry)) {
+      if (entry.isCurrent) {
         if (!entry.releaseBound) break;
         this.#outlet.pubrel(entry.packetId, 0);
       }
@@ -288,7 +288,7 @@ export class Outbound {
   assigned(dealt: Dealt): void {
     const entry = this.#unassigned?.get(dealt);
     this.#unassigned?.delete(dealt);
-    if (entry === undefined || !this.#isCurrent(entry)) return;
+    if (entry === undefined || !entry.isCurrent) return;
     if (!this.#durable) {
       entry.bound = true;
       return;
@@ -409,7 +409,7 @@ export class Outbound {
   /** True: the item is dealt with. */
   #sendQueued(item: Queued, nowUs: number): boolean {
     if (isQos0(item)) return this.#sendQueuedQos0(item, nowUs);
-    if (!this.#isCurrent(item) || item.stage !== "waiting") return true;
+    if (!item.isCurrent || item.stage !== "waiting") return true;
     const message = item.message;
     if (message === undefined) return false;
     if (!item.inWindow && !this.#window.admits(item.sizeBytes)) return false;
@@ -454,8 +454,8 @@ export class Outbound {
     if (result === "too_large") {
       this.#outlet.count("tooLargeDropped");
       // The client may hold the id since an earlier connection, and take its next use for a repeat.
-      if (this.#isCurrent(entry) && qos === 2 && dup) this.pubrec(packetId, 0);
-      else if (this.#isCurrent(entry)) this.#finish(entry);
+      if (entry.isCurrent && qos === 2 && dup) this.pubrec(packetId, 0);
+      else if (entry.isCurrent) this.#finish(entry);
     } else {
       this.#outlet.count(dup ? "resent" : "delivered");
     }
@@ -464,10 +464,6 @@ export class Outbound {
 
   #mayLeave(entry: InFlight): boolean {
     return entry.qos === 1 || entry.bound;
-  }
-
-  #isCurrent(entry: InFlight): boolean {
-    return entry.isCurrent;
   }
 
   #finish(entry: InFlight): void {

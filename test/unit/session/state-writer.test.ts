@@ -2,6 +2,7 @@
 
 import { describe, expect, test, vi } from "vitest";
 import { SimClock, silentLogger } from "../../../src/base/index.ts";
+import { requestBytes } from "../../../src/cluster/core/request-codec.ts";
 import { Checkpointer } from "../../../src/session/checkpointer.ts";
 import { createSessionCounters, sessionSettingsDefault } from "../../../src/session/settings.ts";
 import { type StateOperation, StateWriter } from "../../../src/session/state-writer.ts";
@@ -10,7 +11,7 @@ import { writesBytesMax } from "../../../src/store/map/map-writes.ts";
 import { amount } from "../../support/amount.ts";
 import { FakeStore, storeError } from "../../support/fake-store.ts";
 import { ModelClient } from "../../support/session-model.ts";
-import { World } from "../../support/session-world.ts";
+import { subscription, World } from "../../support/session-world.ts";
 
 function setUp() {
   const clock = new SimClock();
@@ -114,6 +115,50 @@ describe("the state writer", () => {
     expect(Math.max(...sizes)).toBeLessThan(1024 * 1024);
     expect(shard.keys()).toHaveLength(1700);
   });
+
+  test("guards count too: they go to the leader with a write", async () => {
+    const { clock, writer, shard } = setUp();
+    const written = vi.spyOn(shard, "write");
+    for (let n = 0; n < 1200; n++) {
+      const key = String(n).padStart(200, "c");
+      writer.submit(operation([put(key)], [{ key: `${key}/claim`, timeUs: undefined }]));
+    }
+    await clock.complete(writer.idle());
+    for (const [writes, guards] of written.mock.calls) {
+      expect(requestBytes({ kind: "write", writes, guards })).toBeLessThan(1024 * 1024);
+    }
+  });
+
+  test("an operation is not cut behind the key that guards it", async () => {
+    const { clock, writer, shard } = setUp();
+    const writes = [put("big", "x".repeat(999_930)), put("claim"), put("last")];
+    await clock.complete(
+      writer.write(() => ({ writes, guards: [{ key: "claim", timeUs: undefined }] })),
+    );
+    expect(shard.keys()).toEqual(["big", "claim", "last"]);
+  });
+
+  test.each([200, 323, 400])(
+    "a crash leaves no half of a session with %i long keys",
+    async (count) => {
+      const world = await World.start({});
+      const client = world.client("c".repeat(1000));
+      await client.connect({});
+      const filters = Array.from({ length: count }, (_, n) => subscription(`f/${n}`, { qos: 1 }));
+      await world.clock.complete(client.session!.subscribe(filters));
+      await client.disconnect();
+      const shard = world.store.state(client.clientId);
+      const write = shard.write.bind(shard);
+      const onlyFirst = vi.spyOn(shard, "write").mockReturnValue().mockImplementationOnce(write);
+      client.connectLater({ clean: true }).catch(() => undefined);
+      await world.advance(200);
+      onlyFirst.mockRestore();
+      await world.crash();
+      const again = world.client(client.clientId);
+      await again.connect({});
+      expect(again.sessionPresent).toBe(false);
+    },
+  );
 
   test("a big value goes alone, small ones share, nothing above 1 MiB is shared", async () => {
     const { clock, store, writer, shard } = setUp();
