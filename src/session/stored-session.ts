@@ -279,10 +279,12 @@ export async function eraseStoredSession(
 
 function deletesInParts(keys: readonly string[]): MapWrite[][] {
   const parts: MapWrite[][] = [];
-  let [part, bytes] = [[] as MapWrite[], 0];
+  let part: MapWrite[] | undefined;
+  let bytes = 0;
   for (const write of keys.map(deleteKey)) {
-    if (parts.length === 0 || part.length === deletesMax || bytes >= deletesBytesMax) {
-      [part, bytes] = [[], 0];
+    if (part === undefined || part.length === deletesMax || bytes >= deletesBytesMax) {
+      part = [];
+      bytes = 0;
       parts.push(part);
     }
     part.push(write);

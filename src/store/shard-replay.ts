@@ -118,9 +118,9 @@ export function applyAll(
   body: ByteReader,
   count: number,
 ): void {
-  let timeUs = applyRead(machine, kind, firstUs, body, count);
-  for (let left = firstUs + count - 1 - timeUs; left > 0; left = firstUs + count - 1 - timeUs) {
+  const lastUs = firstUs + count - 1;
+  for (let timeUs = applyRead(machine, kind, firstUs, body, count); timeUs < lastUs; ) {
     machine.dispatch(timeUs);
-    timeUs = applyRead(machine, body.u8(), timeUs + body.varint(), body, left);
+    timeUs = applyRead(machine, body.u8(), timeUs + body.varint(), body, lastUs - timeUs);
   }
 }

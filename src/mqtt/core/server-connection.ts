@@ -273,7 +273,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   /**
-   * Acks of a run above QoS 0 are owed from now on; the first of their tokens, which follow it.
+   * Acks of a run above QoS 0 are owed from now on; gives the first of a row of tokens.
    * Undefined, and nothing was done, where they are more than our Receive Maximum has room for.
    */
   oweRun(run: PublishRun): AckToken | undefined {
