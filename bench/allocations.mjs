@@ -24,17 +24,15 @@ const messages = Number(values.messages);
 
 const four = ["-P", "4", "-S", "4", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/%i"];
 const kept = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/#"];
+const fanout = ["fanout", "-q", "1", "-S", "100", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
+const sessionAway = ["connect", "-c", "0", "-S", "1", "-f", "+/x"];
 
 /** `bytesMax` by message; a small object takes 32 to 100. */
 const scenarios = [
   { name: "qos0", args: ["pubsub", "-q", "0", ...four], bytesMax: 120 },
   { name: "qos1", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
-  {
-    name: "fanout",
-    args: ["fanout", "-q", "1", "-S", "100", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"],
-    fan: 100,
-    bytesMax: 200,
-  },
+  { name: "fanout", args: fanout, fan: 100, bytesMax: 200 },
+  { name: "fanout-stored", before: sessionAway, args: fanout, fan: 100, bytesMax: 200 },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
   { name: "replay", of: "store", fan: 3, bytesMax: 200 },
   {
@@ -92,7 +90,7 @@ function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
 }
 
 async function measure(scenario) {
-  const { name, args, next, countFlag = "-n", fan = 1 } = scenario;
+  const { name, before, args, next, countFlag = "-n", fan = 1 } = scenario;
   const trace = new HeapTrace();
   const broker = await startBroker(brokerOf("flagstone"), {
     dir: values.dir,
@@ -102,6 +100,7 @@ async function measure(scenario) {
   try {
     const count = String(Math.ceil(messages / fan));
     const warm = String(Math.ceil(messages / fan / 4));
+    if (before !== undefined) await runLoad(before, { broker, name: "before" });
     await runLoad([...args, countFlag, warm], { broker, name: "warm" });
     if (next !== undefined) await runLoad([...next, countFlag, warm], { broker, name: "warm" });
     const run = (given) => () => runLoad([...given, countFlag, count], { broker, name: "run" });

@@ -8,7 +8,8 @@
 //   --save NAME         keeps the lines under this name in bench/results
 //
 // A line for each kind of work: the latency of QoS 1 through a durable session meanwhile, of the worst
-// stretch, and how often the broker's event loop was more than 50 ms late.
+// stretch; how often the broker's event loop was away for more than 50 ms, the longest such time, and
+// the most that it computed in one.
 
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -58,16 +59,17 @@ async function load(args, name = `r${results.length}`) {
   return result;
 }
 
-async function lateTurns() {
-  const text = await (await fetch(`${adminUrl()}/metrics`)).text();
-  const upTo = (bound) =>
-    Number.parseInt(text.split(`event_loop_delay_seconds_bucket{le="${bound}"}`)[1], 10);
-  return upTo("+Inf") - upTo("0.05");
+/** What the probe has told since the output had this length. Below 10 ms it tells nothing. */
+function pausesSince(length) {
+  const told = [...output.slice(length).matchAll(/^pause (\d+) (\d+)$/gm)];
+  const most = (field) => Math.max(0, ...told.map((match) => Number(match[field])));
+  const pausesOver50Ms = told.filter(([, ms]) => Number(ms) > 50).length;
+  return { pausesOver50Ms, pauseMsMax: most(1), pauseCpuMsMax: most(2) };
 }
 
 async function beside(scenario, work) {
   await settle();
-  const lateBefore = await lateTurns();
+  const toldBefore = output.length;
   const stolen = watchStolen();
   let isOver = false;
   const stretches = [];
@@ -84,8 +86,7 @@ async function beside(scenario, work) {
   };
   const [workMs] = await Promise.all([timed(), pace()]);
   const [latencyUs] = stretches.sort((a, b) => b.p99 - a.p99);
-  const pausesOver50Ms = (await lateTurns()) - lateBefore;
-  say({ scenario, workMs, latencyUs, pausesOver50Ms, stolenPercent: stolen() });
+  say({ scenario, workMs, latencyUs, ...pausesSince(toldBefore), stolenPercent: stolen() });
 }
 
 async function compact(admin) {
@@ -111,16 +112,17 @@ buildLoad();
 mkdirSync(values.dir, { recursive: true });
 const dir = mkdtempSync(join(values.dir, "pauses-"));
 say({ bench: "pauses", ...(await conditions(dir)) });
-let banner = "";
+let output = "";
 const onOutput = (text) => {
-  banner += text;
+  output += text;
 };
-const start = (extra) => startBroker(brokerOf(values.broker), { dir, onOutput, extra });
+const nodeArgs = ["--import", new URL("support/pause-probe.mjs", import.meta.url).href];
+const start = (extra) => startBroker(brokerOf(values.broker), { dir, onOutput, extra, nodeArgs });
 let broker = await start(["sessions.perUserMax=0"]);
 const adminUrl = () => `http://127.0.0.1:${broker.metricsPort}`;
 try {
   await load(["store", ...backlog], "backlog");
-  const admin = createAdminClient({ url: adminUrl(), key: /fs_\w{8}_[\w-]{43}/.exec(banner)[0] });
+  const admin = createAdminClient({ url: adminUrl(), key: /fs_\w{8}_[\w-]{43}/.exec(output)[0] });
   await load(paced);
   await beside("nothing", async () => undefined);
   await beside("drain", () => load(["replay", ...backlog], "backlog"));

@@ -7,11 +7,12 @@
 
 import type { Cancel, Clock } from "../base/index.ts";
 import { PublishRun, runFramesMax } from "../mqtt/index.ts";
-import type { Ttv } from "../store/index.ts";
+import type { AppendRunSpan, Ttv } from "../store/index.ts";
 import { matches as filterMatches, splitTopic, type TopicFilter } from "../topic/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { LiveRun } from "./live-run.ts";
 import type { LiveMatch } from "./live-subscriptions.ts";
+import type { StoredBatch } from "./stored-batch.ts";
 
 /** From so many receivers on it is a broadcast: to serve them takes several milliseconds. */
 export const broadcastReceiversMin = 500;
@@ -41,6 +42,8 @@ type Gathered = {
 export class FanOut {
   readonly #parts: FanOutParts;
   readonly #run = new LiveRun();
+  /** Scratch of one call. */
+  #stored: PublishRun | undefined;
   #gathered: Gathered | undefined;
   /** A broadcast before this time follows the last one. */
   #busyUntilMs = 0;
@@ -50,9 +53,27 @@ export class FanOut {
   }
 
   deliver(matches: readonly LiveMatch[], message: Ttv, stored: boolean): void {
-    if (matches.length >= broadcastReceiversMin) this.flush();
-    else this.flushOf(message.publisher);
+    this.#flushBefore(matches, message.publisher);
     for (const { target, subscriptions } of matches) target.deliver(message, subscriptions, stored);
+  }
+
+  /** Those of a span that the store has taken, all of which have these matches. */
+  deliverStored(matches: readonly LiveMatch[], batch: StoredBatch, span: AppendRunSpan): void {
+    const { from, count, timeUs } = span;
+    if (batch.qos === 2) {
+      for (let at = 0; at < count; at++) {
+        this.deliver(matches, batch.message(from + at, timeUs + at), true);
+      }
+      return;
+    }
+    this.#flushBefore(matches, batch.publisher);
+    this.#stored ??= new PublishRun(batch.topicAt(from));
+    this.#run.deliver(matches, batch.show(span, this.#stored), batch.publisher, timeUs);
+  }
+
+  #flushBefore(matches: readonly LiveMatch[], publisher: string): void {
+    if (matches.length >= broadcastReceiversMin) this.flush();
+    else this.flushOf(publisher);
   }
 
   /** Unstored. `frames` are valid during the call. */

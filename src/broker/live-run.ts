@@ -11,19 +11,27 @@ export class LiveRun implements MessageRun {
   readonly kind = "live";
   publisher = "";
   #frames: PublishRun | undefined;
+  /** Commit time of the first, where they are stored; those of the others follow. */
+  #firstUs: number | undefined;
   /** Made when the first target asks for one. */
   readonly #messages: Array<Ttv | undefined> = [];
 
-  /** Unstored. Nothing of `frames` is kept. */
-  deliver(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
-    assert(frames.qos < 2, "a run at QoS 2 is stored, or none");
+  /** Nothing of `frames` is kept. `firstUs`: they are stored, from this time on. */
+  deliver(
+    matches: readonly LiveMatch[],
+    frames: PublishRun,
+    publisher: string,
+    firstUs?: number,
+  ): void {
+    assert(frames.qos < 2, "messages at QoS 2 are delivered one by one");
     this.#frames = frames;
+    this.#firstUs = firstUs;
     this.publisher = publisher;
     this.#messages.length = 0;
     for (const { target, subscriptions } of matches) {
       let index = target.deliverRun?.(this, subscriptions) ?? 0;
       for (; index < frames.count; index++)
-        target.deliver(this.message(index), subscriptions, false);
+        target.deliver(this.message(index), subscriptions, this.isStored);
     }
     this.#frames = undefined;
     this.#messages.length = 0;
@@ -46,6 +54,10 @@ export class LiveRun implements MessageRun {
     return false;
   }
 
+  get isStored(): boolean {
+    return this.#firstUs !== undefined;
+  }
+
   frameBytes(index: number): number {
     const { starts } = this.frames;
     return (starts[index + 1] as number) - (starts[index] as number);
@@ -54,17 +66,23 @@ export class LiveRun implements MessageRun {
   message(index: number): Ttv {
     const made = this.#messages[index];
     if (made !== undefined) return made;
-    const message = messageAt(this.frames, index, this.publisher);
+    const timeUs = this.#firstUs === undefined ? 0 : this.#firstUs + index;
+    const message = messageAt(this.frames, index, this.publisher, timeUs);
     this.#messages[index] = message;
     return message;
   }
 }
 
 /** Its frame is a view, valid as long as the run. */
-export function messageAt(frames: PublishRun, index: number, publisher: string): RunMessage {
+export function messageAt(
+  frames: PublishRun,
+  index: number,
+  publisher: string,
+  timeUs = 0,
+): RunMessage {
   return {
     topic: frames.topicAt(index).text,
-    timeUs: 0,
+    timeUs,
     publisher,
     form: frames.version === 5 ? "v5" : "v4",
     qos: frames.qos,

@@ -16,6 +16,7 @@ import type {
   AppendRequest,
   AppendRun,
   AppendRunDone,
+  AppendRunSpan,
   NotedTopic,
   Store,
   WriterStamp,
@@ -265,18 +266,23 @@ export class PublishPath implements WillPublisher {
     const { counters, live } = this.#parts;
     counters.publishesStored += batch.count;
     if (!live.takesStored) return;
-    let topic: string | undefined;
-    let matches: readonly LiveMatch[] = [];
-    for (const { from, count, timeUs } of batch.told) {
-      for (let index = from; index < from + count; index++) {
-        if (batch.topics[index] !== topic) {
-          topic = batch.topics[index] as string;
-          matches = live.match(topic);
-          if (!matches.some(takesStored)) matches = [];
-        }
-        if (matches.length === 0) continue;
-        this.fanOut.deliver(matches, batch.message(index, timeUs + index - from), true);
+    for (const span of batch.told) this.#deliverSpan(batch, span);
+  }
+
+  /** Neighbours with the same matches go together. */
+  #deliverSpan(batch: StoredBatch, span: AppendRunSpan): void {
+    const end = span.from + span.count;
+    let from = span.from;
+    let matches: readonly LiveMatch[] | undefined = this.match(batch.topicAt(from).text);
+    for (let at = from + 1; matches !== undefined; at++) {
+      if (at < end && batch.topicAt(at) === batch.topicAt(at - 1)) continue;
+      const next = at < end ? this.match(batch.topicAt(at).text) : undefined;
+      if (next === matches) continue;
+      if (matches.some(takesStored)) {
+        const timeUs = span.timeUs + from - span.from;
+        this.fanOut.deliverStored(matches, batch, { from, count: at - from, timeUs });
       }
+      [from, matches] = [at, next];
     }
   }
 

@@ -3,13 +3,19 @@
 // has told of the last one. Where one of them failed each becomes a step of its own.
 
 import type { CodedError } from "../base/index.ts";
-import type { AckToken, PublishRun, Qos } from "../mqtt/index.ts";
-import type { AppendRun, AppendRunSpan, NotedTopic } from "../store/index.ts";
+import {
+  type AckToken,
+  type KnownTopic,
+  type PublishRun,
+  type Qos,
+  runFramesMax,
+} from "../mqtt/index.ts";
+import type { AppendRun, AppendRunSpan } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
 import { type Publish, partOf, type StepState } from "./publish-step.ts";
 
 /** What a batch takes at most; the store cuts it as it likes. */
-const messagesMax = 1024;
+const messagesMax = runFramesMax;
 const bytesMax = 256 * 1024;
 /** What a batch of more than one run begins with. */
 const bytesMin = 4 * 1024;
@@ -23,7 +29,7 @@ export class StoredBatch implements AppendRun {
   readonly form: "v4" | "v5";
   readonly qos: Qos;
   readonly topics: string[] = [];
-  readonly noted: NotedTopic[] = [];
+  readonly noted: KnownTopic[] = [];
   readonly starts: number[] = [0];
   /** Of the first; those of the others follow. */
   readonly token: AckToken;
@@ -104,6 +110,37 @@ export class StoredBatch implements AppendRun {
       }
     }
     return steps;
+  }
+
+  topicAt(index: number): KnownTopic {
+    return this.noted[index] as KnownTopic;
+  }
+
+  /** Makes `run` a view of a span. Its packet ids are left as they were. */
+  show({ from, count }: AppendRunSpan, run: PublishRun): PublishRun {
+    const { bytes, starts } = this;
+    run.bytes = bytes;
+    run.version = this.form === "v5" ? 5 : 4;
+    run.qos = this.qos;
+    run.count = count;
+    run.topic = this.topicAt(from);
+    run.isMixed = false;
+    run.frameBytesMax = 0;
+    run.start = starts[from] as number;
+    run.starts[0] = run.start;
+    for (let index = 0; index < count; index++) {
+      const start = starts[from + index] as number;
+      const topic = this.topicAt(from + index);
+      // A frame of a run has one or two bytes of length, and two for that of its topic.
+      const topicStart = start + ((bytes[start + 1] as number) < 0x80 ? 4 : 5);
+      run.end = starts[from + index + 1] as number;
+      run.starts[index + 1] = run.end;
+      run.idOffsets[index] = topicStart + topic.bytes.length;
+      run.topics[index] = topic;
+      run.isMixed ||= topic !== run.topic;
+      run.frameBytesMax = Math.max(run.frameBytesMax, run.end - start);
+    }
+    return run;
   }
 
   message(index: number, timeUs: number): Message {

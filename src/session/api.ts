@@ -29,6 +29,8 @@ export interface MessageRun {
   readonly publisher: string;
   readonly qos: 0 | 1;
   readonly retain: false;
+  /** They also reach durable readers by their cursors. */
+  readonly isStored: boolean;
   readonly count: number;
   frameBytes(index: number): number;
 }
@@ -103,8 +105,8 @@ export interface LiveTarget {
   /** False where `deliver` would pass over what is stored and matches these, whatever it `takes`. */
   takesStored?(subscriptions: readonly Subscription[]): boolean;
   /**
-   * A run of unstored messages, each of which matched `subscriptions`. Returns how many of them were
-   * dealt with, from the first on; the others come one by one.
+   * A run of messages, each of which matched `subscriptions`. Returns how many of them were dealt
+   * with, from the first on; the others come one by one.
    */
   deliverRun?(run: MessageRun, subscriptions: readonly Subscription[]): number;
 }

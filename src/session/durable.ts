@@ -334,7 +334,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
-    if (this.#stopped || !this.#opened) return run.count;
+    if (run.isStored || this.#stopped || !this.#opened) return run.count;
     return this.#dispatch.takeUnstoredRun(run, subscriptions);
   }
 

@@ -310,7 +310,9 @@ class PeerTarget implements LiveTarget {
     return subscriptions.some(({ filter }) => this.#wanted.get(filter) === wants.all);
   }
 
-  deliverRun(run: MessageRun): number {
+  deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
+    // Between nodes a run cannot say that it is stored.
+    if (run.isStored) return this.takesStored(subscriptions) ? 0 : run.count;
     if (!(run instanceof LiveRun) || !this.#maySendRuns()) return 0;
     if (!this.outbox.addRun(run.frames, run.publisher)) return 0;
     this.#added();

@@ -182,3 +182,68 @@ test("No Local keeps a session's own messages out of its runs, live and in a bac
   const got = again.packets.flatMap((each) => (each.type === "publish" ? `${each.payload}` : []));
   expect(got).toEqual(["1", "2", "4"]);
 });
+
+/** All below `t` is stored, for `keeper`. */
+async function besideKeeper() {
+  const world = await BrokerWorld.start({ access, isWhole: true });
+  const reader = async (name: string, filter: string, level: 4 | 5 = 5) => {
+    const client = await world.connect(name, { level, cleanStart: true });
+    client.subscribe(filter);
+    return client;
+  };
+  const keeper = await world.connect("keeper", { properties: { sessionExpiryS: 100 } });
+  keeper.subscribe("t/#", { qos: 0 });
+  keeper.subscribe("t/+");
+  const publisher = await world.connect("publisher");
+  const send = async (topics: readonly string[]) => {
+    await world.advance(200);
+    // Lengths of one byte and of two, in turn.
+    const payloadOf = (n: number) => `${n}`.repeat(n % 2 === 0 ? 1 : 200);
+    publisher.say(...topics.map((topic, n) => publishing(topic, payloadOf(n), { id: n + 1 })));
+    await world.advance(200);
+    return topics.map((topic, n) => `${topic} ${payloadOf(n)}`);
+  };
+  return { world, keeper, reader, send };
+}
+
+function messagesOf({ packets }: RawMqtt): string[] {
+  return packets.flatMap((each) =>
+    each.type === "publish" ? `${each.topic} ${each.payload}` : [],
+  );
+}
+
+test.each([4, 5] as const)(
+  "what is stored reaches a clean session of level %i as one run",
+  async (level) => {
+    const { world, reader, send } = await besideKeeper();
+    const clean = await reader("clean", "t/#", level);
+    using sending = vi.spyOn(ClientLink.prototype, "publishRun");
+    const sent = await send(["t/1", "t/longer", "t/longer", "t/ä", "t/1"]);
+    const live = sending.mock.calls.filter(([run]) => run.kind === "live");
+    expect(live.map(([, count]) => count)).toEqual([5]);
+    expect(messagesOf(clean)).toEqual(sent);
+    expect(world.broker.counters.publishesStored).toBe(5);
+  },
+);
+
+test("of a stored run each gets its own once: by filters, rights, cursor or group", async () => {
+  const { world, keeper, reader, send } = await besideKeeper();
+  const [wide, narrow] = [await reader("wide", "t/#"), await reader("narrow", "t/3")];
+  const member = await world.connect("member", { properties: { sessionExpiryS: 100 } });
+  member.subscribe("$share/g/t/2");
+  const sent = await send(["t/3", "t/1", "t/secret", "t/2", "t/2", "t/3", "t/3", "t/1/below"]);
+  const but = (topic: string) => sent.filter((line) => !line.startsWith(topic));
+  const only = (topic: string) => sent.filter((line) => line.startsWith(topic));
+  expect(messagesOf(wide)).toEqual(but("t/secret"));
+  expect(messagesOf(keeper).sort()).toEqual(but("t/secret").sort());
+  expect([messagesOf(narrow), messagesOf(member)]).toEqual([only("t/3"), only("t/2")]);
+});
+
+test("a durable session at QoS 0 gets a stored run by its cursor alone", async () => {
+  const { world, reader, send } = await besideKeeper();
+  await reader("clean", "t/#");
+  const quiet = await world.connect("quiet", { properties: { sessionExpiryS: 100 } });
+  quiet.subscribe("t/1", { qos: 0 });
+  const sent = await send(["t/1", "t/1", "t/1"]);
+  expect(messagesOf(quiet)).toEqual(sent);
+});
