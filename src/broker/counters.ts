@@ -74,7 +74,8 @@ export function createBrokerCounters() {
     routedReceived: "messages that came from other nodes, for clients of this one",
     routedQos0Dropped: "QoS 0 messages not sent to a node for which too much waited",
     routedDropped: "messages at QoS 1 and 2 not sent to a node for which far too much waited",
-    routedLost: "messages not sent because their node was not reached any more",
+    routedLost:
+      "messages that clients of a node which was not reached may have missed: an upper bound",
     routedLate: "messages for a shared group whose last member here had left",
     routesCrowded: "times that publishers were not read because too much waited for a node",
     bytesReceived: "bytes read from clients",

@@ -92,8 +92,14 @@ export class PublishEffects {
     this.#parts.path.deliverBatch(batch);
   }
 
-  /** `isEnded`: nobody is there to hear of it. */
-  refused({ message, token, packetId, error, isRepeat, plan }: Publish, isEnded: boolean): void {
+  /**
+   * `isEnded`: nobody is there to hear of it. `isRepeated`: behind a PUBREC that refuses it, that of
+   * its repeat would leave, and say that it was taken.
+   */
+  refused(
+    { message, token, packetId, error, isRepeat, plan }: Publish,
+    { isEnded, isRepeated }: { readonly isEnded: boolean; readonly isRepeated: boolean },
+  ): void {
     const { counters, inbox } = this.#parts;
     if (message.qos === 0) {
       counters.qos0Unstored++;
@@ -106,7 +112,8 @@ export class PublishEffects {
     }
     counters.publishesRefused++;
     const mayBeTaken = error?.code === "STORE_FATE_UNKNOWN" && plan?.append?.evidence !== undefined;
-    if (isRepeat || mayBeTaken) this.#owner.leaveOpen(message.topic, error as CodedError);
+    if (isRepeat || isRepeated || mayBeTaken)
+      this.#owner.leaveOpen(message.topic, error as CodedError);
     else this.#owner.refuse(token, message.topic, error as CodedError);
   }
 

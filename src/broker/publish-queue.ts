@@ -85,6 +85,7 @@ export class PublishQueue implements StoreWaitOwner {
     const evidence = qos === 2 ? inbox.evidenceOf(packetId) : undefined;
     let plan: PublishPlan | undefined;
     if (isRepeat) {
+      this.#steps.noteRepeat(packetId, token);
       // The store decides, and answers when what it knows is durable.
       if (evidence !== undefined) plan = { retained: undefined, append: { keep: true, evidence } };
     } else {
@@ -120,7 +121,8 @@ export class PublishQueue implements StoreWaitOwner {
    * its id would be free for the client, and the next message under it taken for a repeat.
    */
   ackRepeat(publish: Pick<InboundPublish, "qos" | "packetId">, token: AckToken): boolean {
-    if (publish.qos !== 2 || !this.#parts.inbox.isKept(publish.packetId)) return false;
+    if (publish.qos !== 2 || !this.#parts.inbox.isTaken(publish.packetId)) return false;
+    this.#steps.noteRepeat(publish.packetId, token);
     this.#effects.repeated(token);
     return true;
   }
@@ -490,7 +492,10 @@ export class PublishQueue implements StoreWaitOwner {
     }
     // It stays in the line as long as this drain goes on: it is not to be held with another.
     this.#steps.move(step, "refused");
-    this.#effects.refused(step, !this.isOpen);
+    this.#effects.refused(step, {
+      isEnded: !this.isOpen,
+      isRepeated: this.#steps.isRepeated(step),
+    });
     // Asked anew: a refusal may be the end of the connection. Nobody sends QoS 0 again.
     if (!this.isOpen && step.message.qos > 0) this.#givingUp.drop(this.#steps.listBehind(step));
     else if (isUnheard(step.error)) this.#givingUp.refuse(this.#steps.listBehind(step), step.error);

@@ -25,8 +25,7 @@ export interface Qos2Inbox {
    * none is taken, where one is a repeat or `owe` declines.
    */
   takeRun?(run: PublishRun, owe: () => AckToken | undefined): AckToken | undefined;
-  /** Whether the id is taken beyond this connection. */
-  isKept(packetId: number): boolean;
+  isTaken(packetId: number): boolean;
   evidenceOf(packetId: number): AppendRequest["evidence"];
   /** The message was refused: its id is free. */
   forget(packetId: number): void;
@@ -48,7 +47,7 @@ export function createMemoryInbox(): Qos2Inbox {
       if (token === undefined) while (taken > 0) ids.release(packetIds[--taken] as number);
       return token;
     },
-    isKept: () => false,
+    isTaken: (packetId) => ids.has(packetId),
     evidenceOf: () => undefined,
     forget: (packetId) => {
       ids.release(packetId);
@@ -98,7 +97,7 @@ class DurableInbox implements Qos2Inbox {
     return "new";
   }
 
-  isKept(packetId: number): boolean {
+  isTaken(packetId: number): boolean {
     return this.#taken.has(packetId);
   }
 

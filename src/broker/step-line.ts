@@ -2,7 +2,7 @@
 //
 // Keeps: the counts are of the states that `move` has set: nobody sets a state by itself.
 
-import type { KnownTopic, PublishRun } from "../mqtt/index.ts";
+import type { AckToken, KnownTopic, PublishRun } from "../mqtt/index.ts";
 import {
   isKept,
   type Publish,
@@ -29,6 +29,8 @@ export class StepLine {
   readonly #unkept: Array<Map<string, Unkept> | undefined> = [];
   /** Until steps leave, or one is `behind` that has been here before. */
   #isHalted = false;
+  /** By packet id, the last repeat at QoS 2 since the line was empty. */
+  #repeats: Map<number, AckToken> | undefined;
 
   get length(): number {
     return this.#steps.length;
@@ -104,6 +106,18 @@ export class StepLine {
     for (const { text } of topics) unkept.set(text, run);
   }
 
+  /** Its first PUBLISH may be here still. */
+  noteRepeat(packetId: number, token: AckToken): void {
+    if (this.#steps.length === 0) return;
+    this.#repeats ??= new Map();
+    this.#repeats.set(packetId, token);
+  }
+
+  /** A repeat of it has come, whose ack waits only for its own. */
+  isRepeated({ message, packetId, token }: Publish): boolean {
+    return message.qos === 2 && (this.#repeats?.get(packetId) ?? 0) > token;
+  }
+
   /** Whether the first that is `behind` has to stay there: then `mayGoOn` is false for now. */
   haltsAt(first: Publish): boolean {
     this.#isHalted = wouldOvertake(first);
@@ -155,6 +169,7 @@ export class StepLine {
       else if (step.kind === "run") this.#forgetRun(step);
     }
     this.#steps.splice(0, count);
+    if (this.#steps.length === 0) this.#repeats = undefined;
     this.#isHalted = false;
   }
 

@@ -45,8 +45,11 @@ export interface NodeChannel {
   startOf(node: number): string | undefined;
   /** Told of each peer that is reached anew, or no more. Returns the end of it. */
   onPeersChanged(listener: PeerListener): () => void;
-  /** Ordered per peer. False: nothing was sent, the peer is not reached or takes no more now. */
-  tell(node: number, kind: string, bytes: Uint8Array): boolean;
+  /**
+   * Ordered per peer. False: nothing was sent, the peer is not reached or takes no more now.
+   * `onDoubt`: it was sent, and the link has ended before the peer said that it came.
+   */
+  tell(node: number, kind: string, bytes: Uint8Array, onDoubt?: () => void): boolean;
   /**
    * @throws CLUSTER_PEER_UNREACHED (also when it is no more while it is asked), CLUSTER_PEER_BUSY,
    *   CLUSTER_PEER_SILENT after the time, CLUSTER_PEER_FAILED.
@@ -102,6 +105,8 @@ type Peer = {
   sentBytes: number;
   /** Told to have come. */
   takenBytes: number;
+  /** Words beyond `takenBytes` whose tellers want to hear of a doubt; bounded by the window. */
+  readonly onWay: Array<{ readonly endBytes: number; readonly onDoubt: () => void }>;
   /** It said that it hears `link`. */
   isHeard: boolean;
   /** Its link to this side, where all of it has come so far. */
@@ -165,8 +170,11 @@ export class MemberChannel implements NodeChannel {
     this.#handlers.set(kind, handler);
   }
 
-  tell(node: number, kind: string, bytes: Uint8Array): boolean {
-    return this.#post(node, { what: "told", kind, bytes }) === "sent";
+  tell(node: number, kind: string, bytes: Uint8Array, onDoubt?: () => void): boolean {
+    if (this.#post(node, { what: "told", kind, bytes }) !== "sent") return false;
+    const { onWay, sentBytes } = this.#peer(node);
+    if (onDoubt !== undefined) onWay.push({ endBytes: sentBytes, onDoubt });
+    return true;
   }
 
   ask(node: number, kind: string, bytes: Uint8Array, timeoutMs: number): Promise<Uint8Array> {
@@ -208,7 +216,7 @@ export class MemberChannel implements NodeChannel {
   #peer(node: number): Peer {
     const known = this.#peers.get(node);
     if (known !== undefined) return known;
-    const link = { link: 1, parts: 0, sentBytes: 0, takenBytes: 0, isHeard: false };
+    const link = { link: 1, parts: 0, sentBytes: 0, takenBytes: 0, onWay: [], isHeard: false };
     const made = { node, ...link, heard: undefined, heardAtMs: this.#nowMs(), isReached: false };
     this.#peers.set(node, made);
     return made;
@@ -244,13 +252,19 @@ export class MemberChannel implements NodeChannel {
       peer.heard = parts === 0 ? begun : undefined;
     } else if (before.parts !== parts) this.#lose(peer);
     peer.isHeard = heard?.start === this.start && heard.link === peer.link;
-    if (peer.isHeard) peer.takenBytes = Math.max(peer.takenBytes, heard?.bytes ?? 0);
+    if (peer.isHeard) this.#confirm(peer, heard?.bytes ?? 0);
     else if (peer.isReached) this.#lose(peer);
     if (!peer.isReached && peer.isHeard && peer.heard !== undefined) this.#reach(peer);
     const isNews = peer.isReached !== isReached || peer.link !== link || peer.heard !== before;
     // It hears of it before the first part that follows.
     if (isNews) this.#sendBeat(peer);
     this.#tellChanges();
+  }
+
+  #confirm(peer: Peer, bytes: number): void {
+    peer.takenBytes = Math.max(peer.takenBytes, bytes);
+    const come = peer.onWay.findLastIndex(({ endBytes }) => endBytes <= peer.takenBytes) + 1;
+    peer.onWay.splice(0, come);
   }
 
   #reach(peer: Peer): void {
@@ -274,6 +288,7 @@ export class MemberChannel implements NodeChannel {
     // Whoever is telling just now hears of it later.
     this.#parts.clock.soon(() => this.#tellChanges());
     this.#rejectAsked(peer.node);
+    for (const { onDoubt } of peer.onWay.splice(0)) this.#safely(onDoubt);
   }
 
   #tellChanges(): void {

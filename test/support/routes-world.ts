@@ -1,6 +1,6 @@
 // Brokers' live routes on channels of a simulated network: what each client gets is written down.
 
-import { silentLogger } from "../../src/base/index.ts";
+import { type Logger, silentLogger } from "../../src/base/index.ts";
 import { type BrokerCounters, createBrokerCounters } from "../../src/broker/counters.ts";
 import { LimitedLog } from "../../src/broker/limited-log.ts";
 import { LiveTrie } from "../../src/broker/live-subscriptions.ts";
@@ -32,6 +32,8 @@ export type RoutesNode = {
   readonly trie: LiveTrie;
   readonly routes: LiveRoutes;
   readonly counters: BrokerCounters;
+  /** Events of its log, each with its fields. */
+  readonly warnings: object[];
   /** How often publishers were told that there is room again. */
   roomCount: number;
   client(clientId: string, takes?: LiveTarget["takes"]): RoutesClient;
@@ -50,16 +52,21 @@ export class RoutesWorld extends ChannelWorld {
     const { clock } = this;
     const trie = new LiveTrie(1_000);
     const counters = createBrokerCounters();
+    const warnings: object[] = [];
+    const logger: Logger = {
+      ...silentLogger,
+      warn: (event, fields) => void warnings.push({ event, ...fields }),
+    };
     const routes = new LiveRoutes(words, {
       ...{ trie, clock, counters, settings: outbox },
-      log: new LimitedLog(silentLogger, clock, 10),
+      log: new LimitedLog(logger, clock, 10),
       isClosed: (topic) => topic.startsWith("$SYS"),
       onRoom: () => {
         made.roomCount++;
       },
     });
     const made: RoutesNode = {
-      ...{ trie, routes, counters, roomCount: 0 },
+      ...{ trie, routes, counters, warnings, roomCount: 0 },
       client: (clientId, takes = "all") => new RoutesClient(clientId, takes),
       publish: (topic, value, { qos = 1, stored = false } = {}) => {
         const message: Ttv = {

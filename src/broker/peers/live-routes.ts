@@ -4,8 +4,10 @@
 //
 // Keeps: messages of a publisher reach another node in the order of their fan-out here; what came from
 // another node goes to clients of this one only; a shared group that has members on several nodes
-// gets one copy, at one of them.
+// gets one copy, at one of them. A node that is lost stays in the trie as `isAway` until it has told
+// all anew: nothing is sent to it, and what it would have got is counted.
 
+import type { Cancel } from "../../base/index.ts";
 import {
   decodeContextDefault,
   type KnownTopic,
@@ -33,6 +35,8 @@ export type LiveRoutesParts = LivePeersParts & {
 };
 
 export const messagesWord = "live.messages";
+/** Longer than a stall that clients sit out; those of a dead node have gone elsewhere by then. */
+const awayMsMax = 5 * 60_000;
 const heard = Buffer.alloc(0);
 /** Of a PUBLISH at QoS 0 and 1. */
 const plainFirstBytes = [0x30, 0x32];
@@ -55,6 +59,7 @@ export class LiveRoutes implements LivePeers {
   readonly #words: PeerWords;
   readonly #own: OwnInterest;
   readonly #peers = new Map<number, PeerTarget>();
+  readonly #away = new Map<number, { readonly peer: PeerTarget; readonly cancel: Cancel }>();
   readonly #groups = new Map<string, RoutedGroup>();
   readonly #runs = new RunReader();
   readonly #ways = { wayOf: ({ text }: KnownTopic) => this.#parts.trie.match(text) };
@@ -74,6 +79,8 @@ export class LiveRoutes implements LivePeers {
       return undefined;
     });
     this.#forget = words.onPeersChanged((node, isReached) => {
+      // What is missed of that node, or subscribed there from now on, nobody here can count.
+      if (this.#peers.has(node)) parts.log.warn("broker.peer_lost", { node });
       this.#drop(node);
       if (isReached) this.#own.reached(node);
       else this.#own.lost(node);
@@ -109,6 +116,7 @@ export class LiveRoutes implements LivePeers {
       this.#own.lost(node);
       this.#drop(node);
     }
+    for (const node of [...this.#away.keys()]) this.#endAway(node);
   }
 
   // -------------------------------------------------------------- clients of this node
@@ -164,20 +172,27 @@ export class LiveRoutes implements LivePeers {
       peer.note(filter, want);
     }
     peer.isComplete ||= isComplete;
+    const messages = isComplete ? this.#endAway(from) : 0;
+    if (messages > 0) this.#parts.log.warn("broker.peer_missed", { node: from, messages });
     return heard;
   }
 
   #addPeer(node: number): PeerTarget {
     const { clock, counters, settings, maySendRuns = () => false } = this.#parts;
+    const lost = (count: number): void => {
+      counters.routedLost += count;
+      peer.lostCount += count;
+    };
     const outbox = new Outbox({
       clock,
       counters,
       settings: { ...defaultOutboxSettings, ...settings },
-      send: (batch) => this.#words.tell(node, messagesWord, batch),
+      send: (batch, count) => this.#words.tell(node, messagesWord, batch, () => lost(count)),
+      lost,
       isReached: () => this.#words.peers().includes(node),
       changed: () => this.#crowdChanged(),
     });
-    const peer = new PeerTarget(outbox, () => this.#planFlush(), maySendRuns);
+    const peer = new PeerTarget(outbox, { added: () => this.#planFlush(), lost, maySendRuns });
     this.#peers.set(node, peer);
     return peer;
   }
@@ -186,9 +201,35 @@ export class LiveRoutes implements LivePeers {
     const peer = this.#peers.get(node);
     if (peer === undefined) return;
     this.#peers.delete(node);
+    peer.isAway = true;
+    for (const name of peer.groups) this.#groups.get(name)?.passOver(peer);
+    peer.outbox.clear();
+    const before = this.#away.get(node);
+    if (before !== undefined) {
+      // Lost again before it had told all: what it wanted before says more.
+      before.peer.lostCount += peer.lostCount;
+      this.#unroute(peer);
+      return;
+    }
+    const cancel = this.#parts.clock.schedule(awayMsMax, () => {
+      this.#parts.log.warn("broker.peer_forgotten", { node, messages: this.#endAway(node) });
+    });
+    this.#away.set(node, { peer, cancel });
+  }
+
+  /** Nothing more is counted for what the node wanted when it was lost. Returns how much was. */
+  #endAway(node: number): number {
+    const away = this.#away.get(node);
+    if (away === undefined) return 0;
+    this.#away.delete(node);
+    away.cancel();
+    this.#unroute(away.peer);
+    return away.peer.lostCount;
+  }
+
+  #unroute(peer: PeerTarget): void {
     this.#parts.trie.removeAll(peer);
     for (const name of [...peer.groups]) this.#leaveGroup(peer, name);
-    peer.outbox.clear();
   }
 
   /** At the latest: who acknowledges something flushes before. */
@@ -255,7 +296,7 @@ export class LiveRoutes implements LivePeers {
   }
 
   #endGroup(group: RoutedGroup): void {
-    if (group.local !== undefined || group.peers.length > 0) return;
+    if (group.local !== undefined || group.peers.length + group.away.length > 0) return;
     this.#groups.delete(group.clientId);
     this.#parts.trie.removeAll(group);
   }
@@ -270,11 +311,16 @@ export class LiveRoutes implements LivePeers {
     peer.groups.delete(name);
     const group = this.#groups.get(name);
     if (group === undefined) return;
-    const at = group.peers.indexOf(peer);
-    if (at >= 0) group.peers.splice(at, 1);
+    group.remove(peer);
     this.#endGroup(group);
   }
 }
+
+type PeerTargetParts = {
+  readonly added: () => void;
+  readonly lost: (count: number) => void;
+  readonly maySendRuns: () => boolean;
+};
 
 /** Another node, for all of its clients. */
 class PeerTarget implements LiveTarget {
@@ -283,14 +329,15 @@ class PeerTarget implements LiveTarget {
   readonly outbox: Outbox;
   readonly groups = new Set<string>();
   isComplete = false;
+  /** For good: a node that is reached anew is another target. */
+  isAway = false;
+  lostCount = 0;
   readonly #wanted = new Map<string, Want>();
-  readonly #added: () => void;
-  readonly #maySendRuns: () => boolean;
+  readonly #parts: PeerTargetParts;
 
-  constructor(outbox: Outbox, added: () => void, maySendRuns: () => boolean) {
-    this.#maySendRuns = maySendRuns;
+  constructor(outbox: Outbox, parts: PeerTargetParts) {
     this.outbox = outbox;
-    this.#added = added;
+    this.#parts = parts;
   }
 
   get filterCount(): number {
@@ -311,15 +358,20 @@ class PeerTarget implements LiveTarget {
   }
 
   deliverRun(run: MessageRun): number {
-    if (!(run instanceof LiveRun) || !this.#maySendRuns()) return 0;
+    if (this.isAway) {
+      this.#parts.lost(run.count);
+      return run.count;
+    }
+    if (!(run instanceof LiveRun) || !this.#parts.maySendRuns()) return 0;
     if (!this.outbox.addRun(run.frames, run.publisher)) return 0;
-    this.#added();
+    this.#parts.added();
     return run.count;
   }
 
   send(message: Ttv, stored: boolean, group: string | undefined): void {
+    if (this.isAway) return this.#parts.lost(1);
     this.outbox.add(message, stored, group);
-    this.#added();
+    this.#parts.added();
   }
 }
 
@@ -329,7 +381,9 @@ class RoutedGroup implements LiveTarget {
   readonly takes = "dealt";
   readonly subscription: Subscription;
   local: LiveTarget | undefined;
-  readonly peers: PeerTarget[] = [];
+  peers: PeerTarget[] = [];
+  /** They get no turn; where nobody else is left, a message counts as lost for the first. */
+  away: PeerTarget[] = [];
   #turn = 0;
 
   constructor(name: string, subscription: Subscription) {
@@ -337,9 +391,20 @@ class RoutedGroup implements LiveTarget {
     this.subscription = subscription;
   }
 
+  remove(peer: PeerTarget): void {
+    this.peers = this.peers.filter((other) => other !== peer);
+    this.away = this.away.filter((other) => other !== peer);
+  }
+
+  passOver(peer: PeerTarget): void {
+    this.remove(peer);
+    this.away.push(peer);
+  }
+
   deliver(message: Ttv, subscriptions: readonly Subscription[], stored: boolean): void {
     const { local, peers } = this;
     const count = peers.length + (local === undefined ? 0 : 1);
+    if (count === 0) return this.away[0]?.send(message, stored, this.clientId);
     this.#turn = (this.#turn + 1) % count;
     const peer = peers[this.#turn];
     if (peer !== undefined) peer.send(message, stored, this.clientId);

@@ -28,7 +28,10 @@ export const defaultOutboxSettings: OutboxSettings = {
 };
 
 export type OutboxParts = {
-  readonly send: (batch: Buffer) => boolean;
+  /** `count`: of its messages. */
+  readonly send: (batch: Buffer, count: number) => boolean;
+  /** So many will not be sent: the node is not reached any more. */
+  readonly lost: (count: number) => void;
   /** The node is reached. */
   readonly isReached: () => boolean;
   readonly clock: Clock;
@@ -105,7 +108,7 @@ export class Outbox {
     const wasCrowded = this.isCrowded;
     let sent = 0;
     for (const { bytes, count } of this.#batches) {
-      if (!send(bytes)) break;
+      if (!send(bytes, count)) break;
       counters.routedSent += count;
       this.#waitingBytes -= bytes.length;
       sent++;
@@ -126,7 +129,7 @@ export class Outbox {
     this.#retry?.();
     this.#retry = undefined;
     const left = this.#batches.reduce((sum, { count }) => sum + count, this.#count);
-    this.#parts.counters.routedLost += left;
+    this.#parts.lost(left);
     this.#writer = new ByteWriter();
     this.#count = 0;
     this.#last = undefined;

@@ -12,8 +12,8 @@ export interface PeerWords {
   peers(): readonly number[];
   /** Told of each that is reached anew, or no more, before any word behind it. */
   onPeersChanged(listener: (node: number, isReached: boolean) => void): () => void;
-  /** False: nothing was sent. */
-  tell(node: number, kind: string, bytes: Uint8Array): boolean;
+  /** False: nothing was sent. `onDoubt`: its node was lost before it said that the word came. */
+  tell(node: number, kind: string, bytes: Uint8Array, onDoubt?: () => void): boolean;
   /** Rejects where there is no answer. */
   ask(node: number, kind: string, bytes: Uint8Array, timeoutMs: number): Promise<Uint8Array>;
   handle(kind: string, handler: (from: number, bytes: Uint8Array) => Uint8Array | undefined): void;

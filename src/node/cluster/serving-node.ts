@@ -77,7 +77,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
  * message on. A member that is not reached is not waited for long.
  */
 async function othersHeard(
-  { components: { clock } }: AssembleContext,
+  { components: { clock, logger } }: AssembleContext,
   { roster, node }: ClusterNode,
   routes: LiveRoutes,
 ): Promise<void> {
@@ -85,6 +85,10 @@ async function othersHeard(
   const isHeard = (other: number): boolean => other === node || routes.knows(other);
   while (!servingSites(roster.roster).every(isHeard) && clock.elapsedMs() < endMs) {
     await sleep(clock, othersLookMs);
+  }
+  // What their clients want is not known, so what they miss cannot be counted.
+  for (const other of servingSites(roster.roster)) {
+    if (!isHeard(other)) logger.warn("broker.peer_unheard", { node: other });
   }
 }
 

@@ -208,6 +208,6 @@ describe("live routes", () => {
     expect(one.routes.isCrowded).toBe(true);
     await world.clock.advance(3_000);
     expect(one.routes.isCrowded).toBe(false);
-    expect(one.counters.routedSent + one.counters.routedLost).toBe(100);
+    expect(one.counters.routedLost).toBe(100);
   });
 });
