@@ -6,6 +6,7 @@ import type { Qos, ServerConnection } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import type { ClientHooks } from "./hooks/client-hooks.ts";
+import type { PublishGate } from "./hooks/publish-gate.ts";
 import type { AnsweredClient, PublishAnswers } from "./publish-answers.ts";
 import { PublishQueue } from "./publish-queue.ts";
 import { createMemoryInbox, type Qos2Inbox } from "./qos2-inbox.ts";
@@ -36,7 +37,7 @@ export class AcceptedClient {
   readonly #parts: AcceptedParts;
   readonly #inbox: Qos2Inbox | undefined;
   #queue: PublishQueue | undefined;
-  #publishGate: Publishes | undefined;
+  #publishGate: PublishGate | undefined;
   #subscribes: Subscribes | undefined;
 
   constructor(shared: ConnectionParts, parts: AcceptedParts, { session, inbox }: Opened) {
@@ -68,9 +69,8 @@ export class AcceptedClient {
     return this.#subscribes;
   }
 
-  /** Before hooks each publish is asked about by itself. */
   takesRuns(qos: Qos): boolean {
-    return this.#publishGate === undefined && this.queue.takesRuns(qos);
+    return this.#publishGate?.asks !== true && this.queue.takesRuns(qos);
   }
 
   /** What it has sent is more than may be under way. */
@@ -96,7 +96,7 @@ export class AcceptedClient {
     const { path, clock, counters, settings } = this.#shared;
     const { connection, hooks } = this.#parts;
     const inbox = this.#inbox ?? createMemoryInbox();
-    const parts = { path, clock, counters, settings, inbox, published: hooks?.published };
+    const parts = { path, clock, counters, settings, inbox, observer: hooks };
     return new PublishQueue(connection.answers, parts);
   }
 

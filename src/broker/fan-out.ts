@@ -28,7 +28,10 @@ const gatheredBytesMax = 8 * 1024;
 export type FanOutParts = {
   readonly clock: Clock;
   readonly counters: BrokerCounters;
-  /** False where other nodes are among the receivers: they get a message before its ack leaves. */
+  /**
+   * False where other nodes are among the receivers: they get a message before its ack leaves. And
+   * within a program, which is told behind the fan-out, and whose clock may stand still.
+   */
   readonly mayGather: boolean;
 };
 

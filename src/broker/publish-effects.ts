@@ -9,34 +9,34 @@ import {
   type PublishRun,
   reason,
 } from "../mqtt/index.ts";
+import { messageAt } from "./live-run.ts";
 import type { LiveMatch } from "./live-subscriptions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { Publish } from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import type { WaitingRun } from "./waiting-run.ts";
 
+type EffectsParts = Pick<PublishQueueParts, "path" | "inbox" | "observer" | "counters">;
+
 export class PublishEffects {
   readonly #owner: PublishOwner;
-  readonly #parts: Pick<PublishQueueParts, "path" | "inbox" | "published" | "counters">;
+  readonly #parts: EffectsParts;
 
-  constructor(
-    owner: PublishOwner,
-    parts: Pick<PublishQueueParts, "path" | "inbox" | "published" | "counters">,
-  ) {
+  constructor(owner: PublishOwner, parts: EffectsParts) {
     this.#owner = owner;
     this.#parts = parts;
   }
 
   /** Of a message that needs no write and stands behind nothing: it is not copied for itself. */
   now(inbound: InboundPublish, token: AckToken): void {
-    const { path, published } = this.#parts;
+    const { path, observer } = this.#parts;
     const matches = path.match(inbound.topic);
     this.#acknowledge(token, matches, false);
-    if (matches.length === 0 && published === undefined) return;
+    if (matches.length === 0 && !observer?.isListening) return;
     const frame = forwardableFrame(inbound);
     const message = path.messageOf(inbound, frame, this.#owner.client.clientId);
     path.fanOut.deliver(matches, message, false);
-    published?.(message);
+    observer?.published(message);
   }
 
   /** The same for a run. */
@@ -49,6 +49,7 @@ export class PublishEffects {
       this.#owner.ackRun(run, isMatched ? reason.success : reason.noMatchingSubscribers);
     }
     if (isMatched) path.fanOut.deliverRun(matches, run, this.#owner.client.clientId);
+    this.#observe(run);
   }
 
   /** Subscriptions may have changed since its topics were found to go the same way. */
@@ -64,10 +65,18 @@ export class PublishEffects {
     }
     if (matches.length === 0) {
       for (let at = 0; at < frames.count; at++) this.#acknowledge(run.tokenAt(at), matches, false);
-      return;
+    } else {
+      if (frames.qos > 0) this.#owner.ackRow(run.token, frames.count);
+      path.fanOut.deliverRun(matches, frames, this.#owner.client.clientId);
     }
-    if (frames.qos > 0) this.#owner.ackRow(run.token, frames.count);
-    path.fanOut.deliverRun(matches, frames, this.#owner.client.clientId);
+    this.#observe(frames);
+  }
+
+  #observe(run: PublishRun): void {
+    const { observer } = this.#parts;
+    if (!observer?.isListening) return;
+    const { clientId } = this.#owner.client;
+    for (let at = 0; at < run.count; at++) observer.published(messageAt(run, at, clientId));
   }
 
   /** Of a QoS 2 message that was taken before. */
@@ -78,18 +87,20 @@ export class PublishEffects {
 
   done({ token, plan, message, isRepeat }: Publish): void {
     if (isRepeat) return this.repeated(token);
-    const { path, published } = this.#parts;
+    const { path, observer } = this.#parts;
     if (plan !== undefined) path.count(plan);
     const stored = plan?.append?.keep === true;
     const matches = path.match(message.topic);
     this.#acknowledge(token, matches, stored);
     path.fanOut.deliver(matches, message, stored);
-    published?.(message);
+    observer?.published(message);
   }
 
   batchDone(batch: StoredBatch): void {
+    const { path, observer } = this.#parts;
     this.#owner.ackRow(batch.token, batch.count);
-    this.#parts.path.deliverBatch(batch);
+    path.deliverBatch(batch);
+    if (observer?.isListening) for (const { message } of batch.steps()) observer.published(message);
   }
 
   /**

@@ -28,11 +28,18 @@ export interface PublishOwner {
   blockedChanged(): void;
 }
 
+/** Of the messages of one client that were taken. */
+export interface PublishObserver {
+  /** False: `published` would do nothing now. */
+  readonly isListening: boolean;
+  /** Called behind the fan-out. Its frame is valid during the call. */
+  published(message: Message): void;
+}
+
 export type PublishQueueParts = {
   readonly path: PublishPath;
   readonly inbox: Qos2Inbox;
-  /** Told of each message that was taken, after its fan-out. */
-  readonly published?: ((message: Message) => void) | undefined;
+  readonly observer?: PublishObserver | undefined;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
   readonly settings: Pick<BrokerSettings, "publishWaitMs" | "publishBytesMax" | "publishesMax">;

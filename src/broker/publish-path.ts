@@ -78,7 +78,8 @@ export class PublishPath implements WillPublisher {
   constructor(parts: PublishPathParts) {
     this.#parts = parts;
     const { store, clock, counters, publishWaitMs: waitMs } = parts;
-    this.fanOut = new FanOut({ clock, counters, mayGather: parts.peers === undefined });
+    const mayGather = parts.peers === undefined && parts.hooks === undefined;
+    this.fanOut = new FanOut({ clock, counters, mayGather });
     this.#unwanted = store.isShared ? new UnwantedCheck({ store, clock, waitMs }) : undefined;
   }
 

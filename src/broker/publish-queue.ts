@@ -127,10 +127,9 @@ export class PublishQueue implements StoreWaitOwner {
     return true;
   }
 
-  /** Nobody wants to be told of each message, and nothing waits for the store. */
+  /** Nothing waits for the store. */
   takesRuns(qos: Qos): boolean {
-    const { published, path, inbox } = this.#parts;
-    if (published !== undefined) return false;
+    const { path, inbox } = this.#parts;
     if (qos === 2 && (inbox.takeRun === undefined || path.isShared)) return false;
     return (qos < 2 && this.#steps.length === 0) || (path.takesBatches && !this.#isStuck());
   }

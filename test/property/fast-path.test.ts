@@ -3,6 +3,7 @@
 
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
+import type { Hooks } from "../../src/broker/index.ts";
 import { PlainPackets } from "../../src/mqtt/core/plain-packets.ts";
 import type { Packet, Properties, Qos } from "../../src/mqtt/index.ts";
 import { amount } from "../support/amount.ts";
@@ -60,6 +61,7 @@ const step = fc.record({
   acks: fc.boolean(),
   sent: fc.array(sent, { minLength: 1, maxLength: 5 }).map((parts) => parts.flat()),
 });
+const traffic = fc.array(step, { minLength: 1, maxLength: 8 });
 
 /** QoS 0 passes a full window, and whether an ack has made room just before is a matter of turns. */
 type HeardByOne = { unacked: string[]; acked: string[]; others: string[] };
@@ -82,8 +84,15 @@ function answering(clients: ReadonlyArray<RawMqtt | undefined>): (acks: boolean)
   };
 }
 
-async function play(steps: readonly Step[]): Promise<Heard> {
+async function play(steps: readonly Step[], hasHooks: boolean): Promise<Heard> {
+  const observed: string[] = [];
+  const hooks: Hooks = {
+    published: ({ clientId }, { payload, ...rest }) => {
+      observed.push(`${clientId} ${payload} ${JSON.stringify(rest)}`);
+    },
+  };
   const world = await BrokerWorld.start({
+    hooks: hasHooks ? [hooks] : [],
     sessions: { memoryQueueMax: 30 },
     settings: { storeQos0: false },
   });
@@ -129,7 +138,7 @@ async function play(steps: readonly Step[]): Promise<Heard> {
     publisher.say(...packets);
     await world.advance(200);
   }
-  const heard: Heard = {};
+  const heard: Heard = { observer: { unacked: [], acked: [], others: observed } };
   for (const [name, client] of Object.entries(clients)) {
     const told = client.take();
     const packets = client.packets.slice(-told.length);
@@ -178,12 +187,12 @@ test("random traffic is answered and delivered alike, in runs and one by one", {
 }, async () => {
   let runs = 0;
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { minLength: 1, maxLength: 8 }), async (steps) => {
+    fc.asyncProperty(traffic, fc.boolean(), async (steps, hasHooks) => {
       const counting = vi.spyOn(PlainPackets.prototype, "take");
-      const fast = await play(steps);
+      const fast = await play(steps, hasHooks);
       runs += counting.mock.results.filter(({ value }) => value > 0).length;
       counting.mockImplementation((_bytes, offset) => offset);
-      const slow = await play(steps);
+      const slow = await play(steps, hasHooks);
       counting.mockRestore();
       expect(withoutEnds(fast, slow)).toEqual(withoutEnds(slow, fast));
     }),

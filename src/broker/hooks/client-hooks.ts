@@ -5,7 +5,9 @@ import { reason } from "../../mqtt/index.ts";
 import type { Delivery, Session, SessionLink, SubscribeResult } from "../../session/index.ts";
 import type { Client, Rights } from "../access.ts";
 import type { PublishAnswers } from "../publish-answers.ts";
+import type { PublishObserver } from "../publish-parts.ts";
 import type { PublishPath } from "../publish-path.ts";
+import type { Message } from "../publish-plan.ts";
 import type { PublishQueue } from "../publish-queue.ts";
 import type { BrokerSettings } from "../settings.ts";
 import type { SubscribePath } from "../subscribe-path.ts";
@@ -69,7 +71,7 @@ export type Served = {
   readonly subscribes: SubscribePath;
 };
 
-export class ClientHooks {
+export class ClientHooks implements PublishObserver {
   readonly #parts: ClientHooksParts;
   #session: Session | undefined;
   #publishes: PublishGate | undefined;
@@ -123,7 +125,13 @@ export class ClientHooks {
     };
   }
 
-  readonly published: PublishGate["published"] = (message) => this.#publishes?.published(message);
+  get isListening(): boolean {
+    return this.#parts.hooks.has("published");
+  }
+
+  published(message: Message): void {
+    this.#publishes?.published(message);
+  }
 
   readonly subscribed = (granted: readonly SubscribeResult[]): void => {
     const { hooks, client } = this.#parts;

@@ -69,10 +69,14 @@ export class PublishGate {
     return isFull || this.#observed >= observedMax;
   }
 
+  /** Each publish has to come here by itself; else it may go straight to the queue, also in runs. */
+  get asks(): boolean {
+    return this.#waiting.length > 0 || this.#parts.hooks.has("authorizePublish");
+  }
+
   publish(inbound: InboundPublish, token: AckToken): void {
-    const { hooks, queue } = this.#parts;
-    if (!hooks.has("authorizePublish")) {
-      queue.publish(inbound, token);
+    if (!this.asks) {
+      this.#parts.queue.publish(inbound, token);
       return;
     }
     const frame = canonicalFrame(inbound);

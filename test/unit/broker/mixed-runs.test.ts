@@ -244,6 +244,10 @@ test("a durable session at QoS 0 gets a stored run by its cursor alone", async (
   await reader("clean", "t/#");
   const quiet = await world.connect("quiet", { properties: { sessionExpiryS: 100 } });
   quiet.subscribe("t/1", { qos: 0 });
+  // The cursor has passed them when their publisher hears of them.
+  const appendRun = world.store.appendRun.bind(world.store);
+  world.store.appendRun = (run, done) =>
+    appendRun(run, (...told) => void world.clock.schedule(10, () => done(...told)));
   const sent = await send(["t/1", "t/1", "t/1"]);
   expect(messagesOf(quiet)).toEqual(sent);
 });
