@@ -16,6 +16,7 @@ export {
   type FrameLayout,
   framePayload,
   frameProperties,
+  reopenFrame,
 } from "./codec/frame-layout.ts";
 export { type FrameSink, PacketFramer } from "./codec/framer.ts";
 export { ChunkPool, OutputBuffer } from "./codec/output.ts";

@@ -9,9 +9,8 @@ import {
   type AckToken,
   canonicalFrame,
   createFrame,
-  decodeContextDefault,
   type InboundPublish,
-  PublishReader,
+  reopenFrame,
   type StoredFrame,
 } from "../../mqtt/index.ts";
 import type { PublishQueue } from "../publish-queue.ts";
@@ -149,7 +148,9 @@ export class PublishGate {
     if (!this.#isEnded || publish.qos === 0) {
       if (!("refusal" in decided || this.#parts.isClosed(decided.value.topic))) {
         const changed = decided.value === publish ? frame : createFrame(decided.value);
-        this.#parts.queue.publish(reopened(changed, packetId), token);
+        const inbound = reopenFrame(changed.bytes, changed.version);
+        inbound.packetId = packetId;
+        this.#parts.queue.publish(inbound, token);
       } else if (!this.#parts.queue.ackRepeat({ qos: publish.qos, packetId }, token)) {
         const hasFailed = "refusal" in decided && decided.refusal === "failed";
         if (hasFailed) this.#parts.undecided(token, publish.topic);
@@ -167,22 +168,4 @@ export class PublishGate {
     this.#parts.queue.end();
     this.#parts.ended();
   }
-}
-
-/** Limits were kept when the packet came, or are not meant for the program. */
-const checkedBefore = {
-  userPropertiesMax: Number.POSITIVE_INFINITY,
-  topicLevelsMax: Number.POSITIVE_INFINITY,
-};
-
-/** As it would have come from the client. */
-function reopened(frame: StoredFrame, packetId: number): InboundPublish {
-  const { bytes, version } = frame;
-  let bodyStart = 1;
-  while (((bytes[bodyStart] as number) & 0x80) !== 0) bodyStart++;
-  bodyStart++;
-  const reader = new PublishReader({ ...decodeContextDefault, ...checkedBefore, version }, 0);
-  const publish = reader.read(bytes, 0, bodyStart, bytes.length);
-  publish.packetId = packetId;
-  return publish;
 }

@@ -6,7 +6,12 @@ import { decodeContextDefault } from "./decode-context.ts";
 import { encodePacket } from "./encode.ts";
 import { type MqttVersion, packetTypes, type Qos } from "./packets.ts";
 import type { Properties } from "./properties.ts";
-import { decodePropertiesAt, PublishReader, type StoredFrame } from "./publish-frame.ts";
+import {
+  decodePropertiesAt,
+  type InboundPublish,
+  PublishReader,
+  type StoredFrame,
+} from "./publish-frame.ts";
 
 /** Offsets count from the first byte of the frame; 0 where the part is absent. */
 export type FrameLayout = {
@@ -29,16 +34,25 @@ const storedContext = {
   userPropertiesMax: Number.POSITIVE_INFINITY,
   topicLevelsMax: Number.POSITIVE_INFINITY,
 };
+/** A new reader would cost more than its reading. They keep nothing but their last topic. */
+const readers = {
+  4: new PublishReader({ ...storedContext, version: 4 }, 0),
+  5: new PublishReader({ ...storedContext, version: 5 }, 0),
+};
 
 /**
  * The layout of a canonical frame. Validates it as if a client had sent it, but for the packet id
  * slot, which may be zero. @throws MQTT_PACKET_MALFORMED, MQTT_PROTOCOL_ERROR for damaged bytes.
  */
 export function describeFrame(frame: Buffer, version: MqttVersion): FrameLayout {
+  return reopenFrame(frame, version);
+}
+
+/** As it would have come from a client, with its id slot as it is. @throws as `describeFrame`. */
+export function reopenFrame(frame: Buffer, version: MqttVersion): InboundPublish {
   const bodyStart = bodyStartOf(frame);
   if ((frame[0] as number) >>> 4 !== packetTypes.publish) throw malformed("not a PUBLISH");
-  const reader = new PublishReader({ ...storedContext, version }, 0);
-  return reader.read(frame, 0, bodyStart, frame.length);
+  return readers[version].read(frame, 0, bodyStart, frame.length);
 }
 
 function bodyStartOf(frame: Buffer): number {

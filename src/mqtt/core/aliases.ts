@@ -59,6 +59,6 @@ export class OutboundAliases {
 
   /** The packet that sets the alias was written. */
   confirm(topic: string, use: AliasUse): void {
-    if (use.sendTopic) this.#uses?.set(topic, { alias: use.alias, sendTopic: false });
+    this.#uses?.set(topic, { alias: use.alias, sendTopic: false });
   }
 }

@@ -14,7 +14,7 @@ import { noProperties, type Properties } from "../codec/properties.ts";
 import type { StoredFrame } from "../codec/publish-frame.ts";
 import { type ReasonCode, reason } from "../codec/reasons.ts";
 import type { FrameRun, RunOptions } from "../codec/stored-run.ts";
-import { OutboundAliases } from "./aliases.ts";
+import { type AliasUse, OutboundAliases } from "./aliases.ts";
 
 export type SendOptions = {
   readonly qos: Qos;
@@ -157,25 +157,27 @@ export class PacketSender {
 
   /** Whether `sendPublish` would send it, now or later on this connection. */
   fitsPublish(stored: StoredFrame, options: Omit<SendOptions, "topic">): boolean {
-    const { version, maxPacketSize } = this.#limits;
-    return forwardSize(stored, { version, ...options }) <= maxPacketSize;
+    return forwardSize(stored, this.#formOf(options, undefined)) <= this.#limits.maxPacketSize;
   }
 
   sendPublish(stored: StoredFrame, options: SendOptions): SendResult {
     if (!this.#open) return "ended";
-    const { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS } = options;
-    const { version } = this.#limits;
-    const plain = { version, qos, dup, retain, packetId, subscriptionIds, remainingExpiryS };
-    if (!this.#aliases.enabled) return this.#write(stored, plain);
+    if (!this.#aliases.enabled) return this.#write(stored, this.#formOf(options, undefined));
     const topic = options.topic ?? describeFrame(stored.bytes, stored.version).topic;
     const topicAlias = this.#aliases.find(topic);
-    if (topicAlias === undefined) return this.#write(stored, plain);
-    if (this.#write(stored, { topicAlias, ...plain }) === "sent") {
-      this.#aliases.confirm(topic, topicAlias);
-      return "sent";
-    }
+    const result = this.#write(stored, this.#formOf(options, topicAlias));
+    if (topicAlias?.sendTopic !== true) return result;
     // Setting an alias adds three bytes, which may be what is too much.
-    return topicAlias.sendTopic ? this.#write(stored, plain) : "too_large";
+    if (result !== "sent") return this.#write(stored, this.#formOf(options, undefined));
+    this.#aliases.confirm(topic, topicAlias);
+    return result;
+  }
+
+  // Spelled out: a spread for every message shows in profiles.
+  #formOf(options: SendOptions, topicAlias: AliasUse | undefined): ForwardOptions {
+    const { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS } = options;
+    const { version } = this.#limits;
+    return { version, qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topicAlias };
   }
 
   #write(stored: StoredFrame, options: ForwardOptions): SendResult {
