@@ -2,31 +2,43 @@
 // thousands in one turn, and those that stay would wait for all of them
 // (docs/decisions/126-departures.md).
 //
-// Keeps: each end is served once, in the order they came. A connection waits here once at most. Like
-// the loop, the line is one for the process.
+// Keeps: each end is served once, in the order they came. A connection waits in a line once at most.
+// Like the loop, each line is one for the process.
 
+import { systemClock } from "./clock.ts";
 import { Queue } from "./queue.ts";
 
 /** Some milliseconds; and more than come in a turn, so that the line gets shorter. */
 export const departuresPerTurnMax = 32;
+/** Fewer where they are dear: a session gives up each of its filters, and may have a thousand. */
+export const departuresMsMax = 5;
 
-const waiting = new Queue<() => void>();
-let servedCount = 0;
+/** Calls `end`, which tells a connection's handlers, at once, unless this turn has had its share. */
+export const depart = createLine();
+/** The same for closing a bare handle, which is done only later in the turn, and departs then. */
+export const closeInTurn = createLine();
 
-/** Calls `end` at once, unless this turn has had its share. */
-export function depart(end: () => void): void {
-  waiting.push(end);
-  serve();
-}
-
-function serve(): void {
-  while (waiting.size > 0 && servedCount < departuresPerTurnMax) {
-    if (servedCount++ === 0) setImmediate(beginTurn);
-    waiting.shift()?.();
-  }
-}
-
-function beginTurn(): void {
-  servedCount = 0;
-  serve();
+function createLine(): (end: () => void) => void {
+  const waiting = new Queue<() => void>();
+  let servedCount = 0;
+  let untilMs = 0;
+  const serve = (): void => {
+    while (waiting.size > 0 && servedCount < departuresPerTurnMax) {
+      const nowMs = systemClock.elapsedMs();
+      if (servedCount > 0 && nowMs >= untilMs) return;
+      if (servedCount++ === 0) {
+        untilMs = nowMs + departuresMsMax;
+        setImmediate(beginTurn);
+      }
+      waiting.shift()?.();
+    }
+  };
+  const beginTurn = (): void => {
+    servedCount = 0;
+    serve();
+  };
+  return (end) => {
+    waiting.push(end);
+    serve();
+  };
 }

@@ -15,7 +15,7 @@ import {
   networkErrors,
 } from "./network.ts";
 import { type Accept, isReset } from "./node-connection.ts";
-import { depart } from "./node-departures.ts";
+import { closeInTurn, depart } from "./node-departures.ts";
 
 /** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
 type Request = { oncomplete: (errno: number) => void; bytes?: Uint8Array };
@@ -219,7 +219,7 @@ class HandleConnection implements ByteConnection {
 
   /** Apart from `#read`: what a closure holds is allocated for every read. */
   #depart(errno: number): void {
-    depart(() => this.#readsEnded(errno));
+    closeInTurn(() => this.#readsEnded(errno));
   }
 
   #readsEnded(errno: number): void {
@@ -260,7 +260,7 @@ class HandleConnection implements ByteConnection {
     if (this.#state === "closed") return;
     this.#state = "closed";
     this.#held = undefined;
-    this.#handle.close(() => this.#handlers?.onClose(error));
+    this.#handle.close(() => depart(() => this.#handlers?.onClose(error)));
   }
 }
 

@@ -152,7 +152,8 @@ export class Reading {
     }
     this.#isHeld = isHeld;
     const mayClose = this.#close !== undefined && this.#isAllRead();
-    if ((mayRead && hasUnread) || mayClose) this.#planTurn();
+    // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
+    if ((mayRead && hasUnread) || mayClose || this.isSpent) this.#planTurn();
     const isPaused = !mayRead || hasUnread;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
@@ -218,6 +219,8 @@ export class Reading {
 
 /** A few milliseconds, as for connections that are cut. */
 export const disconnectsPerTurnMax = 32;
+/** Fewer where their sessions have many filters to give up. */
+export const disconnectsMsMax = 5;
 
 /**
  * DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few
@@ -227,6 +230,7 @@ export class DisconnectLine {
   readonly #clock: Clock;
   readonly #waiting = new Map<string, () => void>();
   #servedCount = 0;
+  #untilMs = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -248,7 +252,12 @@ export class DisconnectLine {
 
   #takeRoom(): boolean {
     if (this.#servedCount === disconnectsPerTurnMax) return false;
-    if (this.#servedCount++ === 0) this.#clock.soon(this.#beginTurn);
+    const nowMs = this.#clock.elapsedMs();
+    if (this.#servedCount > 0 && nowMs >= this.#untilMs) return false;
+    if (this.#servedCount++ === 0) {
+      this.#untilMs = nowMs + disconnectsMsMax;
+      this.#clock.soon(this.#beginTurn);
+    }
     return true;
   }
 

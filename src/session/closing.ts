@@ -54,8 +54,10 @@ export class Closing {
     if (expiryS === 0) {
       await this.commit(session);
       const { clientId, epoch } = session;
-      const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
-      if (stored !== undefined) await this.remove(stored, isLost);
+      await this.#options.context.largeSessions.run(clientId, async () => {
+        const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
+        if (stored !== undefined) await this.remove(stored, isLost);
+      });
       return;
     }
     await this.#closeWith(session, expiryS, isLost ? session.will : undefined);

@@ -8,6 +8,7 @@ import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
+import type { LargeSessions } from "./large-sessions.ts";
 import type { RetainedStore } from "./retained.ts";
 import type { SessionCounters, SessionSettings } from "./settings.ts";
 
@@ -25,6 +26,7 @@ export type SessionContext = {
   readonly groups: Groups;
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
+  readonly largeSessions: LargeSessions;
   /** One per state shard. */
   checkpointer(shard: MapShard): Checkpointer;
 };

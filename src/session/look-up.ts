@@ -2,8 +2,8 @@
 //
 // At a node by itself the table has every durable session, and knows which of them have left no more
 // than their few fixed rows: of most clients nothing is read, or those rows by their keys. Filters are
-// always read by their keys. It is believed until damage shows; from then on, and on a cluster, all
-// rows are listed (docs/decisions/057-connections.md).
+// read by their keys, unless they are many and not in memory. It is believed until damage shows; from
+// then on, and on a cluster, all rows are listed (docs/decisions/057-connections.md).
 
 import type { ShardNumber } from "../store/index.ts";
 import { ClaimSurvey } from "./claim-survey.ts";

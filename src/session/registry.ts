@@ -35,6 +35,7 @@ import { readLeftStates } from "./inspect/left-states.ts";
 import { SessionTable } from "./inspect/table.ts";
 import { KeptWills } from "./kept-wills.ts";
 import { duePrefix, livePrefix } from "./keys.ts";
+import { LargeSessions } from "./large-sessions.ts";
 import { LeftWills } from "./left-wills.ts";
 import { SessionLookUp } from "./look-up.ts";
 import { MemorySession } from "./memory.ts";
@@ -144,6 +145,7 @@ export class SessionRegistry implements Sessions {
       counters: this.counters,
       table: this.#table,
       memoryQueues: new MemoryQueues(settings),
+      largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       checkpointer: (shard) => this.#checkpointer(shard),
       get groups(): Groups {
         return groups;
@@ -243,17 +245,14 @@ export class SessionRegistry implements Sessions {
     const { stateShards } = this.#context.store;
     const across = this.#across;
     if (across === undefined) {
-      await Promise.all([this.#rows.load(), ...stateShards.map((one) => this.#loadShard(one))]);
+      const loadShard = (one: MapShard) => [this.#loadDurable(one), this.#leftWills.load(one)];
+      await Promise.all([this.#rows.load(), ...stateShards.flatMap(loadShard)]);
     } else {
       await this.#rows.load();
       await Promise.all(stateShards.map((one) => across.follow(one)));
     }
     await this.#groups.load();
     await this.#wills.load();
-  }
-
-  async #loadShard(shard: MapShard): Promise<void> {
-    await Promise.all([this.#loadDurable(shard), this.#leftWills.load(shard)]);
   }
 
   /** Every durable session has exactly one key under one of the two. */
@@ -332,12 +331,12 @@ export class SessionRegistry implements Sessions {
 
   async #connect(request: ConnectRequest, link: SessionLink): Promise<ConnectOutcome> {
     if (this.#closed) throw sessionErrors.closed();
-    if (this.#across !== undefined) {
-      return this.#across.connect(request, (cleared) => this.#admit(request, link, cleared));
-    }
     const { clientId } = request;
+    const admit = (cleared: Cleared) =>
+      this.#context.largeSessions.run(clientId, () => this.#admit(request, link, cleared));
+    if (this.#across !== undefined) return this.#across.connect(request, admit);
     if (this.#leftWills.has(clientId)) await this.#leftWills.fire(clientId);
-    const outcome = await this.#admit(request, link, alone);
+    const outcome = await admit(alone);
     const session = this.#active.get(clientId);
     if (isInMemoryWithWill(session)) await this.#keptWills.keep(session, alone);
     return outcome;
@@ -348,6 +347,7 @@ export class SessionRegistry implements Sessions {
     link: SessionLink,
     cleared: Cleared,
   ): Promise<ConnectOutcome> {
+    if (this.#closed) throw sessionErrors.closed();
     const { clientId } = request;
     const active = this.#active.get(clientId);
     if (active !== undefined) this.#checkUser(request, active.user);
@@ -562,6 +562,10 @@ export class SessionRegistry implements Sessions {
   };
 
   // -------------------------------------------------------------- parts
+
+  #filterCountOf(id: string): number {
+    return this.#active.get(id)?.subscriptionCount ?? this.#table.get(id)?.filterCount ?? 0;
+  }
 
   #checkpointer(shard: MapShard): Checkpointer {
     const known = this.#checkpointers.get(shard);

@@ -82,6 +82,8 @@ export type StoredSession = {
 /** Of the deletes of one write of a removal: an entry of the log has room for a will beside them. */
 const deletesMax = 900;
 const deletesBytesMax = 512 * 1024;
+/** More filters are listed where the disk has to be asked: each read by key is a job for a thread. */
+const singleReadsMax = 32;
 
 /** What has changed of an attached session. */
 export type ChangedState = {
@@ -148,7 +150,11 @@ export async function readKnownSession(
     known.bare === undefined
       ? listAll(shard, keys.prefix)
       : getAll(shard, [keys.claim, keys.cursor, keys.ids, ...known.bare.map((row) => keys[row])]);
-  const subs = getAll(shard, known.filters.map((filter) => keys.sub(filter)).sort());
+  const subKeys = known.filters.map((filter) => keys.sub(filter)).sort();
+  const subs =
+    subKeys.length <= singleReadsMax
+      ? getAll(shard, subKeys)
+      : (shard.peek?.(subKeys) ?? listAll(shard, keys.subPrefix));
   if (Array.isArray(own) && Array.isArray(subs)) return sessionIn(keys, own, subs);
   const [entries, subEntries] = await Promise.all([own, subs]);
   return sessionIn(keys, entries, subEntries);

@@ -194,10 +194,10 @@ export class SessionTimers {
   }
 
   async #settle(shard: MapShard, entry: MapEntry): Promise<boolean> {
-    const { turnstile, context } = this.#options;
+    const { context } = this.#options;
     try {
       const { clientId } = decodeDue(entry.value);
-      await turnstile.run(clientId, () => this.#settleClient(shard, clientId, entry));
+      await this.#inTurn(clientId, () => this.#settleClient(shard, clientId, entry));
       return true;
     } catch (error) {
       // Somebody else was faster: its client with another node, or whoever leads the shard now.
@@ -209,6 +209,11 @@ export class SessionTimers {
       context.counters.recordsCorrupt++;
       return this.#drop(shard, entry.key);
     }
+  }
+
+  #inTurn(clientId: string, task: () => Promise<void>): Promise<void> {
+    const { turnstile, context } = this.#options;
+    return turnstile.run(clientId, () => context.largeSessions.run(clientId, task));
   }
 
   async #drop(shard: MapShard, key: string): Promise<boolean> {
@@ -304,8 +309,8 @@ export class SessionTimers {
   }
 
   #settleLiveNow(shard: MapShard, { clientId, liveUs }: Lost, lostUs: number): Promise<void> {
-    const { turnstile, closing, isConnected } = this.#options;
-    return turnstile.run(clientId, async () => {
+    const { closing, isConnected } = this.#options;
+    return this.#inTurn(clientId, async () => {
       if (this.#stopped || isConnected(clientId)) return;
       const stored = await readStoredSession(shard, clientId);
       if (stored === undefined) return;

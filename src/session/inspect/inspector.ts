@@ -491,11 +491,13 @@ export class Inspector implements SessionInspector {
     clientId: string,
     task: (stored: StoredSession) => Promise<T>,
   ): Promise<T | CameBack | undefined> {
-    const { turnstile, attached } = this.#parts;
+    const { turnstile, attached, context } = this.#parts;
     return turnstile.run(clientId, async () => {
       if (attached(clientId) !== undefined) return cameBack;
-      const stored = await this.#read(clientId);
-      return stored === undefined || stored.claim.removing ? undefined : task(stored);
+      return context.largeSessions.run(clientId, async () => {
+        const stored = await this.#read(clientId);
+        return stored === undefined || stored.claim.removing ? undefined : task(stored);
+      });
     });
   }
 

@@ -24,6 +24,8 @@ export type FollowedRow = {
 
 export class SessionTable {
   readonly #columns: SessionColumns;
+  /** The last one found: each filter of a session asks again, and a level may be 1 KiB. */
+  readonly #found = { level: "", row: noRow, deletedCount: -1 };
 
   constructor(interest: CountedFilters) {
     this.#columns = new SessionColumns(interest);
@@ -215,7 +217,15 @@ export class SessionTable {
   }
 
   #rowAt(level: string): number {
-    return this.#columns.levels.find(level);
+    const { levels, deletedCount } = this.#columns;
+    const found = this.#found;
+    if (found.deletedCount === deletedCount && found.level === level) return found.row;
+    const row = levels.find(level);
+    if (row === noRow) return row;
+    found.level = level;
+    found.row = row;
+    found.deletedCount = deletedCount;
+    return row;
   }
 
   #rowsWhere(isWanted: (row: number) => boolean): number[] {

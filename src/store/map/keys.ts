@@ -9,6 +9,8 @@ import { storeErrors } from "../errors.ts";
 export const mapKeyBytesMax = 65_536 + 256;
 
 const utf8BytesMax = 3;
+/** Of a key that is encoded faster unit by unit. */
+const shortUnitsMax = 256;
 const slash = 0x2f;
 const separator = "\0";
 /** Replaced in two thirds of the time of `replaceAll`. */
@@ -20,6 +22,7 @@ const afterSeparator = "\x01";
 const escapes = new Map(
   [...Buffer.from("%/+#\0")].map((unit) => [unit, `%${unit.toString(16).padStart(2, "0")}`]),
 );
+const unescapes = new Map([...escapes].map(([unit, text]) => [text, String.fromCharCode(unit)]));
 
 /** Foreign text as one level without "/", U+0000 or wildcards; "%" marks what was replaced. */
 export function escapeLevel(text: string): string {
@@ -36,9 +39,15 @@ export function escapeLevel(text: string): string {
 }
 
 export function unescapeLevel(level: string): string {
-  return level.replace(/%([0-9a-f]{2})/g, (_, hex: string) =>
-    String.fromCharCode(Number.parseInt(hex, 16)),
-  );
+  let text = "";
+  let from = 0;
+  for (let at = level.indexOf("%"); at !== -1; at = level.indexOf("%", at + 1)) {
+    const character = unescapes.get(level.slice(at, at + 3));
+    if (character === undefined) continue;
+    text += level.slice(from, at) + character;
+    from = at + 3;
+  }
+  return text + level.slice(from);
 }
 
 /** Why a key cannot be written; undefined when it can. */
@@ -58,13 +67,18 @@ export function encodeMapKey(key: string): Buffer {
 
 /** In `bytes`, which has as many as the key has units, unless it needs more. */
 export function encodeMapKeyIn(key: string, bytes: Buffer): Buffer {
+  if (key.length > shortUnitsMax) return encodeAnyKey(key);
   // Most are short ASCII, for which a call out of JavaScript costs more than the loop.
   for (let at = 0; at < key.length; at++) {
     const unit = key.charCodeAt(at);
-    if (unit >= 0x80) return Buffer.from(key.replaceAll("/", separator), "utf8");
+    if (unit >= 0x80) return encodeAnyKey(key);
     bytes[at] = unit === slash ? 0 : unit;
   }
   return bytes;
+}
+
+function encodeAnyKey(key: string): Buffer {
+  return Buffer.from(key.replaceAll("/", separator), "utf8");
 }
 
 export function decodeMapKey(stored: Buffer | string): string {

@@ -51,6 +51,8 @@ export class RowCache {
   }
 
   get(key: string): Version | undefined {
+    // No page has it, and its hash would cost more than all else.
+    if (key.length > smallBytesMax) return this.#large.get(key);
     const hash = hash32(key) | 0;
     return this.#pages[this.#pageOf(hash)]?.get(key, hash) ?? this.#large.get(key);
   }
@@ -58,7 +60,7 @@ export class RowCache {
   /** A key that was deleted is seldom asked for again: what has ended costs no memory. */
   set(key: string, version: Version): void {
     const { timeUs, value } = version;
-    const hash = hash32(key) | 0;
+    const hash = key.length > smallBytesMax ? 0 : hash32(key) | 0;
     const at = this.#pageOf(hash);
     this.#pages[at]?.delete(key, hash);
     this.#large.delete(key);

@@ -2,9 +2,9 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import net from "node:net";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { afterEach, expect, test, vi } from "vitest";
-import type { ByteConnection } from "../../../src/base/index.ts";
-import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
+import { afterEach, expect, onTestFinished, test, vi } from "vitest";
+import { type ByteConnection, systemClock } from "../../../src/base/index.ts";
+import { departuresMsMax, departuresPerTurnMax } from "../../../src/base/node-departures.ts";
 import { acceptHandles } from "../../../src/base/node-handles.ts";
 
 let server: net.Server;
@@ -224,4 +224,19 @@ test("a crowd that is cut off leaves over several turns, each once and behind it
     before = count;
   }
   for (const { heard } of crowd) expect([heard.text, heard.closes]).toEqual(["last", [undefined]]);
+});
+
+test("a turn tells of fewer ends where their handlers take long", async () => {
+  await listening();
+  const crowd: Array<Awaited<ReturnType<typeof dial>>> = [];
+  while (crowd.length < departuresPerTurnMax) crowd.push(await dial());
+  const endCount = () => crowd.filter(({ heard }) => heard.closes.length > 0).length;
+  const clock = vi.spyOn(systemClock, "elapsedMs");
+  clock.mockImplementation(() => endCount() * departuresMsMax);
+  onTestFinished(() => clock.mockRestore());
+  for (const { client } of crowd) client.destroy();
+  for (let before = 0; before < crowd.length; before = endCount()) {
+    await nextTurn();
+    expect(endCount() - before).toBeLessThanOrEqual(2);
+  }
 });

@@ -1,8 +1,12 @@
 // A crowd that says DISCONNECT in one turn leaves in many, and what each has said of its will holds.
 
-import { expect, test } from "vitest";
-import { settle } from "../../../src/base/sim-clock.ts";
-import { disconnectsPerTurnMax } from "../../../src/broker/reading.ts";
+import { expect, test, vi } from "vitest";
+import { SimClock, settle } from "../../../src/base/sim-clock.ts";
+import {
+  DisconnectLine,
+  disconnectsMsMax,
+  disconnectsPerTurnMax,
+} from "../../../src/broker/reading.ts";
 import { encodePacket, type Properties } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { connecting, publishing } from "../../support/raw-mqtt.ts";
@@ -49,6 +53,32 @@ test("DISCONNECTs that come together are served a few in each turn, and no will 
   expect(await nextTurn).toBe(2 * disconnectsPerTurnMax);
   expect([counters.disconnects, world.broker.counts().connections]).toEqual([crowdCount, 0]);
   expect(world.broker.sessions).toHaveProperty("counters.willsPublished", 0);
+});
+
+test("a turn serves fewer DISCONNECTs where each takes long", async () => {
+  const clock = new SimClock();
+  const line = new DisconnectLine(clock);
+  let readCount = 0;
+  vi.spyOn(clock, "elapsedMs").mockImplementation(() => (readCount * disconnectsMsMax) / 2);
+  for (const clientId of "abcdef") if (!line.join(clientId, () => readCount++)) readCount++;
+  expect(readCount).toBe(2);
+  const nextTurn = new Promise((tell) => clock.soon(() => tell(readCount)));
+  await clock.advance(1);
+  expect([await nextTurn, readCount]).toEqual([4, 6]);
+});
+
+test("a DISCONNECT long behind a large SUBSCRIBE is served in the turn that has room for it", async () => {
+  const world = await BrokerWorld.start();
+  const client = connect(world, "c");
+  await world.advance(500);
+  const filters = Array.from({ length: 300 }, (_, at) => ({
+    filter: `${at}`,
+    options: subscribed,
+  }));
+  client.onData(encodePacket({ type: "subscribe", packetId: 1, properties: {}, filters }, 5));
+  await world.advance(500);
+  client.onData(disconnect);
+  expect(world.broker.counters.disconnects).toBe(1);
 });
 
 test("a client that is back before its DISCONNECT had its turn takes nothing over", async () => {

@@ -54,6 +54,17 @@ test("a session that left with nothing under way is read by its keys, with all i
   expect(s.take().at(-1)).toMatch(/ a m$/);
 });
 
+test("many filters that are not in memory are listed, not read one by one", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  for (let at = 0; at < 40; at++) await s.subscribe(`f/${at}`);
+  await s.disconnect();
+  const reads = noteReads(world);
+  await s.connect();
+  expect(reads.keys.filter((key) => key.startsWith("sub/"))).toEqual([]);
+  expect(s.session?.subscriptionCount).toBe(40);
+});
+
 test("a session that left with a message in flight is listed, though it was bare before", async () => {
   const world = await World.start();
   const s = await world.client("s").connect();

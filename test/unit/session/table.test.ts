@@ -22,6 +22,14 @@ test("an entry that is kept neither shows nor changes the session that has got i
   expect(kept?.state?.dropped).toBe(3);
 });
 
+test("a session that was just looked up is not found in the one that has got its row", () => {
+  const table = createTable();
+  table.load("a", "ann", undefined);
+  table.removed("a");
+  table.load("b", "bob", undefined);
+  expect(table.get("a")).toBeUndefined();
+});
+
 test("a session inherits nothing from the one that had its row", () => {
   const table = createTable();
   const elsewhere = { node: 2, start: "s" };

@@ -1,6 +1,7 @@
 import { describe, expect, test, vi } from "vitest";
 import { MemoryCursor } from "../../../src/kv/memory-cursor.ts";
 import {
+  encodeMapKey,
   escapeLevel,
   mapKeyBytesMax,
   mapKeyError,
@@ -29,6 +30,11 @@ describe("keys", () => {
       expect(level).not.toMatch(/[/+#\0]/);
       expect(unescapeLevel(level)).toBe(text);
     }
+  });
+
+  test.each(["x", "ü"])("a long key of %s is encoded as a short one is", (unit) => {
+    const level = unit.repeat(1024);
+    expect(encodeMapKey(`a/${level}/b`).toString()).toBe(`a\0${level}\0b`);
   });
 
   test("a key of 64 KiB and a prefix is taken, a longer one or one with U+0000 is not", () => {

@@ -17,7 +17,8 @@ test.each([1, 2, 3])("a row is its last version or unknown, in bounded memory: s
   const cache = new RowCache(counters, small);
   const model = new Map<string, Version>();
   // The low bytes of "a" and "š" are the same.
-  const anyKey = () => `${["", "a", "é", "š"][random.below(4)]}${random.below(10 ** seed)}`;
+  const starts = ["", "a", "é", "š", "a".repeat(511)];
+  const anyKey = () => `${random.pick(starts)}${random.below(10 ** seed)}`;
   for (let step = 0; step < 5000; step++) {
     const [key, other] = [anyKey(), anyKey()];
     const sizeBytes = random.chance(0.1) ? random.between(500, 520) : random.below(60);
