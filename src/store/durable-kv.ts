@@ -21,6 +21,7 @@ import type {
   KvTextRange,
 } from "../kv/index.ts";
 import { storeErrors } from "./errors.ts";
+import { WriteBack } from "./write-back.ts";
 
 /** First and longest wait between attempts. */
 const retryDelayMsMin = 100;
@@ -38,7 +39,12 @@ export class DurableKv {
   readonly path: string;
   readonly #parts: DurableKvParts;
   readonly #options: KvOptions;
+  readonly #writeBack: WriteBack;
   #kv: Kv;
+  /** A sync that nobody has asked for. */
+  #earlySync: Promise<void> | undefined;
+  /** Of one of those. The system tells it only once: the next sync would seem to succeed. */
+  #syncFailure: CodedError | undefined;
   /** What the last sync proved, for the next opening. */
   #proof: Uint8Array | undefined;
   /** Set for good when the store turned out to be damaged. */
@@ -54,6 +60,7 @@ export class DurableKv {
     this.#options = options;
     this.#parts = parts;
     this.#proof = options.proof;
+    this.#writeBack = new WriteBack(parts.clock, path, () => this.#syncEarly());
   }
 
   static async open(path: string, options: KvOptions, parts: DurableKvParts): Promise<DurableKv> {
@@ -132,6 +139,9 @@ export class DurableKv {
         const batch = this.#kv.batch();
         fill(batch);
         await batch.write(options);
+        if (options.sync !== true && this.#closing === undefined) {
+          this.#writeBack.wrote(batch.sizeBytes);
+        }
         return;
       } catch (error) {
         // Anything else is a fault of `fill`, which no reopening mends.
@@ -147,17 +157,37 @@ export class DurableKv {
    * KV_DISK_FULL when it may be tried again, KV_CORRUPT, STORE_CLOSED.
    */
   async sync(): Promise<Uint8Array> {
+    this.#writeBack.reset();
     await this.#usable();
     if (this.#closing !== undefined) throw storeErrors.closed();
+    let proof: Uint8Array;
     try {
-      this.#proof = await this.#kv.sync();
-      return this.#proof;
+      proof = await this.#kv.sync();
     } catch (error) {
       if (this.#closing !== undefined) throw storeErrors.closed();
       this.#failed(toError(error), retryDelayMsMin);
       if (isCodedError(error, "KV_DISK_FULL")) throw error;
-      throw storeErrors.syncFailed({ slab: this.path, reason: toError(error).message }, error);
+      throw this.#syncFailed(error);
     }
+    if (this.#earlySync !== undefined) await this.#earlySync;
+    if (this.#syncFailure !== undefined) throw this.#syncFailure;
+    this.#proof = proof;
+    return proof;
+  }
+
+  #syncEarly(): void {
+    if (this.#earlySync !== undefined || this.#reopening !== undefined) return;
+    const ended = (error?: unknown): void => {
+      this.#earlySync = undefined;
+      // The store takes nothing more then: the next write or sync opens it again.
+      const mayPass = isCodedError(error, "KV_DISK_FULL") || isCodedError(error, "KV_CLOSED");
+      if (error !== undefined && !mayPass) this.#syncFailure ??= this.#syncFailed(error);
+    };
+    this.#earlySync = this.#kv.sync().then(() => ended(), ended);
+  }
+
+  #syncFailed(cause: unknown): CodedError {
+    return storeErrors.syncFailed({ slab: this.path, reason: toError(cause).message }, cause);
   }
 
   /** Rewrites what is stored as tables in order: deleted rows give their room back. */
@@ -173,6 +203,7 @@ export class DurableKv {
   }
 
   async #close(): Promise<void> {
+    this.#writeBack.reset();
     this.#endPause?.();
     await this.#reopening;
     await this.#kv.close();
