@@ -31,6 +31,7 @@ const sessionAway = ["connect", "-c", "0", "-S", "1", "-f", "+/x"];
 const scenarios = [
   { name: "qos0", args: ["pubsub", "-q", "0", ...four], bytesMax: 120 },
   { name: "qos1", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
+  { name: "embedded", broker: "embedded", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
   { name: "fanout", args: fanout, fan: 100, bytesMax: 200 },
   { name: "fanout-stored", before: sessionAway, args: fanout, fan: 100, bytesMax: 200 },
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
@@ -92,7 +93,7 @@ function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
 async function measure(scenario) {
   const { name, before, args, next, countFlag = "-n", fan = 1 } = scenario;
   const trace = new HeapTrace();
-  const broker = await startBroker(brokerOf("flagstone"), {
+  const broker = await startBroker(brokerOf(scenario.broker ?? "flagstone"), {
     dir: values.dir,
     nodeArgs: ["--trace-gc"],
     onOutput: (text) => trace.take(text),

@@ -8,6 +8,7 @@
 // - `nats`: Debian's nats-server with JetStream on disk and room for 20,000 unacked messages;
 // - `aedes`: in memory; `aedes-level`: with aedes-persistence-level, which writes to LevelDB;
 //   `aedes-flagstone`: with `flagstone/aedes`, which syncs before its acks.
+// `embedded` is this checkout's build inside a program.
 // `relay` is no broker but a floor, for the scenario `paced` alone (bare-relay.mjs).
 
 import { spawn } from "node:child_process";
@@ -22,7 +23,8 @@ const launcher = fileURLToPath(new URL("../../dist/cli/main.js", import.meta.url
 const programs = { mosquitto: "/usr/sbin/mosquitto", nats: "/usr/sbin/nats-server" };
 const aedesProgram = fileURLToPath(new URL("aedes-broker.mjs", import.meta.url));
 const relayProgram = fileURLToPath(new URL("bare-relay.mjs", import.meta.url));
-const nodePeers = ["aedes", "aedes-level", "aedes-flagstone", "relay"];
+const embeddedProgram = fileURLToPath(new URL("embedded-broker.mjs", import.meta.url));
+const nodePeers = ["aedes", "aedes-level", "aedes-flagstone", "embedded", "relay"];
 
 /** Names that `--brokers` takes. */
 export const brokerNames = ["flagstone", ...Object.keys(programs), ...nodePeers];
@@ -52,7 +54,7 @@ export async function startBroker(
   const metricsPort = broker.launcher === undefined ? undefined : await freePort();
   const command =
     broker.launcher === undefined
-      ? await peerCommand(broker.name, data, port)
+      ? await peerCommand(broker.name, data, port, nodeArgs)
       : flagstoneCommand(broker.launcher, { data, port, metricsPort, profileDir, extra, nodeArgs });
   const [program, ...args] = pinned(core, command);
   const env = { ...process.env, UV_THREADPOOL_SIZE: process.env.UV_THREADPOOL_SIZE ?? "8" };
@@ -101,9 +103,10 @@ function flagstoneCommand(main, { data, port, metricsPort, profileDir, extra, no
   return [process.execPath, ...nodeArgs, ...profiling, main, "start", ...listen, ...settings];
 }
 
-async function peerCommand(name, data, port) {
+async function peerCommand(name, data, port, nodeArgs) {
   if (name === "mosquitto") return mosquittoCommand(data, port);
   if (name === "nats") return natsCommand(data, port);
+  if (name === "embedded") return [process.execPath, ...nodeArgs, embeddedProgram, `${port}`, data];
   if (name === "relay") return [process.execPath, relayProgram, String(port), join(data, "log")];
   const [, kind] = name.split("-");
   const place = kind === undefined ? [] : [kind, join(data, kind)];

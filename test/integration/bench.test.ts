@@ -52,14 +52,14 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
 });
 
 test("no object is made for a plain message", { timeout: 300_000 }, async () => {
-  const args = ["--messages", "200000", "--only", "qos0,qos1,fanout,fanout-stored"];
-  const { code, lines } = await bench("allocations", args);
-  expect(lines.map(({ scenario }) => scenario)).toEqual([
-    "qos0",
-    "qos1",
-    "fanout",
-    "fanout-stored",
+  const names = ["qos0", "qos1", "embedded", "fanout", "fanout-stored"];
+  const { code, lines } = await bench("allocations", [
+    "--messages",
+    "200000",
+    "--only",
+    `${names}`,
   ]);
+  expect(lines.map(({ scenario }) => scenario)).toEqual(names);
   expect(code, JSON.stringify(lines)).toBe(0);
 });
 
