@@ -176,8 +176,9 @@ export class Broker implements ConnectionOwner {
     const runs = new RunReader();
     const total = new OutboundTotal(settings.outboundTotalBytesMax, { clock, counters, log });
     const pool = createChunkPool();
-    const turn = new WriteTurn({ clock, pool, total, counters }, () => peers?.flush());
+    const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));
     const sessions = this.sessions;
+    const caughtUp = () => (store.catchUpTtvs ?? 0) + sessions.counters.memoryQueueTaken;
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
       logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });
@@ -206,7 +207,7 @@ export class Broker implements ConnectionOwner {
       counters,
       log,
       turn,
-      portions: new Portions(clock, counters, () => store.catchUpTtvs ?? 0),
+      portions: new Portions(clock, counters, caughtUp),
       disconnects: new DisconnectLine(clock),
       runs,
       path,

@@ -43,7 +43,8 @@ export function createBrokerCounters() {
     qos0Unstored: "QoS 0 PUBLISHes not stored or not retained because the store took none",
     qos0Shed: "QoS 0 PUBLISHes dropped because the broker was overloaded",
     ratePauses: "times that a client was not read because it, its address or all were too fast",
-    portionsCut: "reads of a client that were cut short because readers were catching up",
+    portionsCut:
+      "reads of a client that were cut short or put off because readers were catching up",
     readPauses: "times that reading of a client was paused until the broker had caught up",
     broadcastsGathered: "messages for very many clients that left together with earlier ones",
     deliveriesQos0: "messages sent at QoS 0",

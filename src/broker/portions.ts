@@ -1,21 +1,25 @@
-// How much of one client is read at a time (docs/decisions/052-portions.md).
+// How much of its clients a turn of the event loop reads (docs/decisions/052-portions.md).
 //
-// Catch-up outranks reading from publishers. A reader gets one window a turn of the event loop at best,
-// and publishers, read to the end, bring many: one that has fallen behind would stay there. So while
-// readers catch up, all clients that have much to say share one small portion a turn.
+// Catch-up outranks reading from publishers. A reader gets one window a turn at best, and publishers,
+// read to the end, bring many: one that has fallen behind would stay there, or be ended where its queue
+// is in memory. So while readers catch up, a turn reads a fraction of a window, and who has more to say
+// stands in line.
 //
 // Keeps: nobody waits for a reader. Turns only become shorter, and only behind a reader's progress: one
-// that takes nothing costs nothing.
+// that takes nothing costs nothing. The line is served in order, and has a client once at most.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, Queue } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 
 /** One read of a TCP socket; a message of WebSocket may have megabytes. */
 const portionBytesMax = 64 * 1024;
 /** The acks of a window of 1,000 are never cut. */
-const portionBytesMin = 4 * 1024;
-/** Of small messages a quarter of such a window. */
+export const portionBytesMin = 4 * 1024;
+/** Among those in line; of small messages about a turn's. */
 const sharedBytes = 32 * 1024;
+/** A quarter of a reader's window, in messages and bytes. */
+export const turnMessagesMax = 256;
+const turnBytesMax = 256 * 1024;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
 
@@ -23,11 +27,13 @@ export class Portions {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
+  readonly #line = new Queue<() => void>();
   #seenProgress = 0;
   #turnsLeft = 0;
-  /** Of this turn; they say what each gets in the next. */
-  #largeReads = 0;
-  #shareBytes = sharedBytes;
+  #isTurnPlanned = false;
+  /** Read in this turn, if it is a short one. */
+  #messages = 0;
+  #bytes = 0;
 
   /** `progress`: a number that changes whenever a reader that is behind has taken something. */
   constructor(clock: Clock, counters: Pick<BrokerCounters, "portionsCut">, progress: () => number) {
@@ -36,22 +42,51 @@ export class Portions {
     this.#progress = progress;
   }
 
-  /** How many bytes may be read in this turn of a client that has sent so many. */
+  /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
-    if (sentBytes <= portionBytesMin) return sentBytes;
+    if (!this.#isShort()) return Math.min(sentBytes, portionBytesMax);
+    this.#planTurn();
+    const shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
+    const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
+    if (allowedBytes < sentBytes) this.#counters.portionsCut++;
+    this.#bytes += allowedBytes;
+    return allowedBytes;
+  }
+
+  /** A portion had so many PUBLISHes. */
+  count(messages: number): void {
+    if (this.#turnsLeft > 0) this.#messages += messages;
+  }
+
+  /** Calls `goOn` in a later turn, behind those who wait already. */
+  wait(goOn: () => void): void {
+    this.#line.push(goOn);
+    this.#planTurn();
+  }
+
+  #isShort(): boolean {
     const progress = this.#progress();
     if (progress !== this.#seenProgress) this.#turnsLeft = yieldTurns;
     this.#seenProgress = progress;
-    if (this.#turnsLeft === 0) return Math.min(sentBytes, portionBytesMax);
-    if (this.#largeReads++ === 0) this.#clock.soon(this.#endTurn);
-    if (sentBytes <= this.#shareBytes) return sentBytes;
-    this.#counters.portionsCut++;
-    return this.#shareBytes;
+    return this.#turnsLeft > 0;
   }
 
-  readonly #endTurn = (): void => {
-    this.#shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / this.#largeReads));
-    this.#largeReads = 0;
-    this.#turnsLeft--;
+  #isFull(): boolean {
+    return this.#messages >= turnMessagesMax || this.#bytes >= turnBytesMax;
+  }
+
+  #planTurn(): void {
+    if (this.#isTurnPlanned) return;
+    this.#isTurnPlanned = true;
+    this.#clock.soon(this.#beginTurn);
+  }
+
+  readonly #beginTurn = (): void => {
+    this.#isTurnPlanned = false;
+    this.#messages = 0;
+    this.#bytes = 0;
+    if (this.#turnsLeft > 0) this.#turnsLeft--;
+    for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) this.#line.shift()?.();
+    if (this.#line.size > 0) this.#planTurn();
   };
 }

@@ -9,11 +9,11 @@
 // answer, since a client may send its message and DISCONNECT, and leave.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
-import type { InboundPublish, ServerConnection } from "../mqtt/index.ts";
+import { type InboundPublish, packetTypes, type ServerConnection } from "../mqtt/index.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Traffic } from "./limits/rate.ts";
-import type { Portions } from "./portions.ts";
+import { type Portions, portionBytesMin } from "./portions.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -41,6 +41,7 @@ const costMax = 1024 * 1024;
 const filterCost = 4 * 1024;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
+const qosBits = 0b0110;
 
 export class Reading {
   readonly #parts: ReadingParts;
@@ -90,11 +91,18 @@ export class Reading {
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
     const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
-    const readBytes = waits ? 0 : this.#read(bytes, this.#parts.portions.allow(bytes.length));
+    const readBytes = waits ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
       this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
     }
     this.update();
+  }
+
+  #readPortion(bytes: Buffer): number {
+    const isSmall = bytes.length <= portionBytesMin && this.isBetweenPackets;
+    const passes = isSmall && !waitsForPortion(bytes[0] as number);
+    const bytesMax = passes ? bytes.length : this.#parts.portions.allow(bytes.length);
+    return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
@@ -123,7 +131,8 @@ export class Reading {
 
   /** What was read counts for the rates of the client and its address. */
   charge(messages: number, sizeBytes: number): void {
-    const { traffic, clock, counters, timers } = this.#parts;
+    const { traffic, clock, counters, timers, portions } = this.#parts;
+    portions.count(messages);
     if (!traffic.isLimited) return;
     const waitMs = traffic.charge(messages, sizeBytes, clock.elapsedMs());
     if (waitMs === 0 || this.#isTooFast || this.#owner.hasEnded()) return;
@@ -193,7 +202,7 @@ export class Reading {
   #planTurn(): void {
     if (this.#isTurnPlanned) return;
     this.#isTurnPlanned = true;
-    this.#parts.clock.soon(() => this.#takeTurn());
+    this.#parts.portions.wait(() => this.#takeTurn());
   }
 
   #takeTurn(): void {
@@ -215,6 +224,15 @@ export class Reading {
     this.#close = undefined;
     close();
   }
+}
+
+/**
+ * By the first byte of a packet: a PUBLISH that takes a place in readers' windows, and CONNECT, which
+ * must not pass what its client has sent before. Acks are what readers wait for.
+ */
+function waitsForPortion(firstByte: number): boolean {
+  const type = firstByte >>> 4;
+  return type === packetTypes.publish ? (firstByte & qosBits) !== 0 : type === packetTypes.connect;
 }
 
 /** A few milliseconds, as for connections that are cut. */

@@ -4,6 +4,7 @@
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
 //   So is the bound of all together (outbound-total.ts).
+// - A buffer that is full before the turn ends is written then, if its network takes it.
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
 // - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
@@ -44,12 +45,12 @@ export class WriteTurn {
   readonly counters: BrokerCounters;
   readonly #clock: Clock;
   /** What has to leave before any answer that is said here. */
-  readonly #before: () => void;
+  readonly #before: (() => void) | undefined;
   #dirty: ConnectionOutput[] = [];
   #scheduled = false;
   #cancelTrim: Cancel | undefined;
 
-  constructor(parts: WriteTurnParts, before: () => void = () => undefined) {
+  constructor(parts: WriteTurnParts, before?: () => void) {
     this.#clock = parts.clock;
     this.pool = parts.pool;
     this.total = parts.total;
@@ -59,6 +60,11 @@ export class WriteTurn {
 
   get isBroadcast(): boolean {
     return this.#dirty.length > broadcastMin;
+  }
+
+  /** Nothing has to leave before an answer. */
+  get mayWriteEarly(): boolean {
+    return this.#before === undefined;
   }
 
   add(output: ConnectionOutput): void {
@@ -89,7 +95,7 @@ export class WriteTurn {
 
   readonly #run = (): void => {
     this.#scheduled = false;
-    this.#before();
+    this.#before?.();
     const dirty = this.#dirty;
     this.#dirty = [];
     for (const output of dirty) output.flush();
@@ -136,11 +142,22 @@ export class ConnectionOutput implements Holder {
 
   /** Room for a message of this size? One is admitted whatever its size, if the total has room. */
   admits(sizeBytes: number): boolean {
-    const waiting = this.waitingBytes;
-    const fits = waiting === 0 || waiting + sizeBytes <= this.#bytesMax;
+    const fits = this.#fits(sizeBytes) || (this.#writeEarly() && this.#fits(sizeBytes));
     if (fits && this.#takeFromTotal(sizeBytes)) return true;
     this.#refused = true;
     return false;
+  }
+
+  #fits(sizeBytes: number): boolean {
+    const waiting = this.waitingBytes;
+    return waiting === 0 || waiting + sizeBytes <= this.#bytesMax;
+  }
+
+  /** A long turn is not the reader's fault. False: its network is still busy. */
+  #writeEarly(): boolean {
+    if (this.#transport.unsentBytes > 0 || !this.#turn.mayWriteEarly) return false;
+    this.#write();
+    return true;
   }
 
   #takeFromTotal(sizeBytes: number): boolean {

@@ -216,6 +216,8 @@ export interface Sessions {
   counts(): { readonly durable: number; readonly connected: number };
   /** Of all queues in memory, as `memoryQueueTotalBytesMax` counts. */
   readonly memoryQueuesBytes: number;
+  /** `memoryQueueTaken` grows as readers work off those queues. */
+  readonly counters: { readonly memoryQueueTaken: number };
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where
    * that is not known, or reading all sessions is faster than reading these.

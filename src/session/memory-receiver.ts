@@ -286,6 +286,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       if (next === undefined) break;
       if (!this.#sendWaiting(next)) break;
       this.#shift();
+      this.#context.counters.memoryQueueTaken++;
       if (this.#jobs.ready) this.#turn = "retained";
     }
   }

@@ -117,6 +117,7 @@ export function createSessionCounters() {
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupMessagesDropped:
       "messages of shared groups that nobody was left to take, or no queue had room for",
+    memoryQueueTaken: "messages that waited in memory for a session or group, and had their turn",
     memoryQueueFull: "expiry-0 sessions ended because their queue was full",
     subscriptionsRefused:
       "subscriptions refused by subscriptionsMax, subscriptionBytesMax or quota",

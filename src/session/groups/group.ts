@@ -402,9 +402,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     while (this.#connected.length > 0) {
       const next = this.#returned.take();
       if (next === undefined) break;
-      if (this.#dealReturned(next)) continue;
-      this.#returned.putBack(next);
-      return;
+      if (!this.#dealReturned(next)) return this.#returned.putBack(next);
+      if (next.assignment === undefined) this.#context.counters.memoryQueueTaken++;
     }
     if (this.#returned.size > 0) return;
     this.#stored?.wake();

@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from "vitest";
 import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
-import { Portions } from "../../../src/broker/portions.ts";
+import { Portions, turnMessagesMax } from "../../../src/broker/portions.ts";
 import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -97,20 +97,39 @@ test.each([
   expect(world.broker.counters.publishesQos1).toBe(1);
 });
 
-test("while readers catch up clients share a small portion; one that takes nothing costs nothing", async () => {
+test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {
   const clock = new SimClock();
   let progress = 0;
   const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
-  const turn = async (clients: number): Promise<number[]> => {
-    const allowedKib = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
+  const turnKib = async (clients: number): Promise<number> => {
+    const allowed = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
     await clock.advance(1);
-    return [...new Set(allowedKib)];
+    return allowed.reduce((sum, each) => sum + each);
   };
-  expect(await turn(4)).toEqual([64]);
+  expect(await turnKib(100)).toBe(6400);
   progress++;
-  expect([await turn(4), await turn(100), await turn(1)]).toEqual([[32], [8], [4]]);
-  for (let turns = 3; turns < 16; turns++) await turn(1);
-  expect(await turn(4)).toEqual([64]);
+  expect([await turnKib(1), await turnKib(100)]).toEqual([32, 256]);
+  for (let turns = 2; turns < 16; turns++) await turnKib(1);
+  expect(await turnKib(100)).toBe(6400);
+});
+
+test("those in line go on in their order, a turn's messages at a time, and before newcomers", () => {
+  const turns: Array<() => void> = [];
+  const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
+  const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
+  const read: number[] = [];
+  const say = (client: number): void => {
+    if (portions.allow(100) === 0) return portions.wait(() => say(client));
+    read.push(client);
+    portions.count(turnMessagesMax / 2);
+  };
+  for (const client of numbers(5)) say(client);
+  expect(read).toEqual(numbers(2));
+  turns.shift()?.();
+  say(6);
+  expect(read).toEqual(numbers(4));
+  turns.shift()?.();
+  expect(read).toEqual(numbers(6));
 });
 
 test("a publisher is read in smaller portions beside a session that catches up, and all comes in order", async () => {
