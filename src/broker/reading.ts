@@ -41,6 +41,8 @@ const costMax = 1024 * 1024;
 const filterCost = 4 * 1024;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
+/** Each is an object, however few bytes it has. */
+const littleReadsMax = 32;
 const qosBits = 0b0110;
 
 export class Reading {
@@ -52,7 +54,7 @@ export class Reading {
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
-  /** The transport is paused while there is any: it is what that had in its hands. */
+  /** The transport is paused while this is more than a small portion, or may not be read. */
   readonly #unread: Buffer[] = [];
   #cost = 0;
   #isTurnPlanned = false;
@@ -163,7 +165,9 @@ export class Reading {
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if ((mayRead && hasUnread) || mayClose || this.isSpent) this.#planTurn();
-    const isPaused = !mayRead || hasUnread;
+    // What follows a little that stands in line keeps its place there: it may be DISCONNECT.
+    const isMuch = this.#unread.length > littleReadsMax || this.#unreadBytes() > portionBytesMin;
+    const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
     if (isPaused) {
@@ -181,6 +185,10 @@ export class Reading {
     this.#isPaused = false;
     this.#unread.length = 0;
     if (this.#close !== undefined) this.#planTurn();
+  }
+
+  #unreadBytes(): number {
+    return this.#unread.reduce((sum, { length }) => sum + length, 0);
   }
 
   #isAllRead(): boolean {
@@ -209,9 +217,9 @@ export class Reading {
     this.#isTurnPlanned = false;
     this.#cost = 0;
     const unread = this.#unread;
-    let left = this.#parts.portions.allow(unread.reduce((sum, { length }) => sum + length, 0));
+    let left = this.#parts.portions.allow(this.#unreadBytes());
     while (left > 0 && !this.isSpent && this.#mayRead()) {
-      // It stays in its place meanwhile: the transport must not be resumed.
+      // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
       if (bytes === undefined) break;
       const readBytes = this.#read(bytes, left);

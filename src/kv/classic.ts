@@ -353,6 +353,12 @@ class ClassicKv implements Kv {
     );
   }
 
+  async writeBack(): Promise<void> {
+    const logs = await openLogs(this.#disk, this.path).catch(() => []); // as without descriptors
+    const synced = Promise.all(logs.map(({ file }) => syncFully(file)));
+    await guarded(this.path, synced).finally(() => closeLogs(logs));
+  }
+
   approximateBytes(range: KvRange): Promise<number> {
     const { gte = emptyKey, lt = lastKey } = boundsOf(range);
     if (Buffer.compare(gte, lt) >= 0) return Promise.resolve(0);

@@ -107,6 +107,11 @@ export interface Kv {
    * with a proof of it: an open that is given the proof fails when the store does not hold them.
    */
   sync(): Promise<Buffer>;
+  /**
+   * Has the medium take what was written, if it can be asked now; proves nothing.
+   * @throws KV_DISK_FULL, KV_FAILED, only where the medium has failed; a later `sync` may not tell.
+   */
+  writeBack?(): Promise<void>;
   /** Bytes on disk of a key range, roughly: what is still in memory does not count. */
   approximateBytes(range: KvRange): Promise<number>;
   /** Rewrites everything as tables in order: what was deleted gives its room back. */

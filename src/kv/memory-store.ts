@@ -12,7 +12,7 @@ import { boundsOf } from "./range.ts";
 import type { SortedMap } from "./sorted-map.ts";
 import { WriteQueue } from "./writes.ts";
 
-/** `sync` is both `Kv.sync` and a batch written with `sync: true`; `flush` happens by itself. */
+/** `sync` is `Kv.sync`, `writeBack` and a batch with `sync: true`; `flush` happens by itself. */
 export type MemoryOperation = "open" | "destroy" | "read" | "write" | "sync" | "flush";
 
 export type MemoryStore = {
@@ -104,6 +104,10 @@ export class MemoryKv implements Kv {
         return proofOf(this.#store);
       });
     });
+  }
+
+  writeBack(): Promise<void> {
+    return this.#call("sync", () => undefined);
   }
 
   /** There are no tables: what was deleted is gone. */

@@ -41,10 +41,10 @@ export class DurableKv {
   readonly #options: KvOptions;
   readonly #writeBack: WriteBack;
   #kv: Kv;
-  /** A sync that nobody has asked for. */
-  #earlySync: Promise<void> | undefined;
-  /** Of one of those. The system tells it only once: the next sync would seem to succeed. */
-  #syncFailure: CodedError | undefined;
+  #syncsUnderWay = 0;
+  #writingBack: Promise<void> | undefined;
+  /** The system tells it only once: the next sync would seem to succeed. */
+  #writeBackFailure: CodedError | undefined;
   /** What the last sync proved, for the next opening. */
   #proof: Uint8Array | undefined;
   /** Set for good when the store turned out to be damaged. */
@@ -60,7 +60,7 @@ export class DurableKv {
     this.#options = options;
     this.#parts = parts;
     this.#proof = options.proof;
-    this.#writeBack = new WriteBack(parts.clock, path, () => this.#syncEarly());
+    this.#writeBack = new WriteBack(parts.clock, path, () => this.#beginWriteBack());
   }
 
   static async open(path: string, options: KvOptions, parts: DurableKvParts): Promise<DurableKv> {
@@ -158,35 +158,38 @@ export class DurableKv {
    */
   async sync(): Promise<Uint8Array> {
     this.#writeBack.reset();
-    await this.#usable();
-    if (this.#closing !== undefined) throw storeErrors.closed();
-    let proof: Uint8Array;
+    this.#syncsUnderWay++;
     try {
-      proof = await this.#kv.sync();
-    } catch (error) {
+      if (this.#writingBack !== undefined) await this.#writingBack;
+      if (this.#writeBackFailure !== undefined) throw this.#writeBackFailure;
+      await this.#usable();
       if (this.#closing !== undefined) throw storeErrors.closed();
-      this.#failed(toError(error), retryDelayMsMin);
-      if (isCodedError(error, "KV_DISK_FULL")) throw error;
-      throw this.#syncFailed(error);
+      this.#proof = await this.#kv.sync().catch((error: unknown) => {
+        throw this.#closing === undefined ? this.#syncFailed(error) : storeErrors.closed();
+      });
+      return this.#proof;
+    } finally {
+      this.#syncsUnderWay--;
     }
-    if (this.#earlySync !== undefined) await this.#earlySync;
-    if (this.#syncFailure !== undefined) throw this.#syncFailure;
-    this.#proof = proof;
-    return proof;
   }
 
-  #syncEarly(): void {
-    if (this.#earlySync !== undefined || this.#reopening !== undefined) return;
-    const ended = (error?: unknown): void => {
-      this.#earlySync = undefined;
-      // The store takes nothing more then: the next write or sync opens it again.
-      const mayPass = isCodedError(error, "KV_DISK_FULL") || isCodedError(error, "KV_CLOSED");
-      if (error !== undefined && !mayPass) this.#syncFailure ??= this.#syncFailed(error);
-    };
-    this.#earlySync = this.#kv.sync().then(() => ended(), ended);
+  /** Never beside a sync: of two only one may hear of a failure. */
+  #beginWriteBack(): void {
+    if (this.#syncsUnderWay > 0 || (this.#writingBack ?? this.#reopening) !== undefined) return;
+    this.#writingBack = this.#kv
+      .writeBack?.()
+      .catch((error: unknown) => {
+        const failure = this.#syncFailed(error);
+        if (failure.code !== "KV_DISK_FULL") this.#writeBackFailure ??= failure;
+      })
+      .finally(() => {
+        this.#writingBack = undefined;
+      });
   }
 
   #syncFailed(cause: unknown): CodedError {
+    this.#failed(toError(cause), retryDelayMsMin);
+    if (isCodedError(cause, "KV_DISK_FULL")) return cause;
     return storeErrors.syncFailed({ slab: this.path, reason: toError(cause).message }, cause);
   }
 
@@ -205,6 +208,7 @@ export class DurableKv {
   async #close(): Promise<void> {
     this.#writeBack.reset();
     this.#endPause?.();
+    if (this.#writingBack !== undefined) await this.#writingBack;
     await this.#reopening;
     await this.#kv.close();
   }

@@ -63,12 +63,14 @@ test.each([0, 1] as const)(
     first.say(hello);
     await flood(world, "t", 40);
     await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
-    first.say(publishing("own/value", "x", { qos }), goodbye);
+    first.say(publishing("own/value", "x", { qos }));
+    await world.advance(1);
+    first.say(publishing("own/more", "x", { qos, id: 2 * qos }), goodbye);
     first.transport.end();
     await world.advance(1);
     second.say(hello);
     await world.advance(1000);
-    expect(received(watcher).map(({ topic }) => topic)).toEqual(["own/value"]);
+    expect(received(watcher).map(({ topic }) => topic)).toEqual(["own/value", "own/more"]);
   },
 );
 

@@ -363,3 +363,21 @@ test("a crash on the way of a mending leaves the damaged store or the mended one
     }
   });
 });
+
+test("a write-back syncs the logs; without descriptors it does nothing, and the store goes on", async () => {
+  await inFolder(async (path) => {
+    const synced: string[] = [];
+    const disk = watched(synced);
+    const kv = await createClassicDriver({ disk }).open(path);
+    const { open } = disk;
+    const details = { operation: "open", path, errno: "EMFILE", reason: "too many open files" };
+    disk.open = () => Promise.reject(diskErrors.failed(details));
+    synced.length = 0;
+    await kv.writeBack?.();
+    disk.open = open;
+    await kv.batch().put(Buffer.from("k"), Buffer.from("v")).write();
+    await kv.writeBack?.();
+    expect(synced).toEqual([expect.stringMatching(/\.log$/)]);
+    await kv.close();
+  });
+});

@@ -6,7 +6,7 @@ async function open() {
   const bench = new KvBench(1);
   const opening = vi.spyOn(bench.driver, "open");
   const kv = await bench.openKv();
-  const syncs = vi.spyOn(await opening.mock.results[0]!.value, "sync");
+  const syncs = vi.spyOn(await opening.mock.results[0]!.value, "writeBack");
   let count = 0;
   const write = (sizeBytes: number) =>
     bench.run(kv.write((batch) => batch.put(Buffer.from(`${count++}`), Buffer.alloc(sizeBytes))));
@@ -45,7 +45,7 @@ test("little, what its owner has synced, and a closed store are left alone", asy
   await write(writeBackBytesMin);
   await bench.run(kv.close());
   await bench.clock.advance(60_000);
-  expect(syncs).toHaveBeenCalledTimes(1);
+  expect(syncs).not.toHaveBeenCalled();
 });
 
 test("an early sync that fails is the failure of the next one, also behind a new opening", async () => {
@@ -75,4 +75,13 @@ test("an early sync that only lacked space leaves nothing behind", async () => {
   await bench.clock.advance(5000);
   await write(1);
   expect(await bench.run(kv.sync())).toBe(kv.proof);
+});
+
+test("none begins beside a sync, which might then not hear of a failure", async () => {
+  const { bench, kv, syncs, write } = await open();
+  bench.driver.inject({ on: "sync", delayMs: 9000 });
+  const syncing = kv.sync();
+  await write(writeBackBytesMin);
+  await bench.run(syncing);
+  expect(syncs).not.toHaveBeenCalled();
 });
