@@ -178,7 +178,9 @@ export class Broker implements ConnectionOwner {
     const pool = createChunkPool();
     const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));
     const sessions = this.sessions;
-    const caughtUp = () => (store.catchUpTtvs ?? 0) + sessions.counters.memoryQueueTaken;
+    const { counters: queues } = sessions;
+    const caughtUp = () =>
+      (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
       logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });

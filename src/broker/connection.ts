@@ -127,6 +127,10 @@ export class ClientConnection
     return this.#accepted !== undefined;
   }
 
+  get acceptedId(): string | undefined {
+    return this.#accepted?.session.clientId;
+  }
+
   get memorySession(): Session | undefined {
     const session = this.hasEnded() ? undefined : this.#accepted?.session;
     return session?.durable === false ? session : undefined;
@@ -335,6 +339,7 @@ export class ClientConnection
     });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
+    parts.portions.serve(this.client.clientId);
     parts.disconnects.serve(this.client.clientId);
     const { session, sessionPresent, tookOver } = await sessions.connect(request, link);
     // Both nodes count it: whichever the clients fight at tells of it.

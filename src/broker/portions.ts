@@ -6,13 +6,13 @@
 // stands in line.
 //
 // Keeps: nobody waits for a reader. Turns only become shorter, and only behind a reader's progress: one
-// that takes nothing costs nothing. The line is served in order, and has a client once at most.
+// that takes nothing costs nothing further. The line is in order, and has a client once at most.
 
 import { type Clock, Queue } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 
 /** One read of a TCP socket; a message of WebSocket may have megabytes. */
-const portionBytesMax = 64 * 1024;
+export const portionBytesMax = 64 * 1024;
 /** The acks of a window of 1,000 are never cut. */
 export const portionBytesMin = 4 * 1024;
 /** Among those in line; of small messages about a turn's. */
@@ -23,11 +23,20 @@ const turnBytesMax = 256 * 1024;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
 
+export interface PortionWaiter {
+  takeTurn(): void;
+  /** Whatever the turn has had. It stays in the line. */
+  readAll(): void;
+}
+
+type Waiting = { readonly waiter: PortionWaiter; readonly clientId: string | undefined };
+
 export class Portions {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
-  readonly #line = new Queue<() => void>();
+  readonly #line = new Queue<Waiting>();
+  readonly #byClient = new Map<string, PortionWaiter>();
   #seenProgress = 0;
   #turnsLeft = 0;
   #isTurnPlanned = false;
@@ -35,16 +44,24 @@ export class Portions {
   #messages = 0;
   #bytes = 0;
 
-  /** `progress`: a number that changes whenever a reader that is behind has taken something. */
+  /** `progress`: a number that changes when a reader falls behind, or takes something there. */
   constructor(clock: Clock, counters: Pick<BrokerCounters, "portionsCut">, progress: () => number) {
     this.#clock = clock;
     this.#counters = counters;
     this.#progress = progress;
   }
 
+  /** Readers are catching up. */
+  get isShort(): boolean {
+    const progress = this.#progress();
+    if (progress !== this.#seenProgress) this.#turnsLeft = yieldTurns;
+    this.#seenProgress = progress;
+    return this.#turnsLeft > 0;
+  }
+
   /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
-    if (!this.#isShort()) return Math.min(sentBytes, portionBytesMax);
+    if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
     this.#planTurn();
     const shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
@@ -58,17 +75,16 @@ export class Portions {
     if (this.#turnsLeft > 0) this.#messages += messages;
   }
 
-  /** Calls `goOn` in a later turn, behind those who wait already. */
-  wait(goOn: () => void): void {
-    this.#line.push(goOn);
+  /** Has it go on in a later turn, behind those who wait already. */
+  wait(waiter: PortionWaiter, clientId: string | undefined): void {
+    this.#line.push({ waiter, clientId });
+    if (clientId !== undefined) this.#byClient.set(clientId, waiter);
     this.#planTurn();
   }
 
-  #isShort(): boolean {
-    const progress = this.#progress();
-    if (progress !== this.#seenProgress) this.#turnsLeft = yieldTurns;
-    this.#seenProgress = progress;
-    return this.#turnsLeft > 0;
+  /** Before this client's session is taken over: what it has sent comes first. */
+  serve(clientId: string): void {
+    this.#byClient.get(clientId)?.readAll();
   }
 
   #isFull(): boolean {
@@ -86,7 +102,11 @@ export class Portions {
     this.#messages = 0;
     this.#bytes = 0;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
-    for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) this.#line.shift()?.();
+    for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
+      const { waiter, clientId = "" } = this.#line.shift() as Waiting;
+      if (this.#byClient.get(clientId) === waiter) this.#byClient.delete(clientId);
+      waiter.takeTurn();
+    }
     if (this.#line.size > 0) this.#planTurn();
   };
 }

@@ -9,11 +9,11 @@
 // answer, since a client may send its message and DISCONNECT, and leave.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
-import { type InboundPublish, packetTypes, type ServerConnection } from "../mqtt/index.ts";
+import { type InboundPublish, type ServerConnection, takeCensus } from "../mqtt/index.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Traffic } from "./limits/rate.ts";
-import { type Portions, portionBytesMin } from "./portions.ts";
+import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -30,6 +30,8 @@ export type ReadingParts = {
 export interface ReadingOwner {
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
+  /** The client id, once it has its session. */
+  readonly acceptedId: string | undefined;
   hasEnded(): boolean;
   /** Returns how many of them it has read: all, unless `isSpent`. */
   read(bytes: Buffer): number;
@@ -42,10 +44,11 @@ const filterCost = 4 * 1024;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
 /** Each is an object, however few bytes it has. */
-const littleReadsMax = 32;
-const qosBits = 0b0110;
+const unreadsMax = 256;
+/** A window. */
+const ackCreditMax = 1000;
 
-export class Reading {
+export class Reading implements PortionWaiter {
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
@@ -54,9 +57,11 @@ export class Reading {
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
-  /** The transport is paused while this is more than a small portion, or may not be read. */
+  /** The transport is paused while this is more than a portion, or may not be read. */
   readonly #unread: Buffer[] = [];
   #cost = 0;
+  /** Its acks in short turns, less its publishes. */
+  #ackCredit = 0;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
   #close: (() => void) | undefined;
@@ -101,10 +106,18 @@ export class Reading {
   }
 
   #readPortion(bytes: Buffer): number {
-    const isSmall = bytes.length <= portionBytesMin && this.isBetweenPackets;
-    const passes = isSmall && !waitsForPortion(bytes[0] as number);
-    const bytesMax = passes ? bytes.length : this.#parts.portions.allow(bytes.length);
+    const { portions } = this.#parts;
+    const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
+    const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
     return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
+  }
+
+  /** Who makes more room in windows than it takes, and a little that takes none. */
+  #passesLine(bytes: Buffer): boolean {
+    if (!this.isBetweenPackets) return this.#ackCredit > 0;
+    const { publishes, ackedPublishes, acks } = takeCensus(bytes);
+    this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + acks);
+    return this.#ackCredit > publishes || (ackedPublishes === 0 && bytes.length <= portionBytesMin);
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
@@ -135,6 +148,7 @@ export class Reading {
   charge(messages: number, sizeBytes: number): void {
     const { traffic, clock, counters, timers, portions } = this.#parts;
     portions.count(messages);
+    this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
     const waitMs = traffic.charge(messages, sizeBytes, clock.elapsedMs());
     if (waitMs === 0 || this.#isTooFast || this.#owner.hasEnded()) return;
@@ -165,8 +179,8 @@ export class Reading {
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if ((mayRead && hasUnread) || mayClose || this.isSpent) this.#planTurn();
-    // What follows a little that stands in line keeps its place there: it may be DISCONNECT.
-    const isMuch = this.#unread.length > littleReadsMax || this.#unreadBytes() > portionBytesMin;
+    // What follows in the transport joins what stands in line: it may be DISCONNECT.
+    const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
@@ -210,14 +224,23 @@ export class Reading {
   #planTurn(): void {
     if (this.#isTurnPlanned) return;
     this.#isTurnPlanned = true;
-    this.#parts.portions.wait(() => this.#takeTurn());
+    this.#parts.portions.wait(this, this.#owner.acceptedId);
   }
 
-  #takeTurn(): void {
+  takeTurn(): void {
     this.#isTurnPlanned = false;
     this.#cost = 0;
+    this.#readUnread(this.#parts.portions.allow(this.#unreadBytes()));
+  }
+
+  /** As much as may stand in line without a pause of the transport. */
+  readAll(): void {
+    this.#readUnread(2 * portionBytesMax);
+  }
+
+  #readUnread(bytesMax: number): void {
     const unread = this.#unread;
-    let left = this.#parts.portions.allow(this.#unreadBytes());
+    let left = bytesMax;
     while (left > 0 && !this.isSpent && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
@@ -232,15 +255,6 @@ export class Reading {
     this.#close = undefined;
     close();
   }
-}
-
-/**
- * By the first byte of a packet: a PUBLISH that takes a place in readers' windows, and CONNECT, which
- * must not pass what its client has sent before. Acks are what readers wait for.
- */
-function waitsForPortion(firstByte: number): boolean {
-  const type = firstByte >>> 4;
-  return type === packetTypes.publish ? (firstByte & qosBits) !== 0 : type === packetTypes.connect;
 }
 
 /** A few milliseconds, as for connections that are cut. */

@@ -216,8 +216,8 @@ export interface Sessions {
   counts(): { readonly durable: number; readonly connected: number };
   /** Of all queues in memory, as `memoryQueueTotalBytesMax` counts. */
   readonly memoryQueuesBytes: number;
-  /** `memoryQueueTaken` grows as readers work off those queues. */
-  readonly counters: { readonly memoryQueueTaken: number };
+  /** They grow as readers fall behind into those queues, and work them off. */
+  readonly counters: { readonly memoryQueuesBegun: number; readonly memoryQueueTaken: number };
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where
    * that is not known, or reading all sessions is faster than reading these.

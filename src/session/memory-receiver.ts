@@ -216,6 +216,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   #wait(passing: Ttv, choice: Choice): void {
     const message = keepMessage(passing);
     this.#mayHaveMore = true;
+    if (this.#waiting.size === 0) this.#context.counters.memoryQueuesBegun++;
     this.#waiting.push({ message, choice });
     this.#account.add(message, choice.identifiers.length);
     const limit = this.#account.limitPassed();

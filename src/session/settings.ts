@@ -117,6 +117,7 @@ export function createSessionCounters() {
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupMessagesDropped:
       "messages of shared groups that nobody was left to take, or no queue had room for",
+    memoryQueuesBegun: "times that messages began to wait in memory for a session or group",
     memoryQueueTaken: "messages that waited in memory for a session or group, and had their turn",
     memoryQueueFull: "expiry-0 sessions ended because their queue was full",
     subscriptionsRefused:

@@ -224,16 +224,14 @@ export function readTopicName(
   context: DecodeContext,
 ): string {
   let levels = 1;
-  for (let index = start; index < end; index++) {
+  let index = start;
+  for (; index < end; index++) {
     const byte = bytes[index] as number;
-    if (byte === slash) {
-      levels++;
-    } else if (byte < 0x20 || byte >= 0x7f || byte === plus || byte === hash) {
-      levels = Number.POSITIVE_INFINITY;
-      break;
-    }
+    if (byte === slash) levels++;
+    else if (byte < 0x20 || byte >= 0x7f || byte === plus || byte === hash) break;
   }
-  if (levels <= context.topicLevelsMax) return bytes.toString("latin1", start, end);
+  const isPlain = index === end && levels <= context.topicLevelsMax;
+  if (isPlain) return bytes.toString("latin1", start, end);
   const topic = decodeText(bytes, start, end, "topic name");
   checkTopicName(topic, context, "topic name");
   return topic;

@@ -336,7 +336,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
 
   /** Live, and nobody has room now. */
   #wait(message: Ttv): void {
-    if (message.qos === 0) this.#context.counters.qos0Dropped++;
+    const { counters } = this.#context;
+    if (message.qos > 0 && !this.#returned.hasLive) counters.memoryQueuesBegun++;
+    if (message.qos === 0) counters.qos0Dropped++;
     else this.#returned.addLive(keepMessage(message), false);
     this.#context.memoryQueues.relieve();
   }

@@ -7,6 +7,7 @@ import { BrokerWorld } from "../../support/broker-world.ts";
 import { connecting, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
 const goodbye: Packet = { type: "disconnect", reasonCode: 0, properties: {} };
+const pubrel = (packetId: number): Packet => ({ ...goodbye, type: "pubrel", packetId });
 
 afterEach(() => void vi.restoreAllMocks());
 
@@ -15,7 +16,7 @@ function received({ packets }: RawMqtt) {
 }
 
 /** Each turn takes a millisecond. The windows of the publishers together are four of the reader's. */
-async function flood(world: BrokerWorld, filter: string, windowMax: number) {
+async function flood(world: BrokerWorld, filter: string, windowMax: number, qos: 1 | 2 = 1) {
   const reader = await world.connect("reader");
   reader.subscribe(filter).autoAck = true;
   const publishers: RawMqtt[] = [];
@@ -30,10 +31,12 @@ async function flood(world: BrokerWorld, filter: string, windowMax: number) {
     let [sent, acked] = [0, 0];
     const send = (): void => {
       const ids = Array.from({ length: windowMax }, () => ++sent);
-      publisher.say(...ids.map((id) => publishing("t", "x", { id })));
+      const released = qos === 2 && sent > windowMax ? ids.map((id) => pubrel(id - windowMax)) : [];
+      publisher.say(...released, ...ids.map((id) => publishing("t", "x", { id, qos })));
     };
-    publisher.onPacket = () => {
-      if (++acked === sent && sent < rounds * windowMax) send();
+    publisher.autoAck = false;
+    publisher.onPacket = ({ type }) => {
+      if (type !== "pubcomp" && ++acked === sent && sent < rounds * windowMax) send();
     };
     send();
   }
@@ -51,9 +54,48 @@ test.each([
   expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
 });
 
-test.each([0, 1] as const)(
-  "who publishes at QoS %i, leaves and is back at once loses nothing",
-  async (qos) => {
+test("nor by those whose PUBLISHes come behind a PUBREL", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 12_000 } });
+  const { reader, count } = await flood(world, "t", 40, 2);
+  await world.advance(1000);
+  expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
+});
+
+test("nor by their first burst, before it could ack anything", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 2500 } });
+  const { reader, count } = await flood(world, "t", 40);
+  await world.advance(1000);
+  expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
+});
+
+test("nor where it publishes too: its acks do not stand in line behind that", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 5000 } });
+  const { reader, count } = await flood(world, "t", 40);
+  let seen = 0;
+  reader.onPacket = ({ type }) => {
+    if (type === "publish" && seen++ % 100 === 99) reader.publish("echo", "x", { id: seen });
+  };
+  await world.advance(1000);
+  expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
+});
+
+test("a CONNECT does not stand in line: it would use up its address's places before a login", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  const late = await world.dial();
+  await flood(world, "t", 40);
+  await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
+  late.connect("late", { cleanStart: true });
+  await world.advance(5);
+  expect(late.take()).toEqual(["connack 0x00"]);
+});
+
+test.each([
+  [0, 1],
+  [1, 1],
+  [0, 20_000],
+] as const)(
+  "who leaves behind QoS %i of %i bytes and is back at once loses nothing",
+  async (qos, size) => {
     const world = await BrokerWorld.start({ isWhole: true });
     const watcher = await world.connect("watcher");
     watcher.subscribe("own/#");
@@ -63,7 +105,7 @@ test.each([0, 1] as const)(
     first.say(hello);
     await flood(world, "t", 40);
     await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
-    first.say(publishing("own/value", "x", { qos }));
+    first.say(publishing("own/value", "x".repeat(size), { qos }));
     await world.advance(1);
     first.say(publishing("own/more", "x", { qos, id: 2 * qos }), goodbye);
     first.transport.end();

@@ -101,3 +101,12 @@ test("within a program a broadcast waits for no timer: its clock may stand still
   while (counters.publishesQos1 === 0) await world.advance(0.1);
   expect(counters.deliveriesQos1).toBe(2 * broadcastReceiversMin);
 });
+
+test("a topic beyond ASCII is the same behind a hook that decides about it", async () => {
+  const { world } = await open({ authorizePublish: () => true });
+  const keeper = await world.connect("cook", { properties: { sessionExpiryS: 100 } });
+  keeper.subscribe("küche/#");
+  (await world.connect("oven")).publish("küche/t", "hot");
+  await world.advance(200);
+  expect(payloadsOf(keeper)).toBe("hot");
+});

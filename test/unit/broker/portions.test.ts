@@ -119,7 +119,8 @@ test("those in line go on in their order, a turn's messages at a time, and befor
   const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
   const read: number[] = [];
   const say = (client: number): void => {
-    if (portions.allow(100) === 0) return portions.wait(() => say(client));
+    const waiter = { takeTurn: () => say(client), readAll: () => undefined };
+    if (portions.allow(100) === 0) return portions.wait(waiter, undefined);
     read.push(client);
     portions.count(turnMessagesMax / 2);
   };

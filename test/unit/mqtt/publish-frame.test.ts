@@ -218,3 +218,11 @@ describe("forwarding", () => {
     expect(decodeOne(bytes, server5)).toMatchObject({ dup: false, packetId: 7, retain: false });
   });
 });
+
+test("without a limit of levels a topic is still UTF-8, and has no wildcard", () => {
+  const frameOf = (topic: Buffer) =>
+    Buffer.from([0x30, 2 + topic.length, 0, topic.length, ...topic]);
+  expect(describeFrame(frameOf(Buffer.from("küche/t")), 4).topic).toBe("küche/t");
+  expect(() => describeFrame(frameOf(Buffer.from("a/#")), 4)).toThrow();
+  expect(() => describeFrame(frameOf(Buffer.from([0x61, 0xff])), 4)).toThrow();
+});
