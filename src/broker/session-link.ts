@@ -12,6 +12,7 @@ import {
 } from "../mqtt/index.ts";
 import type { Delivery, MessageRun, RunDelivery, SessionLink } from "../session/index.ts";
 import type { Ttv, TtvRun } from "../store/index.ts";
+import { type TopicLimits, topicNameFault } from "../topic/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { DeviceProfile } from "./limits/devices.ts";
@@ -36,6 +37,7 @@ export type LinkParts = {
 };
 
 const usPerS = 1_000_000;
+const anyTopic: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 /** Scratch of one call. */
 const storedRun = new StoredRun();
 
@@ -61,9 +63,9 @@ export class ClientLink implements SessionLink {
   }
 
   #publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
-    const { core, output, owner, rights, counters } = this.#parts;
+    const { core, output, counters } = this.#parts;
     if (core.state !== "connected") return "full";
-    if (!rights.may("receive", owner.client, message.topic)) {
+    if (!this.#mayGet(message)) {
       // To the session it is as good as done, like a message that the client cannot take.
       counters.deliveriesDenied++;
       return "too_large";
@@ -135,13 +137,11 @@ export class ClientLink implements SessionLink {
   }
 
   fits(message: Ttv, delivery: Delivery): boolean {
-    const { core, owner, rights } = this.#parts;
-    if (!rights.may("receive", owner.client, message.topic)) return false;
-    if (this.#isTooLarge(message)) return false;
+    if (!this.#mayGet(message) || this.#isTooLarge(message)) return false;
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS };
-    return core.fitsPublish(frameOf(message), options);
+    return this.#parts.core.fitsPublish(frameOf(message), options);
   }
 
   pubrel(packetId: number, reasonCode: number): void {
@@ -153,6 +153,13 @@ export class ClientLink implements SessionLink {
     // Not accepted yet, so CONNACK tells it, which has other reasons.
     if (core.state === "deciding") core.refuseConnect(reason.serverUnavailable);
     else core.disconnect(reasonCode);
+  }
+
+  #mayGet({ topic, form }: Ttv): boolean {
+    const { owner, rights } = this.#parts;
+    // The store by itself takes any text for a topic, and no PUBLISH can be made of some.
+    if (form === "raw" && topicNameFault(topic, anyTopic) !== undefined) return false;
+    return rights.may("receive", owner.client, topic);
   }
 
   #isTooLarge({ frame }: Ttv): boolean {

@@ -98,3 +98,17 @@ test("a reader that is behind gains on a publisher that never rests, and reaches
   expect(published).toBeLessThan(4000);
   expect(published - received(s).length).toBeLessThanOrEqual(300);
 });
+
+test("a value that the store took under no legal topic is passed over, and counted", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  const s = await world.connect("s", durable);
+  s.subscribe("#");
+  await world.advance();
+  const plain = { publisher: "", form: "raw", qos: 1, retain: false, keep: true } as const;
+  const rest = { expiryUs: 0, expiryOffset: 0, evidence: undefined, frame: Buffer.from("x") };
+  for (const topic of ["a+b", "a"])
+    world.store.append({ topic, ...plain, ...rest }, () => undefined);
+  await world.advance(200);
+  expect(received(s).map(({ topic }) => topic)).toEqual(["a"]);
+  expect(world.broker.counters.deliveriesDenied).toBe(1);
+});
