@@ -114,6 +114,8 @@ export class Reading implements PortionWaiter {
 
   /** Who makes more room in windows than it takes, and a little that takes none. */
   #passesLine(bytes: Buffer): boolean {
+    // CONNECTs of one client keep their order, whatever follows them.
+    if (this.#parts.core.state === "opening") return true;
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
     this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + acks);

@@ -130,3 +130,22 @@ test("a reader that takes all loses nothing at QoS 0 because one turn brought mo
   await world.advance();
   expect(received(reader)).toHaveLength(10);
 });
+
+test("a CONNECT with messages behind it is not passed by the next one of its client", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  const watcher = await world.connect("watcher");
+  watcher.subscribe("own/#");
+  const [first, second] = [await world.dial(), await world.dial()];
+  await flood(world, "t", 40);
+  await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
+  const will = { topic: "own/will", payload: Buffer.alloc(0), qos: 0, retain: false } as const;
+  const hello = connecting("sensor", { cleanStart: true, will: { ...will, properties: {} } });
+  first.say(hello, publishing("own/1", "x"), goodbye);
+  first.transport.end();
+  // Its will is written by then, and the line has not gone round.
+  await world.advance(8);
+  second.say(hello, publishing("own/2", "x", { qos: 0 }));
+  await world.advance(1000);
+  expect(received(watcher).map(({ topic }) => topic)).toEqual(["own/1", "own/2"]);
+  expect(second.isClosed).toBe(false);
+});

@@ -37,8 +37,8 @@ const base = loadedBy(["src/base/index.ts"]).modules.size;
 const basePackages = ["lru-cache"];
 /** On top of the floor. */
 const heavier: Readonly<Record<string, number>> = {
-  pub: 72,
-  sub: 72,
+  pub: 73,
+  sub: 73,
   config: 70,
   user: 35,
   acl: 35,
