@@ -12,7 +12,13 @@
 // What the broker would end the connection for is refused here: the client would send it for ever.
 
 import { type Cancel, type Clock, systemClock, toError } from "../base/index.ts";
-import { FilterTrie, parseTopicFilter, parseTopicName, type TopicFilter } from "../topic/index.ts";
+import {
+  FilterTrie,
+  parseTopicFilter,
+  parseTopicName,
+  type TopicFilter,
+  topicLimitsWidest,
+} from "../topic/index.ts";
 import { checkOptions, demand } from "./arguments.ts";
 import { aedesErrors } from "./errors.ts";
 import { decodePacket, encodePacket } from "./records.ts";
@@ -85,8 +91,6 @@ const packetBytesMaxDefault = 8 * 1024 * 1024;
 /** What an envelope has besides the message. */
 type Envelope = AedesPacket & { origin: string; number: number; value?: unknown };
 
-const anyFilter = { levelsMax: 65_535, controlCharacters: "allow" } as const;
-
 export class FlagstoneEmitter {
   closed = false;
   /** Messages that listeners are busy with. */
@@ -137,7 +141,7 @@ export class FlagstoneEmitter {
     }
     let filter: TopicFilter;
     try {
-      filter = parseTopicFilter(this.#prefix + topic, anyFilter);
+      filter = parseTopicFilter(this.#prefix + topic, topicLimitsWidest);
     } catch (error) {
       this.#later(() => done(toError(error)));
       return this;
@@ -223,7 +227,7 @@ export class FlagstoneEmitter {
     if (this.closed) throw aedesErrors.closed();
     if (this.#pending >= this.#pendingMax)
       throw aedesErrors.emitterFull({ limit: this.#pendingMax });
-    parseTopicName(topic, anyFilter);
+    parseTopicName(topic, topicLimitsWidest);
     const payload = encode(message, this.#id, number);
     const sizeBytes = framingBytesMax + Buffer.byteLength(topic) + payload.length;
     const limit = this.#client.serverProperties?.maximumPacketSize ?? this.#packetBytesMax;

@@ -21,6 +21,7 @@ import {
   splitTopic,
   type TopicFilter,
   topicFilterFault,
+  topicLimitsWidest,
 } from "../topic/index.ts";
 import { demand } from "./arguments.ts";
 import { Bodies } from "./bodies.ts";
@@ -59,7 +60,6 @@ export type PersistenceComponents = {
 };
 
 const namePattern = /^[A-Za-z0-9_-]{1,64}$/;
-const anyFilter = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 
 /** @throws AEDES_NAME_INVALID, AEDES_ARGUMENT_INVALID. */
 export function checkValues({ name = "default", acks = "durable" }: PersistenceOptions): void {
@@ -131,7 +131,9 @@ export class StorePersistence {
    * filters, which match nothing, and does not listen for errors of this stream, which are logged.
    */
   createRetainedStreamCombi(patterns: readonly string[]): Readable {
-    const filters = patterns.filter((each) => topicFilterFault(each, anyFilter) === undefined);
+    const filters = patterns.filter(
+      (each) => topicFilterFault(each, topicLimitsWidest) === undefined,
+    );
     return Readable.from(this.#retained(filters)).on("error", (error) => {
       this.#logger.warn("aedes.retained_unread", { error });
     });
@@ -152,7 +154,7 @@ export class StorePersistence {
     const prefix = this.#state.keys.retained;
     const done: TopicFilter[] = [];
     for (const pattern of patterns) {
-      const filter = parseTopicFilter(pattern, anyFilter);
+      const filter = parseTopicFilter(pattern, topicLimitsWidest);
       for await (const { key, value } of this.#state.matching(prefix, pattern)) {
         const words = splitTopic(key.slice(prefix.length));
         if (done.some((before) => matches(before, words))) continue;

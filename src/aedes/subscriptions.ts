@@ -5,7 +5,12 @@
 
 import { isCodedError, type Logger } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
-import { FilterTrie, parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import {
+  FilterTrie,
+  parseTopicFilter,
+  type TopicFilter,
+  topicLimitsWidest,
+} from "../topic/index.ts";
 import { decodeValue, encodeValue } from "./records.ts";
 import type { AedesState } from "./state.ts";
 import type { AedesMatch, AedesSubscription } from "./types.ts";
@@ -18,8 +23,6 @@ type Held = {
 
 /** One write of a client with very many subscriptions stays a small record. */
 const writesMax = 500;
-
-const anyFilter = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 
 export class SubscriptionTable {
   readonly #state: AedesState;
@@ -51,7 +54,7 @@ export class SubscriptionTable {
   async add(clientId: string, subscriptions: readonly AedesSubscription[]): Promise<void> {
     // Of several for one filter the last one counts.
     const wanted = new Map(subscriptions.map((each) => [each.topic, recordOf(each)]));
-    for (const filter of wanted.keys()) parseTopicFilter(filter, anyFilter);
+    for (const filter of wanted.keys()) parseTopicFilter(filter, topicLimitsWidest);
     const writes = [...wanted].map(([filter, record]) => ({
       key: this.#state.keys.subscription(clientId, filter),
       value: encodeValue({ clientId, ...record }),
@@ -131,7 +134,8 @@ export class SubscriptionTable {
     const before = held.get(topic)?.match;
     if (before !== undefined) this.#trie.remove(before.filter, before.value);
     const value = { clientId, topic, qos, rh, rap, nl };
-    const match = qos > 0 ? { filter: parseTopicFilter(topic, anyFilter), value } : undefined;
+    const match =
+      qos > 0 ? { filter: parseTopicFilter(topic, topicLimitsWidest), value } : undefined;
     if (match !== undefined) this.#trie.add(match.filter, match.value);
     held.set(topic, { subscription, match });
   }

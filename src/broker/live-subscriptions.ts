@@ -11,7 +11,7 @@ import {
   type CachedTrieCounters,
   parseTopicFilter,
   type TopicFilter,
-  type TopicLimits,
+  topicLimitsWidest,
 } from "../topic/index.ts";
 
 export type LiveMatch = {
@@ -21,9 +21,6 @@ export type LiveMatch = {
 
 type Entry = { readonly target: LiveTarget; readonly subscription: Subscription };
 type Held = { readonly filter: TopicFilter; readonly entry: Entry };
-
-/** Filters were checked at the door. */
-const anyFilter: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 
 export class LiveTrie implements LiveSubscriptions {
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
@@ -62,7 +59,7 @@ export class LiveTrie implements LiveSubscriptions {
     }
     const before = held.get(subscription.filter);
     if (before !== undefined) this.#trie.remove(before.filter, before.entry);
-    const filter = before?.filter ?? parseTopicFilter(subscription.filter, anyFilter);
+    const filter = before?.filter ?? parseTopicFilter(subscription.filter, topicLimitsWidest);
     const entry = { target, subscription };
     this.#trie.add(filter, entry);
     held.set(subscription.filter, { filter, entry });

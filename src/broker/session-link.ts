@@ -12,7 +12,7 @@ import {
 } from "../mqtt/index.ts";
 import type { Delivery, MessageRun, RunDelivery, SessionLink } from "../session/index.ts";
 import type { Ttv, TtvRun } from "../store/index.ts";
-import { type TopicLimits, topicNameFault } from "../topic/index.ts";
+import { topicLimitsWidest, topicNameFault } from "../topic/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { DeviceProfile } from "./limits/devices.ts";
@@ -37,7 +37,6 @@ export type LinkParts = {
 };
 
 const usPerS = 1_000_000;
-const anyTopic: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 /** Scratch of one call. */
 const storedRun = new StoredRun();
 
@@ -158,7 +157,7 @@ export class ClientLink implements SessionLink {
   #mayGet({ topic, form }: Ttv): boolean {
     const { owner, rights } = this.#parts;
     // The store by itself takes any text for a topic, and no PUBLISH can be made of some.
-    if (form === "raw" && topicNameFault(topic, anyTopic) !== undefined) return false;
+    if (form === "raw" && topicNameFault(topic, topicLimitsWidest) !== undefined) return false;
     return rights.may("receive", owner.client, topic);
   }
 

@@ -31,5 +31,6 @@ export {
   type TopicLimits,
   topicBytesMax,
   topicLimitsDefault,
+  topicLimitsWidest,
   topicNameFault,
 } from "./words.ts";

@@ -14,6 +14,8 @@ export type TopicLimits = {
 };
 
 export const topicLimitsDefault: TopicLimits = { levelsMax: 128, controlCharacters: "allow" };
+/** Those of the protocol alone: for what was admitted once, whatever the limits are today. */
+export const topicLimitsWidest: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 
 /** Longest topic in UTF-8 bytes: the wire has a two-byte length. */
 export const topicBytesMax = 65_535;

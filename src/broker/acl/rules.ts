@@ -13,6 +13,7 @@ import {
   splitTopic,
   type TopicFilter,
   topicFilterFault,
+  topicLimitsWidest,
 } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
 import { RuleIndex, sayings } from "./rule-index.ts";
@@ -157,7 +158,7 @@ export class ClientRules {
   }
 
   #saidOfFilter(text: string): number {
-    const inner = parseTopicFilter(text, { levelsMax: 65_535, controlCharacters: "allow" });
+    const inner = parseTopicFilter(text, topicLimitsWidest);
     let said = 0;
     for (const list of this.#lists) {
       for (const { effect, access, filter } of list) {

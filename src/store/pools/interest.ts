@@ -11,16 +11,19 @@
 // Most filters are of clients that are away: only one that somebody reads with has an object.
 
 import { assert, NumberColumn, readU64, SlimSet } from "../../base/index.ts";
-import { CachedTrie, PackedTrie, parseTopicFilter, type TopicFilter } from "../../topic/index.ts";
+import {
+  CachedTrie,
+  PackedTrie,
+  parseTopicFilter,
+  type TopicFilter,
+  topicLimitsWidest,
+} from "../../topic/index.ts";
 import type { FilterRow, InterestFace, NotedTopic, Positions, ShardNumber } from "../api.ts";
 import { coverOf } from "../core/cover.ts";
 import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import { type RowChange, type RowPieces, rowPrefix, type ShardStore } from "../shard-store.ts";
 import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
-
-/** Topics were checked at the door; here only memory is at stake. */
-const topicLimits = { levelsMax: 65_535, controlCharacters: "allow" } as const;
 
 /** Topics whose matches are remembered; all are forgotten when one more comes. */
 const knownTopicsMax = 10_000;
@@ -196,7 +199,7 @@ export class InterestTable<Use> implements InterestFace {
     const row = this.rowOf(filter) ?? this.#enter(filter, start);
     let entry = this.#entries.get(row);
     if (entry === undefined) {
-      entry = { filter: parseTopicFilter(filter, topicLimits), row, uses: new SlimSet() };
+      entry = { filter: parseTopicFilter(filter, topicLimitsWidest), row, uses: new SlimSet() };
       this.#entries.set(row, entry);
     }
     entry.uses.add(use);
@@ -361,7 +364,7 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   #enter(text: string, start: Positions): FilterRow {
-    const filter = parseTopicFilter(text, topicLimits);
+    const filter = parseTopicFilter(text, topicLimitsWidest);
     const row = this.#freeRows.pop() ?? this.#rowsEnd++;
     this.#times.reach(row);
     for (let ordinal = 0; ordinal < this.#shards.length; ordinal++) {
@@ -376,7 +379,7 @@ export class InterestTable<Use> implements InterestFace {
 
   #release(row: FilterRow, text: string): void {
     if (this.#isCounted(row) || this.#entries.has(row)) return;
-    this.#trie.remove(parseTopicFilter(text, topicLimits), row);
+    this.#trie.remove(parseTopicFilter(text, topicLimitsWidest), row);
     this.#freeRows.push(row);
     for (const met of this.#loads) met.set(row, 0);
   }
