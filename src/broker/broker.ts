@@ -33,6 +33,7 @@ import { ClientDirectory } from "./clients.ts";
 import { ClientConnection, type ConnectionOwner } from "./connection.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import { type BrokerCounters, createBrokerCounters } from "./counters.ts";
+import { Hearings } from "./hearings.ts";
 import { HookedAuth } from "./hooks/auth.ts";
 import { HookRunner } from "./hooks/runner.ts";
 import type { Hooks } from "./hooks/types.ts";
@@ -211,6 +212,7 @@ export class Broker implements ConnectionOwner {
       turn,
       portions: new Portions(clock, counters, caughtUp),
       disconnects: new DisconnectLine(clock),
+      hearings: new Hearings({ clock, counters }),
       runs,
       path,
       sessions,

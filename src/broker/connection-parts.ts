@@ -5,6 +5,7 @@ import type { RunReader } from "../mqtt/index.ts";
 import type { Sessions } from "../session/index.ts";
 import type { Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { Hearings } from "./hearings.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { Ticket } from "./limits/admission.ts";
@@ -31,6 +32,7 @@ export type ConnectionParts = {
   readonly turn: WriteTurn;
   readonly portions: Portions;
   readonly disconnects: DisconnectLine;
+  readonly hearings: Hearings;
   readonly runs: RunReader;
   readonly path: PublishPath;
   readonly sessions: Sessions;

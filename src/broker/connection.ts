@@ -127,10 +127,6 @@ export class ClientConnection
     return this.#accepted !== undefined;
   }
 
-  get acceptedId(): string | undefined {
-    return this.#accepted?.session.clientId;
-  }
-
   get memorySession(): Session | undefined {
     const session = this.hasEnded() ? undefined : this.#accepted?.session;
     return session?.durable === false ? session : undefined;
@@ -303,14 +299,11 @@ export class ClientConnection
     const { settings, rights, clock, openings } = this.#parts;
     const packet = this.#core.connectPacket;
     const { clientId } = this.client;
-    let fault = willFault(packet, this.client, rights);
-    if (fault === undefined && !openings.enter(clientId)) fault = reason.serverBusy;
-    if (fault !== undefined) {
-      this.#core.refuseConnect(fault);
-      return;
-    }
+    const fault = willFault(packet, this.client, rights);
+    if (fault !== undefined) return this.#core.refuseConnect(fault);
     const request = connectRequestOf(packet, this, settings.sessionExpiryMaxS);
-    const opening = this.#openSession(request).finally(() => openings.leave(clientId));
+    const opening = openings.enter(clientId, () => this.#openSession(request));
+    if (opening === undefined) return this.#core.refuseConnect(reason.serverBusy);
     waitFor(clock, settings.connectWaitMs, opening, {
       value: this.#accept.bind(this, request, outcome),
       error: (error) => this.#unavailable(error),
@@ -318,6 +311,9 @@ export class ClientConnection
       // Refused by then: as if the client had never been there.
       valueAfter: (opened) => this.#letGo(opened, { kind: "disconnect", expiryS: undefined }),
     });
+    // Behind its answer: the next one finds it connected.
+    const leave = () => openings.leave(clientId);
+    opening.then(leave, leave);
   }
 
   async #openSession(request: ConnectRequest): Promise<Opened> {
@@ -339,8 +335,8 @@ export class ClientConnection
     });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
-    parts.portions.serve(this.client.clientId);
-    parts.disconnects.serve(this.client.clientId);
+    const hearing = parts.hearings.hearOut(request.clientId);
+    if (hearing !== undefined) await hearing;
     const { session, sessionPresent, tookOver } = await sessions.connect(request, link);
     // Both nodes count it: whichever the clients fight at tells of it.
     if (tookOver) noteTakeover(parts, this.#names());
@@ -366,6 +362,7 @@ export class ClientConnection
     const { session, sessionPresent } = opened;
     const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
     this.#accepted = new AcceptedClient(this.#parts, own, opened);
+    this.#parts.hearings.connected(session.clientId, this.#reading);
     this.#parts.counters.clientsConnected++;
     this.#tap.connected(sessionPresent, session.durable);
     this.#transport.admitted?.();
@@ -543,6 +540,7 @@ export class ClientConnection
     this.#ticket.decided();
     const accepted = this.#accepted;
     if (accepted === undefined) return;
+    this.#parts.hearings.ended(accepted.session.clientId, this.#reading);
     accepted.end();
     this.#hooks?.closed(end.cause);
     const kind = end.cause === "client_disconnect" ? undefined : this.#leaves;

@@ -24,6 +24,7 @@ export function createBrokerCounters() {
     disconnects: "connections ended by the client's DISCONNECT",
     disconnectsWithWill: "connections ended by a DISCONNECT that asks for the will",
     takeovers: "connections ended because their client id connected again",
+    takeoversUnread: "takeovers that went ahead while the old connection was not read to its end",
     endsProtocolError: "connections ended because of a malformed packet or a broken rule",
     endsKeepAlive: "connections ended because the client was silent for too long",
     endsTransport: "connections that the network or the client cut off",

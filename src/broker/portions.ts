@@ -25,18 +25,13 @@ const yieldTurns = 16;
 
 export interface PortionWaiter {
   takeTurn(): void;
-  /** Whatever the turn has had. It stays in the line. */
-  readAll(): void;
 }
-
-type Waiting = { readonly waiter: PortionWaiter; readonly clientId: string | undefined };
 
 export class Portions {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
-  readonly #line = new Queue<Waiting>();
-  readonly #byClient = new Map<string, PortionWaiter>();
+  readonly #line = new Queue<PortionWaiter>();
   #seenProgress = 0;
   #turnsLeft = 0;
   #isTurnPlanned = false;
@@ -76,15 +71,9 @@ export class Portions {
   }
 
   /** Has it go on in a later turn, behind those who wait already. */
-  wait(waiter: PortionWaiter, clientId: string | undefined): void {
-    this.#line.push({ waiter, clientId });
-    if (clientId !== undefined) this.#byClient.set(clientId, waiter);
+  wait(waiter: PortionWaiter): void {
+    this.#line.push(waiter);
     this.#planTurn();
-  }
-
-  /** Before this client's session is taken over: what it has sent comes first. */
-  serve(clientId: string): void {
-    this.#byClient.get(clientId)?.readAll();
   }
 
   #isFull(): boolean {
@@ -103,9 +92,7 @@ export class Portions {
     this.#bytes = 0;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
     for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
-      const { waiter, clientId = "" } = this.#line.shift() as Waiting;
-      if (this.#byClient.get(clientId) === waiter) this.#byClient.delete(clientId);
-      waiter.takeTurn();
+      this.#line.shift()?.takeTurn();
     }
     if (this.#line.size > 0) this.#planTurn();
   };

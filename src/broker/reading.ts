@@ -12,6 +12,7 @@ import type { ByteConnection, Clock } from "../base/index.ts";
 import { type InboundPublish, type ServerConnection, takeCensus } from "../mqtt/index.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { Heard } from "./hearings.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { ConnectionOutput } from "./write-path.ts";
@@ -30,8 +31,6 @@ export type ReadingParts = {
 export interface ReadingOwner {
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
-  /** The client id, once it has its session. */
-  readonly acceptedId: string | undefined;
   hasEnded(): boolean;
   /** Returns how many of them it has read: all, unless `isSpent`. */
   read(bytes: Buffer): number;
@@ -48,7 +47,8 @@ const unreadsMax = 256;
 /** A window. */
 const ackCreditMax = 1000;
 
-export class Reading implements PortionWaiter {
+export class Reading implements PortionWaiter, Heard {
+  onReadable: (() => void) | undefined;
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
@@ -73,6 +73,10 @@ export class Reading implements PortionWaiter {
 
   get isPaused(): boolean {
     return this.#isPaused;
+  }
+
+  get isBehind(): boolean {
+    return this.#isPaused || this.#unread.length > 0;
   }
 
   /** The next byte of the transport begins a packet. */
@@ -166,10 +170,10 @@ export class Reading implements PortionWaiter {
   update(): void {
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers, clock, counters } = this.#parts;
-    const isBehind = this.#isTooFast || this.#owner.isBlocked;
+    const isLimited = this.#isTooFast || this.#owner.isBlocked;
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
-    const isHeld = isBehind || this.#isInLine || (mayRead && hasUnread);
+    const isHeld = isLimited || this.#isInLine || (mayRead && hasUnread);
     if (isHeld) {
       core.pauseKeepAlive(clock.elapsedMs());
     } else if (this.#isHeld) {
@@ -181,13 +185,14 @@ export class Reading implements PortionWaiter {
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if ((mayRead && hasUnread) || mayClose || this.isSpent) this.#planTurn();
+    if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
     const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
     if (isPaused) {
-      if (isBehind) counters.readPauses++;
+      if (isLimited) counters.readPauses++;
       transport.pause();
       return;
     }
@@ -201,6 +206,7 @@ export class Reading implements PortionWaiter {
     this.#isPaused = false;
     this.#unread.length = 0;
     if (this.#close !== undefined) this.#planTurn();
+    this.onReadable?.();
   }
 
   #unreadBytes(): number {
@@ -226,7 +232,7 @@ export class Reading implements PortionWaiter {
   #planTurn(): void {
     if (this.#isTurnPlanned) return;
     this.#isTurnPlanned = true;
-    this.#parts.portions.wait(this, this.#owner.acceptedId);
+    this.#parts.portions.wait(this);
   }
 
   takeTurn(): void {
@@ -235,8 +241,10 @@ export class Reading implements PortionWaiter {
     this.#readUnread(this.#parts.portions.allow(this.#unreadBytes()));
   }
 
-  /** As much as may stand in line without a pause of the transport. */
-  readAll(): void {
+  /** As much as may stand in line without a pause of the transport. It keeps its place there. */
+  readAhead(): void {
+    this.goOn();
+    this.#cost = 0;
     this.#readUnread(2 * portionBytesMax);
   }
 
@@ -285,13 +293,6 @@ export class DisconnectLine {
     return true;
   }
 
-  /** Before this client's session is taken over: what it has said of its will comes first. */
-  serve(clientId: string): void {
-    const read = this.#waiting.get(clientId);
-    this.#waiting.delete(clientId);
-    read?.();
-  }
-
   #takeRoom(): boolean {
     if (this.#servedCount === disconnectsPerTurnMax) return false;
     const nowMs = this.#clock.elapsedMs();
@@ -305,9 +306,10 @@ export class DisconnectLine {
 
   readonly #beginTurn = (): void => {
     this.#servedCount = 0;
-    for (const clientId of this.#waiting.keys()) {
+    for (const [clientId, read] of this.#waiting) {
       if (!this.#takeRoom()) return;
-      this.serve(clientId);
+      this.#waiting.delete(clientId);
+      read();
     }
   };
 }

@@ -1,5 +1,6 @@
 // CONNECTs that have logged in and wait for their session. They wait for the broker, so they do not
-// count against their address as strangers do; those of one client id are served one after the other.
+// count against their address as strangers do; those of one client id are served one after the other,
+// each to its answer: one that is taken over before that loses what its client has sent behind it.
 //
 // Keeps: one counts until the session room has answered, also where its connection has gone before.
 
@@ -8,26 +9,29 @@ export const openingsPerClientMax = 64;
 
 export class Openings {
   readonly #totalMax: number;
-  readonly #counts = new Map<string, number>();
+  /** For each client id that has one under way, those behind it. */
+  readonly #waiting = new Map<string, Array<() => void>>();
   #total = 0;
 
   constructor(totalMax: number) {
     this.#totalMax = totalMax;
   }
 
-  /** False: too many wait, and this one is to be refused. Else `leave` follows, once. */
-  enter(clientId: string): boolean {
-    const count = this.#counts.get(clientId) ?? 0;
-    if (count >= openingsPerClientMax || this.#total >= this.#totalMax) return false;
-    this.#counts.set(clientId, count + 1);
+  /** Calls `open` in its turn; `leave` follows when that has settled, once. Undefined: too many wait. */
+  enter<T>(clientId: string, open: () => Promise<T>): Promise<T> | undefined {
+    const waiting = this.#waiting.get(clientId);
+    const count = waiting === undefined ? 0 : waiting.length + 1;
+    if (count >= openingsPerClientMax || this.#total >= this.#totalMax) return undefined;
     this.#total++;
-    return true;
+    if (waiting !== undefined) return new Promise<void>((go) => waiting.push(go)).then(open);
+    this.#waiting.set(clientId, []);
+    return open();
   }
 
   leave(clientId: string): void {
-    const count = this.#counts.get(clientId) ?? 1;
-    if (count === 1) this.#counts.delete(clientId);
-    else this.#counts.set(clientId, count - 1);
+    const next = this.#waiting.get(clientId)?.shift();
+    if (next === undefined) this.#waiting.delete(clientId);
+    else next();
     this.#total--;
   }
 }

@@ -70,13 +70,14 @@ test("the end of a transport counts behind what came before it", async () => {
   expect(world.broker.counts().connections).toBe(1);
 });
 
-test("a takeover drops what is unread of a client that has gone, and its connection", async () => {
+test("a takeover that has waited in vain drops what is unread, and the connection that has gone", async () => {
   const { world, handlers, say } = await start();
   say(hello);
   await world.advance();
   say(...large);
   handlers.onClose(undefined);
   await world.connect("p", { cleanStart: true });
+  await world.advance(1000);
   world.store.recover();
   await world.advance(500);
   expect(world.broker.counters.publishesQos1).toBe(3);
@@ -119,8 +120,8 @@ test("those in line go on in their order, a turn's messages at a time, and befor
   const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
   const read: number[] = [];
   const say = (client: number): void => {
-    const waiter = { takeTurn: () => say(client), readAll: () => undefined };
-    if (portions.allow(100) === 0) return portions.wait(waiter, undefined);
+    const waiter = { takeTurn: () => say(client) };
+    if (portions.allow(100) === 0) return portions.wait(waiter);
     read.push(client);
     portions.count(turnMessagesMax / 2);
   };

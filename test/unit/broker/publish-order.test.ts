@@ -88,6 +88,7 @@ test("subscribers in memory get no QoS 1 ahead of a held message whose client we
   );
   await world.advance();
   await world.connect("p", durable);
+  await world.advance(1000);
   expect(live.take()).toEqual(["publish u 3 q0"]);
 });
 
