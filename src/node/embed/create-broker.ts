@@ -309,7 +309,8 @@ class LocalBroker implements EmbeddedBroker {
     this.#node = undefined;
     const closing = node?.close() ?? Promise.resolve();
     try {
-      await (this.#manual?.free(closing) ?? closing);
+      if (this.#machine === undefined) await (this.#manual?.follow(closing) ?? closing);
+      else await (this.#manual?.free(closing) ?? closing);
     } finally {
       await this.#process?.kill();
       node?.inside.abandon(nodeErrors.closed());

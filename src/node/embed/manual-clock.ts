@@ -1,8 +1,9 @@
 // A clock that a test turns by hand, for a broker that talks to real clients: time stands still until
 // `advance`, but what is due now (`soon`) runs with the event loop, so that work without waits goes
-// on by itself. `free` lets time run with every turn, for a close that must not wait for the test.
+// on by itself. `free` and `follow` let time run, for a close that must not wait for the test.
 
-import { type Cancel, type Clock, SimClock } from "../../base/index.ts";
+import { setTimeout } from "node:timers/promises";
+import { type Cancel, type Clock, SimClock, systemClock } from "../../base/index.ts";
 
 /** Turns of the event loop that work may take after a step before the next one: IO of real sockets. */
 const turnsPerStep = 3;
@@ -11,7 +12,6 @@ const freeStepMs = 50;
 
 export class ManualClock implements Clock {
   readonly #sim: SimClock;
-  #isFree = false;
   #turned: Promise<unknown> = Promise.resolve();
 
   /** `wallUs`: where the wall clock begins; default 2026-01-01T00:00:00Z. */
@@ -52,15 +52,30 @@ export class ManualClock implements Clock {
   }
 
   /** Lets time run by itself until `done` has settled. */
-  async free<T>(done: Promise<T>): Promise<T> {
-    this.#isFree = true;
-    const end = (): void => {
-      this.#isFree = false;
-    };
-    done.then(end, end);
-    while (this.#isFree) await this.advance(freeStepMs);
-    return done;
+  free<T>(done: Promise<T>): Promise<T> {
+    return repeatUntil(done, () => this.advance(freeStepMs));
   }
+
+  /** As `free`, but no faster than real time: waits for a real disk would be over before it answers. */
+  follow<T>(done: Promise<T>): Promise<T> {
+    let lastMs = systemClock.elapsedMs();
+    return repeatUntil(done, async () => {
+      await setTimeout(1);
+      const stepMs = systemClock.elapsedMs() - lastMs;
+      lastMs += stepMs;
+      await this.advance(stepMs);
+    });
+  }
+}
+
+async function repeatUntil<T>(done: Promise<T>, step: () => Promise<void>): Promise<T> {
+  let isSettled = false;
+  const end = (): void => {
+    isSettled = true;
+  };
+  done.then(end, end);
+  while (!isSettled) await step();
+  return done;
 }
 
 async function turns(): Promise<void> {

@@ -1,9 +1,10 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type mqtt from "mqtt";
 import { expect, test, vi } from "vitest";
-import { SimCalls } from "../../../../src/base/index.ts";
+import { SimCalls, silentLogger } from "../../../../src/base/index.ts";
 import { ManualClock } from "../../../../src/node/embed/manual-clock.ts";
 import { createBroker, type InsideMessage, nodeErrors } from "../../../../src/node/index.ts";
+import { LocalStore } from "../../../../src/store/store.ts";
 import {
   beginConnect,
   codeOf as code,
@@ -11,6 +12,7 @@ import {
   openBroker as open,
   takeTexts as take,
 } from "../../../support/embedded.ts";
+import { withTemporaryFolder } from "../../../support/temporary-folder.ts";
 
 async function all(messages: AsyncIterable<InsideMessage>): Promise<InsideMessage[]> {
   const found: InsideMessage[] = [];
@@ -201,6 +203,24 @@ test("with a manual clock a session expires when the test says so", async () => 
   expect(await returns()).toBe(true);
   await broker.clock.advance(601_000);
   expect(await returns()).toBe(false);
+});
+
+test("with a manual clock a close waits for a real disk, however many turns that takes", async () => {
+  const warned: string[] = [];
+  const logger = { ...silentLogger, warn: (event: string) => void warned.push(event) };
+  const settings = { data: { ballast: "0" } };
+  const { checkpoint } = LocalStore.prototype;
+  using slow = vi.spyOn(LocalStore.prototype, "checkpoint");
+  slow.mockImplementation(async function (this: LocalStore) {
+    for (let turns = 0; turns < 10_000; turns++) await new Promise(setImmediate);
+    return checkpoint.call(this);
+  });
+  await withTemporaryFolder(async (dir) => {
+    const broker = await createBroker({ dir, clock: "manual", logger, settings });
+    await broker.close();
+  });
+  expect(slow).toHaveBeenCalled();
+  expect(warned).not.toContain("node.last_checkpoint_left");
 });
 
 test("with a manual clock a delayed will comes when the test says so", async () => {
