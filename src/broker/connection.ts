@@ -451,6 +451,7 @@ export class ClientConnection
 
   onPubacks(packetIds: Uint16Array, count: number): boolean {
     if (this.#tap.isWatched) return false;
+    this.#reading.creditAcks(count);
     const wrongId = this.#accepted?.session.pubacks(packetIds, count);
     if (wrongId !== undefined) this.#acked("PUBACK", wrongId, reason.success, wrongId);
     return true;
@@ -494,6 +495,7 @@ export class ClientConnection
 
   #acked(packet: AckPacket, packetId: number, reasonCode: ReasonCode, fault: number | undefined) {
     this.#tap.acked(packet, packetId, reasonCode);
+    this.#reading.creditAcks(1);
     if (fault === undefined) return;
     this.#core.protocolError(`${packet} for packet ${packetId} in the wrong state`);
   }

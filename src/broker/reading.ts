@@ -60,7 +60,7 @@ export class Reading implements PortionWaiter, Heard {
   /** The transport is paused while this is more than a portion, or may not be read. */
   readonly #unread: Buffer[] = [];
   #cost = 0;
-  /** Its acks in short turns, less its publishes. */
+  /** Its acks, less its publishes. */
   #ackCredit = 0;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
@@ -99,6 +99,10 @@ export class Reading implements PortionWaiter, Heard {
     this.#cost += this.#owner.isBlocked ? costMax : count * filterCost;
   }
 
+  creditAcks(count: number): void {
+    this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + count);
+  }
+
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
     const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
@@ -122,8 +126,8 @@ export class Reading implements PortionWaiter, Heard {
     if (this.#parts.core.state === "opening") return true;
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
-    this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + acks);
-    return this.#ackCredit > publishes || (ackedPublishes === 0 && bytes.length <= portionBytesMin);
+    const credit = Math.min(ackCreditMax, this.#ackCredit + acks);
+    return credit > publishes || (ackedPublishes === 0 && bytes.length <= portionBytesMin);
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
@@ -238,7 +242,13 @@ export class Reading implements PortionWaiter, Heard {
   takeTurn(): void {
     this.#isTurnPlanned = false;
     this.#cost = 0;
-    this.#readUnread(this.#parts.portions.allow(this.#unreadBytes()));
+    const shareBytes = this.#parts.portions.allow(this.#unreadBytes());
+    this.#readUnread(shareBytes);
+    // Acks bring more acks: a reader that left some of them here would never get out of the line.
+    for (let bytes = shareBytes; bytes < portionBytesMax; bytes += portionBytesMin) {
+      if (this.#ackCredit === 0 || this.#unread.length === 0) return;
+      this.#readUnread(portionBytesMin);
+    }
   }
 
   /** As much as may stand in line without a pause of the transport. It keeps its place there. */

@@ -17,7 +17,7 @@ export class Openings {
     this.#totalMax = totalMax;
   }
 
-  /** Calls `open` in its turn; `leave` follows when that has settled, once. Undefined: too many wait. */
+  /** Calls `open` in its turn; `leave` follows its end, once. Undefined: too many wait. */
   enter<T>(clientId: string, open: () => Promise<T>): Promise<T> | undefined {
     const waiting = this.#waiting.get(clientId);
     const count = waiting === undefined ? 0 : waiting.length + 1;

@@ -79,6 +79,23 @@ test("nor where it publishes too: its acks do not stand in line behind that", as
   expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
 });
 
+test("nor where a burst of its own has once put it in the line: its acks get it out", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 16_000 } });
+  // Its progress keeps the turns short.
+  const other = await world.connect("other", { properties: { sessionExpiryS: 60 } });
+  other.subscribe("t").autoAck = true;
+  const { reader, count } = await flood(world, "t", 40);
+  let [seen, id] = [0, 0];
+  const own = (): Packet => publishing("echo", "x", { id: ++id, qos: 1 });
+  reader.onPacket = ({ type }) => {
+    if (type !== "publish") return;
+    if (seen === 2000) reader.say(...Array.from({ length: 1000 }, own));
+    if (++seen % 20 === 0) reader.say(own());
+  };
+  await world.advance(1000);
+  expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
+});
+
 test("a CONNECT does not stand in line: it would use up its address's places before a login", async () => {
   const world = await BrokerWorld.start({ isWhole: true });
   const late = await world.dial();
@@ -93,6 +110,7 @@ test.each([
   [0, 1],
   [1, 1],
   [0, 20_000],
+  [0, 500_000],
 ] as const)(
   "who leaves behind QoS %i of %i bytes and is back at once loses nothing",
   async (qos, size) => {
