@@ -1,7 +1,7 @@
 // A crowd that says DISCONNECT in one turn leaves in many, and what each has said of its will holds.
 
 import { expect, test, vi } from "vitest";
-import { SimClock, settle } from "../../../src/base/sim-clock.ts";
+import { SimClock, SimProcessClock, settle } from "../../../src/base/sim-clock.ts";
 import {
   DisconnectLine,
   disconnectsMsMax,
@@ -88,6 +88,16 @@ test("a client that is back before its DISCONNECT had its turn takes nothing ove
   await world.advance(500);
   expect(world.broker.counters).toMatchObject({ disconnects: crowdCount, takeovers: 0 });
   expect(world.broker.sessions).toHaveProperty("counters.willsPublished", 0);
+});
+
+test("nor does it wait for that turn", async () => {
+  const world = await leaveTogether();
+  using soon = vi.spyOn(SimProcessClock.prototype, "soon");
+  soon.mockImplementation((task) => void world.clock.schedule(100, task));
+  connect(world, lastId);
+  await world.advance(250);
+  const servedCount = 4 * disconnectsPerTurnMax;
+  expect(world.broker.counters.disconnects).toBe(servedCount + 1);
 });
 
 test("a stop reads the DISCONNECTs that wait", async () => {

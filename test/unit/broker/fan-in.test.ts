@@ -129,7 +129,8 @@ test.each([
     first.transport.end();
     await world.advance(1);
     second.say(hello);
-    await world.advance(1000);
+    // Less than the rounds of the line would take.
+    await world.advance(25);
     expect(received(watcher).map(({ topic }) => topic)).toEqual(["own/value", "own/more"]);
   },
 );
