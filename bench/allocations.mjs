@@ -27,10 +27,12 @@ const kept = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-t", "%RUN/%i", "-f
 const fanout = ["fanout", "-q", "1", "-S", "100", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
 const sessionAway = ["connect", "-c", "0", "-S", "1", "-f", "+/x"];
 
+const expiring = ["--version", "5", "--msgexpiry", "600"];
 /** `bytesMax` by message; a small object takes 32 to 100. */
 const scenarios = [
   { name: "qos0", args: ["pubsub", "-q", "0", ...four], bytesMax: 120 },
   { name: "qos1", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
+  { name: "expiry", args: ["pubsub", "-q", "1", ...expiring, ...four], bytesMax: 200 },
   { name: "embedded", broker: "embedded", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
   { name: "fanout", args: fanout, fan: 100, bytesMax: 200 },
   { name: "fanout-stored", before: sessionAway, args: fanout, fan: 100, bytesMax: 200 },

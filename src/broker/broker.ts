@@ -174,7 +174,7 @@ export class Broker implements ConnectionOwner {
       publishWaitMs: settings.publishWaitMs,
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
-    const runs = new RunReader();
+    const runs = new RunReader(clock);
     const total = new OutboundTotal(settings.outboundTotalBytesMax, { clock, counters, log });
     const pool = createChunkPool();
     const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));

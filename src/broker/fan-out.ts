@@ -150,7 +150,7 @@ function servingMs(matches: readonly LiveMatch[]): number {
 }
 
 function hasRoom(before: PublishRun, next: PublishRun): boolean {
-  if (before.qos !== next.qos || before.version !== next.version) return false;
+  if (!before.isAlike(next)) return false;
   const sizeBytes = before.end - before.start + next.end - next.start;
   return sizeBytes <= gatheredBytesMax && before.count + next.count <= runFramesMax;
 }

@@ -87,8 +87,8 @@ export function messageAt(
     form: frames.version === 5 ? "v5" : "v4",
     qos: frames.qos,
     retain: false,
-    expiryUs: 0,
-    expiryOffset: 0,
+    expiryUs: frames.expiry?.timesUs[index] ?? 0,
+    expiryOffset: frames.expiry?.offsets[index] ?? 0,
     frame: frames.frame(index),
     kept: undefined,
   };

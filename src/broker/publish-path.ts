@@ -9,7 +9,13 @@
 // In which order the publishes of one client finish is `publish-queue.ts`.
 
 import type { Clock, CodedError } from "../base/index.ts";
-import { createFrame, framePayload, type InboundPublish, type StoredFrame } from "../mqtt/index.ts";
+import {
+  createFrame,
+  expiryTimeUs,
+  framePayload,
+  type InboundPublish,
+  type StoredFrame,
+} from "../mqtt/index.ts";
 import type { Qos, Retained, Will, WillPublisher } from "../session/index.ts";
 import type {
   AppendOutcome,
@@ -63,8 +69,6 @@ type RegisteredQueue = { readonly isOpen?: boolean; idle(): Promise<void>; roomA
 
 /** The way of what is stored. */
 const intoStore = {};
-
-const usPerS = 1_000_000;
 
 export class PublishPath implements WillPublisher {
   readonly #parts: PublishPathParts;
@@ -461,7 +465,9 @@ export class PublishPath implements WillPublisher {
   }
 
   #deadlineUs(messageExpiryS: number | undefined): number {
-    return messageExpiryS === undefined ? 0 : this.#parts.clock.wallUs() + messageExpiryS * usPerS;
+    return messageExpiryS === undefined
+      ? 0
+      : expiryTimeUs(messageExpiryS, this.#parts.clock.wallUs());
   }
 }
 

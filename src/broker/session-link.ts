@@ -6,6 +6,7 @@ import {
   createFrame,
   type FrameRun,
   reason,
+  remainingExpiryS,
   type ServerConnection,
   type StoredFrame,
   StoredRun,
@@ -36,7 +37,6 @@ export type LinkParts = {
   readonly paced: (waitMs: number) => void;
 };
 
-const usPerS = 1_000_000;
 /** Scratch of one call. */
 const storedRun = new StoredRun();
 
@@ -93,14 +93,14 @@ export class ClientLink implements SessionLink {
   }
 
   publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean {
-    const { core, output, counters, device, tap } = this.#parts;
+    const { core, output, counters, device, tap, clock } = this.#parts;
     if (device !== undefined || tap.isWatched) return false;
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
     const { waitingBytes } = output;
     if (!output.admits(sizeBytes)) return false;
-    if (!core.sendRun(frames, count, delivery)) {
+    if (!core.sendRun(frames, count, delivery, frames.expiry === undefined ? 0 : clock.wallUs())) {
       output.unused();
       return false;
     }
@@ -179,8 +179,7 @@ export class ClientLink implements SessionLink {
   }
 
   #remainingExpiryS(expiryUs: number): number | undefined {
-    if (expiryUs === 0) return undefined;
-    return Math.max(0, Math.ceil((expiryUs - this.#parts.clock.wallUs()) / usPerS));
+    return expiryUs === 0 ? undefined : remainingExpiryS(expiryUs, this.#parts.clock.wallUs());
   }
 }
 

@@ -5,10 +5,13 @@
 import type { CodedError } from "../base/index.ts";
 import {
   type AckToken,
+  joinExpiry,
   type KnownTopic,
   type PublishRun,
   type Qos,
+  type RunExpiry,
   runFramesMax,
+  sliceExpiry,
 } from "../mqtt/index.ts";
 import type { AppendRun, AppendRunSpan } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
@@ -34,6 +37,7 @@ export class StoredBatch implements AppendRun {
   /** Of the first; those of the others follow. */
   readonly token: AckToken;
   bytes: Buffer = nothing;
+  expiry: RunExpiry | undefined;
   state: StepState = "open";
   /** What the store refused at once was refused with one before it, as if it had not been tried. */
   untriedFrom = Number.POSITIVE_INFINITY;
@@ -61,6 +65,7 @@ export class StoredBatch implements AppendRun {
   /** Whether these belong here: REQUIRES that nothing of the client has come between. */
   admits(run: PublishRun): boolean {
     if (this.state !== "open" || run.qos !== this.qos) return false;
+    if ((run.expiry === undefined) !== (this.expiry === undefined)) return false;
     return (
       this.count + run.count <= messagesMax && this.sizeBytes + run.end - run.start <= bytesMax
     );
@@ -72,6 +77,7 @@ export class StoredBatch implements AppendRun {
     const at = this.sizeBytes;
     this.#reserve(at + end - start);
     run.bytes.copy(this.bytes, at, start, end);
+    if (run.expiry !== undefined) this.expiry = joinExpiry(this.expiry, run.expiry);
     const shift = at - start;
     for (let index = 0; index < count; index++) {
       const id = (run.idOffsets[index] as number) + shift;
@@ -126,6 +132,7 @@ export class StoredBatch implements AppendRun {
     run.topic = this.topicAt(from);
     run.isMixed = false;
     run.frameBytesMax = 0;
+    run.expiry = this.expiry && sliceExpiry(this.expiry, from, from + count);
     run.start = starts[from] as number;
     run.starts[0] = run.start;
     for (let index = 0; index < count; index++) {
@@ -151,8 +158,8 @@ export class StoredBatch implements AppendRun {
       form: this.form,
       qos: this.qos,
       retain: false,
-      expiryUs: 0,
-      expiryOffset: 0,
+      expiryUs: this.expiry?.timesUs[index] ?? 0,
+      expiryOffset: this.expiry?.offsets[index] ?? 0,
       frame: this.bytes.subarray(this.starts[index], this.starts[index + 1]),
     };
   }

@@ -82,7 +82,8 @@ export class ForwardedLog implements LogFront {
 
   appendRun(whole: AppendRun, done: AppendRunDone): void {
     const { replica, ask, maySendRuns } = this.#parts;
-    const pieces = maySendRuns() ? cutRun(whole) : [];
+    // Between nodes a run has no place for expiries.
+    const pieces = maySendRuns() && whole.expiry === undefined ? cutRun(whole) : [];
     const fits = pieces.every(({ bytesMax }) => !replica.sizeError(bytesMax + itemOverheadBytes));
     if (pieces.length === 0 || !fits) return appendEach(whole, this, done);
     let refusal = replica.failure;

@@ -9,7 +9,7 @@
 // - What is not stored does not overtake what is, of the same publisher, topic and QoS.
 // - Nothing is taken before `open` and after `stop`.
 
-import { SlimSet } from "../base/index.ts";
+import { type Clock, SlimSet } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -210,7 +210,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
-    if (run.qos !== 1 || run.retain) return 0;
+    if (run.qos !== 1 || run.retain || hasExpired(run, this.#context.clock)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
     const choice = chooseDelivery(anyMessage, matches, host.clientId);
     if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
@@ -462,6 +462,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.pump();
     });
   }
+}
+
+/** Any of them. */
+function hasExpired(run: TtvRun, clock: Clock): boolean {
+  if (run.expiryUs(0) === 0) return false;
+  const nowUs = clock.wallUs();
+  for (let index = 0; index < run.count; index++) if (run.expiryUs(index) <= nowUs) return true;
+  return false;
 }
 
 /** What brought one message brings the stored ones behind it too, whoever published them. */

@@ -91,9 +91,14 @@ export type AppendRequest = {
  */
 export type NotedTopic = { readonly text: string; note: unknown };
 
+export type RunExpiry = {
+  readonly timesUs: readonly number[];
+  readonly offsets: readonly number[];
+};
+
 /**
- * Appends of one publisher that differ in topic and bytes alone: kept, never expiring, without RETAIN
- * and evidence. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
+ * Appends of one publisher that differ in topic, bytes and expiry alone: kept, without RETAIN and
+ * evidence. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
  * What is refused at once, and may pass, is refused with all that is behind it.
  */
 export type AppendRun = {
@@ -107,6 +112,8 @@ export type AppendRun = {
   /** Their frames back to back: that of the nth goes from `starts[n]` to `starts[n + 1]`. */
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array | readonly number[];
+  /** Where all of them expire: `expiryUs`, above 0, and `expiryOffset` of each. Else none does. */
+  readonly expiry?: RunExpiry | undefined;
 };
 
 /** `count` appends of a run, from that at `from` on. */
@@ -288,8 +295,8 @@ export type DeliverableTtv = Ttv & { readonly ref: TtvRef };
 
 /**
  * TTVs of one shard and stream that follow each other for a reader: of one form, QoS and retain flag,
- * none of them expires, and the same filters match them all. All their topics begin with `$`, or none.
- * Valid during the call.
+ * and the same filters match them all. All of them expire, or none, and some may have; all their topics
+ * begin with `$`, or none. Valid during the call.
  */
 export interface TtvRun {
   readonly kind: "stored";
@@ -310,6 +317,9 @@ export interface TtvRun {
   topic(index: number): string;
   /** Whether this one has published any of them. */
   hasAnyOf(publisher: string): boolean;
+  /** As of a `Ttv`; 0 for all of them or for none. */
+  expiryUs(index: number): number;
+  expiryOffset(index: number): number;
 }
 
 export interface SubscriberPort<T = unknown> {

@@ -74,7 +74,7 @@ export class AppliedAppends {
       assert(place.stream === streams[at], "a topic keeps its stream");
       places.push(place);
     }
-    const run = { topics, places, publisher, flags, bytes, starts, firstUs };
+    const run = { topics, places, publisher, flags, bytes, starts, firstUs, expiry: undefined };
     this.#append(slab, run, { from: 0, to: topics.length });
     if (writer !== undefined) writers.applyResult(writer, firstUs + topics.length - 1);
     return topics.length;

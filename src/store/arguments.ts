@@ -5,7 +5,7 @@
 // Every message passes here: nothing is allocated unless it is refused.
 
 import type { CodedError } from "../base/index.ts";
-import type { AppendRequest, AppendRun } from "./api.ts";
+import type { AppendRequest, AppendRun, RunExpiry } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 
 /** The seconds left are four bytes in the frame. */
@@ -40,6 +40,7 @@ const wants = {
   topics: "a list of one or more",
   noted: "undefined, or an object with the text of each topic",
   starts: "ascending offsets in the bytes, one more than there are topics",
+  expiry: "undefined, or for each topic a time above 0 and an offset as `expiryOffset`",
 };
 
 /** Why it can never be appended; undefined when it can. */
@@ -49,8 +50,7 @@ export function appendError(request: AppendRequest): CodedError | undefined {
   if (!(frame instanceof Uint8Array)) return invalid("frame", "bytes");
   if (typeof request.keep !== "boolean") return invalid("keep", "flag");
   if (!isWhole(request.expiryUs)) return invalid("expiryUs", "whole");
-  const isInFrame = isWhole(expiryOffset) && expiryOffset + secondsBytes <= frame.length;
-  if (expiryOffset !== 0 && !isInFrame) return invalid("expiryOffset", "offset");
+  if (!isExpiryOffset(expiryOffset, frame.length)) return invalid("expiryOffset", "offset");
   if (evidence !== undefined && !isEvidence(evidence)) return invalid("evidence", "evidence");
   if (writer !== undefined && !isStamp(writer)) return invalid("writer", "writer");
   return originError(request);
@@ -58,7 +58,7 @@ export function appendError(request: AppendRequest): CodedError | undefined {
 
 /** The same for a run, which is refused as a whole. */
 export function runError(run: AppendRun): CodedError | undefined {
-  const { topics, noted, bytes, starts } = run;
+  const { topics, noted, bytes, starts, expiry } = run;
   if (topics.length === 0) return invalid("topics", "topics");
   if (!(bytes instanceof Uint8Array)) return invalid("bytes", "bytes");
   let from = starts?.[0];
@@ -71,6 +71,8 @@ export function runError(run: AppendRun): CodedError | undefined {
     if (noted !== undefined && known?.text !== topic) return invalid("noted", "noted");
     const isChecked = known?.note !== undefined || (at > 0 && topic === topics[at - 1]);
     if (!isChecked && !isText(topic)) return invalid("topic", "text");
+    if (expiry !== undefined && !isExpiry(expiry, at, to - from))
+      return invalid("expiry", "expiry");
     from = to;
   }
   return originError(run);
@@ -80,6 +82,15 @@ function originError({ publisher, form, qos }: AppendRequest | AppendRun): Coded
   if (!isText(publisher)) return invalid("publisher", "text");
   if (form !== "raw" && form !== "v4" && form !== "v5") return invalid("form", "form");
   return qos === 0 || qos === 1 || qos === 2 ? undefined : invalid("qos", "qos");
+}
+
+function isExpiry(expiry: RunExpiry, index: number, frameBytes: number): boolean {
+  const timeUs = expiry?.timesUs?.[index];
+  return isWhole(timeUs) && timeUs > 0 && isExpiryOffset(expiry.offsets?.[index], frameBytes);
+}
+
+function isExpiryOffset(offset: unknown, frameBytes: number): boolean {
+  return offset === 0 || (isWhole(offset) && offset + secondsBytes <= frameBytes);
 }
 
 function isEvidence(evidence: AppendRequest["evidence"]): boolean {

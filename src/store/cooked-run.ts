@@ -50,7 +50,7 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
   }
 }
 
-/** Where an append stands in its entry, up to its frame. Others of its stream differ in topic. */
+/** Where an append stands in its entry, up to frame or expiry. Others of its stream differ in topic. */
 type Head = {
   readonly place: Place;
   readonly from: number;
@@ -133,14 +133,14 @@ export class CookedRun implements Item, RunSpan {
 
   /** The whole run, of which it is a span. */
   sourceAt(timeUs: number): TtvRunSource {
-    const { topics, publisher, bytes, starts } = this.#run;
+    const { topics, publisher, bytes, starts, expiry } = this.#run;
     const [places, flags, firstUs] = [this.#places, this.#flags, timeUs - this.from];
-    return { topics, places, publisher, flags, bytes: asBuffer(bytes), starts, firstUs };
+    return { topics, places, publisher, flags, bytes: asBuffer(bytes), starts, firstUs, expiry };
   }
 
   encode(writer: ByteWriter, timeUs: number): void {
     this.#firstUs = timeUs;
-    const { bytes, starts, topics } = this.#run;
+    const { bytes, starts, topics, expiry } = this.#run;
     const places = this.#places;
     const source = new ByteSource(bytes);
     const stampedAt = this.writer === undefined ? -1 : this.to - 1;
@@ -157,15 +157,18 @@ export class CookedRun implements Item, RunSpan {
       } else {
         head = this.#encodeHead(writer, at, undefined);
       }
+      if (expiry !== undefined) {
+        writer.varint(expiry.timesUs[at] as number).varint(expiry.offsets[at] as number);
+      }
       const from = starts[at] as number;
       const to = starts[at + 1] as number;
       writer.varint(to - from).rawFrom(source, from, to);
     }
   }
 
-  /** All before the frame. Undefined where no later one begins with the same bytes. */
+  /** Undefined where no later one begins with the same bytes. */
   #encodeHead(writer: ByteWriter, at: number, stamp: WriterStamp | undefined): Head | undefined {
-    const { topics, publisher } = this.#run;
+    const { topics, publisher, expiry } = this.#run;
     const place = this.#places[at] as Place;
     const learned = this.learned?.get(at) ?? nothingLearned;
     const from = writer.length;
@@ -174,7 +177,8 @@ export class CookedRun implements Item, RunSpan {
     beginRunAppend(writer, stamp, learned);
     const topicFrom = writer.varint(place.stream).length;
     const topicTo = writer.string(topics[at] as string).length;
-    const to = writer.string(publisher).u8(this.#flags).u8(0).u8(0).length;
+    writer.string(publisher).u8(this.#flags);
+    const to = (expiry === undefined ? writer.u8(0).u8(0) : writer).length;
     const isUsual = at > this.from && learned.length === 0;
     return isUsual ? { place, from, topicFrom, topicTo, to } : undefined;
   }
@@ -210,7 +214,7 @@ export type RunPiece = {
   readonly bytesMax: number;
 };
 
-/** In pieces of which each is one item, whatever has to be learned. They share its bytes. */
+/** In pieces of one item each, whatever has to be learned, in its bytes. REQUIRES: no expiry. */
 export function cutRun(run: AppendRun): RunPiece[] {
   const { publisher, form, qos, bytes } = run;
   const pieces: RunPiece[] = [];
@@ -263,15 +267,15 @@ export function appendEach(
 }
 
 function requestOf(run: AppendRun, index: number): AppendRequest {
-  const { publisher, form, qos, topics, bytes, starts } = run;
+  const { publisher, form, qos, topics, bytes, starts, expiry } = run;
   return {
     topic: topics[index] as string,
     publisher,
     form,
     qos,
     retain: false,
-    expiryUs: 0,
-    expiryOffset: 0,
+    expiryUs: expiry?.timesUs[index] ?? 0,
+    expiryOffset: expiry?.offsets[index] ?? 0,
     keep: true,
     evidence: undefined,
     frame: bytes.subarray(starts[index], starts[index + 1]),

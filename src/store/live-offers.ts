@@ -68,7 +68,8 @@ export class LiveOffers {
         if (this.#rowsAt(run, to) !== rows) break;
         isMixed = true;
       }
-      const entries = this.#interest.matched(this.#ordinal, rows, run.firstUs + to - 1, 0);
+      const expiryUs = lastExpiryUs(run, from, to);
+      const entries = this.#interest.matched(this.#ordinal, rows, run.firstUs + to - 1, expiryUs);
       if (entries.length === 0) continue;
       const ref = { shard: this.#number(), generation, stream };
       const offered = new TailRun(run, from, { count: to - from, isMixed, ref });
@@ -132,4 +133,13 @@ export class LiveOffers {
     }
     return receivers;
   }
+}
+
+/** 0: they never expire. */
+function lastExpiryUs({ expiry }: TtvRunSource, from: number, to: number): number {
+  let lastUs = 0;
+  for (let at = from; expiry !== undefined && at < to; at++) {
+    lastUs = Math.max(lastUs, expiry.timesUs[at] as number);
+  }
+  return lastUs;
 }

@@ -139,7 +139,7 @@ export function readAppend(reader: ByteReader, timeUs: number): AppendItem {
 }
 
 /** Appends as a run has them, with the stream of each; its frames are a copy. */
-export type ReadRun = Omit<TtvRunSource, "places" | "firstUs"> & {
+export type ReadRun = Omit<TtvRunSource, "places" | "firstUs" | "expiry"> & {
   readonly streams: readonly number[];
   /** Of the last. */
   readonly writer: WriterStamp | undefined;

@@ -4,6 +4,7 @@
 // frames without decoding them.
 
 import { ByteSource } from "../base/index.ts";
+import type { RunExpiry } from "./api.ts";
 import type { Place } from "./core/place.ts";
 
 /** The unit stored. */
@@ -30,7 +31,7 @@ export type TtvSource = Omit<Ttv, "frame"> & {
 };
 
 /**
- * TTVs of one publisher that never expire, their times one after the other: that at `n` has
+ * TTVs of one publisher, their times one after the other: that at `n` has
  * `firstUs + n`, and its frame goes from `starts[n]` to `starts[n + 1]`. One topic has one place.
  */
 export type TtvRunSource = {
@@ -41,6 +42,7 @@ export type TtvRunSource = {
   readonly firstUs: number;
   readonly bytes: Buffer;
   readonly starts: Uint32Array | readonly number[];
+  readonly expiry: RunExpiry | undefined;
 };
 
 /** Those of a run from `from` on and before `to`. */
@@ -53,14 +55,14 @@ export function sourceOf(ttv: Ttv): TtvSource {
 }
 
 export function sourceAt(run: TtvRunSource, index: number): TtvSource {
-  const { topics, publisher, flags, starts } = run;
+  const { topics, publisher, flags, starts, expiry } = run;
   return {
     topic: topics[index] as string,
     timeUs: run.firstUs + index,
     publisher,
     flags,
-    expiryUs: 0,
-    expiryOffset: 0,
+    expiryUs: expiry?.timesUs[index] ?? 0,
+    expiryOffset: expiry?.offsets[index] ?? 0,
     bytes: new ByteSource(run.bytes),
     from: starts[index] as number,
     to: starts[index + 1] as number,

@@ -52,7 +52,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
 });
 
 test("no object is made for a plain message", { timeout: 300_000 }, async () => {
-  const names = ["qos0", "qos1", "embedded", "fanout", "fanout-stored"];
+  const names = ["qos0", "qos1", "expiry", "embedded", "fanout", "fanout-stored"];
   const { code, lines } = await bench("allocations", [
     "--messages",
     "200000",

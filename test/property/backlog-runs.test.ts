@@ -40,6 +40,7 @@ const one = fc.record({
     {},
     {},
     { messageExpiryS: 900 },
+    { payloadFormat: 1, messageExpiryS: 5 },
     {
       userProperties: [
         ["b", "1"],

@@ -48,6 +48,7 @@ const plain = fc.record({
     { contentType: "text/plain", payloadFormat: 1 },
     { responseTopic: "back", userProperties: [["k", "v".repeat(130)]] },
     { messageExpiryS: 9 },
+    { payloadFormat: 1, messageExpiryS: 1, contentType: "c" },
     { topicAlias: 1 },
   ),
   sizeBytes: fc.constantFrom(0, 3, 3, 3, 200),

@@ -7,6 +7,7 @@ import { encodePacket, forwardPublish, type MqttVersion, StoredRun } from "../..
 import { amount } from "../support/amount.ts";
 import { publishing } from "../support/raw-mqtt.ts";
 
+const nowUs = 1e15;
 const versions = fc.constantFrom<MqttVersion>(4, 5);
 /** Around the sizes at which a length takes one byte more. */
 const sizes = fc.oneof(fc.nat(4), fc.integer({ min: 105, max: 130 }), fc.constant(16_370));
@@ -19,6 +20,7 @@ const message = fc.record({
 const runs = fc.record({
   messages: fc.array(message, { minLength: 1, maxLength: 6 }),
   from: versions,
+  expires: fc.boolean(),
   to: versions,
   manner: fc.constantFrom<{ qos: 0 | 1; dup: boolean }>(
     { qos: 1, dup: false },
@@ -31,10 +33,12 @@ const runs = fc.record({
 test("the frames of a run go out as each would by itself, in any form", () => {
   const forward = new RunForward();
   fc.assert(
-    fc.property(runs, ({ messages, from, to, manner, subscriptionIds }) => {
+    fc.property(runs, ({ messages, from, expires, to, manner, subscriptionIds }) => {
+      const isExpiring = expires && from === 5;
+      const expiry = isExpiring ? { messageExpiryS: 0x01020304 } : {};
       const frames = messages.map(({ topic, payloadBytes, propertyBytes }, n) => {
         const has = from === 5 && propertyBytes !== null;
-        const properties = has ? { contentType: "c".repeat(propertyBytes) } : {};
+        const properties = has ? { contentType: "c".repeat(propertyBytes), ...expiry } : expiry;
         const packet = publishing(topic, `${n}`.repeat(payloadBytes), { id: 9, properties });
         return encodePacket(packet, from);
       });
@@ -42,15 +46,26 @@ test("the frames of a run go out as each would by itself, in any form", () => {
       const frameStart = (index: number) =>
         Buffer.concat([before, ...frames.slice(0, index)]).length;
       const run = new StoredRun();
-      run.fill({ frames: Buffer.concat([before, ...frames]), frameStart }, frames.length, from);
+      const expiryUs = (index: number) => (isExpiring ? nowUs + 1_000_000 * index - 1 : 0);
+      const expiryOffset = (index: number) =>
+        isExpiring ? frames[index]!.indexOf("01020304", 0, "hex") : 0;
+      const all = Buffer.concat([before, ...frames]);
+      run.fill({ frames: all, frameStart, expiryUs, expiryOffset }, frames.length, from);
       const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
       forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds });
       const out = Buffer.alloc(5 + forward.sizeBytes);
-      forward.write(run, { packetIds, ...manner, subscriptionIds }, out, 5);
+      forward.write(run, { packetIds, ...manner, subscriptionIds }, out, 5, nowUs);
       const each = frames.map((bytes, n) =>
         forwardPublish(
-          { bytes, version: from, expiryOffset: 0 },
-          { version: to, ...manner, retain: false, packetId: packetIds[n]!, subscriptionIds },
+          { bytes, version: from, expiryOffset: expiryOffset(n) },
+          {
+            version: to,
+            ...manner,
+            retain: false,
+            packetId: packetIds[n]!,
+            subscriptionIds,
+            remainingExpiryS: isExpiring ? n : undefined,
+          },
         ),
       );
       expect(out.toString("hex", 5)).toBe(Buffer.concat(each).toString("hex"));

@@ -1,5 +1,5 @@
-// A run takes a frame with properties where the reader of single frames does, and has nothing to do
-// about them.
+// A run takes a frame with properties where the reader of single frames does, and finds its expiry
+// at the same place.
 
 import fc from "fast-check";
 import { expect, test } from "vitest";
@@ -42,26 +42,27 @@ const frames = fc
 const twoBytes = (value: number): number[] => [0x80 | (value & 0x7f), value >>> 7];
 const varint = (value: number): number[] => (value < 0x80 ? [value] : twoBytes(value));
 
-function isPassedOn(bytes: Buffer, bodyStart: number, end: number): boolean {
+function expiryOffsetOf(bytes: Buffer, bodyStart: number, end: number): number | undefined {
   try {
     const publish = new PublishReader(context).read(bytes, 0, bodyStart, end);
-    return publish.expiryOffset === 0 && publish.aliasOffset === 0;
+    return publish.aliasOffset === 0 ? publish.expiryOffset : undefined;
   } catch {
-    return false; // the connection would end
+    return undefined; // the connection would end
   }
 }
 
-test("a frame is in a run if its properties are sound, and neither expiry nor alias", () => {
-  const outcomes = new Set<boolean>();
+test("a frame is in a run if its properties are sound, and no alias is among them", () => {
+  const outcomes = new Set<number | undefined>();
   fc.assert(
     fc.property(frames, ({ head, body }) => {
       // So would what follows the frame.
       const bytes = Buffer.concat([head, body, Buffer.from("2600016b000176", "hex")]);
-      const isTaken = new RunReader().read(bytes, 0, 1000, context, undefined) !== undefined;
-      expect(isTaken).toBe(isPassedOn(bytes, head.length, head.length + body.length));
-      outcomes.add(isTaken);
+      const run = new RunReader({ wallUs: () => 1 }).read(bytes, 0, 1000, context, undefined);
+      const wanted = expiryOffsetOf(bytes, head.length, head.length + body.length);
+      expect(run?.stored(0).expiryOffset).toBe(wanted);
+      outcomes.add(wanted && 1);
     }),
     { numRuns: amount(1000, 10_000) },
   );
-  expect(outcomes.size).toBe(2);
+  expect(outcomes.size).toBe(3);
 });

@@ -91,6 +91,37 @@ test.each([0, 1] as const)(
   },
 );
 
+test("what expires of a burst keeps its interval at another node, stored or not", async () => {
+  const [a, b] = await start("expiring");
+  const readers = [await subscriber(b, "d", "s"), await subscriber(b, "l", "t", inMemory)];
+  const writer = await SimClient.connect(a, "writer");
+  const intervalsS = Array.from({ length: 20 }, (_, at) => 100 + at);
+  for (const [n, topic] of ["s", "t"].entries()) {
+    const expiring = (messageExpiryS: number) =>
+      publishPacket(topic, "x", 1, {
+        packetId: 100 * n + messageExpiryS,
+        properties: { messageExpiryS },
+      });
+    writer.say(...intervalsS.map(expiring));
+  }
+  await cluster.clock.advance(1_000);
+  for (const { received } of readers) {
+    const got = received.filter((packet) => packet.type === "publish");
+    expect(got.map(({ properties }) => properties.messageExpiryS)).toEqual(intervalsS);
+  }
+  readers[0]!.drop();
+  await cluster.clock.advance(500);
+  writer.say(
+    ...[1, 2].map((packetId) =>
+      publishPacket("s", "", 1, { packetId, properties: { messageExpiryS: 1 } }),
+    ),
+  );
+  await cluster.clock.advance(3_000);
+  const again = await SimClient.connect(b, "d");
+  await cluster.clock.advance(1_000);
+  expect(again.payloads("s")).not.toContain("");
+});
+
 test("below the version of runs no node is sent one", async () => {
   Object.assign(releaseVersions, { max: versionOf.runs - 1 });
   const [a, b] = await start("older");

@@ -225,10 +225,11 @@ export class ControlledStore implements Store {
 }
 
 function requestOf(run: AppendRun, index: number): AppendRequest {
-  const { publisher, form, qos, topics, bytes, starts } = run;
+  const { publisher, form, qos, topics, bytes, starts, expiry } = run;
   return {
     ...{ topic: topics[index]!, publisher, form, qos, retain: false },
-    ...{ expiryUs: 0, expiryOffset: 0, keep: true, evidence: undefined },
+    ...{ expiryUs: expiry?.timesUs[index] ?? 0, expiryOffset: expiry?.offsets[index] ?? 0 },
+    ...{ keep: true, evidence: undefined },
     frame: bytes.subarray(starts[index], starts[index + 1]),
   };
 }

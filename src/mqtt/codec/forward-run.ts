@@ -1,11 +1,12 @@
 // The frames of a run for one receiver: the bytes that `forward.ts` makes of each (property test),
 // without an object for any.
 //
-// Where form and QoS agree and nothing is added, they are one copy with ids patched. Otherwise each
-// gets a new head and its properties, between a copy of its topic and one of its payload.
+// Where form and QoS agree and nothing is added, they are one copy with ids and expiries patched.
+// Otherwise each gets a new head and its properties, between copies of its topic and its payload.
 
 import { ByteSource, viewOf } from "../../base/index.ts";
 import type { MqttVersion } from "./packets.ts";
+import { type RunExpiry, remainingExpiryS } from "./run-expiry.ts";
 import type { FrameRun, RunOptions } from "./stored-run.ts";
 import { putVarint, varintSize } from "./writer.ts";
 
@@ -21,6 +22,7 @@ export class RunForward {
   #count = 0;
   #version: MqttVersion = 4;
   #isAsItIs = false;
+  #nowUs = 0;
   /** Of the packet id that each frame gets. */
   #idBytes = 0;
   /** Properties that each frame gets. */
@@ -53,19 +55,23 @@ export class RunForward {
     }
   }
 
-  /** REQUIRES: what `plan` was given, and room for `sizeBytes`. */
-  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
+  /** `nowUs` counts where they expire. REQUIRES: what `plan` was given, and room for `sizeBytes`. */
+  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number, nowUs: number): void {
+    this.#nowUs = nowUs;
     if (this.#isAsItIs) this.#writePatched(run, options, target, offset);
     else this.#writeRebuilt(run, options, target, offset);
   }
 
   #writePatched(run: FrameRun, options: RunOptions, target: Buffer, offset: number): void {
-    const { starts, idOffsets } = run;
+    const { starts, idOffsets, expiry } = run;
     const { packetIds, dup } = options;
     const count = this.#count;
     run.bytes.copy(target, offset, run.start, starts[count]);
-    if (run.qos === 0) return;
     const shift = offset - run.start;
+    for (let index = 0; expiry !== undefined && index < count; index++) {
+      this.#patchExpiry(expiry, index, target, (starts[index] as number) + shift);
+    }
+    if (run.qos === 0) return;
     for (let index = 0; index < count; index++) {
       const at = (idOffsets[index] as number) + shift;
       const packetId = packetIds[index] as number;
@@ -94,7 +100,9 @@ export class RunForward {
       if (options.qos === 1) at = target.writeUInt16BE(options.packetIds[index] as number, at);
       if (this.#version === 5) {
         at = putVarint(target, at, this.#propertiesLength);
+        const start = (run.starts[index] as number) + at - this.#propertiesStart;
         copy(this.#propertiesStart, this.#payloadStart);
+        if (run.expiry !== undefined) this.#patchExpiry(run.expiry, index, target, start);
         for (const id of options.subscriptionIds) {
           target[at] = subscriptionIdentifierId;
           at = putVarint(target, at + 1, id);
@@ -102,6 +110,17 @@ export class RunForward {
       }
       copy(this.#payloadStart, run.starts[index + 1] as number);
     }
+  }
+
+  /** `start`: where the frame would begin, had all of it moved as its properties have. */
+  #patchExpiry(
+    { timesUs, offsets }: RunExpiry,
+    index: number,
+    target: Buffer,
+    start: number,
+  ): void {
+    const remainingS = remainingExpiryS(timesUs[index] as number, this.#nowUs);
+    target.writeUInt32BE(remainingS, start + (offsets[index] as number));
   }
 
   #locate({ bytes, starts, idOffsets, qos, version }: FrameRun, index: number): void {

@@ -62,7 +62,7 @@ export function skimPublishProperties(
   }
 }
 
-/** Scratch of `arePassedOn`. */
+/** Scratch of `locateExpiry`. */
 const skimmed: PublishProperties = {
   messageExpiryS: 0,
   expiryOffset: 0,
@@ -72,32 +72,32 @@ const skimmed: PublishProperties = {
 };
 
 /**
- * Whether the properties whose length stands at `offset`, of a frame that ends at `end`, are sound and
- * reach every receiver as they are: there is no expiry and no alias among them.
+ * The offset of the expiry among the properties whose length stands at `offset`, of a frame that ends
+ * at `end`; 0 where there is none. Undefined where they are not sound, or an alias is among them.
  */
-export function arePassedOn(
+export function locateExpiry(
   bytes: Buffer,
   offset: number,
   end: number,
   context: DecodeContext,
-): boolean {
+): number | undefined {
   let start = offset + 1;
   let length = bytes[offset] as number;
   if (length >= 0x80) {
     const high = bytes[start++] ?? 0;
     // Three bytes of length, or two where one would do.
-    if (high >= 0x80 || high === 0) return false;
+    if (high >= 0x80 || high === 0) return undefined;
     length = (length & 0x7f) | (high << 7);
   }
-  if (start + length > end) return false;
+  if (start + length > end) return undefined;
   skimmed.expiryOffset = 0;
   skimmed.aliasOffset = 0;
   try {
     skimPublishProperties(bytes, start, start + length, context, skimmed);
   } catch {
-    return false; // `PublishReader` finds the same fault, and tells it
+    return undefined; // `PublishReader` finds the same fault, and tells it
   }
-  return skimmed.expiryOffset === 0 && skimmed.aliasOffset === 0;
+  return skimmed.aliasOffset === 0 ? skimmed.expiryOffset : undefined;
 }
 
 const singleIds =

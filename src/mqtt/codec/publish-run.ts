@@ -1,18 +1,20 @@
 // Runs: consecutive plain PUBLISH frames of one topic, or of topics that go the same way, located
 // together and handed on without an object for each.
 //
-// Plain is: no DUP, no RETAIN, a topic in full, no alias and no expiry. Whatever else
-// a frame is, also a faulty one, ends the run before it: it is read by `PublishReader`, which knows
-// every rule. So a run holds only frames that `PublishReader` would have taken.
+// Plain is: no DUP, no RETAIN, a topic in full, no alias; an expiry where the first has one, and only
+// there. Whatever else a frame is, also a faulty one, ends the run before it: it is read by
+// `PublishReader`, which knows every rule. So a run holds only frames that this would have taken.
 //
 // A run and the bytes it speaks of are valid during the call that hands it out: there is one scratch
 // run for each `RunReader`.
 
+import type { Clock } from "../../base/index.ts";
 import { HitRate } from "../../topic/index.ts";
 import type { DecodeContext } from "./decode-context.ts";
 import type { MqttVersion, Qos } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
-import { arePassedOn } from "./publish-properties.ts";
+import { locateExpiry } from "./publish-properties.ts";
+import { createRunExpiry, expiryTimeUs, joinExpiry, type RunExpiry } from "./run-expiry.ts";
 import { type KnownTopic, passingTopic, TopicTable } from "./topic-table.ts";
 
 /** Frames in one run; a read of 64 KiB rarely holds more. */
@@ -47,6 +49,7 @@ export class PublishRun {
   readonly idOffsets: Uint32Array;
   /** 0 at QoS 0. */
   readonly packetIds: Uint16Array;
+  expiry: RunExpiry | undefined;
 
   constructor(topic: KnownTopic, countMax = runFramesMax) {
     this.topic = topic;
@@ -65,7 +68,7 @@ export class PublishRun {
     return run;
   }
 
-  /** Copies. REQUIRES: it is of `startedWith`, and has room; QoS and version are the same. */
+  /** Copies. REQUIRES: it is of `startedWith`, and has room; they are `isAlike`. */
   append(next: PublishRun): void {
     const shift = this.end - next.start;
     this.end += next.bytes.copy(this.bytes, this.end, next.start, next.end);
@@ -75,8 +78,15 @@ export class PublishRun {
       this.packetIds[this.count] = next.packetIds[index] as number;
       this.starts[this.count + 1] = (next.starts[index + 1] as number) + shift;
     }
+    if (next.expiry !== undefined) this.expiry = joinExpiry(this.expiry, next.expiry);
     this.isMixed ||= next.isMixed || next.topic !== this.topic;
     this.frameBytesMax = Math.max(this.frameBytesMax, next.frameBytesMax);
+  }
+
+  /** Whether the two could be one. */
+  isAlike({ qos, version, expiry }: PublishRun): boolean {
+    if (qos !== this.qos || version !== this.version) return false;
+    return (expiry === undefined) === (this.expiry === undefined);
   }
 
   topicAt(index: number): KnownTopic {
@@ -93,7 +103,8 @@ export class PublishRun {
   }
 
   stored(index: number): StoredFrame {
-    return { bytes: this.frame(index), version: this.version, expiryOffset: 0 };
+    const expiryOffset = this.expiry?.offsets[index] ?? 0;
+    return { bytes: this.frame(index), version: this.version, expiryOffset };
   }
 }
 
@@ -138,9 +149,14 @@ export interface RunWays {
 export class RunReader {
   readonly #topics: TopicTable;
   readonly #hits = new HitRate();
+  readonly #clock: Pick<Clock, "wallUs"> | undefined;
   #run: PublishRun | undefined;
+  /** Read with the first frame of a run that expires. */
+  #cameUs = 0;
 
-  constructor(topics = new TopicTable()) {
+  /** Without a clock what expires is not plain. */
+  constructor(clock?: Pick<Clock, "wallUs">, topics = new TopicTable()) {
+    this.#clock = clock;
     this.#topics = topics;
   }
 
@@ -171,7 +187,8 @@ export class RunReader {
     run.count = 0;
     run.frameBytesMax = 0;
     run.isMixed = false;
-    collect(run, topic, sizeBytesMax, context);
+    run.expiry = undefined;
+    this.#collect(run, topic, sizeBytesMax, context);
     return run.count === 0 ? undefined : run;
   }
 
@@ -185,7 +202,7 @@ export class RunReader {
       if (topic === undefined) return;
       way ??= ways.wayOf?.(run.topic, qos);
       if (way === undefined || ways.wayOf?.(topic, qos) !== way) return;
-      collect(run, topic, sizeBytesMax, context);
+      this.#collect(run, topic, sizeBytesMax, context);
       if (run.count === count) return;
       run.isMixed = true;
     }
@@ -225,57 +242,63 @@ export class RunReader {
     this.#hits.missed();
     return this.#topics.add(readTopicName(bytes, start, end, context), bytes, start, end);
   }
-}
 
-/** Adds the frames of `topic` that follow the run. REQUIRES: the next frame has that topic. */
-function collect(
-  run: PublishRun,
-  topic: KnownTopic,
-  sizeBytesMax: number,
-  context: DecodeContext,
-): void {
-  const { bytes, starts, idOffsets, packetIds, topics } = run;
-  const limit = bytes.length;
-  const first = bytes[run.start];
-  const topicLength = topic.bytes.length;
-  const idBytes = run.qos === 0 ? 0 : 2;
-  const fixedBytes = 2 + topicLength + idBytes + (run.version === 5 ? 1 : 0);
-  let count = run.count;
-  let largest = run.frameBytesMax;
-  let at = run.end;
-  while (count < runFramesMax && at + 3 <= limit && bytes[at] === first) {
-    let body = at + 2;
-    let remaining = bytes[at + 1] as number;
-    if (remaining >= 0x80) {
-      const high = bytes[at + 2] as number;
-      // Three bytes of length, or two where one would do.
-      if (high >= 0x80 || high === 0) break;
-      remaining = (remaining & 0x7f) | (high << 7);
-      body++;
-    }
-    const end = body + remaining;
-    if (end > limit || end - at > sizeBytesMax || remaining < fixedBytes) break;
-    if ((((bytes[body] as number) << 8) | (bytes[body + 1] as number)) !== topicLength) break;
-    const idAt = body + 2 + topicLength;
-    if (count > run.count && !topic.equals(bytes, body + 2, idAt)) break;
-    const hasProperties = run.version === 5 && bytes[idAt + idBytes] !== 0;
-    if (hasProperties && !arePassedOn(bytes, idAt + idBytes, end, context)) break;
-    if (idBytes > 0) {
-      const packetId = ((bytes[idAt] as number) << 8) | (bytes[idAt + 1] as number);
-      if (packetId === 0) break;
+  /** Adds the frames of `topic` that follow the run. REQUIRES: the next frame has that topic. */
+  #collect(run: PublishRun, topic: KnownTopic, sizeBytesMax: number, context: DecodeContext): void {
+    const { bytes, starts, idOffsets, packetIds, topics } = run;
+    const limit = bytes.length;
+    const first = bytes[run.start];
+    const topicLength = topic.bytes.length;
+    const idBytes = run.qos === 0 ? 0 : 2;
+    const fixedBytes = 2 + topicLength + idBytes + (run.version === 5 ? 1 : 0);
+    let count = run.count;
+    let largest = run.frameBytesMax;
+    let at = run.end;
+    while (count < runFramesMax && at + 3 <= limit && bytes[at] === first) {
+      let body = at + 2;
+      let remaining = bytes[at + 1] as number;
+      if (remaining >= 0x80) {
+        const high = bytes[at + 2] as number;
+        // Three bytes of length, or two where one would do.
+        if (high >= 0x80 || high === 0) break;
+        remaining = (remaining & 0x7f) | (high << 7);
+        body++;
+      }
+      const end = body + remaining;
+      if (end > limit || end - at > sizeBytesMax || remaining < fixedBytes) break;
+      if ((((bytes[body] as number) << 8) | (bytes[body + 1] as number)) !== topicLength) break;
+      const idAt = body + 2 + topicLength;
+      if (count > run.count && !topic.equals(bytes, body + 2, idAt)) break;
+      const packetId =
+        idBytes === 0 ? 0 : ((bytes[idAt] as number) << 8) | (bytes[idAt + 1] as number);
+      if (idBytes > 0 && packetId === 0) break;
+      const hasProperties = run.version === 5 && bytes[idAt + idBytes] !== 0;
+      const expiryAt = hasProperties ? locateExpiry(bytes, idAt + idBytes, end, context) : 0;
+      if (expiryAt === undefined) break;
+      if (expiryAt === 0 ? run.expiry !== undefined : !this.#noteExpiry(run, at, expiryAt)) break;
       packetIds[count] = packetId;
-    } else {
-      packetIds[count] = 0;
+      starts[count] = at;
+      idOffsets[count] = idAt;
+      topics[count] = topic;
+      if (end - at > largest) largest = end - at;
+      count++;
+      at = end;
     }
     starts[count] = at;
-    idOffsets[count] = idAt;
-    topics[count] = topic;
-    if (end - at > largest) largest = end - at;
-    count++;
-    at = end;
+    run.count = count;
+    run.end = at;
+    run.frameBytesMax = largest;
   }
-  starts[count] = at;
-  run.count = count;
-  run.end = at;
-  run.frameBytesMax = largest;
+
+  /** False: the frame at `start` is not of this run. */
+  #noteExpiry(run: PublishRun, start: number, expiryAt: number): boolean {
+    if (run.expiry === undefined) {
+      if (start > run.start || this.#clock === undefined) return false;
+      run.expiry = createRunExpiry();
+      this.#cameUs = this.#clock.wallUs();
+    }
+    run.expiry.timesUs.push(expiryTimeUs(run.bytes.readUInt32BE(expiryAt), this.#cameUs));
+    run.expiry.offsets.push(expiryAt - start);
+    return true;
+  }
 }

@@ -3,6 +3,7 @@
 
 import type { MqttVersion, Qos } from "./packets.ts";
 import { runFramesMax } from "./publish-run.ts";
+import { createRunExpiry, type RunExpiry } from "./run-expiry.ts";
 
 /** Frames of PUBLISHes of one QoS, without DUP and RETAIN. Valid during the call. */
 export interface FrameRun {
@@ -17,7 +18,17 @@ export interface FrameRun {
   readonly starts: Uint32Array;
   /** By frame: behind its topic, where its packet id is above QoS 0. */
   readonly idOffsets: Uint32Array;
+  readonly expiry: RunExpiry | undefined;
 }
+
+/** Frames back to back, of which all expire or none. */
+type Stored = {
+  readonly frames: Buffer;
+  frameStart(index: number): number;
+  /** 0: never. */
+  expiryUs(index: number): number;
+  expiryOffset(index: number): number;
+};
 
 /** How a run goes to one receiver. */
 export type RunOptions = {
@@ -42,6 +53,7 @@ export class StoredRun implements FrameRun {
   frameBytesMax = 0;
   readonly starts = new Uint32Array(runFramesMax + 1);
   readonly idOffsets = new Uint32Array(runFramesMax);
+  expiry: RunExpiry | undefined;
 
   get start(): number {
     return this.starts[0] as number;
@@ -49,13 +61,9 @@ export class StoredRun implements FrameRun {
 
   /**
    * Takes the first `count` frames of a stored run, canonical ones of QoS 1. False where one of them
-   * does not go out as it is, but for its packet id. REQUIRES: `count` is at most `runFramesMax`.
+   * does not go out as it is, but for packet id and expiry. REQUIRES: at most `runFramesMax`.
    */
-  fill(
-    run: { readonly frames: Buffer; frameStart(index: number): number },
-    count: number,
-    version: MqttVersion,
-  ): boolean {
+  fill(run: Stored, count: number, version: MqttVersion): boolean {
     const { starts, idOffsets } = this;
     const bytes = run.frames;
     let largest = 0;
@@ -74,6 +82,18 @@ export class StoredRun implements FrameRun {
     this.bytes = bytes;
     this.version = version;
     this.frameBytesMax = largest;
-    return true;
+    this.expiry = undefined;
+    return run.expiryUs(0) === 0 || (version === 5 && this.#fillExpiry(run, count));
+  }
+
+  /** False where a frame has no place for it. */
+  #fillExpiry(run: Stored, count: number): boolean {
+    const expiry = createRunExpiry();
+    for (let index = 0; index < count; index++) {
+      expiry.timesUs.push(run.expiryUs(index));
+      expiry.offsets.push(run.expiryOffset(index));
+    }
+    this.expiry = expiry;
+    return !expiry.offsets.includes(0);
   }
 }

@@ -143,15 +143,15 @@ export class PacketSender {
 
   /**
    * Sends the first `count` frames of a run, in the peer's form. False, and nothing is sent, where its
-   * aliases or packet size ask for each by itself.
+   * aliases or packet size ask for each by itself. `wallUs` counts only where they expire.
    */
-  sendRun(run: FrameRun, count: number, options: RunOptions): boolean {
+  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs: number): boolean {
     const { version, maxPacketSize } = this.#limits;
     if (!this.#open || this.#aliases.enabled) return false;
     runForward.plan(run, count, version, options);
     if (runForward.frameBytesMax > maxPacketSize) return false;
     const at = this.#output.reserve(runForward.sizeBytes);
-    runForward.write(run, options, this.#output.chunk, at);
+    runForward.write(run, options, this.#output.chunk, at, wallUs);
     return true;
   }
 

@@ -322,8 +322,8 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   /** False, and nothing is sent, where each has to be sent by itself. See `PacketSender.sendRun`. */
-  sendRun(run: FrameRun, count: number, options: RunOptions): boolean {
-    return this.#state === "connected" && this.#sender.sendRun(run, count, options);
+  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs: number): boolean {
+    return this.#state === "connected" && this.#sender.sendRun(run, count, options, wallUs);
   }
 
   /** REQUIRES: in the order of the PUBRECs (4.6.0-4). */

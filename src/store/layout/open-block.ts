@@ -147,7 +147,7 @@ export class OpenBlock implements TtvBatch {
     assert(!this.#sealed, "a sealed block takes no more TTVs");
     assert(first === 0 || firstUs > this.timeUs(first - 1), "times in a block grow strictly");
     while (first + to - from > this.#rows.times.length) this.#growTables();
-    const { bytes, starts, topics, places } = run;
+    const { bytes, starts, topics, places, expiry } = run;
     const begin = starts[from] as number;
     const start = this.framesBytes;
     const shift = start - begin;
@@ -161,6 +161,9 @@ export class OpenBlock implements TtvBatch {
       rows.flags[index] = run.flags;
       rows.topicIds[index] = this.#topicIdAt(topics[at] as string, places[at] as Place);
       rows.publisherIds[index] = publisherId;
+      if (expiry === undefined) continue;
+      rows.expiries[index] = expiry.timesUs[at] as number;
+      rows.expiryOffsets[index] = expiry.offsets[at] as number;
     }
     this.#count = first + to - from;
   }
@@ -201,7 +204,7 @@ export class OpenBlock implements TtvBatch {
   vacate(): BlockMemory | undefined {
     if (this.#isShared || this.framesBytes > this.#settings.bytesMax) return undefined;
     const memory = { frames: this.#frames, view: this.#view, rows: this.#rows };
-    // Runs leave these as they find them.
+    // Runs that never expire leave these as they find them.
     memory.rows.expiries.fill(0);
     memory.rows.expiryOffsets.fill(0);
     ({ frames: this.#frames, view: this.#view, rows: this.#rows } = noMemory);

@@ -1,6 +1,6 @@
-// TTVs of one batch that follow each other for their reader: alike but for topic, publisher and frame,
-// and matched by the same filters. Handed on as one; a TTV is an index. Scratch of a cursor: valid
-// until the reader's next step.
+// TTVs of one batch that follow each other for their reader: alike but for topic, publisher, frame and
+// when they expire, and matched by the same filters. Handed on as one; a TTV is an index. Scratch of
+// a cursor: valid until the reader's next step.
 
 import type { TtvForm, TtvRun } from "../api.ts";
 import { formNameOf } from "../deliverable.ts";
@@ -63,6 +63,14 @@ export class BatchRun implements TtvRun {
 
   topic(index: number): string {
     return topicAt(this.#batch, this.#origin.structure, this.#first + index);
+  }
+
+  expiryUs(index: number): number {
+    return this.#batch.expiryUs(this.#first + index);
+  }
+
+  expiryOffset(index: number): number {
+    return this.#batch.expiryOffset(this.#first + index);
   }
 
   hasAnyOf(publisher: string): boolean {

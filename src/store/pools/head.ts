@@ -77,13 +77,14 @@ export function matchedAt(head: Head, batch: TtvBatch, index: number): Matched {
 export function runLength(head: Head, batch: TtvBatch, untilUs: number): number {
   const { at } = head;
   const matched = matchedAt(head, batch, at);
-  if (batch.expiryUs(at) !== 0 || batch.timeUs(at) <= matched.startUs) return 0;
+  if (batch.timeUs(at) <= matched.startUs) return 0;
   const flags = batch.flags(at);
+  const isLasting = batch.expiryUs(at) === 0;
   const byTopic = head.matches instanceof Matched ? undefined : head.matches;
   const end = Math.min(batch.count, at + runTtvsMax);
   let next = at + 1;
   while (next < end && batch.timeUs(next) <= untilUs) {
-    if (batch.flags(next) !== flags || batch.expiryUs(next) !== 0) break;
+    if (batch.flags(next) !== flags || (batch.expiryUs(next) === 0) !== isLasting) break;
     if (byTopic !== undefined && byTopic[batch.topicId(next)] !== matched) break;
     next++;
   }

@@ -79,6 +79,14 @@ export class TailRun implements TtvRun {
     return this.#run.publisher === publisher;
   }
 
+  expiryUs(index: number): number {
+    return this.#run.expiry?.timesUs[this.#first + index] ?? 0;
+  }
+
+  expiryOffset(index: number): number {
+    return this.#run.expiry?.offsets[this.#first + index] ?? 0;
+  }
+
   /** One by itself: one object for all readers. */
   ttv(index: number): DeliverableTtv {
     this.#ttvs ??= [];
@@ -93,8 +101,8 @@ export class TailRun implements TtvRun {
       form: this.form,
       qos: this.qos,
       retain: this.retain,
-      expiryUs: 0,
-      expiryOffset: 0,
+      expiryUs: this.expiryUs(index),
+      expiryOffset: this.expiryOffset(index),
       frame: this.frames.subarray(this.frameStart(index), this.frameStart(index + 1)),
       ref: { shard, generation, stream, timeUs },
     };

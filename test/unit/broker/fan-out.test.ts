@@ -96,6 +96,7 @@ test.each<[string, string, PublishFields]>([
   ["at QoS 0", "all/x", { qos: 0 }],
   ["at QoS 2, for few", "few", { qos: 2 }],
   ["with an expiry", "all/x", { properties: { messageExpiryS: 60 } }],
+  ["with an alias", "all/x", { properties: { topicAlias: 1 } }],
   ["that is retained", "all/x", { retain: true }],
 ])("a later message of the publisher %s stays behind what waits", async (_, topic, fields) => {
   const { world, first, publisher, say, burst } = await open();
@@ -130,7 +131,8 @@ test.each<[string, PublishFields]>([
 
 test.each<[string, PublishFields]>([
   ["plain", {}],
-  ["odd", { properties: { messageExpiryS: 60 } }],
+  ["expiring", { properties: { messageExpiryS: 60 } }],
+  ["odd", { properties: { topicAlias: 1 } }],
 ])("another's %s broadcast stays behind what was acked before it", async (_, fields) => {
   const { world, first, publisher, say, burst } = await open();
   const other = await world.connect("other");

@@ -15,7 +15,13 @@ function frames(packets: readonly Packet[], version: 4 | 5 = 4): Buffer {
 }
 
 function read(bytes: Buffer, version: 4 | 5 = 4) {
-  return new RunReader().read(bytes, 0, sizeMax, { ...context4, version }, undefined);
+  return new RunReader({ wallUs: () => 1 }).read(
+    bytes,
+    0,
+    sizeMax,
+    { ...context4, version },
+    undefined,
+  );
 }
 
 describe("a run", () => {
@@ -46,6 +52,14 @@ describe("a run", () => {
   ])("ends before %s", (_what, packet) => {
     const plain = publishing("a", "x");
     expect(read(frames([plain, packet, plain], 5), 5)?.count).toBe(1);
+  });
+
+  test("that expires holds when each does, and ends before one that never does", () => {
+    const expiring = (messageExpiryS: number, payload: string) =>
+      publishing("a", payload, { properties: { messageExpiryS } });
+    const bytes = frames([expiring(3, "x"), expiring(0, "x".repeat(200)), publishing("a", "x")], 5);
+    expect(read(bytes, 5)?.count).toBe(2);
+    expect(read(bytes, 5)?.expiry).toEqual({ timesUs: [3_000_001, 1], offsets: [9, 10] });
   });
 
   test("takes no frame that is faulty, cut, or too large", () => {

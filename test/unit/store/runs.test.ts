@@ -107,6 +107,37 @@ describe("a run", () => {
     expect(entries[0]).toEqual(entries[1]);
   });
 
+  test("that expires is its appends too, also after kill -9, and waits until its last", async () => {
+    const topics = values.map((_, n) => `s${n >> 3}/h${n % 2}`);
+    const long = values.map((value) => `${value} and more`);
+    const hashes: string[] = [];
+    for (const asRun of [true, false]) {
+      const m = new StoreMachine({ seed: 2, ...oneShard });
+      const store = await boot(m);
+      const shard = store.logShards[0]!;
+      store.interest.add("#", new Map());
+      const firstUs = m.clock.wallUs() + 1e9;
+      const timesUs = topics.map((_, n) => firstUs + (n === 5 ? 9 : n % 7));
+      const offsets = topics.map((_, n) => n % 4);
+      const each = (topic: string, n: number) =>
+        append(
+          store,
+          appendRequest(topic, long[n]!, { expiryUs: timesUs[n]!, expiryOffset: offsets[n]! }),
+        );
+      await m.clock.complete<unknown>(
+        asRun
+          ? appendRun(store, { ...runOf(topics, long), expiry: { timesUs, offsets } })
+          : Promise.all(topics.map(each)),
+      );
+      const waitsAt = (nowUs: number) => store.interest.mayWait("#", shard, { afterUs: 0, nowUs });
+      expect([waitsAt(firstUs + 8), waitsAt(firstUs + 9)]).toEqual([true, false]);
+      hashes.push(await m.clock.complete(store.operator.logicalHash(shard)));
+      m.kill();
+      hashes.push(await m.clock.complete((await boot(m)).operator.logicalHash(shard)));
+    }
+    expect(new Set(hashes).size).toBe(1);
+  });
+
   test("reaches readers at the tail in order, each behind the ack of the run", async () => {
     const m = new StoreMachine({ seed: 3, ...oneShard });
     const store = await boot(m);
