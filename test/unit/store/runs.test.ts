@@ -108,7 +108,7 @@ describe("a run", () => {
   });
 
   test("that expires is its appends too, also after kill -9, and waits until its last", async () => {
-    const topics = values.map((_, n) => `s${n >> 3}/h${n % 2}`);
+    const topics = values.map((_, n) => `s/h${n >> 3}`);
     const long = values.map((value) => `${value} and more`);
     const hashes: string[] = [];
     for (const asRun of [true, false]) {
