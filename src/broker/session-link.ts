@@ -70,6 +70,7 @@ export class ClientLink implements SessionLink {
       return "too_large";
     }
     if (this.#isTooLarge(message)) return "too_large";
+    const { waitingBytes } = output;
     if (!output.admits(message.frame.length)) {
       counters.deliveriesFull++;
       return "full";
@@ -83,7 +84,8 @@ export class ClientLink implements SessionLink {
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topic };
     const result = core.sendPublish(frameOf(message), options);
-    if (result !== "sent") output.unused();
+    if (result === "sent") output.took(waitingBytes);
+    else output.unused();
     if (result === "ended") return "full";
     if (result === "too_large") counters.deliveriesTooLarge++;
     else if (qos === 0) counters.deliveriesQos0++;
@@ -104,7 +106,7 @@ export class ClientLink implements SessionLink {
       output.unused();
       return false;
     }
-    output.tookRun(waitingBytes);
+    output.took(waitingBytes);
     if (delivery.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;

@@ -10,9 +10,10 @@
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
 // - But a burst of a broadcast leaves at once, where its receiver is likely to get no more:
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
+//   So does what is too large to share its write with anything.
 
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
-import { ChunkPool, OutputBuffer } from "../mqtt/index.ts";
+import { ChunkPool, chunkBytesMax, OutputBuffer } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
 
@@ -119,7 +120,7 @@ export class ConnectionOutput implements Holder {
   /** What it holds is let go with its transport. */
   #isClosed = false;
   #refused = false;
-  /** Of this turn, and of the last one that had any. */
+  /** Of this turn, and of the last one that had any; a message by itself is one. */
   #runs = 0;
   #runsBefore = 0;
 
@@ -189,11 +190,11 @@ export class ConnectionOutput implements Holder {
     return true;
   }
 
-  /** A run has been put in. Behind other bytes, which may be acks, it waits for the turn. */
-  tookRun(bytesBefore: number): void {
-    const isLone = ++this.#runs === 1 && this.#runsBefore <= 1 && bytesBefore === 0;
-    if (isLone && this.#turn.isBroadcast && this.buffer.pendingBytes >= burstBytesMin)
-      this.#write();
+  /** A run, or a message, has been put in. Behind other bytes, which may be acks, it waits. */
+  took(bytesBefore: number): void {
+    const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
+    const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : chunkBytesMax;
+    if (bytesBefore === 0 && this.buffer.pendingBytes >= bytesMin) this.#write();
   }
 
   flush(): void {

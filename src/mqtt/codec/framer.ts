@@ -26,6 +26,8 @@ export interface FrameSink {
 
 /** First buffer of a cut packet; most are small. */
 const pendingBytesMin = 256;
+/** It is at most so many times what has come: most packets are not copied again. */
+const pendingLead = 4;
 
 const headerIncomplete = -1;
 const publishType = 3;
@@ -106,7 +108,7 @@ export class PacketFramer {
     let pending = this.#pending as Buffer;
     let fault = this.#readHeader(pending, 0, this.#pendingLength);
     while (fault === undefined && this.#end === headerIncomplete && used < chunk.length) {
-      this.#append(chunk, used, used + 1);
+      this.#append(chunk, used, used + 1, pendingBytesMin);
       used++;
       pending = this.#pending as Buffer;
       fault = this.#readHeader(pending, 0, this.#pendingLength);
@@ -119,7 +121,7 @@ export class PacketFramer {
     const end = this.#end;
     const bodyStart = this.#bodyStart;
     const take = Math.min(end - this.#pendingLength, chunk.length - used);
-    this.#append(chunk, used, used + take);
+    this.#append(chunk, used, used + take, end);
     used += take;
     if (this.#pendingLength < end) return -used;
     const packet = this.#pending as Buffer;
@@ -132,30 +134,26 @@ export class PacketFramer {
   }
 
   #keep(chunk: Buffer, offset: number): number {
-    if (this.#end !== headerIncomplete) {
-      const fault = this.#sink.onHeader(chunk[offset] as number);
-      if (fault !== undefined) return this.#fail(fault, offset);
-    }
-    this.#append(chunk, offset, chunk.length);
+    const hasHeader = this.#end !== headerIncomplete;
+    const fault = hasHeader ? this.#sink.onHeader(chunk[offset] as number) : undefined;
+    if (fault !== undefined) return this.#fail(fault, offset);
+    this.#append(chunk, offset, chunk.length, hasHeader ? this.#end - offset : pendingBytesMin);
     return chunk.length;
   }
 
-  #append(chunk: Buffer, start: number, end: number): void {
+  /** `packetBytes`: no more room is made. */
+  #append(chunk: Buffer, start: number, end: number, packetBytes: number): void {
     const need = this.#pendingLength + (end - start);
     let pending = this.#pending;
     if (pending === undefined || pending.length < need) {
-      const doubled = Math.max(need, pendingBytesMin, (pending?.length ?? 0) * 2);
-      const grown = Buffer.allocUnsafeSlow(Math.min(doubled, Math.max(need, this.#pendingMax())));
+      const roomBytes = Math.max(pendingBytesMin, need * pendingLead);
+      const grown = Buffer.allocUnsafeSlow(Math.min(roomBytes, packetBytes));
       if (pending !== undefined) pending.copy(grown, 0, 0, this.#pendingLength);
       pending = grown;
       this.#pending = grown;
     }
     chunk.copy(pending, this.#pendingLength, start, end);
     this.#pendingLength = need;
-  }
-
-  #pendingMax(): number {
-    return this.#end === headerIncomplete ? pendingBytesMin : this.#sizeBytesMax;
   }
 
   /** Sets `#bodyStart` and `#end`; `#end` is `headerIncomplete` when more bytes are needed. */

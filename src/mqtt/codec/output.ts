@@ -7,8 +7,9 @@
 // Bounds of what may wait are the owner's: it sees `pendingBytes`.
 
 /** Sizes of pooled chunks; larger packets get a chunk of their own, which is not pooled. */
-const chunkClasses = [1024, 4 * 1024, 16 * 1024, 64 * 1024] as const;
-const chunkBytesMax = 64 * 1024;
+const chunkClasses = [1, 4, 16, 64, 128, 256, 512, 1024].map((kib) => kib * 1024);
+/** Of a chunk that small packets fill. */
+export const chunkBytesMax = 64 * 1024;
 
 /** Chunks for reuse, shared by the connections of a process. */
 export class ChunkPool {
@@ -18,8 +19,8 @@ export class ChunkPool {
   #surplusBytes = 0;
 
   /**
-   * Keeps up to `keepBytesMax` bytes of each class, by default 4 MiB, and until the next `trim` a
-   * surplus of up to `surplusBytesMax` over all classes.
+   * Keeps up to `keepBytesMax` bytes of each class up to 64 KiB, by default 4 MiB, and until the next
+   * `trim` a surplus of up to `surplusBytesMax` over all classes.
    */
   constructor(keepBytesMax = 4 * 1024 * 1024, surplusBytesMax = 0) {
     this.#keepBytesMax = keepBytesMax;
@@ -35,7 +36,7 @@ export class ChunkPool {
     const size = chunkClasses[index];
     if (size === undefined) return Buffer.allocUnsafeSlow(bytesMin);
     const free = this.#free[index] as Buffer[];
-    if (free.length * size > this.#keepBytesMax) this.#surplusBytes -= size;
+    if (free.length > this.#keptCount(size)) this.#surplusBytes -= size;
     return free.pop() ?? Buffer.allocUnsafeSlow(size);
   }
 
@@ -44,7 +45,7 @@ export class ChunkPool {
     const size = chunk.length;
     const free = this.#free[chunkClasses.indexOf(size)];
     if (free === undefined) return;
-    if ((free.length + 1) * size > this.#keepBytesMax) {
+    if (free.length >= this.#keptCount(size)) {
       if (this.#surplusBytes + size > this.#surplusBytesMax) return;
       this.#surplusBytes += size;
     }
@@ -54,9 +55,13 @@ export class ChunkPool {
   /** Lets the surplus go. */
   trim(): void {
     for (const [index, size] of chunkClasses.entries()) {
-      this.#free[index]?.splice(Math.floor(this.#keepBytesMax / size));
+      this.#free[index]?.splice(this.#keptCount(size));
     }
     this.#surplusBytes = 0;
+  }
+
+  #keptCount(size: number): number {
+    return size > chunkBytesMax ? 0 : Math.floor(this.#keepBytesMax / size);
   }
 }
 

@@ -268,3 +268,17 @@ describe("slow readers", () => {
     expect(world.broker.counters.bytesSent - before).toBe(400);
   });
 });
+
+test("a large message has left for each receiver when its fan-out ends", async () => {
+  let sentBytes = 0;
+  const published = (): void => {
+    sentBytes = world.broker.counters.bytesSent;
+  };
+  const world = await BrokerWorld.start({ hooks: [{ published }] });
+  for (const name of ["a", "b", "c"]) (await world.connect(name)).subscribe("t");
+  const publisher = await world.connect("publisher");
+  await world.advance();
+  publisher.say(publishing("t", "x".repeat(70_000)));
+  await world.advance();
+  expect(sentBytes).toBeGreaterThan(3 * 70_000);
+});

@@ -207,7 +207,7 @@ describe("ConnectionOutput", () => {
       run: (sizeBytes: number) => {
         const { waitingBytes } = output;
         output.buffer.write(Buffer.alloc(sizeBytes));
-        output.tookRun(waitingBytes);
+        output.took(waitingBytes);
       },
       setBusy: (value: boolean) => {
         busy = value;
@@ -241,6 +241,18 @@ describe("ConnectionOutput", () => {
     expect([await turn(), await turn()]).toEqual([false, true]);
     drain();
     expect(output.isBehind).toBe(false);
+  });
+
+  test("what fills a chunk leaves at once, unless something waits before it", async () => {
+    const { clock, output, writes, run } = plot();
+    run(64 * 1024);
+    run(64 * 1024);
+    expect(writes).toHaveLength(2);
+    output.buffer.write(Buffer.from("ack"));
+    run(64 * 1024);
+    expect(writes).toHaveLength(2);
+    await clock.advance(0);
+    expect(writes).toHaveLength(4);
   });
 
   test("a burst of a broadcast leaves at once, unless its receiver got several in its last turn", async () => {

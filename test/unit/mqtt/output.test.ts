@@ -73,4 +73,16 @@ describe("the output of a connection", () => {
     pool.trim();
     expect([pool.surplusBytes, oldCount()]).toEqual([0, 2]);
   });
+
+  test("chunks of large packets are kept as surplus alone", () => {
+    const pool = new ChunkPool(2 ** 30, 2 ** 30);
+    const chunk = pool.acquire(200_000);
+    pool.release(chunk);
+    expect(pool.surplusBytes).toBe(chunk.length);
+    expect(pool.acquire(150_000) === chunk).toBe(true);
+    expect(pool.surplusBytes).toBe(0);
+    pool.release(chunk);
+    pool.trim();
+    expect(pool.acquire(200_000) === chunk).toBe(false);
+  });
 });
