@@ -98,7 +98,7 @@ export class PublishEffects {
 
   batchDone(batch: StoredBatch): void {
     const { path, observer } = this.#parts;
-    this.#owner.ackRow(batch.token, batch.count);
+    if (batch.qos > 0) this.#owner.ackRow(batch.token, batch.count);
     path.deliverBatch(batch);
     if (observer?.isListening) for (const { message } of batch.steps()) observer.published(message);
   }

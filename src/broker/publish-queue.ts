@@ -206,11 +206,11 @@ export class PublishQueue implements StoreWaitOwner {
   #collect(run: PublishRun): boolean {
     const { path } = this.#parts;
     if (this.#batch?.admits(run) === false) this.flush();
-    if (run.qos === 0 || !path.takesBatches || this.#isStuck() || this.#isEnded) return false;
+    if (!path.takesBatches || this.#isStuck() || this.#isEnded) return false;
     if (this.#steps.isUnsettled || path.store.refusalOf(run.topic.text) !== undefined) return false;
     if (this.#steps.mayOvertake(run)) return false;
-    const owe = () => this.#owner.oweRun(run);
-    const token = run.qos === 1 ? owe() : this.#parts.inbox.takeRun?.(run, owe);
+    const owe = () => (run.qos === 0 ? 0 : this.#owner.oweRun(run));
+    const token = run.qos < 2 ? owe() : this.#parts.inbox.takeRun?.(run, owe);
     if (token === undefined) return false;
     let batch = this.#batch;
     if (batch === undefined) {
@@ -218,7 +218,7 @@ export class PublishQueue implements StoreWaitOwner {
       this.#steps.add(batch);
       this.#batch = batch;
     }
-    assert(batch.token + batch.count === token, "what is answered in between ends a batch");
+    assert(batch.tokenAt(batch.count) === token, "what is answered in between ends a batch");
     batch.add(run);
     this.#steps.grown(run.count, run.end - run.start);
     return true;

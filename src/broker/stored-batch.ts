@@ -34,7 +34,7 @@ export class StoredBatch implements AppendRun {
   readonly topics: string[] = [];
   readonly noted: KnownTopic[] = [];
   readonly starts: number[] = [0];
-  /** Of the first; those of the others follow. */
+  /** Of the first; those of the others follow. 0 at QoS 0. */
   readonly token: AckToken;
   bytes: Buffer = nothing;
   expiry: RunExpiry | undefined;
@@ -81,8 +81,10 @@ export class StoredBatch implements AppendRun {
     const shift = at - start;
     for (let index = 0; index < count; index++) {
       const id = (run.idOffsets[index] as number) + shift;
-      this.bytes[id] = 0;
-      this.bytes[id + 1] = 0;
+      if (this.qos > 0) {
+        this.bytes[id] = 0;
+        this.bytes[id + 1] = 0;
+      }
       if (this.qos === 2) this.#packetIds.push(run.packetIds[index] as number);
       const topic = run.topicAt(index);
       this.topics.push(topic.text);
@@ -111,11 +113,15 @@ export class StoredBatch implements AppendRun {
     for (const { from, count, timeUs, error } of this.told) {
       for (let index = from; index < from + count; index++) {
         const message = this.message(index, error === undefined ? timeUs + index - from : 0);
-        const part = { token: this.token + index, message, plan: keptPlan, error };
+        const part = { token: this.tokenAt(index), message, plan: keptPlan, error };
         steps.push(partOf(part, this.#packetIds[index]));
       }
     }
     return steps;
+  }
+
+  tokenAt(index: number): AckToken {
+    return this.qos === 0 ? 0 : this.token + index;
   }
 
   topicAt(index: number): KnownTopic {

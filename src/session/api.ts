@@ -40,7 +40,7 @@ export type RunMessage = Ttv & { kept: Ttv | undefined };
 
 /** How the messages of a run are delivered: alike but for their ids. */
 export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
-  /** That of the run, or 0. */
+  /** That of the run, or less. */
   readonly qos: 0 | 1;
   /** By message, at QoS 1. */
   readonly packetIds: Uint16Array;

@@ -57,9 +57,6 @@ export type DispatchParts = {
   readonly jobs: RetainedJobs;
 };
 
-/** Stands for each message of a run that has none of this session's own. */
-const anyMessage = { publisher: "", qos: 1, retain: false } as const;
-
 export class Dispatch implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
   readonly #parts: DispatchParts;
@@ -206,20 +203,25 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return taken;
   }
 
-  /** What goes at QoS 1 and alike, at once; all else, and what needs a second look, one by one. */
+  /** What goes alike and below QoS 2, at once; all else, and what needs a second look, one by one. */
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
-    if (run.qos !== 1 || run.retain || hasExpired(run, this.#context.clock)) return 0;
+    if (run.retain || hasExpired(run, this.#context.clock)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
-    const choice = chooseDelivery(anyMessage, matches, host.clientId);
-    if (choice?.qos !== 1 || choice.identifiers.length > runIdentifiersMax) return 0;
+    const choice = chooseDelivery(
+      { publisher: "", qos: run.qos, retain: false },
+      matches,
+      host.clientId,
+    );
+    if (choice === undefined || choice.qos === 2) return 0;
     const { shard } = run.ref;
-    if (this.#unstored?.has(shard) === true) return 0;
+    if (choice.identifiers.length > runIdentifiersMax || this.#unstored?.has(shard)) return 0;
     const lastUs = run.timeUs(run.count - 1);
-    const dup = reservation.inDoubt(shard, run.timeUs(0));
-    if (dup !== reservation.inDoubt(shard, lastUs) || !reservation.allows(shard, lastUs)) return 0;
-    if (!outbound.admits(run.frameBytes(0))) {
+    const dup = choice.owed && reservation.inDoubt(shard, run.timeUs(0));
+    if (dup && (choice.qos === 0 || !reservation.inDoubt(shard, lastUs))) return 0;
+    if (choice.owed && !reservation.allows(shard, lastUs)) return 0;
+    if (choice.qos === 1 && !outbound.admits(run.frameBytes(0))) {
       this.#liveWaits = true;
       this.renewIfWanted();
       return "full";
@@ -227,13 +229,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#offering = true;
     let taken = 0;
     try {
-      taken = outbound.dispatchOwed(run, { dup, subscriptionIds: choice.identifiers });
+      taken = outbound.dispatchStored(run, choice, dup);
     } finally {
       this.#offering = false;
     }
     if (taken > 0) {
       this.#cursor.set(shard, run.timeUs(taken - 1));
-      this.#moved();
+      if (choice.owed) this.#moved();
     }
     this.renewIfWanted();
     return taken;
@@ -290,7 +292,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     // At QoS 2 too: before its options changed it may have been sent at QoS 1.
     const source = { kind: "log", ref: { shard, generation, stream, timeUs } } as const;
     if (outbound.dispatch({ message: ttv, choice, source, dup: inDoubt }) === "wait") {
-      if (choice.qos !== 0 || outbound.blocked) return false;
+      // What is owed lies in the store, also at QoS 0: to wait costs nothing.
+      if (choice.owed || outbound.blocked) return false;
       this.#context.counters.qos0Dropped++;
     } else jobs.noteLive(ttv, { shard, timeUs, bringsNext: matches.some(bringsAll) });
     this.#taken(choice);

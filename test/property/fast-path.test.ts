@@ -64,6 +64,9 @@ const step = fc.record({
 });
 const traffic = fc.array(step, { minLength: 1, maxLength: 8 });
 
+type Manner = { readonly hasHooks: boolean; readonly storeQos0: boolean };
+const manners = fc.record({ hasHooks: fc.boolean(), storeQos0: fc.boolean() });
+
 /** QoS 0 passes a full window, and whether an ack has made room just before is a matter of turns. */
 type HeardByOne = { unacked: string[]; acked: string[]; others: string[] };
 type Heard = Record<string, HeardByOne>;
@@ -85,7 +88,7 @@ function answering(clients: ReadonlyArray<RawMqtt | undefined>): (acks: boolean)
   };
 }
 
-async function play(steps: readonly Step[], hasHooks: boolean): Promise<Heard> {
+async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Promise<Heard> {
   const observed: string[] = [];
   const hooks: Hooks = {
     published: ({ clientId }, { payload, ...rest }) => {
@@ -95,7 +98,7 @@ async function play(steps: readonly Step[], hasHooks: boolean): Promise<Heard> {
   const world = await BrokerWorld.start({
     hooks: hasHooks ? [hooks] : [],
     sessions: { memoryQueueMax: 30 },
-    settings: { storeQos0: false },
+    settings: { storeQos0 },
   });
   const properties: Properties = { receiveMaximum: 5 };
   const clients: Record<string, RawMqtt> = {
@@ -147,8 +150,10 @@ async function play(steps: readonly Step[], hasHooks: boolean): Promise<Heard> {
     const isPublish = (line: string): boolean => line.startsWith("publish ");
     const isAcked = (line: string): boolean => / q[12] /.test(line);
     const publishes = lines.filter(isPublish);
+    const unacked = publishes.filter((line) => !isAcked(line));
     heard[name] = {
-      unacked: publishes.filter((line) => !isAcked(line)),
+      // There what is stored comes another way than what is not: only a topic has an order.
+      unacked: name === "durable" ? unacked.sort(byTopic) : unacked,
       acked: publishes.filter(isAcked),
       others: [...lines.filter((line) => !isPublish(line)), `closed ${client.isClosed}`],
     };
@@ -156,6 +161,9 @@ async function play(steps: readonly Step[], hasHooks: boolean): Promise<Heard> {
   await world.clock.complete(world.broker.close());
   return heard;
 }
+
+const topicOf = (line: string): string => line.split(" ")[1]!;
+const byTopic = (one: string, other: string): number => topicOf(one).localeCompare(topicOf(other));
 
 function propertiesOf(packet: Packet | undefined): string {
   return packet !== undefined && "properties" in packet ? JSON.stringify(packet.properties) : "";
@@ -188,12 +196,12 @@ test("random traffic is answered and delivered alike, in runs and one by one", {
 }, async () => {
   let runs = 0;
   await fc.assert(
-    fc.asyncProperty(traffic, fc.boolean(), async (steps, hasHooks) => {
+    fc.asyncProperty(traffic, manners, async (steps, manner) => {
       const counting = vi.spyOn(PlainPackets.prototype, "take");
-      const fast = await play(steps, hasHooks);
+      const fast = await play(steps, manner);
       runs += counting.mock.results.filter(({ value }) => value > 0).length;
       counting.mockImplementation((_bytes, offset) => offset);
-      const slow = await play(steps, hasHooks);
+      const slow = await play(steps, manner);
       counting.mockRestore();
       expect(withoutEnds(fast, slow)).toEqual(withoutEnds(slow, fast));
     }),

@@ -3,7 +3,13 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { RunForward } from "../../src/mqtt/codec/forward-run.ts";
-import { encodePacket, forwardPublish, type MqttVersion, StoredRun } from "../../src/mqtt/index.ts";
+import {
+  encodePacket,
+  forwardPublish,
+  type MqttVersion,
+  type Qos,
+  StoredRun,
+} from "../../src/mqtt/index.ts";
 import { amount } from "../support/amount.ts";
 import { publishing } from "../support/raw-mqtt.ts";
 
@@ -20,6 +26,7 @@ const message = fc.record({
 const runs = fc.record({
   messages: fc.array(message, { minLength: 1, maxLength: 6 }),
   from: versions,
+  qosMin: fc.constantFrom<Qos>(0, 1, 2),
   expires: fc.boolean(),
   to: versions,
   manner: fc.constantFrom<{ qos: 0 | 1; dup: boolean }>(
@@ -33,13 +40,18 @@ const runs = fc.record({
 test("the frames of a run go out as each would by itself, in any form", () => {
   const forward = new RunForward();
   fc.assert(
-    fc.property(runs, ({ messages, from, expires, to, manner, subscriptionIds }) => {
+    fc.property(runs, ({ messages, from, qosMin, expires, to, manner, subscriptionIds }) => {
+      const qos = Math.max(qosMin, manner.qos) as Qos;
       const isExpiring = expires && from === 5;
       const expiry = isExpiring ? { messageExpiryS: 0x01020304 } : {};
       const frames = messages.map(({ topic, payloadBytes, propertyBytes }, n) => {
         const has = from === 5 && propertyBytes !== null;
         const properties = has ? { contentType: "c".repeat(propertyBytes), ...expiry } : expiry;
-        const packet = publishing(topic, `${n}`.repeat(payloadBytes), { id: 9, properties });
+        const packet = publishing(topic, `${n}`.repeat(payloadBytes), {
+          qos,
+          id: qos && 9,
+          properties,
+        });
         return encodePacket(packet, from);
       });
       const before = Buffer.from("xyz");
@@ -50,7 +62,7 @@ test("the frames of a run go out as each would by itself, in any form", () => {
       const expiryOffset = (index: number) =>
         isExpiring ? frames[index]!.indexOf("01020304", 0, "hex") : 0;
       const all = Buffer.concat([before, ...frames]);
-      run.fill({ frames: all, frameStart, expiryUs, expiryOffset }, frames.length, from);
+      run.fill({ frames: all, qos, frameStart, expiryUs, expiryOffset }, frames.length, from);
       const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
       forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds });
       const out = Buffer.alloc(5 + forward.sizeBytes);

@@ -136,10 +136,14 @@ function fates(): (request: AppendRequest) => Fate | undefined {
 
 type Heard = Record<string, readonly string[]>;
 
-async function play(steps: readonly Step[], receiveMaximum: number): Promise<Heard> {
+async function play(
+  steps: readonly Step[],
+  receiveMaximum: number,
+  storeQos0: boolean,
+): Promise<Heard> {
   const world = await BrokerWorld.start({
     // No multiple of the pause between two attempts.
-    settings: { storeQos0: false, publishWaitMs: 450 },
+    settings: { storeQos0, publishWaitMs: 450 },
     mqtt: { receiveMaximum },
     isWhole: true,
   });
@@ -214,16 +218,20 @@ function settled(answers: readonly string[]): string[] {
   });
 }
 
-async function compare(one: fc.Arbitrary<Step>, receiveMaximum: number): Promise<void> {
+async function compare(
+  one: fc.Arbitrary<Step>,
+  receiveMaximum: number,
+  storeQos0 = false,
+): Promise<void> {
   let batches = 0;
   await fc.assert(
     fc.asyncProperty(fc.array(one, { minLength: 1, maxLength: 6 }), async (steps) => {
       const writing = vi.spyOn(PublishPath.prototype, "recordBatch");
-      const fast = await play(steps, receiveMaximum);
+      const fast = await play(steps, receiveMaximum, storeQos0);
       batches += writing.mock.calls.filter(([batch]) => batch.topics.length > 1).length;
       writing.mockRestore();
       const asking = vi.spyOn(PublishPath.prototype, "takesBatches", "get").mockReturnValue(false);
-      const slow = await play(steps, receiveMaximum);
+      const slow = await play(steps, receiveMaximum, storeQos0);
       asking.mockRestore();
       expect(fast).toEqual(slow);
     }),
@@ -236,6 +244,15 @@ const long = { timeout: 600_000 };
 
 test("publishes are answered and delivered alike, by the read and one by one", long, async () => {
   await compare(step, 1000);
+});
+
+test("so they are where QoS 0 is stored too", long, async () => {
+  // A batch is tried whole: what a dead store never got to see goes to who is connected, this does not.
+  await compare(
+    step.filter(({ weather }) => weather !== "dead"),
+    1000,
+    true,
+  );
 });
 
 test("the Receive Maximum ends a client at the same publish, both ways", long, async () => {

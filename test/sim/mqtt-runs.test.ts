@@ -21,8 +21,11 @@ afterEach(() => {
   Object.assign(releaseVersions, { max: newest });
 });
 
-async function start(seed: number | string): Promise<[MqttMachine, MqttMachine, MqttMachine]> {
-  cluster = new MqttCluster(seed);
+async function start(
+  seed: number | string,
+  config = {},
+): Promise<[MqttMachine, MqttMachine, MqttMachine]> {
+  cluster = new MqttCluster(seed, config);
   await cluster.start();
   return cluster.machines as [MqttMachine, MqttMachine, MqttMachine];
 }
@@ -90,6 +93,20 @@ test.each([0, 1] as const)(
     expect(acksOf(writer).size).toBe(250 * qos);
   },
 );
+
+test("a burst at QoS 0 is stored for a session that comes back at another node", async () => {
+  const [a, b, c] = await start("qos0", { mqtt: { storeQos0: true } });
+  (await subscriber(b, "reader", "t")).drop();
+  const writer = await SimClient.connect(a, "writer");
+  await cluster.clock.advance(500);
+  writer.say(...burst("t", numbers(600), 0));
+  await cluster.clock.advance(1_000);
+  const again = await SimClient.connect(c, "reader");
+  await cluster.clock.advance(2_000);
+  expect(again.payloads("t")).toEqual(numbers(600));
+  expect(acksOf(writer).size).toBe(0);
+  expect(await cluster.compareReplicas()).toBeGreaterThan(0);
+});
 
 test("what expires of a burst keeps its interval at another node, stored or not", async () => {
   const [a, b] = await start("expiring");

@@ -24,6 +24,7 @@ export interface FrameRun {
 /** Frames back to back, of which all expire or none. */
 type Stored = {
   readonly frames: Buffer;
+  readonly qos: Qos;
   frameStart(index: number): number;
   /** 0: never. */
   expiryUs(index: number): number;
@@ -32,7 +33,7 @@ type Stored = {
 
 /** How a run goes to one receiver. */
 export type RunOptions = {
-  /** That of the run, or 0. */
+  /** That of the run, or less. */
   readonly qos: 0 | 1;
   /** By frame, at QoS 1. */
   readonly packetIds: Uint16Array;
@@ -42,14 +43,14 @@ export type RunOptions = {
   readonly subscriptionIds: readonly number[];
 };
 
-const plainQos1 = 0x32;
+const publishFirst = 0x30;
 const nothing = Buffer.alloc(0);
 
 /** Scratch: it holds one run at a time. */
 export class StoredRun implements FrameRun {
   bytes: Buffer = nothing;
   version: MqttVersion = 4;
-  readonly qos = 1;
+  qos: Qos = 1;
   frameBytesMax = 0;
   readonly starts = new Uint32Array(runFramesMax + 1);
   readonly idOffsets = new Uint32Array(runFramesMax);
@@ -60,7 +61,7 @@ export class StoredRun implements FrameRun {
   }
 
   /**
-   * Takes the first `count` frames of a stored run, canonical ones of QoS 1. False where one of them
+   * Takes the first `count` frames of a stored run, canonical ones of its QoS. False where one of them
    * does not go out as it is, but for packet id and expiry. REQUIRES: at most `runFramesMax`.
    */
   fill(run: Stored, count: number, version: MqttVersion): boolean {
@@ -70,7 +71,7 @@ export class StoredRun implements FrameRun {
     let start = run.frameStart(0);
     for (let index = 0; index < count; index++) {
       const end = run.frameStart(index + 1);
-      if (bytes[start] !== plainQos1) return false;
+      if (bytes[start] !== (publishFirst | (run.qos << 1))) return false;
       let at = start + 1;
       while ((bytes[at] as number) >= 0x80) at++;
       starts[index] = start;
@@ -81,6 +82,7 @@ export class StoredRun implements FrameRun {
     starts[count] = start;
     this.bytes = bytes;
     this.version = version;
+    this.qos = run.qos;
     this.frameBytesMax = largest;
     this.expiry = undefined;
     return run.expiryUs(0) === 0 || (version === 5 && this.#fillExpiry(run, count));

@@ -18,7 +18,7 @@ import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight
 import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
 import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
-import { type Manner, PlainSender } from "./plain-sender.ts";
+import { PlainSender } from "./plain-sender.ts";
 import { Window } from "./window.ts";
 
 export type OutboundOptions = {
@@ -156,10 +156,12 @@ export class Outbound {
     return this.blocked ? 0 : this.plain.sendLive(run, choice);
   }
 
-  /** The same for what is owed, at QoS 1. REQUIRES: the session keeps what it owes. */
-  dispatchOwed(run: TtvRun, manner: Manner): number {
+  /** The same for what is stored, below QoS 2. REQUIRES: the session keeps what it owes. */
+  dispatchStored(run: TtvRun, choice: Choice, dup: boolean): number {
     assert(this.#durable, "nothing is owed");
-    return this.blocked ? 0 : this.plain.sendOwed(run, manner);
+    if (this.blocked) return 0;
+    if (choice.qos === 0) return this.plain.sendLive(run, choice);
+    return this.plain.sendOwed(run, { dup, subscriptionIds: choice.identifiers });
   }
 
   /** Sends what can be sent of what waits. */

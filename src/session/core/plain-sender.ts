@@ -23,7 +23,7 @@ export type PlainParts = {
 };
 
 /** What is said of all messages of a run. */
-export type Manner = Pick<Delivery, "dup" | "subscriptionIds">;
+type Manner = Pick<Delivery, "dup" | "subscriptionIds">;
 
 /** Packet ids of a run that is being sent: scratch of one call. */
 const rowIds = new Uint16Array(1024);
@@ -94,7 +94,7 @@ export class PlainSender {
   }
 
   /** Sends what it can of a run, from the first message on, and returns how many that were. */
-  sendLive(run: MessageRun, choice: Choice): number {
+  sendLive(run: MessageRun | TtvRun, choice: Choice): number {
     const subscriptionIds = choice.identifiers;
     if (subscriptionIds.length > runIdentifiersMax) return 0;
     const qos = choice.qos === 0 ? 0 : 1;
