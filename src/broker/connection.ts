@@ -316,7 +316,8 @@ export class ClientConnection
     opening.then(leave, leave);
   }
 
-  async #openSession(request: ConnectRequest): Promise<Opened> {
+  /** Undefined: it has ended while it waited, and so takes nothing over and discards nothing. */
+  async #openSession(request: ConnectRequest): Promise<Opened | undefined> {
     const [core, output, parts] = [this.#core, this.#output, this.#parts];
     const { rights, clock, counters, sessions, path, settings } = parts;
     const device = deviceProfileOf(settings.devices, this.client.clientId);
@@ -335,8 +336,9 @@ export class ClientConnection
     });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
-    const hearing = parts.hearings.hearOut(request.clientId);
+    const hearing = parts.hearings.hearOut(request);
     if (hearing !== undefined) await hearing;
+    if (this.hasEnded()) return undefined;
     const { session, sessionPresent, tookOver } = await sessions.connect(request, link);
     // Both nodes count it: whichever the clients fight at tells of it.
     if (tookOver) noteTakeover(parts, this.#names());
@@ -353,8 +355,8 @@ export class ClientConnection
     }
   }
 
-  #accept(request: ConnectRequest, { data }: LetIn, opened: Opened): void {
-    if (this.#core.state !== "deciding") {
+  #accept(request: ConnectRequest, { data }: LetIn, opened: Opened | undefined): void {
+    if (opened === undefined || this.#core.state !== "deciding") {
       // The transport went while the session was made.
       this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
       return;
@@ -391,9 +393,10 @@ export class ClientConnection
     this.#core.refuseConnect(reasonCode);
   }
 
-  #letGo({ session, inbox }: Opened, cause: DetachCause): void {
-    inbox?.close();
-    this.#detach(session, cause);
+  #letGo(opened: Opened | undefined, cause: DetachCause): void {
+    if (opened === undefined) return;
+    opened.inbox?.close();
+    this.#detach(opened.session, cause);
   }
 
   // -------------------------------------------------------------- what the client says

@@ -1,10 +1,12 @@
 // A connection is heard out before its session is taken over (docs/decisions/137-comebacks.md): a
 // client that is back at once has written messages and DISCONNECT that may not be read yet.
 //
-// Keeps: the wait ends. Limits and rates hold meanwhile; only the lines are passed.
+// Keeps: the wait ends. Limits and rates hold meanwhile; only the lines are passed. Another user's
+// CONNECT gets no hearing: it will be refused, and the owner's would wait behind it.
 // Leaves to `Openings` that a client id has one hearing at a time.
 
 import type { Cancel, Clock } from "../base/index.ts";
+import type { ConnectRequest } from "../session/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 
 /** For a few flushes and megabytes; a client that waits for CONNACK hardly notices. */
@@ -13,6 +15,7 @@ const hearingMsMax = 1000;
 const calmTurns = 3;
 
 export interface Heard {
+  readonly user: string | undefined;
   /** Something of it is unread, here or behind a pause of its transport. */
   readonly isBehind: boolean;
   /** A turn's portion, whoever stands in line for portions or DISCONNECTs. */
@@ -42,16 +45,23 @@ export class Hearings {
     if (this.#connected.get(clientId) === client) this.#connected.delete(clientId);
   }
 
-  /** Undefined: nobody is connected under this id. */
-  hearOut(clientId: string): Promise<void> | undefined {
+  /** Undefined: this CONNECT takes no connection over. */
+  hearOut({ clientId, user, isGivenUp }: ConnectRequest): Promise<void> | undefined {
     const client = this.#connected.get(clientId);
-    if (client === undefined) return undefined;
-    return new Promise((resolve) => new Hearing(this.#parts, client, resolve).plan());
+    if (client === undefined || client.user !== user || isGivenUp?.()) return undefined;
+    const { clock, counters } = this.#parts;
+    return new Promise((resolve) => {
+      const done = (): void => {
+        if (client.isBehind && !isGivenUp?.()) counters.takeoversUnread++;
+        resolve();
+      };
+      new Hearing(clock, client, done).plan();
+    });
   }
 }
 
 class Hearing {
-  readonly #parts: HearingParts;
+  readonly #clock: Clock;
   readonly #client: Heard;
   readonly #done: () => void;
   readonly #cancel: Cancel;
@@ -59,11 +69,11 @@ class Hearing {
   #isPlanned = false;
   #isOver = false;
 
-  constructor(parts: HearingParts, client: Heard, done: () => void) {
-    this.#parts = parts;
+  constructor(clock: Clock, client: Heard, done: () => void) {
+    this.#clock = clock;
     this.#client = client;
     this.#done = done;
-    this.#cancel = parts.clock.schedule(hearingMsMax, () => this.#end());
+    this.#cancel = clock.schedule(hearingMsMax, () => this.#end());
     client.onReadable = () => this.plan();
   }
 
@@ -71,7 +81,7 @@ class Hearing {
     if (this.#client.isBehind) this.#turnsLeft = calmTurns;
     if (this.#isPlanned) return;
     this.#isPlanned = true;
-    this.#parts.clock.soon(() => this.#takeTurn());
+    this.#clock.soon(() => this.#takeTurn());
   }
 
   #takeTurn(): void {
@@ -84,7 +94,6 @@ class Hearing {
   }
 
   #end(): void {
-    if (this.#client.isBehind) this.#parts.counters.takeoversUnread++;
     this.#isOver = true;
     this.#client.onReadable = undefined;
     this.#cancel();

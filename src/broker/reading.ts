@@ -10,6 +10,7 @@
 
 import type { ByteConnection, Clock } from "../base/index.ts";
 import { type InboundPublish, type ServerConnection, takeCensus } from "../mqtt/index.ts";
+import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Heard } from "./hearings.ts";
@@ -29,6 +30,7 @@ export type ReadingParts = {
 };
 
 export interface ReadingOwner {
+  readonly client: Client;
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
   hasEnded(): boolean;
@@ -69,6 +71,10 @@ export class Reading implements PortionWaiter, Heard {
   constructor(parts: ReadingParts, owner: ReadingOwner) {
     this.#parts = parts;
     this.#owner = owner;
+  }
+
+  get user(): string | undefined {
+    return this.#owner.client.user;
   }
 
   get isPaused(): boolean {

@@ -2,6 +2,7 @@
 
 import { afterEach, describe, expect, test, vi } from "vitest";
 import { SimProcessClock } from "../../../src/base/index.ts";
+import { AuthChain, type AuthMethod } from "../../../src/broker/index.ts";
 import type { Packet } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { connecting, publishing } from "../../support/raw-mqtt.ts";
@@ -96,4 +97,60 @@ test("it does not wait for a connection that goes on talking and is read as it d
     await world.advance(1);
   }
   expect([first.isClosed, second.take()]).toEqual([true, ["connack 0x00"]]);
+});
+
+describe("a CONNECT that is refused", () => {
+  const trusting: AuthMethod = {
+    name: "trusting",
+    authenticate: ({ userName: user }) => ({
+      kind: "allow",
+      identity: { user, method: "trusting" },
+    }),
+  };
+
+  /** A rate holds its messages back for minutes. */
+  async function startHeld(options: BrokerWorldOptions = {}) {
+    const auth = new AuthChain([trusting]);
+    const { world, heard } = await start({ auth, limits: { messagesPerS: 10 }, ...options });
+    const held = await world.connect("sensor", { ...durable, userName: "owner" });
+    held.say(...numbers(1000).map((n) => publishing("other", n.padEnd(1000), { qos: 0 })));
+    await world.advance();
+    return { world, heard, held };
+  }
+
+  test("as another user's holds nobody up, and is no takeover", async () => {
+    const { world } = await startHeld();
+    const strangers = [];
+    for (const _ of numbers(20)) {
+      strangers.push((await world.dial()).connect("sensor", { userName: "stranger" }));
+    }
+    await world.advance();
+    const owner = await world.connect("sensor", { ...durable, userName: "owner" });
+    await world.advance(1100);
+    expect(owner.take()).toEqual(["connack 0x00 present"]);
+    expect(new Set(strangers.flatMap((one) => one.take()))).toEqual(new Set(["connack 0x87"]));
+    expect(world.broker.counters.takeoversUnread).toBe(1);
+  });
+
+  test("as late takes nothing over when its wait ends", async () => {
+    const { world, heard, held } = await startHeld({ settings: { connectWaitMs: 500 } });
+    const late = [];
+    for (const _ of numbers(3)) {
+      late.push(await world.connect("sensor", { ...inMemory, userName: "owner" }));
+    }
+    await world.advance(5000);
+    expect(late.flatMap((one) => one.take())).toEqual(Array(3).fill("connack 0x88"));
+    expect([held.isClosed, heard()]).toEqual([false, []]);
+    expect(world.broker.counters.takeoversUnread).toBe(0);
+  });
+
+  test("by a stop discards no session", async () => {
+    const { world } = await startHeld({ settings: { closeBatchMax: 3 } });
+    const refused = await world.connect("sensor", { ...inMemory, userName: "owner" });
+    await world.connect("of the next batch");
+    await world.restart();
+    expect(refused.take()).toEqual(["connack 0x88"]);
+    const owner = await world.connect("sensor", { ...durable, userName: "owner" });
+    expect(owner.take()).toEqual(["connack 0x00 present"]);
+  });
 });
