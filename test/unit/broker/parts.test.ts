@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { type ByteConnection, SimClock } from "../../../src/base/index.ts";
 import { allowAll, Rights } from "../../../src/broker/access.ts";
 import { ConnectionTimers } from "../../../src/broker/connection-timers.ts";
@@ -393,6 +393,20 @@ describe("ConnectionTimers", () => {
     expect(core.passedMs).toEqual([]);
     await clock.advance(100);
     expect(core.passedMs).toEqual([2500]);
+  });
+
+  test("the time that the reading of others takes behind a timer is nobody's silence", async () => {
+    const { clock, core } = timed(1000);
+    clock.schedule(1000, () => {
+      core.deadlineMs = 2500;
+      vi.spyOn(clock, "elapsedMs").mockReturnValue(9000);
+      // What it has sent meanwhile is read in the next turn.
+      clock.schedule(0, () => {
+        core.deadlineMs = 10_500;
+      });
+    });
+    await clock.advance(1001);
+    expect(core.passedMs).toEqual([]);
   });
 
   test("nothing is judged once they have been stopped, not even what was due", async () => {
