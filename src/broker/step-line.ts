@@ -218,8 +218,11 @@ export class StepLine {
 
   /** For who decides on each message: those of runs become steps of their own. */
   #listFrom(index: number): Step[] {
+    // Each refusal of a long line asks, and `flatMap` is slow.
+    const plain = this.#steps.slice(index);
+    if (!plain.some(isWholeRun)) return plain;
     const steps = this.#steps.splice(index).flatMap((step): Step | Step[] => {
-      return step.kind === "run" && step.state !== "dropped" ? [...this.#part(step), step] : step;
+      return isWholeRun(step) ? [...this.#part(step), step] : step;
     });
     for (const step of steps) this.#steps.push(step);
     return steps;
@@ -243,6 +246,10 @@ export class StepLine {
 
 export function topicsOf(run: PublishRun): readonly KnownTopic[] {
   return run.isMixed ? run.topics.slice(0, run.count) : [run.topic];
+}
+
+function isWholeRun(step: Step): step is WaitingRun {
+  return step.kind === "run" && step.state !== "dropped";
 }
 
 function isPublishIn(step: Step, state: StepState): step is Publish {

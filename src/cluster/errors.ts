@@ -229,6 +229,12 @@ export const clusterErrors = defineErrors({
     message: "too much is on the way to node {node} to ask it anything more",
     help: "It or the network to it is slower than what is published; it is asked again later.",
   },
+  forwardsCrowded: {
+    code: "CLUSTER_FORWARDS_CROWDED",
+    kind: "retry",
+    message: "too many messages of this node wait for the leader of shard {shard}",
+    help: "The shard has no majority, or takes less than is published. Try again, or more slowly.",
+  },
   peerSilent: {
     code: "CLUSTER_PEER_SILENT",
     kind: "retry",

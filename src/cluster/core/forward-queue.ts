@@ -6,10 +6,13 @@
 // once the replica of this node shows what was decided.
 // A request older than the limit is told to be of unknown fate, and stays until the leader answers:
 // what a leader cannot take now (no quorum, no room in its log) is held back so long.
+// Messages get half of its room, and are told to come again: the releases and claims of their
+// publishers, which nobody holds back, find the other half.
 // Sans-IO: calls and ticks in, messages out.
 
 import type { CodedError } from "../../base/index.ts";
 import { type Decided, type ShardRequest, storeErrors } from "../../store/index.ts";
+import { clusterErrors } from "../errors.ts";
 import type { ForwardMessage, Verdict } from "./forward-codec.ts";
 import { ownedRequest, requestBytes } from "./request-codec.ts";
 
@@ -89,6 +92,8 @@ export class ForwardQueue {
   /** The first asking of this leader for the opening that is under way. */
   #firstAsking = { token: 0, sentMs: 0 };
   #leader = 0;
+  /** One for all: an error with its stack costs more than a message. */
+  #crowded: CodedError | undefined;
 
   constructor(
     { shard, name }: { readonly shard: number; readonly name: string },
@@ -109,16 +114,29 @@ export class ForwardQueue {
 
   ask(request: ShardRequest, nowMs: number, done: Decided): void {
     const bytes = requestBytes(request);
+    const refusal = isMessage(request) ? this.#messageRefusal() : this.#refusalOf(bytes);
+    if (refusal !== undefined) return done(refusal, 0, 0);
+    this.#waiting.push({ request, sinceMs: nowMs, bytes, done });
+    this.#bytes += bytes;
+    this.#pump(nowMs);
+  }
+
+  /** Whatever its size: a small one must not pass a large one that is to come again. */
+  #messageRefusal(): CodedError | undefined {
+    const { requestsMax, requestsBytesMax } = this.#settings;
+    const count = this.#waiting.length + this.#landing.length;
+    if (count < requestsMax / 2 && this.#bytes < requestsBytesMax / 2) return undefined;
+    this.#crowded ??= clusterErrors.forwardsCrowded({ shard: this.#shard });
+    return this.#crowded;
+  }
+
+  #refusalOf(bytes: number): CodedError | undefined {
     const { requestsMax, requestsBytesMax } = this.#settings;
     const isFull =
       this.#waiting.length + this.#landing.length >= requestsMax ||
       (this.#bytes > 0 && this.#bytes + bytes > requestsBytesMax);
-    if (isFull) {
-      return done(storeErrors.limitReached({ limit: "forwarded writes", max: requestsMax }), 0, 0);
-    }
-    this.#waiting.push({ request, sinceMs: nowMs, bytes, done });
-    this.#bytes += bytes;
-    this.#pump(nowMs);
+    if (!isFull) return undefined;
+    return storeErrors.limitReached({ limit: "forwarded writes", max: requestsMax });
   }
 
   /** The leader as far as this node knows; what is under way to another is sent again. */
@@ -272,4 +290,9 @@ export class ForwardQueue {
     asked.done = undefined;
     done?.(error, timeUs, refusal);
   }
+}
+
+/** Not one under a writer of its own, as a will is. */
+function isMessage(asked: ShardRequest): boolean {
+  return asked.kind === "run" || (asked.kind === "append" && asked.request.writer === undefined);
 }

@@ -241,19 +241,23 @@ describe("writes on their way to a leader", () => {
     ]);
   });
 
-  test("the queue is bounded, a batch as well", () => {
+  test("the queue is bounded, for messages at its half, and a batch as well", () => {
     const { queue, answers, append, values, opened } = queueOf({
       ...{ requestsMax: 5, batchRequestsMax: 2 },
     });
     queue.setLeader(2, 0);
-    for (const value of ["a", "b", "c", "d", "e", "f"]) append(value);
+    for (const value of ["a", "b", "c", "d"]) append(value);
+    for (const name of ["e", "f", "g"]) {
+      queue.ask({ kind: "release_hold", name }, 0, (error) => answers.set(name, `${error?.code}`));
+    }
     opened(1, 70);
     expect(values()).toEqual(["open to 2", "1: a b to 2"]);
-    expect([...answers]).toEqual([["f", "STORE_LIMIT_REACHED"]]);
+    expect([...answers]).toEqual([
+      ["d", "CLUSTER_FORWARDS_CROWDED"],
+      ["g", "STORE_LIMIT_REACHED"],
+    ]);
     queue.close();
-    expect(new Set(answers.values())).toEqual(
-      new Set(["STORE_LIMIT_REACHED", "STORE_FATE_UNKNOWN"]),
-    );
+    expect([...answers.values()].slice(2)).toEqual(Array(5).fill("STORE_FATE_UNKNOWN"));
   });
 
   test("what is decided is told once the replica here shows it, in the order of the requests", () => {
