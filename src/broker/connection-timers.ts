@@ -1,8 +1,8 @@
 // The timers of one connection: the next deadline of its protocol core, and waits that end with it.
 //
 // Invariant: a deadline is judged behind the reading of what has arrived. When a turn of the event loop
-// took long, timers come first and bytes second; a peer must not pay for that. Nor for the time that this
-// reading takes: it is judged as of the moment before.
+// took long, timers come first and bytes second; a peer must not pay for that. Nor for the time
+// that this reading takes: it is judged as of the moment before.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { ServerConnection } from "../mqtt/index.ts";
