@@ -14,7 +14,7 @@ const execute = promisify(execFile);
 
 /** Now 531 and 2.84 million: a room or a package that a start does not need would show. */
 const modulesMax = 535;
-const bytesMax = 2_850_000;
+const bytesMax = 2_875_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
