@@ -67,6 +67,15 @@ export const peerScenarios = [
     countMin: 5000,
     atLeast: { ratio: 1, peer: "mosquitto", of: "qos1" },
   }),
+  pubsub(
+    "durable-qos2-both",
+    ["-q", "2", "-c", "0", "--pubclean", "0", "-w", "100", ...pairs, ...fixed],
+    {
+      about: "the same where the publishers' sessions are durable too",
+      countMin: 5000,
+      atLeast: { ratio: 1, peer: "mosquitto", of: "qos1" },
+    },
+  ),
   {
     name: "fanout",
     about: "QoS 1, one publisher to 100 clean sessions, window 20; deliveries/s",

@@ -1,5 +1,5 @@
 // WebSocket on accepted sockets: the HTTP upgrade, then a connection whose bytes are those of binary
-// messages, however they are cut. The one home of ws.
+// messages, however they are cut: those of one read are handed on together. The one home of ws.
 //
 // Refused: other paths (404), pages of strange origins (403), peers that offer neither `mqtt` nor
 // `mqttv3.1` (400), what is no upgrade (426); then text messages (1003), too large ones (1009), those
@@ -167,6 +167,8 @@ class WebSocketConnection implements Served {
   /** Bytes come and not handed on: the part of a message that is here. */
   #heldBytes = 0;
   #heldBytesMax: number;
+  /** Of the read under way. Clients send one for each packet, or for each of its fields. */
+  #messages: Buffer[] = [];
 
   constructor(webSocket: WebSocket, socket: Duplex, names: Names) {
     this.remote = names.remote;
@@ -185,6 +187,7 @@ class WebSocketConnection implements Served {
       this.#error = networkErrors.failed({ address: this.remote, errno: errnoOf(error) }, error);
     });
     webSocket.on("close", () => {
+      this.#handOn();
       this.#isClosing = true;
       depart(() => handlers.onClose(this.#error));
     });
@@ -234,13 +237,24 @@ class WebSocketConnection implements Served {
     this.#heldBytes = 0;
     if (this.#isClosing) return;
     if (isBinary) {
-      this.#handlers?.onData(data);
+      if (this.#messages.push(data) === 1) queueMicrotask(this.#handOn);
       return;
     }
+    this.#handOn();
     this.#isClosing = true;
     this.#error ??= networkErrors.refusedPeer({ address: this.remote, reason: "a text message" });
     this.#webSocket.close(unsupportedData);
   }
+
+  readonly #handOn = (): void => {
+    const messages = this.#messages;
+    if (messages.length === 0) return;
+    this.#messages = [];
+    if (this.#isClosing) return;
+    this.#handlers?.onData(
+      messages.length === 1 ? (messages[0] as Buffer) : Buffer.concat(messages),
+    );
+  };
 
   readonly #count = (bytes: Buffer): void => {
     this.#heldBytes += bytes.length;

@@ -31,6 +31,7 @@ type Seen = {
   received: Buffer;
   closes: number;
   drains: number;
+  reads: number;
   error: Error | undefined;
 };
 
@@ -50,13 +51,21 @@ async function echo(options: ListenOptions) {
     { host: "127.0.0.1", port: 0 },
     (connection) => {
       const one: Seen = {
-        ...{ connection, received: Buffer.alloc(0), closes: 0, drains: 0, error: undefined },
+        ...{
+          connection,
+          received: Buffer.alloc(0),
+          closes: 0,
+          drains: 0,
+          reads: 0,
+          error: undefined,
+        },
       };
       seen.push(one);
       cleanup.push(() => connection.destroy());
       return {
         onData: (bytes) => {
           one.received = Buffer.concat([one.received, bytes]);
+          one.reads++;
           connection.write(Buffer.from(bytes));
         },
         onDrain: () => {
@@ -363,6 +372,21 @@ describe("WebSocket", () => {
     await until(() => peer.bytes.length === bytes.length);
     expect(seen[0]?.received).toEqual(bytes);
     expect(peer.bytes).toEqual(bytes);
+  });
+
+  test.each<[string, (socket: WebSocket) => void]>([
+    ["a close", (socket) => socket.close()],
+    ["a text message", (socket) => socket.send("hello")],
+    ["a cut", (socket) => socket.terminate()],
+  ])("messages of one read are handed on together, before %s behind them", async (_, end) => {
+    const { port, seen } = await echo({ webSocket: webSocketRules });
+    const peer = webSocket(port, ["mqtt"]);
+    await until(() => peer.socket.readyState === WebSocket.OPEN);
+    // The listener is of this process: it reads nothing before this turn ends.
+    for (const text of ["a", "b", "c"]) peer.socket.send(Buffer.from(text));
+    end(peer.socket);
+    await until(() => seen[0]?.closes === 1);
+    expect([`${seen[0]?.received}`, seen[0]?.reads]).toEqual(["abc", 1]);
   });
 
   test("a text message closes the connection; nothing of it is taken", async () => {
