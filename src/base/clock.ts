@@ -24,6 +24,8 @@ const timerDelayMsMax = 2 ** 31 - 1;
 
 /** Below this, `Date.now()` and the monotonic clock differ by rounding only. */
 const wallStepMs = 2;
+/** Two reads of clocks that lie so far apart are not of one moment. */
+const readsMsMax = 0.5;
 
 export const systemClock: Clock = {
   wallUs: createWall(performance, Date.now),
@@ -47,7 +49,11 @@ export function createWall(
   return () => {
     const startMs = monotonic.timeOrigin + monotonic.now();
     const differenceMs = dateMs() - startMs;
-    if (Math.abs(differenceMs - stepMs) >= wallStepMs) stepMs = differenceMs;
+    const hasMoved = Math.abs(differenceMs - stepMs) >= wallStepMs;
+    // A thread that lost its core between the two reads has seen no step.
+    if (hasMoved && monotonic.timeOrigin + monotonic.now() - startMs < readsMsMax) {
+      stepMs = differenceMs;
+    }
     return Math.floor((startMs + stepMs) * 1000);
   };
 }

@@ -137,6 +137,10 @@ export class ClientLink implements SessionLink {
     return true;
   }
 
+  isBackedUp(): boolean {
+    return this.#parts.output.isBackedUp();
+  }
+
   fits(message: Ttv, delivery: Delivery): boolean {
     if (!this.#mayGet(message) || this.#isTooLarge(message)) return false;
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;

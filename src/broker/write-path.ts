@@ -13,7 +13,7 @@
 //   So does what is too large to share its write with anything.
 
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
-import { ChunkPool, chunkBytesMax, OutputBuffer } from "../mqtt/index.ts";
+import { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
 
@@ -28,6 +28,8 @@ const surplusMs = 10_000;
 const broadcastMin = 256;
 /** Below it a write costs far more than its bytes do. */
 const burstBytesMin = 1024;
+/** Enough to keep a fast network busy from turn to turn. */
+const backedUpBytesMin = 256 * 1024;
 
 export function createChunkPool(): ChunkPool {
   return new ChunkPool(keptBytesMax, surplusBytesMax);
@@ -183,6 +185,13 @@ export class ConnectionOutput implements Holder {
     this.#count(0);
   }
 
+  /** For who has no window, and can wait: what is here stands before PINGRESP, and goes with a cut. */
+  isBackedUp(): boolean {
+    if (this.waitingBytes < backedUpBytesMin) return false;
+    this.#refused = true;
+    return true;
+  }
+
   /** Answers have piled up to twice the bound: the peer does not read what it asks for. */
   isOver(): boolean {
     if (this.waitingBytes <= 2 * this.#bytesMax) return false;
@@ -193,7 +202,7 @@ export class ConnectionOutput implements Holder {
   /** A run, or a message, has been put in. Behind other bytes, which may be acks, it waits. */
   took(bytesBefore: number): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
-    const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : chunkBytesMax;
+    const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : sharedChunkBytesMax;
     if (bytesBefore === 0 && this.buffer.pendingBytes >= bytesMin) this.#write();
   }
 

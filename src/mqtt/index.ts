@@ -20,7 +20,7 @@ export {
   reopenFrame,
 } from "./codec/frame-layout.ts";
 export { type FrameSink, PacketFramer } from "./codec/framer.ts";
-export { ChunkPool, chunkBytesMax, OutputBuffer } from "./codec/output.ts";
+export { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "./codec/output.ts";
 export * from "./codec/packets.ts";
 export { noProperties, type Properties, type UserProperty } from "./codec/properties.ts";
 export { publishPropertiesFault } from "./codec/property-check.ts";

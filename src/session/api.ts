@@ -65,6 +65,8 @@ export interface SessionLink {
    * be tried by itself. REQUIRES: of QoS 0 or 1, not retained.
    */
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
+  /** So much waits for its network that more should not join it: `Session.drained` follows. */
+  isBackedUp?(): boolean;
   /** Whether `publish` would not say `too_large`. For shared groups, which ask another member. */
   fits(message: Ttv, delivery: Delivery): boolean;
   pubrel(packetId: number, reasonCode: number): void;

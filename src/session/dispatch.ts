@@ -40,6 +40,8 @@ export interface DispatchHost {
   filters(): SubscriberFilter<Subscription>[];
   /** The one in effect. */
   subscription(filter: string): Subscription | undefined;
+  /** As `SessionLink.isBackedUp`. */
+  isBackedUp(): boolean;
   /** Slots may have become free. */
   freed(): void;
   /** So many messages were gone before they were taken. */
@@ -207,7 +209,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
-    if (run.retain || hasExpired(run, this.#context.clock)) return 0;
+    if (run.retain || hasAnyExpired(run, this.#context.clock)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
     const choice = chooseDelivery(
       { publisher: "", qos: run.qos, retain: false },
@@ -221,7 +223,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const dup = choice.owed && reservation.inDoubt(shard, run.timeUs(0));
     if (dup && (choice.qos === 0 || !reservation.inDoubt(shard, lastUs))) return 0;
     if (choice.owed && !reservation.allows(shard, lastUs)) return 0;
-    if (choice.qos === 1 && !outbound.admits(run.frameBytes(0))) {
+    if (choice.qos === 1 ? !outbound.admits(run.frameBytes(0)) : choice.owed && host.isBackedUp()) {
       this.#liveWaits = true;
       this.renewIfWanted();
       return "full";
@@ -229,7 +231,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#offering = true;
     let taken = 0;
     try {
-      taken = outbound.dispatchStored(run, choice, dup);
+      taken = outbound.dispatchStored(run, { choice, dup });
     } finally {
       this.#offering = false;
     }
@@ -288,6 +290,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const inDoubt = reservation.inDoubt(shard, ttv.timeUs);
     // At most once: what may have been sent at QoS 0 is not sent again.
     if (choice.qos === 0 && choice.owed && inDoubt) return true;
+    if (choice.qos === 0 && choice.owed && host.isBackedUp()) return false;
     if (choice.owed && choice.qos < 2 && !reservation.allows(shard, ttv.timeUs)) return false;
     // At QoS 2 too: before its options changed it may have been sent at QoS 1.
     const source = { kind: "log", ref: { shard, generation, stream, timeUs } } as const;
@@ -467,8 +470,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 }
 
-/** Any of them. */
-function hasExpired(run: TtvRun, clock: Clock): boolean {
+function hasAnyExpired(run: TtvRun, clock: Clock): boolean {
   if (run.expiryUs(0) === 0) return false;
   const nowUs = clock.wallUs();
   for (let index = 0; index < run.count; index++) if (run.expiryUs(index) <= nowUs) return true;

@@ -446,6 +446,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#shared?.freed();
   }
 
+  isBackedUp(): boolean {
+    return this.#link.isBackedUp?.() === true;
+  }
+
   lost(count: number): void {
     this.#link.lost?.(count);
   }

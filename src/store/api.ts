@@ -91,6 +91,7 @@ export type AppendRequest = {
  */
 export type NotedTopic = { readonly text: string; note: unknown };
 
+/** By append: its `expiryUs`, above 0, and its `expiryOffset`. */
 export type RunExpiry = {
   readonly timesUs: readonly number[];
   readonly offsets: readonly number[];
@@ -112,7 +113,7 @@ export type AppendRun = {
   /** Their frames back to back: that of the nth goes from `starts[n]` to `starts[n + 1]`. */
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array | readonly number[];
-  /** Where all of them expire: `expiryUs`, above 0, and `expiryOffset` of each. Else none does. */
+  /** Where all of them expire; without it none does. */
   readonly expiry?: RunExpiry | undefined;
 };
 
@@ -295,8 +296,8 @@ export type DeliverableTtv = Ttv & { readonly ref: TtvRef };
 
 /**
  * TTVs of one shard and stream that follow each other for a reader: of one form, QoS and retain flag,
- * and the same filters match them all. All of them expire, or none, and some may have; all their topics
- * begin with `$`, or none. Valid during the call.
+ * and the same filters match them all. All their topics begin with `$`, or none. All have an expiry,
+ * or none; it may have passed. Valid during the call.
  */
 export interface TtvRun {
   readonly kind: "stored";

@@ -217,6 +217,7 @@ export type RunPiece = {
 /** In pieces of one item each, whatever has to be learned, in its bytes. REQUIRES: no expiry. */
 export function cutRun(run: AppendRun): RunPiece[] {
   const { publisher, form, qos, bytes } = run;
+  assert(run.expiry === undefined, "a piece has no place for expiries");
   const pieces: RunPiece[] = [];
   for (let from = 0; from < run.topics.length; ) {
     const { to, bytesMax } = measure(run, from, itemBytesMax);

@@ -76,6 +76,10 @@ export class ForwardGate implements SessionLink {
     return "sent";
   }
 
+  isBackedUp(): boolean {
+    return this.#parts.link.isBackedUp?.() === true;
+  }
+
   /** Hooks are asked when it is sent. */
   fits(message: Ttv, delivery: Delivery): boolean {
     return this.#parts.link.fits(message, delivery);

@@ -365,7 +365,7 @@ class PeerTarget implements LiveTarget {
       return run.count;
     }
     if (!(run instanceof LiveRun) || !this.#parts.maySendRuns()) return 0;
-    // Nor when it expires.
+    // Nor can it say when its messages expire.
     if (run.frames.expiry !== undefined || !this.outbox.addRun(run.frames, run.publisher)) return 0;
     this.#parts.added();
     return run.count;

@@ -22,7 +22,7 @@ export class RunForward {
   #count = 0;
   #version: MqttVersion = 4;
   #isAsItIs = false;
-  #nowUs = 0;
+  #wallUs = 0;
   /** Of the packet id that each frame gets. */
   #idBytes = 0;
   /** Properties that each frame gets. */
@@ -55,9 +55,9 @@ export class RunForward {
     }
   }
 
-  /** `nowUs` counts where they expire. REQUIRES: what `plan` was given, and room for `sizeBytes`. */
-  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number, nowUs: number): void {
-    this.#nowUs = nowUs;
+  /** `wallUs` counts where they expire. REQUIRES: what `plan` was given, and room for `sizeBytes`. */
+  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number, wallUs: number): void {
+    this.#wallUs = wallUs;
     if (this.#isAsItIs) this.#writePatched(run, options, target, offset);
     else this.#writeRebuilt(run, options, target, offset);
   }
@@ -119,7 +119,7 @@ export class RunForward {
     target: Buffer,
     start: number,
   ): void {
-    const remainingS = remainingExpiryS(timesUs[index] as number, this.#nowUs);
+    const remainingS = remainingExpiryS(timesUs[index] as number, this.#wallUs);
     target.writeUInt32BE(remainingS, start + (offsets[index] as number));
   }
 

@@ -26,7 +26,7 @@ export interface FrameSink {
 
 /** First buffer of a cut packet; most are small. */
 const pendingBytesMin = 256;
-/** It is at most so many times what has come: most packets are not copied again. */
+/** A buffer has room for so many times the bytes that have come: most never have to grow. */
 const pendingLead = 4;
 
 const headerIncomplete = -1;
@@ -141,7 +141,7 @@ export class PacketFramer {
     return chunk.length;
   }
 
-  /** `packetBytes`: no more room is made. */
+  /** `packetBytes`: of the whole packet, beyond which the buffer does not grow. */
   #append(chunk: Buffer, start: number, end: number, packetBytes: number): void {
     const need = this.#pendingLength + (end - start);
     let pending = this.#pending;

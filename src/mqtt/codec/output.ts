@@ -8,8 +8,8 @@
 
 /** Sizes of pooled chunks; larger packets get a chunk of their own, which is not pooled. */
 const chunkClasses = [1, 4, 16, 64, 128, 256, 512, 1024].map((kib) => kib * 1024);
-/** Of a chunk that small packets fill. */
-export const chunkBytesMax = 64 * 1024;
+/** The most that packets share in a chunk, and so in a write. */
+export const sharedChunkBytesMax = 64 * 1024;
 
 /** Chunks for reuse, shared by the connections of a process. */
 export class ChunkPool {
@@ -61,7 +61,7 @@ export class ChunkPool {
   }
 
   #keptCount(size: number): number {
-    return size > chunkBytesMax ? 0 : Math.floor(this.#keepBytesMax / size);
+    return size > sharedChunkBytesMax ? 0 : Math.floor(this.#keepBytesMax / size);
   }
 }
 
@@ -107,6 +107,11 @@ export class OutputBuffer {
     return start;
   }
 
+  /** The last `reserve`, which gave this offset, is not filled: its memory has others' bytes. */
+  takeBack(offset: number): void {
+    this.#length = offset;
+  }
+
   write(bytes: Uint8Array): void {
     const offset = this.reserve(bytes.length);
     this.#chunk.set(bytes, offset);
@@ -136,7 +141,7 @@ export class OutputBuffer {
       this.#chunk = this.#pool.acquire(sizeBytes);
       return;
     }
-    if (length + sizeBytes <= chunkBytesMax) {
+    if (length + sizeBytes <= sharedChunkBytesMax) {
       // One chunk is one write: what has begun small moves into a larger one.
       this.#chunk = this.#pool.acquire(length + sizeBytes);
       old.copy(this.#chunk, 0, 0, length);
@@ -145,7 +150,7 @@ export class OutputBuffer {
     }
     this.#full = [...this.#full, { chunk: old, length }];
     this.#fullBytes += length;
-    this.#chunk = this.#pool.acquire(Math.max(sizeBytes, chunkBytesMax));
+    this.#chunk = this.#pool.acquire(Math.max(sizeBytes, sharedChunkBytesMax));
     this.#length = 0;
   }
 }

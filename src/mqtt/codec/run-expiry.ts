@@ -10,6 +10,7 @@ export type RunExpiry = {
 };
 
 const usPerS = 1_000_000;
+const intervalSMax = 0xffff_ffff;
 
 export function createRunExpiry(): RunExpiry {
   return { timesUs: [], offsets: [] };
@@ -28,11 +29,14 @@ export function sliceExpiry({ timesUs, offsets }: RunExpiry, from: number, to: n
 }
 
 /** Of a message that has come now. */
-export function expiryTimeUs(messageExpiryS: number, nowUs: number): number {
-  return nowUs + messageExpiryS * usPerS;
+export function expiryTimeUs(messageExpiryS: number, wallUs: number): number {
+  return wallUs + messageExpiryS * usPerS;
 }
 
-/** The interval that a receiver is told (3.3.2-6): a second that has begun counts. */
-export function remainingExpiryS(timeUs: number, nowUs: number): number {
-  return Math.max(0, Math.ceil((timeUs - nowUs) / usPerS));
+/**
+ * The interval that a receiver is told (3.3.2-6): a second that has begun counts. It fits its four
+ * bytes also where the clock is behind the one by which the message came.
+ */
+export function remainingExpiryS(timeUs: number, wallUs: number): number {
+  return Math.min(intervalSMax, Math.max(0, Math.ceil((timeUs - wallUs) / usPerS)));
 }

@@ -151,7 +151,12 @@ export class PacketSender {
     runForward.plan(run, count, version, options);
     if (runForward.frameBytesMax > maxPacketSize) return false;
     const at = this.#output.reserve(runForward.sizeBytes);
-    runForward.write(run, options, this.#output.chunk, at, wallUs);
+    try {
+      runForward.write(run, options, this.#output.chunk, at, wallUs);
+    } catch (error) {
+      this.#output.takeBack(at);
+      throw error;
+    }
     return true;
   }
 
@@ -184,7 +189,12 @@ export class PacketSender {
     const sizeBytes = forwardSize(stored, options);
     if (sizeBytes > this.#limits.maxPacketSize) return "too_large";
     const at = this.#output.reserve(sizeBytes);
-    writeForward(stored, options, this.#output.chunk, at);
+    try {
+      writeForward(stored, options, this.#output.chunk, at);
+    } catch (error) {
+      this.#output.takeBack(at);
+      throw error;
+    }
     return "sent";
   }
 

@@ -157,7 +157,7 @@ export class Outbound {
   }
 
   /** The same for what is stored, below QoS 2. REQUIRES: the session keeps what it owes. */
-  dispatchStored(run: TtvRun, choice: Choice, dup: boolean): number {
+  dispatchStored(run: TtvRun, { choice, dup }: Pick<Outgoing, "choice" | "dup">): number {
     assert(this.#durable, "nothing is owed");
     if (this.blocked) return 0;
     if (choice.qos === 0) return this.plain.sendLive(run, choice);

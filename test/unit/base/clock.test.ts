@@ -40,6 +40,16 @@ describe("wall time", () => {
     expect(Math.abs(wall() - before + 5_000_000 - 900)).toBeLessThanOrEqual(1000);
   });
 
+  test("a thread that stands still between its two reads sees no step", () => {
+    let [nowMs, standsMs] = [0, 0];
+    const wall = createWall({ timeOrigin: start, now: () => nowMs }, () => {
+      nowMs += standsMs;
+      return Math.floor(start + nowMs);
+    });
+    standsMs = 7;
+    expect(wall()).toBe(Math.floor(start * 1000));
+  });
+
   test("the system's wall is near Date.now and in whole microseconds", () => {
     const us = systemClock.wallUs();
     expect(Number.isSafeInteger(us)).toBe(true);

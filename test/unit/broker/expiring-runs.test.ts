@@ -109,3 +109,16 @@ test.each([0, 1000])("a session of expiry %i gets its part of a burst", async (s
   await world.advance(200);
   expect(intervalsOf(reader)).toEqual([12, 13]);
 });
+
+test("the longest interval stays the longest behind a clock that has gone back", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  await away(world);
+  const longest = { properties: { messageExpiryS: 0xffff_ffff } };
+  const single = publishing("t", "x", { id: 9, retain: true, ...longest });
+  (await world.connect("publisher")).say(...burst(0xffff_ffff), single);
+  await world.advance(200);
+  world.clock.stepWall(-5_000_000);
+  const reader = await world.connect("reader", durable);
+  await world.advance(200);
+  expect(intervalsOf(reader)).toEqual([0xffff_ffff, 0xffff_ffff]);
+});

@@ -42,6 +42,28 @@ test("a backlog at QoS 0 that is larger than the outbound buffer comes whole", a
   expect(numbersOf(reader)).toEqual(numbers(500));
 });
 
+test.each(["in runs", "retained"])(
+  "a backlog at QoS 0 stays in the store while nothing is read: %s",
+  async (manner) => {
+    const { world, publisher, publish } = await open(4 * 1024 * 1024);
+    // A message that is retained goes by itself.
+    if (manner === "in runs") await publish(2000, 1000);
+    else
+      publisher.say(
+        ...numbers(2000).map((n) => publishing("t", `${n}`.padEnd(1000), { qos: 0, retain: true })),
+      );
+    await world.advance(2000);
+    const reader = await world.dial();
+    reader.transport.pause();
+    reader.connect("reader", durable);
+    await world.advance(1000);
+    expect(world.broker.counters.deliveriesQos0).toBeLessThan(500);
+    reader.transport.resume();
+    await world.advance(2000);
+    expect(numbersOf(reader)).toEqual(numbers(2000));
+  },
+);
+
 test("who subscribes at QoS 0 and does not read is owed nothing", async () => {
   const { world, publish } = await open(16 * 1024);
   const slow = await world.connect("slow", durable);

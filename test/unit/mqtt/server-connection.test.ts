@@ -245,6 +245,31 @@ describe("messages to the client", () => {
     }
   });
 
+  test("that cannot be made leave none of their room to be sent", () => {
+    const talk = connected(connect5);
+    const faulty = { ...sending, remainingExpiryS: 2 ** 32 };
+    expect(() => talk.connection.sendPublish(frame, faulty)).toThrow(RangeError);
+    const [starts, idOffsets] = [Uint32Array.of(0, frame.bytes.length), Uint32Array.of(7)];
+    const expiry = { timesUs: [1], offsets: [1e6] };
+    const run = {
+      ...frame,
+      start: 0,
+      qos: 1,
+      frameBytesMax: 99,
+      starts,
+      idOffsets,
+      expiry,
+    } as const;
+    const options = {
+      qos: 1,
+      dup: false,
+      packetIds: Uint16Array.of(1),
+      subscriptionIds: [],
+    } as const;
+    expect(() => talk.connection.sendRun(run, 1, options, 0)).toThrow(RangeError);
+    expect(talk.heard()).toEqual([]);
+  });
+
   test("that only an alias makes too large go without it, and the alias stays free", () => {
     const talk = connected(withProperties({ maximumPacketSize: 16, topicAliasMaximum: 5 }));
     expect(talk.connection.sendPublish(frame, sending)).toBe("sent");

@@ -107,7 +107,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     zero: "no_limit",
   }),
   outboundBufferMax: size({
-    doc: "Bytes queued to one connection. At the limit QoS 0 is dropped and counted; others wait, as does what is stored for the session.",
+    doc: "Bytes queued to one connection. At the limit QoS 0 is dropped and counted; others wait, as does what is stored for a subscription above QoS 0.",
     reload: "restart",
     fallback: "4MiB",
     min: 64 * kib,
