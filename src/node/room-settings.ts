@@ -46,10 +46,13 @@ function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
 }
 
 /** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
-export function memberLogSettings(settings: Settings, space: DiskSpace): LogSettings {
+export function memberLogSettings(
+  settings: Settings,
+  space: DiskSpace,
+  keepBytes: number,
+): LogSettings {
   const log = logSettings(settings, space);
-  const share =
-    Math.floor(settings.log.keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
+  const share = Math.floor(keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
   return { ...log, segmentBytes: Math.min(log.segmentBytes, share) };
 }
 

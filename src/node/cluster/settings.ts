@@ -1,5 +1,6 @@
 // The configuration of a member of a cluster as the settings of the cluster's room.
 
+import { totalmem } from "node:os";
 import {
   type Clock,
   formatAddress,
@@ -29,9 +30,15 @@ import {
 import { readMemberMaterial } from "../security/certificates.ts";
 import { memberCertificateFaults } from "../security/member-certificate.ts";
 
+/** Of the machine, or of the container where that has less. */
+function memoryBytesOfProcess(): number {
+  return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
+}
+
 export function memberSettings(
   settings: Settings,
   { path, space }: Pick<DataDir, "path" | "space">,
+  memoryBytes = memoryBytesOfProcess(),
 ): ClusterNodeSettings {
   const { node, host, port } = settings.cluster;
   const {
@@ -39,8 +46,10 @@ export function memberSettings(
     quarantineDir: _quarantineDir,
     ...store
   } = storeSettings(settings, dataPaths(path));
+  // What is kept is held in memory too, beside caches and write buffers.
+  const keepBytes = Math.min(settings.log.keepBytes, Math.floor(memoryBytes / 8));
   // An eighth, as on a node by itself.
-  const logBytesMax = Math.min(settings.log.keepBytes, roomBytesOf(settings.groups, space) / 8);
+  const logBytesMax = Math.min(keepBytes, roomBytesOf(settings.groups, space) / 8);
   return {
     dir: path,
     name: node,
@@ -54,7 +63,7 @@ export function memberSettings(
     writeWaitMs: publishWaitMsOf(settings),
     kind: kindOf(settings),
     zone: settings.cluster.zone,
-    log: memberLogSettings(settings, space),
+    log: memberLogSettings(settings, space, keepBytes),
     store,
   };
 }

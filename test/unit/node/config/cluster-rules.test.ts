@@ -100,10 +100,20 @@ test.each([
   [{ log: { keep: "8GiB" }, groups: { default: { quota: "1GiB" } } }, 128, 600_000],
 ])("with %j a member keeps %i MiB of log for %i ms", (config, mib, keepMs) => {
   const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
-  const { raft, keep, log } = memberSettings(createSettings({ cluster: own, ...config }), dir);
+  const { raft, keep, log } = memberSettings(
+    createSettings({ cluster: own, ...config }),
+    dir,
+    2 ** 40,
+  );
   expect([raft.logBytesMax, keep?.keepMs]).toEqual([mib * 2 ** 20, keepMs]);
   // With fewer segments in it, the log would be cut at each tick.
   expect(log?.segmentBytes).toBeLessThanOrEqual((mib / 4) * 2 ** 20);
+});
+
+test("the log that a member keeps takes an eighth of its memory at most", () => {
+  const dir = { path: "data", space: { totalBytes: 2 ** 40, freeBytes: 2 ** 40, type: "ext4" } };
+  const { raft, log } = memberSettings(createSettings({ cluster: own }), dir, 2 ** 30);
+  expect([raft?.logBytesMax, log?.segmentBytes]).toEqual([2 ** 27, 2 ** 25]);
 });
 
 test("a member copies as fast as it is told", () => {
