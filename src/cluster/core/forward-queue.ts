@@ -8,6 +8,7 @@
 // what a leader cannot take now (no quorum, no room in its log) is held back so long.
 // Messages get half of its room, and are told to come again: the releases and claims of their
 // publishers, which nobody holds back, find the other half.
+// A claim passes what other publishers have waiting: a CONNACK waits for it.
 // Sans-IO: calls and ticks in, messages out.
 
 import type { CodedError } from "../../base/index.ts";
@@ -116,9 +117,19 @@ export class ForwardQueue {
     const bytes = requestBytes(request);
     const refusal = isMessage(request) ? this.#messageRefusal() : this.#refusalOf(bytes);
     if (refusal !== undefined) return done(refusal, 0, 0);
-    this.#waiting.push({ request, sinceMs: nowMs, bytes, done });
+    const waiting = { request, sinceMs: nowMs, bytes, done };
+    if (request.kind !== "claim") this.#waiting.push(waiting);
+    else this.#waiting.splice(this.#placeOfClaim(request.item.publisher), 0, waiting);
     this.#bytes += bytes;
     this.#pump(nowMs);
+  }
+
+  /** Behind what was sent, whose sequences are given. */
+  #placeOfClaim(publisher: string): number {
+    const lastKept = this.#waiting.findLastIndex(
+      ({ request }, at) => at < this.#sent || (publisherOf(request) ?? publisher) === publisher,
+    );
+    return lastKept + 1;
   }
 
   /** Whatever its size: a small one must not pass a large one that is to come again. */
@@ -152,8 +163,7 @@ export class ForwardQueue {
   tick(nowMs: number): void {
     const { answerMs, waitMs } = this.#settings;
     for (const asked of [...this.#landing, ...this.#waiting]) {
-      if (nowMs - asked.sinceMs < waitMs) break;
-      this.#lose(asked);
+      if (nowMs - asked.sinceMs >= waitMs) this.#lose(asked);
     }
     const isUnderWay = this.#isOpening || this.#sent > 0;
     if (!isUnderWay || nowMs - this.#sentMs < answerMs * this.#patience) return;
@@ -290,6 +300,13 @@ export class ForwardQueue {
     asked.done = undefined;
     done?.(error, timeUs, refusal);
   }
+}
+
+/** Of a message or its release; undefined for all else. */
+function publisherOf(asked: ShardRequest): string | undefined {
+  if (asked.kind === "append") return asked.request.publisher;
+  if (asked.kind === "run") return asked.run.publisher;
+  return asked.kind === "release" ? asked.item.publisher : undefined;
 }
 
 /** Not one under a writer of its own, as a will is. */

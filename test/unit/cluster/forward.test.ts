@@ -241,6 +241,30 @@ describe("writes on their way to a leader", () => {
     ]);
   });
 
+  test("a claim passes what others have waiting, not what is sent, its own, or another claim", () => {
+    const { queue, answers, append, values, stored, opened } = queueOf();
+    const claim = (publisher: string): void => {
+      const item = { publisher, incarnation: 1, ownerEpoch: 1, packetId: 0 };
+      queue.ask({ kind: "claim", item }, 10, (_, timeUs) => answers.set(publisher, `${timeUs}`));
+    };
+    queue.setLeader(2, 0);
+    const { publisher } = append("a").request;
+    opened(1, 70);
+    append("b");
+    claim("x");
+    append("c");
+    claim("y");
+    claim(publisher);
+    stored(70, 1, 500);
+    expect(values()).toEqual(["open to 2", "1: a to 2", "2: claim claim b c claim to 2"]);
+    queue.tick(defaultForwardSettings.waitMs);
+    stored(70, 2, 501, 502, 503, 504, 505);
+    expect(Object.fromEntries(answers)).toEqual({
+      ...{ a: "500", b: "STORE_FATE_UNKNOWN", c: "STORE_FATE_UNKNOWN" },
+      ...{ x: "501", y: "502", [publisher]: "505" },
+    });
+  });
+
   test("the queue is bounded, for messages at its half, and a batch as well", () => {
     const { queue, answers, append, values, opened } = queueOf({
       ...{ requestsMax: 5, batchRequestsMax: 2 },
