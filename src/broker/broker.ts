@@ -47,7 +47,7 @@ import { LiveTrie } from "./live-subscriptions.ts";
 import { Moves, type References } from "./moves.ts";
 import { OutboundTotal } from "./outbound-total.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
-import { Portions } from "./portions.ts";
+import { clusterTurnMessagesMax, Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
 import { DisconnectLine } from "./reading.ts";
 import type { BrokerSettings } from "./settings.ts";
@@ -210,7 +210,7 @@ export class Broker implements ConnectionOwner {
       counters,
       log,
       turn,
-      portions: new Portions(clock, counters, caughtUp),
+      portions: new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),
       runs,

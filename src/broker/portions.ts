@@ -5,8 +5,10 @@
 // is in memory. So while readers catch up, a turn reads a fraction of a window, and who has more to say
 // stands in line.
 //
-// Keeps: nobody waits for a reader. Turns only become shorter, and only behind a reader's progress: one
-// that takes nothing costs nothing further. The line is in order, and has a client once at most.
+// On a cluster any turn becomes a short one once it has read very much: other nodes wait for its end.
+//
+// Keeps: nobody waits for a reader. For readers turns only become shorter, and only behind progress:
+// one that takes nothing costs nothing further. The line is in order, and has a client once at most.
 
 import { type Clock, Queue } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -20,6 +22,8 @@ const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */
 export const turnMessagesMax = 256;
 const turnBytesMax = 256 * 1024;
+/** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
+export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
 
@@ -31,22 +35,29 @@ export class Portions {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
+  readonly #longTurnMessagesMax: number | undefined;
   readonly #line = new Queue<PortionWaiter>();
   #seenProgress = 0;
   #turnsLeft = 0;
   #isTurnPlanned = false;
-  /** Read in this turn, if it is a short one. */
+  /** Read in this turn, if it is a short one or may become one. */
   #messages = 0;
   #bytes = 0;
 
   /** `progress`: a number that changes when a reader falls behind, or takes something there. */
-  constructor(clock: Clock, counters: Pick<BrokerCounters, "portionsCut">, progress: () => number) {
+  constructor(
+    clock: Clock,
+    counters: Pick<BrokerCounters, "portionsCut">,
+    progress: () => number,
+    longTurnMessagesMax?: number,
+  ) {
     this.#clock = clock;
     this.#counters = counters;
     this.#progress = progress;
+    this.#longTurnMessagesMax = longTurnMessagesMax;
   }
 
-  /** Readers are catching up. */
+  /** Readers are catching up, or this turn has read all that a long one may. */
   get isShort(): boolean {
     const progress = this.#progress();
     if (progress !== this.#seenProgress) this.#turnsLeft = yieldTurns;
@@ -67,7 +78,13 @@ export class Portions {
 
   /** A portion had so many PUBLISHes. */
   count(messages: number): void {
-    if (this.#turnsLeft > 0) this.#messages += messages;
+    if (this.#turnsLeft > 0) {
+      this.#messages += messages;
+    } else if (this.#longTurnMessagesMax !== undefined && messages > 0) {
+      this.#planTurn();
+      this.#messages += messages;
+      if (this.#messages >= this.#longTurnMessagesMax) this.#turnsLeft = 1;
+    }
   }
 
   /** Has it go on in a later turn, behind those who wait already. */
@@ -77,6 +94,7 @@ export class Portions {
   }
 
   #isFull(): boolean {
+    if (this.#turnsLeft === 0) return false;
     return this.#messages >= turnMessagesMax || this.#bytes >= turnBytesMax;
   }
 

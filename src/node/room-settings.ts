@@ -152,7 +152,7 @@ function databaseSpec(name: string, database: Settings["databases"][string]): Da
   };
 }
 
-export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
+export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionSettings {
   return {
     ...sessionSettingsDefault,
     // What may have been sent at QoS 0 is dropped after a crash: as little as can be.
@@ -160,6 +160,7 @@ export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
     storeQos0: mqtt.storeQos0,
     sessionsPerUserMax: sessions.perUserMax,
     takeoverWaitMs: sessions.takeoverWaitMs,
+    putWaitMs: publishWaitMsOf({ mqtt, cluster }),
     backlogMax: sessions.backlogMax,
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,

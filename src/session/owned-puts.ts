@@ -7,20 +7,13 @@
 // Keeps: the puts of a client to a shard are decided in the order of the calls, also behind a fence,
 // and behind the wills of its former connections.
 
-import {
-  type Clock,
-  type CodedError,
-  createLru,
-  isCodedError,
-  sleep,
-  toError,
-} from "../base/index.ts";
-import type { MapShard, MapWrite } from "../store/index.ts";
+import { type CodedError, createLru, isCodedError, sleep, toError } from "../base/index.ts";
+import { countedBytes, type MapShard, type MapWrite } from "../store/index.ts";
 import { sessionErrors } from "./errors.ts";
 import { fenceKey } from "./keys.ts";
+import { PutGate, type PutGateParts } from "./put-gate.ts";
 
-export type PutOwners = {
-  readonly clock: Clock;
+export type PutOwners = PutGateParts & {
   /** Behind a barrier: the session of this client is served here, and by nobody else. */
   readonly owns: (clientId: string) => Promise<boolean>;
   /** Resolves when wills of its former connections are out; undefined where that is known. */
@@ -36,12 +29,15 @@ export type OwnedPut = {
 type Line = {
   readonly name: string;
   readonly shard: MapShard;
+  readonly gate: PutGate;
   readonly clientId: string;
+  /** At the gate, or through it. */
   sentCount: number;
   /** Those that have met a fence, and those that came since. */
   readonly refused: OwnedPut[];
   readonly held: OwnedPut[];
   isLooking: boolean;
+  unheard?: CodedError;
 };
 
 /** Fences that were met, by shard and client; one that is forgotten is met again. */
@@ -54,7 +50,7 @@ export class OwnedPuts {
   readonly #owners: PutOwners;
   readonly #fences = createLru<{ readonly timeUs: number }>(fencesMax, () => 1);
   readonly #lines = new Map<string, Line>();
-  readonly #shards = new Set<MapShard>();
+  readonly #gates = new Map<MapShard, PutGate>();
   /** Clients of puts that were given up since a shard has last decided one: as many as may wait. */
   readonly #doubts = new Map<MapShard, Set<string>>();
 
@@ -64,7 +60,7 @@ export class OwnedPuts {
 
   /** A put of this client may yet land: whoever serves it next has to leave fences. */
   isInDoubt(clientId: string): boolean {
-    return [...this.#shards].some(
+    return [...this.#gates.keys()].some(
       (shard) => this.#lines.has(nameOf(shard, clientId)) || this.#doubts.get(shard)?.has(clientId),
     );
   }
@@ -73,9 +69,10 @@ export class OwnedPuts {
     const name = nameOf(shard, clientId);
     let line = this.#lines.get(name);
     if (line === undefined) {
-      line = { name, shard, clientId, sentCount: 0, refused: [], held: [], isLooking: false };
+      const gate = this.#gates.get(shard) ?? new PutGate(this.#owners);
+      this.#gates.set(shard, gate);
+      line = { name, shard, gate, clientId, sentCount: 0, refused: [], held: [], isLooking: false };
       this.#lines.set(name, line);
-      this.#shards.add(shard);
       const look = () => this.#owners.afterWills?.(clientId);
       const first = look();
       if (first !== undefined) this.#holdUntil(line, this.#insist(clientId, look, first));
@@ -85,7 +82,7 @@ export class OwnedPuts {
   }
 
   #send(line: Line, put: OwnedPut): void {
-    const { name, shard, clientId } = line;
+    const { name, shard, gate, clientId } = line;
     const guard = { key: fenceKey(clientId), timeUs: this.#fences.get(name)?.timeUs };
     const told = (error: CodedError | undefined): void => {
       // Writes of a node keep their order.
@@ -99,7 +96,23 @@ export class OwnedPuts {
       this.#goOn(line);
     };
     line.sentCount++;
-    shard.write([put.write], [guard], told, "admitted");
+    gate.pass({
+      sizeBytes: countedBytes(put.write) + guard.key.length,
+      send: (over) => {
+        const decided = (error: CodedError | undefined): void => {
+          over();
+          told(error);
+        };
+        shard.write([put.write], [guard], decided, "admitted");
+      },
+      refuse: () => told(this.#unheard(line)),
+    });
+  }
+
+  /** One for all: an error with its stack costs more than a put. */
+  #unheard(line: Line): CodedError {
+    line.unheard ??= sessionErrors.putUnheard({ clientId: JSON.stringify(line.clientId) });
+    return line.unheard;
   }
 
   /** Not before all that was sent is decided: it may meet the fence too, and is older. */

@@ -127,7 +127,7 @@ export class SessionRegistry implements Sessions {
         logger.error("session.record_corrupt", { key, error });
       },
       onUnlisted: (shard, reason) => logger.info("session.retained_unlisted", { shard, reason }),
-      cacheBytesMax: settings.retainedCacheBytesMax,
+      settings,
       counters: this.counters,
       owns: (clientId) => this.#owns(clientId),
       afterWills: (clientId) => this.#across?.afterWills(clientId),

@@ -30,6 +30,7 @@ import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { RetainedBranches } from "./retained-branches.ts";
 import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
+import type { SessionSettings } from "./settings.ts";
 
 export type RetainedEntry = {
   readonly message: Ttv;
@@ -50,8 +51,8 @@ export type RetainedOptions = PutOwners & {
   readonly onCorrupt: (key: string, error: CodedError) => void;
   /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
   readonly onUnlisted?: (shard: number, reason: string) => void;
-  readonly cacheBytesMax: number;
-  readonly counters?: RevisionCounters;
+  readonly settings: Pick<SessionSettings, "retainedCacheBytesMax">;
+  readonly counters: RevisionCounters;
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
@@ -111,7 +112,7 @@ export class RetainedStore implements Retained {
     this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
     this.owned = new OwnedPuts(options);
-    this.#pages = createLru(options.cacheBytesMax, pageBytes);
+    this.#pages = createLru(options.settings.retainedCacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(

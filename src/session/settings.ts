@@ -44,6 +44,8 @@ export type SessionSettings = {
   readonly sentAheadMs: number;
   /** The same for sessions at a node by itself, where the next owner knows when the last one ended. */
   readonly sentAheadAloneMs: number;
+  /** On a cluster: so long a retained put waits for room on the way to its leader. */
+  readonly putWaitMs: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
@@ -79,6 +81,7 @@ export const sessionSettingsDefault: SessionSettings = {
   retryDelayMsMax: 5000,
   sentAheadMs: 2000,
   sentAheadAloneMs: 86_400_000,
+  putWaitMs: 15_000,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
   liveTopicsMax: 10_000,
@@ -125,6 +128,7 @@ export function createSessionCounters() {
     liveTopicsFull:
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedExpired: "retained messages deleted because their expiry had passed",
+    retainedPutsHeld: "retained messages that waited for room on the way to their leader",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
     retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",

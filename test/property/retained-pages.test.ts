@@ -8,6 +8,7 @@ import { SimClock } from "../../src/base/index.ts";
 import { encodeMessage } from "../../src/session/core/records.ts";
 import { RetainedStore } from "../../src/session/retained.ts";
 import { RetainedRevisions } from "../../src/session/retained-revisions.ts";
+import { createSessionCounters } from "../../src/session/settings.ts";
 import type { Store } from "../../src/store/index.ts";
 import { matches, parseTopicFilter } from "../../src/topic/index.ts";
 import { amount } from "../support/amount.ts";
@@ -39,7 +40,8 @@ function retainedOver(shard: MatchedRows): RetainedStore {
   return new RetainedStore({ stateShards: [shard] } as unknown as Store, {
     clock: new SimClock(),
     onCorrupt: () => expect.unreachable(),
-    cacheBytesMax: 1024 * 1024,
+    settings: { retainedCacheBytesMax: 1024 * 1024, putWaitMs: 15_000 },
+    counters: createSessionCounters(),
     owns: async () => true,
   });
 }

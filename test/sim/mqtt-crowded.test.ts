@@ -1,8 +1,12 @@
 // Publishers of one node that together have more under way than may wait for the leader of a shard.
 
 import { afterEach, expect, test, vi } from "vitest";
+import { clusterTurnMessagesMax } from "../../src/broker/portions.ts";
 import { defaultForwardSettings } from "../../src/cluster/index.ts";
+import { encodePacket } from "../../src/mqtt/index.ts";
+import { putGateLimits } from "../../src/session/put-gate.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
+import { connecting } from "../support/raw-mqtt.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
 let cluster: MqttCluster;
@@ -16,6 +20,8 @@ const numbers = Array.from({ length: 30 }, (_, n) => n + 1);
 async function start() {
   vi.spyOn(defaultForwardSettings, "requestsMax", "get").mockReturnValue(200);
   vi.spyOn(defaultForwardSettings, "requestsBytesMax", "get").mockReturnValue(40_000);
+  vi.spyOn(putGateLimits, "putsMax", "get").mockReturnValue(20);
+  vi.spyOn(putGateLimits, "putsBytesMax", "get").mockReturnValue(10_000);
   cluster = new MqttCluster("crowded");
   await cluster.start();
   const reader = await SimClient.connect(cluster.machine("b"), "reader");
@@ -29,10 +35,12 @@ async function start() {
     };
     writers.push(writer);
   }
-  const flood = (qos: 1 | 2): void => {
+  const flood = (qos: 1 | 2, { retain = false } = {}): void => {
     for (const [index, writer] of writers.entries()) {
       const text = (n: number): string => `${n}`.padEnd(n % 3 === 0 ? 1000 : 10);
-      writer.say(...numbers.map((n) => publishPacket(`${index}`, text(n), qos, { packetId: n })));
+      writer.say(
+        ...numbers.map((n) => publishPacket(`${index}`, text(n), qos, { packetId: n, retain })),
+      );
     }
   };
   /** Of all answers behind CONNACK. */
@@ -57,12 +65,50 @@ test.each([1, 2] as const)(
   },
 );
 
-test("without a majority it waits as long as any publish, and is refused as that", async () => {
-  const { writers, flood, reasonCodes } = await start();
-  cluster.cut(cluster.machine("a"));
-  flood(1);
-  await cluster.clock.advance(14_000);
-  expect(reasonCodes()).toEqual([]);
-  await cluster.clock.advance(2000);
-  expect(reasonCodes()).toEqual(Array(writers.length * numbers.length).fill(0x83));
+test.each([1, 2] as const)(
+  "so are retained messages, and the last of a topic stays, at QoS %i",
+  async (qos) => {
+    const { reader, writers, flood, reasonCodes } = await start();
+    flood(qos, { retain: true });
+    await cluster.clock.advance(10_000);
+    expect(reasonCodes()).toEqual(Array(qos * writers.length * numbers.length).fill(0));
+    const late = await SimClient.connect(cluster.machine("c"), "late");
+    await late.ask(subscribePacket("#", 1), "suback");
+    await cluster.clock.advance(1000);
+    for (const index of writers.keys()) {
+      expect(reader.payloads(`${index}`).map(Number)).toEqual(numbers);
+      expect(late.payloads(`${index}`).map(Number)).toEqual(numbers.slice(-1));
+    }
+  },
+);
+
+test("a member leaves to the next turn what is too much for one", async () => {
+  await start();
+  const broker = cluster.machine("a").parts!.broker!;
+  const nothing = (): void => undefined;
+  const handlers = broker.accept({
+    ...{ remote: "10.0.0.1:1", unsentBytes: 0, write: nothing },
+    ...{ pause: nothing, resume: nothing, end: nothing, destroy: nothing },
+  });
+  handlers.onData(encodePacket(connecting("p", { cleanStart: true }), 5));
+  await cluster.clock.advance(1000);
+  const plain = encodePacket(publishPacket("t", "", 0), 5);
+  handlers.onData(Buffer.concat(Array(clusterTurnMessagesMax).fill(plain)));
+  handlers.onData(encodePacket(publishPacket("t", "", 1, { packetId: 1 }), 5));
+  expect(broker.counters.publishesQos1).toBe(0);
+  await cluster.clock.advance(1);
+  expect(broker.counters.publishesQos1).toBe(1);
 });
+
+test.each([false, true])(
+  "without a majority it waits as long as any publish, and is refused as that (retained: %s)",
+  async (retain) => {
+    const { writers, flood, reasonCodes } = await start();
+    cluster.cut(cluster.machine("a"));
+    flood(1, { retain });
+    await cluster.clock.advance(14_000);
+    expect(reasonCodes()).toEqual([]);
+    await cluster.clock.advance(2000);
+    expect(reasonCodes()).toEqual(Array(writers.length * numbers.length).fill(0x83));
+  },
+);

@@ -171,3 +171,23 @@ test("the keep alive stands still while a large message is read in portions", as
   await world.advance(500);
   expect(received()).toEqual([1]);
 });
+
+test("a long turn with a bound reads up to it, and the next ones as much of the line, in order", () => {
+  const turns: Array<() => void> = [];
+  const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
+  const portions = new Portions(clock, { portionsCut: 0 }, () => 0, 3000);
+  const read: number[] = [];
+  const say = (client: number): void => {
+    if (portions.allow(50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
+    read.push(client);
+    portions.count(1000);
+  };
+  for (const client of numbers(7)) say(client);
+  expect(read).toEqual(numbers(3));
+  turns.shift()?.();
+  say(8);
+  expect(read).toEqual(numbers(6));
+  turns.shift()?.();
+  say(9);
+  expect(read).toEqual(numbers(9));
+});

@@ -20,7 +20,13 @@ function rig(owns: boolean, afterWills?: () => Promise<void> | undefined) {
   };
   const get = async () => ({ timeUs: 7 });
   const shard = { number: 1, barrier: () => undefined, get, write } as unknown as MapShard;
-  const puts = new OwnedPuts({ clock, owns: async () => owns, ...(afterWills && { afterWills }) });
+  const puts = new OwnedPuts({
+    clock,
+    settings: { putWaitMs: 15_000 },
+    counters: { retainedPutsHeld: 0 },
+    owns: async () => owns,
+    ...(afterWills && { afterWills }),
+  });
   const put = (key: string): void => {
     const write = { key, value: undefined };
     puts.put(shard, "c", { write, done: (error) => told.push(`${key} ${error?.code ?? "put"}`) });

@@ -2,6 +2,7 @@ import { describe, expect, test, vi } from "vitest";
 import { SeededRandom, SimClock } from "../../../src/base/index.ts";
 import { encodeJob } from "../../../src/session/core/records.ts";
 import { RetainedStore } from "../../../src/session/retained.ts";
+import { createSessionCounters } from "../../../src/session/settings.ts";
 import { FakeStore, storeError } from "../../support/fake-store.ts";
 import { World } from "../../support/session-world.ts";
 
@@ -452,7 +453,8 @@ test("pages of filters that nothing matches count against the cache with the len
   const retained = new RetainedStore(store, {
     clock,
     onCorrupt: () => undefined,
-    cacheBytesMax: 1024 * 1024,
+    settings: { retainedCacheBytesMax: 1024 * 1024, putWaitMs: 15_000 },
+    counters: createSessionCounters(),
     owns: async () => true,
   });
   // A shard without any is not read.
