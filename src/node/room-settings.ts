@@ -46,10 +46,13 @@ function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
 }
 
 /** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
-export function memberLogSettings(settings: Settings, space: DiskSpace): LogSettings {
+export function memberLogSettings(
+  settings: Settings,
+  space: DiskSpace,
+  keepBytes: number,
+): LogSettings {
   const log = logSettings(settings, space);
-  const share =
-    Math.floor(settings.log.keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
+  const share = Math.floor(keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
   return { ...log, segmentBytes: Math.min(log.segmentBytes, share) };
 }
 
@@ -149,7 +152,7 @@ function databaseSpec(name: string, database: Settings["databases"][string]): Da
   };
 }
 
-export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
+export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionSettings {
   return {
     ...sessionSettingsDefault,
     // What may have been sent at QoS 0 is dropped after a crash: as little as can be.
@@ -157,6 +160,7 @@ export function sessionSettings({ mqtt, sessions }: Settings): SessionSettings {
     storeQos0: mqtt.storeQos0,
     sessionsPerUserMax: sessions.perUserMax,
     takeoverWaitMs: sessions.takeoverWaitMs,
+    putWaitMs: publishWaitMsOf({ mqtt, cluster }),
     backlogMax: sessions.backlogMax,
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,
