@@ -165,13 +165,13 @@ export class PublishPath implements WillPublisher {
   /**
    * Makes the retained put durable, then asks whether a message that nobody wants here is wanted. The
    * plan that comes back has `append` left to be recorded. In this order: a subscription that is made
-   * meanwhile gets either the retained message or the stored one. `put`: of what is no session's.
+   * meanwhile gets either the retained message or the stored one.
    */
   decide(
     message: Message,
     plan: PublishPlan,
     done: (error: CodedError | undefined, plan: PublishPlan) => void,
-    put?: Retained["put"],
+    put: Retained["put"],
   ): void {
     const ask = (): void => {
       if (plan.append?.keep === true || this.#unwanted === undefined) return done(undefined, plan);
@@ -182,9 +182,13 @@ export class PublishPath implements WillPublisher {
       if (error === undefined) ask();
       else done(error, plan);
     };
-    const isEmpty = plan.retained === "clear";
-    if (put === undefined) this.#parts.retained().putOwned(message, isEmpty, onPut);
-    else put(message, isEmpty, onPut);
+    put(message, plan.retained === "clear", onPut);
+  }
+
+  /** The `put` of `decide` for a client of this node. */
+  putWhile(isWanted: () => boolean): Retained["put"] {
+    return (message, isEmpty, done) =>
+      this.#parts.retained().putOwned(message, isEmpty, done, isWanted);
   }
 
   /** The question of `decide` for a run, of which nothing is retained. REQUIRES: `isUnsure`. */

@@ -354,10 +354,13 @@ export class PublishQueue implements StoreWaitOwner {
 
   #decide(step: Publish, plan: PublishPlan): void {
     this.#steps.move(step, "deciding");
-    this.#parts.path.decide(step.message, plan, (error, decided) => {
+    const { path } = this.#parts;
+    const done = (error: CodedError | undefined, decided: PublishPlan): void => {
       this.#decided(step, error, decided);
       this.#drain();
-    });
+    };
+    const isWanted = (): boolean => step.state === "deciding";
+    path.decide(step.message, plan, done, path.putWhile(isWanted));
   }
 
   #decided(step: Publish, error: CodedError | undefined, plan: PublishPlan): void {

@@ -187,7 +187,8 @@ export class ConnectionOutput implements Holder {
 
   /** For who has no window, and can wait: what is here stands before PINGRESP, and goes with a cut. */
   isBackedUp(): boolean {
-    if (this.waitingBytes < backedUpBytesMin) return false;
+    // Not the write under way: with each new one it has a share, whatever else fills the buffer.
+    if (this.buffer.pendingBytes < backedUpBytesMin) return false;
     this.#refused = true;
     return true;
   }

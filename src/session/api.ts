@@ -289,9 +289,15 @@ export interface Retained {
   put(message: Ttv, isEmpty: boolean, done: (error: CodedError | undefined) => void): void;
   /**
    * The same, for a client of this node: SESSION_PUT_FENCED when its session has gone on at another
-   * node, whatever happened to this put on its way.
+   * node, whatever happened to this put on its way. `isWanted` is asked before it leaves this node:
+   * one that its publisher has given up meanwhile would come behind its will.
    */
-  putOwned(message: Ttv, isEmpty: boolean, done: (error: CodedError | undefined) => void): void;
+  putOwned(
+    message: Ttv,
+    isEmpty: boolean,
+    done: (error: CodedError | undefined) => void,
+    isWanted?: () => boolean,
+  ): void;
   /**
    * The same, for a will that another node may publish too: if it is still owed, and never in the
    * place of what is put after that was asked, however late it lands.

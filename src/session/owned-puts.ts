@@ -23,6 +23,8 @@ export type PutOwners = PutGateParts & {
 export type OwnedPut = {
   readonly write: MapWrite;
   readonly done: (error: CodedError | undefined) => void;
+  /** See `Retained.putOwned`. */
+  readonly isWanted?: (() => boolean) | undefined;
 };
 
 /** The puts of one client to one shard that are not over. Bounded by what a client has in flight. */
@@ -103,7 +105,8 @@ export class OwnedPuts {
           over();
           told(error);
         };
-        shard.write([put.write], [guard], decided, "admitted");
+        if (put.isWanted?.() === false) decided(this.#unheard(line));
+        else shard.write([put.write], [guard], decided, "admitted");
       },
       refuse: () => told(this.#unheard(line)),
     });

@@ -133,11 +133,11 @@ export class RetainedStore implements Retained {
     this.#store.state(message.topic).write([write], [], (error) => done(error), "admitted");
   }
 
-  putOwned(message: Ttv, isEmpty: boolean, done: Done): void {
+  putOwned(message: Ttv, isEmpty: boolean, done: Done, isWanted?: () => boolean): void {
     if (!this.#store.isShared) return this.put(message, isEmpty, done);
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    this.owned.put(this.#store.state(message.topic), message.publisher, { write, done });
+    this.owned.put(this.#store.state(message.topic), message.publisher, { write, done, isWanted });
   }
 
   putIf(isOwed: () => Promise<boolean>, message: Ttv, isEmpty: boolean, done: Done): void {

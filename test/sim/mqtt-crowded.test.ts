@@ -82,6 +82,38 @@ test.each([1, 2] as const)(
   },
 );
 
+test("a retained put that was given up while it waited does not replace its client's will", async () => {
+  const { flood } = await start();
+  const a = cluster.machine("a");
+  const will = {
+    topic: "status",
+    payload: Buffer.from("gone"),
+    qos: 1,
+    retain: true,
+    properties: {},
+  } as const;
+  const device = await SimClient.connect(a, "device", { cleanStart: true, properties: {}, will });
+  const mend = cluster.cut(a);
+  flood(1, { retain: true });
+  await cluster.clock.advance(20);
+  // The second is held back, and what stands behind it is given up with it.
+  device.say(publishPacket("t", "x".repeat(30_000), 1, { packetId: 1 }));
+  await cluster.clock.advance(20);
+  device.say(
+    publishPacket("t", "x", 1, { packetId: 2, dup: true }),
+    publishPacket("status", "here", 1, { packetId: 3, retain: true }),
+  );
+  await cluster.clock.advance(200);
+  device.drop();
+  await cluster.clock.advance(200);
+  mend();
+  await cluster.clock.advance(10_000);
+  const late = await SimClient.connect(cluster.machine("c"), "late");
+  await late.ask(subscribePacket("status", 1), "suback");
+  await cluster.clock.advance(1000);
+  expect(late.payloads("status")).toEqual(["gone"]);
+});
+
 test("a member leaves to the next turn what is too much for one", async () => {
   await start();
   const broker = cluster.machine("a").parts!.broker!;

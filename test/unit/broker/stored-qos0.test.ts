@@ -57,12 +57,27 @@ test.each(["in runs", "retained"])(
     reader.transport.pause();
     reader.connect("reader", durable);
     await world.advance(1000);
-    expect(world.broker.counters.deliveriesQos0).toBeLessThan(500);
+    expect(world.broker.counters.deliveriesQos0).toBeLessThan(1000);
     reader.transport.resume();
     await world.advance(2000);
     expect(numbersOf(reader)).toEqual(numbers(2000));
   },
 );
+
+test("what is owed has its share of a network that unstored QoS 0 keeps full", async () => {
+  const { world, publisher, publish } = await open(4 * 1024 * 1024);
+  const reader = await world.connect("reader", durable);
+  reader.subscribe("flood", { qos: 0 });
+  await world.advance();
+  const flood = Array(30).fill(publishing("flood", "x".repeat(10_000), { qos: 0 }));
+  reader.transport.pause();
+  for (let round = 0; round < 3; round++) publisher.say(...flood);
+  await publish(1, 1);
+  reader.onPacket = () => publisher.say(flood[0]);
+  reader.transport.resume();
+  await world.advance(20);
+  expect(reader.packets.some((one) => one.type === "publish" && one.topic === "t")).toBe(true);
+});
 
 test("who subscribes at QoS 0 and does not read is owed nothing", async () => {
   const { world, publish } = await open(16 * 1024);

@@ -51,7 +51,7 @@ export const log = group("The write-ahead log that makes acked messages durable.
     max: gib,
   }),
   keep: size({
-    doc: "On a cluster: log kept for absent members; at most an eighth of memory, volume or quota.",
+    doc: "On a cluster: log kept for absent members; cut at an eighth of memory, volume or quota.",
     reload: "restart",
     fallback: "4GiB",
     min: mib,
