@@ -15,10 +15,16 @@ const base = 30_100 + (process.pid % 600) * 4;
 
 type Group = { database?: string; state: string; leader: number };
 
-function bytesIn(dir: string): number {
-  const paths = readdirSync(dir, { recursive: true, encoding: "utf8" });
-  const sizes = paths.map((path) => statSync(join(dir, path), { throwIfNoEntry: false }));
-  return sizes.reduce((sum, found) => sum + (found?.isFile() ? found.size : 0), 0);
+/** A node may be removing it meanwhile. */
+function bytesIn(path: string): number {
+  try {
+    const found = statSync(path);
+    if (!found.isDirectory()) return found.size;
+    return readdirSync(path).reduce((sum, name) => sum + bytesIn(join(path, name)), 0);
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== "ENOENT") throw error;
+    return 0;
+  }
 }
 
 async function shardAt(node: LaunchedMember): Promise<Group> {
@@ -65,8 +71,11 @@ async function play(folder: string, nodes: readonly LaunchedMember[]): Promise<v
   const rate = first.call("PUT", "/tasks/move-1/rate", { bytesPerSecond: 2 ** 20 });
   await expect(rate).rejects.toThrow("nothing to throttle");
 
-  const shards = await Promise.all(nodes.map(shardAt));
-  const at = shards.findIndex(({ state }) => state === "elsewhere");
+  // Who is taken out hears of it from the leader, a moment later.
+  const farAt = async (): Promise<number> =>
+    (await Promise.all(nodes.map(shardAt))).findIndex(({ state }) => state === "elsewhere");
+  await first.until(async () => (await farAt()) >= 0);
+  const at = await farAt();
   const far = nodes[at]!;
   const stored = (index: number) => bytesIn(join(folder, names[index]!, "db", "messages"));
   await far.until(() => stored(at) < 20_000);
