@@ -149,6 +149,10 @@ export class Across {
   ): Promise<ConnectOutcome> {
     const { context, attached } = this.#parts;
     const { clientId } = request;
+    // Before other nodes hear of it: they are not told its user, and would let it overtake the owner's.
+    const held = attached.get(clientId);
+    if (held !== undefined && held.user !== request.user) throw this.#mismatch(clientId);
+    if (context.table.isOfOtherUser(clientId, request.user)) await this.#checkStoredUser(request);
     const coming = this.#presence.comes(clientId);
     try {
       for (let attempt = 1; ; attempt++) {
@@ -261,6 +265,15 @@ export class Across {
 
   // -------------------------------------------------------------- coming
 
+  /** @throws SESSION_USER_MISMATCH unless the session has ended, or is this user's after all. */
+  async #checkStoredUser({ clientId, user }: ConnectRequest): Promise<void> {
+    const { context, closing } = this.#parts;
+    await context.store.state(clientId).barrier();
+    const stored = await this.#read(clientId);
+    if (stored === undefined || closing.isExpired(stored)) return;
+    if (stored.claim.user !== user) throw this.#mismatch(clientId);
+  }
+
   /** Nobody else uses the client id, as far as others can be asked, and reads see what they wrote. */
   async #clear(coming: Coming, request: ConnectRequest): Promise<Cleared> {
     const { context } = this.#parts;
@@ -285,10 +298,7 @@ export class Across {
       // Who has overtaken it may be waiting for it in turn.
       const answers = await Promise.race([asking, overtaken(coming)]);
       if (answers === undefined) throw this.#overtaken(clientId);
-      if (answers.includes(releasedAs.refused)) {
-        context.counters.usersRefused++;
-        throw sessionErrors.userMismatch({ clientId: JSON.stringify(clientId) });
-      }
+      if (answers.includes(releasedAs.refused)) throw this.#mismatch(clientId);
       releasedBy = users.filter((_, at) => answers[at] === releasedAs.released);
       failure = await shard.barrier()?.then(
         () => undefined,
@@ -323,6 +333,20 @@ export class Across {
 
   #overtaken(clientId: string): Error {
     return sessionErrors.overtaken({ clientId: JSON.stringify(clientId) });
+  }
+
+  #mismatch(clientId: string): Error {
+    this.#parts.context.counters.usersRefused++;
+    return sessionErrors.userMismatch({ clientId: JSON.stringify(clientId) });
+  }
+
+  /** Undefined too where it is damaged: that is told when its client is admitted. */
+  #read(clientId: string): Promise<StoredSession | undefined> {
+    const shard = this.#parts.context.store.state(clientId);
+    return readStoredSession(shard, clientId).catch((error: unknown) => {
+      if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+      return undefined;
+    });
   }
 
   // -------------------------------------------------------------- leaving
@@ -423,16 +447,11 @@ export class Across {
   #lookLater(clientId: string, look: (stored: StoredSession | undefined) => Promise<void>): void {
     const { context, turnstile, attached } = this.#parts;
     const shard = context.store.state(clientId);
-    const read = (): Promise<StoredSession | undefined> =>
-      readStoredSession(shard, clientId).catch((error: unknown) => {
-        // Damage is told when the client comes.
-        if (!isCodedError(error) || error.kind !== "corrupt") throw error;
-        return undefined;
-      });
     const attempt = async (): Promise<void> => {
       await shard.barrier();
       await turnstile.run(clientId, async () => {
-        if (!this.#isStopped) await look(attached.has(clientId) ? undefined : await read());
+        if (this.#isStopped) return;
+        await look(attached.has(clientId) ? undefined : await this.#read(clientId));
       });
     };
     if (this.#isStopped) return;

@@ -76,6 +76,10 @@ export class SessionColumns {
     return this.#clientIds.get(row) || (level ?? this.levels.textOf(row));
   }
 
+  isOfOtherUser(row: number, user: string): boolean {
+    return this.hasName(row) && this.#users.get(row) !== this.#userNames.find(user);
+  }
+
   sessionsOf(user: string): number {
     return this.#sessionsByUser.get(this.#userNames.find(user));
   }

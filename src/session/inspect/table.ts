@@ -46,6 +46,11 @@ export class SessionTable {
     return this.#columns.clientOf(this.#rowAt(level), level);
   }
 
+  isOfOtherUser(clientId: string, user: string | undefined): boolean {
+    const row = this.#rowAt(keyLevel(clientId));
+    return row !== noRow && this.#columns.isOfOtherUser(row, user ?? "");
+  }
+
   /** Sessions of a user. */
   countOf(user: string | undefined): number {
     return this.#columns.sessionsOf(user ?? "");

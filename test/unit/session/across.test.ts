@@ -107,6 +107,37 @@ describe("a takeover between nodes", () => {
     await expect(again).rejects.toMatchObject({ code: "SESSION_USER_MISMATCH" });
   });
 
+  test.each([
+    { held: "stored", expiryS: 3600, intruderAt: 3, untilMs: 8 },
+    { held: "connected", expiryS: 3600, intruderAt: 3, untilMs: 8 },
+    // Then its former connection has ended, and the id is nobody's.
+    { held: "connected", expiryS: 0, intruderAt: 1, untilMs: 3 },
+  ])("nor does another user's CONNECT overtake the owner's: %o", async (each) => {
+    const ann = { user: "ann", expiryS: each.expiryS };
+    for (let afterMs = 0; afterMs < each.untilMs; afterMs += 0.5) {
+      const id = `s${afterMs}`;
+      const before = await world.node(1).client(id).connect(ann);
+      if (each.held === "stored") await before.disconnect();
+      const owner = world.node(2).client(id).connectLater(ann);
+      owner.catch(() => undefined);
+      await clock.advance(afterMs);
+      const other = world.node(each.intruderAt).client(id).connectLater({ user: "bob" });
+      expect(await clock.complete(Promise.allSettled([owner, other])), id).toMatchObject([
+        { status: "fulfilled" },
+        { reason: { code: "SESSION_USER_MISMATCH" } },
+      ]);
+    }
+  });
+
+  test("another user gets the id of a session that has expired", async () => {
+    const one = await world.node(1).client("s").connect({ user: "ann", expiryS: 1 });
+    await one.disconnect();
+    world.leader = 0; // nobody sweeps
+    await clock.advance(2_000);
+    const two = await world.node(2).client("s").connect({ user: "bob" });
+    expect(two.sessionPresent).toBe(false);
+  });
+
   test("a session whose taker is gone before its claim is closed as a lost one", async () => {
     const bye = will("w", "bye");
     await world.node(1).client("s").connect({ will: bye });
