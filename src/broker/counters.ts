@@ -35,6 +35,8 @@ export function createBrokerCounters() {
     publishesStored: "PUBLISHes stored for durable sessions",
     publishesRetained: "PUBLISHes that set or cleared a retained message",
     publishesRepeated: "QoS 2 PUBLISHes that had been taken before",
+    repeatsUnsent:
+      "QoS 2 messages that sessions in memory may have missed, as their repeats show: an upper bound",
     publishesUnmatched: "PUBLISHes that nobody was subscribed to",
     publishesDenied: "PUBLISHes dropped for want of rights",
     publishesHeld: "PUBLISHes held back because they could not be stored at once",

@@ -79,14 +79,19 @@ export class PublishEffects {
     for (let at = 0; at < run.count; at++) observer.published(messageAt(run, at, clientId));
   }
 
-  /** Of a QoS 2 message that was taken before. */
-  repeated(token: AckToken): void {
-    this.#parts.counters.publishesRepeated++;
+  /**
+   * Of a QoS 2 message that was taken before. It is not fanned out again, and on a cluster nobody
+   * knows whether it was then: its node may have died, or given it up, while it was stored.
+   */
+  repeated(topic: string, token: AckToken): void {
+    const { path, counters } = this.#parts;
+    counters.publishesRepeated++;
+    if (path.isShared && path.isServedLive(topic, 2)) counters.repeatsUnsent++;
     this.#owner.ack(token, reason.success);
   }
 
   done({ token, plan, message, isRepeat }: Publish): void {
-    if (isRepeat) return this.repeated(token);
+    if (isRepeat) return this.repeated(message.topic, token);
     const { path, observer } = this.#parts;
     if (plan !== undefined) path.count(plan);
     const stored = plan?.append?.keep === true;

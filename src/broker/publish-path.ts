@@ -270,6 +270,12 @@ export class PublishPath implements WillPublisher {
     return this.#parts.live.match(topic);
   }
 
+  /** Somebody, at any node, gets such a message by its fan-out alone. */
+  isServedLive(topic: string, qos: Qos): boolean {
+    const matches = this.match(topic);
+    return this.isWanted(topic, qos) ? matches.some(takesStored) : matches.length > 0;
+  }
+
   /** What the store has taken, in its order: acked before. */
   deliverBatch(batch: StoredBatch): void {
     const { counters, live } = this.#parts;

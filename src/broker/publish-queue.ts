@@ -93,7 +93,7 @@ export class PublishQueue implements StoreWaitOwner {
       plan = this.#storable(inbound, wanted);
     }
     if (plan === undefined && this.#steps.length === 0) {
-      if (isRepeat) this.#effects.repeated(token);
+      if (isRepeat) this.#effects.repeated(inbound.topic, token);
       else this.#effects.now(inbound, token);
       if (path.isCrowded) this.#update();
       return;
@@ -120,10 +120,10 @@ export class PublishQueue implements StoreWaitOwner {
    * Of a publish without the right: true when it repeats what was taken, and is acked as that. Refused,
    * its id would be free for the client, and the next message under it taken for a repeat.
    */
-  ackRepeat(publish: Pick<InboundPublish, "qos" | "packetId">, token: AckToken): boolean {
+  ackRepeat(publish: Pick<InboundPublish, "topic" | "qos" | "packetId">, token: AckToken): boolean {
     if (publish.qos !== 2 || !this.#parts.inbox.isTaken(publish.packetId)) return false;
     this.#steps.noteRepeat(publish.packetId, token);
-    this.#effects.repeated(token);
+    this.#effects.repeated(publish.topic, token);
     return true;
   }
 

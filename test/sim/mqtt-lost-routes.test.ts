@@ -55,3 +55,51 @@ test("a node that starts without hearing another says so", async () => {
   await cluster.clock.advance(30_000);
   expect(toldAt(a)).toEqual(["broker.peer_unheard"]);
 });
+
+test.each(["dies", "gives it up"])(
+  "a QoS 2 message that is stored while its node %s is counted at its repeat",
+  async (fault) => {
+    const { a, b, reader } = await start(fault);
+    const c = cluster.machine("c");
+    const keeper = await SimClient.connect(c, "keeper");
+    await keeper.ask(subscribePacket("t", 2), "suback");
+    const writer = await SimClient.connect(a, "meter");
+    // Its own replica is the last to have it.
+    const recover = a.crawl(0, fault === "dies" ? 1_000 : 0);
+    const mend = fault === "dies" ? undefined : cluster.cut(a);
+    const stored = b.parts!.store;
+    const shard = stored.shardOf("t", "meter");
+    const indexAtB = () =>
+      stored.operator.shards().find((one) => one.number === shard)!.appliedIndex;
+    const before = indexAtB();
+    writer.say(publishPacket("t", "once", 2));
+    if (mend === undefined) {
+      await cluster.clock.runUntil(() => indexAtB() > before);
+      a.die("kill");
+    } else {
+      await cluster.clock.advance(16_000);
+      mend();
+    }
+    recover();
+    await cluster.clock.advance(10_000);
+
+    const again = await SimClient.connect(c, "meter");
+    const answer = await again.ask(publishPacket("t", "once", 2, { dup: true }), "pubrec");
+    await cluster.clock.advance(1_000);
+    expect([answer, reader.payloads("t")]).toMatchObject([{ reasonCode: 0 }, []]);
+    expect(keeper.payloads("t")).toEqual(["once"]);
+    const { counters } = c.parts!.broker!;
+    expect(counters).toMatchObject({ publishesRepeated: 1, repeatsUnsent: 1 });
+  },
+);
+
+test("a repeat is not counted where only durable sessions want it", async () => {
+  const { a, b } = await start("durable");
+  const reader = await SimClient.connect(b, "keeper");
+  await reader.ask(subscribePacket("kept", 2), "suback");
+  for (const dup of [false, true]) {
+    const writer = await SimClient.connect(a, "meter");
+    await writer.ask(publishPacket("kept", "once", 2, { dup }), "pubrec");
+  }
+  expect(a.parts!.broker!.counters).toMatchObject({ publishesRepeated: 1, repeatsUnsent: 0 });
+});

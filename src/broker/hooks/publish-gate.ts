@@ -151,7 +151,7 @@ export class PublishGate {
         const inbound = reopenFrame(changed.bytes, changed.version);
         inbound.packetId = packetId;
         this.#parts.queue.publish(inbound, token);
-      } else if (!this.#parts.queue.ackRepeat({ qos: publish.qos, packetId }, token)) {
+      } else if (!this.#parts.queue.ackRepeat({ ...publish, packetId }, token)) {
         const hasFailed = "refusal" in decided && decided.refusal === "failed";
         if (hasFailed) this.#parts.undecided(token, publish.topic);
         else this.#parts.refuse(token, publish.topic);
