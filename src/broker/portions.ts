@@ -65,6 +65,11 @@ export class Portions {
     return this.#turnsLeft > 0;
   }
 
+  /** On a cluster: this turn has read all that a long one may, also of those who pass the line. */
+  get isOverBound(): boolean {
+    return this.#messages >= (this.#longTurnMessagesMax ?? Number.POSITIVE_INFINITY);
+  }
+
   /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
     if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
@@ -78,13 +83,11 @@ export class Portions {
 
   /** A portion had so many PUBLISHes. */
   count(messages: number): void {
-    if (this.#turnsLeft > 0) {
-      this.#messages += messages;
-    } else if (this.#longTurnMessagesMax !== undefined && messages > 0) {
-      this.#planTurn();
-      this.#messages += messages;
-      if (this.#messages >= this.#longTurnMessagesMax) this.#turnsLeft = 1;
-    }
+    const isBounded = this.#longTurnMessagesMax !== undefined;
+    if (messages === 0 || (this.#turnsLeft === 0 && !isBounded)) return;
+    if (isBounded) this.#planTurn();
+    this.#messages += messages;
+    if (this.isOverBound) this.#turnsLeft ||= 1;
   }
 
   /** Has it go on in a later turn, behind those who wait already. */

@@ -133,7 +133,8 @@ export class Reading implements PortionWaiter, Heard {
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
     const credit = Math.min(ackCreditMax, this.#ackCredit + acks);
-    return credit > publishes || (ackedPublishes === 0 && bytes.length <= portionBytesMin);
+    const waiting = this.#parts.portions.isOverBound ? publishes : ackedPublishes;
+    return credit > publishes || (waiting === 0 && bytes.length <= portionBytesMin);
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */

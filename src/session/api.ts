@@ -88,6 +88,8 @@ export interface LiveSubscriptions {
   set(target: LiveTarget, subscription: Subscription): void;
   remove(target: LiveTarget, filter: string): void;
   removeAll(target: LiveTarget): void;
+  /** On a cluster: resolves when every node that is reached knows what was set so far. */
+  settled?(): Promise<void> | undefined;
 }
 
 /** A session as the fan-out sees it. It may be handed what matched just before it left. */

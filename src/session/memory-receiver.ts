@@ -99,11 +99,17 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     return this.#retainedReached(results);
   }
 
-  /** What was retained before, at whatever node, is read behind the SUBACK. */
+  /**
+   * What was retained before, at whatever node, is read behind the SUBACK. What is put later comes
+   * live, and is left out: its put may be far ahead of the fan-out of older ones.
+   */
   async #retainedReached(results: readonly SubscribeResult[]): Promise<readonly SubscribeResult[]> {
-    const { store, clock } = this.#context;
+    const { store, clock, live } = this.#context;
     if (store.isShared && !this.#jobs.isIdle) {
+      await live.settled?.();
       await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
+      const start = new Map(store.stateShards.map((shard) => [shard.number, shard.appliedUs]));
+      for (const { subscription } of results) this.#jobs.subscribed(subscription.filter, start);
     }
     const { groups } = this.#context;
     if (groups.seated !== undefined) {

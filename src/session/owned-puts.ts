@@ -8,7 +8,7 @@
 // and behind the wills of its former connections.
 
 import { type CodedError, createLru, isCodedError, sleep, toError } from "../base/index.ts";
-import { countedBytes, type MapShard, type MapWrite } from "../store/index.ts";
+import { countedBytes, type MapShard, type MapWrite, storeErrors } from "../store/index.ts";
 import { sessionErrors } from "./errors.ts";
 import { fenceKey } from "./keys.ts";
 import { PutGate, type PutGateParts } from "./put-gate.ts";
@@ -86,14 +86,17 @@ export class OwnedPuts {
   #send(line: Line, put: OwnedPut): void {
     const { name, shard, gate, clientId } = line;
     const guard = { key: fenceKey(clientId), timeUs: this.#fences.get(name)?.timeUs };
+    let isGivenUp = false;
     const told = (error: CodedError | undefined): void => {
       // Writes of a node keep their order.
       if (error === undefined) this.#doubts.delete(shard);
       else if (error.code === "STORE_FATE_UNKNOWN") {
         this.#doubts.set(shard, (this.#doubts.get(shard) ?? new Set<string>()).add(clientId));
       }
-      if (error?.code === "STORE_GUARD_FAILED") line.refused.push(put);
-      else put.done(error);
+      if (!isGivenUp) {
+        if (error?.code === "STORE_GUARD_FAILED") line.refused.push(put);
+        else put.done(error);
+      }
       line.sentCount--;
       this.#goOn(line);
     };
@@ -109,6 +112,11 @@ export class OwnedPuts {
         else shard.write([put.write], [guard], decided, "admitted");
       },
       refuse: () => told(this.#unheard(line)),
+      // It stays in its line, and so in doubt.
+      giveUp: () => {
+        isGivenUp = true;
+        put.done(storeErrors.fateUnknown({ shard: shard.number }));
+      },
     });
   }
 

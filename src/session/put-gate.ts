@@ -2,6 +2,7 @@
 // may wait for a leader is bounded, and the writes of sessions must find room there, and soon.
 //
 // Keeps: puts pass in the order of the calls; one that has waited too long is refused, not sent.
+// The wait here counts for the wait for the leader.
 // Those that wait are bounded by what their clients have in flight.
 
 import { type Cancel, type Clock, Queue } from "../base/index.ts";
@@ -14,6 +15,8 @@ export type GatedPut = {
   /** Calls `over` once, when it is decided or given up. */
   send(over: () => void): void;
   refuse(): void;
+  /** Its time is over while it is on its way. */
+  readonly giveUp: () => void;
 };
 
 export type PutGateParts = {
@@ -46,10 +49,11 @@ export class PutGate {
     return this.#sentCount < putGateLimits.putsMax && this.#sentBytes < putGateLimits.putsBytesMax;
   }
 
-  #send(put: GatedPut): void {
+  #send(put: GatedPut, cancelLate?: Cancel): void {
     this.#sentCount++;
     this.#sentBytes += put.sizeBytes;
     put.send(() => {
+      cancelLate?.();
       this.#sentCount--;
       this.#sentBytes -= put.sizeBytes;
       this.#pump();
@@ -70,8 +74,9 @@ export class PutGate {
           return;
         }
         waiting.shift();
-        if (restMs > 0) this.#send(first.put);
-        else first.put.refuse();
+        const { put } = first;
+        if (restMs <= 0) put.refuse();
+        else this.#send(put, clock.schedule(restMs, put.giveUp));
       }
       this.#cancel?.();
       this.#cancel = undefined;

@@ -35,7 +35,7 @@ export interface JobHost {
 
 type Job = {
   readonly filter: string;
-  /** Empty until the subscription is durable: nothing counts as newer. */
+  /** Empty until `subscribed`: nothing counts as newer. */
   start: Positions;
   /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
@@ -117,8 +117,8 @@ export class RetainedJobs {
     return job.hasRow ? recordOf(job) : undefined;
   }
 
-  /** The subscription is durable: what is put after `start` surely comes live. */
-  subscribed(filter: string, start: Positions, tail: Positions): void {
+  /** The subscription is durable, or known at all nodes: what is put after `start` comes live. */
+  subscribed(filter: string, start: Positions, tail = noPositions): void {
     const job = this.#jobs.get(filter);
     if (job === undefined || job.start.size > 0) return;
     job.start = start;
@@ -359,11 +359,11 @@ export class RetainedJobs {
     if (this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
     const sentLive = job.sentLive.get(message.topic);
     if (sentLive === "newer") return true;
-    // The cursor brings, surely, what was put after the SUBSCRIBE and is stored, and what was put and
-    // stored after a message that the cursor brought.
+    // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
+    // and stored after a message that it brought.
     const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
-    const isStored = this.#host.durable && message.qos > 0 && subscription.qos > 0;
-    return isStored && (isNewer || sentLive === "unknown");
+    const isSure = message.qos > 0 && subscription.qos > 0;
+    return isSure && (isNewer || sentLive === "unknown");
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { afterEach, expect, test, vi } from "vitest";
 import { clusterTurnMessagesMax } from "../../src/broker/portions.ts";
-import { defaultForwardSettings } from "../../src/cluster/index.ts";
+import { clusterErrors, defaultForwardSettings } from "../../src/cluster/index.ts";
 import { encodePacket } from "../../src/mqtt/index.ts";
 import { putGateLimits } from "../../src/session/put-gate.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
@@ -114,7 +114,7 @@ test("a retained put that was given up while it waited does not replace its clie
   expect(late.payloads("status")).toEqual(["gone"]);
 });
 
-test("a member leaves to the next turn what is too much for one", async () => {
+test.each([0, 1] as const)("a member puts off what is too much for a turn: QoS %i", async (qos) => {
   await start();
   const broker = cluster.machine("a").parts!.broker!;
   const nothing = (): void => undefined;
@@ -126,10 +126,11 @@ test("a member leaves to the next turn what is too much for one", async () => {
   await cluster.clock.advance(1000);
   const plain = encodePacket(publishPacket("t", "", 0), 5);
   handlers.onData(Buffer.concat(Array(clusterTurnMessagesMax).fill(plain)));
-  handlers.onData(encodePacket(publishPacket("t", "", 1, { packetId: 1 }), 5));
-  expect(broker.counters.publishesQos1).toBe(0);
+  handlers.onData(encodePacket(publishPacket("t", "", qos), 5));
+  const readCount = (): number => broker.counters.publishesQos0 + broker.counters.publishesQos1;
+  expect(readCount()).toBe(clusterTurnMessagesMax);
   await cluster.clock.advance(1);
-  expect(broker.counters.publishesQos1).toBe(1);
+  expect(readCount()).toBe(clusterTurnMessagesMax + 1);
 });
 
 test.each([false, true])(
@@ -144,3 +145,95 @@ test.each([false, true])(
     expect(reasonCodes()).toEqual(Array(writers.length * numbers.length).fill(0x83));
   },
 );
+
+test("what a retained put has waited for room counts for its wait for a majority", async () => {
+  const { flood } = await start();
+  const a = cluster.machine("a");
+  const device = await SimClient.connect(a, "device");
+  const mend = cluster.cut(a);
+  flood(1, { retain: true });
+  await cluster.clock.advance(1000);
+  const status = (packetId: number) =>
+    publishPacket("status", `${packetId}`, 1, { packetId, retain: true });
+  device.say(status(1));
+  await cluster.clock.advance(14_900);
+  expect(device.received.slice(1)).toEqual([]);
+  await cluster.clock.advance(200);
+  expect(device.received.slice(1)).toMatchObject([{ type: "puback", reasonCode: 0x83 }]);
+
+  // It is still on its way, before the next.
+  device.say(status(2));
+  mend();
+  await cluster.clock.advance(10_000);
+  const late = await SimClient.connect(cluster.machine("c"), "late");
+  await late.ask(subscribePacket("status", 1), "suback");
+  await cluster.clock.advance(1000);
+  expect(late.payloads("status")).toEqual(["2"]);
+});
+
+/** Three retained messages on `t` are put, and find no room in the log until the result is called. */
+async function holdBehindPuts(writer: SimClient): Promise<() => Promise<void>> {
+  const { store } = cluster.machine("a").parts!;
+  const crowded = clusterErrors.forwardsCrowded({ shard: 0 });
+  const append = vi.spyOn(store, "append");
+  append.mockImplementation((_, done) => done(crowded, undefined));
+  writer.say(...[1, 2, 3].map((n) => publishPacket("t", `${n}`, 1, { packetId: n, retain: true })));
+  await cluster.clock.advance(1000);
+  return async () => {
+    await cluster.clock.advance(1000);
+    append.mockRestore();
+    await cluster.clock.advance(1000);
+  };
+}
+
+test.each([0, 3600])(
+  "what is retained behind a SUBSCRIBE does not overtake by its job (expiry %i)",
+  async (sessionExpiryS) => {
+    const { writers } = await start();
+    for (const topic of ["old/1", "old/2"]) {
+      await writers[0]!.ask(publishPacket(topic, "x", 1, { retain: true }), "puback");
+    }
+    const properties = { sessionExpiryS, receiveMaximum: 1 };
+    const slow = await SimClient.connect(cluster.machine("c"), "slow", { properties });
+    // The job of the second filter waits for that of the first.
+    slow.isMute = true;
+    const filters = ["old/+", "t"].flatMap((filter) => subscribePacket(filter, 1).filters);
+    await slow.ask({ ...subscribePacket("", 1), filters }, "suback");
+    const goOn = await holdBehindPuts(writers[0]!);
+    slow.isMute = false;
+    const [first] = slow.received.filter((one) => one.type === "publish");
+    slow.say({ type: "puback", packetId: first!.packetId, reasonCode: 0, properties: {} });
+    await goOn();
+    expect(slow.payloads("t")).toEqual(["1", "2", "3"]);
+  },
+);
+
+test.each([0, 3600])(
+  "what was put before it may be ahead of older ones, which follow in order (expiry %i)",
+  async (sessionExpiryS) => {
+    const { writers } = await start();
+    const goOn = await holdBehindPuts(writers[0]!);
+    const properties = { sessionExpiryS };
+    const late = await SimClient.connect(cluster.machine("c"), "late", { properties });
+    await late.ask(subscribePacket("t", 1), "suback");
+    await goOn();
+    expect(late.payloads("t")).toEqual(["3", "1", "2", "3"]);
+    const flags = late.received.flatMap((one) => (one.type === "publish" ? one.retain : []));
+    expect(flags).toEqual([true, false, false, false]);
+  },
+);
+
+test("a node that hears of a filter late does not keep its subscriber from what is retained", async () => {
+  const { writers } = await start();
+  const [a, c] = [cluster.machine("a"), cluster.machine("c")];
+  const late = await SimClient.connect(c, "late", { properties: {} });
+  for (const key of numbers) cluster.moveLeader(`${key}`, cluster.machine("b"));
+  await cluster.clock.advance(100);
+  const mend = cluster.cut(c, [a]);
+  late.say(subscribePacket("t", 1));
+  await cluster.clock.advance(100);
+  await writers[0]!.ask(publishPacket("t", "1", 1, { retain: true }), "puback");
+  mend();
+  await cluster.clock.advance(5000);
+  expect(late.payloads("t")).toEqual(["1"]);
+});

@@ -54,6 +54,7 @@ export class LiveRoutes implements LivePeers {
     set: (target, subscription) => this.#set(target, subscription),
     remove: (target, filter) => this.#remove(target, filter),
     removeAll: (target) => this.#removeAll(target),
+    settled: () => this.settled(),
   };
   readonly #parts: LiveRoutesParts;
   readonly #words: PeerWords;
