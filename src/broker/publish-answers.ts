@@ -14,7 +14,7 @@ import type { Client } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { PublishOwner } from "./publish-parts.ts";
-import { endReason, publishReason } from "./refusals.ts";
+import { isTakenOver, publishReason } from "./refusals.ts";
 import type { ConnectionTap } from "./tap.ts";
 
 export type PublishAnswersParts = {
@@ -82,11 +82,11 @@ export class PublishAnswers implements PublishOwner {
 
   refuse(token: AckToken, topic: string, error: CodedError): void {
     const { log, core } = this.#parts;
+    // Its session is at another node: neither taken nor refused, it is to be said again there.
+    if (isTakenOver(error)) return core.disconnect(reason.sessionTakenOver);
     const fields = { ...this.#names(), topic, reason: reasonName(publishReason(error)), error };
     log.warn("broker.publish_refused", fields);
-    // Its session is at another node: neither taken nor refused, it is to be said again there.
-    if (endReason(error) === reason.sessionTakenOver) core.disconnect(endReason(error));
-    else this.#notTaken(token, topic, publishReason(error));
+    this.#notTaken(token, topic, publishReason(error));
   }
 
   leaveOpen(topic: string, error: CodedError): void {
@@ -96,8 +96,10 @@ export class PublishAnswers implements PublishOwner {
   }
 
   releaseFailed(error: CodedError): void {
-    this.#parts.log.warn("broker.release_failed", { ...this.#names(), error });
-    this.#parts.core.disconnect(endReason(error));
+    const { log, core } = this.#parts;
+    if (isTakenOver(error)) return core.disconnect(reason.sessionTakenOver);
+    log.warn("broker.release_failed", { ...this.#names(), error });
+    core.disconnect(reason.implementationSpecificError);
   }
 
   blockedChanged(): void {

@@ -13,10 +13,9 @@ export function publishReason(error: CodedError): ReasonCode {
   return reason.implementationSpecificError;
 }
 
-/** What a connection ends with whose message could not be stored, where that is its fault. */
-export function endReason(error: CodedError): ReasonCode {
-  const isFormer = error.code === "STORE_OWNER_FENCED";
-  return isFormer ? reason.sessionTakenOver : reason.implementationSpecificError;
+/** The store takes nothing more of this connection, since its session has a newer one. */
+export function isTakenOver(error: CodedError): boolean {
+  return error.code === "STORE_OWNER_FENCED";
 }
 
 /** What CONNACK says when the session could not be made or resumed. */

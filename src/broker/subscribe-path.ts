@@ -5,7 +5,7 @@
 // the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
 // its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
 
-import { type Cancel, type Clock, SlimMap, SlimSet } from "../base/index.ts";
+import { type Cancel, type Clock, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import {
   noProperties,
   type Properties,
@@ -95,8 +95,7 @@ export class SubscribePath {
       value: this.#grant.bind(this, asked),
       error: (error) => {
         this.#forget(asked);
-        this.#failed("subscribe", error);
-        this.#answer(asked, []);
+        this.#failed("subscribe", error, () => this.#answer(asked, []));
       },
       late: () => {
         this.#late("subscribe");
@@ -154,10 +153,7 @@ export class SubscribePath {
         );
         this.#end();
       },
-      error: (error) => {
-        this.#failed("unsubscribe", error);
-        fail();
-      },
+      error: (error) => this.#failed("unsubscribe", error, fail),
       late: () => {
         this.#late("unsubscribe");
         fail();
@@ -231,10 +227,13 @@ export class SubscribePath {
     if (wasBlocked) this.#parts.blockedChanged();
   }
 
-  #failed(what: string, error: unknown): void {
+  #failed(what: string, error: unknown, answer: () => void): void {
+    // Its client has left, or is being taken over: the end of the connection is the answer.
+    if (isCodedError(error, "SESSION_STOPPED")) return this.#end();
     const { owner, log } = this.#parts;
     log.warn("broker.subscribe_failed", { clientId: owner.client.clientId, what, error });
     this.#end();
+    answer();
   }
 
   #late(what: string): void {
