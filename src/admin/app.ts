@@ -4,7 +4,9 @@
 // Open without a key, since orchestrators and scrapers have none: /livez, /readyz, /startupz and, where
 // it is allowed, /metrics. They tell no names.
 
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
+import { HonoBase } from "hono/hono-base";
+import { TrieRouter } from "hono/router/trie-router";
 import {
   type Clock,
   type CodedError,
@@ -66,6 +68,8 @@ export type RequestEnvironment = {
   readonly remote: string;
   /** Not the request's signal, which says nothing to one that was sent behind another. */
   readonly socket?: { readonly destroyed: boolean } | undefined;
+  /** Not the request's own, for which Node loads and compiles streams within the first one. */
+  readonly body?: () => AsyncIterable<Uint8Array>;
 };
 
 /** What a request holds until it is answered: the place of its key. */
@@ -86,7 +90,9 @@ export type AdminApp = {
 
 export function createAdminApp(settings: AdminSettings, parts: AppParts): AdminApp {
   const { host, tasks, clock } = parts;
-  const app = new Hono<Environment>();
+  // The default router compiles all routes within the first request.
+  const app = new HonoBase<Environment>();
+  app.router = new TrieRouter();
   const rates = new Rates(clock);
   const events = new EventStreams(
     {
@@ -184,9 +190,11 @@ class Api {
     } finally {
       context.get("giveBack")?.();
     }
-    context.header("cache-control", "no-store");
-    context.header("x-content-type-options", "nosniff");
-    context.header("referrer-policy", "no-referrer");
+    // Not by `context.header`, which makes the answer anew for each.
+    const { headers } = context.res;
+    headers.set("cache-control", "no-store");
+    headers.set("x-content-type-options", "nosniff");
+    headers.set("referrer-policy", "no-referrer");
   }
 
   async run(name: OperationName, context: Ask): Promise<Response> {
@@ -382,7 +390,8 @@ function targetOf(params: Readonly<Record<string, string>>, body: unknown): stri
 
 /** Undefined without a body. @throws ADMIN_BODY_TOO_LARGE, ADMIN_BODY_UNREADABLE. */
 async function readBody(context: Ask, limitBytes: number): Promise<unknown> {
-  const { body } = context.req.raw;
+  if (context.req.method === "GET" || isHead(context)) return undefined;
+  const body = context.env.body?.() ?? context.req.raw.body;
   if (body === null) return undefined;
   // Said beforehand: nobody waits for what will be refused.
   if (Number(context.req.header("content-length") ?? 0) > limitBytes) {
@@ -401,7 +410,7 @@ async function readBody(context: Ask, limitBytes: number): Promise<unknown> {
   }
 }
 
-async function bytesOf(body: ReadableStream<Uint8Array>, limitBytes: number): Promise<Buffer> {
+async function bytesOf(body: AsyncIterable<Uint8Array>, limitBytes: number): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   let sizeBytes = 0;
   try {

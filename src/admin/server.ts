@@ -146,8 +146,11 @@ function notYet(): Response {
 }
 
 function environmentOf(environment: unknown): RequestEnvironment {
-  const { incoming } = environment as { incoming?: IncomingMessage };
-  return { remote: incoming?.socket.remoteAddress ?? "unknown", socket: incoming?.socket };
+  const { incoming } = environment as { incoming: IncomingMessage };
+  const { socket } = incoming;
+  // The server reads away the rest of one that is refused.
+  const body = () => incoming.iterator({ destroyOnReturn: false });
+  return { remote: socket.remoteAddress ?? "unknown", socket, body };
 }
 
 function listen(server: Server, { host, port }: AdminSettings): Promise<number> {
