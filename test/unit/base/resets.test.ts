@@ -89,3 +89,13 @@ describe.each([
     await expect.poll(() => heard.closes).toBe(1);
   });
 });
+
+test("what a paused WebSocket has read before a reset is handed on before its close", async () => {
+  const { connection, heard, say, reset } = await dial(framed);
+  connection.pause();
+  say("bye");
+  // One turn has it read, and the next sees that through.
+  for (let turn = 0; turn < 2; turn++) await new Promise(setImmediate);
+  reset();
+  await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
+});
