@@ -51,13 +51,13 @@ export class OutboundTotal {
     this.#parts = parts;
   }
 
-  #isCrowded(): boolean {
+  get isCrowded(): boolean {
     return this.sizeBytes >= this.#bytesMax / 2;
   }
 
   /** Whether it may hold more than its own. The last message may pass the total. */
   admits(holder: Holder): boolean {
-    if (holder.isBehind ? !this.#isCrowded() : this.sizeBytes < this.#bytesMax) return true;
+    if (holder.isBehind ? !this.isCrowded : this.sizeBytes < this.#bytesMax) return true;
     this.#parts.counters.outboundTotalFull++;
     // One that is behind asks again when its network has taken the write.
     if (!holder.isBehind) this.#waiting.add(holder);
@@ -96,9 +96,9 @@ export class OutboundTotal {
   }
 
   #lookLater(): void {
-    if (!this.#isCrowded()) return;
+    if (!this.isCrowded) return;
     this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
-      if (this.#isCrowded()) this.#cutStalled();
+      if (this.isCrowded) this.#cutStalled();
       this.#cancelLook = undefined;
       this.#lookLater();
     });

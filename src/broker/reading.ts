@@ -1,7 +1,7 @@
 // When one client is read. Its transport is paused while CONNECT waits for its answer, while its
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
-// read what it asked for, or says DISCONNECT in a crowd. The keep alive stands still while the
-// broker is the cause.
+// read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
+// broadcast is being written. The keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
@@ -48,6 +48,8 @@ const retainedCost = 1024;
 const unreadsMax = 256;
 /** A window. */
 const ackCreditMax = 1000;
+/** Reads of so many bytes that end no packet are part of a large one. */
+const largeBytesMin = 16 * 1024;
 
 export class Reading implements PortionWaiter, Heard {
   onReadable: (() => void) | undefined;
@@ -64,6 +66,8 @@ export class Reading implements PortionWaiter, Heard {
   #cost = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
+  /** Of the last reads, which have all ended within one packet. */
+  #partBytes = 0;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
   #close: (() => void) | undefined;
@@ -162,7 +166,8 @@ export class Reading implements PortionWaiter, Heard {
 
   /** What was read counts for the rates of the client and its address. */
   charge(messages: number, sizeBytes: number): void {
-    const { traffic, clock, counters, timers, portions } = this.#parts;
+    const { core, traffic, clock, counters, timers, portions } = this.#parts;
+    this.#partBytes = messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes;
     portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
@@ -180,7 +185,7 @@ export class Reading implements PortionWaiter, Heard {
   update(): void {
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers, clock, counters } = this.#parts;
-    const isLimited = this.#isTooFast || this.#owner.isBlocked;
+    const isLimited = this.#isTooFast || this.#isBlocked();
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
     const isHeld = isLimited || this.#isInLine || (mayRead && hasUnread);
@@ -227,10 +232,16 @@ export class Reading implements PortionWaiter, Heard {
     return this.#unread.length === 0 && !this.#parts.core.holdsBytesBehindConnect;
   }
 
+  /** The next large broadcast would have the rest of this one written in one turn. */
+  #isBlocked(): boolean {
+    if (this.#owner.isBlocked) return true;
+    return this.#partBytes >= largeBytesMin && this.#parts.output.awaitsLarge();
+  }
+
   #mayRead(): boolean {
     const { core, output } = this.#parts;
     if (this.#isTooFast || this.#isInLine) return false;
-    if (this.#owner.isBlocked || !core.readingWanted) return false;
+    if (this.#isBlocked() || !core.readingWanted) return false;
     // Answers to a peer that has gone never leave.
     return this.#close !== undefined || !output.isOver();
   }

@@ -70,7 +70,6 @@ export class ClientLink implements SessionLink {
       return "too_large";
     }
     if (this.#isTooLarge(message)) return "too_large";
-    const { waitingBytes } = output;
     if (!output.admits(message.frame.length)) {
       counters.deliveriesFull++;
       return "full";
@@ -83,6 +82,7 @@ export class ClientLink implements SessionLink {
     const { topic } = message;
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topic };
+    const { waitingBytes } = output;
     const result = core.sendPublish(frameOf(message), options);
     if (result === "sent") output.took(waitingBytes);
     else output.unused();
@@ -100,9 +100,9 @@ export class ClientLink implements SessionLink {
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
-    const { waitingBytes } = output;
     if (!output.admits(sizeBytes)) return false;
-    if (!core.sendRun(frames, count, delivery, frames.expiry === undefined ? 0 : clock.wallUs())) {
+    const { waitingBytes } = output;
+    if (!core.sendRun(frames, count, delivery, frames.expiry && clock.wallUs())) {
       output.unused();
       return false;
     }

@@ -10,7 +10,7 @@
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
 // - But a burst of a broadcast leaves at once, where its receiver is likely to get no more:
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
-//   So does what is too large to share its write with anything.
+//   So does what is too large to share its write with anything, unless it is put off (`LargeWrites`).
 
 import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
 import { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "../mqtt/index.ts";
@@ -30,9 +30,48 @@ const broadcastMin = 256;
 const burstBytesMin = 1024;
 /** Enough to keep a fast network busy from turn to turn. */
 const backedUpBytesMin = 256 * 1024;
+/** Of large writes that repeat. The system takes a millisecond or two for so much. */
+export const turnBytesMax = 4 * 1024 * 1024;
+/** What differs between receivers (lengths, id, properties) mostly lies within so many bytes. */
+const headBytes = 1024;
 
 export function createChunkPool(): ChunkPool {
   return new ChunkPool(keptBytesMax, surplusBytesMax);
+}
+
+/** Packets that are put off: a connection's own beginning, and the rest that many have. */
+type PutOff = { readonly head: Buffer; readonly rest: Buffer };
+
+/**
+ * Finds the large writes of a turn that repeat (docs/decisions/142-large-broadcasts.md): by their
+ * bytes, so it does not matter by which way they came, or whose memory they were in.
+ */
+class LargeWrites {
+  /** Of this turn, since `#rest` was taken. */
+  #writtenBytes = 0;
+  #rest: Buffer | undefined;
+
+  /** Undefined: they are to be written now. Nothing of `bytes` is kept. */
+  putOff(bytes: Buffer): PutOff | undefined {
+    const rest = this.#rest;
+    const restStart = bytes.length - (rest?.length ?? 0);
+    const mayRepeat = rest !== undefined && restStart > 0 && restStart <= 2 * headBytes;
+    if (mayRepeat && rest.equals(bytes.subarray(restStart))) {
+      return { head: Buffer.from(bytes.subarray(0, restStart)), rest };
+    }
+    this.#writtenBytes += bytes.length;
+    // So where all differ, few are copied for nothing.
+    if (this.#writtenBytes >= turnBytesMax) {
+      this.#writtenBytes = 0;
+      this.#rest = Buffer.from(bytes.subarray(headBytes));
+    }
+    return undefined;
+  }
+
+  endTurn(): void {
+    this.#writtenBytes = 0;
+    this.#rest = undefined;
+  }
 }
 
 export type WriteTurnParts = {
@@ -46,10 +85,15 @@ export class WriteTurn {
   readonly pool: ChunkPool;
   readonly total: OutboundTotal;
   readonly counters: BrokerCounters;
+  readonly large = new LargeWrites();
   readonly #clock: Clock;
   /** What has to leave before any answer that is said here. */
   readonly #before: (() => void) | undefined;
   #dirty: ConnectionOutput[] = [];
+  /** Those that have put something off, in that order. */
+  readonly #line = new Set<ConnectionOutput>();
+  /** Their clients are not read until the line is empty. */
+  readonly #behindLine = new Set<ConnectionOutput>();
   #scheduled = false;
   #cancelTrim: Cancel | undefined;
 
@@ -72,6 +116,21 @@ export class WriteTurn {
 
   add(output: ConnectionOutput): void {
     this.#dirty.push(output);
+    this.#schedule();
+  }
+
+  lineUp(output: ConnectionOutput): void {
+    this.#line.add(output);
+    this.#schedule();
+  }
+
+  /** False: the line is empty. Else `output` is woken when it is. */
+  awaitLine(output: ConnectionOutput): boolean {
+    if (this.#line.size > 0) this.#behindLine.add(output);
+    return this.#line.size > 0;
+  }
+
+  #schedule(): void {
     if (this.#scheduled) return;
     this.#scheduled = true;
     this.#clock.soon(this.#run);
@@ -102,7 +161,21 @@ export class WriteTurn {
     const dirty = this.#dirty;
     this.#dirty = [];
     for (const output of dirty) output.flush();
+    this.large.endTurn();
+    if (this.#line.size > 0) this.#serveLine();
   };
+
+  #serveLine(): void {
+    let writtenBytes = 0;
+    for (const output of this.#line) {
+      if (writtenBytes >= turnBytesMax) return this.#schedule();
+      this.#line.delete(output);
+      writtenBytes += output.takeTurn();
+    }
+    const waiting = [...this.#behindLine];
+    this.#behindLine.clear();
+    for (const output of waiting) output.wake();
+  }
 }
 
 export class ConnectionOutput implements Holder {
@@ -117,6 +190,9 @@ export class ConnectionOutput implements Holder {
   #lent: Buffer[] | undefined;
   /** Of them, also what has left: they are held until all has. */
   #lentBytes = 0;
+  /** Stands before all that is in `buffer`. */
+  #putOff: PutOff | undefined;
+  #putOffBytes = 0;
   /** Of the write under way, once `stalledMs` has looked. */
   #progress: { readonly takenBytes: number | undefined; readonly atMs: number } | undefined;
   /** What it holds is let go with its transport. */
@@ -140,11 +216,15 @@ export class ConnectionOutput implements Holder {
   }
 
   get waitingBytes(): number {
-    return this.buffer.pendingBytes + this.#transport.unsentBytes;
+    return this.#putOffBytes + this.buffer.pendingBytes + this.#transport.unsentBytes;
   }
 
   /** Room for a message of this size? One is admitted whatever its size, if the total has room. */
   admits(sizeBytes: number): boolean {
+    // Nothing is refused for what was put off, and of that no more piles up than one turn brings.
+    if (this.#putOffBytes > 0 && (sizeBytes > sharedChunkBytesMax || !this.#fits(sizeBytes))) {
+      this.#writePutOff();
+    }
     const fits = this.#fits(sizeBytes) || (this.#writeEarly() && this.#fits(sizeBytes));
     if (fits && this.#takeFromTotal(sizeBytes)) return true;
     this.#refused = true;
@@ -171,7 +251,7 @@ export class ConnectionOutput implements Holder {
   }
 
   #heldBytes(): number {
-    return this.buffer.pendingBytes + this.#lentBytes;
+    return this.#putOffBytes + this.buffer.pendingBytes + this.#lentBytes;
   }
 
   #count(comingBytes: number): void {
@@ -200,20 +280,69 @@ export class ConnectionOutput implements Holder {
     return true;
   }
 
+  /** Whether large messages of any connection are put off; `onRoom` is called when none is. */
+  awaitsLarge(): boolean {
+    return this.#turn.awaitLine(this);
+  }
+
   /** A run, or a message, has been put in. Behind other bytes, which may be acks, it waits. */
   took(bytesBefore: number): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
     const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : sharedChunkBytesMax;
-    if (bytesBefore === 0 && this.buffer.pendingBytes >= bytesMin) this.#write();
+    const { pendingBytes } = this.buffer;
+    if (bytesBefore > 0 || pendingBytes < bytesMin) return;
+    if (pendingBytes <= sharedChunkBytesMax || !this.#putOffLarge(pendingBytes)) this.#write();
+  }
+
+  /** REQUIRES: nothing else waits, so it is one chunk. */
+  #putOffLarge(sizeBytes: number): boolean {
+    const turn = this.#turn;
+    // Others would be refused for it.
+    if (turn.total.isCrowded || this.#isClosed) return false;
+    this.#putOff = turn.large.putOff(this.buffer.chunk.subarray(0, sizeBytes));
+    if (this.#putOff === undefined) return false;
+    this.#putOffBytes = sizeBytes;
+    this.buffer.drain((_bytes, chunk) => turn.release(chunk));
+    turn.lineUp(this);
+    return true;
+  }
+
+  /** It is the first in the line. Returns how many bytes it had put off. */
+  takeTurn(): number {
+    const sizeBytes = this.#putOffBytes;
+    // Of one that is busy the buffer leaves with the network's drain.
+    if (this.#transport.unsentBytes === 0) this.#write();
+    else this.#writePutOff();
+    this.#wakeForRoom();
+    return sizeBytes;
+  }
+
+  #writePutOff(): void {
+    if (this.#putOff === undefined) return;
+    const { head, rest } = this.#putOff;
+    const sizeBytes = this.#putOffBytes;
+    this.#putOff = undefined;
+    this.#putOffBytes = 0;
+    this.#turn.counters.bytesSent += sizeBytes;
+    this.#transport.write(head);
+    this.#transport.write(rest);
+    if (this.#transport.unsentBytes > 0) this.#lentBytes += sizeBytes;
+    this.#count(0);
   }
 
   flush(): void {
     if (this.#runs > 0) this.#runsBefore = this.#runs;
     this.#runs = 0;
+    // It stands in the line, and writes when its turn comes.
+    if (this.#putOff !== undefined) return;
     // Not by the write alone: over TLS none is finished before the next turn.
     this.isBehind = this.#transport.unsentBytes > 0;
     if (this.isBehind) this.#count(0);
     else this.#write();
+    this.#wakeForRoom();
+  }
+
+  #wakeForRoom(): void {
     // Those who have waited come before its own next message.
     this.#turn.total.wakeWaiting();
     if (this.#refused && this.waitingBytes <= this.#bytesMax / 2) this.wake();
@@ -257,6 +386,7 @@ export class ConnectionOutput implements Holder {
 
   /** The last write; what was lent to the network is its own now. */
   finish(): void {
+    this.#writePutOff();
     this.buffer.drain((bytes) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
@@ -267,6 +397,7 @@ export class ConnectionOutput implements Holder {
   }
 
   #write(): void {
+    this.#writePutOff();
     this.buffer.drain((bytes, chunk) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);

@@ -4,7 +4,7 @@
 // Where form and QoS agree and nothing is added, they are one copy with ids and expiries patched.
 // Otherwise each gets a new head and its properties, between copies of its topic and its payload.
 
-import { ByteSource, viewOf } from "../../base/index.ts";
+import { assert, ByteSource, viewOf } from "../../base/index.ts";
 import type { MqttVersion } from "./packets.ts";
 import { type RunExpiry, remainingExpiryS } from "./run-expiry.ts";
 import type { FrameRun, RunOptions } from "./stored-run.ts";
@@ -22,7 +22,7 @@ export class RunForward {
   #count = 0;
   #version: MqttVersion = 4;
   #isAsItIs = false;
-  #wallUs = 0;
+  #wallUs: number | undefined;
   /** Of the packet id that each frame gets. */
   #idBytes = 0;
   /** Properties that each frame gets. */
@@ -55,8 +55,8 @@ export class RunForward {
     }
   }
 
-  /** `wallUs` counts where they expire. REQUIRES: what `plan` was given, and room for `sizeBytes`. */
-  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number, wallUs: number): void {
+  /** REQUIRES: what `plan` was given, room for `sizeBytes`, and `wallUs` where they expire. */
+  write(run: FrameRun, options: RunOptions, target: Buffer, offset: number, wallUs?: number): void {
     this.#wallUs = wallUs;
     if (this.#isAsItIs) this.#writePatched(run, options, target, offset);
     else this.#writeRebuilt(run, options, target, offset);
@@ -119,6 +119,7 @@ export class RunForward {
     target: Buffer,
     start: number,
   ): void {
+    assert(this.#wallUs !== undefined, "a run that expires is sent at a time");
     const remainingS = remainingExpiryS(timesUs[index] as number, this.#wallUs);
     target.writeUInt32BE(remainingS, start + (offsets[index] as number));
   }

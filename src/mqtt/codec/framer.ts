@@ -8,6 +8,7 @@
 
 import type { CodedError } from "../../base/index.ts";
 import { malformed, mqttErrors } from "../errors.ts";
+import { type ChunkPool, sharedChunkBytesMax } from "./output.ts";
 import { reason } from "./reasons.ts";
 
 /** Where a packet lies: first byte, first byte of its body, byte behind it. */
@@ -29,6 +30,12 @@ const pendingBytesMin = 256;
 /** A buffer has room for so many times the bytes that have come: most never have to grow. */
 const pendingLead = 4;
 
+/**
+ * Where a packet begins in a chunk of the pool. Chunks lie a few bytes more than whole pages apart,
+ * and some processors (AMD's Zen 3) take twelve times as long for a copy between such addresses.
+ */
+const skewBytes = 2048;
+
 const headerIncomplete = -1;
 const publishType = 3;
 /** Enough to know a topic by; a log line stays a line. */
@@ -37,15 +44,22 @@ const topicToldBytesMax = 200;
 export class PacketFramer {
   #sizeBytesMax: number;
   readonly #sink: FrameSink;
+  readonly #pool: ChunkPool | undefined;
   #pending: Buffer | undefined;
+  /** The memory behind `#pending`, where that is of the pool. */
+  #chunk: Buffer | undefined;
   #pendingLength = 0;
   #stopped = false;
   // Results of the last #readHeader, in fields because there is one for every packet.
   #bodyStart = 0;
   #end = 0;
 
-  /** Packets larger than `sizeBytesMax`, fixed header included, are refused. */
-  constructor(sizeBytesMax: number, sink: FrameSink) {
+  /**
+   * Packets larger than `sizeBytesMax`, fixed header included, are refused. Large ones are put together
+   * in memory of `pool`: new memory costs a fault of the processor for each page.
+   */
+  constructor(sizeBytesMax: number, sink: FrameSink, pool?: ChunkPool) {
+    this.#pool = pool;
     this.#sizeBytesMax = sizeBytesMax;
     this.#sink = sink;
   }
@@ -67,6 +81,7 @@ export class PacketFramer {
   /** Gives no more packets and forgets what it holds. */
   stop(): void {
     this.#stopped = true;
+    this.#chunk = undefined;
     this.#pending = undefined;
     this.#pendingLength = 0;
   }
@@ -125,12 +140,15 @@ export class PacketFramer {
     used += take;
     if (this.#pendingLength < end) return -used;
     const packet = this.#pending as Buffer;
+    const pooled = this.#chunk;
+    this.#chunk = undefined;
     this.#pending = undefined;
     this.#pendingLength = 0;
     // By itself it would end the run that the rest of the chunk is, in every read of a busy client.
     const behind = this.#sink.onMany?.(packet.subarray(0, end), 0) ?? 0;
-    if (behind !== 0) return behind > 0 ? used : -used;
-    return this.#sink.onFrame(packet, 0, bodyStart, end) ? used : -used;
+    const goesOn = behind === 0 ? this.#sink.onFrame(packet, 0, bodyStart, end) : behind > 0;
+    if (pooled !== undefined) this.#pool?.release(pooled);
+    return goesOn ? used : -used;
   }
 
   #keep(chunk: Buffer, offset: number): number {
@@ -147,13 +165,21 @@ export class PacketFramer {
     let pending = this.#pending;
     if (pending === undefined || pending.length < need) {
       const roomBytes = Math.max(pendingBytesMin, need * pendingLead);
-      const grown = Buffer.allocUnsafeSlow(Math.min(roomBytes, packetBytes));
-      if (pending !== undefined) pending.copy(grown, 0, 0, this.#pendingLength);
-      pending = grown;
-      this.#pending = grown;
+      pending = this.#grow(Math.min(roomBytes, packetBytes));
     }
     chunk.copy(pending, this.#pendingLength, start, end);
     this.#pendingLength = need;
+  }
+
+  #grow(sizeBytes: number): Buffer {
+    const pool = sizeBytes > sharedChunkBytesMax ? this.#pool : undefined;
+    const chunk = pool?.acquire(skewBytes + sizeBytes);
+    const grown = chunk?.subarray(skewBytes) ?? Buffer.allocUnsafeSlow(sizeBytes);
+    this.#pending?.copy(grown, 0, 0, this.#pendingLength);
+    if (this.#chunk !== undefined) pool?.release(this.#chunk);
+    this.#chunk = chunk;
+    this.#pending = grown;
+    return grown;
   }
 
   /** Sets `#bodyStart` and `#end`; `#end` is `headerIncomplete` when more bytes are needed. */

@@ -71,7 +71,7 @@ const nothing = Buffer.alloc(0);
 const none: readonly Filled[] = [];
 
 export class OutputBuffer {
-  readonly #pool: ChunkPool;
+  readonly pool: ChunkPool;
   readonly #onDirty: () => void;
   #full: readonly Filled[] = none;
   #fullBytes = 0;
@@ -79,7 +79,7 @@ export class OutputBuffer {
   #length = 0;
 
   constructor(pool: ChunkPool, onDirty: () => void) {
-    this.#pool = pool;
+    this.pool = pool;
     this.#onDirty = onDirty;
   }
 
@@ -138,19 +138,19 @@ export class OutputBuffer {
     const length = this.#length;
     if (length === 0) {
       if (old === nothing && this.#full.length === 0) this.#onDirty();
-      this.#chunk = this.#pool.acquire(sizeBytes);
+      this.#chunk = this.pool.acquire(sizeBytes);
       return;
     }
     if (length + sizeBytes <= sharedChunkBytesMax) {
       // One chunk is one write: what has begun small moves into a larger one.
-      this.#chunk = this.#pool.acquire(length + sizeBytes);
+      this.#chunk = this.pool.acquire(length + sizeBytes);
       old.copy(this.#chunk, 0, 0, length);
-      this.#pool.release(old);
+      this.pool.release(old);
       return;
     }
     this.#full = [...this.#full, { chunk: old, length }];
     this.#fullBytes += length;
-    this.#chunk = this.#pool.acquire(Math.max(sizeBytes, sharedChunkBytesMax));
+    this.#chunk = this.pool.acquire(Math.max(sizeBytes, sharedChunkBytesMax));
     this.#length = 0;
   }
 }

@@ -143,9 +143,9 @@ export class PacketSender {
 
   /**
    * Sends the first `count` frames of a run, in the peer's form. False, and nothing is sent, where its
-   * aliases or packet size ask for each by itself. `wallUs` counts only where they expire.
+   * aliases or packet size ask for each by itself. REQUIRES: `wallUs` where they expire.
    */
-  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs: number): boolean {
+  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs?: number): boolean {
     const { version, maxPacketSize } = this.#limits;
     if (!this.#open || this.#aliases.enabled) return false;
     runForward.plan(run, count, version, options);

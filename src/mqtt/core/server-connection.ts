@@ -113,7 +113,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     this.#nowMs = nowMs;
     this.#handshakeDeadlineMs = nowMs + settings.connectTimeoutMs;
     const sizeBytesMax = Math.min(settings.preAuthPacketBytesMax, settings.maxPacketSize);
-    this.#framer = new PacketFramer(sizeBytesMax, this);
+    this.#framer = new PacketFramer(sizeBytesMax, this, output.pool);
   }
 
   get state(): ConnectionState {
@@ -322,7 +322,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   /** False, and nothing is sent, where each has to be sent by itself. See `PacketSender.sendRun`. */
-  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs: number): boolean {
+  sendRun(run: FrameRun, count: number, options: RunOptions, wallUs?: number): boolean {
     return this.#state === "connected" && this.#sender.sendRun(run, count, options, wallUs);
   }
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "vitest";
 import type { CodedError } from "../../../src/base/index.ts";
-import { PacketFramer, reasonCodeOf } from "../../../src/mqtt/index.ts";
+import { ChunkPool, PacketFramer, reasonCodeOf } from "../../../src/mqtt/index.ts";
 import { collect, hex } from "./support.ts";
 
 function framerOf(sizeBytesMax: number): {
@@ -38,6 +38,34 @@ describe("framing", () => {
       expect(cut.frames).toEqual(whole.frames);
       expect(cut.framer.pendingBytes).toBe(0);
     }
+  });
+
+  test("large packets are put together in the same memory, but not two at a time", () => {
+    const pool = new ChunkPool(0, 1 << 22);
+    const memories = new Set<ArrayBufferLike>();
+    const bodies: Buffer[] = [];
+    const [one, other] = [1, 2].map((mark) => {
+      const onFrame = (bytes: Buffer, _start: number, bodyStart: number, end: number) => {
+        memories.add(bytes.buffer);
+        // What the sink sends takes chunks too.
+        const sent = pool.acquire(end).fill(0xee);
+        bodies.push(Buffer.from(bytes.subarray(bodyStart, end)));
+        pool.release(sent);
+        return true;
+      };
+      const sink = { onFrame, onHeader: () => undefined, onFault: () => undefined };
+      const packet = Buffer.concat([hex("30 808020"), Buffer.alloc(1 << 19, mark)]);
+      return { framer: new PacketFramer(1 << 20, sink, pool), packet };
+    });
+    for (let round = 0; round < 10; round++) {
+      for (let at = 0; at < one!.packet.length; at += 20_000) {
+        for (const { framer, packet } of [one!, other!])
+          framer.push(packet.subarray(at, at + 20_000));
+      }
+    }
+    const wrong = bodies.filter((body, at) => !body.equals(Buffer.alloc(1 << 19, 1 + (at % 2))));
+    expect([bodies.length, wrong.length]).toEqual([20, 0]);
+    expect(memories.size).toBeLessThanOrEqual(3);
   });
 
   test("a packet that was cut is offered to who takes many, without a byte behind it", () => {
