@@ -6,7 +6,6 @@
 // done". A shard is named by its log number (`ShardNumber`), unique in a data directory for ever.
 
 import type { Cancel, CodedError } from "../base/index.ts";
-import type { RunExpiry } from "../mqtt/index.ts";
 
 export type ShardNumber = number;
 
@@ -92,6 +91,12 @@ export type AppendRequest = {
  */
 export type NotedTopic = { readonly text: string; note: unknown };
 
+/** By append: its `expiryUs`, above 0, and its `expiryOffset`. */
+export type RunExpiry = {
+  readonly timesUs: readonly number[];
+  readonly offsets: readonly number[];
+};
+
 /**
  * Appends of one publisher that differ in topic, bytes and expiry alone: kept, without RETAIN and
  * evidence. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
@@ -108,7 +113,7 @@ export type AppendRun = {
   /** Their frames back to back: that of the nth goes from `starts[n]` to `starts[n + 1]`. */
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array | readonly number[];
-  /** Of each its `expiryUs`, above 0, and its `expiryOffset`. Without it none expires. */
+  /** Where all of them expire; without it none does. */
   readonly expiry?: RunExpiry | undefined;
 };
 

@@ -5,8 +5,7 @@
 // Every message passes here: nothing is allocated unless it is refused.
 
 import type { CodedError } from "../base/index.ts";
-import type { RunExpiry } from "../mqtt/index.ts";
-import type { AppendRequest, AppendRun } from "./api.ts";
+import type { AppendRequest, AppendRun, RunExpiry } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 
 /** The seconds left are four bytes in the frame. */

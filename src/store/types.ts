@@ -4,7 +4,7 @@
 // frames without decoding them.
 
 import { ByteSource } from "../base/index.ts";
-import type { RunExpiry } from "../mqtt/index.ts";
+import type { RunExpiry } from "./api.ts";
 import type { Place } from "./core/place.ts";
 
 /** The unit stored. */
