@@ -50,6 +50,8 @@ const unreadsMax = 256;
 const ackCreditMax = 1000;
 /** Reads of so many bytes that end no packet are part of a large one. */
 const largeBytesMin = 16 * 1024;
+/** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
+export const largeWaitMsMax = 500;
 
 export class Reading implements PortionWaiter, Heard {
   onReadable: (() => void) | undefined;
@@ -68,6 +70,8 @@ export class Reading implements PortionWaiter, Heard {
   #ackCredit = 0;
   /** Of the last reads, which have all ended within one packet. */
   #partBytes = 0;
+  /** Of that packet, once it has had to wait. */
+  #largeWait: { isOver: boolean } | undefined;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
   #close: (() => void) | undefined;
@@ -168,6 +172,7 @@ export class Reading implements PortionWaiter, Heard {
   charge(messages: number, sizeBytes: number): void {
     const { core, traffic, clock, counters, timers, portions } = this.#parts;
     this.#partBytes = messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes;
+    if (this.#partBytes === 0) this.#largeWait = undefined;
     portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
@@ -232,10 +237,21 @@ export class Reading implements PortionWaiter, Heard {
     return this.#unread.length === 0 && !this.#parts.core.holdsBytesBehindConnect;
   }
 
-  /** The next large broadcast would have the rest of this one written in one turn. */
   #isBlocked(): boolean {
-    if (this.#owner.isBlocked) return true;
-    return this.#partBytes >= largeBytesMin && this.#parts.output.awaitsLarge();
+    return this.#owner.isBlocked || (this.#partBytes >= largeBytesMin && this.#awaitsLarge());
+  }
+
+  /** The next large broadcast would have the rest of this one written in one turn. */
+  #awaitsLarge(): boolean {
+    if (this.#largeWait?.isOver || !this.#parts.output.awaitsLarge()) return false;
+    if (this.#largeWait !== undefined) return true;
+    const wait = { isOver: false };
+    this.#largeWait = wait;
+    this.#parts.timers.after(largeWaitMsMax, () => {
+      wait.isOver = true;
+      this.update();
+    });
+    return true;
   }
 
   #mayRead(): boolean {

@@ -92,7 +92,7 @@ export class WriteTurn {
   #dirty: ConnectionOutput[] = [];
   /** Those that have put something off, in that order. */
   readonly #line = new Set<ConnectionOutput>();
-  /** Their clients are not read until the line is empty. */
+  /** Their clients wait for the line to be empty. */
   readonly #behindLine = new Set<ConnectionOutput>();
   #scheduled = false;
   #cancelTrim: Cancel | undefined;
@@ -128,6 +128,11 @@ export class WriteTurn {
   awaitLine(output: ConnectionOutput): boolean {
     if (this.#line.size > 0) this.#behindLine.add(output);
     return this.#line.size > 0;
+  }
+
+  /** Under a flood the line is never empty. */
+  forget(output: ConnectionOutput): void {
+    this.#behindLine.delete(output);
   }
 
   #schedule(): void {
@@ -375,6 +380,7 @@ export class ConnectionOutput implements Holder {
 
   #close(): void {
     this.#isClosed = true;
+    this.#turn.forget(this);
     this.#turn.total.forget(this);
   }
 

@@ -1,8 +1,9 @@
 // A large message for many is written over several turns, and nobody can tell but by the time.
 
-import { expect, test, vi } from "vitest";
-import { turnBytesMax } from "../../../src/broker/write-path.ts";
-import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { largeWaitMsMax } from "../../../src/broker/reading.ts";
+import { ConnectionOutput, turnBytesMax } from "../../../src/broker/write-path.ts";
+import { ChunkPool, encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import {
   type ConnectFields,
@@ -77,7 +78,8 @@ async function open(fields: ConnectFields = {}, settings: BrokerWorldOptions["se
     });
     return mostBytes;
   };
-  return { world, readers, say, written, deliver, heard: () => [...new Set(readers.map(marksOf))] };
+  const heard = () => [...new Set(readers.map(marksOf))];
+  return { world, readers, say, written, deliver, heard, close: () => handlers.onClose(undefined) };
 }
 
 test.each([
@@ -99,6 +101,45 @@ test("the next large message is read when the last is written", async () => {
   say(large(1), large(2), large(3));
   expect(await deliver(3)).toBeLessThan(fewBytes);
   expect(heard()).toEqual(["1-1,2-2,3-3"]);
+});
+
+test("a line that is never empty holds each large packet back for a while only", async () => {
+  const { world, say } = await open();
+  vi.spyOn(ConnectionOutput.prototype, "awaitsLarge").mockReturnValue(true);
+  onTestFinished(() => void vi.restoreAllMocks());
+  say(...[1, 2].map((id) => publishing("for/nobody", filler, { id })));
+  const counts: number[] = [];
+  while (counts.length < 3) {
+    await world.advance(0.9 * largeWaitMsMax);
+    counts.push(world.broker.counters.publishesUnmatched);
+  }
+  expect(counts).toEqual([0, 1, 2]);
+});
+
+test("a client that has gone while it waited for the line is forgotten", async () => {
+  const { world, readers, say, close } = await open();
+  const woken = vi.spyOn(ConnectionOutput.prototype, "wake");
+  onTestFinished(() => void vi.restoreAllMocks());
+  say(large(1), large(2));
+  world.broker.clients.kick("p");
+  close();
+  await world.advance();
+  expect([marksOf(readers.at(-1)!), woken.mock.calls.length]).toEqual(["1-1", 0]);
+});
+
+test.each([
+  ["in memory", { properties: { receiveMaximum: 1 } }],
+  ["that are durable", durable],
+])("what waits for readers %s has nothing of memory that is given back", async (_name, fields) => {
+  const { release } = ChunkPool.prototype;
+  vi.spyOn(ChunkPool.prototype, "release").mockImplementation(function (this: ChunkPool, chunk) {
+    release.call(this, chunk.fill("?"));
+  });
+  onTestFinished(() => void vi.restoreAllMocks());
+  const { say, deliver, heard } = await open(fields);
+  say(small(), large(1), large(2));
+  await deliver(3);
+  expect(heard()).toEqual(["small,1-1,2-2"]);
 });
 
 test("large messages that are stored together keep their order", async () => {
