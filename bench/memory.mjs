@@ -1,22 +1,25 @@
 // Resident memory by idle connection and by session that is away: `npm run bench -- memory`.
 //
-//   --connections 15000   --sessions 100000   --dir bench-data
+//   --connections 15000   --sessions 100000,400000   --dir bench-data
 //
 // Connections are counted from a broker that has served some before, so that its young generation has
 // its full size. Sessions, each with a filter of its own, are counted behind a restart: what their making
-// has left in caches, which are bounded, is not theirs. Garbage that is not collected yet counts.
-// A start leaves about as much of that whatever it has read: so the last line is of further ones.
+// has left in caches, which are bounded, is not theirs. Each shard of messages has rows for their filters,
+// as it has in use, and nothing is replayed. Garbage that is not collected yet counts. A start leaves about
+// as much of that whatever it has read: so `furtherBytesEach` is of those made since the line before.
 // `startMs` is how long that start took, by the node's own `ready` line.
 
 import { mkdirSync, rmSync } from "node:fs";
+import { setTimeout as pause } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, runLoad } from "./support/load.mjs";
+import { rested } from "./support/machine.mjs";
 
 const { values } = parseArgs({
   options: {
     connections: { type: "string", default: "15000" },
-    sessions: { type: "string", default: "100000" },
+    sessions: { type: "string", default: "100000,400000" },
     dir: { type: "string", default: "bench-data" },
   },
 });
@@ -26,12 +29,16 @@ let runNumber = 0;
 /** Of the last start. */
 let banner = "";
 
+async function load(broker, args) {
+  runNumber++;
+  const result = await runLoad(args, { broker, name: `r${runNumber}` });
+  if (Object.keys(faultsOf([result])).length > 0) process.exitCode = 1;
+  return result;
+}
+
 /** Resident bytes of the broker while so many are connected. */
 async function rssWith(broker, count, args = []) {
-  runNumber++;
-  const all = ["connect", "-S", String(count), ...args];
-  const result = await runLoad(all, { broker, name: `r${runNumber}` });
-  if (Object.keys(faultsOf([result])).length > 0) process.exitCode = 1;
+  const result = await load(broker, ["connect", "-S", String(count), ...args]);
   return result.broker_rss_kb * 1024;
 }
 
@@ -51,10 +58,10 @@ async function withBroker(use) {
   }
 }
 
-function tell(scenario, count, { before, after, startMs }, bytesAsked) {
+function tell(scenario, count, { before, after, ...more }, bytesAsked) {
   const figures = { bytesEach: Math.round((after - before) / count), bytesAsked };
   const rssMib = Math.round(after / 2 ** 20);
-  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib, startMs })}\n`);
+  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib, ...more })}\n`);
 }
 
 async function idleConnections(scenario, count, args) {
@@ -66,18 +73,34 @@ async function idleConnections(scenario, count, args) {
   });
 }
 
-/** Resident bytes behind a start without these, and behind one with them. */
-async function sessionsAway(scenario, count) {
-  const before = await withBroker(async (broker) => {
-    const without = await rssWith(broker, 1);
-    for (let left = count; left > 0; left -= sessionsEach) {
-      await rssWith(broker, Math.min(left, sessionsEach), ["-c", "0", "-f", "%RUN/%i"]);
-    }
-    return without;
-  });
-  const after = await withBroker((broker) => rssWith(broker, 1));
-  const startMs = Number(/^ready .* ms=(\d+)/m.exec(banner)?.[1]);
-  tell(scenario, count, { before, after, startMs }, 300);
+async function makeSessions(broker, count) {
+  for (let left = count; left > 0; left -= sessionsEach) {
+    await rssWith(broker, Math.min(left, sessionsEach), ["-c", "0", "-f", "%RUN/%i"]);
+  }
+  // Enough publishers to meet each shard.
+  await load(broker, ["store", "-P", "64", "-S", "1", "-t", "%RUN/%i", "-f", "%RUN/#", "-n", "64"]);
+}
+
+/** A stop does not wait for the checkpoint of very many: the next start takes it, within a second. */
+async function catchUp(broker) {
+  await pause(2000);
+  await rested(broker.pid, 300_000);
+}
+
+/** Behind a start with each of these numbers of sessions. */
+async function sessionsAway(counts) {
+  const rssAtStart = () => withBroker((broker) => rssWith(broker, 1));
+  const before = await rssAtStart();
+  let last = { count: 0, after: before };
+  for (const count of counts) {
+    await withBroker((broker) => makeSessions(broker, count - last.count));
+    await withBroker(catchUp);
+    const after = await rssAtStart();
+    const furtherBytesEach = Math.round((after - last.after) / (count - last.count));
+    const startMs = Number(/^ready .* ms=(\d+)/m.exec(banner)?.[1]);
+    tell("sessions that are away", count, { before, after, furtherBytesEach, startMs }, 300);
+    last = { count, after };
+  }
 }
 
 buildLoad();
@@ -87,8 +110,7 @@ try {
   await idleConnections("idle connections", count, []);
   await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
   rmSync(values.dir, { recursive: true, force: true });
-  await sessionsAway("sessions that are away", Number(values.sessions));
-  await sessionsAway("further ones", 3 * Number(values.sessions));
+  await sessionsAway(values.sessions.split(",").map(Number));
 } finally {
   rmSync(values.dir, { recursive: true, force: true });
 }
