@@ -109,13 +109,20 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       await live.settled?.();
       await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
       const start = new Map(store.stateShards.map((shard) => [shard.number, shard.appliedUs]));
-      for (const { subscription } of results) this.#jobs.subscribed(subscription.filter, start);
+      for (const filter of this.#standing(results)) this.#jobs.subscribed(filter, start);
     }
     const { groups } = this.#context;
     if (groups.seated !== undefined) {
       await Promise.all(results.map(({ subscription }) => groups.seated?.(subscription.filter)));
     }
     return results;
+  }
+
+  /** Not filters that were subscribed again since: their jobs wait for the later barrier. */
+  #standing(results: readonly SubscribeResult[]): string[] {
+    return results
+      .filter(({ subscription }) => this.#subscriptions.get(subscription.filter) === subscription)
+      .map(({ subscription }) => subscription.filter);
   }
 
   #throwIfStopped(): void {
@@ -156,7 +163,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   }
 
   sendRetained(results: readonly SubscribeResult[]): void {
-    for (const { subscription } of results) this.#jobs.activate(subscription.filter);
+    for (const filter of this.#standing(results)) this.#jobs.activate(filter);
   }
 
   puback(packetId: number): number | undefined {

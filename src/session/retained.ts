@@ -76,13 +76,15 @@ function pageBytes({ page }: KeptPage, name: string): number {
   return bytes;
 }
 
+/** `late`: puts of its client that were given up may still be on their way from this node. */
 async function putWhileOwed(
   shard: MapShard,
   write: MapWrite,
   isOwed: () => Promise<boolean>,
+  late: { readonly isInDoubt: boolean },
 ): Promise<CodedError | undefined> {
   const { key } = write;
-  for (;;) {
+  for (let { isInDoubt } = late; ; isInDoubt = false) {
     await shard.barrier();
     const guard = { key, timeUs: (await shard.get(key))?.timeUs };
     if (!(await isOwed())) return undefined;
@@ -90,6 +92,8 @@ async function putWhileOwed(
       shard.write([write], [guard], resolve, "admitted");
     });
     if (error?.code !== "STORE_GUARD_FAILED") return error;
+    // It may have met one of those, which are all decided now: writes of a node keep their order.
+    if (isInDoubt) continue;
     // What was put since has taken its place. What has gone since may only have expired.
     if ((await shard.get(key)) !== undefined) return undefined;
   }
@@ -143,7 +147,9 @@ export class RetainedStore implements Retained {
   putIf(isOwed: () => Promise<boolean>, message: Ttv, isEmpty: boolean, done: Done): void {
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    putWhileOwed(this.#store.state(message.topic), write, isOwed).then(done, (error: unknown) => {
+    const shard = this.#store.state(message.topic);
+    const isInDoubt = this.owned.isInDoubt(message.publisher);
+    putWhileOwed(shard, write, isOwed, { isInDoubt }).then(done, (error: unknown) => {
       if (!isCodedError(error)) throw toError(error);
       done(error as CodedError);
     });

@@ -237,3 +237,63 @@ test("a node that hears of a filter late does not keep its subscriber from what 
   await cluster.clock.advance(5000);
   expect(late.payloads("t")).toEqual(["1"]);
 });
+
+test("the barrier of an earlier SUBSCRIBE of a filter does not count for a later one", async () => {
+  await start();
+  const [a, b, c] = [cluster.machine("a"), cluster.machine("b"), cluster.machine("c")];
+  const writer = await SimClient.connect(b, "writer", { properties: {} });
+  const late = await SimClient.connect(c, "late", { properties: {} });
+  for (const key of numbers) {
+    cluster.moveLeader(`${key}`, a.stateGroup(`${key}`) === a.stateGroup("t") ? a : b);
+  }
+  await cluster.clock.advance(1000);
+  await writer.ask(publishPacket("t", "1", 1, { retain: true }), "puback");
+  await late.ask(subscribePacket("t", 1), "suback");
+  await cluster.clock.advance(100);
+
+  // The barrier waits for one shard, while the replica of the other falls behind.
+  const hearB = cluster.network.silence("b", "c");
+  late.say(subscribePacket("t", 1));
+  await cluster.clock.advance(50);
+  await late.ask({ type: "unsubscribe", packetId: 2, filters: ["t"], properties: {} }, "unsuback");
+  await cluster.clock.advance(50);
+  const hearA = cluster.network.silence("a", "c");
+  await writer.ask(publishPacket("t", "2", 1, { retain: true }), "puback");
+  late.say({ ...subscribePacket("t", 1), packetId: 3 });
+  for (const hear of [hearB, hearA]) {
+    await cluster.clock.advance(200);
+    hear();
+  }
+  await cluster.clock.advance(5000);
+  expect(late.payloads("t")).toEqual(["1", "2"]);
+});
+
+test("a retained put that was given up on its way does not keep its client's will out", async () => {
+  vi.spyOn(defaultForwardSettings, "batchRequestsMax", "get").mockReturnValue(1);
+  const { writers } = await start();
+  const a = cluster.machine("a");
+  const content = { topic: "status", payload: Buffer.from("gone"), properties: {} };
+  const will = { ...content, qos: 1, retain: true } as const;
+  const device = await SimClient.connect(a, "device", { cleanStart: true, properties: {}, will });
+  for (const key of numbers) cluster.moveLeader(`${key}`, cluster.machine("b"));
+  await device.ask(publishPacket("status", "first", 1, { retain: true }), "puback");
+  await cluster.clock.advance(1000);
+  const mend = cluster.cut(a);
+  // Others are on their way before it, in the shard of that topic.
+  const { store } = a.parts!;
+  const topic = numbers.map(String).find((one) => store.state(one) === store.state("status"))!;
+  writers[0]!.say(
+    ...numbers.map((packetId) => publishPacket(topic, "x", 1, { packetId, retain: true })),
+  );
+  await cluster.clock.advance(3000);
+  device.say(publishPacket("status", "here", 1, { retain: true }));
+  await cluster.clock.advance(15_500);
+  device.drop();
+  for (const machine of cluster.machines) machine.crawl(0, 200);
+  mend();
+  await cluster.clock.advance(30_000);
+  const late = await SimClient.connect(cluster.machine("c"), "late");
+  await late.ask(subscribePacket("status", 1), "suback");
+  await cluster.clock.advance(1000);
+  expect(late.payloads("status")).toEqual(["gone"]);
+});
