@@ -31,7 +31,7 @@ const burstBytesMin = 1024;
 /** Enough to keep a fast network busy from turn to turn. */
 const backedUpBytesMin = 256 * 1024;
 /** Of large writes that repeat. The system takes a millisecond or two for so much. */
-export const turnBytesMax = 4 * 1024 * 1024;
+export const largeTurnBytesMax = 4 * 1024 * 1024;
 /** What differs between receivers (lengths, id, properties) mostly lies within so many bytes. */
 const headBytes = 1024;
 
@@ -61,7 +61,7 @@ class LargeWrites {
     }
     this.#writtenBytes += bytes.length;
     // So where all differ, few are copied for nothing.
-    if (this.#writtenBytes >= turnBytesMax) {
+    if (this.#writtenBytes >= largeTurnBytesMax) {
       this.#writtenBytes = 0;
       this.#rest = Buffer.from(bytes.subarray(headBytes));
     }
@@ -173,7 +173,7 @@ export class WriteTurn {
   #serveLine(): void {
     let writtenBytes = 0;
     for (const output of this.#line) {
-      if (writtenBytes >= turnBytesMax) return this.#schedule();
+      if (writtenBytes >= largeTurnBytesMax) return this.#schedule();
       this.#line.delete(output);
       writtenBytes += output.takeTurn();
     }

@@ -4,7 +4,7 @@
 // Keeps: a wait that is given up rejects, so that nobody takes it for one that came to its end.
 
 import { type Clock, isCodedError, sleep } from "../base/index.ts";
-import type { Store } from "../store/index.ts";
+import type { Positions, Store } from "../store/index.ts";
 
 export type BarrierParts = {
   readonly store: Pick<Store, "logShards" | "stateShards" | "barrier" | "catalogueBarrier">;
@@ -31,6 +31,11 @@ export function reachStates(parts: BarrierParts): Promise<void> {
     parts,
     parts.store.stateShards.map(({ number }) => number),
   );
+}
+
+/** How far the state shards are applied here. */
+export function stateTail({ stateShards }: Pick<Store, "stateShards">): Positions {
+  return new Map(stateShards.map((shard) => [shard.number, shard.appliedUs]));
 }
 
 async function reach(parts: BarrierParts, shards: readonly number[]): Promise<void> {

@@ -13,9 +13,9 @@
 // A write of unknown fate is made again: to take it back here alone would part session and store.
 
 import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
-import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
+import type { MapWrite, SubscriberFilter } from "../store/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
-import { type BarrierParts, reachLogs, reachStates } from "./barriers.ts";
+import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { encodeJob, encodeSubscription, type SubscriptionRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
@@ -337,7 +337,7 @@ export class DurableSubscriptions {
   /** Everything that is retained from now on comes live. */
   #noteStarts(changes: readonly Change[]): void {
     const { store } = this.#context;
-    const start = this.#stateTail();
+    const start = stateTail(store);
     const tail = store.tail();
     for (const { filter, after } of changes) {
       if (after !== undefined) this.#jobs.subscribed(filter, start, tail);
@@ -356,11 +356,6 @@ export class DurableSubscriptions {
       } else this.#wanted.set(filter, before);
       if (after !== undefined) this.#jobs.remove(filter);
     }
-  }
-
-  #stateTail(): Positions {
-    const shards = this.#context.store.stateShards;
-    return new Map(shards.map((shard) => [shard.number, shard.appliedUs]));
   }
 }
 

@@ -7,7 +7,7 @@
 import { Queue, SlimMap } from "../base/index.ts";
 import type { Ttv } from "../store/index.ts";
 import type { LiveTarget, MessageRun, SessionLink, SubscribeResult, Subscription } from "./api.ts";
-import { reachStates } from "./barriers.ts";
+import { reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import { keepMessage } from "./core/kept-message.ts";
@@ -108,7 +108,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     if (store.isShared && !this.#jobs.isIdle) {
       await live.settled?.();
       await reachStates({ store, clock, throwIfStopped: () => this.#throwIfStopped() });
-      const start = new Map(store.stateShards.map((shard) => [shard.number, shard.appliedUs]));
+      const start = stateTail(store);
       for (const filter of this.#standing(results)) this.#jobs.subscribed(filter, start);
     }
     const { groups } = this.#context;

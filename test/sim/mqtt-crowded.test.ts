@@ -82,16 +82,20 @@ test.each([1, 2] as const)(
   },
 );
 
+const gone = { topic: "status", payload: Buffer.from("gone"), properties: {} };
+const will = { ...gone, qos: 1, retain: true } as const;
+
+/** What is retained there, for a new subscriber at another node. */
+async function readStatus(): Promise<string[]> {
+  const late = await SimClient.connect(cluster.machine("c"), "late");
+  await late.ask(subscribePacket("status", 1), "suback");
+  await cluster.clock.advance(1000);
+  return late.payloads("status");
+}
+
 test("a retained put that was given up while it waited does not replace its client's will", async () => {
   const { flood } = await start();
   const a = cluster.machine("a");
-  const will = {
-    topic: "status",
-    payload: Buffer.from("gone"),
-    qos: 1,
-    retain: true,
-    properties: {},
-  } as const;
   const device = await SimClient.connect(a, "device", { cleanStart: true, properties: {}, will });
   const mend = cluster.cut(a);
   flood(1, { retain: true });
@@ -108,10 +112,7 @@ test("a retained put that was given up while it waited does not replace its clie
   await cluster.clock.advance(200);
   mend();
   await cluster.clock.advance(10_000);
-  const late = await SimClient.connect(cluster.machine("c"), "late");
-  await late.ask(subscribePacket("status", 1), "suback");
-  await cluster.clock.advance(1000);
-  expect(late.payloads("status")).toEqual(["gone"]);
+  expect(await readStatus()).toEqual(["gone"]);
 });
 
 test.each([0, 1] as const)("a member puts off what is too much for a turn: QoS %i", async (qos) => {
@@ -165,10 +166,7 @@ test("what a retained put has waited for room counts for its wait for a majority
   device.say(status(2));
   mend();
   await cluster.clock.advance(10_000);
-  const late = await SimClient.connect(cluster.machine("c"), "late");
-  await late.ask(subscribePacket("status", 1), "suback");
-  await cluster.clock.advance(1000);
-  expect(late.payloads("status")).toEqual(["2"]);
+  expect(await readStatus()).toEqual(["2"]);
 });
 
 /** Three retained messages on `t` are put, and find no room in the log until the result is called. */
@@ -272,8 +270,6 @@ test("a retained put that was given up on its way does not keep its client's wil
   vi.spyOn(defaultForwardSettings, "batchRequestsMax", "get").mockReturnValue(1);
   const { writers } = await start();
   const a = cluster.machine("a");
-  const content = { topic: "status", payload: Buffer.from("gone"), properties: {} };
-  const will = { ...content, qos: 1, retain: true } as const;
   const device = await SimClient.connect(a, "device", { cleanStart: true, properties: {}, will });
   for (const key of numbers) cluster.moveLeader(`${key}`, cluster.machine("b"));
   await device.ask(publishPacket("status", "first", 1, { retain: true }), "puback");
@@ -292,8 +288,5 @@ test("a retained put that was given up on its way does not keep its client's wil
   for (const machine of cluster.machines) machine.crawl(0, 200);
   mend();
   await cluster.clock.advance(30_000);
-  const late = await SimClient.connect(cluster.machine("c"), "late");
-  await late.ask(subscribePacket("status", 1), "suback");
-  await cluster.clock.advance(1000);
-  expect(late.payloads("status")).toEqual(["gone"]);
+  expect(await readStatus()).toEqual(["gone"]);
 });

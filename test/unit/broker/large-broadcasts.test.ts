@@ -2,7 +2,7 @@
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { largeWaitMsMax } from "../../../src/broker/reading.ts";
-import { ConnectionOutput, turnBytesMax } from "../../../src/broker/write-path.ts";
+import { ConnectionOutput, largeTurnBytesMax } from "../../../src/broker/write-path.ts";
 import { ChunkPool, encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import {
@@ -15,9 +15,9 @@ import {
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const filler = "x".repeat(500_000);
-const readerCount = Math.ceil((4 * turnBytesMax) / filler.length);
+const readerCount = Math.ceil((4 * largeTurnBytesMax) / filler.length);
 /** What is written at once, and the share of the line. */
-const fewBytes = 2 * (turnBytesMax + filler.length);
+const fewBytes = 2 * (largeTurnBytesMax + filler.length);
 
 const large = (id: number, qos: 0 | 1 = 1) =>
   publishing("t", `${id}${filler}${id}`, { qos, id: id * qos });
@@ -168,7 +168,7 @@ test("nothing is put off from half of the total on", async () => {
   say(large(1));
   const putOffBytes = readerCount * filler.length - counters.bytesSent;
   expect(putOffBytes).toBeGreaterThan(0);
-  expect(putOffBytes + turnBytesMax).toBeLessThan(outboundTotalBytesMax / 2);
+  expect(putOffBytes + largeTurnBytesMax).toBeLessThan(outboundTotalBytesMax / 2);
 });
 
 test("large messages are put together in memory that is used again", async () => {
