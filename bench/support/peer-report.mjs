@@ -24,6 +24,7 @@ export function verdict(lines, scenario, place) {
   const ours = find(lines, scenario.name, "flagstone", place);
   if (ours === undefined) return undefined;
   if (scenario.atMost !== undefined) {
+    if (ours.latencyUs?.p99 === undefined) return undefined;
     const parts = scenario.atMost.map(({ figure, us }) => ({
       text: `${figure} ${inMs(ours.latencyUs?.[figure])} (<= ${inMs(us)})`,
       isMet: ours.latencyUs?.[figure] <= us,
