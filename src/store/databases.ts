@@ -90,7 +90,9 @@ export class Databases {
   readonly order = new RouteOrder();
   readonly #parts: DatabasesParts;
   readonly #open = new Map<string, OpenDatabase>();
-  /** Of those, once somebody has asked. */
+  /** `messages`, which each message asks for, and which is never dropped. */
+  #default: OpenDatabase | undefined;
+  /** Of all that are open, once somebody has asked. */
   #sources: OpenDatabase["sources"] | undefined;
   /** Ordinals of log shards, given before filters are counted. */
   readonly #ordinals = new Map<ShardNumber, number>();
@@ -135,8 +137,11 @@ export class Databases {
 
   /** The shard of `messages` that a publisher belongs to. */
   home(publisher: string): LogFront {
-    const open = assertPresent(this.#open.get(defaultDatabase), "the store has been started");
-    return shardOf(open.logFronts, publisher);
+    return shardOf(this.#messages().logFronts, publisher);
+  }
+
+  #messages(): OpenDatabase {
+    return assertPresent(this.#default, "the store has been started");
   }
 
   /** Its shards in all other log databases. */
@@ -150,8 +155,8 @@ export class Databases {
 
   /** The open database that a topic is routed to. */
   byTopic(topic: string): OpenDatabase {
-    const routed = this.#open.get(this.routes.databaseOf(topic));
-    return assertPresent(routed ?? this.#open.get(defaultDatabase), "the store has been started");
+    const name = this.routes.databaseOf(topic);
+    return (name === defaultDatabase ? undefined : this.#open.get(name)) ?? this.#messages();
   }
 
   mapShard(name: string, ownerKey: string): MapShardFace {
@@ -211,6 +216,7 @@ export class Databases {
       mapFronts: maps.map((map) => fronts?.map(map) ?? map),
     };
     this.#open.set(record.name, database);
+    if (record.name === defaultDatabase) this.#default = database;
     this.#sources = undefined;
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
     // Other nodes may route to it before this one does.

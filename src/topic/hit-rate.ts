@@ -17,9 +17,14 @@ export class HitRate {
   #score = scoreMax;
   #passed = 0;
 
+  /** All topics go to the cache. */
+  get pays(): boolean {
+    return this.#score > 0;
+  }
+
   /** Whether the next topic goes to the cache, to be found or remembered. */
   asks(): boolean {
-    if (this.#score > 0) return true;
+    if (this.pays) return true;
     this.#passed = (this.#passed + 1) % sampleEach;
     return this.#passed === 0;
   }

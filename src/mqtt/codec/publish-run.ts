@@ -15,7 +15,13 @@ import type { MqttVersion, Qos } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
 import { locateExpiry } from "./publish-properties.ts";
 import { createRunExpiry, expiryTimeUs, joinExpiry, type RunExpiry } from "./run-expiry.ts";
-import { type KnownTopic, passingTopic, TopicTable } from "./topic-table.ts";
+import {
+  type Guesses,
+  guessesMax,
+  type KnownTopic,
+  passingTopic,
+  TopicTable,
+} from "./topic-table.ts";
 
 /** Frames in one run; a read of 64 KiB rarely holds more. */
 export const runFramesMax = 1024;
@@ -26,6 +32,10 @@ const plainQos2 = 0x34;
 const pubackFirst = 0x40;
 const ackBytes = 4;
 const nothing = Buffer.alloc(0);
+/** Fewer known topics stay in the processor's cache. */
+const guessedTopicsMin = 1024;
+/** Guesses for each frame that a run has: it may end at the next, and the next run would guess again. */
+const guessesPerFrame = 8;
 
 export class PublishRun {
   bytes: Buffer = nothing;
@@ -151,6 +161,12 @@ export class RunReader {
   readonly #hits = new HitRate();
   readonly #clock: Pick<Clock, "wallUs"> | undefined;
   #run: PublishRun | undefined;
+  /** Start and end of the topics that are guessed. */
+  readonly #bounds = new Uint32Array(2 * guessesMax);
+  /** Of the frames of the run from `#guessedFrom` on, and before `#guessedTo`. */
+  #guesses: Guesses = [];
+  #guessedFrom = 0;
+  #guessedTo = 0;
   /** Read with the first frame of a run that expires. */
   #cameUs = 0;
 
@@ -196,16 +212,45 @@ export class RunReader {
   extend(run: PublishRun, sizeBytesMax: number, context: DecodeContext, ways: RunWays): void {
     const { bytes, qos } = run;
     let way: object | undefined;
+    this.#guessedTo = 0;
     while (run.end < bytes.length && bytes[run.end] === bytes[run.start]) {
       const { count } = run;
-      const topic = this.#topicAt(bytes, run.end, context, undefined);
+      if (count >= this.#guessedTo && this.#isWorthGuessing(run)) this.#guessAhead(run);
+      const guess = count < this.#guessedTo ? this.#guesses[count - this.#guessedFrom] : undefined;
+      const topic = this.#topicAt(bytes, run.end, context, guess);
       if (topic === undefined) return;
+      if (topic === guess) this.#hits.hit();
       way ??= ways.wayOf?.(run.topic, qos);
       if (way === undefined || ways.wayOf?.(topic, qos) !== way) return;
       this.#collect(run, topic, sizeBytesMax, context);
       if (run.count === count) return;
       run.isMixed = true;
     }
+  }
+
+  /** Its topics change with each frame, among many that are known. */
+  #isWorthGuessing({ isMixed, topics, count }: PublishRun): boolean {
+    if (!isMixed || topics[count - 1] === topics[count - 2]) return false;
+    return this.#topics.size >= guessedTopicsMin && this.#hits.pays;
+  }
+
+  /** Of what follows the run, which is not checked: whatever it is, a guess is compared with it. */
+  #guessAhead({ bytes, start, end, count }: PublishRun): void {
+    const countMax = Math.min(guessesMax, guessesPerFrame * count);
+    let guessed = 0;
+    for (let at = end; guessed < countMax && at + 5 <= bytes.length; guessed++) {
+      let body = at + 2;
+      let remaining = bytes[at + 1] as number;
+      if (remaining >= 0x80) remaining = (remaining & 0x7f) | ((bytes[body++] as number) << 7);
+      const topicEnd = body + 2 + (((bytes[body] as number) << 8) | (bytes[body + 1] as number));
+      if (bytes[at] !== bytes[start] || topicEnd > Math.min(bytes.length, body + remaining)) break;
+      this.#bounds[2 * guessed] = body + 2;
+      this.#bounds[2 * guessed + 1] = topicEnd;
+      at = body + remaining;
+    }
+    this.#guesses = this.#topics.guess(bytes, this.#bounds, guessed);
+    this.#guessedFrom = count;
+    this.#guessedTo = count + guessed;
   }
 
   /** The topic of the frame, if it is one that may stand there. */

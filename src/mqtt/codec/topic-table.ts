@@ -43,13 +43,22 @@ const slotsMin = 64;
 /** Slots that a look-up tries. At half load hardly a topic needs more by chance. */
 const probesMax = 16;
 
+/** Topics of one guess: more waits for memory than a processor lets overlap. */
+export const guessesMax = 64;
+
 /** Two places for each: the hash and its topic. Other topics on the way are not fetched from memory. */
 type Slots = Array<number | KnownTopic | undefined>;
+
+export type Guesses = ReadonlyArray<KnownTopic | undefined>;
 
 export class TopicTable {
   readonly #countMax: number;
   #slots: Slots = new Array(2 * slotsMin);
   #count = 0;
+  readonly #hashes = new Int32Array(guessesMax);
+  readonly #guesses = new Array<KnownTopic | undefined>(guessesMax).fill(undefined);
+  /** Means nothing: the compiler drops reads whose result is not kept. */
+  fetched = 0;
 
   /** Forgets all when more than `countMax` topics are known. Default 16,384: some megabytes. */
   constructor(countMax = 16_384) {
@@ -70,6 +79,30 @@ export class TopicTable {
       if (slots[at] === hash && entry.equals(bytes, start, end)) return entry;
     }
     return undefined;
+  }
+
+  /**
+   * For each of `count` pairs of start and end a topic with the hash of those bytes, which may be
+   * another one. Valid until the next call. Slot, topic, text and note each wait for memory: one after
+   * the other in `find`, together in these short loops.
+   */
+  guess(bytes: Uint8Array, bounds: Uint32Array, count: number): Guesses {
+    const [slots, hashes, guesses] = [this.#slots, this.#hashes, this.#guesses];
+    let fetched = 0;
+    for (let at = 0; at < count; at++) {
+      hashes[at] = hashOf(bytes, bounds[2 * at] as number, bounds[2 * at + 1] as number);
+    }
+    for (let at = 0; at < count; at++) {
+      fetched ^= +(slots[slotAt(slots, hashes[at] as number)] === undefined);
+    }
+    for (let at = 0; at < count; at++) guesses[at] = withHash(slots, hashes[at] as number);
+    for (let at = 0; at < count; at++) fetched ^= guesses[at]?.hash ?? 0;
+    for (let at = 0; at < count; at++) {
+      const topic = guesses[at];
+      if (topic !== undefined) fetched ^= topic.bytes.length + +(typeof topic.note === "object");
+    }
+    this.fetched = fetched;
+    return guesses;
   }
 
   /** REQUIRES: `text` is what the bytes say and a valid name, and is not here yet. */
@@ -115,6 +148,15 @@ function latin1Of(text: string, bytes: Uint8Array, start: number, end: number): 
 
 function slotAt(slots: Slots, hash: number): number {
   return (hash << 1) & (slots.length - 1);
+}
+
+function withHash(slots: Slots, hash: number): KnownTopic | undefined {
+  for (let probe = 0; probe < probesMax; probe++) {
+    const at = slotAt(slots, hash + probe);
+    if (slots[at] === hash) return slots[at + 1] as KnownTopic;
+    if (slots[at] === undefined) break;
+  }
+  return undefined;
 }
 
 function place(slots: Slots, entry: KnownTopic): boolean {

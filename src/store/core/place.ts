@@ -64,15 +64,16 @@ export class WordTable {
   place(stream: number, varying: readonly string[], isKept: boolean): Place {
     const words = isKept ? this.#wordsOf(varying) : undefined;
     return {
-      stream,
-      varying: words === undefined ? varying : textsOf(words),
-      words,
+      // What each TTV asks for stands first: the processor fetches it together.
+      matchesVersion: -1,
+      matches: noWords,
       table: this.#number,
+      stream,
       block: 0,
       topicId: 0,
+      varying: words === undefined ? varying : textsOf(words),
+      words,
       key: undefined,
-      matches: noWords,
-      matchesVersion: -1,
     };
   }
 

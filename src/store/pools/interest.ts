@@ -226,6 +226,7 @@ export class InterestTable<Use> implements InterestFace {
    * What it gives is valid until the next change of any filter. Topics share their list.
    */
   rowsAt(topic: string, place: Place | undefined): readonly FilterRow[] {
+    if (place?.matchesVersion === this.#trie.version) return place.matches;
     const isKnown = place !== undefined && this.#trie.isUnchanged(topic, place.matchesVersion);
     const rows = isKnown ? place.matches : this.#rowsOf(topic);
     if (place === undefined || rows.length > placedRowsMax) return rows;

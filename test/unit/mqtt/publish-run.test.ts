@@ -1,5 +1,6 @@
 // Runs of plain PUBLISHes and PUBACKs, and the table of topics behind them.
 
+import fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
 import { PubackRun, RunReader, runFramesMax } from "../../../src/mqtt/codec/publish-run.ts";
 import { TopicTable } from "../../../src/mqtt/codec/topic-table.ts";
@@ -79,6 +80,67 @@ describe("a run", () => {
   test("is bounded by its tables", () => {
     const run = read(frames(Array.from({ length: 1100 }, () => publishing("t", "", { qos: 0 }))));
     expect(run?.count).toBe(runFramesMax);
+  });
+});
+
+describe("a run over many known topics", () => {
+  const texts = Array.from({ length: 2000 }, (_, n) => `plant/${n}`);
+  const way = {};
+
+  function readerOf(known: readonly string[]) {
+    const table = new TopicTable();
+    for (const text of known) table.add(text, Buffer.from(text), 0, Buffer.byteLength(text));
+    const reader = new RunReader(undefined, table);
+    /** The topics of the run that begins the bytes, and where it ends. */
+    const take = (bytes: Buffer, wayOf = (_: { text: string }) => way) => {
+      const run = reader.read(bytes, 0, sizeMax, context4, undefined)!;
+      reader.extend(run, sizeMax, context4, { wayOf });
+      return { topics: run.topics.slice(0, run.count).map(({ text }) => text), end: run.end };
+    };
+    return { table, take };
+  }
+
+  const framesOf = (topics: readonly string[]) =>
+    frames(topics.map((topic, at) => publishing(topic, "x".repeat(at % 200))));
+
+  test("looks them up together, not each by itself", () => {
+    const { table, take } = readerOf(texts);
+    const find = vi.spyOn(table, "find");
+    const topics = texts.slice(500, 800);
+    expect(take(framesOf(topics)).topics).toEqual(topics);
+    expect(find).toHaveBeenCalledTimes(2);
+  });
+
+  test("takes no topic for another one that has its hash", () => {
+    const [known, twin] = ["costarring", "liquid"];
+    const { table, take } = readerOf([...texts, known]);
+    const topics = ["plant/1", "plant/2", twin, known, twin];
+    expect(take(framesOf(topics)).topics).toEqual(topics);
+    const hashOf = (text: string) => table.find(Buffer.from(text), 0, text.length)?.hash;
+    expect(hashOf(twin)).toBe(hashOf(known));
+  });
+
+  test("looks little ahead of a short run, and not at all where topics come in bursts", () => {
+    const { table, take } = readerOf(texts);
+    const guess = vi.spyOn(table, "guess");
+    take(framesOf(texts.slice(0, 30).flatMap((text) => [text, text, text])));
+    expect(guess).not.toHaveBeenCalled();
+    take(framesOf(texts.slice(0, 300)), ({ text }) => (text === "plant/2" ? {} : way));
+    expect(guess.mock.calls.map(([, , count]) => count)).toEqual([16]);
+  });
+
+  test("is the run of a reader that knows none, whatever follows it", () => {
+    const topic = fc.constantFrom("plant/1", "plant/22", "plant/333", "new/1", "néw/2");
+    const { take } = readerOf(texts);
+    const topics = fc.array(topic, { minLength: 1, maxLength: 150, size: "max" });
+    fc.assert(
+      fc.property(topics, fc.nat(), fc.nat(255), fc.nat(), (sent, place, byte, cut) => {
+        const [first, rest] = [framesOf(["plant/0"]), framesOf(sent)];
+        rest[place % rest.length] = byte;
+        const bytes = Buffer.concat([first, rest.subarray(0, rest.length - (cut % 8))]);
+        expect(take(bytes)).toEqual(readerOf([]).take(bytes));
+      }),
+    );
   });
 });
 
