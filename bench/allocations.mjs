@@ -8,8 +8,10 @@
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
-import { mkdirSync, rmSync } from "node:fs";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, runLoad } from "./support/load.mjs";
 
@@ -96,7 +98,7 @@ async function measure(scenario) {
   const { name, before, args, next, countFlag = "-n", fan = 1 } = scenario;
   const trace = new HeapTrace();
   const broker = await startBroker(brokerOf(scenario.broker ?? "flagstone"), {
-    dir: values.dir,
+    dir: dir,
     nodeArgs: ["--trace-gc"],
     onOutput: (text) => trace.take(text),
   });
@@ -113,14 +115,14 @@ async function measure(scenario) {
     tell(behind, await measured(trace, run(next)));
   } finally {
     await broker.stop();
-    rmSync(values.dir, { recursive: true, force: true });
+    rmSync(dir, { recursive: true, force: true });
   }
 }
 
+const wanted = wantedBy(values.only, scenarios);
+const dir = join(await workDir(values.dir), "scenario");
 buildLoad();
-mkdirSync(values.dir, { recursive: true });
-const only = values.only?.split(",");
 for (const scenario of scenarios) {
   if (scenario.args === undefined) continue;
-  if (only === undefined || only.includes(scenario.name)) await measure(scenario);
+  if (wanted(scenario.name)) await measure(scenario);
 }

@@ -13,11 +13,12 @@
 // says so.
 
 import { execFileSync } from "node:child_process";
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, pinned, settle } from "./support/machine.mjs";
@@ -41,6 +42,8 @@ const runs = Number(values.runs);
 const seconds = Number(values.seconds);
 const isPinned = cpus().length > 1 && has("taskset");
 const cores = isPinned ? { broker: 0, load: 1 } : { broker: undefined, load: undefined };
+const wanted = wantedBy(values.only, scenarios);
+const root = await workDir(values.dir);
 const lines = [];
 let isWrong = false;
 let runNumber = 0;
@@ -52,14 +55,7 @@ function emit(line) {
 }
 
 function chosen() {
-  const names = values.only?.split(",");
-  for (const name of names ?? []) {
-    if (!scenarios.some((scenario) => scenario.name === name)) {
-      throw new Error(`no scenario "${name}": ${scenarios.map((one) => one.name).join(", ")}`);
-    }
-  }
   // A replay needs what `store` left; `store` alone is drained all the same.
-  const wanted = (name) => names === undefined || names.includes(name);
   return scenarios.filter(
     ({ name, next }) => name !== "replay" && (wanted(name) || (next !== undefined && wanted(next))),
   );
@@ -175,20 +171,10 @@ const brokers = values.brokers
   .split(",")
   .map(brokerOf)
   .filter((broker) => broker !== undefined);
-mkdirSync(values.dir, { recursive: true });
-const facts = await conditions(values.dir);
-if (facts.fileSystem === "tmpfs") {
-  process.stderr.write(`${values.dir} is on tmpfs, which syncs nothing; give another --dir\n`);
-  process.exit(2);
-}
+const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, seconds });
-try {
-  if (values.only === undefined) logOnly(join(values.dir, "log-only"));
-  for (const scenario of chosen())
-    await measure(scenario, brokers, join(values.dir, scenario.name));
-} finally {
-  rmSync(values.dir, { recursive: true, force: true });
-}
+if (values.only === undefined) logOnly(join(root, "log-only"));
+for (const scenario of chosen()) await measure(scenario, brokers, join(root, scenario.name));
 if (values.save !== undefined) {
   writeFileSync(join(bench, "results", `${values.save}.json`), `${lines.join("\n")}\n`);
 }

@@ -3,23 +3,23 @@
 // what was copied for it. All processes and their disks share this machine, so each message is written and
 // synced once a node on it. Then MQTT at three nodes (support/cluster-scenarios.mjs).
 //
-//   npm run bench -- cluster [--dir bench-cluster-data] [--seconds 3] [--away 20] [--nodes 1,3,5]
+//   npm run bench -- cluster [--dir bench-data] [--seconds 3] [--away 20] [--nodes 1,3,5]
 //                            [--window 256] [--save NAME] [--parts store,mqtt]
 //                            [--subscribers 1,10,100,1000] [--messages 1000] [--backlog 50000]
 //
 // One JSON line a scenario. A lost or doubled message ends it with an error.
 
 import { fork, spawnSync } from "node:child_process";
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
-import { nodeDisk } from "../dist/base/index.js";
+import { workDir } from "./support/arguments.mjs";
 import { runMqttScenarios } from "./support/cluster-scenarios.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
 const { values } = parseArgs({
   options: {
-    dir: { type: "string", default: "bench-cluster-data" },
+    dir: { type: "string", default: "bench-data" },
     seconds: { type: "string", default: "3" },
     away: { type: "string", default: "20" },
     nodes: { type: "string", default: "1,3,5" },
@@ -31,7 +31,7 @@ const { values } = parseArgs({
     save: { type: "string" },
   },
 });
-const { dir } = values;
+const dir = await workDir(values.dir);
 const seconds = Number(values.seconds);
 const window = Number(values.window);
 const payloadBytes = 100;
@@ -155,12 +155,6 @@ async function comeBack(children) {
   if (least < ackedAll || doubled > 0) throw new Error("a message was lost or doubled");
 }
 
-rmSync(dir, { recursive: true, force: true });
-mkdirSync(dir, { recursive: true });
-if ((await nodeDisk.space(dir)).type === "tmpfs") {
-  console.error(`${dir} is on tmpfs, which syncs nothing; give another --dir`);
-  process.exit(2);
-}
 const machine = await conditions(dir);
 const parts = values.parts.split(",");
 if (parts.includes("store")) {
@@ -188,7 +182,6 @@ if (parts.includes("mqtt")) {
     backlog: Number(values.backlog),
   });
 }
-rmSync(dir, { recursive: true, force: true });
 if (values.save !== undefined) {
   const path = fileURLToPath(new URL(`results/${values.save}.json`, import.meta.url));
   writeFileSync(path, `${JSON.stringify({ ...machine, loadAfter: loadNow(), lines }, null, 2)}\n`);

@@ -1,15 +1,16 @@
 // The log-only limit of this machine: records of 120 bytes appended in groups as fast as the disk
 // syncs them, on a real disk (tmpfs is refused). Prints one JSON line.
 //
-//   npm run build && node bench/log.js [--dir bench-log-data] [--seconds 5] [--outstanding 8192]
+//   npm run build && node bench/log.js [--dir bench-data] [--seconds 5] [--outstanding 8192]
 
 import { parseArgs } from "node:util";
 import { nodeDisk, silentLogger, systemClock, systemRandom } from "../dist/base/index.js";
 import { defaultLogSettings, openLog } from "../dist/log/index.js";
+import { workDir } from "./support/arguments.mjs";
 
 const { values } = parseArgs({
   options: {
-    dir: { type: "string", default: "bench-log-data" },
+    dir: { type: "string", default: "bench-data" },
     seconds: { type: "string", default: "5" },
     outstanding: { type: "string", default: "8192" },
     bytes: { type: "string", default: "120" },
@@ -18,14 +19,7 @@ const { values } = parseArgs({
 const runMs = Number(values.seconds) * 1000;
 const outstandingMax = Number(values.outstanding);
 const payload = Buffer.alloc(Number(values.bytes), "x");
-const dir = `${values.dir}/log`;
-
-await nodeDisk.makeDir(values.dir);
-const { type } = await nodeDisk.space(values.dir);
-if (type === "tmpfs") {
-  process.stderr.write(`${values.dir} is on tmpfs, which syncs nothing; give another --dir\n`);
-  process.exit(2);
-}
+const dir = `${await workDir(values.dir)}/log`;
 const components = {
   disk: nodeDisk,
   clock: systemClock,
@@ -67,7 +61,7 @@ const percentile = (part) =>
   Number((latencies[Math.floor(latencies.length * part)] ?? 0).toFixed(2));
 const line = {
   scenario: "log-only",
-  fileSystem: type,
+  fileSystem: (await nodeDisk.space(dir)).type,
   recordBytes: payload.length,
   outstanding: outstandingMax,
   recordsPerSecond: Math.round((acked / tookMs) * 1000),
@@ -84,5 +78,4 @@ const line = {
   segmentsRecycled: counters.segmentsRecycled,
 };
 await log.close();
-await nodeDisk.removeDir(values.dir);
 process.stdout.write(`${JSON.stringify(line)}\n`);

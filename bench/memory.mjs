@@ -9,9 +9,11 @@
 // as much of that whatever it has read: so `furtherBytesEach` is of those made since the line before.
 // `startMs` is how long that start took, by the node's own `ready` line.
 
-import { mkdirSync, rmSync } from "node:fs";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { parseArgs } from "node:util";
+import { workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, runLoad } from "./support/load.mjs";
 import { rested } from "./support/machine.mjs";
@@ -45,7 +47,7 @@ async function rssWith(broker, count, args = []) {
 async function withBroker(use) {
   banner = "";
   const broker = await startBroker(brokerOf("flagstone"), {
-    dir: values.dir,
+    dir: dir,
     onOutput: (text) => {
       banner += text;
     },
@@ -103,14 +105,10 @@ async function sessionsAway(counts) {
   }
 }
 
+const dir = join(await workDir(values.dir), "nodes");
 buildLoad();
-mkdirSync(values.dir, { recursive: true });
-try {
-  const count = Number(values.connections);
-  await idleConnections("idle connections", count, []);
-  await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
-  rmSync(values.dir, { recursive: true, force: true });
-  await sessionsAway(values.sessions.split(",").map(Number));
-} finally {
-  rmSync(values.dir, { recursive: true, force: true });
-}
+const count = Number(values.connections);
+await idleConnections("idle connections", count, []);
+await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
+rmSync(dir, { recursive: true, force: true });
+await sessionsAway(values.sessions.split(",").map(Number));

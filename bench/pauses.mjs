@@ -11,11 +11,11 @@
 // stretch; how often the broker's event loop was away for more than 50 ms, the longest such time, and
 // the most that it computed in one.
 
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { createAdminClient } from "flagstone/admin";
+import { workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
 import { conditions, settle, watchStolen } from "./support/machine.mjs";
@@ -109,8 +109,7 @@ async function drop(admin) {
 }
 
 buildLoad();
-mkdirSync(values.dir, { recursive: true });
-const dir = mkdtempSync(join(values.dir, "pauses-"));
+const dir = await workDir(values.dir);
 say({ bench: "pauses", ...(await conditions(dir)) });
 let output = "";
 const onOutput = (text) => {
@@ -138,7 +137,6 @@ try {
   await beside("checkpoints", () => pause(3000 * ageS));
 } finally {
   await broker.stop();
-  rmSync(dir, { recursive: true, force: true });
 }
 const faults = faultsOf(results);
 if (Object.keys(faults).length > 0) throw new Error(`wrong: ${JSON.stringify(faults)}`);

@@ -17,6 +17,7 @@ import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
 import { installPeers } from "./support/install-peers.mjs";
@@ -45,6 +46,8 @@ const seconds = isSmoke ? 0.1 : Number(values.seconds);
 const countMax = 2_000_000;
 const smokeCountMax = 2000;
 const results = fileURLToPath(new URL("results", import.meta.url));
+const wanted = wantedBy(values.only, peerScenarios);
+const root = await workDir(values.dir);
 const lines = [];
 /** Of brokers that run on Node. */
 const warmMs = 6000;
@@ -57,15 +60,7 @@ function emit(line) {
 }
 
 function chosen() {
-  const names = values.only?.split(",");
-  for (const name of names ?? []) {
-    if (!peerScenarios.some((scenario) => scenario.name === name)) {
-      const known = peerScenarios.map((one) => one.name).join(", ");
-      throw new Error(`no scenario "${name}": ${known}`);
-    }
-  }
   const behind = new Set(peerScenarios.map(({ next }) => next));
-  const wanted = (name) => names === undefined || names.includes(name);
   return peerScenarios.filter(
     ({ name, next }) => !behind.has(name) && (wanted(name) || (next && wanted(next))),
   );
@@ -89,7 +84,7 @@ async function measuredCall(scenario, broker, core, name, count) {
 
 /** The same under perf, which slows it down: only the profile counts. */
 async function profiledCall(scenario, broker, core, name, count) {
-  const file = join(values.dir, "perf.data");
+  const file = join(root, "perf.data");
   await runLoad(argsOf(scenario, count), { broker, core, name, within: recording(file) });
   return profileOf(broker, file);
 }
@@ -201,7 +196,7 @@ async function measure(scenario, running, place, core) {
 /** These scenarios, one after the other, on brokers that are started for them. */
 async function measureOnFresh(scenarios, brokers, place) {
   const cores = place === "pinned" ? { broker: 0, load: 1 } : {};
-  const dir = join(values.dir, scenarios[0].name);
+  const dir = join(root, scenarios[0].name);
   const nodeArgs = values.perf ? perfNodeArgs : [];
   const running = [];
   try {
@@ -223,27 +218,19 @@ function save(name) {
   writeFileSync(at("svg"), peersPlot(lines));
 }
 
-if (values.perf && !has("perf")) throw new Error("--perf needs Linux's perf (Debian: linux-perf)");
+if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
 const names = values.brokers.split(",");
 if (!isSmoke) installPeers(names);
 const brokers = names.map(brokerOf).filter((broker) => broker !== undefined);
-mkdirSync(values.dir, { recursive: true });
-try {
-  const facts = await conditions(values.dir);
-  if (facts.fileSystem === "tmpfs") {
-    throw new Error(`${values.dir} is on tmpfs, which syncs nothing; give another --dir`);
-  }
-  emit({ scenario: "conditions", ...facts, runs, seconds });
-  const canPin = cpus().length > 1 && has("taskset");
-  const places = isSmoke ? ["free"] : values.cores.split(",");
-  const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
-  for (const place of places.filter((one) => one !== "pinned" || canPin)) {
-    for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);
-  }
-  process.stdout.write(`\n${peersTable(lines)}`);
-  if (values.save !== undefined) save(values.save);
-} finally {
-  rmSync(values.dir, { recursive: true, force: true });
+const facts = await conditions(root);
+emit({ scenario: "conditions", ...facts, runs, seconds });
+const canPin = cpus().length > 1 && has("taskset");
+const places = isSmoke ? ["free"] : values.cores.split(",");
+const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
+for (const place of places.filter((one) => one !== "pinned" || canPin)) {
+  for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);
 }
+process.stdout.write(`\n${peersTable(lines)}`);
+if (values.save !== undefined) save(values.save);
 process.exitCode = isWrong ? 1 : 0;

@@ -3,15 +3,15 @@
 // JSON line per scenario. The data lie on a real disk: tmpfs is refused. All three processes and
 // their disks share this one machine, so every entry is written and synced three times on it.
 //
-//   npm run bench -- raft [--dir bench-raft-data] [--seconds 3] [--save NAME]
+//   npm run bench -- raft [--dir bench-data] [--seconds 3] [--save NAME]
 
 import { fork, spawnSync } from "node:child_process";
-import { rmSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
-import { nodeDisk } from "../dist/base/index.js";
 import { startRaftNode } from "../dist/raft/index.js";
+import { workDir } from "./support/arguments.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
 const own = fileURLToPath(import.meta.url);
@@ -26,19 +26,13 @@ const waitsMax = 20_000;
 async function main() {
   const { values } = parseArgs({
     options: {
-      dir: { type: "string", default: "bench-raft-data" },
+      dir: { type: "string", default: "bench-data" },
       seconds: { type: "string", default: "3" },
       save: { type: "string" },
     },
   });
-  const { dir } = values;
+  const dir = await workDir(values.dir);
   const seconds = Number(values.seconds);
-  rmSync(dir, { recursive: true, force: true });
-  await nodeDisk.makeDir(dir);
-  if ((await nodeDisk.space(dir)).type === "tmpfs") {
-    console.error(`${dir} is on tmpfs, which syncs nothing; give another --dir`);
-    process.exit(2);
-  }
   const machine = await conditions(dir);
   const logBench = fileURLToPath(new URL("log.js", import.meta.url));
   const logArguments = [logBench, "--dir", `${dir}/plain`, "--seconds", String(seconds)];
@@ -66,7 +60,6 @@ async function main() {
   }
   await killLeader(children);
   for (const child of children) child.kill("SIGKILL");
-  rmSync(dir, { recursive: true, force: true });
   if (values.save === undefined) return;
   const path = fileURLToPath(new URL(`results/${values.save}.json`, import.meta.url));
   writeFileSync(path, `${JSON.stringify({ ...machine, loadAfter: loadNow(), lines }, null, 2)}\n`);

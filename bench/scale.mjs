@@ -16,6 +16,7 @@ import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, settle } from "./support/machine.mjs";
@@ -49,15 +50,6 @@ let runNumber = 0;
 function emit(line) {
   lines.push(line);
   process.stdout.write(`${JSON.stringify(line)}\n`);
-}
-
-function chosen() {
-  const names = values.only?.split(",");
-  for (const name of names ?? []) {
-    if (scaleSeries.some((series) => series.name === name)) continue;
-    throw new Error(`no series "${name}": ${scaleSeries.map((one) => one.name).join(", ")}`);
-  }
-  return scaleSeries.filter(({ name }) => names === undefined || names.includes(name));
 }
 
 function pointsOf(series) {
@@ -211,19 +203,13 @@ function save(name, done) {
   }
 }
 
+const wanted = wantedBy(values.only, scaleSeries);
+const root = await workDir(values.dir);
 buildLoad();
-mkdirSync(values.dir, { recursive: true });
-try {
-  const facts = await conditions(values.dir);
-  if (facts.fileSystem === "tmpfs") {
-    throw new Error(`${values.dir} is on tmpfs, which syncs nothing; give another --dir`);
-  }
-  emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
-  const done = chosen();
-  for (const series of done) await measure(series, join(values.dir, series.name));
-  process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
-  if (values.save !== undefined) save(values.save, done);
-} finally {
-  rmSync(values.dir, { recursive: true, force: true });
-}
+const facts = await conditions(root);
+emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
+const done = scaleSeries.filter(({ name }) => wanted(name));
+for (const series of done) await measure(series, join(root, series.name));
+process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
+if (values.save !== undefined) save(values.save, done);
 process.exitCode = isWrong ? 1 : 0;

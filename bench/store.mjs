@@ -1,7 +1,7 @@
 // The store alone on a real disk (tmpfs is refused), one JSON line a scenario: appends beside two
 // baselines of the same bytes, reads, transactions, starts, a drop. Each in a process of its own.
 //
-//   npm run bench -- store [--dir bench-store-data] [--seconds 3] [--outstanding 8192]
+//   npm run bench -- store [--dir bench-data] [--seconds 3] [--outstanding 8192]
 //                          [--only append,scans] [--gigabytes 1] [--restartBytes 1024] [--profile DIR] [--save NAME]
 //                          [--fill json,random] [--bytes 100,1024] [--streams 1,16,1000]
 //
@@ -16,11 +16,12 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { workDir } from "./support/arguments.mjs";
 import { conditions, settle } from "./support/machine.mjs";
 
 const { values } = parseArgs({
   options: {
-    dir: { type: "string", default: "bench-store-data" },
+    dir: { type: "string", default: "bench-data" },
     seconds: { type: "string", default: "3" },
     outstanding: { type: "string", default: "8192" },
     only: { type: "string" },
@@ -34,7 +35,7 @@ const { values } = parseArgs({
     save: { type: "string" },
   },
 });
-const { dir } = values;
+const dir = await workDir(values.dir);
 const runMs = Number(values.seconds) * 1000;
 const outstanding = Number(values.outstanding);
 const only = values.only?.split(",");
@@ -105,12 +106,7 @@ async function starts() {
   await run("drop", {}, { settings });
 }
 
-mkdirSync(dir, { recursive: true });
 const machine = await conditions(dir);
-if (machine.fileSystem === "tmpfs") {
-  process.stderr.write(`${dir} is on tmpfs, which syncs nothing; give another --dir\n`);
-  process.exit(2);
-}
 process.stdout.write(`${JSON.stringify({ machine })}\n`);
 if (wants("append")) await appends();
 if (wants("scans")) await reads();
@@ -119,7 +115,6 @@ if (wants("transactions")) {
   await run("transactions", {});
 }
 if (wants("restart")) await starts();
-rmSync(dir, { recursive: true, force: true });
 if (values.save !== undefined) {
   const path = new URL(`./results/${values.save}.json`, import.meta.url);
   writeFileSync(path, `${JSON.stringify({ machine, lines }, null, 2)}\n`);

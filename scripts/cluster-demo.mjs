@@ -1,7 +1,7 @@
 // `npm run cluster:demo`: three nodes of a cluster on this machine, publishers and durable subscribers at
 // QoS 2 on all of them, and what was lost, doubled or reordered. Type `kill 2`, `start 2`, `stop 2` or `quit`.
 //
-//   --data DIR        ./cluster-demo-data; removed first, and at the end
+//   --data DIR        ./cluster-demo-data; the nodes get a new folder in it, which is removed at the end
 //   --seconds N       end by itself, with exit code 1 if anything was lost, doubled or reordered
 //   --kill-every N    kill a node every N seconds, and start it again 5 s later, until something is typed
 //   --nodes H:P,H:P   the load alone, against nodes that somebody else runs; needs `npm ci`, no build
@@ -32,10 +32,10 @@ const hasOwnNodes = values.nodes === undefined;
 if (hasOwnNodes) setUp();
 // Not there before, in a fresh clone.
 const { default: mqtt } = await import("mqtt");
-const dir = resolve(values.data);
 const nodes = [];
 /** In client ids and topics: given nodes may have the sessions of another run. */
 const run = randomBytes(4).toString("hex");
+const dir = resolve(values.data, `demo-${run}`);
 /** By publisher: numbers that were acked, and by subscriber what came. */
 const publishers = [];
 const subscribers = [];
@@ -92,7 +92,6 @@ async function freePort() {
 }
 
 async function form() {
-  rmSync(dir, { recursive: true, force: true });
   mkdirSync(dir, { recursive: true });
   for (const number of [1, 2, 3]) {
     const ports = { mqtt: await freePort(), peer: await freePort(), admin: await freePort() };

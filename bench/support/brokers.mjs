@@ -16,6 +16,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { resolve as absolute, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { refuse } from "./arguments.mjs";
 import { has, pinned } from "./machine.mjs";
 
 const launcher = fileURLToPath(new URL("../../dist/cli/main.js", import.meta.url));
@@ -36,7 +37,7 @@ export function brokerOf(text) {
   if (name === "flagstone") return { name, launcher };
   if (nodePeers.includes(name)) return { name };
   const program = programs[name];
-  if (program === undefined) throw new Error(`no broker "${name}": ${brokerNames.join(", ")}`);
+  if (program === undefined) refuse(`no broker "${name}": ${brokerNames.join(", ")}`);
   return has(program) ? { name } : undefined;
 }
 

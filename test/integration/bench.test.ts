@@ -2,6 +2,8 @@
 // held to it: hot paths that allocate for each message would show here.
 
 import { spawn } from "node:child_process";
+import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
 import { smallFiles } from "../support/small-files.ts";
@@ -34,6 +36,16 @@ test("bench:peers runs every scenario without a fault", { timeout: 300_000 }, as
   expect(code).toBe(0);
   expect(lines.length).toBeGreaterThan(18);
   for (const line of lines.slice(1)) expect(line.rate, line.scenario).toBeGreaterThan(0);
+});
+
+test("a bench leaves what is in its --dir, and nothing of its own", async () => {
+  const dir = join(root, "bench-data/smoke-allocations-kept");
+  mkdirSync(dir, { recursive: true });
+  writeFileSync(join(dir, "mine"), "");
+  const small = ["--dir", dir, "--messages", "100", "--only"];
+  expect((await bench("allocations", [...small, "qos0"])).lines).toHaveLength(1);
+  expect(await bench("allocations", [...small, "nosuch"])).toEqual({ code: 2, lines: [] });
+  expect(readdirSync(dir)).toEqual(["mine"]);
 });
 
 test("bench:scale runs the first point of every series", { timeout: 300_000 }, async () => {
