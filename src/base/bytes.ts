@@ -376,6 +376,36 @@ export function unpooledCopy(bytes: Uint8Array): Buffer {
   return copy;
 }
 
+/** Gives exactly so many bytes, whatever they hold. */
+export type Allocate = (sizeBytes: number) => Buffer;
+
+/** Keys and values of sessions are smaller. */
+const viewBytesMax = 256;
+
+/**
+ * What it gives is valid until the next call: a Buffer costs more to make than a small one to fill.
+ * More than `lentBytesMax` are new each time.
+ */
+export function createLender(lentBytesMax = viewBytesMax): Allocate {
+  let memory: Buffer | undefined;
+  const views = new Array<Buffer | undefined>(viewBytesMax + 1);
+  return (sizeBytes) => {
+    if (sizeBytes > lentBytesMax) return Buffer.allocUnsafe(sizeBytes);
+    memory ??= Buffer.allocUnsafeSlow(lentBytesMax);
+    if (sizeBytes > viewBytesMax) return memory.subarray(0, sizeBytes);
+    views[sizeBytes] ??= memory.subarray(0, sizeBytes);
+    return views[sizeBytes];
+  };
+}
+
+/** A copy of that part in what `lend` gives; of a large part a view. */
+export function lentPart(bytes: Buffer, from: number, to: number, lend: Allocate): Buffer {
+  if (to - from > viewBytesMax) return bytes.subarray(from, to);
+  const part = lend(to - from);
+  for (let at = from; at < to; at++) part[at - from] = bytes[at] as number;
+  return part;
+}
+
 /** Eight big-endian bytes of a non-negative safe integer: keys that sort by number. */
 export function u64Key(value: number): Buffer {
   if (!isUint53(value)) outOfRange("u64", value);

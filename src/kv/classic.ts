@@ -14,9 +14,7 @@ import {
   asBuffer,
   assert,
   type Disk,
-  type DiskFile,
   isCodedError,
-  joinPath,
   parentDir,
   realPath,
   replaceFile,
@@ -36,9 +34,11 @@ import {
   type KvSalvage,
   type KvTextKey,
   type KvTextRange,
+  type KvTextVisit,
   kvErrors,
 } from "./kv.ts";
 import { decodeProof, levelFault, takeProof } from "./level/check.ts";
+import { closeLogs, type OpenLog, openLogs, syncFiles } from "./level/folder.ts";
 import { salvageLevel } from "./level/salvage.ts";
 import { boundsOf, type KvBounds } from "./range.ts";
 import { WriteQueue } from "./writes.ts";
@@ -67,6 +67,8 @@ const lastKey = Buffer.alloc(64, 0xff);
 /** So many write buffers of rows are compacted at a time; read in pages to find where they end. */
 const stretchBuffers = 4;
 const stretchPageRows = 100;
+/** Of a range in tables: some thousand rows. Fewer are not worth a look at the manifest. */
+const skimBytesMin = 64 * 1024;
 
 export type ClassicComponents = {
   readonly disk: Disk;
@@ -188,51 +190,6 @@ async function mendLevel(path: string, to: string, parts: Parts): Promise<KvSalv
   return found;
 }
 
-// A log that vanished since it was listed is part of a table by now, and LevelDB removes logs only
-// after table and manifest are synced. The folder goes last: it names files made meanwhile.
-async function syncFiles(disk: Disk, folder: string, names: RegExp): Promise<void> {
-  const entries = (await disk.list(folder)).filter((entry) => names.test(entry.name));
-  await Promise.all(entries.map((entry) => syncFile(disk, joinPath(folder, entry.name))));
-  await disk.syncDir(folder);
-}
-
-async function syncFile(disk: Disk, path: string): Promise<void> {
-  const file = await openIfThere(disk, path);
-  if (file === undefined) return;
-  try {
-    await syncFully(file);
-  } finally {
-    await file.close();
-  }
-}
-
-async function openIfThere(disk: Disk, path: string): Promise<DiskFile | undefined> {
-  try {
-    return await disk.open(path, "read");
-  } catch (error) {
-    if (isCodedError(error, "DISK_NOT_FOUND")) return undefined;
-    throw error;
-  }
-}
-
-type OpenLog = { readonly number: number; readonly sizeBytes: number; readonly file: DiskFile };
-
-async function openLogs(disk: Disk, folder: string): Promise<OpenLog[]> {
-  const logs: OpenLog[] = [];
-  try {
-    for (const { name } of await disk.list(folder)) {
-      if (!/^\d+\.log$/.test(name)) continue;
-      const file = await openIfThere(disk, joinPath(folder, name));
-      if (file === undefined) continue;
-      logs.push({ number: Number.parseInt(name, 10), sizeBytes: await file.sizeBytes(), file });
-    }
-    return logs;
-  } catch (error) {
-    await closeLogs(logs);
-    throw error;
-  }
-}
-
 async function syncLogs(disk: Disk, folder: string, logs: readonly OpenLog[]): Promise<Buffer> {
   try {
     await Promise.all(logs.map(({ file }) => syncFully(file)));
@@ -245,10 +202,6 @@ async function syncLogs(disk: Disk, folder: string, logs: readonly OpenLog[]): P
   } finally {
     await closeLogs(logs);
   }
-}
-
-async function closeLogs(logs: readonly OpenLog[]): Promise<void> {
-  await Promise.all(logs.map(({ file }) => file.close()));
 }
 
 async function destroyLevel(path: string, disk: Disk): Promise<void> {
@@ -328,6 +281,14 @@ class ClassicKv implements Kv {
   cursor(range: KvRange): KvCursor<KvTextKey> {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
     return new ClassicCursor(this.#level, this.#writes, range);
+  }
+
+  async skim(range: KvRange, visit: KvTextVisit): Promise<KvRange | undefined> {
+    const writes = this.#writes;
+    if (writes.hasTaken || (await this.approximateBytes(range)) < skimBytesMin) return range;
+    const { skimTables } = await import("./level/skim.ts");
+    const parts = { disk: this.#disk, path: this.path, isClosed: () => writes.isClosed };
+    return skimTables(parts, range, visit);
   }
 
   clear(range: KvRange): Promise<void> {

@@ -63,6 +63,8 @@ export type KvRange = {
  */
 export type KvTextRange = Omit<KvRange, "reverse"> & { readonly keys: "text" };
 export type KvTextKey = Buffer | string;
+/** Buffers are lent for the call, to be read. */
+export type KvTextVisit = (key: KvTextKey, value: Buffer) => void;
 
 export type KvEntry<Key = Buffer> = readonly [key: Key, value: Buffer];
 
@@ -100,6 +102,12 @@ export interface Kv {
   batch(): KvBatch;
   cursor(range: KvTextRange): KvCursor<KvTextKey>;
   cursor(range: KvRange): KvCursor;
+  /**
+   * Visits the first rows of a range, forwards, as far as that costs less than a cursor. Resolves with
+   * what is left of it, if anything: the very same where it got no further. Fails only before the
+   * first visit, or as `visit` does. REQUIRES: the keys are UTF-8.
+   */
+  skim?(range: KvRange, visit: KvTextVisit): Promise<KvRange | undefined>;
   /** Deletes a range, in several batches when it is large; durable like unsynced batches. */
   clear(range: KvRange): Promise<void>;
   /**

@@ -10,6 +10,7 @@ export class WriteQueue {
   readonly #underWay = new Set<Promise<void>>();
   #failure: Error | undefined;
   #isClosed = false;
+  #hasTaken = false;
 
   constructor(path: string) {
     this.path = path;
@@ -23,6 +24,11 @@ export class WriteQueue {
     return this.#isClosed;
   }
 
+  /** Something was given to `run`. */
+  get hasTaken(): boolean {
+    return this.#hasTaken;
+  }
+
   /** Ends the store for a failure in the background. */
   fail(error: Error): void {
     this.#failure ??= error;
@@ -32,6 +38,7 @@ export class WriteQueue {
    * Runs `task` after all earlier ones, unless one of them failed. Its error is the store's end.
    */
   run<T>(task: () => Promise<T>): Promise<T> {
+    this.#hasTaken = true;
     const result = this.runBeside(task);
     this.#tail = Promise.allSettled([result]);
     return result;

@@ -237,7 +237,7 @@ export interface MapShard {
   /**
    * Visits all of them in one walk, which leaves far less garbage than a `list` for each page. Those
    * that change meanwhile may be seen as they were. It may begin anew when the rows are exchanged for
-   * those of another replica.
+   * those of another replica. A value is lent for its visit.
    */
   scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void>;
   /**

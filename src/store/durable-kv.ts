@@ -19,6 +19,7 @@ import type {
   KvRange,
   KvTextKey,
   KvTextRange,
+  KvTextVisit,
 } from "../kv/index.ts";
 import { storeErrors } from "./errors.ts";
 import { WriteBack } from "./write-back.ts";
@@ -126,6 +127,18 @@ export class DurableKv {
         await cursor.close();
       }
     });
+  }
+
+  /** The same for very many rows whose keys are UTF-8. */
+  async scanTexts(range: KvRange, visit: KvTextVisit): Promise<void> {
+    const rest =
+      this.#kv.skim === undefined
+        ? range
+        : await this.steady(async () => this.#kv.skim?.(range, visit));
+    if (rest === undefined) return;
+    // It has got further, and may once more: a compaction takes files away.
+    if (rest !== range) return this.scanTexts(rest, visit);
+    await this.scan({ ...range, keys: "text" }, visit);
   }
 
   /** Waits out failures; rejects with STORE_CLOSED or KV_CORRUPT. `fill` may run several times. */

@@ -271,10 +271,10 @@ export class ShardStore {
     return this.#kv.scan({ gte: prefix, lt: prefixEnd(prefix) }, visit);
   }
 
-  /** The same where keys are UTF-8. */
+  /** The same where keys are UTF-8; a value is lent for its visit. */
   scanTexts(prefix: Buffer, visit: (key: string, value: Buffer) => void): Promise<void> {
-    const range = { gte: prefix, lt: prefixEnd(prefix), keys: "text" } as const;
-    return this.#kv.scan(range, (key, value) => visit(String(key), value));
+    const range = { gte: prefix, lt: prefixEnd(prefix) };
+    return this.#kv.scanTexts(range, (key, value) => visit(key.toString(), value));
   }
 
   close(): Promise<void> {

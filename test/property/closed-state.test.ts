@@ -16,3 +16,8 @@ test("the packed state of a closed session says what the state said, of every sh
     { numRuns: amount(100, 1000) },
   );
 });
+
+test("times that lie within two seconds take three bytes each, beside the earliest", () => {
+  const cursor = new Map([1, 2, 3, 4].map((shard) => [shard, 1.8e15 + shard * 500_000]));
+  expect(packState({ cursor, inFlight: 0, dropped: 0 })).toHaveLength(24);
+});

@@ -3,7 +3,8 @@
 //
 // In pages, so that growing copies nothing. A page that has only ever had zeros takes no memory.
 
-const pageBits = 10;
+/** A page costs some 500 bytes beside its numbers. */
+const pageBits = 12;
 const pageRows = 1 << pageBits;
 
 type PageKind = Int32ArrayConstructor | Float64ArrayConstructor;

@@ -126,7 +126,7 @@ async function tablesFault(
   { files, state, budgetBytes }: Tables,
 ): Promise<string | undefined> {
   let leftBytes = budgetBytes;
-  for (const [number, sizeBytes] of [...state.tables].sort(([a], [b]) => b - a)) {
+  for (const [number, { sizeBytes }] of [...state.tables].sort(([a], [b]) => b - a)) {
     const name = files.tables.get(number) as string;
     const isVerified = leftBytes > 0;
     leftBytes -= sizeBytes;

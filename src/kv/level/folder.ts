@@ -1,7 +1,7 @@
-// The files of a LevelDB's folder by their names, and how they are read when bytes of them may be
-// unreadable.
+// The files of a LevelDB's folder by their names, how they are read when bytes of them may be
+// unreadable, and how they are synced.
 
-import { type Disk, isCodedError, joinPath } from "../../base/index.ts";
+import { type Disk, type DiskFile, isCodedError, joinPath, syncFully } from "../../base/index.ts";
 
 export type LevelFiles = {
   readonly hasCurrent: boolean;
@@ -28,6 +28,10 @@ export function manifestName(number: number): string {
 
 export function logName(number: number): string {
   return `${String(number).padStart(digits, "0")}.log`;
+}
+
+export function tableName(number: number): string {
+  return `${String(number).padStart(digits, "0")}.ldb`;
 }
 
 export async function listLevel(disk: Disk, path: string): Promise<LevelFiles> {
@@ -101,4 +105,57 @@ export async function readLevelFile(disk: Disk, folder: string, name: string): P
   } finally {
     await file.close();
   }
+}
+
+// A log that vanished since it was listed is part of a table by now, and LevelDB removes logs only
+// after table and manifest are synced. The folder goes last: it names files made meanwhile.
+export async function syncFiles(disk: Disk, folder: string, names: RegExp): Promise<void> {
+  const entries = (await disk.list(folder)).filter((entry) => names.test(entry.name));
+  await Promise.all(entries.map((entry) => syncFile(disk, joinPath(folder, entry.name))));
+  await disk.syncDir(folder);
+}
+
+async function syncFile(disk: Disk, path: string): Promise<void> {
+  const file = await openIfThere(disk, path);
+  if (file === undefined) return;
+  try {
+    await syncFully(file);
+  } finally {
+    await file.close();
+  }
+}
+
+async function openIfThere(disk: Disk, path: string): Promise<DiskFile | undefined> {
+  try {
+    return await disk.open(path, "read");
+  } catch (error) {
+    if (isCodedError(error, "DISK_NOT_FOUND")) return undefined;
+    throw error;
+  }
+}
+
+export type OpenLog = {
+  readonly number: number;
+  readonly sizeBytes: number;
+  readonly file: DiskFile;
+};
+
+export async function openLogs(disk: Disk, folder: string): Promise<OpenLog[]> {
+  const logs: OpenLog[] = [];
+  try {
+    for (const { name } of await disk.list(folder)) {
+      if (!/^\d+\.log$/.test(name)) continue;
+      const file = await openIfThere(disk, joinPath(folder, name));
+      if (file === undefined) continue;
+      logs.push({ number: Number.parseInt(name, 10), sizeBytes: await file.sizeBytes(), file });
+    }
+    return logs;
+  } catch (error) {
+    await closeLogs(logs);
+    throw error;
+  }
+}
+
+export async function closeLogs(logs: readonly OpenLog[]): Promise<void> {
+  await Promise.all(logs.map(({ file }) => file.close()));
 }

@@ -3,9 +3,16 @@
 import type { LevelLog } from "./log-file.ts";
 import { Varints } from "./varints.ts";
 
+/** Its first key and its last, each with sequence number and type. */
+export type TableFile = {
+  readonly sizeBytes: number;
+  readonly smallest: Buffer;
+  readonly largest: Buffer;
+};
+
 export type LevelState = {
-  /** Live tables: number and size in bytes. */
-  readonly tables: ReadonlyMap<number, number>;
+  /** Live tables, by number. */
+  readonly tables: ReadonlyMap<number, TableFile>;
   /** Every table that it speaks of, removed ones included. */
   readonly mentioned: ReadonlySet<number>;
   /** Write logs with this number or a higher one are not in tables yet. */
@@ -26,7 +33,7 @@ const tag = {
 
 /** Undefined when an edit does not read as one, or has bytes that fail their checksum. */
 export function readManifest(log: LevelLog): LevelState | undefined {
-  const tables = new Map<number, number>();
+  const tables = new Map<number, TableFile>();
   const mentioned = new Set<number>();
   let logNumber: number | undefined;
   for (const { pieces, suspects } of log.records) {
@@ -34,8 +41,8 @@ export function readManifest(log: LevelLog): LevelState | undefined {
     const edit = readEdit(Buffer.concat(pieces));
     if (edit === undefined) return undefined;
     for (const number of edit.deleted) tables.delete(number);
-    for (const [number, sizeBytes] of edit.added) {
-      tables.set(number, sizeBytes);
+    for (const [number, table] of edit.added) {
+      tables.set(number, table);
       mentioned.add(number);
     }
     logNumber = edit.logNumber ?? logNumber;
@@ -46,7 +53,7 @@ export function readManifest(log: LevelLog): LevelState | undefined {
 type Edit = {
   logNumber: number | undefined;
   readonly deleted: number[];
-  readonly added: Array<[number: number, sizeBytes: number]>;
+  readonly added: Array<[number: number, table: TableFile]>;
 };
 
 function readEdit(bytes: Buffer): Edit | undefined {
@@ -80,8 +87,10 @@ function readField(reader: Varints, edit: Edit): boolean {
     case tag.newFile: {
       const [level, number, sizeBytes] = [reader.next(), reader.next(), reader.next()];
       if (level === undefined || number === undefined || sizeBytes === undefined) return false;
-      edit.added.push([number, sizeBytes]);
-      return reader.string() !== undefined && reader.string() !== undefined;
+      const [smallest, largest] = [reader.string(), reader.string()];
+      if (smallest === undefined || largest === undefined) return false;
+      edit.added.push([number, { sizeBytes, smallest, largest }]);
+      return true;
     }
     default:
       return false;

@@ -5,18 +5,19 @@
 // block has a compression byte and a masked CRC-32C behind it. Where index or footer are bad, data
 // blocks are found by their checksums, one behind the other.
 
+import type { Allocate } from "../../base/index.ts";
 import { crc32c, endOfChecked, masked } from "./crc32c.ts";
 import { entryOfTable, type LevelEntry } from "./entries.ts";
 import { unsnap } from "./snappy.ts";
 import { Varints } from "./varints.ts";
 
-const footerBytes = 48;
+export const footerBytes = 48;
 const magic = 0xdb4775248b80fb57n;
-const trailerBytes = 5;
+export const trailerBytes = 5;
 const compressionNone = 0;
 const compressionSnappy = 1;
 
-type Handle = { readonly offset: number; readonly sizeBytes: number };
+export type Handle = { readonly offset: number; readonly sizeBytes: number };
 
 export type LevelTable = {
   readonly entries: readonly LevelEntry[];
@@ -76,7 +77,7 @@ function dataHandles(file: Buffer): Handle[] | undefined {
   return handles;
 }
 
-function footerHandle(file: Buffer, which: "filters" | "index"): Handle | undefined {
+export function footerHandle(file: Buffer, which: "filters" | "index"): Handle | undefined {
   const start = file.length - footerBytes;
   if (start < 0 || file.readBigUInt64LE(file.length - 8) !== magic) return undefined;
   const reader = new Varints(file, start);
@@ -97,7 +98,7 @@ function filterFault(file: Buffer): string | undefined {
   return undefined;
 }
 
-function readHandle(reader: Varints): Handle | undefined {
+export function readHandle(reader: Varints): Handle | undefined {
   const [offset, sizeBytes] = [reader.next(), reader.next()];
   return offset === undefined || sizeBytes === undefined ? undefined : { offset, sizeBytes };
 }
@@ -108,13 +109,14 @@ function isChecked(file: Buffer, { offset, sizeBytes }: Handle): boolean {
   return file.readUInt32LE(end) === masked(crc32c(file, offset, end));
 }
 
-function readBlock(file: Buffer, handle: Handle): Buffer | undefined {
+/** A view of `file` where it is not compressed. */
+export function readBlock(file: Buffer, handle: Handle, allocate?: Allocate): Buffer | undefined {
   if (!isChecked(file, handle)) return undefined;
   const { offset, sizeBytes } = handle;
   const bytes = file.subarray(offset, offset + sizeBytes);
   const compression = file[offset + sizeBytes];
   if (compression === compressionNone) return bytes;
-  return compression === compressionSnappy ? unsnap(bytes) : undefined;
+  return compression === compressionSnappy ? unsnap(bytes, allocate) : undefined;
 }
 
 function entriesOf(file: Buffer, handle: Handle): LevelEntry[] | undefined {

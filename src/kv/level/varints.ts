@@ -23,10 +23,10 @@ export class Varints {
   /** A number above 2^53 loses its low bits: none of LevelDB's gets there. */
   next(): number | undefined {
     let value = 0;
-    for (let index = 0; index < bytesMax; index++) {
+    for (let index = 0, scale = 1; index < bytesMax; index++, scale *= 0x80) {
       const byte = this.byte();
       if (byte === undefined) return undefined;
-      value += (byte & 0x7f) * 2 ** (7 * index);
+      value += (byte & 0x7f) * scale;
       if (byte < 0x80) return value;
     }
     return undefined;

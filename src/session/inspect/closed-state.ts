@@ -1,5 +1,6 @@
 // What a closed session leaves behind, and the form in which the table keeps it of each of very many:
-// varints as latin1, of in flight, dropped, then shard and time of each position, by shard.
+// varints as latin1, of in flight, dropped, the earliest time, then of each position, by shard, the
+// shard and how much later its time is. Mostly that is little.
 
 import { ByteWriter } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
@@ -13,7 +14,7 @@ export type ClosedState = {
 /** The same for who only asks for the times of shards. */
 export type StateView = Omit<ClosedState, "cursor"> & { readonly cursor: Pick<Positions, "get"> };
 
-const headCount = 2;
+const headCount = 3;
 /** Scratch of one call. */
 const writer = new ByteWriter();
 
@@ -22,8 +23,10 @@ export function packState(state: ClosedState | undefined): string {
   if (state === undefined) return "";
   const { cursor, inFlight, dropped } = state;
   writer.reset();
-  writer.varint(inFlight).varint(dropped);
-  for (const [shard, timeUs] of byShard(cursor)) writer.varint(shard).varint(timeUs);
+  let earliestUs = cursor.size === 0 ? 0 : Number.MAX_SAFE_INTEGER;
+  for (const timeUs of cursor.values()) earliestUs = Math.min(earliestUs, timeUs);
+  writer.varint(inFlight).varint(dropped).varint(earliestUs);
+  for (const [shard, timeUs] of byShard(cursor)) writer.varint(shard).varint(timeUs - earliestUs);
   return writer.finish().toString("latin1");
 }
 
@@ -59,12 +62,13 @@ function numbersOf(state: string): number[] {
 }
 
 function timeOf(state: readonly number[], shard: number): number | undefined {
+  const earliestUs = state[2] as number;
   let from = 0;
   let to = (state.length - headCount) / 2;
   while (from < to) {
     const middle = (from + to) >>> 1;
     const found = state[headCount + 2 * middle] as number;
-    if (found === shard) return state[headCount + 2 * middle + 1];
+    if (found === shard) return earliestUs + (state[headCount + 2 * middle + 1] as number);
     if (found < shard) from = middle + 1;
     else to = middle;
   }

@@ -1,7 +1,7 @@
 // Keys of the `map` layout: levels joined by "/" outside, by U+0000 on disk, so that keys sort
 // level by level and a wildcard look-up can step over whole branches.
 
-import type { CodedError } from "../../base/index.ts";
+import { type CodedError, createLender } from "../../base/index.ts";
 import { isText } from "../arguments.ts";
 import { storeErrors } from "../errors.ts";
 
@@ -81,8 +81,13 @@ function encodeAnyKey(key: string): Buffer {
   return Buffer.from(key.replaceAll("/", separator), "utf8");
 }
 
+const lendDecoded = createLender();
+
 export function decodeMapKey(stored: Buffer | string): string {
-  return String(stored).replace(separators, "/");
+  if (typeof stored === "string") return stored.replace(separators, "/");
+  const bytes = lendDecoded(stored.length);
+  for (let at = 0; at < bytes.length; at++) bytes[at] = stored[at] || slash;
+  return bytes.toString();
 }
 
 /** First position after `key` and everything below it. */

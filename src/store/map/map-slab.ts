@@ -7,7 +7,14 @@
 // An overlay is sealed when its writing begins, and thrown away when that ends. A key is answered by
 // overlay, sealed overlay, cache, store, in this order.
 
-import { type Cancel, type Clock, createLru, isCodedError, toError } from "../../base/index.ts";
+import {
+  type Cancel,
+  type Clock,
+  createLender,
+  createLru,
+  isCodedError,
+  toError,
+} from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry } from "../api.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
@@ -19,7 +26,14 @@ import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
 import { Overlay } from "./overlay.ts";
 import { RowCache, type RowCacheCounters } from "./row-cache.ts";
-import { decodeMapValue, encodeMapValue, type Row, type Version, versionBytes } from "./value.ts";
+import {
+  decodeMapValue,
+  encodeMapValue,
+  lendMapValue,
+  type Row,
+  type Version,
+  versionBytes,
+} from "./value.ts";
 
 /** Of keys that are not there. Clients make them up without end: they push out no row that is. */
 const absentBytesMax = 256 * 1024;
@@ -34,8 +48,6 @@ const gatherBytesMax = 2 * 1024 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
-/** Keys and values of sessions are smaller. */
-const lentBytesMax = 256;
 
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
@@ -151,8 +163,9 @@ export class MapSlab {
     await this.#settled(prefix);
     const gte = encodeMapKey(prefix);
     const range = gte.length === 0 ? {} : { gte, lt: prefixEnd(gte) };
-    await this.#kv.scan({ ...range, keys: "text" }, (key, row) =>
-      visit(decodeMapKey(key), decodeMapValue(row).value as Buffer),
+    const lend = createLender();
+    await this.#kv.scanTexts(range, (key, row) =>
+      visit(decodeMapKey(key), lendMapValue(row, lend)),
     );
   }
 
@@ -350,14 +363,3 @@ function addRows(batch: KvBatch, rows: readonly Row[]): void {
 
 /** A batch copies what it is given, and a Buffer costs more to make than to fill. */
 const [lendKey, lendValue] = [createLender(), createLender()];
-
-/** What it gives is valid until the next call. */
-function createLender(): (sizeBytes: number) => Buffer {
-  const memory = Buffer.allocUnsafeSlow(lentBytesMax);
-  const views = new Array<Buffer | undefined>(lentBytesMax + 1);
-  return (sizeBytes) => {
-    if (sizeBytes > lentBytesMax) return Buffer.allocUnsafe(sizeBytes);
-    views[sizeBytes] ??= memory.subarray(0, sizeBytes);
-    return views[sizeBytes];
-  };
-}

@@ -8,7 +8,7 @@ import type { Cancel } from "../../base/index.ts";
 import type { MapShard, MapWatcher } from "../api.ts";
 
 export interface RowFollower {
-  /** A row as it stands now. One that is known may come again, unchanged. */
+  /** A row as it stands now. One that is known may come again, unchanged. `value` is lent. */
   put(key: string, value: Buffer): void;
   /** It is not there, and may never have been. */
   gone(key: string): void;

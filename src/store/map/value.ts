@@ -1,6 +1,6 @@
 // Value of a key in a `map` slab: format version u8 | commit time u64 | bytes.
 
-import { ByteReader } from "../../base/index.ts";
+import { type Allocate, ByteReader, lentPart } from "../../base/index.ts";
 import { storeErrors } from "../errors.ts";
 
 const formatVersion = 1;
@@ -21,7 +21,7 @@ export function versionBytes(version: Version, key: string): number {
 export function encodeMapValue(
   timeUs: number,
   value: Uint8Array,
-  allocate: (sizeBytes: number) => Buffer = Buffer.allocUnsafe,
+  allocate: Allocate = Buffer.allocUnsafe,
 ): Buffer {
   const bytes = allocate(headerBytes + value.length);
   bytes[0] = formatVersion;
@@ -37,4 +37,11 @@ export function decodeMapValue(bytes: Buffer): Version {
   if (version > formatVersion) throw storeErrors.formatNewer({ what: "a map value", version });
   const timeUs = reader.u64();
   return { timeUs, value: reader.raw(reader.remaining) };
+}
+
+/** The bytes alone, for who looks at very many. */
+export function lendMapValue(bytes: Buffer, lend: Allocate): Buffer {
+  const isPlain = bytes[0] === formatVersion && bytes.length >= headerBytes;
+  if (isPlain) return lentPart(bytes, headerBytes, bytes.length, lend);
+  return decodeMapValue(bytes).value as Buffer;
 }

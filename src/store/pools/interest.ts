@@ -68,7 +68,7 @@ export class InterestTable<Use> implements InterestFace {
   readonly #freeRows: number[] = [];
   /** By shard ordinal: the piece that a checkpoint is writing. */
   readonly #flushing: Array<readonly RowChange[]> = [];
-  /** Of each load that is under way: 1 for the filters that it has met. */
+  /** Of each load that is under way: a bit for each filter that it has met. */
   readonly #loads = new Set<NumberColumn>();
   /** By shard ordinal, for one call of `anyWaits`, which asks for millions of filters. */
   readonly #readTo: number[] = [];
@@ -291,7 +291,7 @@ export class InterestTable<Use> implements InterestFace {
         const row = this.rowOf(text);
         if (row === undefined || !this.#isCounted(row)) this.#gone[ordinal]?.add(text);
         if (row === undefined) return;
-        met.set(row, 1);
+        met.setBits(wordOf(row), bitOf(row));
         this.#times.set(ordinal, row, decodeRow(value));
         this.#times.mark(ordinal, row, rowState.current);
       });
@@ -299,7 +299,7 @@ export class InterestTable<Use> implements InterestFace {
       this.#loads.delete(met);
     }
     for (const row of this.#rows()) {
-      if (met.get(row) === 1) continue;
+      if (met.hasBits(wordOf(row), bitOf(row))) continue;
       const latestUs = Math.max(this.#times.lastMatchUs(ordinal, row), store.checkpoint.timeUs);
       this.#times.set(ordinal, row, matchedAt(latestUs));
       // A filter without a row gets one, so that the next start knows it exactly.
@@ -381,9 +381,12 @@ export class InterestTable<Use> implements InterestFace {
     if (this.#isCounted(row) || this.#entries.has(row)) return;
     this.#trie.remove(parseTopicFilter(text, topicLimitsWidest), row);
     this.#freeRows.push(row);
-    for (const met of this.#loads) met.set(row, 0);
+    for (const met of this.#loads) met.clearBits(wordOf(row), bitOf(row));
   }
 }
+
+const wordOf = (row: FilterRow): number => row >>> 5;
+const bitOf = (row: FilterRow): number => 1 << (row & 31);
 
 /** Something that never expires. */
 function matchedAt(timeUs: number): RowTimes {

@@ -294,3 +294,15 @@ test("times and expiries of filters stay what they were when shards are added", 
   const waits = (filter: string, nowUs: number) => table.mayWait(filter, 2, { afterUs: 0, nowUs });
   expect([waits("a", 500), waits("b", 499), waits("b", 500)]).toEqual([true, true, false]);
 });
+
+test("among many filters a load tells those that have a row from their neighbours", async () => {
+  const filters = Array.from({ length: 200 }, (_, n) => `a/${n}`);
+  const [rows, before, table] = [new Rows(), createTable(), createTable()];
+  for (const filter of filters.filter((_, n) => n % 3 === 0)) before.add(filter, nowhere);
+  rows.takeFrom(before);
+  Object.assign(rows.store.checkpoint, { timeUs: 9 });
+  for (const filter of filters) table.add(filter, nowhere);
+  await table.load(0, rows.store);
+  const times = filters.map((filter) => table.lastMatchUs(filter, 1));
+  expect(times).toEqual(filters.map((_, n) => (n % 3 === 0 ? 0 : 9)));
+});
