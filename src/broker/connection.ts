@@ -423,7 +423,6 @@ export class ClientConnection
       this.#accepted?.publishes.publish(publish, token);
       return;
     }
-    this.#accepted?.flush();
     if (!this.#accepted?.queue.ackRepeat(publish, token)) this.answers.denied(token, topic);
   }
 

@@ -12,7 +12,7 @@ import {
 import { messageAt } from "./live-run.ts";
 import type { LiveMatch } from "./live-subscriptions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
-import type { Publish } from "./publish-step.ts";
+import type { Publish, Release } from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import type { WaitingRun } from "./waiting-run.ts";
 
@@ -106,6 +106,11 @@ export class PublishEffects {
     if (batch.qos > 0) this.#owner.ackRow(batch.token, batch.count);
     path.deliverBatch(batch);
     if (observer?.isListening) for (const { message } of batch.steps()) observer.published(message);
+  }
+
+  released({ token, count, reasonCodes }: Release): void {
+    if (reasonCodes === undefined) this.#owner.ackRow(token, count);
+    else for (const [at, code] of reasonCodes.entries()) this.#owner.ack(token + at, code);
   }
 
   /**

@@ -7,7 +7,7 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Plain publishes go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
+// - Plain publishes and PUBRELs go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
@@ -20,7 +20,6 @@ import {
   type InboundPublish,
   type PublishRun,
   type Qos,
-  reason,
 } from "../mqtt/index.ts";
 import type { AppendOutcome } from "../store/index.ts";
 import { GivingUp } from "./giving-up.ts";
@@ -28,7 +27,7 @@ import { PublishEffects } from "./publish-effects.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
 import { type PublishPlan, undecided } from "./publish-plan.ts";
-import { type Publish, type Release, writes } from "./publish-step.ts";
+import { type Publish, Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
 import {
   hasPassed,
@@ -52,7 +51,7 @@ export class PublishQueue implements StoreWaitOwner {
   readonly #wait: StoreWait;
   readonly #steps = new StepLine();
   /** The last step, while more may come into it. */
-  #batch: StoredBatch | undefined;
+  #open: StoredBatch | Release | undefined;
   #isBlocked = false;
   #isEnded = false;
   #isClosed = false;
@@ -121,6 +120,7 @@ export class PublishQueue implements StoreWaitOwner {
    * its id would be free for the client, and the next message under it taken for a repeat.
    */
   ackRepeat(publish: Pick<InboundPublish, "topic" | "qos" | "packetId">, token: AckToken): boolean {
+    this.flush();
     if (publish.qos !== 2 || !this.#parts.inbox.isTaken(publish.packetId)) return false;
     this.#steps.noteRepeat(publish.packetId, token);
     this.#effects.repeated(publish.topic, token);
@@ -129,8 +129,8 @@ export class PublishQueue implements StoreWaitOwner {
 
   /** Nothing waits for the store. */
   takesRuns(qos: Qos): boolean {
-    const { path, inbox } = this.#parts;
-    if (qos === 2 && (inbox.takeRun === undefined || path.isShared)) return false;
+    const { path } = this.#parts;
+    if (qos === 2 && path.isShared) return false;
     return (qos < 2 && this.#steps.length === 0) || (path.takesBatches && !this.#isStuck());
   }
 
@@ -150,35 +150,26 @@ export class PublishQueue implements StoreWaitOwner {
 
   /** What was collected goes to the store, before anything else of the client is looked at. */
   flush(): void {
-    const batch = this.#batch;
-    if (batch === undefined) return;
-    this.#batch = undefined;
-    this.#recordBatch(batch);
+    const open = this.#open;
+    if (open === undefined) return;
+    this.#open = undefined;
+    if (open.kind === "batch") this.#recordBatch(open);
+    else this.#recordRelease(open);
     this.#update();
   }
 
   /** PUBREL. */
   release(packetId: number, token: AckToken): void {
-    this.flush();
+    if (this.#open?.kind !== "release" || !this.#open.admits(token)) this.flush();
     if (this.#isEnded) return;
     const known = this.#steps.length === 0 ? this.#parts.inbox.releaseNow?.(packetId) : undefined;
     if (known !== undefined) return this.#owner.ack(token, known);
-    const step: Release = {
-      kind: "release",
-      token,
-      count: 1,
-      sizeBytes: 0,
-      state: "writing",
-      reasonCode: reason.success,
-      error: undefined,
-    };
-    this.#steps.add(step);
-    this.#parts.inbox.release(packetId, (error, code) => {
-      step.reasonCode = code;
-      step.error = error;
-      this.#steps.move(step, error === undefined ? "done" : "refused");
-      this.#drain();
-    });
+    if (this.#open?.kind !== "release") {
+      this.#open = new Release(token);
+      this.#steps.add(this.#open);
+    }
+    this.#open.packetIds.push(packetId);
+    this.#steps.grown(1, 0);
   }
 
   /** The connection has ended. */
@@ -204,20 +195,19 @@ export class PublishQueue implements StoreWaitOwner {
   // -------------------------------------------------------------- in, by the read
 
   #collect(run: PublishRun): boolean {
-    const { path } = this.#parts;
-    if (this.#batch?.admits(run) === false) this.flush();
+    const { path, inbox } = this.#parts;
+    if (this.#open?.kind !== "batch" || !this.#open.admits(run)) this.flush();
     if (!path.takesBatches || this.#isStuck() || this.#isEnded) return false;
     if (this.#steps.isUnsettled || path.store.refusalOf(run.topic.text) !== undefined) return false;
     if (this.#steps.mayOvertake(run)) return false;
     const owe = () => (run.qos === 0 ? 0 : this.#owner.oweRun(run));
-    const token = run.qos < 2 ? owe() : this.#parts.inbox.takeRun?.(run, owe);
+    const token = run.qos < 2 ? owe() : inbox.takeRun(run, owe);
     if (token === undefined) return false;
-    let batch = this.#batch;
-    if (batch === undefined) {
-      batch = new StoredBatch(this.#owner.client.clientId, run, token);
-      this.#steps.add(batch);
-      this.#batch = batch;
+    if (this.#open?.kind !== "batch") {
+      this.#open = new StoredBatch(this.#owner.client.clientId, run, token, inbox.claim);
+      this.#steps.add(this.#open);
     }
+    const batch = this.#open;
     assert(batch.tokenAt(batch.count) === token, "what is answered in between ends a batch");
     batch.add(run);
     this.#steps.grown(run.count, run.end - run.start);
@@ -270,6 +260,15 @@ export class PublishQueue implements StoreWaitOwner {
       this.#drain();
     });
     isAtOnce = false;
+  }
+
+  #recordRelease(step: Release): void {
+    this.#parts.inbox.release(step.packetIds, (error, reasonCodes) => {
+      step.reasonCodes = reasonCodes;
+      step.error = error;
+      this.#steps.move(step, error === undefined ? "done" : "refused");
+      this.#drain();
+    });
   }
 
   /** Each goes on as if it had come by itself. */
@@ -412,7 +411,7 @@ export class PublishQueue implements StoreWaitOwner {
       this.#steps.move(step, "refused");
       return;
     }
-    this.#parts.inbox.release(step.packetId, () => {
+    this.#parts.inbox.release([step.packetId], () => {
       this.#steps.move(step, "refused");
       this.#drain();
     });
@@ -452,7 +451,7 @@ export class PublishQueue implements StoreWaitOwner {
         if (step.kind === "publish") this.#effects.done(step);
         else if (step.kind === "batch") this.#effects.batchDone(step);
         else if (step.kind === "run") this.#effects.runDone(step);
-        else this.#owner.ack(step.token, step.reasonCode);
+        else this.#effects.released(step);
         return true;
       case "failed":
       case "refused":

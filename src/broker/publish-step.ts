@@ -21,15 +21,34 @@ export type StepState =
   | "refused"
   | "dropped";
 
-export type Release = {
-  readonly kind: "release";
+/** What the store takes as one. */
+const releasesMax = 256;
+
+/** PUBRELs that follow each other in one read. */
+export class Release {
+  readonly kind = "release";
+  /** Of the first; those of the others follow. */
   readonly token: AckToken;
-  readonly count: 1;
-  readonly sizeBytes: 0;
-  state: StepState;
-  reasonCode: ReasonCode;
+  readonly packetIds: number[] = [];
+  readonly sizeBytes = 0;
+  state: StepState = "writing";
+  /** What each PUBCOMP says; undefined: success, all of them. */
+  reasonCodes: readonly ReasonCode[] | undefined;
   error: CodedError | undefined;
-};
+
+  constructor(token: AckToken) {
+    this.token = token;
+  }
+
+  get count(): number {
+    return this.packetIds.length;
+  }
+
+  /** Not behind a publish that waits for a hook: its ack stands between. */
+  admits(token: AckToken): boolean {
+    return token === this.token + this.count && this.count < releasesMax;
+  }
+}
 
 /** A message, or a run of them, that may have to be fanned out before a later one is stored. */
 export type Unkept = Pick<Publish, "plan" | "isOver">;

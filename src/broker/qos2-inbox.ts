@@ -16,46 +16,57 @@ import {
 import type { Session } from "../session/index.ts";
 import type { AppendRequest, PublisherClaim, Store } from "../store/index.ts";
 
-type Released = (error: CodedError | undefined, reasonCode: ReasonCode) => void;
+/** With what the PUBCOMP of each says; undefined: success, all of them. */
+type Released = (error: CodedError | undefined, reasonCodes?: readonly ReasonCode[]) => void;
+type Owe = () => AckToken | undefined;
 
 export interface Qos2Inbox {
+  /** Whose evidence its ids are; undefined where they need none. */
+  readonly claim: PublisherClaim | undefined;
   take(packetId: number): "new" | "repeat";
   /**
-   * Only where ids need no evidence. Takes all ids of a run, and gives what `owe` gives. Undefined, and
-   * none is taken, where one is a repeat or `owe` declines.
+   * Takes all ids of a run, and gives what `owe` gives. Undefined, and none is taken, where one is a
+   * repeat or `owe` declines.
    */
-  takeRun?(run: PublishRun, owe: () => AckToken | undefined): AckToken | undefined;
+  takeRun(run: PublishRun, owe: Owe): AckToken | undefined;
   isTaken(packetId: number): boolean;
   evidenceOf(packetId: number): AppendRequest["evidence"];
   /** The message was refused: its id is free. */
   forget(packetId: number): void;
-  /** PUBREL; `done` when it is durable, with what PUBCOMP says. */
-  release(packetId: number, done: Released): void;
-  /** The same where there is nothing to make durable. */
+  /** One PUBREL or more; `done` when all are durable, or none is left that may become so. */
+  release(packetIds: readonly number[], done: Released): void;
+  /** One of them where there is nothing to make durable. */
   releaseNow?(packetId: number): ReasonCode;
   close(): void;
 }
 
 export function createMemoryInbox(): Qos2Inbox {
   const ids = new InboundQos2();
-  return {
+  const inbox: Qos2Inbox = {
+    claim: undefined,
     take: (packetId) => (ids.receive(packetId) === "repeat" ? "repeat" : "new"),
-    takeRun: ({ packetIds, count }, owe) => {
-      let taken = 0;
-      while (taken < count && ids.receive(packetIds[taken] as number) === "new") taken++;
-      const token = taken === count ? owe() : undefined;
-      if (token === undefined) while (taken > 0) ids.release(packetIds[--taken] as number);
-      return token;
-    },
+    takeRun: (run, owe) => takeAll(inbox, run, owe),
     isTaken: (packetId) => ids.has(packetId),
     evidenceOf: () => undefined,
     forget: (packetId) => {
       ids.release(packetId);
     },
-    release: (packetId, done) => done(undefined, ids.release(packetId)),
+    release: (packetIds, done) => {
+      const reasonCodes = packetIds.map((packetId) => ids.release(packetId));
+      done(undefined, reasonCodes);
+    },
     releaseNow: (packetId) => ids.release(packetId),
     close: () => undefined,
   };
+  return inbox;
+}
+
+function takeAll(inbox: Qos2Inbox, { packetIds, count }: PublishRun, owe: Owe) {
+  let taken = 0;
+  while (taken < count && inbox.take(packetIds[taken] as number) === "new") taken++;
+  const token = taken === count ? owe() : undefined;
+  if (token === undefined) while (taken > 0) inbox.forget(packetIds[--taken] as number);
+  return token;
 }
 
 /** @throws STORE_OWNER_FENCED when the session has a newer owner, and what `confirm` throws. */
@@ -78,16 +89,16 @@ export async function openDurableInbox(
 }
 
 class DurableInbox implements Qos2Inbox {
+  readonly claim: PublisherClaim;
   readonly #evidence: Store["evidence"];
   readonly #publisher: string;
-  readonly #claim: PublisherClaim;
   readonly #taken = new SlimSet<number>();
 
   /** REQUIRES: the evidence is open. */
   constructor(evidence: Store["evidence"], publisher: string, claim: PublisherClaim) {
     this.#evidence = evidence;
     this.#publisher = publisher;
-    this.#claim = claim;
+    this.claim = claim;
     for (const packetId of evidence.list(publisher, claim)) this.#taken.add(packetId);
   }
 
@@ -97,12 +108,16 @@ class DurableInbox implements Qos2Inbox {
     return "new";
   }
 
+  takeRun(run: PublishRun, owe: Owe): AckToken | undefined {
+    return takeAll(this, run, owe);
+  }
+
   isTaken(packetId: number): boolean {
     return this.#taken.has(packetId);
   }
 
   evidenceOf(packetId: number): AppendRequest["evidence"] {
-    const { incarnation, ownerEpoch } = this.#claim;
+    const { incarnation, ownerEpoch } = this.claim;
     return { packetId, incarnation, ownerEpoch };
   }
 
@@ -110,14 +125,28 @@ class DurableInbox implements Qos2Inbox {
     this.#taken.delete(packetId);
   }
 
-  release(packetId: number, done: Released): void {
-    this.#taken.delete(packetId);
-    this.#evidence.release(this.#publisher, this.#claim, packetId, (error, known) => {
-      done(error, known ? reason.success : reason.packetIdentifierNotFound);
-    });
+  release(packetIds: readonly number[], done: Released): void {
+    for (const packetId of packetIds) this.#taken.delete(packetId);
+    const { incarnation, ownerEpoch } = this.claim;
+    const all = { incarnation, ownerEpoch, packetIds };
+    if (!this.#evidence.releaseRun?.(this.#publisher, all, done))
+      this.#releaseEach(packetIds, done);
+  }
+
+  #releaseEach(packetIds: readonly number[], done: Released): void {
+    const reasonCodes: ReasonCode[] = packetIds.map(() => reason.success);
+    let left = packetIds.length;
+    let failure: CodedError | undefined;
+    for (const [at, packetId] of packetIds.entries()) {
+      this.#evidence.release(this.#publisher, this.claim, packetId, (error, known) => {
+        failure ??= error;
+        if (!known) reasonCodes[at] = reason.packetIdentifierNotFound;
+        if (--left === 0) done(failure, reasonCodes);
+      });
+    }
   }
 
   close(): void {
-    this.#evidence.close(this.#publisher, this.#claim);
+    this.#evidence.close(this.#publisher, this.claim);
   }
 }

@@ -1,6 +1,6 @@
 // Plain publishes of one client that go into the store together: those that came in one read, whatever
 // their topics. One step of the queue (publish-queue.ts) for all of them, which is over when the store
-// has told of the last one. Where one of them failed each becomes a step of its own.
+// has told of the last one. Where one of them failed, or was a repeat, each becomes a step of its own.
 
 import type { CodedError } from "../base/index.ts";
 import {
@@ -13,7 +13,7 @@ import {
   runFramesMax,
   sliceExpiry,
 } from "../mqtt/index.ts";
-import type { AppendRun, AppendRunSpan } from "../store/index.ts";
+import type { AppendRun, AppendRunSpan, PublisherClaim } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
 import { type Publish, partOf, type StepState } from "./publish-step.ts";
 
@@ -36,6 +36,8 @@ export class StoredBatch implements AppendRun {
   readonly starts: number[] = [0];
   /** Of the first; those of the others follow. 0 at QoS 0. */
   readonly token: AckToken;
+  /** At QoS 2, of a durable publisher. */
+  readonly evidence: AppendRun["evidence"];
   bytes: Buffer = nothing;
   expiry: RunExpiry | undefined;
   state: StepState = "open";
@@ -47,11 +49,19 @@ export class StoredBatch implements AppendRun {
   /** At QoS 2 alone: the id of one that is refused is free again. */
   readonly #packetIds: number[] = [];
 
-  constructor(publisher: string, { version, qos }: PublishRun, token: AckToken) {
+  constructor(
+    publisher: string,
+    { version, qos }: PublishRun,
+    token: AckToken,
+    claim?: PublisherClaim,
+  ) {
     this.publisher = publisher;
     this.form = version === 5 ? "v5" : "v4";
     this.qos = qos;
     this.token = token;
+    if (qos < 2 || claim === undefined) return;
+    const { incarnation, ownerEpoch } = claim;
+    this.evidence = { incarnation, ownerEpoch, packetIds: this.#packetIds };
   }
 
   get count(): number {
@@ -102,9 +112,9 @@ export class StoredBatch implements AppendRun {
     return true;
   }
 
-  /** All of it was stored. REQUIRES: the store has told of all. */
+  /** All of it was stored, and none before. REQUIRES: the store has told of all. */
   get isStored(): boolean {
-    return this.told.every(({ error }) => error === undefined);
+    return this.told.every(({ error, timeUs }) => error === undefined && timeUs > 0);
   }
 
   /** Each message by itself: `done`, or `open` with what the store has said. REQUIRES: as before. */
@@ -113,11 +123,20 @@ export class StoredBatch implements AppendRun {
     for (const { from, count, timeUs, error } of this.told) {
       for (let index = from; index < from + count; index++) {
         const message = this.message(index, error === undefined ? timeUs + index - from : 0);
-        const part = { token: this.tokenAt(index), message, plan: keptPlan, error };
-        steps.push(partOf(part, this.#packetIds[index]));
+        const part = { token: this.tokenAt(index), message, plan: this.#planAt(index), error };
+        const step = partOf(part, this.#packetIds[index]);
+        step.isRepeat = error === undefined && timeUs === 0;
+        steps.push(step);
       }
     }
     return steps;
+  }
+
+  #planAt(index: number): PublishPlan {
+    if (this.evidence === undefined) return keptPlan;
+    const { incarnation, ownerEpoch, packetIds } = this.evidence;
+    const evidence = { packetId: packetIds[index] as number, incarnation, ownerEpoch };
+    return { retained: undefined, append: { keep: true, evidence } };
   }
 
   tokenAt(index: number): AckToken {

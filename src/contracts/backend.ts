@@ -286,6 +286,35 @@ function addOnceRules(add: Add): void {
     deepEqual(reader.values, ["1", "2"]);
   });
 
+  add("a run has the evidence of each of its appends", async (rig) => {
+    let store = await rig.open();
+    const claim = { incarnation: 7, ownerEpoch: 8 };
+    const publish = (values: string, packetIds: readonly number[]) =>
+      new Promise<void>((resolve, reject) => {
+        const frames = { topics: ["a", "a"], bytes: Buffer.from(values), starts: [0, 1, 2] };
+        const evidence = { ...claim, packetIds };
+        let left = packetIds.length;
+        store.appendRun(
+          { publisher: "p", form: "raw", qos: 2, ...frames, evidence },
+          (error, span) => {
+            left -= span.count;
+            if (error !== undefined) reject(error);
+            else if (left === 0) resolve();
+          },
+        );
+      });
+    await store.evidence.open("p", claim);
+    await publish("12", [5, 3]);
+    await rig.end();
+    store = await rig.open();
+    await store.evidence.open("p", claim);
+    deepEqual(store.evidence.list("p", claim), [3, 5]);
+    await publish("23", [3, 4]);
+    const reader = new StoreReader(store, ["#"]);
+    await reader.atTail();
+    deepEqual(reader.values, ["1", "2", "3"]);
+  });
+
   add(
     "a writer's repeat is answered as it was, a gap and an older epoch are refused",
     async (rig) => {

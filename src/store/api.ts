@@ -97,9 +97,12 @@ export type RunExpiry = {
   readonly offsets: readonly number[];
 };
 
+/** Packet ids of one owner. */
+export type RunEvidence = PublisherClaim & { readonly packetIds: readonly number[] };
+
 /**
- * Appends of one publisher that differ in topic, bytes and expiry alone: kept, without RETAIN and
- * evidence. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
+ * Appends of one publisher that differ in topic, bytes, expiry and packet id alone: kept, without
+ * RETAIN. Belongs to the store, which shows it to readers at the tail: never changed afterwards.
  * What is refused at once, and may pass, is refused with all that is behind it.
  */
 export type AppendRun = {
@@ -115,13 +118,18 @@ export type AppendRun = {
   readonly starts: Uint32Array | readonly number[];
   /** Where all of them expire; without it none does. */
   readonly expiry?: RunExpiry | undefined;
+  /** As that of a single append, with a packet id for each. */
+  readonly evidence?: RunEvidence | undefined;
 };
 
 /** `count` appends of a run, from that at `from` on. */
 export type AppendRunSpan = {
   readonly from: number;
   readonly count: number;
-  /** Commit time of the first; those of the others follow without a gap. 0 with an error. */
+  /**
+   * Commit time of the first; those of the others follow without a gap. 0 with an error, and of what
+   * its evidence shows to be a repeat.
+   */
   readonly timeUs: number;
 };
 
@@ -163,6 +171,15 @@ export interface EvidenceFace {
     packetId: number,
     done: (error: CodedError | undefined, known: boolean) => void,
   ): void;
+  /**
+   * The same for many that are all known, and for less. False: nothing was done and `done` does not
+   * run; each has to come by itself.
+   */
+  releaseRun?(
+    publisher: string,
+    evidence: RunEvidence,
+    done: (error: CodedError | undefined) => void,
+  ): boolean;
   /** Forgets the publisher in memory (its connection has closed); disk is left alone. */
   close(publisher: string, claim: PublisherClaim): void;
   /** The incarnation has ended: removes all of its evidence. Resolves when durable. */

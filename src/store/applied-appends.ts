@@ -6,7 +6,7 @@
 
 import { assert, assertPresent, type ByteReader, type ByteSource } from "../base/index.ts";
 import { CookedAppend } from "./cooked-append.ts";
-import { CookedRun } from "./cooked-run.ts";
+import { CookedReleases, CookedRun } from "./cooked-run.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import type { Place } from "./core/place.ts";
 import { type EvidenceTable, itemOf } from "./evidence.ts";
@@ -84,6 +84,10 @@ export class AppliedAppends {
   applyCooked(item: Item, timeUs: number, entry: ByteSource, endsAt: number): boolean {
     if (this.relearns) return false;
     if (item instanceof CookedRun) return this.#applyCookedRun(item, timeUs);
+    if (item instanceof CookedReleases) {
+      for (const one of item.evidence) this.#target.evidence.applyReleased(one);
+      return true;
+    }
     if (!(item instanceof CookedAppend)) return false;
     const target = this.#target;
     const { request, place } = item;
@@ -109,9 +113,10 @@ export class AppliedAppends {
   #applyCookedRun(item: CookedRun, firstUs: number): boolean {
     // The bytes of one that was forwarded were only lent.
     if (item.writer !== undefined) return false;
-    const { generations, counters } = this.#target;
+    const { evidence, generations, counters } = this.#target;
     const slab = generations.forApply(firstUs);
     if (slab !== undefined && slab.lts !== item.lts) return false;
+    for (const one of item.evidence) evidence.applyTaken(one);
     if (slab === undefined) {
       counters.ttvsSkipped += item.count;
     } else {

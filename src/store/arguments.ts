@@ -5,7 +5,7 @@
 // Every message passes here: nothing is allocated unless it is refused.
 
 import type { CodedError } from "../base/index.ts";
-import type { AppendRequest, AppendRun, RunExpiry } from "./api.ts";
+import type { AppendRequest, AppendRun, PublisherClaim, RunExpiry } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 
 /** The seconds left are four bytes in the frame. */
@@ -36,6 +36,7 @@ const wants = {
   offset: "0, or the offset of four bytes in the frame",
   evidence: "undefined, or whole numbers for incarnation, ownerEpoch and packetId",
   writer: "undefined, or a name with whole numbers for epoch and sequence",
+  runEvidence: "undefined, or whole numbers for incarnation, ownerEpoch and each topic's packet id",
   positions: "a Map of whole numbers: commit times by shard",
   topics: "a list of one or more",
   noted: "undefined, or an object with the text of each topic",
@@ -75,6 +76,7 @@ export function runError(run: AppendRun): CodedError | undefined {
       return invalid("expiry", "expiry");
     from = to;
   }
+  if (!isRunEvidence(run)) return invalid("evidence", "runEvidence");
   return originError(run);
 }
 
@@ -94,8 +96,23 @@ function isExpiryOffset(offset: unknown, frameBytes: number): boolean {
 }
 
 function isEvidence(evidence: AppendRequest["evidence"]): boolean {
-  if (!isWhole(evidence?.packetId) || evidence.packetId > packetIdMax) return false;
-  return isWhole(evidence.incarnation) && isWhole(evidence.ownerEpoch);
+  return isPacketId(evidence?.packetId) && isClaim(evidence);
+}
+
+function isRunEvidence({ evidence, topics }: AppendRun): boolean {
+  if (evidence === undefined) return true;
+  const ids = evidence?.packetIds;
+  if (!Array.isArray(ids) || ids.length !== topics.length) return false;
+  for (const packetId of ids) if (!isPacketId(packetId)) return false;
+  return isClaim(evidence);
+}
+
+function isPacketId(value: unknown): value is number {
+  return isWhole(value) && value <= packetIdMax;
+}
+
+function isClaim({ incarnation, ownerEpoch }: PublisherClaim): boolean {
+  return isWhole(incarnation) && isWhole(ownerEpoch);
 }
 
 function isStamp(stamp: AppendRequest["writer"]): boolean {

@@ -3,25 +3,38 @@
 //
 // What is applied, and shown to readers at the tail, are the bytes of the run itself: they
 // belong to the store, and nobody changes them afterwards.
+// Releases of many packet ids are one item in the same way.
 
 import { asBuffer, assert, ByteSource, type ByteWriter, type CodedError } from "../base/index.ts";
-import type { AppendDone, AppendRequest, AppendRun, AppendRunDone, WriterStamp } from "./api.ts";
+import type {
+  AppendDone,
+  AppendRequest,
+  AppendRun,
+  AppendRunDone,
+  RunEvidence,
+  WriterStamp,
+} from "./api.ts";
 import type { Lts } from "./core/lts.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import { notedPlace, type Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
+import { type EvidenceItem, type EvidenceTable, itemAt, writeEvidence } from "./evidence.ts";
 import { beginRunAppend, logItemKind, namesBytesMax, topicBytesMax } from "./log-items.ts";
 import type { Item } from "./machine.ts";
 import type { Shard } from "./shard.ts";
 import type { RunSpan, TtvRunSource } from "./types.ts";
 
 const nothingLearned: readonly LtsRecord[] = [];
+const noEvidence: readonly EvidenceItem[] = [];
+/** Only a repeat waits. */
+const nobody = (): void => undefined;
 
 /** Most of one item, and of a run that nodes send each other: frozen with version 5 of a cluster. */
 export const runAppendsMax = 256;
 /** So that an entry has room for an item beside others; a larger append goes alone. */
 const itemBytesMax = 128 * 1024;
 const utf8BytesMax = 3;
+const packetIdBytes = 2;
 /** A note keeps its place beyond the bounds of the cache of places. */
 const notedWordsMax = 8;
 
@@ -32,9 +45,11 @@ export type CookRunParts = {
   readonly done: AppendRunDone;
   /** Goes with the last append. */
   readonly writer: WriterStamp | undefined;
+  /** Where its ids are taken. */
+  readonly table: EvidenceTable;
 };
 
-/** Cooks all of it, in as many items as it takes. */
+/** Cooks all of it, in as many items as it takes. REQUIRES: its ids are new, if it has any. */
 export function cookRun(shard: Shard, parts: CookRunParts): void {
   const places = new Array<Place | undefined>(parts.run.topics.length).fill(undefined);
   for (let from = 0; from < places.length; ) {
@@ -42,6 +57,7 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
     const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes);
     if (refusal === undefined) {
       item.learn();
+      item.take(parts.table);
       shard.cook(item);
     } else {
       item.done(refusal);
@@ -50,10 +66,12 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
   }
 }
 
-/** Where an append stands in its entry, up to frame or expiry. Others of its stream differ in topic. */
+/** Where an append stands in its entry, up to frame or expiry. Others of its stream differ in id and topic. */
 type Head = {
   readonly place: Place;
   readonly from: number;
+  /** Behind the packet id, where there is one. */
+  readonly streamFrom: number;
   readonly topicFrom: number;
   readonly topicTo: number;
   readonly to: number;
@@ -71,6 +89,9 @@ export class CookedRun implements Item, RunSpan {
   readonly writer: WriterStamp | undefined;
   /** By the append that brings it. */
   learned: Map<number, readonly LtsRecord[]> | undefined;
+  /** Of its appends, from when they are taken, if they have any. */
+  evidence: readonly EvidenceItem[] = noEvidence;
+  #table: EvidenceTable | undefined;
   readonly #run: AppendRun;
   readonly #flags: number;
   readonly #done: AppendRunDone;
@@ -94,7 +115,7 @@ export class CookedRun implements Item, RunSpan {
     this.#flags = flagsOf({ form: run.form, qos: run.qos, retain: false });
     const { topics, starts } = run;
     const max = Math.min(topics.length, from + runAppendsMax);
-    const namesBytes = namesBytesMax(run.publisher);
+    const namesBytes = namesBytesMax(run.publisher) * (run.evidence === undefined ? 1 : 2);
     let sizeBytes = 0;
     let at = from;
     for (; at < max; at++) {
@@ -131,6 +152,16 @@ export class CookedRun implements Item, RunSpan {
     }
   }
 
+  /** Takes its packet ids. REQUIRES: as `learn`. */
+  take(table: EvidenceTable): void {
+    const { publisher, evidence } = this.#run;
+    if (evidence === undefined) return;
+    const packetIds = evidence.packetIds.slice(this.from, this.to);
+    this.evidence = packetIds.map((packetId) => itemAt(publisher, evidence, packetId));
+    this.#table = table;
+    for (const item of this.evidence) assert(table.decide(item, nobody) === "new", "ids are new");
+  }
+
   /** The whole run, of which it is a span. */
   sourceAt(timeUs: number): TtvRunSource {
     const { topics, publisher, bytes, starts, expiry } = this.#run;
@@ -150,10 +181,10 @@ export class CookedRun implements Item, RunSpan {
       if (at === stampedAt) {
         this.#encodeHead(writer, at, this.writer);
       } else if (place === head?.place) {
-        writer.again(head.from, head.to);
+        writer.again(this.#beginLike(writer, head, at), head.to);
       } else if (place.stream === head?.place.stream && !this.learned?.has(at)) {
-        writer.again(head.from, head.topicFrom).string(topics[at] as string);
-        writer.again(head.topicTo, head.to);
+        writer.again(this.#beginLike(writer, head, at), head.topicFrom);
+        writer.string(topics[at] as string).again(head.topicTo, head.to);
       } else {
         head = this.#encodeHead(writer, at, undefined);
       }
@@ -166,6 +197,14 @@ export class CookedRun implements Item, RunSpan {
     }
   }
 
+  /** Writes the head as far as the packet id, if there is one; returns where the rest of it begins. */
+  #beginLike(writer: ByteWriter, { from, streamFrom }: Head, at: number): number {
+    const packetId = this.#run.evidence?.packetIds[at];
+    if (packetId === undefined) return from;
+    writer.again(from, streamFrom - packetIdBytes).u16(packetId);
+    return streamFrom;
+  }
+
   /** Undefined where no later one begins with the same bytes. */
   #encodeHead(writer: ByteWriter, at: number, stamp: WriterStamp | undefined): Head | undefined {
     const { topics, publisher, expiry } = this.#run;
@@ -174,21 +213,80 @@ export class CookedRun implements Item, RunSpan {
     const from = writer.length;
     // Their times follow each other.
     if (at > this.from) writer.u8(this.kind).u8(1);
-    beginRunAppend(writer, stamp, learned);
+    beginRunAppend(writer, this.evidence[at - this.from], stamp, learned);
+    const streamFrom = writer.length;
     const topicFrom = writer.varint(place.stream).length;
     const topicTo = writer.string(topics[at] as string).length;
     writer.string(publisher).u8(this.#flags);
     const to = (expiry === undefined ? writer.u8(0).u8(0) : writer).length;
     const isUsual = at > this.from && learned.length === 0;
-    return isUsual ? { place, from, topicFrom, topicTo, to } : undefined;
+    return isUsual ? { place, from, streamFrom, topicFrom, topicTo, to } : undefined;
   }
 
   done(error: CodedError | undefined): void {
     const { count } = this;
+    if (error !== undefined)
+      for (const item of this.evidence) this.#table?.refuseTaken(item, error);
     const timeUs = error === undefined ? this.#firstUs : 0;
     this.#done(error, { from: this.from, count, timeUs });
   }
 }
+
+/** Of one owner. In their entry they stand as the releases they are. */
+export class CookedReleases implements Item {
+  readonly kind = logItemKind.release;
+  readonly hasOwnBytes = true;
+  readonly count: number;
+  readonly sizeBytes: number;
+  readonly evidence: readonly EvidenceItem[];
+  readonly #table: EvidenceTable;
+  readonly #done: (error: CodedError | undefined) => void;
+
+  /** As `EvidenceFace.releaseRun`. */
+  static cook(shard: Shard, parts: ReleaseRunParts): boolean {
+    const { publisher, evidence, table } = parts;
+    const item = new CookedReleases(parts);
+    if (item.count === 0 || item.count > runAppendsMax || item.sizeBytes > itemBytesMax)
+      return false;
+    if ((shard.refusal ?? shard.sizeError(item.sizeBytes)) !== undefined) return false;
+    if (!table.areTaken(publisher, evidence)) return false;
+    for (const one of item.evidence) table.decideRelease(one, nobody);
+    shard.cook(item);
+    return true;
+  }
+
+  private constructor({ publisher, evidence, table, done }: ReleaseRunParts) {
+    this.evidence = evidence.packetIds.map((packetId) => itemAt(publisher, evidence, packetId));
+    this.count = this.evidence.length;
+    this.sizeBytes = this.count * namesBytesMax(publisher);
+    this.#table = table;
+    this.#done = done;
+  }
+
+  encode(writer: ByteWriter): void {
+    const { evidence } = this;
+    const from = writer.length;
+    writeEvidence(writer, evidence[0] as EvidenceItem);
+    const idFrom = writer.length - packetIdBytes;
+    for (let at = 1; at < evidence.length; at++) {
+      const { packetId } = evidence[at] as EvidenceItem;
+      writer.u8(this.kind).u8(1).again(from, idFrom).u16(packetId);
+    }
+  }
+
+  done(error: CodedError | undefined): void {
+    if (error !== undefined)
+      for (const item of this.evidence) this.#table.refuseReleased(item, error);
+    this.#done(error);
+  }
+}
+
+type ReleaseRunParts = {
+  readonly publisher: string;
+  readonly evidence: RunEvidence;
+  readonly table: EvidenceTable;
+  readonly done: (error: CodedError | undefined) => void;
+};
 
 /** Objects are compared where there are any: texts that differ are compared letter by letter. */
 function isSameTopic({ topics, noted }: AppendRun, at: number): boolean {
@@ -268,7 +366,7 @@ export function appendEach(
 }
 
 function requestOf(run: AppendRun, index: number): AppendRequest {
-  const { publisher, form, qos, topics, bytes, starts, expiry } = run;
+  const { publisher, form, qos, topics, bytes, starts, expiry, evidence } = run;
   return {
     topic: topics[index] as string,
     publisher,
@@ -278,7 +376,7 @@ function requestOf(run: AppendRun, index: number): AppendRequest {
     expiryUs: expiry?.timesUs[index] ?? 0,
     expiryOffset: expiry?.offsets[index] ?? 0,
     keep: true,
-    evidence: undefined,
+    evidence: evidence && itemAt(publisher, evidence, evidence.packetIds[index] as number),
     frame: bytes.subarray(starts[index], starts[index + 1]),
   };
 }

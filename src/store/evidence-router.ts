@@ -9,8 +9,8 @@
 // stored as a new one. So before a database goes, its evidence becomes that of `messages`.
 
 import { assertPresent, type CodedError, isCodedError, SlimMap } from "../base/index.ts";
-import type { AppendDone, AppendRequest, EvidenceFace, PublisherClaim } from "./api.ts";
-import { type EvidenceItem, itemOf } from "./evidence.ts";
+import type { AppendDone, AppendRequest, AppendRun, EvidenceFace, PublisherClaim } from "./api.ts";
+import { type EvidenceItem, itemAt, itemOf } from "./evidence.ts";
 import type { LogFront } from "./fronts.ts";
 import { defaultDatabase } from "./routes.ts";
 
@@ -90,6 +90,15 @@ export class EvidenceRouter implements EvidenceFace {
     const queue = this.#queues.get(publisher);
     if (queue === undefined) run();
     else queue.push({ isReady: true, run });
+  };
+
+  /** Only what `messages` alone knows of, and where nothing of the publisher waits. */
+  readonly releaseRun: NonNullable<EvidenceFace["releaseRun"]> = (publisher, evidence, done) => {
+    if (this.#queues.has(publisher)) return false;
+    const isAway = (log: LogFront): boolean =>
+      evidence.packetIds.some((packetId) => log.isTaken(itemAt(publisher, evidence, packetId)));
+    if (this.#parts.others(publisher).some(isAway)) return false;
+    return this.#parts.home(publisher).releaseRun?.(publisher, evidence, done) === true;
   };
 
   #release(item: EvidenceItem, done: Parameters<EvidenceFace["release"]>[3]): void {
@@ -185,9 +194,12 @@ export class EvidenceRouter implements EvidenceFace {
     }
   }
 
-  /** Whether an append without evidence to that database would wait behind others of its publisher. */
-  wouldQueue(publisher: string, database: string): boolean {
-    return database === defaultDatabase ? this.#holdsBack(publisher) : this.#queues.has(publisher);
+  /** Whether a run may go straight to that database: none of it would wait, be routed or repeat. */
+  mayGoWhole({ publisher, evidence }: AppendRun, database: string): boolean {
+    if (database !== defaultDatabase) return evidence === undefined && !this.#queues.has(publisher);
+    if (this.#holdsBack(publisher)) return false;
+    if (evidence === undefined) return true;
+    return this.#parts.home(publisher).areNew?.(publisher, evidence) === true;
   }
 
   /** Its appends to `messages` wait in its queue too. */

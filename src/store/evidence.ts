@@ -16,7 +16,7 @@ import {
   SlimMap,
 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
-import type { PublisherClaim } from "./api.ts";
+import type { PublisherClaim, RunEvidence } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 import { claimId, EvidenceRows, ownerName, type RowOwner, type TakenId } from "./evidence-rows.ts";
 import type { ShardStore } from "./shard-store.ts";
@@ -207,6 +207,27 @@ export class EvidenceTable {
     return "pending";
   }
 
+  /** Whether `decide` would say "new" of each in turn. */
+  areNew(publisher: string, evidence: RunEvidence): boolean {
+    return this.#countTaken(publisher, evidence) === 0;
+  }
+
+  /** Whether `decideRelease` would. */
+  areTaken(publisher: string, evidence: RunEvidence): boolean {
+    return this.#countTaken(publisher, evidence) === evidence.packetIds.length;
+  }
+
+  /** Undefined for a former owner, and where an id comes twice. */
+  #countTaken(publisher: string, evidence: RunEvidence): number | undefined {
+    const { packetIds } = evidence;
+    const owner = this.#owners.get(publisher);
+    if (owner === undefined || isFenced(owner, evidence)) return undefined;
+    if (new Set(packetIds).size < packetIds.length) return undefined;
+    let count = 0;
+    for (const packetId of packetIds) if (owner.ids.has(packetId)) count++;
+    return count;
+  }
+
   /** Whether somebody has it open; of a later incarnation, or an earlier one, it may be. */
   isOpen(publisher: string): boolean {
     return this.#owners.has(publisher);
@@ -320,9 +341,7 @@ export class EvidenceTable {
   }
 
   #check(publisher: string, owner: Owner, claim: PublisherClaim): void {
-    if (claim.incarnation !== owner.incarnation || claim.ownerEpoch < owner.ownerEpoch) {
-      throw storeErrors.ownerFenced({ publisher });
-    }
+    if (isFenced(owner, claim)) throw storeErrors.ownerFenced({ publisher });
     owner.ownerEpoch = claim.ownerEpoch;
   }
 
@@ -355,6 +374,10 @@ export class EvidenceTable {
   }
 }
 
+function isFenced(owner: Owner, claim: PublisherClaim): boolean {
+  return claim.incarnation !== owner.incarnation || claim.ownerEpoch < owner.ownerEpoch;
+}
+
 function sortedIds(ids: Iterable<number>): number[] {
   return [...ids].sort((a, b) => a - b);
 }
@@ -365,6 +388,13 @@ export function itemOf(publisher: string, evidence: Omit<EvidenceItem, "publishe
   return { publisher, incarnation, ownerEpoch, packetId, routed };
 }
 
+/** The same for one id of many. */
+export function itemAt(publisher: string, claim: PublisherClaim, packetId: number): EvidenceItem {
+  const { incarnation, ownerEpoch } = claim;
+  return { publisher, incarnation, ownerEpoch, packetId, routed: false };
+}
+
+/** The packet id is the last of it. */
 export function writeEvidence(writer: ByteWriter, item: EvidenceItem): void {
   writer.string(item.publisher).u64(item.incarnation).u64(item.ownerEpoch).u16(item.packetId);
 }

@@ -7,9 +7,11 @@ import type {
   AppendRequest,
   AppendRun,
   AppendRunDone,
+  EvidenceFace,
   MapShard,
   MapWrite,
   PublisherClaim,
+  RunEvidence,
   ShardNumber,
   WriterStamp,
 } from "./api.ts";
@@ -20,7 +22,11 @@ import type { Decided, ShardRequest } from "./verdict.ts";
 export interface LogFront {
   readonly number: ShardNumber;
   append(request: AppendRequest, done: AppendDone): void;
+  /** REQUIRES: `areNew`, where it has evidence. */
   appendRun(run: AppendRun, done: AppendRunDone): void;
+  /** Whether each of these ids would be taken anew. Only where that is decided here, as the next. */
+  areNew?(publisher: string, evidence: RunEvidence): boolean;
+  releaseRun?: EvidenceFace["releaseRun"];
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void;
   openEvidence(publisher: string, claim: PublisherClaim): Promise<void>;
   closeEvidence(publisher: string, claim: PublisherClaim): void;

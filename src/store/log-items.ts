@@ -102,15 +102,20 @@ export function writeAppend(writer: ByteWriter, cooked: AppendParts): void {
   writer.varint(request.expiryUs).varint(request.expiryOffset).bytes(request.frame);
 }
 
-/** Of an append without evidence, what stands before its stream. */
+/** Of an append of a run, what stands before its stream. */
 export function beginRunAppend(
   writer: ByteWriter,
+  evidence: EvidenceItem | undefined,
   stamp: WriterStamp | undefined,
   learned: readonly LtsRecord[],
 ): void {
   writer.u8(
-    hasBody | (stamp === undefined ? 0 : hasWriter) | (learned.length === 0 ? 0 : hasLearned),
+    hasBody |
+      (evidence === undefined ? 0 : hasEvidence) |
+      (stamp === undefined ? 0 : hasWriter) |
+      (learned.length === 0 ? 0 : hasLearned),
   );
+  if (evidence !== undefined) writeEvidence(writer, evidence);
   if (stamp !== undefined) writeStamp(writer, stamp);
   if (learned.length > 0) writeLtsRecords(writer, learned);
 }

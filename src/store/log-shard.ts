@@ -26,6 +26,7 @@ import type {
   MissedReport,
   Ttv as PublicTtv,
   PublisherClaim,
+  RunEvidence,
   ShardNumber,
   TtvRef,
   WriterStamp,
@@ -33,7 +34,7 @@ import type {
 import { AppliedAppends } from "./applied-appends.ts";
 import { tellStore } from "./channel.ts";
 import { CookedAppend, type CookingReign } from "./cooked-append.ts";
-import { cookRun } from "./cooked-run.ts";
+import { CookedReleases, cookRun } from "./cooked-run.ts";
 import type { CopySource } from "./copies/copy-source.ts";
 import { LogMove } from "./copies/log-move.ts";
 import type { StagedLog } from "./copies/log-staging.ts";
@@ -191,7 +192,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Many appends of one publisher; see `AppendRun`. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const lts = (): Lts => this.generations.cooking.lts;
-    cookRun(this.shard, { run, lts, done, writer: undefined });
+    cookRun(this.shard, { run, lts, done, writer: undefined, table: this.evidence });
   }
 
   /** As one item, whose last append has the stamp. REQUIRES: decided as new, and not too large. */
@@ -202,7 +203,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       if (error !== undefined && reign === this.#reign) this.writers.refuse(writer, error);
       done(error, span);
     };
-    cookRun(this.shard, { run, lts, done: told, writer });
+    cookRun(this.shard, { run, lts, done: told, writer, table: this.evidence });
   }
 
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void {
@@ -230,6 +231,14 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       },
     };
     this.shard.cook(this.stamping.wrap(release));
+  }
+
+  releaseRun(
+    publisher: string,
+    evidence: RunEvidence,
+    done: (error: CodedError | undefined) => void,
+  ): boolean {
+    return CookedReleases.cook(this.shard, { publisher, evidence, table: this.evidence, done });
   }
 
   /** Removes all evidence of an incarnation that has ended. Resolves when durable. */
@@ -533,6 +542,10 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   listEvidence(publisher: string, claim: PublisherClaim): number[] {
     return this.evidence.list(publisher, claim);
+  }
+
+  areNew(publisher: string, evidence: RunEvidence): boolean {
+    return this.evidence.areNew(publisher, evidence);
   }
 
   isTaken(item: EvidenceItem): boolean {

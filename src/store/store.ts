@@ -394,7 +394,7 @@ export class LocalStore implements Store {
     if (fault !== undefined) return done(fault, { from: 0, count: run.topics.length, timeUs: 0 });
     const { group, logFronts, record } = this.#databases.byTopic(run.topics[0] ?? "");
     const isPlain = this.#failure === undefined && !group.isRefusing;
-    const isDirect = isPlain && !this.evidence.wouldQueue(run.publisher, record.name);
+    const isDirect = isPlain && this.evidence.mayGoWhole(run, record.name);
     const shard = isDirect ? shardOf(logFronts, run.publisher) : undefined;
     if (shard !== undefined && this.#databases.routes.areAlike(run.topics)) {
       shard.appendRun(run, done);

@@ -1,6 +1,6 @@
 // Publishes that go into the store by the read, or wait for it as runs, give what they give one by one:
 // also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile. At
-// QoS 2 ids come again and are released, also too early, and are more than the Receive Maximum.
+// QoS 2 ids come again and are released, by the read too, also too early, and are more than the Receive Maximum.
 //
 // What becomes of an append is decided by its message, and how a write is cut by its step, so that both
 // are the same both times.
@@ -8,8 +8,10 @@
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import { PublishPath } from "../../src/broker/publish-path.ts";
+import { PublishQueue } from "../../src/broker/publish-queue.ts";
 import { framePayload, type Packet, type Qos } from "../../src/mqtt/index.ts";
 import { type AppendRequest, storeErrors } from "../../src/store/index.ts";
+import { LogShard } from "../../src/store/log-shard.ts";
 import { amount } from "../support/amount.ts";
 import { BrokerWorld } from "../support/broker-world.ts";
 import type { Fate } from "../support/controlled-store.ts";
@@ -168,7 +170,9 @@ async function play(
   for (const index of publishers.keys()) await goOn(`p${index}`);
   await world.advance();
   const ids = publishers.map(() => new Ids());
-  world.store.fate = fates();
+  // With a hand on it the store gets each append by itself.
+  if (steps.some(({ sent }) => sent.some(({ luck }) => luck !== "good")))
+    world.store.fate = fates();
   for (const [number, { from, sent, weather, leaves, share, releases }] of steps.entries()) {
     const name = `p${from}`;
     await goOn(name);
@@ -218,6 +222,18 @@ function settled(answers: readonly string[]): string[] {
   });
 }
 
+function releaseOneByOne() {
+  const { release } = PublishQueue.prototype;
+  function atOnce(this: PublishQueue, packetId: number, token: number): void {
+    release.call(this, packetId, token);
+    this.flush();
+  }
+  return [
+    vi.spyOn(PublishQueue.prototype, "release").mockImplementation(atOnce),
+    vi.spyOn(LogShard.prototype, "releaseRun").mockReturnValue(false),
+  ];
+}
+
 async function compare(
   one: fc.Arbitrary<Step>,
   receiveMaximum: number,
@@ -231,8 +247,9 @@ async function compare(
       batches += writing.mock.calls.filter(([batch]) => batch.topics.length > 1).length;
       writing.mockRestore();
       const asking = vi.spyOn(PublishPath.prototype, "takesBatches", "get").mockReturnValue(false);
+      const releasing = releaseOneByOne();
       const slow = await play(steps, receiveMaximum, storeQos0);
-      asking.mockRestore();
+      for (const spy of [asking, ...releasing]) spy.mockRestore();
       expect(fast).toEqual(slow);
     }),
     { numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(8, 20)), endOnFailure: true },
@@ -253,6 +270,20 @@ test("so they are where QoS 0 is stored too", long, async () => {
     1000,
     true,
   );
+});
+
+test("so they are where the store takes evidence and releases in runs", long, async () => {
+  const lucky = step.map((one): Step => {
+    const own = { topic: "s/1", qos: 2, retain: false, luck: "good", habit: "plain" } as const;
+    const sent = one.sent.map((each) => ({ ...each, luck: own.luck, qos: own.qos }));
+    // Its first write begins with a run of its own.
+    const first = [own, own, { ...own, topic: "live/1" }];
+    return { ...one, from: 1 + (one.from % 2), sent: [...first, ...sent] };
+  });
+  const runs = vi.spyOn(LogShard.prototype, "appendRun");
+  await compare(lucky, 1000);
+  expect(runs.mock.calls.some(([{ evidence }]) => evidence?.packetIds.length === 2)).toBe(true);
+  runs.mockRestore();
 });
 
 test("the Receive Maximum ends a client at the same publish, both ways", long, async () => {

@@ -226,10 +226,11 @@ export class ControlledStore implements Store {
 
 function requestOf(run: AppendRun, index: number): AppendRequest {
   const { publisher, form, qos, topics, bytes, starts, expiry } = run;
+  const { packetIds = [], ...claim } = run.evidence ?? { incarnation: 0, ownerEpoch: 0 };
   return {
     ...{ topic: topics[index]!, publisher, form, qos, retain: false },
     ...{ expiryUs: expiry?.timesUs[index] ?? 0, expiryOffset: expiry?.offsets[index] ?? 0 },
-    ...{ keep: true, evidence: undefined },
+    ...{ keep: true, evidence: run.evidence && { ...claim, packetId: packetIds[index]! } },
     frame: bytes.subarray(starts[index], starts[index + 1]),
   };
 }

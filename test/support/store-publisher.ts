@@ -3,7 +3,7 @@
 // its appends must be stored exactly once, may be, or must not.
 
 import type { CodedError, SeededRandom } from "../../src/base/index.ts";
-import type { AppendOutcome, LocalStore, NotedTopic } from "../../src/store/index.ts";
+import type { AppendOutcome, AppendRun, LocalStore, NotedTopic } from "../../src/store/index.ts";
 import { appendRequest } from "./store-calls.ts";
 
 const packetIdMax = 12;
@@ -104,10 +104,52 @@ export class Publisher {
   /** Several at once, of two topics in turn; large ones make more than one item of it. */
   appendRun(store: LocalStore, topic: string, countMax: number): void {
     if (this.#inFlight >= appendsInFlightMax) return;
-    const topics = Array.from({ length: this.#random.between(1, countMax) }, (_, at) =>
-      at % 3 === 2 ? `${topic}/run` : topic,
+    const sents = Array.from({ length: this.#random.between(1, countMax) }, (_, at) =>
+      this.#create(at % 3 === 2 ? `${topic}/run` : topic, "plain"),
     );
-    const sents = topics.map((each) => this.#create(each, "plain"));
+    this.#sendRun(store, sents, undefined, () => undefined);
+  }
+
+  /** Some ids in a row: those that are taken are released together, or the others sent as a run. */
+  runWithEvidence(store: LocalStore, topic: string): void {
+    const first = this.#random.between(1, packetIdMax - 1);
+    const count = Math.min(this.#random.between(2, 5), packetIdMax - first + 1);
+    const ids = Array.from({ length: count }, (_, at) => first + at);
+    const taken = ids.filter((id) => (this.#ids.get(id)?.state ?? "publishing") !== "publishing");
+    if (taken.length > 0 && this.#random.chance(0.7)) return this.#releaseRun(store, taken);
+    const repeats = this.#random.chance(0.3);
+    const packetIds = ids.filter((id) => {
+      const held = this.#ids.get(id);
+      return held === undefined || (repeats && held.sent.keep && held.state !== "releasing");
+    });
+    if (packetIds.length === 0) return;
+    for (const id of packetIds.filter((each) => !this.#ids.has(each))) {
+      this.#ids.set(id, { sent: this.#create(topic, "evidence"), state: "publishing" });
+    }
+    const helds = packetIds.map((id) => this.#ids.get(id)!);
+    const sents = helds.map(({ sent }) => sent);
+    this.#sendRun(store, sents, { ...this.#claim, packetIds }, (at) => {
+      if (helds[at]!.state === "publishing") helds[at]!.state = "taken";
+    });
+  }
+
+  #releaseRun(store: LocalStore, packetIds: readonly number[]): void {
+    const helds = packetIds.map((id) => this.#ids.get(id)!);
+    const told = helds.map((held, at) => this.#releasing(packetIds[at]!, held));
+    const done = (error: CodedError | undefined): void => {
+      for (const tell of told) tell(error);
+    };
+    if (store.evidence.releaseRun(this.name, { ...this.#claim, packetIds }, done)) return;
+    for (const [at, held] of helds.entries()) this.#release(store, packetIds[at]!, held);
+  }
+
+  #sendRun(
+    store: LocalStore,
+    sents: readonly Sent[],
+    evidence: AppendRun["evidence"],
+    onTaken: (at: number) => void,
+  ): void {
+    const topics = sents.map(({ topic }) => topic);
     const padding = this.#random.chance(0.1) ? "z".repeat(this.#random.below(30_000)) : "";
     const frames = sents.map(({ name }) => Buffer.from(`${name}|${padding}`));
     const starts = [0];
@@ -115,7 +157,16 @@ export class Publisher {
     const shards = topics.map((each) => store.shardOf(each, this.name));
     for (const [at, sent] of sents.entries()) sent.shards.add(shards[at]!);
     const noted = topics.map((text) => notedTopic(store, text));
-    const run = { publisher: this.name, form: "raw", qos: 1, topics, noted, starts } as const;
+    const qos = evidence === undefined ? 1 : 2;
+    const run = {
+      publisher: this.name,
+      form: "raw",
+      qos,
+      topics,
+      noted,
+      starts,
+      evidence,
+    } as const;
     const life = this.#life;
     let left = sents.length;
     this.#inFlight++;
@@ -126,7 +177,10 @@ export class Publisher {
       if (left < 0) return this.#hooks.fault("a run was told of twice");
       if (error !== undefined) return this.#hooks.onRefused(error);
       for (let at = 0; at < count; at++) {
-        const outcome = { kind: "stored", timeUs: timeUs + at } as const;
+        const outcome: AppendOutcome =
+          timeUs === 0 ? { kind: "repeat" } : { kind: "stored", timeUs: timeUs + at };
+        if (timeUs === 0) this.#hooks.onRepeat();
+        onTaken(from + at);
         this.#ack(sents[from + at]!, outcome, shards[from + at]!);
       }
     });
@@ -185,13 +239,18 @@ export class Publisher {
   }
 
   #release(store: LocalStore, packetId: number, held: Held): void {
+    store.evidence.release(this.name, this.#claim, packetId, this.#releasing(packetId, held));
+  }
+
+  /** Gives what hears of the release. */
+  #releasing(packetId: number, held: Held): (error: CodedError | undefined) => void {
     held.state = "releasing";
     const life = this.#life;
-    store.evidence.release(this.name, this.#claim, packetId, (error) => {
+    return (error) => {
       if (life !== this.#life) return this.#hooks.fault("a dead process released");
       if (error !== undefined) return this.#hooks.onRefused(error);
       if (this.#ids.get(packetId) === held) this.#ids.delete(packetId);
-    });
+    };
   }
 
   #stamp(store: LocalStore, sequence: number, sent: Sent): void {

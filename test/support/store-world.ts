@@ -359,7 +359,8 @@ export class StoreWorld {
     const publisher = this.#random.pick(this.#publishers);
     const moves = this.features.databases && this.#random.chance(0.3);
     const topic = this.#random.pick(moves ? movingTopics : topics);
-    if (dice < 30) publisher.appendWithEvidence(this.store, topic);
+    if (dice < 10) publisher.runWithEvidence(this.store, topic);
+    else if (dice < 30) publisher.appendWithEvidence(this.store, topic);
     else if (dice < 45 && !moves) publisher.appendAsWriter(this.store, topic);
     else if (dice < 60) publisher.appendRun(this.store, topic, this.features.brief ? 6 : 25);
     else publisher.append(this.store, topic);

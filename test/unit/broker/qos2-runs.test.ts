@@ -1,9 +1,11 @@
-// Plain publishes at QoS 2 of a client whose ids live in memory go into the store by the read.
+// Plain publishes at QoS 2 go into the store by the read, and so do PUBRELs.
 
-import { afterEach, expect, test, vi } from "vitest";
+import { afterEach, describe, expect, test, vi } from "vitest";
 import { PublishPath } from "../../../src/broker/publish-path.ts";
 import type { Packet } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
+import { Shard } from "../../../src/store/shard.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type ConnectFields, publishing } from "../../support/raw-mqtt.ts";
 
@@ -114,13 +116,6 @@ test("no run is above the Maximum QoS", async () => {
   expect(delivered()).toEqual([]);
 });
 
-test("what needs evidence is in no batch", async () => {
-  const { world, say, batches } = await setUp({}, durable);
-  await say(exactly("a", 1), exactly("b", 2));
-  expect(batches()).toEqual([]);
-  expect(world.store.appended.map(({ evidence }) => evidence?.packetId)).toEqual([1, 2]);
-});
-
 test("what is not stored at QoS 2 goes one by one", async () => {
   const { say } = await setUp();
   const unwanted = [1, 1, 2].map((id) => publishing("nobody", "x", { qos: 2, id }));
@@ -144,4 +139,124 @@ test("bare acks of QoS 2 keep a connection alive", async () => {
     await say(release(1));
   }
   expect(p.isClosed).toBe(false);
+});
+
+describe("of a durable publisher", () => {
+  const lasting = { ...durable, cleanStart: false };
+  const ids = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
+
+  test("the publishes of a read are one item of the log, and so are its PUBRELs", async () => {
+    const { say, delivered } = await setUp({}, lasting);
+    const cooked = vi.spyOn(Shard.prototype, "cook");
+    const all = ids(50);
+    const publishes = all.map((id) => exactly(`m${id}`, id));
+    expect(await say(...publishes)).toEqual(all.map((id) => `pubrec #${id}`));
+    expect(await say(...all.map(release))).toEqual(all.map((id) => `pubcomp #${id}`));
+    // Writes of session state have no count.
+    expect(cooked.mock.calls.flatMap(([{ count }]) => count ?? [])).toEqual([50, 50]);
+    expect(delivered()).toHaveLength(50);
+  });
+
+  test("PUBRELs and publishes of one read keep their order", async () => {
+    const { say, delivered } = await setUp({}, lasting);
+    const [first, second] = [
+      ["a", "b"],
+      ["c", "d"],
+    ].map((all) => all.map((text, at) => exactly(text, at + 1)));
+    const answers = await say(
+      ...first!,
+      release(1),
+      release(2),
+      ...second!,
+      release(9),
+      release(2),
+    );
+    expect(answers.join()).toBe(
+      "pubrec #1,pubrec #2,pubcomp #1,pubcomp #2,pubrec #1,pubrec #2,pubcomp #9 0x92,pubcomp #2",
+    );
+    expect(delivered()).toEqual(["a q2", "b q2", "c q2", "d q2"]);
+  });
+
+  test.each(["kill", "power"] as const)("what is acked by the read outlives %s", async (death) => {
+    const { world, p, say } = await setUp({}, lasting);
+    await say(exactly("a", 1), exactly("b", 2));
+    p.say(release(1), release(2), exactly("c", 3), exactly("d", 4));
+    await world.clock.runUntil(
+      () => p.lines.includes("pubcomp #1") && p.lines.includes("pubrec #4"),
+    );
+    await world.crash(death);
+    const again = await world.connect("p", lasting);
+    again.say(exactly("e", 1), exactly("f", 2), exactly("c", 3), exactly("d", 4));
+    const stored = await world.connect("stored", durable);
+    await world.advance(100);
+    expect(world.broker.counters).toMatchObject({ publishesStored: 2, publishesRepeated: 2 });
+    const payloads = stored.take().flatMap((line) => /^publish t (.)/.exec(line)?.[1] ?? []);
+    expect(payloads.join("")).toBe("abcdef");
+  });
+
+  test("no PUBCOMP leaves before the releases of its read are durable", async () => {
+    const { world, p, say } = await setUp({}, lasting);
+    await say(exactly("a", 1), exactly("b", 2));
+    const asked = vi.spyOn(LogShard.prototype, "releaseRun").mockReturnValue(true);
+    expect(await say(release(1), release(2))).toEqual([]);
+    asked.mock.calls[0]![2](undefined);
+    await world.advance();
+    expect(p.take()).toEqual(["pubcomp #1", "pubcomp #2"]);
+  });
+
+  test("none leaves, where they go one by one and one of them fails", async () => {
+    const { say } = await setUp({}, lasting);
+    await say(exactly("a", 1), exactly("b", 2));
+    const error = storeErrors.failed({ reason: "a test" });
+    vi.spyOn(LogShard.prototype, "releaseRun").mockReturnValue(false);
+    vi.spyOn(LogShard.prototype, "release").mockImplementationOnce((_, done) => done(error, false));
+    expect(await say(release(1), release(2))).toEqual([expect.stringMatching(/^disconnect 0x83/)]);
+  });
+
+  test("what is held back of a batch has its evidence when it is tried again", async () => {
+    const { world, say, delivered } = await setUp({}, lasting);
+    const error = storeErrors.bufferFull({ limitBytes: 1 });
+    let tries = 0;
+    world.store.fate = () => (++tries <= 2 ? { error, when: "later" } : undefined);
+    await say(exactly("a", 1), exactly("b", 2));
+    await world.advance(1000);
+    expect((await say(exactly("a", 1), exactly("b", 2))).join()).toBe(
+      "pubrec #1,pubrec #2,pubrec #1,pubrec #2",
+    );
+    expect(delivered()).toEqual(["a q2", "b q2"]);
+  });
+
+  test("a repeat in a batch, of which only the store knows, is not delivered", async () => {
+    const { world, say } = await setUp({}, lasting);
+    const live = await world.connect("live");
+    live.subscribe("t", { qos: 0 });
+    await say(exactly("a", 1));
+    const [first] = world.store.appended;
+    world.store.append(
+      { ...first!, evidence: { ...first!.evidence!, packetId: 3 } },
+      () => undefined,
+    );
+    await world.advance();
+    live.take();
+    expect(await say(exactly("b", 2), exactly("a", 3))).toEqual(["pubrec #2", "pubrec #3"]);
+    expect(live.take()).toEqual(["publish t b q0"]);
+    expect(world.broker.counters).toMatchObject({ publishesStored: 2, publishesRepeated: 1 });
+  });
+
+  test("a publish that a hook refuses behind the PUBREL of its id is no repeat", async () => {
+    const hooks = [
+      { authorizePublish: (_: unknown, { topic }: { topic: string }) => topic === "t" },
+    ];
+    const { say } = await setUp({ hooks }, lasting);
+    await say(exactly("a", 1));
+    const answers = await say(release(1), publishing("closed", "b", { qos: 2, id: 1 }));
+    expect(answers).toEqual(["pubcomp #1", "pubrec #1 0x87"]);
+  });
+
+  test("PUBRELs on both sides of a publish that waits for a hook are answered in place", async () => {
+    const { say } = await setUp({ hooks: [{ authorizePublish: async () => true }] }, lasting);
+    await say(exactly("a", 1), exactly("b", 2));
+    const answers = await say(release(1), exactly("c", 3), release(2));
+    expect(answers).toEqual(["pubcomp #1", "pubrec #3", "pubcomp #2"]);
+  });
 });

@@ -57,6 +57,13 @@ const invalidCalls: Record<string, Call> = {
   "a run of which one never expires": runWith({ expiry: { timesUs: [1, 0], offsets: [0, 0] } }),
   "a run with an expiry beyond a frame": runWith({ expiry: { timesUs: [1, 1], offsets: [0, 1] } }),
   "a run with an expiry of another shape": runWith({ expiry: null }),
+  "a run with too few packet ids": runWith({
+    evidence: { incarnation: 1, ownerEpoch: 1, packetIds: [1] },
+  }),
+  "a run with a packet id above 16 bits": runWith({
+    evidence: { incarnation: 1, ownerEpoch: 1, packetIds: [1, 70_000] },
+  }),
+  "a run with evidence of nobody": runWith({ evidence: { packetIds: [1, 2] } }),
   "a run at QoS 3": runWith({ qos: 3 }),
   "half a surrogate pair in a run": runWith({ topics: ["a", "\ud800"] }),
   "an object as a value": put("k", {}),

@@ -1,5 +1,7 @@
 import { describe, expect, test, vi } from "vitest";
+import type { CodedError } from "../../../src/base/index.ts";
 import type { AppendRun, AppendRunSpan, LocalStore, NotedTopic } from "../../../src/store/index.ts";
+import { Shard } from "../../../src/store/shard.ts";
 import { LogSlab } from "../../../src/store/slab/log-slab.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -262,5 +264,113 @@ describe("a run", () => {
     m.disk.inject({ on: "fdatasync", path: "data/log", fails: "EIO" });
     const told = await m.clock.complete(appended);
     expect(new Set(told.map(({ code }) => code))).toEqual(new Set(["STORE_FAILED"]));
+  });
+});
+
+describe("a run with evidence", () => {
+  const claim = { incarnation: 1, ownerEpoch: 2 };
+  const upTo = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
+  const runWith = (packetIds: readonly number[], topicOf = (_id: number) => "t"): AppendRun => ({
+    ...runOf(packetIds.map(topicOf), packetIds.map(String)),
+    qos: 2,
+    evidence: { ...claim, packetIds },
+  });
+
+  async function start(m = new StoreMachine({ seed: 4, ...oneShard })) {
+    const store = await boot(m);
+    await m.clock.complete(store.evidence.open("p", claim));
+    const publish = (run: AppendRun) => m.clock.complete(appendRun(store, run));
+    const told: Array<CodedError | undefined> = [];
+    const release = (packetIds: readonly number[], by = claim): boolean =>
+      store.evidence.releaseRun("p", { ...by, packetIds }, (error) => told.push(error));
+    return { m, store, publish, release, told, taken: () => store.evidence.list("p", claim) };
+  }
+
+  test("and its releases are an item for 256, and outlive kill -9 as if each had come alone", async () => {
+    const { m, store, publish, release, told } = await start();
+    const cooked = vi.spyOn(Shard.prototype, "cook");
+    const ids = upTo(600);
+    const run = runWith(ids, (id) => `s${(id >> 6) % 3}/h${(id >> 1) % 40}`);
+    await publish(run);
+    expect(release(ids.slice(100, 350))).toBe(true);
+    expect(told).toEqual([]);
+    await m.clock.runUntil(() => told.length > 0);
+    expect(told).toEqual([undefined]);
+    expect(cooked.mock.calls.map(([{ count }]) => count)).toEqual([256, 256, 88, 250]);
+    cooked.mockRestore();
+    const wanted = seen(await readAll(m, store));
+    expect(wanted.map(([topic, value]) => [topic, Number(value)])).toEqual(
+      ids.map((id) => [run.topics[id - 1], id]),
+    );
+    m.kill();
+    const again = await start(m);
+    expect(again.taken()).toEqual([...ids.slice(0, 100), ...ids.slice(350)]);
+    expect(seen(await readAll(m, again.store))).toEqual(wanted);
+  });
+
+  test("and its releases are in the next checkpoint", async () => {
+    const { m, store, publish, release, told } = await start();
+    await publish(runWith([1, 2, 3, 4]));
+    await m.clock.complete(store.checkpoint());
+    release([3, 1]);
+    await m.clock.runUntil(() => told.length > 0);
+    await m.clock.complete(store.checkpoint());
+    m.kill();
+    expect((await start(m)).taken()).toEqual([2, 4]);
+  });
+
+  test("stores no repeat, of an earlier id or of one of its own, and gives it no time", async () => {
+    const { m, store, publish } = await start();
+    await publish(runWith([1, 2]));
+    const told = [...(await publish(runWith([3, 2]))), ...(await publish(runWith([4, 4])))];
+    expect(told.filter(({ timeUs }) => timeUs === 0).map(({ from }) => from)).toEqual([1, 1]);
+    expect((await readAll(m, store)).values).toEqual(["1", "2", "3", "4"]);
+  });
+
+  test("of a former owner changes nothing, nor do its releases", async () => {
+    const { m, store, publish, release } = await start();
+    await publish(runWith([1, 2]));
+    const next = { ...claim, ownerEpoch: 3 };
+    await m.clock.complete(store.evidence.open("p", next));
+    const told = await publish(runWith([3, 4]));
+    expect(told.map(({ code }) => code)).toEqual(["STORE_OWNER_FENCED", "STORE_OWNER_FENCED"]);
+    expect(release([1, 2])).toBe(false);
+    expect(store.evidence.list("p", next)).toEqual([1, 2]);
+  });
+
+  test("is not released together with an id that is unknown, or there twice", async () => {
+    const { publish, release, taken } = await start();
+    await publish(runWith([1, 2]));
+    expect([release([1, 9]), release([1, 1]), release([])]).toEqual([false, false, false]);
+    expect(taken()).toEqual([1, 2]);
+  });
+
+  test("for another database has it in both, and is released one by one", async () => {
+    const { m, store, publish, release, taken } = await start();
+    await m.clock.complete(store.operator.createDatabase({ name: "routed", topics: ["r/#"] }));
+    await publish(runWith([1, 2]));
+    const routed = appendRun(
+      store,
+      runWith([3, 4], () => "r/1"),
+    );
+    // A repeat of these may wait in the same line.
+    expect(release([1, 2])).toBe(false);
+    await m.clock.complete(routed);
+    expect(taken()).toEqual([1, 2, 3, 4]);
+    expect([release([2, 3]), release([1, 2])]).toEqual([false, true]);
+  });
+
+  test("that is never durable tells those who repeated it, as do its releases", async () => {
+    const { m, store, publish, release, told } = await start();
+    await publish(runWith([1, 2]));
+    const cooked = vi.spyOn(Shard.prototype, "cook");
+    void appendRun(store, runWith([3, 4]));
+    const repeated = appendRun(store, runWith([4]));
+    release([1, 2]);
+    store.evidence.release("p", claim, 2, (error) => told.push(error));
+    (cooked.mock.contexts[0] as Shard).close();
+    cooked.mockRestore();
+    expect(told.map((error) => error?.code)).toEqual(["STORE_CLOSED", "STORE_CLOSED"]);
+    expect(await m.clock.complete(repeated)).toMatchObject([{ code: "STORE_CLOSED" }]);
   });
 });
