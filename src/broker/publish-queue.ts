@@ -7,7 +7,7 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Plain publishes and PUBRELs go by the read (stored-batch.ts, waiting-run.ts); all else is behind them.
+// - Plain publishes (stored-batch.ts, waiting-run.ts) and PUBRELs go by the read; all else is behind.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
@@ -158,7 +158,7 @@ export class PublishQueue implements StoreWaitOwner {
     this.#update();
   }
 
-  /** PUBREL. */
+  /** PUBREL. It goes to the store with those that follow it. */
   release(packetId: number, token: AckToken): void {
     if (this.#open?.kind !== "release" || !this.#open.admits(token)) this.flush();
     if (this.#isEnded) return;

@@ -2,6 +2,7 @@
 
 import type { CodedError } from "../base/index.ts";
 import type { AckToken, ReasonCode } from "../mqtt/index.ts";
+import { runAppendsMax } from "../store/index.ts";
 import type { Message, PublishPlan } from "./publish-plan.ts";
 
 /**
@@ -21,10 +22,7 @@ export type StepState =
   | "refused"
   | "dropped";
 
-/** What the store takes as one. */
-const releasesMax = 256;
-
-/** PUBRELs that follow each other in one read. */
+/** PUBRELs that follow each other in one read, as many as the store takes as one. */
 export class Release {
   readonly kind = "release";
   /** Of the first; those of the others follow. */
@@ -46,7 +44,7 @@ export class Release {
 
   /** Not behind a publish that waits for a hook: its ack stands between. */
   admits(token: AckToken): boolean {
-    return token === this.token + this.count && this.count < releasesMax;
+    return token === this.token + this.count && this.count < runAppendsMax;
   }
 }
 

@@ -10,6 +10,7 @@ import type { Lts } from "./core/lts.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import type { Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
+import type { EvidenceTable } from "./evidence.ts";
 import { appendBytesMax, logItemKind, writeAppend } from "./log-items.ts";
 import type { Item } from "./machine.ts";
 import type { TtvSource } from "./types.ts";
@@ -17,6 +18,8 @@ import type { TtvSource } from "./types.ts";
 /** What all appends have in common that a shard cooked before its process was deposed. */
 export type CookingReign = {
   readonly refused: (request: AppendRequest, error: CodedError) => void;
+  /** Undefined once it was deposed: what it has decided is forgotten. */
+  readonly evidence: () => EvidenceTable | undefined;
 };
 
 const noBytes = new ByteSource(new Uint8Array(0));

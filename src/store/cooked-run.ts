@@ -5,7 +5,14 @@
 // belong to the store, and nobody changes them afterwards.
 // Releases of many packet ids are one item in the same way.
 
-import { asBuffer, assert, ByteSource, type ByteWriter, type CodedError } from "../base/index.ts";
+import {
+  asBuffer,
+  assert,
+  assertPresent,
+  ByteSource,
+  type ByteWriter,
+  type CodedError,
+} from "../base/index.ts";
 import type {
   AppendDone,
   AppendRequest,
@@ -14,11 +21,12 @@ import type {
   RunEvidence,
   WriterStamp,
 } from "./api.ts";
+import type { CookingReign } from "./cooked-append.ts";
 import type { Lts } from "./core/lts.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import { notedPlace, type Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
-import { type EvidenceItem, type EvidenceTable, itemAt, writeEvidence } from "./evidence.ts";
+import { type EvidenceItem, itemAt, writeEvidence } from "./evidence.ts";
 import { beginRunAppend, logItemKind, namesBytesMax, topicBytesMax } from "./log-items.ts";
 import type { Item } from "./machine.ts";
 import type { Shard } from "./shard.ts";
@@ -45,8 +53,7 @@ export type CookRunParts = {
   readonly done: AppendRunDone;
   /** Goes with the last append. */
   readonly writer: WriterStamp | undefined;
-  /** Where its ids are taken. */
-  readonly table: EvidenceTable;
+  readonly reign: CookingReign;
 };
 
 /** Cooks all of it, in as many items as it takes. REQUIRES: its ids are new, if it has any. */
@@ -57,7 +64,7 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
     const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes);
     if (refusal === undefined) {
       item.learn();
-      item.take(parts.table);
+      item.take();
       shard.cook(item);
     } else {
       item.done(refusal);
@@ -91,7 +98,7 @@ export class CookedRun implements Item, RunSpan {
   learned: Map<number, readonly LtsRecord[]> | undefined;
   /** Of its appends, from when they are taken, if they have any. */
   evidence: readonly EvidenceItem[] = noEvidence;
-  #table: EvidenceTable | undefined;
+  readonly #reign: CookingReign;
   readonly #run: AppendRun;
   readonly #flags: number;
   readonly #done: AppendRunDone;
@@ -101,13 +108,14 @@ export class CookedRun implements Item, RunSpan {
 
   /** As many of the run as fit one item, from `from` on. */
   constructor(
-    { run, lts: ltsNow, done, writer }: CookRunParts,
+    { run, lts: ltsNow, done, writer, reign }: CookRunParts,
     places: Array<Place | undefined>,
     from: number,
   ) {
     const lts = ltsNow();
     this.lts = lts;
     this.#done = done;
+    this.#reign = reign;
     this.writer = writer;
     this.#run = run;
     this.from = from;
@@ -153,12 +161,12 @@ export class CookedRun implements Item, RunSpan {
   }
 
   /** Takes its packet ids. REQUIRES: as `learn`. */
-  take(table: EvidenceTable): void {
+  take(): void {
     const { publisher, evidence } = this.#run;
     if (evidence === undefined) return;
     const packetIds = evidence.packetIds.slice(this.from, this.to);
     this.evidence = packetIds.map((packetId) => itemAt(publisher, evidence, packetId));
-    this.#table = table;
+    const table = assertPresent(this.#reign.evidence(), "who cooks reigns");
     for (const item of this.evidence) assert(table.decide(item, nobody) === "new", "ids are new");
   }
 
@@ -225,8 +233,9 @@ export class CookedRun implements Item, RunSpan {
 
   done(error: CodedError | undefined): void {
     const { count } = this;
-    if (error !== undefined)
-      for (const item of this.evidence) this.#table?.refuseTaken(item, error);
+    if (error !== undefined) {
+      for (const item of this.evidence) this.#reign.evidence()?.refuseTaken(item, error);
+    }
     const timeUs = error === undefined ? this.#firstUs : 0;
     this.#done(error, { from: this.from, count, timeUs });
   }
@@ -239,27 +248,27 @@ export class CookedReleases implements Item {
   readonly count: number;
   readonly sizeBytes: number;
   readonly evidence: readonly EvidenceItem[];
-  readonly #table: EvidenceTable;
+  readonly #reign: CookingReign;
   readonly #done: (error: CodedError | undefined) => void;
 
   /** As `EvidenceFace.releaseRun`. */
   static cook(shard: Shard, parts: ReleaseRunParts): boolean {
-    const { publisher, evidence, table } = parts;
+    const table = parts.reign.evidence();
     const item = new CookedReleases(parts);
     if (item.count === 0 || item.count > runAppendsMax || item.sizeBytes > itemBytesMax)
       return false;
     if ((shard.refusal ?? shard.sizeError(item.sizeBytes)) !== undefined) return false;
-    if (!table.areTaken(publisher, evidence)) return false;
+    if (!table?.areTaken(parts.publisher, parts.evidence)) return false;
     for (const one of item.evidence) table.decideRelease(one, nobody);
     shard.cook(item);
     return true;
   }
 
-  private constructor({ publisher, evidence, table, done }: ReleaseRunParts) {
+  private constructor({ publisher, evidence, reign, done }: ReleaseRunParts) {
     this.evidence = evidence.packetIds.map((packetId) => itemAt(publisher, evidence, packetId));
     this.count = this.evidence.length;
     this.sizeBytes = this.count * namesBytesMax(publisher);
-    this.#table = table;
+    this.#reign = reign;
     this.#done = done;
   }
 
@@ -275,8 +284,9 @@ export class CookedReleases implements Item {
   }
 
   done(error: CodedError | undefined): void {
-    if (error !== undefined)
-      for (const item of this.evidence) this.#table.refuseReleased(item, error);
+    if (error !== undefined) {
+      for (const item of this.evidence) this.#reign.evidence()?.refuseReleased(item, error);
+    }
     this.#done(error);
   }
 }
@@ -284,7 +294,7 @@ export class CookedReleases implements Item {
 type ReleaseRunParts = {
   readonly publisher: string;
   readonly evidence: RunEvidence;
-  readonly table: EvidenceTable;
+  readonly reign: CookingReign;
   readonly done: (error: CodedError | undefined) => void;
 };
 

@@ -52,43 +52,47 @@ export type Decision = "new" | "repeat_applied" | "repeat_pending";
 
 export type ReleaseDecision = "new" | "pending" | "unknown";
 
-/** Proposed and not applied, by id, oldest first: an id may be released before it is durable. */
+/**
+ * Proposed and not applied, oldest first: an id may be released before it is durable. What is looked for
+ * is nearly always the first, since a shard applies in the order in which it proposes.
+ */
 class OnTheWay<T> {
-  readonly #byOwner = new Map<string, Map<number, T[]>>();
+  readonly #byOwner = new Map<string, { readonly ids: number[]; readonly all: T[] }>();
 
   add(id: TakenId, one: T): void {
     const name = ownerName(id);
-    let ids = this.#byOwner.get(name);
-    if (ids === undefined) {
-      ids = new Map();
-      this.#byOwner.set(name, ids);
-    }
-    const before = ids.get(id.packetId);
-    if (before === undefined) ids.set(id.packetId, [one]);
-    else before.push(one);
+    const line = this.#byOwner.get(name);
+    if (line === undefined) this.#byOwner.set(name, { ids: [id.packetId], all: [one] });
+    line?.ids.push(id.packetId);
+    line?.all.push(one);
   }
 
   newest(id: TakenId): T | undefined {
-    return this.#byOwner.get(ownerName(id))?.get(id.packetId)?.at(-1);
+    const line = this.#byOwner.get(ownerName(id));
+    return line?.all[line.ids.lastIndexOf(id.packetId)];
   }
 
   /** Undefined for what is replayed. */
   takeOldest(id: TakenId): T | undefined {
     const name = ownerName(id);
-    const ids = this.#byOwner.get(name);
-    const all = ids?.get(id.packetId);
-    if (ids === undefined || all === undefined) return undefined;
-    if (all.length > 1) return all.shift();
-    if (ids.size > 1) ids.delete(id.packetId);
-    else this.#byOwner.delete(name);
-    return all[0];
+    const line = this.#byOwner.get(name);
+    const at = line?.ids.indexOf(id.packetId) ?? -1;
+    if (line === undefined || at < 0) return undefined;
+    if (line.ids.length === 1) this.#byOwner.delete(name);
+    removeAt(line.ids, at);
+    return removeAt(line.all, at);
   }
 
   takeAll(): T[] {
-    const all = [...this.#byOwner.values()].flatMap((ids) => [...ids.values()].flat(1) as T[]);
+    const all = [...this.#byOwner.values()].flatMap((line) => line.all);
     this.#byOwner.clear();
     return all;
   }
+}
+
+/** `splice` makes an array. */
+function removeAt<T>(list: T[], at: number): T | undefined {
+  return at === 0 ? list.shift() : list.splice(at, 1)[0];
 }
 
 export class EvidenceTable {

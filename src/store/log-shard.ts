@@ -192,7 +192,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Many appends of one publisher; see `AppendRun`. */
   appendRun(run: AppendRun, done: AppendRunDone): void {
     const lts = (): Lts => this.generations.cooking.lts;
-    cookRun(this.shard, { run, lts, done, writer: undefined, table: this.evidence });
+    cookRun(this.shard, { run, lts, done, writer: undefined, reign: this.#reign });
   }
 
   /** As one item, whose last append has the stamp. REQUIRES: decided as new, and not too large. */
@@ -203,7 +203,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       if (error !== undefined && reign === this.#reign) this.writers.refuse(writer, error);
       done(error, span);
     };
-    cookRun(this.shard, { run, lts, done: told, writer, table: this.evidence });
+    cookRun(this.shard, { run, lts, done: told, writer, reign });
   }
 
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void {
@@ -238,7 +238,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     evidence: RunEvidence,
     done: (error: CodedError | undefined) => void,
   ): boolean {
-    return CookedReleases.cook(this.shard, { publisher, evidence, table: this.evidence, done });
+    return CookedReleases.cook(this.shard, { publisher, evidence, reign: this.#reign, done });
   }
 
   /** Removes all evidence of an incarnation that has ended. Resolves when durable. */
@@ -415,6 +415,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       refused: (request, error) => {
         if (reign === this.#reign) this.#refuse(request, error);
       },
+      evidence: () => (reign === this.#reign ? this.evidence : undefined),
     };
     return reign;
   }
