@@ -7,7 +7,7 @@
 //   store that is only busy; otherwise it goes unstored, and is counted.
 // - What is not surely wanted, and what is retained, is decided before it is written where other nodes
 //   take subscriptions too (`PublishPath.decide`), and what came behind is written behind it.
-// - Plain publishes (stored-batch.ts, waiting-run.ts) and PUBRELs go by the read; all else is behind.
+// - Plain publishes (stored-batch.ts, waiting-run.ts) and PUBRELs go by the read, all else behind.
 // - Nothing is appended behind a message that has failed until its client is told so, nor behind an
 //   unstored one of its topic and QoS until that is fanned out.
 // What was given to the store goes on when the connection ends. What was only held is dropped, and with
@@ -170,6 +170,8 @@ export class PublishQueue implements StoreWaitOwner {
     }
     this.#open.packetIds.push(packetId);
     this.#steps.grown(1, 0);
+    // It may need no write, and is answered before what follows can end the connection.
+    if (!this.#parts.inbox.isTaken(packetId)) this.flush();
   }
 
   /** The connection has ended. */

@@ -1,6 +1,6 @@
 // Plain publishes of one client that go into the store together: those that came in one read, whatever
 // their topics. One step of the queue (publish-queue.ts) for all of them, which is over when the store
-// has told of the last one. Where one of them failed, or was a repeat, each becomes a step of its own.
+// has told of the last one. Where one failed, or was a repeat, each becomes a step of its own.
 
 import type { CodedError } from "../base/index.ts";
 import {

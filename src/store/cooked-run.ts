@@ -73,7 +73,7 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
   }
 }
 
-/** Where an append stands in its entry, up to frame or expiry. Others of its stream differ in id and topic. */
+/** Where an append stands in its entry, up to frame or expiry. Its like differ in id and topic. */
 type Head = {
   readonly place: Place;
   readonly from: number;
@@ -205,7 +205,7 @@ export class CookedRun implements Item, RunSpan {
     }
   }
 
-  /** Writes the head as far as the packet id, if there is one; returns where the rest of it begins. */
+  /** Writes the head as far as the packet id, if it has one; returns where the rest begins. */
   #beginLike(writer: ByteWriter, { from, streamFrom }: Head, at: number): number {
     const packetId = this.#run.evidence?.packetIds[at];
     if (packetId === undefined) return from;

@@ -53,8 +53,8 @@ export type Decision = "new" | "repeat_applied" | "repeat_pending";
 export type ReleaseDecision = "new" | "pending" | "unknown";
 
 /**
- * Proposed and not applied, oldest first: an id may be released before it is durable. What is looked for
- * is nearly always the first, since a shard applies in the order in which it proposes.
+ * Proposed and not applied, oldest first: an id may be released before it is durable. What is
+ * looked for is nearly always the first, since a shard applies in the order in which it proposes.
  */
 class OnTheWay<T> {
   readonly #byOwner = new Map<string, { readonly ids: number[]; readonly all: T[] }>();

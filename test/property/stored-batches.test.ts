@@ -1,6 +1,6 @@
 // Publishes that go into the store by the read, or wait for it as runs, give what they give one by one:
 // also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile. At
-// QoS 2 ids come again and are released, by the read too, also too early, and are more than the Receive Maximum.
+// QoS 2 ids come again and are released, also too early, and are more than the Receive Maximum.
 //
 // What becomes of an append is decided by its message, and how a write is cut by its step, so that both
 // are the same both times.

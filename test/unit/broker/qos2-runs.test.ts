@@ -194,6 +194,12 @@ describe("of a durable publisher", () => {
     expect(payloads.join("")).toBe("abcdef");
   });
 
+  test("a PUBREL of an unknown id is answered before the fault behind it", async () => {
+    const { say } = await setUp({ mqtt: { maximumQos: 1 } }, lasting);
+    const answers = await say(release(9), exactly("a", 1));
+    expect(answers).toEqual(["pubcomp #9 0x92", expect.stringMatching(/^disconnect 0x9b/)]);
+  });
+
   test("no PUBCOMP leaves before the releases of its read are durable", async () => {
     const { world, p, say } = await setUp({}, lasting);
     await say(exactly("a", 1), exactly("b", 2));
