@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 531 and 2.88 million: a room or a package that a start does not need would show. */
+/** Now 534 and 2.88 million: a room or a package that a start does not need would show. */
 const modulesMax = 535;
 const bytesMax = 2_885_000;
 
