@@ -16,7 +16,7 @@ import {
   SlimMap,
 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
-import type { PublisherClaim } from "./api.ts";
+import type { PublisherClaim, RunEvidence } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 import { claimId, EvidenceRows, ownerName, type RowOwner, type TakenId } from "./evidence-rows.ts";
 import type { ShardStore } from "./shard-store.ts";
@@ -52,43 +52,47 @@ export type Decision = "new" | "repeat_applied" | "repeat_pending";
 
 export type ReleaseDecision = "new" | "pending" | "unknown";
 
-/** Proposed and not applied, by id, oldest first: an id may be released before it is durable. */
+/**
+ * Proposed and not applied, oldest first: an id may be released before it is durable. What is
+ * looked for is nearly always the first, since a shard applies in the order in which it proposes.
+ */
 class OnTheWay<T> {
-  readonly #byOwner = new Map<string, Map<number, T[]>>();
+  readonly #byOwner = new Map<string, { readonly ids: number[]; readonly all: T[] }>();
 
   add(id: TakenId, one: T): void {
     const name = ownerName(id);
-    let ids = this.#byOwner.get(name);
-    if (ids === undefined) {
-      ids = new Map();
-      this.#byOwner.set(name, ids);
-    }
-    const before = ids.get(id.packetId);
-    if (before === undefined) ids.set(id.packetId, [one]);
-    else before.push(one);
+    const line = this.#byOwner.get(name);
+    if (line === undefined) this.#byOwner.set(name, { ids: [id.packetId], all: [one] });
+    line?.ids.push(id.packetId);
+    line?.all.push(one);
   }
 
   newest(id: TakenId): T | undefined {
-    return this.#byOwner.get(ownerName(id))?.get(id.packetId)?.at(-1);
+    const line = this.#byOwner.get(ownerName(id));
+    return line?.all[line.ids.lastIndexOf(id.packetId)];
   }
 
   /** Undefined for what is replayed. */
   takeOldest(id: TakenId): T | undefined {
     const name = ownerName(id);
-    const ids = this.#byOwner.get(name);
-    const all = ids?.get(id.packetId);
-    if (ids === undefined || all === undefined) return undefined;
-    if (all.length > 1) return all.shift();
-    if (ids.size > 1) ids.delete(id.packetId);
-    else this.#byOwner.delete(name);
-    return all[0];
+    const line = this.#byOwner.get(name);
+    const at = line?.ids.indexOf(id.packetId) ?? -1;
+    if (line === undefined || at < 0) return undefined;
+    if (line.ids.length === 1) this.#byOwner.delete(name);
+    removeAt(line.ids, at);
+    return removeAt(line.all, at);
   }
 
   takeAll(): T[] {
-    const all = [...this.#byOwner.values()].flatMap((ids) => [...ids.values()].flat(1) as T[]);
+    const all = [...this.#byOwner.values()].flatMap((line) => line.all);
     this.#byOwner.clear();
     return all;
   }
+}
+
+/** `splice` makes an array. */
+function removeAt<T>(list: T[], at: number): T | undefined {
+  return at === 0 ? list.shift() : list.splice(at, 1)[0];
 }
 
 export class EvidenceTable {
@@ -207,6 +211,27 @@ export class EvidenceTable {
     return "pending";
   }
 
+  /** Whether `decide` would say "new" of each in turn. */
+  areNew(publisher: string, evidence: RunEvidence): boolean {
+    return this.#countTaken(publisher, evidence) === 0;
+  }
+
+  /** Whether `decideRelease` would. */
+  areTaken(publisher: string, evidence: RunEvidence): boolean {
+    return this.#countTaken(publisher, evidence) === evidence.packetIds.length;
+  }
+
+  /** Undefined for a former owner, and where an id comes twice. */
+  #countTaken(publisher: string, evidence: RunEvidence): number | undefined {
+    const { packetIds } = evidence;
+    const owner = this.#owners.get(publisher);
+    if (owner === undefined || isFenced(owner, evidence)) return undefined;
+    if (new Set(packetIds).size < packetIds.length) return undefined;
+    let count = 0;
+    for (const packetId of packetIds) if (owner.ids.has(packetId)) count++;
+    return count;
+  }
+
   /** Whether somebody has it open; of a later incarnation, or an earlier one, it may be. */
   isOpen(publisher: string): boolean {
     return this.#owners.has(publisher);
@@ -320,9 +345,7 @@ export class EvidenceTable {
   }
 
   #check(publisher: string, owner: Owner, claim: PublisherClaim): void {
-    if (claim.incarnation !== owner.incarnation || claim.ownerEpoch < owner.ownerEpoch) {
-      throw storeErrors.ownerFenced({ publisher });
-    }
+    if (isFenced(owner, claim)) throw storeErrors.ownerFenced({ publisher });
     owner.ownerEpoch = claim.ownerEpoch;
   }
 
@@ -355,6 +378,10 @@ export class EvidenceTable {
   }
 }
 
+function isFenced(owner: Owner, claim: PublisherClaim): boolean {
+  return claim.incarnation !== owner.incarnation || claim.ownerEpoch < owner.ownerEpoch;
+}
+
 function sortedIds(ids: Iterable<number>): number[] {
   return [...ids].sort((a, b) => a - b);
 }
@@ -365,6 +392,13 @@ export function itemOf(publisher: string, evidence: Omit<EvidenceItem, "publishe
   return { publisher, incarnation, ownerEpoch, packetId, routed };
 }
 
+/** The same for one id of many. */
+export function itemAt(publisher: string, claim: PublisherClaim, packetId: number): EvidenceItem {
+  const { incarnation, ownerEpoch } = claim;
+  return { publisher, incarnation, ownerEpoch, packetId, routed: false };
+}
+
+/** The packet id is the last of it. */
 export function writeEvidence(writer: ByteWriter, item: EvidenceItem): void {
   writer.string(item.publisher).u64(item.incarnation).u64(item.ownerEpoch).u16(item.packetId);
 }
