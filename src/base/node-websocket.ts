@@ -3,7 +3,7 @@
 //
 // Refused: other paths (404), pages of strange origins (403), peers that offer neither `mqtt` nor
 // `mqttv3.1` (400), what is no upgrade (426); then text messages (1003), too large ones (1009), those
-// in too many parts (1008) and floods of pings.
+// in too many parts (1008), those that take far more of the stream than they hold, and floods of pings.
 
 import http, { type IncomingMessage } from "node:http";
 import net from "node:net";
@@ -28,6 +28,10 @@ const headerBytesMax = 8 * 1024;
 const closeTimeoutMs = 5000;
 /** Parts of a message: more cost more memory than they bring bytes. */
 const fragmentsMax = 16_384;
+/** Of the stream, beside the largest message: the heads of its parts, and the read before it. */
+const framingBytesMax = 512 * 1024;
+/** Reads that may be a ping alone: an idle peer sends those without end. `fragmentsMax` bounds them. */
+const idleReadBytesMax = 256;
 /** Parts of the stream that make no whole frame yet. */
 const chunksMax = 65_536;
 /** Pings that came before their answers could leave; one more ends the connection. */
@@ -94,9 +98,9 @@ export class WebSocketDoor {
       socket.end(`HTTP/1.1 ${refusal.status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n`);
       return;
     }
-    const { strangerBytesMax } = this.#rules;
+    const { strangerBytesMax, messageBytesMax } = this.#rules;
     this.#webSockets.handleUpgrade(request, socket, head, (webSocket) => {
-      const names = { remote, certificate, strangerBytesMax };
+      const names = { remote, certificate, strangerBytesMax, messageBytesMax };
       upgrade.done(new WebSocketConnection(webSocket, socket, names));
     });
   }
@@ -153,6 +157,7 @@ type Names = {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
   readonly strangerBytesMax: number;
+  readonly messageBytesMax: number;
 };
 
 class WebSocketConnection implements Served {
@@ -164,16 +169,19 @@ class WebSocketConnection implements Served {
   #isClosing = false;
   #awaitsDrain = false;
   #error: Error | undefined;
-  /** Bytes come and not handed on: the part of a message that is here. */
+  /** Read since the last message: a part of the next, however small, keeps all of its read alive. */
   #heldBytes = 0;
-  #heldBytesMax: number;
+  readonly #strangerBytesMax: number;
+  readonly #admittedBytesMax: number;
+  #isAdmitted = false;
   /** Of the read under way. Clients send one for each packet, or for each of its fields. */
   #messages: Buffer[] = [];
 
   constructor(webSocket: WebSocket, socket: Duplex, names: Names) {
     this.remote = names.remote;
     this.certificate = names.certificate;
-    this.#heldBytesMax = names.strangerBytesMax;
+    this.#strangerBytesMax = names.strangerBytesMax;
+    this.#admittedBytesMax = names.messageBytesMax + framingBytesMax;
     this.#webSocket = webSocket;
     this.#socket = socket;
   }
@@ -184,6 +192,8 @@ class WebSocketConnection implements Served {
     webSocket.binaryType = "nodebuffer";
     webSocket.on("message", (data: Buffer, isBinary: boolean) => this.#onMessage(data, isBinary));
     webSocket.on("error", (error) => {
+      // ws keeps nothing from here on, and a reset would overtake the code that it sends.
+      this.#socket.off("data", this.#count);
       this.#error = networkErrors.failed({ address: this.remote, errno: errnoOf(error) }, error);
     });
     webSocket.on("close", () => {
@@ -203,8 +213,7 @@ class WebSocketConnection implements Served {
   }
 
   admitted(): void {
-    this.#heldBytesMax = Number.POSITIVE_INFINITY; // the message has its own bound
-    this.#socket.off("data", this.#count);
+    this.#isAdmitted = true;
   }
 
   write(bytes: Uint8Array): void {
@@ -257,8 +266,13 @@ class WebSocketConnection implements Served {
   };
 
   readonly #count = (bytes: Buffer): void => {
+    if (this.#isAdmitted && bytes.length <= idleReadBytesMax) return;
     this.#heldBytes += bytes.length;
-    if (this.#heldBytes > this.#heldBytesMax) this.destroy();
+    const bytesMax = this.#isAdmitted ? this.#admittedBytesMax : this.#strangerBytesMax;
+    if (this.#heldBytes <= bytesMax) return;
+    const reason = `more than ${bytesMax} bytes without the end of a message`;
+    this.#error ??= networkErrors.refusedPeer({ address: this.remote, reason });
+    this.destroy();
   };
 
   readonly #flushed = (): void => {

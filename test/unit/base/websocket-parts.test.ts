@@ -1,0 +1,63 @@
+// What a peer that has logged in may make the port hold of a message that is not complete.
+
+import { once } from "node:events";
+import { expect, onTestFinished, test } from "vitest";
+import WebSocket from "ws";
+import { nodeNetwork } from "../../../src/base/index.ts";
+
+const webSocket = {
+  ...{ path: "/mqtt", origins: [], isOpen: false },
+  ...{ messageBytesMax: 1_000_000, strangerBytesMax: 10_000 },
+};
+
+/** Its listener says goodbye when `wantedBytes` have come. `closed` is the code of the end. */
+async function admittedPeer(wantedBytes: number) {
+  let receivedBytes = 0;
+  const listener = await nodeNetwork.listen(
+    { host: "127.0.0.1", port: 0 },
+    (connection) => {
+      connection.admitted?.();
+      return {
+        onData: (bytes) => {
+          receivedBytes += bytes.length;
+          if (receivedBytes >= wantedBytes) connection.end();
+        },
+        onDrain: () => undefined,
+        onClose: () => undefined,
+      };
+    },
+    { webSocket },
+  );
+  const { port } = listener.address as { port: number };
+  const socket = new WebSocket(`ws://127.0.0.1:${port}/mqtt`, ["mqtt"]);
+  onTestFinished(async () => {
+    socket.terminate();
+    await listener.close();
+  });
+  await once(socket, "open");
+  return { socket, closed: new Promise<number>((resolve) => socket.once("close", resolve)) };
+}
+
+test("small parts of a message, each among many pongs, do not keep reads without end", async () => {
+  const { socket, closed } = await admittedPeer(1);
+  for (let part = 0; part < 100; part++) {
+    socket.send(Buffer.from([part]), { fin: false });
+    for (let pong = 0; pong < 400; pong++) socket.pong(Buffer.alloc(125));
+  }
+  socket.send(Buffer.from("end"));
+  expect(await closed).toBe(1006);
+});
+
+test("the largest message may come in very small parts, again and again", async () => {
+  const { socket, closed } = await admittedPeer(3_000_000);
+  for (let part = 1; part <= 30_000; part++) {
+    socket.send(Buffer.alloc(100), { fin: part % 10_000 === 0 });
+  }
+  expect(await closed).toBe(1000);
+});
+
+test("a message far beyond the largest is told 1009, and not cut while it is sent", async () => {
+  const { socket, closed } = await admittedPeer(1);
+  const error = await new Promise((sent) => socket.send(Buffer.alloc(30_000_000), sent));
+  expect([error, await closed]).toEqual([null, 1009]);
+});
