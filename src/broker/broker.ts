@@ -15,16 +15,11 @@ import {
   type Logger,
   type Network,
   type Random,
+  settlesWithin,
   sleep,
 } from "../base/index.ts";
 import { RunReader } from "../mqtt/index.ts";
-import {
-  type LiveSubscriptions,
-  type Sessions,
-  settlesWithin,
-  type Will,
-  type WillPublisher,
-} from "../session/index.ts";
+import type { LiveSubscriptions, Sessions, Will, WillPublisher } from "../session/index.ts";
 import type { Store } from "../store/index.ts";
 import { type AccessPort, allowAll, Rights } from "./access.ts";
 import { RightsService, type RightsSource } from "./acl/rights-service.ts";

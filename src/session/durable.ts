@@ -10,7 +10,7 @@
 //   records (docs/decisions/058): what stays unacked has them one checkpoint delay later.
 // - After `stop` nothing is sent and nothing is collected; the closing write takes the exact state.
 
-import { type Cancel, type CodedError, isCodedError } from "../base/index.ts";
+import { type Cancel, type CodedError, isCodedError, settlesWithin } from "../base/index.ts";
 import type { MapWrite, Positions, PublisherClaim, SubscriberFilter, Ttv } from "../store/index.ts";
 import type {
   DetachCause,
@@ -46,7 +46,6 @@ import type { ConnectedState } from "./inspect/columns.ts";
 import type { SessionKeys } from "./keys.ts";
 import { type CollectedJobs, type JobHost, RetainedJobs } from "./retained-jobs.ts";
 import { createOutbound, type SendingHost, sendQos0 } from "./sending.ts";
-import { settlesWithin } from "./settles-within.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import { type ChangedState, changeWrites, guarded, type StoredSession } from "./stored-session.ts";
 

@@ -10,7 +10,7 @@
 //
 // Leaves the marks to `WillFirer`, and who counts as dead to `LeftWills` or, on a cluster, `Sweeps`.
 
-import { isCodedError, sleep } from "../base/index.ts";
+import { isCodedError, settlesWithin, sleep } from "../base/index.ts";
 import { followRows, type MapEntry, type MapShard } from "../store/index.ts";
 import type { Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
@@ -19,7 +19,6 @@ import { keptWillPrefix, keptWillsOf, keyLevel } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
 import { eachEntry } from "./listing.ts";
 import type { MemorySession } from "./memory.ts";
-import { settlesWithin } from "./settles-within.ts";
 import type { BuiltWrites } from "./state-writer.ts";
 import { deleteKey } from "./stored-session.ts";
 import { Turnstile } from "./turnstile.ts";

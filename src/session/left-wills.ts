@@ -4,10 +4,10 @@
 // - Such a will goes out before the CONNACK of its client, or when the grace is over.
 // - No other client costs a read, and none is kept away by a will that cannot be marked.
 
+import { settlesWithin } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import type { KeptWills } from "./kept-wills.ts";
-import { settlesWithin } from "./settles-within.ts";
 import type { Turnstile } from "./turnstile.ts";
 import type { WillFirer } from "./wills.ts";
 

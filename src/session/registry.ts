@@ -4,7 +4,7 @@
 // Takeover: the old session stops, its state is committed under its epoch, the claim is made (a new
 // epoch), and only then is the old connection ended. A connection that is refused changes nothing.
 
-import { type Clock, isCodedError, type Logger } from "../base/index.ts";
+import { type Clock, isCodedError, type Logger, settlesWithin } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";
 import type { Across, AcrossParts, Cleared } from "./across/across.ts";
 import type {
@@ -42,7 +42,6 @@ import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
 import { RetainedStore } from "./retained.ts";
 import { createSessionCounters, type SessionCounters, type SessionSettings } from "./settings.ts";
-import { settlesWithin } from "./settles-within.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
 import type { StoredSession } from "./stored-session.ts";

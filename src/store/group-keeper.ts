@@ -15,6 +15,7 @@ import {
   type CodedError,
   type Disk,
   type Logger,
+  settlesWithin,
   sleep,
   toError,
 } from "../base/index.ts";
@@ -59,6 +60,8 @@ export type GroupKeeperParts = {
 };
 
 const lookIntervalMs = 1_000;
+/** Measuring takes as long as there are files, and a start must not. */
+const startWaitMsMax = 1_000;
 /** Nothing can be dropped: for a moment while a generation is sealed, for days under a hold. */
 const stuckPauseMs = 100;
 /** Measured at least this often, and when so much was written since. */
@@ -89,6 +92,17 @@ export class GroupKeeper {
     this.#parts = parts;
     for (const group of parts.groups) this.#reclaimers.set(group, new MapReclaimer(group, parts));
     this.#arm(0);
+  }
+
+  /** Until then a full group or volume takes whatever comes. REQUIRES: no look has begun. */
+  async measureFirst(): Promise<void> {
+    this.#cancel?.();
+    this.#looking = true;
+    const measured = this.#measureAll().finally(() => {
+      this.#looking = false;
+      this.#arm(0);
+    });
+    await settlesWithin(this.#parts.clock, startWaitMsMax, measured);
   }
 
   /** What the volume allows. */
@@ -148,6 +162,15 @@ export class GroupKeeper {
         this.#arm(this.#kicked ? 1 : lookIntervalMs);
       });
     });
+  }
+
+  async #measureAll(): Promise<void> {
+    try {
+      await this.#lookAtVolume();
+      for (const group of this.#parts.groups) await this.#measure(group);
+    } catch (error) {
+      this.#failed(error);
+    }
   }
 
   async #look(): Promise<void> {

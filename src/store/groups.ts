@@ -150,8 +150,13 @@ export class Groups {
     return this.databasesOf(group).flatMap(({ shards }) => shards);
   }
 
-  start(): void {
+  /** A store that holds anything waits for its first sizes. */
+  async start(): Promise<void> {
     this.#keeper = new GroupKeeper(this.#keeperParts);
+    for (const { shards } of this.#parts.databases()) {
+      for (const { shard } of shards)
+        if (shard.appliedIndex > 0) return this.#keeper.measureFirst();
+    }
   }
 
   close(): void {

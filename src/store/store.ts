@@ -301,7 +301,7 @@ export class LocalStore implements Store {
     // A replica that was away may know a shorter retention than holds now.
     if (this.#shared === undefined) this.#retain();
     else this.#shared.follow(() => this.#retain());
-    this.#groups.start();
+    await this.#groups.start();
   }
 
   #retain(): void {

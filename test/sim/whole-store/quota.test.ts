@@ -236,6 +236,45 @@ describe("rows of maps", () => {
   });
 });
 
+describe("a start", () => {
+  async function usedMachine(): Promise<StoreMachine> {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.complete(append(store, appendRequest("a", "x")));
+    m.kill();
+    return m;
+  }
+
+  test("of a full group refuses from its first moment on", async () => {
+    const m = machine();
+    await fillUp(m, (await m.boot()).store);
+    m.kill();
+    const groups = [{ ...groupSettingsDefault, quotaBytes: quotaBytes / 2 }];
+    const { store } = await m.clock.complete(m.open({ groups }));
+    const refusal = store.start().then(() => store.refusal);
+    expect((await m.clock.complete(refusal))?.code).toBe("STORE_QUOTA_EXCEEDED");
+  });
+
+  test("on a nearly full volume refuses from its first moment on", async () => {
+    const m = await usedMachine();
+    vi.spyOn(m.disk, "freeBytes", "get").mockReturnValue(2 ** 30);
+    const { store } = await m.clock.complete(m.open());
+    const refusal = store.start().then(() => store.refusal);
+    expect((await m.clock.complete(refusal))?.code).toBe("STORE_VOLUME_LOW");
+  });
+
+  test("waits a second at most for what it has stored to be measured", async () => {
+    const m = await usedMachine();
+    const disk = m.disk.attach();
+    vi.spyOn(m.disk, "attach").mockReturnValue(disk);
+    const { store } = await m.clock.complete(m.open());
+    const asked = vi.spyOn(disk, "space").mockReturnValue(new Promise(() => undefined));
+    await m.clock.complete(store.start(), 2_000);
+    expect(asked).toHaveBeenCalled();
+    expect(store.refusal).toBeUndefined();
+  });
+});
+
 describe("a group at its quota", () => {
   test("refuses what is new, takes progress, and says so", async () => {
     const m = machine();
