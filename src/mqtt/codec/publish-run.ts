@@ -34,7 +34,7 @@ const ackBytes = 4;
 const nothing = Buffer.alloc(0);
 /** Fewer known topics stay in the processor's cache. */
 const guessedTopicsMin = 1024;
-/** Guesses for each frame that a run has: it may end at the next, and the next run would guess again. */
+/** Guesses for each frame that a run has: it may end at the next, and the next run guesses again. */
 const guessesPerFrame = 8;
 
 export class PublishRun {
