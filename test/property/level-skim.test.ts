@@ -216,3 +216,18 @@ test("a scan ends with its store, and with an error of its visitor", () =>
     await kv.close();
     expect(tables.open).toBe(0);
   }));
+
+test("a scan does not take for its own the store that has come into the place of a closed one", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "map");
+    await fillInOrder(path);
+    const disk: Disk = Object.create(nodeDisk);
+    const kv = await open(path, disk);
+    vi.spyOn(disk, "list").mockImplementationOnce(async () => {
+      await kv.close();
+      fs.renameSync(path, join(folder, "old"));
+      await (await open(path)).close();
+      return nodeDisk.list(path);
+    });
+    await expect(byScan(kv)).rejects.toMatchObject({ code: "KV_CLOSED" });
+  }));

@@ -53,7 +53,8 @@ export async function skimTables(
 ): Promise<KvRange | undefined> {
   const merge = new Merge(parts, boundsOf(range));
   try {
-    while (!parts.isClosed() && (await merge.load().then(() => true, refused))) {
+    // Asked behind the reading: the folder of a closed store may be that of another by then.
+    while ((await merge.load().then(() => true, refused)) && !parts.isClosed()) {
       if (merge.visitLoaded(visit) === "done") return undefined;
     }
     const { lastKey } = merge;
