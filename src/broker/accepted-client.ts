@@ -27,7 +27,7 @@ export type AcceptedParts = {
   readonly hooks: ClientHooks | undefined;
 };
 
-type Publishes = Pick<PublishQueue, "publish" | "end" | "blocked">;
+type Publishes = Pick<PublishQueue, "publish" | "release" | "end" | "blocked">;
 type Subscribes = Pick<SubscribePath, "subscribe" | "unsubscribe" | "blocked">;
 
 export class AcceptedClient {

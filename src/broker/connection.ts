@@ -470,7 +470,7 @@ export class ClientConnection
   }
 
   onPubrel(packetId: number, _reasonCode: ReasonCode, token: AckToken): void {
-    this.#accepted?.queue.release(packetId, token);
+    this.#accepted?.publishes.release(packetId, token);
   }
 
   onSubscribe(request: SubscribeRequest): void {

@@ -154,6 +154,7 @@ export class PublishQueue implements StoreWaitOwner {
     if (open === undefined) return;
     this.#open = undefined;
     if (open.kind === "batch") this.#recordBatch(open);
+    else if (this.#steps.holdsBack(open)) this.#steps.move(open, "behind");
     else this.#recordRelease(open);
     this.#update();
   }
@@ -265,6 +266,7 @@ export class PublishQueue implements StoreWaitOwner {
   }
 
   #recordRelease(step: Release): void {
+    this.#steps.move(step, "writing");
     this.#parts.inbox.release(step.packetIds, (error, reasonCodes) => {
       step.reasonCodes = reasonCodes;
       step.error = error;
@@ -378,6 +380,10 @@ export class PublishQueue implements StoreWaitOwner {
     let moved = false;
     for (const step of this.#steps.list()) {
       const { kind, state } = step;
+      if (kind === "release" && state === "behind") {
+        moved = true;
+        this.#recordRelease(step);
+      }
       if (kind === "release" || state === "writing" || state === "done" || state === "dropped")
         continue;
       if (kind !== "publish" || state !== "behind" || this.#steps.haltsAt(step)) break;

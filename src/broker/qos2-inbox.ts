@@ -129,8 +129,8 @@ class DurableInbox implements Qos2Inbox {
     for (const packetId of packetIds) this.#taken.delete(packetId);
     const { incarnation, ownerEpoch } = this.claim;
     const all = { incarnation, ownerEpoch, packetIds };
-    if (!this.#evidence.releaseRun?.(this.#publisher, all, done))
-      this.#releaseEach(packetIds, done);
+    if (this.#evidence.releaseRun?.(this.#publisher, all, done)) return;
+    this.#releaseEach(packetIds, done);
   }
 
   #releaseEach(packetIds: readonly number[], done: Released): void {

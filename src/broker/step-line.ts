@@ -131,6 +131,20 @@ export class StepLine {
     return topicsOf(run).some(({ text }) => unkept.has(text));
   }
 
+  /**
+   * Whether it has to stay `behind`: a publish under one of its ids, or an earlier release, is yet to
+   * go to the store. Overtaken, a repeat would be a new message, and its id taken for good.
+   */
+  holdsBack({ packetIds }: Release): boolean {
+    if (this.#held + this.#deciding + this.#behind + this.#failed === 0) return false;
+    const ids = new Set(packetIds);
+    return this.#steps.some((step) => {
+      if (step.kind === "release") return step.state === "behind";
+      if (step.kind !== "publish" || step.plan?.append?.evidence === undefined) return false;
+      return ids.has(step.packetId) && (step.state === "failed" || isWaiting(step));
+    });
+  }
+
   /** A step that is here already has taken more. */
   grown(messages: number, bytes: number): void {
     this.#messages += messages;

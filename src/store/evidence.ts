@@ -62,9 +62,12 @@ class OnTheWay<T> {
   add(id: TakenId, one: T): void {
     const name = ownerName(id);
     const line = this.#byOwner.get(name);
-    if (line === undefined) this.#byOwner.set(name, { ids: [id.packetId], all: [one] });
-    line?.ids.push(id.packetId);
-    line?.all.push(one);
+    if (line === undefined) {
+      this.#byOwner.set(name, { ids: [id.packetId], all: [one] });
+      return;
+    }
+    line.ids.push(id.packetId);
+    line.all.push(one);
   }
 
   newest(id: TakenId): T | undefined {

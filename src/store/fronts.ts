@@ -24,7 +24,7 @@ export interface LogFront {
   append(request: AppendRequest, done: AppendDone): void;
   /** REQUIRES: `areNew`, where it has evidence. */
   appendRun(run: AppendRun, done: AppendRunDone): void;
-  /** Whether each of these ids would be taken anew. Only where that is decided here, as the next. */
+  /** Whether each of these ids would be taken anew. Like `releaseRun`, only where this decides. */
   areNew?(publisher: string, evidence: RunEvidence): boolean;
   releaseRun?: EvidenceFace["releaseRun"];
   release(item: EvidenceItem, done: (error: CodedError | undefined, known: boolean) => void): void;

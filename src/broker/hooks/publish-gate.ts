@@ -21,7 +21,7 @@ import type { HookClient, HookPublish } from "./types.ts";
 export type PublishGateParts = {
   readonly hooks: HookRunner;
   readonly client: HookClient;
-  readonly queue: Pick<PublishQueue, "publish" | "end" | "ackRepeat">;
+  readonly queue: Pick<PublishQueue, "publish" | "release" | "end" | "ackRepeat">;
   readonly bytesMax: number;
   /** A topic that a hook chose is one of the broker's own. */
   readonly isClosed: (topic: string) => boolean;
@@ -41,6 +41,8 @@ type Waiting = {
   readonly frame: StoredFrame;
   readonly packetId: number;
   readonly token: AckToken;
+  /** As a repeat, whatever the hook says. */
+  isAnswered: boolean;
 };
 
 /** PUBLISHes before hooks, and observers that are behind. */
@@ -80,10 +82,20 @@ export class PublishGate {
     }
     const frame = canonicalFrame(inbound);
     const publish = hookPublishIn(inbound, frame);
-    this.#waiting.push({ publish, frame, packetId: inbound.packetId, token });
+    this.#waiting.push({ publish, frame, packetId: inbound.packetId, token, isAnswered: false });
     this.#bytes += frame.bytes.length;
     this.#next();
     if (this.blocked) this.#parts.blockedChanged();
+  }
+
+  /** A PUBREL waits for no hook. The repeats that it overtakes would be new behind it. */
+  release(packetId: number, token: AckToken): void {
+    const { queue } = this.#parts;
+    for (const waiting of this.#waiting) {
+      if (waiting.packetId !== packetId || waiting.isAnswered) continue;
+      waiting.isAnswered = queue.ackRepeat({ ...waiting.publish, packetId }, waiting.token);
+    }
+    queue.release(packetId, token);
   }
 
   /** A message of the client was taken: tells the observers, in order. */
@@ -145,7 +157,7 @@ export class PublishGate {
     this.#waiting.shift();
     this.#bytes -= waiting.frame.bytes.length;
     const { publish, frame, packetId, token } = waiting;
-    if (!this.#isEnded || publish.qos === 0) {
+    if (!waiting.isAnswered && (!this.#isEnded || publish.qos === 0)) {
       if (!("refusal" in decided || this.#parts.isClosed(decided.value.topic))) {
         const changed = decided.value === publish ? frame : createFrame(decided.value);
         const inbound = reopenFrame(changed.bytes, changed.version);

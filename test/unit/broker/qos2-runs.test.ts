@@ -249,6 +249,75 @@ describe("of a durable publisher", () => {
     expect(world.broker.counters).toMatchObject({ publishesStored: 2, publishesRepeated: 1 });
   });
 
+  describe("a PUBREL does not overtake a publish of its id that waits", () => {
+    /** What is said behind `slow` waits until `goOn`. */
+    async function setUpSlow(level: 4 | 5 = 4) {
+      const all = await setUp({}, { ...lasting, level });
+      const { store } = all.world;
+      const append = store.append.bind(store);
+      const spy = vi.spyOn(store, "append").mockImplementationOnce(() => undefined);
+      const unwanted = publishing("nobody", "x", { qos: 2, id: 9 });
+      return { ...all, slow: [unwanted, unwanted], goOn: () => append(...spy.mock.calls[0]!) };
+    }
+
+    test("a repeat would be stored as new, and the next message taken for a repeat", async () => {
+      const { say, delivered, slow, goOn } = await setUpSlow();
+      expect(await say(exactly("a", 1), ...slow, exactly("a", 1))).toEqual(["pubrec #1"]);
+      await say(release(1));
+      goOn();
+      expect(await say()).toEqual(["pubrec #9", "pubrec #9", "pubrec #1", "pubcomp #1"]);
+      await say(exactly("b", 1));
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+
+    test("nor when it is said before PUBREC, and the id is used again at once", async () => {
+      const { say, delivered, slow, goOn } = await setUpSlow();
+      await say(...slow, exactly("a", 1), release(1), exactly("b", 1), release(1), exactly("c", 1));
+      goOn();
+      expect(await say()).toHaveLength(7);
+      await say(exactly("c", 1));
+      expect(delivered()).toEqual(["a q2", "b q2", "c q2"]);
+    });
+
+    test("nor does one that is said again overtake the first", async () => {
+      const { say, slow, goOn } = await setUpSlow(5);
+      await say(exactly("a", 1), exactly("b", 2), ...slow, exactly("a", 1));
+      await say(release(1), release(2));
+      await say(release(2));
+      goOn();
+      expect((await say()).slice(3, 5)).toEqual(["pubcomp #1", "pubcomp #2"]);
+    });
+
+    test.each([lasting, {}])("nor a repeat that waits for a hook: %j", async (fields) => {
+      const answers: Array<(isAllowed: boolean) => void> = [];
+      const authorizePublish = () => new Promise<boolean>((answer) => answers.push(answer));
+      const { say, delivered } = await setUp({ hooks: [{ authorizePublish }] }, fields);
+      const allowNext = () => {
+        answers.shift()!(true);
+        return say();
+      };
+      await say(exactly("a", 1), exactly("a", 1));
+      expect(await allowNext()).toEqual(["pubrec #1"]);
+      const said = [...(await say(release(1))), ...(await allowNext())];
+      expect(said).toEqual(["pubrec #1", "pubcomp #1"]);
+      await say(exactly("b", 1));
+      await allowNext();
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+
+    test("it is released all the same when its client has gone meanwhile", async () => {
+      const { world, p, say, delivered, slow, goOn } = await setUpSlow();
+      await say(exactly("a", 1), ...slow, exactly("a", 1));
+      await say(release(1), { type: "disconnect", reasonCode: 0, properties: {} });
+      expect(p.isClosed).toBe(true);
+      goOn();
+      const again = await world.connect("p", lasting);
+      again.say(exactly("b", 1));
+      await world.advance(100);
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+  });
+
   test("a publish that a hook refuses behind the PUBREL of its id is no repeat", async () => {
     const hooks = [
       { authorizePublish: (_: unknown, { topic }: { topic: string }) => topic === "t" },
