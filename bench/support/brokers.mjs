@@ -68,13 +68,16 @@ export async function startBroker(
     env,
   });
   child.stdout?.setEncoding("utf8").on("data", onOutput);
+  // Before its folder goes, and also where it is frozen.
+  const kill = () => child.kill("SIGKILL");
+  process.prependListener("exit", kill);
   const ended = new Promise((resolve) => {
     child.once("close", resolve);
-  });
+  }).then(() => process.off("exit", kill));
   try {
     await accepts(port, child);
   } catch (error) {
-    child.kill("SIGKILL");
+    kill();
     throw error;
   }
   return {
@@ -90,7 +93,7 @@ export async function startBroker(
     stop: async () => {
       child.kill("SIGTERM");
       child.kill("SIGCONT");
-      const timer = setTimeout(() => child.kill("SIGKILL"), 20_000);
+      const timer = setTimeout(kill, 20_000);
       await ended;
       clearTimeout(timer);
     },
