@@ -139,7 +139,8 @@ function report(scenario, broker, place, found, profile) {
     writtenBytes: each(middle.writtenBytes, 0),
     diskFlushes: middle.flushes,
     syncs: middle.syncs,
-    acksPerSync: middle.syncs ? Number(((middle.acked ?? 0) / middle.syncs).toFixed(1)) : undefined,
+    acksPerSync:
+      middle.syncs && middle.acked ? Number((middle.acked / middle.syncs).toFixed(1)) : undefined,
     brokerBusy: Number((middle.broker_cpu_s / middle.seconds).toFixed(2)),
     loadBusy: Number((middle.load_cpu_s / middle.seconds).toFixed(2)),
     rssMib: Math.round(middle.broker_rss_kb / 1024),
@@ -218,6 +219,8 @@ function save(name) {
   writeFileSync(at("svg"), peersPlot(lines));
 }
 
+const isPlace = (place) => place === "pinned" || place === "free";
+if (!values.cores.split(",").every(isPlace)) refuse("--cores takes pinned, free or both");
 if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
 const names = values.brokers.split(",");

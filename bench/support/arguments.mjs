@@ -18,7 +18,7 @@ export async function workDir(parent) {
   if (type === "tmpfs") refuse(`${parent} is on tmpfs, which syncs nothing; give another --dir`);
   const dir = mkdtempSync(join(parent, "bench-"));
   process.on("exit", () => rmSync(dir, { recursive: true, force: true, maxRetries: 3 }));
-  for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.exit(1));
   return dir;
 }
 

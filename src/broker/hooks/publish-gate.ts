@@ -21,7 +21,7 @@ import type { HookClient, HookPublish } from "./types.ts";
 export type PublishGateParts = {
   readonly hooks: HookRunner;
   readonly client: HookClient;
-  readonly queue: Pick<PublishQueue, "publish" | "release" | "end" | "ackRepeat">;
+  readonly queue: Pick<PublishQueue, "publish" | "release" | "flush" | "end" | "ackRepeat">;
   readonly bytesMax: number;
   /** A topic that a hook chose is one of the broker's own. */
   readonly isClosed: (topic: string) => boolean;
@@ -43,6 +43,8 @@ type Waiting = {
   readonly token: AckToken;
   /** As a repeat, whatever the hook says. */
   isAnswered: boolean;
+  /** Of its PUBREL, where that has come before its PUBREC. */
+  releaseToken?: AckToken;
 };
 
 /** PUBLISHes before hooks, and observers that are behind. */
@@ -88,14 +90,23 @@ export class PublishGate {
     if (this.blocked) this.#parts.blockedChanged();
   }
 
-  /** A PUBREL waits for no hook. The repeats that it overtakes would be new behind it. */
+  /**
+   * A PUBREL overtakes no PUBLISH of its id, which would take that for good. Repeats are answered
+   * without the hook; for a new one it waits.
+   */
   release(packetId: number, token: AckToken): void {
     const { queue } = this.#parts;
+    let last: Waiting | undefined;
     for (const waiting of this.#waiting) {
-      if (waiting.packetId !== packetId || waiting.isAnswered) continue;
-      waiting.isAnswered = queue.ackRepeat({ ...waiting.publish, packetId }, waiting.token);
+      if (waiting.packetId !== packetId || waiting.publish.qos < 2 || waiting.isAnswered) continue;
+      // What stands behind a release that waits is no repeat of what has the id now.
+      if (last === undefined && waiting.releaseToken === undefined) {
+        waiting.isAnswered = queue.ackRepeat({ ...waiting.publish, packetId }, waiting.token);
+      }
+      if (!waiting.isAnswered) last = waiting;
     }
-    queue.release(packetId, token);
+    if (last === undefined || last.releaseToken !== undefined) queue.release(packetId, token);
+    else last.releaseToken = token;
   }
 
   /** A message of the client was taken: tells the observers, in order. */
@@ -168,6 +179,10 @@ export class PublishGate {
         if (hasFailed) this.#parts.undecided(token, publish.topic);
         else this.#parts.refuse(token, publish.topic);
       }
+    }
+    if (waiting.releaseToken !== undefined && !this.#isEnded) {
+      this.#parts.queue.release(packetId, waiting.releaseToken);
+      this.#parts.queue.flush();
     }
     if (wasBlocked) this.#parts.blockedChanged();
   }

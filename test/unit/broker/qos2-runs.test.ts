@@ -305,6 +305,15 @@ describe("of a durable publisher", () => {
       expect(delivered()).toEqual(["a q2", "b q2"]);
     });
 
+    test.each([lasting, {}])("nor its message itself, before the hook: %j", async (fields) => {
+      const hooks = [{ authorizePublish: async () => true }];
+      const { say, delivered } = await setUp({ hooks }, fields);
+      expect(await say(exactly("a", 1), release(1))).toEqual(["pubrec #1", "pubcomp #1"]);
+      await say(exactly("b", 1), exactly("b", 1), release(1), exactly("c", 1), release(1));
+      await say(exactly("d", 1));
+      expect(delivered()).toEqual(["a q2", "b q2", "c q2", "d q2"]);
+    });
+
     test("it is released all the same when its client has gone meanwhile", async () => {
       const { world, p, say, delivered, slow, goOn } = await setUpSlow();
       await say(exactly("a", 1), ...slow, exactly("a", 1));
