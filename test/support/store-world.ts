@@ -392,7 +392,9 @@ export class StoreWorld {
   #refused(code: string): void {
     if (code === "STORE_CLOSED" || code === "STORE_FAILED") return;
     // A writer sends again what its process had not heard of, without asking whether it may.
-    if (code === "STORE_QUOTA_EXCEEDED" && this.features.quota !== "none") return;
+    // A full group says what its gate says, which names the write buffer first.
+    const isOfGate = code === "STORE_QUOTA_EXCEEDED" || code === "STORE_WRITE_BUFFER_FULL";
+    if (isOfGate && this.features.quota !== "none") return;
     this.#faults.push(`an append was refused with ${code}`);
   }
 
