@@ -43,7 +43,7 @@ const slotsMin = 64;
 /** Slots that a look-up tries. At half load hardly a topic needs more by chance. */
 const probesMax = 16;
 
-/** Topics of one guess: more waits for memory than a processor lets overlap. */
+/** Topics of one guess. No processor lets more waits for memory overlap. */
 export const guessesMax = 64;
 
 /** Two places for each: the hash and its topic. Other topics on the way are not fetched from memory. */

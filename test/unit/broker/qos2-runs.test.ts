@@ -314,6 +314,19 @@ describe("of a durable publisher", () => {
       expect(delivered()).toEqual(["a q2", "b q2", "c q2", "d q2"]);
     });
 
+    test("what waits for the hook behind a PUBREL that waits is no repeat", async () => {
+      const answers: Array<(isAllowed: boolean) => void> = [];
+      const authorizePublish = () => new Promise<boolean>((answer) => answers.push(answer));
+      const { say, delivered } = await setUp({ hooks: [{ authorizePublish }] }, lasting);
+      await say(exactly("a", 1), exactly("a", 1), release(1), exactly("b", 1));
+      for (const packets of [[release(1)], [], []]) {
+        answers.shift()!(true);
+        await say();
+        await say(...packets);
+      }
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+
     test("it is released all the same when its client has gone meanwhile", async () => {
       const { world, p, say, delivered, slow, goOn } = await setUpSlow();
       await say(exactly("a", 1), ...slow, exactly("a", 1));
