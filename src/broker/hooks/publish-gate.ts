@@ -97,13 +97,15 @@ export class PublishGate {
   release(packetId: number, token: AckToken): void {
     const { queue } = this.#parts;
     let last: Waiting | undefined;
+    let mayRepeat = true;
     for (const waiting of this.#waiting) {
-      if (waiting.packetId !== packetId || waiting.publish.qos < 2 || waiting.isAnswered) continue;
-      // What stands behind a release that waits is no repeat of what has the id now.
-      if (last === undefined && waiting.releaseToken === undefined) {
+      if (waiting.packetId !== packetId || waiting.publish.qos < 2) continue;
+      if (mayRepeat && !waiting.isAnswered) {
         waiting.isAnswered = queue.ackRepeat({ ...waiting.publish, packetId }, waiting.token);
       }
       if (!waiting.isAnswered) last = waiting;
+      // What stands behind a release that waits is no repeat of what has the id now.
+      mayRepeat &&= waiting.isAnswered && waiting.releaseToken === undefined;
     }
     if (last === undefined || last.releaseToken !== undefined) queue.release(packetId, token);
     else last.releaseToken = token;
