@@ -283,11 +283,15 @@ class ClassicKv implements Kv {
     return new ClassicCursor(this.#level, this.#writes, range);
   }
 
-  async skim(range: KvRange, visit: KvTextVisit): Promise<KvRange | undefined> {
+  async skim(
+    range: KvRange,
+    visit: KvTextVisit,
+    gaveUp: (error: Error) => void,
+  ): Promise<KvRange | undefined> {
     const writes = this.#writes;
     if (writes.hasTaken || (await this.approximateBytes(range)) < skimBytesMin) return range;
     const { skimTables } = await import("./level/skim.ts");
-    const parts = { disk: this.#disk, path: this.path, isClosed: () => writes.isClosed };
+    const parts = { disk: this.#disk, path: this.path, isClosed: () => writes.isClosed, gaveUp };
     return skimTables(parts, range, visit);
   }
 

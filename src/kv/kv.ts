@@ -105,9 +105,13 @@ export interface Kv {
   /**
    * Visits the first rows of a range, forwards, as far as that costs less than a cursor. Resolves with
    * what is left of it, if anything: the very same where it got no further. Fails only before the
-   * first visit, or as `visit` does. REQUIRES: the keys are UTF-8.
+   * first visit, or as `visit` does; `gaveUp` hears of any other error. REQUIRES: the keys are UTF-8.
    */
-  skim?(range: KvRange, visit: KvTextVisit): Promise<KvRange | undefined>;
+  skim?(
+    range: KvRange,
+    visit: KvTextVisit,
+    gaveUp: (error: Error) => void,
+  ): Promise<KvRange | undefined>;
   /** Deletes a range, in several batches when it is large; durable like unsynced batches. */
   clear(range: KvRange): Promise<void>;
   /**

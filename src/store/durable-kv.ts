@@ -30,10 +30,15 @@ const retryDelayMsMax = 5_000;
 /** Rows of one page of a scan: so few that they are collected young. */
 const pageRows = 250;
 
+export const kvCounterHelp = {
+  skimsGivenUp: "reads of LevelDB's tables that met one gone or damaged, and went on another way",
+};
+
 export type DurableKvParts = {
   readonly driver: KvDriver;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly counters?: Record<keyof typeof kvCounterHelp, number>;
 };
 
 export class DurableKv {
@@ -134,11 +139,19 @@ export class DurableKv {
     const rest =
       this.#kv.skim === undefined
         ? range
-        : await this.steady(async () => this.#kv.skim?.(range, visit));
+        : await this.steady(async () =>
+            this.#kv.skim?.(range, visit, (error) => this.#skimGaveUp(error)),
+          );
     if (rest === undefined) return;
     // It has got further, and may once more: a compaction takes files away.
     if (rest !== range) return this.scanTexts(rest, visit);
     await this.scan({ ...range, keys: "text" }, visit);
+  }
+
+  #skimGaveUp({ message: reason }: Error): void {
+    const { counters, logger } = this.#parts;
+    if (counters !== undefined) counters.skimsGivenUp++;
+    logger.debug("store.skim_given_up", { path: this.path, reason });
   }
 
   /** Waits out failures; rejects with STORE_CLOSED or KV_CORRUPT. `fill` may run several times. */

@@ -343,8 +343,8 @@ export class ShardOpener {
   }
 
   #mendParts(): MendParts {
-    const { kv, clock, logger, disk, quarantineDir } = this.#parts;
-    return { driver: kv, clock, logger, disk, quarantineDir };
+    const { kv, clock, logger, disk, quarantineDir, slabCounters } = this.#parts;
+    return { driver: kv, clock, logger, disk, quarantineDir, counters: slabCounters };
   }
 
   #sizeOf(dir: string, name: string): Promise<number> {

@@ -22,9 +22,19 @@ import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 afterEach(() => void vi.restoreAllMocks());
 
-function open(path: string, disk: Disk = nodeDisk, options = {}): Promise<DurableKv> {
+function open(
+  path: string,
+  disk: Disk = nodeDisk,
+  options = {},
+  counters = { skimsGivenUp: 0 },
+): Promise<DurableKv> {
   const driver = createClassicDriver({ disk });
-  return DurableKv.open(path, options, { driver, clock: systemClock, logger: silentLogger });
+  return DurableKv.open(path, options, {
+    driver,
+    clock: systemClock,
+    logger: silentLogger,
+    counters,
+  });
 }
 
 const lineOf = (key: Buffer | string, value: Buffer) => `${key}=${value.toString("hex")}`;
@@ -84,7 +94,7 @@ test.each(Array.from({ length: amount(6, 100) }, (_, seed) => seed))(
       await kv.close();
       for (const [at, range] of ranges.entries()) {
         const lines: string[] = [];
-        const parts = { disk: nodeDisk, path, isClosed: () => false };
+        const parts = { disk: nodeDisk, path, isClosed: () => false, gaveUp: vi.fn() };
         const rest = await skimTables(parts, range, (key, value) => lines.push(lineOf(key, value)));
         expect([rest, lines]).toEqual([undefined, expected[at]]);
       }
@@ -187,6 +197,22 @@ test.each([
     await kv.close();
   }),
 );
+
+test("a skim that gives up is counted, and none that ends or does not begin", () =>
+  withTemporaryFolder(async (path) => {
+    const [, middle] = await fillInOrder(path);
+    let left = 0;
+    const { disk } = watchedDisk((name) => name === middle && left-- > 0);
+    const counters = { skimsGivenUp: 0 };
+    const kv = await open(path, disk, {}, counters);
+    await byScan(kv);
+    left = 1;
+    await byScan(kv);
+    await kv.write((batch) => batch.delete(Buffer.from(keyAt(7))));
+    await byScan(kv);
+    await kv.close();
+    expect(counters.skimsGivenUp).toBe(1);
+  }));
 
 test("a block with a wrong checksum is left to LevelDB", () =>
   withTemporaryFolder(async (path) => {

@@ -43,6 +43,8 @@ export type SkimParts = {
   readonly disk: Disk;
   readonly path: string;
   readonly isClosed: () => boolean;
+  /** With what it could not read. */
+  readonly gaveUp: (error: Error) => void;
 };
 
 /** Resolves with what is left of the range: the range itself where no row was met. */
@@ -52,6 +54,12 @@ export async function skimTables(
   visit: KvTextVisit,
 ): Promise<KvRange | undefined> {
   const merge = new Merge(parts, boundsOf(range));
+  // A compaction has removed the file, or it is damaged: then LevelDB meets that, and tells.
+  const refused = (error: unknown): false => {
+    if (!isCodedError(error)) throw error;
+    parts.gaveUp(error);
+    return false;
+  };
   try {
     // Asked behind the reading: the folder of a closed store may be that of another by then.
     while ((await merge.load().then(() => true, refused)) && !parts.isClosed()) {
@@ -60,14 +68,8 @@ export async function skimTables(
     const { lastKey } = merge;
     return lastKey === undefined ? range : { ...boundsOf(range), gte: successorOf(lastKey) };
   } finally {
-    await merge.close();
+    await merge.close(refused);
   }
-}
-
-/** A compaction has removed the file, or it is damaged: then LevelDB meets that, and tells. */
-function refused(error: unknown): false {
-  if (isCodedError(error)) return false;
-  throw error;
 }
 
 class Merge {
@@ -114,7 +116,7 @@ class Merge {
     return "done";
   }
 
-  async close(): Promise<void> {
+  async close(refused: (error: unknown) => void): Promise<void> {
     await Promise.all((this.#walks ?? []).map((walk) => walk.close().catch(refused)));
   }
 

@@ -7,6 +7,7 @@ import { type Counters, createCounters } from "../../base/index.ts";
 import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "../../kv/index.ts";
 import { type CopyPage, readPage, type SlabStoreName } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
+import { kvCounterHelp } from "../durable-kv.ts";
 import {
   type BlockRow,
   type BlockWrite,
@@ -36,6 +37,7 @@ export const slabCounterHelp = {
   rowSeeks: "look-ups of a stream's next blocks in the index of a slab",
   windowSeeks: "look-ups of all blocks of a checkpoint window in the index of a slab",
   ...rowCacheCounterHelp,
+  ...kvCounterHelp,
 };
 
 export type SlabCounters = Counters<typeof slabCounterHelp>;
