@@ -10,17 +10,14 @@
 
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { parseArgs } from "node:util";
-import { wantedBy, workDir } from "./support/arguments.mjs";
+import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, runLoad } from "./support/load.mjs";
 
-const { values } = parseArgs({
-  options: {
-    messages: { type: "string", default: "1000000" },
-    dir: { type: "string", default: "bench-data" },
-    only: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  messages: { type: "string", default: "1000000" },
+  dir: { type: "string", default: "bench-data" },
+  only: { type: "string" },
 });
 const messages = Number(values.messages);
 

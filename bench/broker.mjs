@@ -17,25 +17,22 @@ import { rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
-import { wantedBy, workDir } from "./support/arguments.mjs";
+import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, pinned, settle } from "./support/machine.mjs";
 import { scenarios } from "./support/scenarios.mjs";
 
-const { values } = parseArgs({
-  options: {
-    brokers: { type: "string", default: "flagstone,mosquitto" },
-    only: { type: "string" },
-    runs: { type: "string", default: "3" },
-    seconds: { type: "string", default: "3" },
-    /** Messages of a run, for brokers that are too slow for what warms others up. */
-    count: { type: "string" },
-    dir: { type: "string", default: "bench-data" },
-    save: { type: "string" },
-    profile: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  brokers: { type: "string", default: "flagstone,mosquitto" },
+  only: { type: "string" },
+  runs: { type: "string", default: "3" },
+  seconds: { type: "string", default: "3" },
+  /** Messages of a run, for brokers that are too slow for what warms others up. */
+  count: { type: "string", isNumber: true },
+  dir: { type: "string", default: "bench-data" },
+  save: { type: "string" },
+  profile: { type: "string" },
 });
 const bench = fileURLToPath(new URL(".", import.meta.url));
 const runs = Number(values.runs);

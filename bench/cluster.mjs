@@ -12,24 +12,21 @@
 import { fork, spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
-import { workDir } from "./support/arguments.mjs";
+import { readArguments, workDir } from "./support/arguments.mjs";
 import { runMqttScenarios } from "./support/cluster-scenarios.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
-const { values } = parseArgs({
-  options: {
-    dir: { type: "string", default: "bench-data" },
-    seconds: { type: "string", default: "3" },
-    away: { type: "string", default: "20" },
-    nodes: { type: "string", default: "1,3,5" },
-    window: { type: "string", default: "256" },
-    parts: { type: "string", default: "store,mqtt" },
-    subscribers: { type: "string", default: "1,10,100,1000" },
-    messages: { type: "string", default: "1000" },
-    backlog: { type: "string", default: "50000" },
-    save: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  dir: { type: "string", default: "bench-data" },
+  seconds: { type: "string", default: "3" },
+  away: { type: "string", default: "20" },
+  nodes: { type: "string", default: "1,3,5" },
+  window: { type: "string", default: "256" },
+  parts: { type: "string", default: "store,mqtt" },
+  subscribers: { type: "string", default: "1,10,100,1000" },
+  messages: { type: "string", default: "1000" },
+  backlog: { type: "string", default: "50000" },
+  save: { type: "string" },
 });
 const dir = await workDir(values.dir);
 const seconds = Number(values.seconds);

@@ -9,12 +9,14 @@
 import { execFile } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { parseArgs, promisify } from "node:util";
+import { promisify } from "node:util";
+import { readArguments } from "./support/arguments.mjs";
 import { conditions } from "./support/machine.mjs";
 
 const starts = 20;
-const { values } = parseArgs({
-  options: { processes: { type: "string", default: "9" }, save: { type: "string" } },
+const values = readArguments(import.meta.url, {
+  processes: { type: "string", default: "9" },
+  save: { type: "string" },
 });
 
 const program = `

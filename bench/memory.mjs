@@ -1,6 +1,7 @@
 // Resident memory by idle connection and by session that is away: `npm run bench -- memory`.
 //
 //   --connections 15000   --sessions 100000,400000   --dir bench-data
+//   --save NAME           keeps the lines under this name in bench/results
 //
 // Connections are counted from a broker that has served some before, so that its young generation has
 // its full size. Sessions, each with a filter of its own, are counted behind a restart: what their making
@@ -9,27 +10,31 @@
 // as much of that whatever it has read: so `furtherBytesEach` is of those made since the line before.
 // `startMs` is how long that start took, by the node's own `ready` line.
 
-import { rmSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
-import { parseArgs } from "node:util";
-import { workDir } from "./support/arguments.mjs";
+import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, runLoad } from "./support/load.mjs";
-import { rested } from "./support/machine.mjs";
+import { conditions, rested } from "./support/machine.mjs";
 
-const { values } = parseArgs({
-  options: {
-    connections: { type: "string", default: "15000" },
-    sessions: { type: "string", default: "100000,400000" },
-    dir: { type: "string", default: "bench-data" },
-  },
+const values = readArguments(import.meta.url, {
+  connections: { type: "string", default: "15000" },
+  sessions: { type: "string", default: "100000,400000" },
+  dir: { type: "string", default: "bench-data" },
+  save: { type: "string" },
 });
 /** Made by one call: each is a connection for a moment. */
 const sessionsEach = 5000;
 let runNumber = 0;
 /** Of the last start. */
 let banner = "";
+const lines = [];
+
+function say(line) {
+  lines.push(JSON.stringify(line));
+  process.stdout.write(`${lines.at(-1)}\n`);
+}
 
 async function load(broker, args) {
   runNumber++;
@@ -63,7 +68,7 @@ async function withBroker(use) {
 function tell(scenario, count, { before, after, ...more }, bytesAsked) {
   const figures = { bytesEach: Math.round((after - before) / count), bytesAsked };
   const rssMib = Math.round(after / 2 ** 20);
-  process.stdout.write(`${JSON.stringify({ scenario, count, ...figures, rssMib, ...more })}\n`);
+  say({ scenario, count, ...figures, rssMib, ...more });
 }
 
 async function idleConnections(scenario, count, args) {
@@ -107,8 +112,12 @@ async function sessionsAway(counts) {
 
 const dir = join(await workDir(values.dir), "nodes");
 buildLoad();
+say({ bench: "memory", ...(await conditions(values.dir)) });
 const count = Number(values.connections);
 await idleConnections("idle connections", count, []);
 await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
 rmSync(dir, { recursive: true, force: true });
 await sessionsAway(values.sessions.split(",").map(Number));
+if (values.save !== undefined) {
+  writeFileSync(new URL(`results/${values.save}.json`, import.meta.url), `${lines.join("\n")}\n`);
+}

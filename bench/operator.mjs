@@ -21,17 +21,15 @@ import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as rest } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
+import { readArguments } from "./support/arguments.mjs";
 
-const { values } = parseArgs({
-  options: {
-    sessions: { type: "string", default: "50000" },
-    filters: { type: "string", default: "20" },
-    lanes: { type: "string", default: "256" },
-    dir: { type: "string", default: "bench-data" },
-    only: { type: "string" },
-    save: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  sessions: { type: "string", default: "50000" },
+  filters: { type: "string", default: "20" },
+  lanes: { type: "string", default: "256" },
+  dir: { type: "string", default: "bench-data" },
+  only: { type: "string" },
+  save: { type: "string" },
 });
 const sessionCount = Number(values.sessions);
 const filterCount = Number(values.filters);

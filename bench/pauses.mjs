@@ -13,23 +13,20 @@
 
 import { writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
-import { parseArgs } from "node:util";
 import { createAdminClient } from "flagstone/admin";
-import { workDir } from "./support/arguments.mjs";
+import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
 import { conditions, settle, watchStolen } from "./support/machine.mjs";
 
-const { values } = parseArgs({
-  options: {
-    backlog: { type: "string", default: "1000000" },
-    sessions: { type: "string", default: "100000" },
-    rate: { type: "string", default: "5000" },
-    stretch: { type: "string", default: "3" },
-    dir: { type: "string", default: "bench-data" },
-    broker: { type: "string", default: "flagstone" },
-    save: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  backlog: { type: "string", default: "1000000" },
+  sessions: { type: "string", default: "100000", takesZero: true },
+  rate: { type: "string", default: "5000" },
+  stretch: { type: "string", default: "3" },
+  dir: { type: "string", default: "bench-data" },
+  broker: { type: "string", default: "flagstone" },
+  save: { type: "string" },
 });
 const topics = ["-q", "1", "-t", "%RUN/%i", "-f", "%RUN/#"];
 const backlog = [...topics, "-P", "4", "-w", "1000", "--fill", "json", "-n", values.backlog];
@@ -108,6 +105,7 @@ async function drop(admin) {
   if (generations === 0) throw new Error("no generation was dropped");
 }
 
+const build = brokerOf(values.broker);
 buildLoad();
 const dir = await workDir(values.dir);
 say({ bench: "pauses", ...(await conditions(dir)) });
@@ -116,7 +114,7 @@ const onOutput = (text) => {
   output += text;
 };
 const nodeArgs = ["--import", new URL("support/pause-probe.mjs", import.meta.url).href];
-const start = (extra) => startBroker(brokerOf(values.broker), { dir, onOutput, extra, nodeArgs });
+const start = (extra) => startBroker(build, { dir, onOutput, extra, nodeArgs });
 let broker = await start(["sessions.perUserMax=0"]);
 const adminUrl = () => `http://127.0.0.1:${broker.metricsPort}`;
 try {

@@ -16,8 +16,7 @@ import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
-import { refuse, wantedBy, workDir } from "./support/arguments.mjs";
+import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
 import { installPeers } from "./support/install-peers.mjs";
@@ -27,18 +26,16 @@ import { peersPlot, peersTable } from "./support/peer-report.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
 import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
 
-const { values } = parseArgs({
-  options: {
-    brokers: { type: "string", default: "flagstone,mosquitto,nats,aedes" },
-    only: { type: "string" },
-    runs: { type: "string", default: "3" },
-    seconds: { type: "string", default: "2" },
-    cores: { type: "string", default: "pinned,free" },
-    dir: { type: "string", default: "bench-data" },
-    save: { type: "string" },
-    perf: { type: "boolean", default: false },
-    smoke: { type: "boolean", default: false },
-  },
+const values = readArguments(import.meta.url, {
+  brokers: { type: "string", default: "flagstone,mosquitto,nats,aedes" },
+  only: { type: "string" },
+  runs: { type: "string", default: "3" },
+  seconds: { type: "string", default: "2" },
+  cores: { type: "string", default: "pinned,free" },
+  dir: { type: "string", default: "bench-data" },
+  save: { type: "string" },
+  perf: { type: "boolean", default: false },
+  smoke: { type: "boolean", default: false },
 });
 const isSmoke = values.smoke;
 const runs = isSmoke ? 1 : Number(values.runs);

@@ -9,9 +9,8 @@ import { fork, spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
 import { startRaftNode } from "../dist/raft/index.js";
-import { workDir } from "./support/arguments.mjs";
+import { readArguments, workDir } from "./support/arguments.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
 const own = fileURLToPath(import.meta.url);
@@ -24,12 +23,10 @@ const entriesUnderWay = 16_384;
 const waitsMax = 20_000;
 
 async function main() {
-  const { values } = parseArgs({
-    options: {
-      dir: { type: "string", default: "bench-data" },
-      seconds: { type: "string", default: "3" },
-      save: { type: "string" },
-    },
+  const values = readArguments(import.meta.url, {
+    dir: { type: "string", default: "bench-data" },
+    seconds: { type: "string", default: "3" },
+    save: { type: "string" },
   });
   const dir = await workDir(values.dir);
   const seconds = Number(values.seconds);

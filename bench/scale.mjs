@@ -15,23 +15,20 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
-import { wantedBy, workDir } from "./support/arguments.mjs";
+import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, settle } from "./support/machine.mjs";
 import { linePlot } from "./support/plot.mjs";
 import { scaleSeries } from "./support/scale-series.mjs";
 
-const { values } = parseArgs({
-  options: {
-    only: { type: "string" },
-    max: { type: "string", default: "1000000" },
-    runs: { type: "string", default: "9" },
-    dir: { type: "string", default: "bench-data" },
-    save: { type: "string" },
-    smoke: { type: "boolean", default: false },
-  },
+const values = readArguments(import.meta.url, {
+  only: { type: "string" },
+  max: { type: "string", default: "1000000" },
+  runs: { type: "string", default: "9" },
+  dir: { type: "string", default: "bench-data" },
+  save: { type: "string" },
+  smoke: { type: "boolean", default: false },
 });
 const isSmoke = values.smoke;
 const runs = isSmoke ? 1 : Number(values.runs);

@@ -11,19 +11,17 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "n
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
 import { Worker } from "node:worker_threads";
+import { readArguments } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { conditions, loadNow } from "./support/machine.mjs";
 import { Client, connecting, lasting, publishing, subscribing } from "./support/mqtt-client.mjs";
 
-const { values } = parseArgs({
-  options: {
-    minutes: { type: "string", default: "60" },
-    pairs: { type: "string", default: "10" },
-    rate: { type: "string", default: "10" },
-    save: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  minutes: { type: "string", default: "60" },
+  pairs: { type: "string", default: "10" },
+  rate: { type: "string", default: "10" },
+  save: { type: "string" },
 });
 const minutes = Number(values.minutes);
 const pairs = Number(values.pairs);

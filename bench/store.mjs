@@ -15,25 +15,22 @@
 import { spawnSync } from "node:child_process";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { parseArgs } from "node:util";
-import { workDir } from "./support/arguments.mjs";
+import { readArguments, workDir } from "./support/arguments.mjs";
 import { conditions, settle } from "./support/machine.mjs";
 
-const { values } = parseArgs({
-  options: {
-    dir: { type: "string", default: "bench-data" },
-    seconds: { type: "string", default: "3" },
-    outstanding: { type: "string", default: "8192" },
-    only: { type: "string" },
-    gigabytes: { type: "string", default: "1" },
-    restartBytes: { type: "string", default: "1024" },
-    ttvs: { type: "string", default: "4000000" },
-    fill: { type: "string", default: "json,random" },
-    bytes: { type: "string", default: "100,1024" },
-    streams: { type: "string", default: "1,16,1000" },
-    profile: { type: "string" },
-    save: { type: "string" },
-  },
+const values = readArguments(import.meta.url, {
+  dir: { type: "string", default: "bench-data" },
+  seconds: { type: "string", default: "3" },
+  outstanding: { type: "string", default: "8192" },
+  only: { type: "string" },
+  gigabytes: { type: "string", default: "1" },
+  restartBytes: { type: "string", default: "1024" },
+  ttvs: { type: "string", default: "4000000" },
+  fill: { type: "string", default: "json,random" },
+  bytes: { type: "string", default: "100,1024" },
+  streams: { type: "string", default: "1,16,1000" },
+  profile: { type: "string" },
+  save: { type: "string" },
 });
 const dir = await workDir(values.dir);
 const runMs = Number(values.seconds) * 1000;

@@ -1,14 +1,64 @@
-// What benches do alike with their arguments: a folder to work in, names to choose by, and the answer
-// to what cannot be meant.
+// What benches do alike with their arguments: reading them, a folder to work in, names to choose by,
+// and the answer to what cannot be meant.
 
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { parseArgs } from "node:util";
 import { nodeDisk } from "../../dist/base/index.js";
 
 /** Ends the bench with 2, as for any wrong use. */
 export function refuse(reason) {
   process.stderr.write(`${reason}\n`);
   process.exit(2);
+}
+
+/**
+ * The values of `options`, which are those of `parseArgs`. One whose default is a number, or a list of
+ * them, takes only such, above 0 unless it `takesZero`; `isNumber` says so of one without a default.
+ * `--help` prints the comment that opens the bench at `url`, and ends it.
+ */
+export function readArguments(url, options) {
+  const { values } = orRefuse("see --help", () =>
+    parseArgs({ options: { ...options, help: { type: "boolean", short: "h" } } }),
+  );
+  if (values.help) {
+    process.stdout.write(usageOf(url, options));
+    process.exit(0);
+  }
+  for (const [name, text] of Object.entries(values)) checkNumbers(name, text, options[name]);
+  if (!/^[\w.-]+$/.test(values.save ?? "none")) refuse("--save takes a name, without a folder");
+  if (values.dir !== undefined) {
+    orRefuse("give another --dir", () => mkdirSync(values.dir, { recursive: true }));
+  }
+  return values;
+}
+
+function orRefuse(advice, work) {
+  try {
+    return work();
+  } catch (error) {
+    return refuse(`${error.message.split("\n")[0].replace(/\.$/, "")}; ${advice}`);
+  }
+}
+
+function checkNumbers(
+  name,
+  text,
+  { default: usual, isNumber = /^[\d,.]+$/.test(usual), takesZero },
+) {
+  if (!isNumber) return;
+  const isList = usual?.includes(",") === true;
+  const fits = (part) => Number.isFinite(Number(part)) && (part > 0 || (takesZero && part === "0"));
+  if ((isList ? text.split(",") : [text]).every(fits)) return;
+  refuse(`--${name} takes ${isList ? "numbers" : "a number"} above 0, not ${JSON.stringify(text)}`);
+}
+
+function usageOf(url, options) {
+  const [comment] = readFileSync(new URL(url), "utf8").split("\n\n");
+  const all = Object.entries(options).map(([name, { type, default: usual = "..." }]) =>
+    type === "boolean" ? `--${name}` : `--${name} ${usual}`,
+  );
+  return `${comment.replace(/^\/\/ ?/gm, "")}\n\nOptions: ${all.join("  ")}\n`;
 }
 
 /** A new folder in `parent`, which goes with the process. Whatever else is in `parent` stays. */

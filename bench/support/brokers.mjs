@@ -12,7 +12,7 @@
 // `relay` is no broker but a floor, for the scenario `paced` alone (bare-relay.mjs).
 
 import { spawn } from "node:child_process";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { resolve as absolute, join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -33,7 +33,10 @@ export const brokerNames = ["flagstone", ...Object.keys(programs), ...nodePeers]
 /** What `--brokers` names; undefined for a peer that is not installed. */
 export function brokerOf(text) {
   const [name, path] = text.split("=");
-  if (path !== undefined) return { name, launcher: path };
+  if (path !== undefined) {
+    if (existsSync(path) && statSync(path).isFile()) return { name, launcher: path };
+    refuse(`broker "${name}": "${path}" is no file; give dist/cli/main.js of a build`);
+  }
   if (name === "flagstone") return { name, launcher };
   if (nodePeers.includes(name)) return { name };
   const program = programs[name];

@@ -1,8 +1,8 @@
 // The benches work: small, on any machine, and without a look at a clock. What they bound by a count is
 // held to it: hot paths that allocate for each message would show here.
 
-import { spawn } from "node:child_process";
-import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { spawn, spawnSync } from "node:child_process";
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
@@ -46,6 +46,55 @@ test("a bench leaves what is in its --dir, and nothing of its own", async () => 
   expect((await bench("allocations", [...small, "qos0"])).lines).toHaveLength(1);
   expect(await bench("allocations", [...small, "nosuch"])).toEqual({ code: 2, lines: [] });
   expect(readdirSync(dir)).toEqual(["mine"]);
+});
+
+function call(line: string) {
+  const [name, ...args] = line.split(" ");
+  const options = { cwd: root, encoding: "utf8", timeout: 60_000 } as const;
+  return spawnSync(process.execPath, [`bench/${name}.mjs`, ...args], options);
+}
+
+test("every bench tells its usage at --help", () => {
+  for (const file of readdirSync(join(root, "bench")).filter((name) => name.endsWith(".mjs"))) {
+    const { status, stdout, stderr } = call(`${file.replace(".mjs", "")} --help`);
+    expect([status, stderr], file).toEqual([0, ""]);
+    expect(stdout, file).toMatch(/npm run bench.*\nOptions: --/s);
+  }
+});
+
+test.each([
+  ["soak --nosuch", "--nosuch"],
+  ["embed word", "word"],
+  ["raft --seconds -1", "--seconds"],
+  ["scale --max abc", "--max"],
+  ["pauses --rate abc", "--rate"],
+  ["peers --runs 0", "--runs"],
+  ["broker --count 1,2", "--count"],
+  ["memory --sessions 1,,2", "--sessions"],
+  ["cluster --save no/where", "--save"],
+  ["store --dir package.json", "--dir"],
+  ["operator --dir package.json", "--dir"],
+  ["pauses --broker old=no/where.js", "no/where.js"],
+  ["broker --brokers old=bench", "bench"],
+])("a wrong use ends with one line and 2: %s", (line, named) => {
+  const { status, stdout, stderr } = call(line);
+  expect([status, stdout]).toEqual([2, ""]);
+  expect(stderr.split("\n")).toEqual([expect.stringContaining(named), ""]);
+});
+
+test("bench memory keeps its lines under the name of --save", async () => {
+  const name = `smoke-${process.pid}`;
+  const path = join(root, `bench/results/${name}.json`);
+  try {
+    const small = ["--connections", "10", "--sessions", "10"];
+    const { code, lines } = await bench("memory", [...small, "--save", name]);
+    expect([code, lines.length]).toEqual([0, 4]);
+    expect(readFileSync(path, "utf8")).toBe(
+      lines.map((line) => `${JSON.stringify(line)}\n`).join(""),
+    );
+  } finally {
+    rmSync(path, { force: true });
+  }
 });
 
 test("bench:scale runs the first point of every series", { timeout: 300_000 }, async () => {
