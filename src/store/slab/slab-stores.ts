@@ -6,8 +6,7 @@
 import { type Counters, createCounters } from "../../base/index.ts";
 import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "../../kv/index.ts";
 import { type CopyPage, readPage, type SlabStoreName } from "../copies/copy-source.ts";
-import type { DurableKv } from "../durable-kv.ts";
-import { kvCounterHelp } from "../durable-kv.ts";
+import { type DurableKv, kvCounterHelp } from "../durable-kv.ts";
 import {
   type BlockRow,
   type BlockWrite,
