@@ -4,8 +4,7 @@
 // oldest first; the log, by checkpoints of the shards that pin it; with `onFull: drop_oldest` the
 // oldest sealed generation, whoever needs it. Generations that hold little and are needed by nobody
 // are ended, so that the next look can drop them. Holds are kept by all of it. Beside that the maps of
-// a full group are compacted. A low volume takes what nobody needs, of all groups, and nothing else
-// (docs/decisions/145-low-volume.md).
+// a full group are compacted.
 //
 // One look at a time. A look that fails is logged and tried again. Nothing is concluded from a look
 // at a group during which a database has moved in or out: the next one follows at once.
@@ -24,12 +23,7 @@ import type { WriteAheadLog } from "../log/index.ts";
 import type { ShardNumber } from "./api.ts";
 import { type Generation, totalOf } from "./core/generations.ts";
 import { excessBytes } from "./core/quota.ts";
-import {
-  lackingBytes,
-  nextSpaceState,
-  type SpaceState,
-  type Watermarks,
-} from "./core/watermarks.ts";
+import { nextSpaceState, type SpaceState, type Watermarks } from "./core/watermarks.ts";
 import { storeErrors } from "./errors.ts";
 import type { Group } from "./group.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -61,19 +55,9 @@ export type GroupKeeperParts = {
   readonly log: WriteAheadLog;
   readonly groups: readonly Group[];
   readonly shardsOf: (group: Group) => readonly GroupShard[];
-  /** Asked near a quota and on a low volume only; undefined while nobody knows what is consumed. */
+  /** Asked near a quota only; undefined while nobody knows what is consumed. */
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;
 };
-
-/** Log shards that take entries from this node, each with its group. */
-type Logs = ReadonlyMap<LogShard, Group>;
-
-/** Why a generation is dropped, and what counts that. */
-const dropCounters = {
-  consumed: "generationsConsumed",
-  yielded: "generationsYielded",
-  sacrificed: "generationsSacrificed",
-} as const;
 
 const lookIntervalMs = 1_000;
 /** Measuring takes as long as there are files, and a start must not. */
@@ -87,12 +71,6 @@ const measureShare = 1 / 64;
 const logQuotaShare = 1 / 8;
 /** A floor is looked up again after so many times what the last look-up took. */
 const floorPause = 4;
-/** The same for a volume that has gained nothing by the last: others may keep it low for weeks. */
-const vainFloorPause = 20;
-/** Between two tries for a low volume: folders are removed behind their drop, and show later. */
-const volumePauseMs = 3_000;
-/** A low volume ends no generation below this: the next one takes room too. */
-const yieldedBytesMin = 1024 * 1024;
 
 export class GroupKeeper {
   readonly #parts: GroupKeeperParts;
@@ -105,8 +83,6 @@ export class GroupKeeper {
   #space: SpaceState = "roomy";
   #spaceAtMs = 0;
   #freeBytes = 0;
-  #lackingBytes = 0;
-  #yieldAtMs = 0;
   #cancel: Cancel | undefined;
   #kicked = false;
   #looking = false;
@@ -207,7 +183,6 @@ export class GroupKeeper {
         if (group.state !== "open") await this.#free(group);
         if (group.state === "full") this.#reclaim(group);
       }
-      if (this.#space !== "roomy") await this.#yieldToVolume();
     } catch (error) {
       this.#failed(error);
     }
@@ -223,8 +198,6 @@ export class GroupKeeper {
     const space = await disk.space(dir);
     this.#freeBytes = space.freeBytes;
     const state = nextSpaceState(this.#space, space, watermarks);
-    this.#lackingBytes = state === "roomy" ? 0 : lackingBytes(space, watermarks);
-    if (state === "roomy") this.#yieldAtMs = 0;
     if (state === this.#space) return;
     const fields = { dir, freeBytes: space.freeBytes, totalBytes: space.totalBytes, state };
     if (state === "roomy") logger.info("store.volume_roomy_again", fields);
@@ -268,57 +241,23 @@ export class GroupKeeper {
     await this.#shortenLog(group);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return;
-    const logs = this.#logsOf([group]);
+    const logs = shards.flatMap(({ log }) =>
+      log?.shard.refusal === undefined && log ? [log] : [],
+    );
     const floors = await this.#lookUpFloors();
     if (floors !== undefined) {
       const isConsumed = (log: LogShard, untilUs: number): boolean =>
         isAsFound() && untilUs <= (floors.get(log.number) ?? 0);
-      const freed = await this.#drop(logs, excess, isConsumed, "consumed");
+      const freed = await this.#drop(group, logs, excess, isConsumed, "consumed");
       if (freed > 0) return this.measureSoon(group);
       await this.#endConsumed(logs, isConsumed);
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
-    const freed = await this.#drop(logs, 1, isAsFound, "sacrificed");
+    const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
     const isStuck = freed === 0 && (await this.#endConsumed(logs, isAsFound)) === 0;
     if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
     this.measureSoon(group);
-  }
-
-  async #yieldToVolume(): Promise<void> {
-    const { clock, groups } = this.#parts;
-    if (clock.elapsedMs() < this.#yieldAtMs) return;
-    // Also behind a try that fails.
-    this.#yieldAtMs = clock.elapsedMs() + volumePauseMs;
-    const logs = this.#logsOf(groups);
-    if (![...logs.keys()].some((log) => droppable(log) !== undefined || isWorthEnding(log))) return;
-    const floors = await this.#lookUpFloors();
-    if (floors === undefined) return;
-    const isConsumed = (log: LogShard, untilUs: number): boolean =>
-      untilUs <= (floors.get(log.number) ?? 0);
-    if (oldestOf(logs, isConsumed) !== undefined) {
-      // Sizes may be half a minute old, and the look-up has taken its time.
-      for (const log of logs.keys()) await log.generations.measure();
-      await this.#lookAtVolume();
-      await this.#drop(logs, this.#lackingBytes, isConsumed, "yielded");
-      for (const group of groups) this.measureSoon(group);
-      return;
-    }
-    const mayEnd: typeof isConsumed = (log, us) => isWorthEnding(log) && isConsumed(log, us);
-    const hasEnded = (await this.#endConsumed(logs, mayEnd)) > 0;
-    const vainMs = Math.max(volumePauseMs, this.#floorsTookMs * vainFloorPause);
-    // What has ended reaches beyond these floors: it goes by the next ones.
-    this.#yieldAtMs = clock.elapsedMs() + (hasEnded ? this.#floorsTookMs * floorPause : vainMs);
-  }
-
-  #logsOf(groups: readonly Group[]): Logs {
-    const logs = new Map<LogShard, Group>();
-    for (const group of groups) {
-      for (const { log } of this.#parts.shardsOf(group)) {
-        if (log !== undefined && log.shard.refusal === undefined) logs.set(log, group);
-      }
-    }
-    return logs;
   }
 
   /** Nothing acked goes for a guess: rows are written, to be measured. */
@@ -356,24 +295,23 @@ export class GroupKeeper {
 
   /** Oldest first over all shards; resolves with the bytes that went. */
   async #drop(
-    logs: Logs,
+    group: Group,
+    logs: readonly LogShard[],
     wantedBytes: number,
     mayGo: (log: LogShard, untilUs: number) => boolean,
-    why: keyof typeof dropCounters,
+    why: "consumed" | "sacrificed",
   ): Promise<number> {
     let freed = 0;
     while (freed < wantedBytes && !this.#closed) {
       const oldest = oldestOf(logs, mayGo);
       if (oldest === undefined) break;
       const { log, generation } = oldest;
-      const group = logs.get(log) as Group;
       const { ttvs } = totalOf(generation);
       const sizeBytes = log.generations.physicalOf(generation.number);
       const fields = { group: group.name, shard: log.number, number: generation.number, ttvs };
       this.#parts.logger.info(`store.generation_${why}`, { ...fields, sizeBytes });
       await log.drop([generation.number]);
-      group.counters[dropCounters[why]]++;
-      this.#yieldAtMs = this.#parts.clock.elapsedMs() + volumePauseMs;
+      group.counters[why === "consumed" ? "generationsConsumed" : "generationsSacrificed"]++;
       freed += Math.max(1, sizeBytes);
     }
     return freed;
@@ -381,10 +319,10 @@ export class GroupKeeper {
 
   /** Resolves with how many it has ended. */
   async #endConsumed(
-    logs: Logs,
+    logs: readonly LogShard[],
     mayGo: (log: LogShard, untilUs: number) => boolean,
   ): Promise<number> {
-    const idle = [...logs.keys()].filter((log) => {
+    const idle = logs.filter((log) => {
       const { firstUs } = log.generations.currentRow;
       return firstUs > 0 && log.generations.oldest.state === "current" && mayGo(log, log.appliedUs);
     });
@@ -405,17 +343,12 @@ export class GroupKeeper {
   }
 }
 
-/** Its current generation is all that it has, and would give room. */
-function isWorthEnding({ generations: { oldest } }: LogShard): boolean {
-  return oldest.state === "current" && totalOf(oldest).sizeBytes >= yieldedBytesMin;
-}
-
 function oldestOf(
-  logs: Logs,
+  logs: readonly LogShard[],
   mayGo: (log: LogShard, untilUs: number) => boolean,
 ): { log: LogShard; generation: Generation } | undefined {
   let found: { log: LogShard; generation: Generation } | undefined;
-  for (const log of logs.keys()) {
+  for (const log of logs) {
     const generation = droppable(log);
     if (generation?.toUs === undefined || !mayGo(log, generation.toUs - 1)) continue;
     if (found !== undefined && generation.toUs >= (found.generation.toUs ?? 0)) continue;

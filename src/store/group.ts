@@ -54,7 +54,6 @@ export const groupCounterHelp = {
   quotaNearTimes: "times a group came near its quota",
   quotaFullTimes: "times a group reached its quota",
   generationsConsumed: "generations dropped near the quota because nobody needed them any more",
-  generationsYielded: "generations dropped for a low volume because nobody needed them any more",
   generationsSacrificed: "generations dropped by `onFull: drop_oldest`, whoever needed them",
   mapsCompacted: "map shards compacted because their group was at its quota",
 };

@@ -3,19 +3,13 @@
 
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { writeFile } from "node:fs/promises";
-import { join } from "node:path";
-import { setTimeout as pause } from "node:timers/promises";
 import { promisify } from "node:util";
-import { connect, connectAsync, type MqttClient } from "mqtt";
+import { connectAsync, type MqttClient } from "mqtt";
 import { afterEach, expect, test, vi } from "vitest";
 import { isLong } from "../support/amount.ts";
-import { startBroker } from "../support/broker-process.ts";
 import { adminOf } from "../support/launched-admin.ts";
 import { LaunchedBroker } from "../support/launched-broker.ts";
 import { defaultFiles } from "../support/small-files.ts";
-import { SmallVolume } from "../support/strikes.ts";
-import { withTemporaryFolder } from "../support/temporary-folder.ts";
 import { type AtStage, watched } from "../support/watched.ts";
 
 const mib = 2 ** 20;
@@ -42,9 +36,8 @@ async function client(
   clientId: string,
   protocolVersion: 4 | 5 = 5,
   clean = false,
-  port = broker?.port,
 ): Promise<MqttClient> {
-  const made = await connectAsync(`mqtt://127.0.0.1:${port}`, {
+  const made = await connectAsync(`mqtt://127.0.0.1:${broker?.port}`, {
     ...{ clientId, protocolVersion, clean, reconnectPeriod: 0 },
     ...(protocolVersion === 5 ? { properties: { sessionExpiryInterval: 3600 } } : {}),
   });
@@ -156,41 +149,6 @@ test("R82: what nobody reads is refused at the quota, also behind kill -9: 0x97 
     .toBe(true);
   expect(back.connected).toBe(true);
 });
-
-test("a volume that is shared with others takes messages again once they are read, and none goes unread", () =>
-  withTemporaryFolder(async (folder) => {
-    const path = join(folder, "volume");
-    using volume = SmallVolume.mount(path, "256m");
-    if (volume === undefined) return;
-    await writeFile(join(path, "of others"), Buffer.alloc(100 * mib));
-    const args = ["--set", "mqtt.publishWait=5s"];
-    await using node = await startBroker({ dataDir: join(path, "data"), args });
-    const away = await client("away", 5, false, node.port);
-    await away.subscribeAsync("bulk/#", { qos: 1 });
-    await away.endAsync();
-    const publisher = await client("publisher", 5, true, node.port);
-    let stored = 0;
-    const publish = (): Promise<number | undefined> =>
-      publisher.publishAsync("bulk/1", randomBytes(payloadBytes), { qos: 1 }).then(
-        () => void stored++,
-        (error: { code?: number }) => error.code ?? 0,
-      );
-    // The volume is looked at once a second: at this pace it does not run full in between.
-    while ((await publish()) === undefined) await pause(2);
-    expect(node.stderr()).toContain("store.volume_low");
-    expect(node.stderr()).not.toContain("store.generation_yielded");
-    const back = connect(`mqtt://127.0.0.1:${node.port}`, { ...away.options, reconnectPeriod: 0 });
-    open.push(back);
-    let received = 0;
-    back.on("message", () => void received++);
-    // More than a log that gets shorter makes room for.
-    for (let left = (24 * mib) / payloadBytes; left > 0; left--) {
-      await expect.poll(publish, { timeout: 60_000 }).toBeUndefined();
-      await pause(2);
-    }
-    await expect.poll(() => received, { timeout: 60_000 }).toBe(stored);
-    expect(node.stderr()).toContain("store.generation_yielded");
-  }));
 
 test("a flood of retained messages ends within the quota; clearing them makes room by itself", async () => {
   const args = [...quotaOf(32), "--set", "mqtt.publishWait=1s", "--admin-port", "0"];

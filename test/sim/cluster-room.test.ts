@@ -64,35 +64,6 @@ test("volumes that run low at a majority stop messages, and no puts", async () =
   expect(await three.values(b)).toEqual(["taken"]);
 });
 
-test("a low volume drops what is consumed of the shards that its node leads, at all replicas", async () => {
-  const three = new ClusterThree("low leader");
-  const { a, b, clock, machines } = three;
-  const critical = { usedShare: 1, freeBytes: 0 };
-  const watermarks = { low: { usedShare: 0, freeBytes: 2 ** 26 }, critical };
-  for (const each of machines) each.store = { watermarks };
-  await three.start();
-  for (const node of machines.map(nodeOf)) {
-    node.controller.close();
-    node.store.useConsumed(async () => node.store.tail());
-  }
-  await clock.advance(1_000);
-  const shard = nodeOf(a).store.shardOf("t", "read");
-  const groups = machines.map((each) => nodeOf(each).host.group(shard));
-  const leadAt = async (node: number): Promise<void> => {
-    groups.find((group) => group?.role === "leader" && group.node !== node)?.transfer(node);
-    await three.until(() => groups.every((group) => group?.leader === node));
-    await clock.advance(10_000);
-  };
-  await leadAt(1);
-  await three.append(a, "t", "read");
-  await clock.complete(nodeOf(a).store.rotate());
-  b.disk.setCapacity(2 ** 26);
-  await clock.advance(10_000);
-  expect(await three.values(b)).toEqual(["read"]);
-  await leadAt(2);
-  expect(await three.values(a)).toEqual([]);
-});
-
 test("a leader that alone is full holds back nothing that other nodes send it", async () => {
   const three = new ClusterThree("full leader");
   const { a, b, machines } = three;

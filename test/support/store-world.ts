@@ -54,7 +54,6 @@ export const worldCountsZero = {
   rotationsDue: 0,
   generationsExpired: 0,
   generationsConsumed: 0,
-  generationsYielded: 0,
   generationsSacrificed: 0,
   quotaNearTimes: 0,
   quotaFullTimes: 0,
@@ -297,7 +296,7 @@ export class StoreWorld {
     const { counters, blockCache, openSlabs, slabCounters } = this.store;
     for (const name of [
       ...(["realtimeTtvs", "catchUpTtvs", "handOvers", "fallBehinds"] as const),
-      ...(["missedReports", "generationsYielded"] as const),
+      "missedReports" as const,
       ...(["rotationsDue", "generationsExpired", "generationsConsumed"] as const),
       ...(["generationsSacrificed", "quotaNearTimes", "quotaFullTimes"] as const),
     ]) {

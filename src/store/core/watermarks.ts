@@ -13,8 +13,6 @@ export type Watermarks = {
 
 export type SpaceState = "roomy" | "low" | "critical";
 
-type Space = { readonly freeBytes: number; readonly totalBytes: number };
-
 const gib = 2 ** 30;
 
 export const watermarksDefault: Watermarks = {
@@ -25,21 +23,21 @@ export const watermarksDefault: Watermarks = {
 /** A watermark is left when a sixteenth more is free than it asks for. */
 const leaveShare = 17 / 16;
 
-export function nextSpaceState(state: SpaceState, space: Space, marks: Watermarks): SpaceState {
+export function nextSpaceState(
+  state: SpaceState,
+  space: { readonly freeBytes: number; readonly totalBytes: number },
+  marks: Watermarks,
+): SpaceState {
   if (isUnder(space, marks.critical, state === "critical")) return "critical";
   return isUnder(space, marks.low, state !== "roomy") ? "low" : "roomy";
 }
 
-/** What has to be freed until a volume that is low takes messages again. */
-export function lackingBytes(space: Space, { low, critical }: Watermarks): number {
-  const askedBytes = Math.max(askedBy(low, space), askedBy(critical, space));
-  return Math.max(0, askedBytes * leaveShare - space.freeBytes);
-}
-
-function isUnder(space: Space, mark: Watermark, wasUnder: boolean): boolean {
-  return space.freeBytes < askedBy(mark, space) * (wasUnder ? leaveShare : 1);
-}
-
-function askedBy(mark: Watermark, { totalBytes }: Space): number {
-  return Math.min(totalBytes * (1 - mark.usedShare), mark.freeBytes);
+function isUnder(
+  { freeBytes, totalBytes }: { readonly freeBytes: number; readonly totalBytes: number },
+  mark: Watermark,
+  wasUnder: boolean,
+): boolean {
+  const factor = wasUnder ? leaveShare : 1;
+  const freeShare = (1 - mark.usedShare) * factor;
+  return freeBytes < totalBytes * freeShare && freeBytes < mark.freeBytes * factor;
 }
