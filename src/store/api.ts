@@ -225,6 +225,7 @@ export interface MapTransaction {
   get(key: string): Promise<MapEntry | undefined>;
   /** Entries whose key begins with `prefix`, in key order. */
   list(prefix: string, countMax: number): Promise<MapEntry[]>;
+  /** The value is copied. */
   put(key: string, value: Uint8Array): void;
   delete(key: string): void;
   /**

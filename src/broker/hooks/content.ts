@@ -2,7 +2,12 @@
 // assigns to one, where it should have answered with a change, throws and so refuses, instead of
 // being passed over in silence.
 
-import { framePayload, frameProperties, type StoredFrame } from "../../mqtt/index.ts";
+import {
+  framePayload,
+  frameProperties,
+  type Properties,
+  type StoredFrame,
+} from "../../mqtt/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { HookPublish } from "./types.ts";
 
@@ -28,6 +33,16 @@ export function hookPublishOf(message: StoredMessage): HookPublish {
   }
   const version = form === "v5" ? 5 : 4;
   return hookPublishIn(message, { bytes: frame, version, expiryOffset });
+}
+
+/** Of those that a hook answers with: it may use its objects again. REQUIRES: they have no fault. */
+export function copyProperties(properties: Properties): Properties {
+  const { correlationData, userProperties } = properties;
+  return {
+    ...properties,
+    ...(correlationData && { correlationData: Buffer.from(correlationData) }),
+    ...(userProperties && { userProperties: userProperties.map(([name, value]) => [name, value]) }),
+  };
 }
 
 /** But for the bytes of its payload, which cannot be: they are a copy. */

@@ -7,7 +7,7 @@ import type { Qos } from "../../session/index.ts";
 import { topicNameFault } from "../../topic/index.ts";
 import type { BrokerCounters } from "../counters.ts";
 import { checkHooks, isOrdinary } from "./check.ts";
-import { frozen } from "./content.ts";
+import { copyProperties, frozen } from "./content.ts";
 import type {
   HookClient,
   HookLogin,
@@ -271,7 +271,8 @@ function readPublish(answer: unknown, value: HookPublish): Decided<HookPublish> 
   const bytes = Buffer.from(payload);
   const read = { topic, payload: bytes, qos: value.qos, retain };
   const publish = { ...read, properties: (properties ?? {}) as Properties };
-  return isPublish(publish) ? { value: frozen(publish) } : "nonsense";
+  if (!isPublish(publish)) return "nonsense";
+  return { value: frozen({ ...read, properties: copyProperties(publish.properties) }) };
 }
 
 function readForward(answer: unknown, value: Forwarded): Decided<Forwarded> | "nonsense" {

@@ -5,7 +5,7 @@
 
 import type { Clock } from "../../base/index.ts";
 import type { Broker } from "../../broker/index.ts";
-import { escapeLevel, type MapTransaction, type Store } from "../../store/index.ts";
+import { escapeLevel, type MapEntry, type MapTransaction, type Store } from "../../store/index.ts";
 import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { amountRule, checkArgument, checkOptions, rules } from "./arguments.ts";
@@ -211,11 +211,12 @@ async function runBody<T>(
   }
 }
 
-/** The program's keys, as it calls them. */
+/** The program's keys, as it calls them, and copies of values: the store's are those of its cache. */
 function under(prefix: string, open: () => MapTransaction): MapTransaction {
-  const own = <E extends { readonly key: string }>(entry: E): E => ({
+  const own = (entry: MapEntry): MapEntry => ({
     ...entry,
     key: entry.key.slice(prefix.length),
+    value: Buffer.from(entry.value),
   });
   const full = (call: string, key: string): string => {
     checkArgument(`the key of tx.${call}`, key, keyRule);
@@ -233,8 +234,7 @@ function under(prefix: string, open: () => MapTransaction): MapTransaction {
     },
     put: (key, value) => {
       checkArgument("the value of tx.put", value, valueRule);
-      // A copy: the program may use its memory again before the transaction is written.
-      open().put(full("put", key), Buffer.from(value));
+      open().put(full("put", key), value);
     },
     delete: (key) => open().delete(full("delete", key)),
     deletePrefix: async (start) => {

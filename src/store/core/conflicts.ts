@@ -14,6 +14,8 @@ import { firstAfter } from "./by-time.ts";
 /** What a transaction has read: a topic or all that a filter matches, over a range of time. */
 export type ReadRecord = {
   readonly target: string | TopicFilter;
+  /** All that begins with the text of `target` was read, whatever characters that has. */
+  readonly isPrefix?: boolean;
   /** TTVs with times from `fromUs` to `toUs`, both included. Of latest values: 0 to no end. */
   readonly fromUs: number;
   readonly toUs: number;
@@ -114,6 +116,9 @@ export class RecentWrites {
 function touches(write: WriteRecord, read: ReadRecord): boolean {
   if (write.toUs < read.fromUs || write.fromUs > read.toUs) return false;
   const [written, wanted] = [write.target, read.target];
+  if (read.isPrefix === true && typeof wanted === "string") {
+    return typeof written !== "string" || written.startsWith(wanted);
+  }
   if (typeof written === "string") {
     return typeof wanted === "string" ? written === wanted : matches(wanted, splitTopic(written));
   }

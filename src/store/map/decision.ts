@@ -27,6 +27,16 @@ export type Asked = {
   readonly decided: Decided;
 };
 
+/** To wait in a queue: its caller may use the memory of the values again, unless it has given them. */
+export function withOwnValues(decision: Decision): Decision {
+  const writes = decision.writes.map((write) =>
+    write.value === undefined || write.isGiven === true
+      ? write
+      : { ...write, value: Buffer.from(write.value), isGiven: true },
+  );
+  return { ...decision, writes };
+}
+
 /** Whether it needs, or writes, one of these keys. */
 export function touches({ needs, writes }: Decision, keys: ReadonlySet<string>): boolean {
   return needs.some((key) => keys.has(key)) || writes.some(({ key }) => keys.has(key));

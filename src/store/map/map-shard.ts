@@ -49,6 +49,7 @@ import {
   type Newest,
   preconditionsError,
   touches,
+  withOwnValues,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapMatch, MapPage, MapSlab } from "./map-slab.ts";
@@ -333,15 +334,12 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   #submit(decision: Decision): void {
     const error = this.writesError(decision.writes);
-    if (error !== undefined) {
-      decision.done(error, 0);
-      return;
-    }
+    if (error !== undefined) return decision.done(error, 0);
     if (this.#waitsForNobody(decision) && decision.needs.every((key) => this.#peek(key))) {
       this.#decide(decision, nothingLoaded);
       return;
     }
-    this.#queue.push(decision);
+    this.#queue.push(withOwnValues(decision));
     if (!this.#pumping) void this.#pump();
   }
 

@@ -1,7 +1,6 @@
 // What a map shard's writes look like in an entry, and what a transaction's reads are judged by.
 
 import { asBuffer, type ByteReader, type ByteWriter, type CodedError } from "../../base/index.ts";
-import { parseTopicFilter, topicLimitsWidest } from "../../topic/index.ts";
 import type { MapWrite } from "../api.ts";
 import { invalid } from "../arguments.ts";
 import type { ReadRecord } from "../core/conflicts.ts";
@@ -13,15 +12,12 @@ import type { Row } from "./value.ts";
 /** All but the first are of replicas alone. */
 export const mapItemKind = { write: 1, stamped: 2, openWriter: 3 } as const;
 
-/** Whole values are read, whatever their time. A prefix is covered by the filter of its branch. */
+/** Whole values are read, whatever their time. A prefix is no filter: "+", "#" and "$" are text. */
 export function readRecords(commit: Commit): ReadRecord[] {
   const always = { fromUs: 0, toUs: Number.MAX_SAFE_INTEGER };
   const keys = commit.reads.keys.map((target) => ({ target, ...always }));
-  const branches = commit.reads.prefixes.map((prefix) => {
-    const branch = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-    return { target: parseTopicFilter(`${branch}#`, topicLimitsWidest), ...always };
-  });
-  return [...keys, ...branches];
+  const prefixes = commit.reads.prefixes.map((target) => ({ target, isPrefix: true, ...always }));
+  return [...keys, ...prefixes];
 }
 
 /** Why one of them can never be written; undefined when all can. */

@@ -117,7 +117,8 @@ class Transaction implements MapTransaction {
   put(key: string, value: Uint8Array): void {
     // Without a value it would delete.
     if (value === undefined) throw invalid("a value", "bytes");
-    this.#schedule(key, value);
+    // A copy: the caller may use its memory again before the commit, which refuses what is no bytes.
+    this.#schedule(key, value instanceof Uint8Array ? Buffer.from(value) : value);
   }
 
   delete(key: string): void {

@@ -187,6 +187,19 @@ test("racing transactions of one owner all come through, and owners do not see e
   expect(await broker.transact("other", (tx) => tx.list("", 10))).toEqual([]);
 });
 
+test("a transaction that fails leaves nothing of what it did to the values that it read", async () => {
+  const broker = await open();
+  await broker.transact("app", async (tx) => tx.put("key", Buffer.from("old")));
+  const failing = broker.transact("app", async (tx) => {
+    (await tx.get("key"))?.value.write("g");
+    (await tx.list("", 1))[0]?.value.write("l", 2);
+    throw new Error("given up");
+  });
+  await expect(failing).rejects.toThrow("given up");
+  const value = await broker.transact("app", async (tx) => (await tx.get("key"))?.value.toString());
+  expect(value).toBe("old");
+});
+
 test("with a manual clock a session expires when the test says so", async () => {
   const broker = await open({ clock: "manual" });
   const away = { clientId: "away", clean: false, properties: { sessionExpiryInterval: 600 } };

@@ -63,6 +63,25 @@ test("bytes that a hook changes in place are its own copy", async () => {
   expect(await takeTexts(messages, 1)).toEqual(["xx"]);
 });
 
+test("properties that a hook answers with stay its own, to be used for the next message", async () => {
+  const properties = { correlationData: Buffer.alloc(1), userProperties: [] as [string, string][] };
+  const first: Hooks = {
+    authorizePublish: (_client, { payload }) => {
+      payload.copy(properties.correlationData);
+      properties.userProperties[0] = ["of", payload.toString()];
+      return { properties };
+    },
+  };
+  const seen: HookPublish[] = [];
+  const second: Hooks = { authorizePublish: (_client, publish) => void seen.push(publish) };
+  const client = await connectTo(await openBroker({ hooks: [first, second] }));
+  for (const text of "xy") await client.publishAsync("a", text, { qos: 1 });
+  expect(seen.map((publish) => publish.properties)).toEqual([
+    { correlationData: Buffer.from("x"), userProperties: [["of", "x"]] },
+    { correlationData: Buffer.from("y"), userProperties: [["of", "y"]] },
+  ]);
+});
+
 test("every hook may publish, subscribe, read and write in the broker that asks it", async () => {
   let broker: EmbeddedBroker | undefined;
   const done: string[] = [];

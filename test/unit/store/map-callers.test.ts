@@ -1,0 +1,51 @@
+// Map shards under callers whose keys look like filters, and who use their memory again.
+
+import { expect, test } from "vitest";
+import type { MapShard } from "../../../src/store/index.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+async function open(): Promise<{ shard: MapShard; m: StoreMachine }> {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  return { shard: (await m.boot()).store.state(""), m };
+}
+
+async function rowsOf(shard: MapShard, prefix: string): Promise<string[]> {
+  const entries = await shard.list(prefix, { countMax: 10 });
+  return entries.map(({ key, value }) => `${key}=${value}`);
+}
+
+test.each(["$", "c++/", "#1/", "a/#/"])(
+  "of two transactions that count the keys under %s, one sees the key of the other",
+  async (prefix) => {
+    const { shard, m } = await open();
+    const add = () =>
+      shard.transact(async (tx) => {
+        const { length } = await tx.list(prefix, 10);
+        tx.put(`${prefix}${length}`, Buffer.from("v"));
+      });
+    await m.clock.complete(Promise.all([add(), add()]));
+    expect(await m.clock.complete(rowsOf(shard, prefix))).toEqual([`${prefix}0=v`, `${prefix}1=v`]);
+  },
+);
+
+test("a transaction writes what a buffer held when it was put", async () => {
+  const { shard, m } = await open();
+  const scratch = Buffer.alloc(1);
+  const done = shard.transact(async (tx) => {
+    for (const letter of "ab") tx.put(`k/${letter}`, scratch.fill(letter));
+  });
+  await m.clock.complete(done);
+  expect(await m.clock.complete(rowsOf(shard, "k/"))).toEqual(["k/a=a", "k/b=b"]);
+});
+
+test("a write whose guard waits for the disk writes what its buffer held at the call", async () => {
+  const { shard, m } = await open();
+  const scratch = Buffer.alloc(1);
+  const written = [..."ab"].map((letter) => {
+    const key = `k/${letter}`;
+    const writes = [{ key, value: scratch.fill(letter) }];
+    return new Promise((resolve) => shard.write(writes, [{ key, timeUs: undefined }], resolve));
+  });
+  await m.clock.complete(Promise.all(written));
+  expect(await m.clock.complete(rowsOf(shard, "k/"))).toEqual(["k/a=a", "k/b=b"]);
+});
