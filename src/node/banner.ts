@@ -34,7 +34,7 @@ const listenersShown = 3;
 export function bannerLines(facts: BannerFacts): string[] {
   const shown = facts.listeners.slice(0, listenersShown);
   const rest = facts.listeners.length - shown.length;
-  const tried = facts.listeners.find(({ type }) => type === "tcp");
+  const [first] = facts.listeners;
   return [
     `Flagstone ${facts.version}`,
     ...shown.map((listener) => row("mqtt", `${place(listener)}  (${audience(listener)})`)),
@@ -43,7 +43,7 @@ export function bannerLines(facts: BannerFacts): string[] {
     row("data", `${facts.dataDir}  (${space(facts)})`),
     row("durability", durability(facts.fileSystem, facts.weakGroups)),
     ...adminLines(facts),
-    ...(tried === undefined ? [] : tryLines(facts.command, tried)),
+    ...(first?.type === "tcp" ? tryLines(facts.command, first) : []),
     readyLine(facts),
   ];
 }
@@ -54,10 +54,8 @@ function memberLines({ member, listeners }: BannerFacts): string[] {
   return [row("cluster", member), row("mqtt", "none: this node only stores (cluster.storeOnly)")];
 }
 
-/** It has no scheme: who reads it takes the port for one of plain MQTT, so such a one goes first. */
 function readyLine(facts: BannerFacts): string {
-  const { listeners } = facts;
-  const first = listeners.find(({ type }) => type === "tcp" || type === "tls") ?? listeners[0];
+  const [first] = facts.listeners;
   const mqtt = first === undefined ? "off" : (first.path ?? address(first.host, first.port));
   const { admin } = facts;
   const at = admin === undefined ? "off" : address(admin.host, admin.port);

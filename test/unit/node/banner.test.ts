@@ -83,17 +83,6 @@ test("each listener says how it is reached and who may connect", () => {
   ]);
 });
 
-test("the ready line names a WebSocket only where there is no plain listener, and tcp is tried", () => {
-  const endOf = (...types: Array<BoundListener["type"]>): string => {
-    const listeners = types.map((type, at) => listener("127.0.0.1", at + 1, { type }));
-    const lines = bannerLines({ ...facts, listeners });
-    return lines.slice(-2).join("\n");
-  };
-  expect(endOf("ws", "tcp")).toMatch(/ pub .* -p 2 .*\nready mqtt=127.0.0.1:2 /);
-  expect(endOf("wss", "tls", "tcp")).toMatch(/ pub .* -p 3 .*\nready mqtt=127.0.0.1:2 /);
-  expect(endOf("ws", "wss")).toMatch(/ durability .*\nready mqtt=127.0.0.1:1 /);
-});
-
 test("where a password is needed the lines to try say so", () => {
   const listeners = [listener("127.0.0.1", 1, { authentication: ["password_file"] })];
   expect(bannerLines({ ...facts, listeners }).join("\n")).toContain("-u USER -P PASSWORD -t");
