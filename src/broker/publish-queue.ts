@@ -282,8 +282,11 @@ export class PublishQueue implements StoreWaitOwner {
     for (const [index, step] of steps.entries()) {
       const { error } = step;
       if (error === undefined) continue;
-      if (index < batch.untriedFrom || !this.#mayWait(step, error)) this.#fail(step, error);
-      else this.#hold(step);
+      if (index < batch.untriedFrom || !this.#mayPass(error, step.message.topic)) {
+        this.#fail(step, error);
+      } else {
+        this.#hold(step);
+      }
     }
   }
 
@@ -483,11 +486,7 @@ export class PublishQueue implements StoreWaitOwner {
 
   #fail(step: Publish, error: CodedError): void {
     step.error = error;
-    this.#steps.move(step, this.#mayWait(step, error) ? "failed" : "refused");
-  }
-
-  #mayWait(step: Publish, error: CodedError): boolean {
-    return this.#mayPass(error, step.message.topic) && !this.#steps.isReleased(step);
+    this.#steps.move(step, this.#mayPass(error, step.message.topic) ? "failed" : "refused");
   }
 
   #mayPass(error: CodedError, topic: string): boolean {

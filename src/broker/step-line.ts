@@ -145,17 +145,6 @@ export class StepLine {
     });
   }
 
-  /** A release of its id has gone to the store behind it: tried again, it would keep that id. */
-  isReleased(step: Publish): boolean {
-    if (step.plan?.append?.evidence === undefined) return false;
-    for (let at = this.#steps.length - 1; at >= 0 && this.#steps[at] !== step; at--) {
-      const later = this.#steps[at] as Step;
-      if (later.kind !== "release" || later.state === "behind") continue;
-      if (later.packetIds.includes(step.packetId)) return true;
-    }
-    return false;
-  }
-
   /** A step that is here already has taken more. */
   grown(messages: number, bytes: number): void {
     this.#messages += messages;

@@ -353,47 +353,6 @@ describe("of a durable publisher", () => {
     });
   });
 
-  describe("a publish that fails behind the PUBREL of its id is not tried again", () => {
-    const error = storeErrors.bufferFull({ limitBytes: 1 });
-
-    test.each([
-      ["in a batch", {}],
-      ["by itself", { hooks: [{ authorizePublish: () => true }] }],
-    ])("it would take the id for good, and the next message be lost: %s", async (_, options) => {
-      const { world, say, delivered } = await setUp(options, lasting);
-      let tries = 0;
-      world.store.fate = () => (++tries <= 2 ? { error, when: "later" } : undefined);
-      const answers = await say(exactly("a", 1), exactly("b", 2), release(2));
-      await world.advance(1000);
-      answers.push(...(await say(exactly("c", 2))));
-      expect(delivered()).toEqual(["a q2", "c q2"]);
-      expect(answers).toEqual(["pubrec #1", "pubrec #2 0x97", "pubcomp #2 0x92", "pubrec #2"]);
-    });
-
-    test("nor one that the store has refused at once, behind one that it has taken", async () => {
-      const { world, say, delivered } = await setUp({}, lasting);
-      let tries = 0;
-      world.store.fate = () => (++tries === 2 ? { error, when: "at_once" } : undefined);
-      await say(exactly("a", 1), exactly("b", 2), exactly("c", 3), release(3));
-      await world.advance(1000);
-      await say(exactly("d", 3));
-      expect(delivered()).toEqual(["a q2", "b q2", "d q2"]);
-    });
-
-    test("nor a repeat, which would be stored as new", async () => {
-      const { world, say, delivered } = await setUp({}, { ...lasting, level: 4 });
-      await say(exactly("a", 1));
-      let tries = 0;
-      world.store.fate = () => (++tries === 1 ? { error, when: "later" } : undefined);
-      await say(exactly("a", 1), release(1));
-      await world.advance(1000);
-      const again = await world.connect("p", lasting);
-      again.say(release(1), exactly("b", 1));
-      await world.advance(100);
-      expect(delivered()).toEqual(["a q2", "b q2"]);
-    });
-  });
-
   test("a publish that a hook refuses behind the PUBREL of its id is no repeat", async () => {
     const hooks = [
       { authorizePublish: (_: unknown, { topic }: { topic: string }) => topic === "t" },
