@@ -153,9 +153,9 @@ export class PublishQueue implements StoreWaitOwner {
     const open = this.#open;
     if (open === undefined) return;
     this.#open = undefined;
+    if (open.kind === "release") this.#parts.inbox.free?.(open.packetIds);
     if (open.kind === "batch") this.#recordBatch(open);
-    else if (this.#steps.holdsBack(open)) this.#steps.move(open, "behind");
-    else this.#recordRelease(open);
+    else if (!this.#steps.holdBack(open)) this.#recordRelease(open);
     this.#update();
   }
 
@@ -381,6 +381,7 @@ export class PublishQueue implements StoreWaitOwner {
     for (const step of this.#steps.list()) {
       const { kind, state } = step;
       if (kind === "release" && state === "behind") {
+        if (this.#steps.haltsAt(step)) break;
         moved = true;
         this.#recordRelease(step);
       }

@@ -30,6 +30,11 @@ export class Release {
   readonly packetIds: number[] = [];
   readonly sizeBytes = 0;
   state: StepState = "writing";
+  /**
+   * A publish under one of its ids may yet go to the store, for the first time or again. Behind the
+   * release it would take its id for good, and a repeat be a new message: this waits until it is first.
+   */
+  isEarly = false;
   /** What each PUBCOMP says; undefined: success, all of them. */
   reasonCodes: readonly ReasonCode[] | undefined;
   error: CodedError | undefined;

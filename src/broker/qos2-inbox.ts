@@ -33,6 +33,8 @@ export interface Qos2Inbox {
   evidenceOf(packetId: number): AppendRequest["evidence"];
   /** The message was refused: its id is free. */
   forget(packetId: number): void;
+  /** Their PUBRELs have come, and `release` may have to wait: what follows under these ids is new. */
+  free?(packetIds: readonly number[]): void;
   /** One PUBREL or more; `done` when all are durable, or none is left that may become so. */
   release(packetIds: readonly number[], done: Released): void;
   /** One of them where there is nothing to make durable. */
@@ -125,8 +127,11 @@ class DurableInbox implements Qos2Inbox {
     this.#taken.delete(packetId);
   }
 
-  release(packetIds: readonly number[], done: Released): void {
+  free(packetIds: readonly number[]): void {
     for (const packetId of packetIds) this.#taken.delete(packetId);
+  }
+
+  release(packetIds: readonly number[], done: Released): void {
     const { incarnation, ownerEpoch } = this.claim;
     const all = { incarnation, ownerEpoch, packetIds };
     if (this.#evidence.releaseRun?.(this.#publisher, all, done)) return;

@@ -119,8 +119,9 @@ export class StepLine {
   }
 
   /** Whether the first that is `behind` has to stay there: then `mayGoOn` is false for now. */
-  haltsAt(first: Publish): boolean {
-    this.#isHalted = wouldOvertake(first);
+  haltsAt(first: Publish | Release): boolean {
+    if (first.kind === "publish") this.#isHalted = wouldOvertake(first);
+    else this.#isHalted = first.isEarly && first !== this.#steps[0];
     return this.#isHalted;
   }
 
@@ -131,18 +132,14 @@ export class StepLine {
     return topicsOf(run).some(({ text }) => unkept.has(text));
   }
 
-  /**
-   * Whether it has to stay `behind`: a publish under one of its ids, or an earlier release, is yet to
-   * go to the store. Overtaken, a repeat would be a new message, and its id taken for good.
-   */
-  holdsBack({ packetIds }: Release): boolean {
-    if (this.#held + this.#deciding + this.#behind + this.#failed === 0) return false;
-    const ids = new Set(packetIds);
-    return this.#steps.some((step) => {
-      if (step.kind === "release") return step.state === "behind";
-      if (step.kind !== "publish" || step.plan?.append?.evidence === undefined) return false;
-      return ids.has(step.packetId) && (step.state === "failed" || isWaiting(step));
-    });
+  /** Of the last step. True, and it is `behind`, where it is early or an earlier release waits. */
+  holdBack(release: Release): boolean {
+    if (this.#steps.length === 1) return false;
+    const ids = new Set(release.packetIds);
+    release.isEarly = this.#steps.some((step) => mayTakeId(step, ids));
+    const isHeld = release.isEarly || (this.#behind > 0 && this.#steps.some(isWaitingRelease));
+    if (isHeld) this.move(release, "behind");
+    return isHeld;
   }
 
   /** A step that is here already has taken more. */
@@ -264,6 +261,18 @@ export function topicsOf(run: PublishRun): readonly KnownTopic[] {
 
 function isWholeRun(step: Step): step is WaitingRun {
   return step.kind === "run" && step.state !== "dropped";
+}
+
+/** It brings evidence of one of these, which the store has not taken so far. */
+function mayTakeId(step: Step, ids: ReadonlySet<number>): boolean {
+  if (step.state === "done" || step.state === "dropped") return false;
+  if (step.kind === "batch") return step.mayTakeId(ids);
+  if (step.kind !== "publish") return false;
+  return step.plan?.append?.evidence !== undefined && ids.has(step.packetId);
+}
+
+function isWaitingRelease({ kind, state }: Step): boolean {
+  return kind === "release" && state === "behind";
 }
 
 function isPublishIn(step: Step, state: StepState): step is Publish {

@@ -117,6 +117,17 @@ export class StoredBatch implements AppendRun {
     return this.told.every(({ error, timeUs }) => error === undefined && timeUs > 0);
   }
 
+  /** It brings evidence of one of these, which the store has not taken so far. */
+  mayTakeId(ids: ReadonlySet<number>): boolean {
+    if (this.evidence === undefined) return false;
+    return this.#packetIds.some((id, index) => ids.has(id) && !this.#isTaken(index));
+  }
+
+  #isTaken(index: number): boolean {
+    const span = this.told.find(({ from, count }) => index >= from && index < from + count);
+    return span !== undefined && span.error === undefined;
+  }
+
   /** Each message by itself: `done`, or `open` with what the store has said. REQUIRES: as before. */
   steps(): Publish[] {
     const steps: Publish[] = [];

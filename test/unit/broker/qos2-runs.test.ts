@@ -353,6 +353,64 @@ describe("of a durable publisher", () => {
     });
   });
 
+  describe.each([
+    ["in a batch", {}],
+    ["by itself", { hooks: [{ authorizePublish: () => true }] }],
+  ])("a release waits for a publish of its id that may be tried again, %s", (_, options) => {
+    const error = storeErrors.bufferFull({ limitBytes: 1 });
+
+    test("which would take the id for good, and the next message be lost", async () => {
+      const { world, p, say, delivered } = await setUp(options, lasting);
+      let tries = 0;
+      world.store.fate = () => (++tries <= 2 ? { error, when: "later" } : undefined);
+      const answers = await say(exactly("a", 1), exactly("b", 2), release(2));
+      await world.advance(1000);
+      expect([...answers, ...p.take()]).toEqual(["pubrec #1", "pubrec #2", "pubcomp #2"]);
+      await say(exactly("c", 2));
+      expect(delivered()).toEqual(["a q2", "b q2", "c q2"]);
+    });
+
+    test("also for one that stands behind what the store has refused at once", async () => {
+      const { world, say, delivered } = await setUp(options, lasting);
+      let tries = 0;
+      world.store.fate = () => (++tries === 2 ? { error, when: "at_once" } : undefined);
+      await say(exactly("a", 1), exactly("b", 2), exactly("c", 3), release(3));
+      await world.advance(1000);
+      await say(exactly("d", 3));
+      expect(delivered()).toEqual(["a q2", "b q2", "c q2", "d q2"]);
+    });
+
+    test("also when that fails a second time", async () => {
+      const { world, say, delivered } = await setUp(options, lasting);
+      let tries = 0;
+      world.store.fate = () => (++tries <= 2 ? { error, when: "later" } : undefined);
+      await say(exactly("a", 1), release(1));
+      await world.advance(1000);
+      await say(exactly("b", 1));
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+
+    test("and for a repeat, which would be stored as new", async () => {
+      const { world, p, say, delivered } = await setUp(options, { ...lasting, level: 4 });
+      await say(exactly("a", 1));
+      let tries = 0;
+      world.store.fate = () => (++tries === 1 ? { error, when: "later" } : undefined);
+      const answers = await say(exactly("a", 1), release(1));
+      await world.advance(1000);
+      expect([...answers, ...p.take()]).toEqual(["pubrec #1", "pubcomp #1"]);
+      await say(exactly("b", 1));
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+    });
+
+    test("what comes under the id meanwhile is a new message, and is retained", async () => {
+      const { world, say, delivered } = await setUp(options, lasting);
+      const retained = publishing("t", "b", { qos: 2, id: 1, retain: true });
+      await say(exactly("a", 1), release(1), retained, retained);
+      expect(delivered()).toEqual(["a q2", "b q2"]);
+      expect(world.broker.counters.publishesRetained).toBe(1);
+    });
+  });
+
   test("a publish that a hook refuses behind the PUBREL of its id is no repeat", async () => {
     const hooks = [
       { authorizePublish: (_: unknown, { topic }: { topic: string }) => topic === "t" },
