@@ -2,8 +2,8 @@
 // also where the store refuses, fails some of them, or answers late, and where clients go away meanwhile. At
 // QoS 2 ids come again and are released, also too early, and are more than the Receive Maximum.
 //
-// What becomes of an append is decided by its message, and how a write is cut by its step, so that both
-// are the same both times.
+// What becomes of an append is decided by its message; how a write is cut, and whether its second part
+// comes before the first is durable, by its step: so all that is the same both times.
 
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
@@ -40,6 +40,8 @@ type Step = {
   readonly leaves: boolean;
   /** Of the messages, in the first write. */
   readonly share: number;
+  /** Between the two writes: less than a sync, or more. */
+  readonly pauseMs: number;
   /** All ids of its publisher are released first, and used again. */
   readonly releases: boolean;
 };
@@ -78,6 +80,7 @@ const step: fc.Arbitrary<Step> = fc.record({
   weather: often<Weather>("calm", "full", "full_for_long", "dead"),
   leaves: often(false, true),
   share: fc.constantFrom(0.3, 0.6, 1),
+  pauseMs: fc.constantFrom(1, 2.6),
   releases: fc.boolean(),
 });
 
@@ -148,6 +151,8 @@ async function play(
     settings: { storeQos0, publishWaitMs: 450 },
     mqtt: { receiveMaximum },
     isWhole: true,
+    // No sync ends near a write of a client, or a late failure: chance would say which is first.
+    syncMs: 1.8,
   });
   const heard: Record<string, string[]> = {};
   const clients: Record<string, RawMqtt> = {
@@ -173,7 +178,8 @@ async function play(
   // With a hand on it the store gets each append by itself.
   if (steps.some(({ sent }) => sent.some(({ luck }) => luck !== "good")))
     world.store.fate = fates();
-  for (const [number, { from, sent, weather, leaves, share, releases }] of steps.entries()) {
+  for (const [number, step] of steps.entries()) {
+    const { from, sent, weather, leaves, share, pauseMs, releases } = step;
     const name = `p${from}`;
     await goOn(name);
     if (weather === "dead") world.store.failAppends = dead;
@@ -183,7 +189,7 @@ async function play(
     packets.push(...sent.flatMap((one, index) => own.packetsOf(one, `${number}.${index}`)));
     const cut = Math.round(packets.length * share);
     clients[name]?.say(...packets.slice(0, cut));
-    await world.advance(1);
+    await world.advance(pauseMs);
     if (clients[name]?.isClosed === false) clients[name]?.say(...packets.slice(cut));
     if (leaves) gone.add(name);
     if (leaves) clients[name]?.transport.end();

@@ -50,6 +50,8 @@ export type BrokerWorldOptions = {
   readonly shards?: number;
   /** Of the real store. */
   readonly quotaBytes?: number;
+  /** What each sync of the real store takes; default: drawn. */
+  readonly syncMs?: number;
   readonly access?: AccessPort;
   readonly rightsSource?: RightsSource;
   readonly hooks?: readonly Hooks[];
@@ -80,11 +82,11 @@ export class BrokerWorld {
 
   private constructor(options: BrokerWorldOptions) {
     this.#options = options;
-    const { seed = 1, store, shards = 2, isWhole = false, quotaBytes = 0 } = options;
+    const { seed = 1, store, shards = 2, isWhole = false, quotaBytes = 0, syncMs } = options;
     const limited = quotaBytes > 0 && { groups: [{ ...groupSettingsDefault, quotaBytes }] };
     this.lives =
       store === undefined
-        ? new MachineLives({ seed, store: { shards, ...limited } })
+        ? new MachineLives({ seed, syncMs, store: { shards, ...limited } })
         : new FakeLives(store);
     const random = new SeededRandom(seed);
     const cuts = isWhole ? { cutEvery: hardlyEver } : {};

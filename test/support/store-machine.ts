@@ -30,6 +30,8 @@ export type MachineOptions = {
   readonly segmentBytes?: number;
   /** Chance that a power cut tears a sector which was not synced. */
   readonly tornChance?: number;
+  /** What each sync takes; default: drawn. */
+  readonly syncMs?: number | undefined;
 };
 
 export type Process = {
@@ -54,10 +56,11 @@ export class StoreMachine {
     this.#options = options;
     this.random = new SeededRandom(options.seed);
     this.clock = new SimClock({ random: this.random.split("clock") });
-    const { tornChance } = options;
+    const { tornChance, syncMs } = options;
     this.disk = new SimDisk({
       ...{ clock: this.clock, random: this.random },
       ...(tornChance === undefined ? {} : { tornChance }),
+      ...(syncMs === undefined ? {} : { syncMs: [syncMs, syncMs] }),
     });
     this.kv = new MemoryDriver({ clock: this.clock, random: this.random });
   }
