@@ -16,6 +16,7 @@ import {
   listOf,
   name,
   pageBody,
+  pageMissed,
   pageOf,
   pageQuery,
   qos,
@@ -26,7 +27,7 @@ import {
 } from "./contract/values.ts";
 import { type OperationName, roles } from "./operations.ts";
 
-export type { CountWish, TotalIs } from "./contract/values.ts";
+export type { CountWish, PageMissed, TotalIs } from "./contract/values.ts";
 export * from "./operations.ts";
 
 type Shape = {
@@ -235,7 +236,7 @@ export const contract = {
       whole: v.optional(flagText("with payload: all of each; pages may be shorter")),
       ...countedPageQuery,
     }),
-    answer: countedPageOf(answers.message),
+    answer: v.object({ ...countedPageOf(answers.message).entries, missed: v.optional(pageMissed) }),
   },
   listDatabases: { answer: listOf(answers.database) },
   createDatabase: {

@@ -16,6 +16,8 @@ export type ExportPosition = {
   readonly after: HistoryPosition | undefined;
   readonly bytes: number;
   readonly messages: number;
+  /** At most so many of the range were gone when it came to them. Older notes have none. */
+  readonly missed?: number;
   readonly isDone: boolean;
 };
 
@@ -92,11 +94,11 @@ async function writePages(
   run: ExportRun,
   { file, start }: Opened,
 ): Promise<ExportPosition> {
-  let { after, bytes, messages } = start;
+  let { after, bytes, messages, missed = 0 } = start;
   let synced = start;
   const settle = async (isDone: boolean): Promise<void> => {
     await syncFully(file);
-    synced = { after, bytes, messages, isDone };
+    synced = { after, bytes, messages, missed, isDone };
     await run.save(synced);
   };
   run.reached(messages);
@@ -117,6 +119,7 @@ async function writePages(
     }
     bytes += text.length;
     messages += page.messages.length;
+    missed += page.missed?.count ?? 0;
     after = page.next;
     run.reached(messages);
     if (after === undefined) {

@@ -1,18 +1,33 @@
 // Stored messages by filter and time: a reader of each shard from the first time on, merged in the
 // order of (time, shard). A page ends at a limit, at the last time, or where a shard's share was cut
-// for its size; what is behind the last item of a page is never skipped.
+// for its size; what is behind the last item of a page is never skipped, and what is gone from
+// its stretch of time is told with it (docs/decisions/147-gaps-of-history.md).
 //
 // Bounded: items and bytes of a page, of which each shard may read its part, and time; one message is
 // always taken, whatever its size. A reader that is slow ends the query with what is certain so far.
 
 import { type Clock, sleep } from "../base/index.ts";
-import { countTtvs, type DeliverableTtv, type ShardNumber, type Store } from "../store/index.ts";
+import {
+  countTtvs,
+  type DeliverableTtv,
+  type MissedReport,
+  type ShardNumber,
+  type Store,
+} from "../store/index.ts";
 import { adminErrors } from "./errors.ts";
 
 export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards">;
 
 /** The last message of the page before. */
-export type HistoryPosition = { readonly timeUs: number; readonly shard: ShardNumber };
+export type HistoryPosition = {
+  readonly timeUs: number;
+  readonly shard: ShardNumber;
+  /** Gaps that were told and go on behind it, by their ends: one of a shard at most. */
+  readonly told?: ReadonlyArray<readonly [shard: ShardNumber, toUs: number]>;
+};
+
+/** Messages that retention, a quota, an operator or damage removed; `estimated`: at most so many. */
+export type Missed = Pick<MissedReport, "count" | "estimated">;
 
 export type HistoryQuery<T> = {
   readonly filter: string;
@@ -32,6 +47,8 @@ export type HistoryPage<T> = {
   readonly messages: readonly T[];
   /** Undefined when nothing more is there now. */
   readonly next: HistoryPosition | undefined;
+  /** Of gaps that no page before has told; undefined where there is none. */
+  readonly missed: Missed | undefined;
 };
 
 type Found<T> = HistoryPosition & { readonly sizeBytes: number; readonly message: T };
@@ -39,6 +56,7 @@ type Share<T> = {
   readonly found: ReadonlyArray<Found<T>>;
   /** All of this shard's matches up to here are in `found`. */
   readonly throughUs: number;
+  readonly gaps: readonly MissedReport[];
 };
 
 const waitMsMax = 10_000;
@@ -68,12 +86,35 @@ export async function readHistory<T>(
   const last = page.at(-1);
   const isCut = all.length > page.length || throughUs < query.toUs;
   const messages = page.map(({ message }) => message);
-  if (!isCut) return { messages, next: undefined };
+  const gaps = shares.flatMap((share) => share.gaps).filter(({ fromUs }) => fromUs < query.toUs);
+  if (!isCut) return { messages, next: undefined, missed: missedOf(gaps, query) };
   const next =
     last === undefined || all.length === page.length
       ? { timeUs: throughUs, shard: Number.MAX_SAFE_INTEGER }
       : { timeUs: last.timeUs, shard: last.shard };
-  return { messages, next };
+  const endOf = (shard: ShardNumber): number => startOf({ after: next, fromUs: 0 }, shard);
+  const met = gaps.filter(({ shard, fromUs }) => fromUs < endOf(shard));
+  const ends = new Map(query.after?.told);
+  for (const { shard, toUs } of met) ends.set(shard, toUs);
+  const told = [...ends].filter(([shard, toUs]) => toUs > endOf(shard));
+  return {
+    messages,
+    next: told.length === 0 ? next : { ...next, told },
+    missed: missedOf(met, query),
+  };
+}
+
+/** One that has grown since it was told is told again: a part of it may count twice. */
+function missedOf(
+  gaps: readonly MissedReport[],
+  query: Pick<HistoryQuery<unknown>, "after" | "toUs">,
+): Missed | undefined {
+  const ends = new Map(query.after?.told);
+  const news = gaps.filter(({ shard, toUs }) => toUs !== ends.get(shard));
+  if (news.length === 0) return undefined;
+  const isInexact = ({ shard, fromUs, toUs, estimated }: MissedReport): boolean =>
+    estimated || toUs > query.toUs || fromUs < (ends.get(shard) ?? 0);
+  return { count: news.reduce((sum, gap) => sum + gap.count, 0), estimated: news.some(isInexact) };
 }
 
 /** All pages of a query together, as the steps of `countTtvs`. */
@@ -119,9 +160,11 @@ async function readShare<T>(
   const positions = store.tail();
   const startUs = startOf(query, shard);
   const tailUs = positions.get(shard) ?? 0;
-  if (startUs >= Math.min(tailUs, query.toUs)) return { found: [], throughUs: query.toUs };
-  positions.set(shard, startUs);
   const found: Array<Found<T>> = [];
+  const gaps: MissedReport[] = [];
+  const through = (throughUs: number): Share<T> => ({ found, gaps, throughUs });
+  if (startUs >= Math.min(tailUs, query.toUs)) return through(query.toUs);
+  positions.set(shard, startUs);
   const shareBytesMax = query.bytesMax / store.logShards.length;
   let shareBytes = 0;
   // Set by the reader, which the compiler does not see through the loop below.
@@ -139,17 +182,20 @@ async function readShare<T>(
     return true;
   };
   const filter = { filter: query.filter, start: positions, durable: false, context: undefined };
-  const port = { offer, moved: () => undefined, missed: () => undefined };
+  const missed = (gap: MissedReport): void => {
+    if (gap.shard === shard) gaps.push(gap);
+  };
+  const port = { offer, moved: () => undefined, missed };
   const subscriber = store.subscribe({ filters: [filter], positions, port });
   try {
     const endMs = clock.elapsedMs() + waitMsMax;
     // The reader tells what it has, not that it has no more: that is looked up.
     for (;;) {
       await sleep(clock, lookMs);
-      if (at.end === "passed") return { found, throughUs: query.toUs };
-      if (at.end === "cut") return { found, throughUs: found.at(-1)?.timeUs ?? startUs };
-      if (subscriber.atTail) return { found, throughUs: query.toUs };
-      if (clock.elapsedMs() > endMs) return { found, throughUs: subscriber.position(shard) };
+      if (at.end === "passed") return through(query.toUs);
+      if (at.end === "cut") return through(found.at(-1)?.timeUs ?? startUs);
+      if (subscriber.atTail) return through(query.toUs);
+      if (clock.elapsedMs() > endMs) return through(subscriber.position(shard));
     }
   } finally {
     subscriber.close();

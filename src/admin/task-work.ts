@@ -283,6 +283,7 @@ async function exportAll(run: TaskRun): Promise<void> {
   );
   // Retention, expiry or a drop took them after they were counted: the file is not all that was asked.
   if (position.isDone && position.messages < total) stored.report.gone = total - position.messages;
+  if (position.missed) stored.report.missed = position.missed;
   stored.position = position;
   stored.report.messages = position.messages;
   stored.report.bytes = position.bytes;

@@ -7,7 +7,7 @@
 // later pages count nothing.
 
 import { type Clock, sleep } from "../base/index.ts";
-import { type CountWish, type TotalIs, totalMax } from "./contract/values.ts";
+import { type CountWish, type PageMissed, type TotalIs, totalMax } from "./contract/values.ts";
 import { adminErrors } from "./errors.ts";
 import type { Caller } from "./guard.ts";
 import { given } from "./handler-types.ts";
@@ -27,6 +27,7 @@ type Page<T> = {
   readonly next?: string | undefined;
   /** Where it is known without a walk. */
   readonly total?: number | undefined;
+  readonly missed?: PageMissed | undefined;
 };
 
 export type CountedList<T> = {
@@ -59,7 +60,7 @@ export class Totals {
     const page = await list.page(before?.position);
     const total = before === undefined ? await this.#totalOf(page, list, asking) : before.total;
     const next = page.next === undefined ? undefined : formatCursor(total, page.next);
-    return given({ items: page.items, next, ...total });
+    return given({ items: page.items, next, ...total, missed: page.missed });
   }
 
   async #totalOf<T>(

@@ -7,6 +7,7 @@
 
 import { createHash } from "node:crypto";
 import type { AdminClient, Message } from "../admin/client.ts";
+import { missedLine } from "./admin/output.ts";
 import { cliErrors } from "./errors.ts";
 import type { IncomingMessage } from "./mqtt-client.ts";
 
@@ -21,14 +22,16 @@ const recentMax = 2 * heldMax + recentMin;
 
 export class Replay {
   readonly #print: Print;
+  readonly #warn: (line: string) => void;
   #held: IncomingMessage[] | undefined = [];
   #heldBytes = 0;
   #overflow = false;
   /** Keys of the end of the past: what may have come both ways is there. */
   #recent: string[] = [];
 
-  constructor(print: Print) {
+  constructor(print: Print, warn: (line: string) => void) {
     this.#print = print;
+    this.#warn = warn;
   }
 
   /** A message of the subscription: printed, or held. */
@@ -53,6 +56,7 @@ export class Replay {
       const page = await admin.queryHistory({
         query: after === undefined ? query : { ...query, after },
       });
+      if (page.missed !== undefined) this.#warn(missedLine(page.missed));
       for (const message of page.items) {
         const incoming = incomingOf(message);
         this.#recent.push(keyOf(incoming));

@@ -26,7 +26,7 @@ export {
   type EmbeddedBroker,
 } from "./embed/create-broker.ts";
 export type { BrokerEventName, BrokerEvents, BrokerListener } from "./embed/events.ts";
-export type { HistoryOptions } from "./embed/history.ts";
+export type { HistoryOptions, InsideHistory } from "./embed/history.ts";
 export type { Inside } from "./embed/inside.ts";
 export type { InsideMessage, PublishOptions } from "./embed/message.ts";
 export type { InsideSubscription, SubscribeOptions } from "./embed/subscription.ts";

@@ -107,6 +107,17 @@ const totalIs = v.pipe(
 );
 export type TotalIs = v.InferOutput<typeof totalIs>;
 
+export const pageMissed = v.pipe(
+  v.object({
+    count: v.optional(v.pipe(whole, v.description("not for the key of a user"))),
+    estimated: v.pipe(v.boolean(), v.description("the count is an upper bound")),
+  }),
+  v.description(
+    "messages of the range that retention, a quota, an operator or damage removed; pages add up",
+  ),
+);
+export type PageMissed = v.InferOutput<typeof pageMissed>;
+
 /** Of a list that has to be walked to be counted. */
 export const countedPageQuery = { ...pageQuery, count: v.optional(countWish) };
 

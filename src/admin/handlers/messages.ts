@@ -88,14 +88,19 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
         toUs: query.toUs ?? Number.MAX_SAFE_INTEGER,
       };
       const page = async (after: string | undefined) => {
-        const { messages, next } = await readHistory(store, clock, {
+        const { messages, next, missed } = await readHistory(store, clock, {
           ...wanted,
           after: decodeCursor(after, isPosition),
           countMax: query.limit ?? limitDefault,
           bytesMax: pageBytesMax,
           show: (ttv) => messageView(ttv, show),
         });
-        return { items: [...messages], next: next === undefined ? undefined : encodeCursor(next) };
+        return {
+          items: [...messages],
+          next: next === undefined ? undefined : encodeCursor(next),
+          // The count is of whole streams, which may hold topics that are not for a user.
+          missed: missed && (caller.user === undefined ? missed : { estimated: true }),
+        };
       };
       const count = () => countHistory(store, wanted);
       return totals.page({ page, count }, { query, caller, isAbandoned });
@@ -120,8 +125,9 @@ function denied(verb: "read" | "write", topic: string): CodedError {
 }
 
 function isPosition(value: unknown): value is HistoryPosition {
-  const { timeUs, shard } = (value ?? {}) as Partial<HistoryPosition>;
-  return isPlace(timeUs) && isPlace(shard);
+  const { timeUs, shard, told = [] } = (value ?? {}) as Partial<HistoryPosition>;
+  const isEnd = (end: unknown) => Array.isArray(end) && end.length === 2 && end.every(isPlace);
+  return isPlace(timeUs) && isPlace(shard) && Array.isArray(told) && told.every(isEnd);
 }
 
 /** Pages of the room end with each shard, also with nothing on them: here one ends when it is full. */

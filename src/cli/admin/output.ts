@@ -1,6 +1,7 @@
 // How answers are printed: a table for people, JSON or YAML for programs. Texts from outside cannot
 // steer a terminal.
 
+import type { PageMissed } from "../../admin/client.ts";
 import type { CommandInput, OptionSpec } from "../command.ts";
 
 export const outputOption: OptionSpec = {
@@ -163,4 +164,15 @@ function yamlOf(value: unknown, depth: number): string {
       return `${indent}${name}:${isBlock ? `\n${text}` : ` ${text}`}`;
     })
     .join("\n");
+}
+
+/** What a reader of the past is told of a gap; nothing where there is none. */
+export function missedLine(missed: PageMissed | undefined): string {
+  if (missed === undefined) return "";
+  const { count, estimated } = missed;
+  const what =
+    count === undefined
+      ? "messages of this range may be gone"
+      : `${estimated ? "up to " : ""}${grouped(count)} messages of this range are gone`;
+  return `${what}: retention, a quota, an operator or damage took them before they were read\n`;
 }

@@ -5,7 +5,7 @@ import { closeSync, existsSync, openSync, unlinkSync, writeFileSync } from "node
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
-import { bytes, grouped } from "../admin/output.ts";
+import { bytes, grouped, missedLine } from "../admin/output.ts";
 import { targetOf } from "../admin/target.ts";
 import type { Command } from "../command.ts";
 import { cliErrors } from "../errors.ts";
@@ -56,11 +56,13 @@ export const exportCommand: Command = askCommand({
     await admin.removeTask({ params: { task: ended.id } });
     const messages = Number(ended.report?.messages ?? 0);
     const gone = Number(ended.report?.gone ?? 0);
-    const value = { file: out, messages, gone, bytes: sizeBytes };
+    const missed = Number(ended.report?.missed ?? 0);
+    const gaps = missed === 0 ? "" : missedLine({ count: missed, estimated: true });
+    const value = { file: out, messages, gone, missed, bytes: sizeBytes };
     const lack = gone === 0 ? "" : `; ${grouped(gone)} more were dropped or expired while it ran`;
     return {
       value,
-      table: () => `${grouped(messages)} messages, ${bytes(sizeBytes)}, in ${out}${lack}\n`,
+      table: () => `${grouped(messages)} messages, ${bytes(sizeBytes)}, in ${out}${lack}\n${gaps}`,
     };
   },
 });

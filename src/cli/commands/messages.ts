@@ -1,6 +1,6 @@
 // `flagstone subscriptions`, `shared`, `retained` and `history`.
 
-import type { AnswerOf, Message } from "../../admin/client.ts";
+import type { AnswerOf, Message, PageMissed } from "../../admin/client.ts";
 import {
   argument,
   askCommand,
@@ -12,7 +12,15 @@ import {
   payloadOption,
   timeUsOf,
 } from "../admin/ask.ts";
-import { bytes, type Column, grouped, payloadText, printable, time } from "../admin/output.ts";
+import {
+  bytes,
+  type Column,
+  grouped,
+  missedLine,
+  payloadText,
+  printable,
+  time,
+} from "../admin/output.ts";
 import type { Command, CommandFamily } from "../command.ts";
 
 export const subscriptions: Command = askCommand({
@@ -189,9 +197,23 @@ export const history: Command = askCommand({
       ...(to === undefined ? {} : { toUs: to }),
       ...(payload ? { payload } : {}),
     };
-    const page = await countedPages(input, (query) =>
-      input.admin.queryHistory({ query: { filter, ...range, ...query } }),
-    );
-    return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };
+    let missed: PageMissed | undefined;
+    const page = await countedPages(input, async (query) => {
+      const one = await input.admin.queryHistory({ query: { filter, ...range, ...query } });
+      missed = missedTogether(missed, one.missed);
+      return one;
+    });
+    return {
+      value: missed === undefined ? page : { ...page, missed },
+      table: () => pageTable(page, messageColumns(payload), "messages") + missedLine(missed),
+    };
   },
 });
+
+function missedTogether(
+  one: PageMissed | undefined,
+  other: PageMissed | undefined,
+): PageMissed | undefined {
+  if (one?.count === undefined || other?.count === undefined) return one ?? other;
+  return { count: one.count + other.count, estimated: one.estimated || other.estimated };
+}

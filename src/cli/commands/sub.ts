@@ -131,7 +131,10 @@ class Reader {
 
   /** Holds messages from now on, until `replay` has printed the past. */
   hold(): void {
-    this.#replay = new Replay((message) => this.#print(message));
+    this.#replay = new Replay(
+      (message) => this.#print(message),
+      (line) => this.#io.error(line),
+    );
   }
 
   async replay(admin: AdminClient, past: Past): Promise<void> {

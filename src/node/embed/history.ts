@@ -1,7 +1,7 @@
 // Stored messages of the past, in order of time over all shards: one reader for each shard, held back
 // while its next message is not the oldest, merged by time. Ends at what was stored when it began.
 //
-// Memory: one message for each shard. What retention or damage removed is left out.
+// Memory: one message for each shard. What retention or damage removed is left out, and counted.
 
 import type { Clock } from "../../base/index.ts";
 import type { DeliverableTtv, ShardNumber, Store, Subscriber } from "../../store/index.ts";
@@ -23,26 +23,33 @@ export const historyRules: Rules<HistoryOptions> = {
   countMax: amountRule,
 };
 
-type History = AsyncGenerator<InsideMessage, void, void>;
+export type InsideHistory = AsyncGenerator<InsideMessage, void, void> & {
+  /**
+   * Messages of its range that were gone before the loop got to them, by retention, a quota, an
+   * operator or damage: an upper bound, which is whole when the loop has come to its end.
+   */
+  readonly lostCount: number;
+};
 
 export type HistoryParts = {
   readonly store: Store;
   readonly clock: Clock;
   /** Waits for the store, which may be closed meanwhile. */
   readonly calls: Calls;
+  readonly lost: (count: number) => void;
 };
 
 export async function* readHistory(
-  { store, clock, calls }: HistoryParts,
+  { store, clock, calls, lost }: HistoryParts,
   filter: string,
   options: HistoryOptions,
-): History {
+): AsyncGenerator<InsideMessage, void, void> {
   const { fromUs = 0, untilUs = Number.POSITIVE_INFINITY, countMax = Infinity } = options;
   // Times are whole numbers.
   const afterUs = Math.min(Math.ceil(fromUs) - 1, Number.MAX_SAFE_INTEGER);
   const readers = [...store.tail()].map(([shard, tailUs]) => {
     const endUs = Math.min(tailUs, Math.ceil(untilUs) - 1);
-    return new ShardReader(store, clock, { shard, filter, afterUs, endUs });
+    return new ShardReader(store, clock, { shard, filter, afterUs, endUs }, lost);
   });
   try {
     for (let count = 0; count < countMax; count++) {
@@ -83,7 +90,7 @@ class ShardReader {
   #isOver = false;
   #told: (() => void) | undefined;
 
-  constructor(store: Store, clock: Clock, range: ShardRange) {
+  constructor(store: Store, clock: Clock, range: ShardRange, lost: HistoryParts["lost"]) {
     this.#range = range;
     this.#clock = clock;
     const { shard, filter, afterUs } = range;
@@ -99,7 +106,9 @@ class ShardReader {
         moved: (number, positionUs) => {
           if (number === shard && positionUs >= range.endUs) this.#end();
         },
-        missed: () => undefined,
+        missed: (gap) => {
+          if (gap.shard === shard && gap.fromUs < range.endUs) lost(gap.count);
+        },
         reachedTail: (number) => {
           if (number === shard) this.#end();
         },

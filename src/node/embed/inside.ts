@@ -10,7 +10,7 @@ import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { amountRule, checkArgument, checkOptions, rules } from "./arguments.ts";
 import { Calls } from "./calls.ts";
-import { type HistoryOptions, historyRules, readHistory } from "./history.ts";
+import { type HistoryOptions, historyRules, type InsideHistory, readHistory } from "./history.ts";
 import {
   checkPublishOptions,
   frameOf,
@@ -47,7 +47,7 @@ export interface Inside {
    * Stored messages that match, oldest first. Only what somebody durable wanted was stored.
    * @throws TOPIC_FILTER_INVALID.
    */
-  history(filter: string, options?: HistoryOptions): AsyncGenerator<InsideMessage, void, void>;
+  history(filter: string, options?: HistoryOptions): InsideHistory;
   /** The retained message of a topic. */
   retained(topic: string): Promise<InsideMessage | undefined>;
   /**
@@ -115,15 +115,24 @@ export class InsideFace implements Inside {
     return subscription;
   }
 
-  async *history(
+  history(filter: string, options: HistoryOptions = {}): InsideHistory {
+    const lost = (count: number): void => {
+      history.lostCount += count;
+    };
+    const history = Object.assign(this.#history(filter, options, lost), { lostCount: 0 });
+    return history;
+  }
+
+  async *#history(
     filter: string,
-    options: HistoryOptions = {},
+    options: HistoryOptions,
+    lost: (count: number) => void,
   ): AsyncGenerator<InsideMessage, void, void> {
     this.#checkOpen();
     checkArgument("the filter of history", filter, rules.text);
     checkOptions<HistoryOptions>("history", options, historyRules);
     parseTopicFilter(filter);
-    yield* readHistory({ ...this.#parts, calls: this.#histories }, filter, options);
+    yield* readHistory({ ...this.#parts, calls: this.#histories, lost }, filter, options);
   }
 
   async retained(topic: string): Promise<InsideMessage | undefined> {

@@ -421,12 +421,13 @@ test("an export passes over none of its arguments, and says what went before it 
     expect(await run(["export", ...words])).toMatchObject({ code: 2, out: "" });
   }
   expect((await run(["export", ...fetching])).error).toContain("is no export");
-  const report = { messages: 1, gone: 3400 };
+  const report = { messages: 1, gone: 3400, missed: 5000 };
   const short = { ...world.tasks.get(taskId), kind: "export", state: "done", report };
   vi.stubGlobal("fetch", async (_url: string, { method }: RequestInit) =>
     Response.json(method === "DELETE" ? { done: true } : short),
   );
-  expect((await run(["export", ...fetching])).out).toContain("3,400 more were dropped or expired");
+  const { out: said } = await run(["export", ...fetching]);
+  expect(said).toMatch(/3,400 more were dropped or expired.*\nup to 5,000 messages .* are gone/);
 });
 
 test("an export to a file that is there leaves it, and begins no work", async () => {

@@ -1,6 +1,7 @@
 import { expect, test, vi } from "vitest";
 import type { AdminClient, Message } from "../../../src/admin/client.ts";
 import { settle } from "../../../src/base/index.ts";
+import { history } from "../../../src/cli/commands/messages.ts";
 import { createSub } from "../../../src/cli/commands/sub.ts";
 import type { IncomingMessage } from "../../../src/cli/mqtt-client.ts";
 import { Replay } from "../../../src/cli/replay.ts";
@@ -22,7 +23,7 @@ function world(pages: ReadonlyArray<readonly [before: readonly IncomingMessage[]
   const replay = new Replay(({ payload }) => {
     printed.push(Buffer.from(payload).toString());
     return true;
-  });
+  }, vi.fn());
   let at = 0;
   const queryHistory = vi.fn(async () => {
     const [before = [], items = []] = pages[at++] ?? [];
@@ -114,5 +115,26 @@ test("--from goes with one topic filter that is not shared", async () => {
   ]) {
     const { exit } = run(createSub(new FakeBroker().connect), [...topics, "--from", "1h"]);
     expect(await exit).toBe(2);
+  }
+});
+
+test("sub --from and history say what their pages lack", async () => {
+  vi.stubGlobal("fetch", async (url: string) =>
+    Response.json(
+      url.includes("after=")
+        ? { items: [stored("2")], missed: { count: 3, estimated: false } }
+        : { items: [stored("1")], missed: { count: 4, estimated: true }, next: "n" },
+    ),
+  );
+  try {
+    const sub = run(createSub(new FakeBroker().connect), ["-t", "t", "--from", "1h", "-C", "2"]);
+    expect([await sub.exit, sub.io.stdout()]).toEqual([0, "1\n2\n"]);
+    expect(sub.io.stderr()).toMatch(/^up to 4 messages .* are gone.*\n3 messages .* are gone/);
+    const [table, json] = [run(history, ["t"]), run(history, ["t", "-o", "json"])];
+    await Promise.all([table.exit, json.exit]);
+    expect(table.io.stdout()).toMatch(/\nup to 7 messages .* are gone/);
+    expect(JSON.parse(json.io.stdout()).missed).toEqual({ count: 7, estimated: true });
+  } finally {
+    vi.unstubAllGlobals();
   }
 });
