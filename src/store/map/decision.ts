@@ -1,6 +1,6 @@
 // A write to a map shard that is to be decided, and the conditions that it may have.
 
-import type { CodedError } from "../../base/index.ts";
+import { type CodedError, isCodedError, toError } from "../../base/index.ts";
 import type { MapGuard, MapWrite, WriterStamp } from "../api.ts";
 import { storeErrors } from "../errors.ts";
 import type { Decided, ShardRequest } from "../verdict.ts";
@@ -27,14 +27,31 @@ export type Asked = {
   readonly decided: Decided;
 };
 
-/** To wait in a queue: its caller may use the memory of the values again, unless it has given them. */
-export function withOwnValues(decision: Decision): Decision {
-  const writes = decision.writes.map((write) =>
+/** To wait: their caller may use the memory of the values again, unless it has given them. */
+export function withOwnValues(writes: readonly MapWrite[]): MapWrite[] {
+  return writes.map((write) =>
     write.value === undefined || write.isGiven === true
       ? write
       : { ...write, value: Buffer.from(write.value), isGiven: true },
   );
-  return { ...decision, writes };
+}
+
+/** To wait in a queue. Its caller has gone on by then: what `decide` throws is its answer. */
+export function queued(decision: Decision): Decision {
+  const decide = (newest: Newest): CodedError | undefined => {
+    try {
+      return decision.decide(newest);
+    } catch (fault) {
+      return failureOf(fault);
+    }
+  };
+  return { ...decision, decide, writes: withOwnValues(decision.writes) };
+}
+
+export function failureOf(fault: unknown): CodedError {
+  return isCodedError(fault)
+    ? fault
+    : storeErrors.failed({ reason: toError(fault).message }, fault);
 }
 
 /** Whether it needs, or writes, one of these keys. */

@@ -13,7 +13,6 @@ import {
   type CodedError,
   type Counters,
   createCounters,
-  isCodedError,
   Queue,
   toError,
 } from "../../base/index.ts";
@@ -45,11 +44,12 @@ import { WriterTable } from "../writers.ts";
 import {
   type Asked,
   type Decision,
+  failureOf,
   guardsError,
   type Newest,
   preconditionsError,
+  queued,
   touches,
-  withOwnValues,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapMatch, MapPage, MapSlab } from "./map-slab.ts";
@@ -339,7 +339,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       this.#decide(decision, nothingLoaded);
       return;
     }
-    this.#queue.push(withOwnValues(decision));
+    this.#queue.push(queued(decision));
     if (!this.#pumping) void this.#pump();
   }
 
@@ -382,10 +382,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
         this.shard.callSafely(() => this.#decide(decision, loaded));
       } catch (error) {
         this.#queue.shift();
-        const failure = isCodedError(error)
-          ? error
-          : storeErrors.failed({ reason: toError(error).message }, error);
-        this.shard.callSafely(() => decision.done(failure, 0));
+        this.shard.callSafely(() => decision.done(failureOf(error), 0));
       }
     }
     this.#pumping = false;

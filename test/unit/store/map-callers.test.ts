@@ -49,3 +49,20 @@ test("a write whose guard waits for the disk writes what its buffer held at the 
   await m.clock.complete(Promise.all(written));
   expect(await m.clock.complete(rowsOf(shard, "k/"))).toEqual(["k/a=a", "k/b=b"]);
 });
+
+test("a write that waited for the disk is answered when its decision throws", async () => {
+  const { shard, m } = await open();
+  const answers: unknown[] = [];
+  const guards = [{ key: "k/a", timeUs: undefined }];
+  const done = (error: { code: string } | undefined) => answers.push(error?.code);
+  shard.write([{ key: "k/a", value: Buffer.from("a") }], guards, done);
+  // A key that nobody has loaded.
+  guards.push({ key: "k/unknown", timeUs: undefined });
+  const next = shard.transact(async (tx) => {
+    tx.assertAbsent("k/a");
+    tx.put("k/b", Buffer.from("b"));
+  });
+  await m.clock.complete(next);
+  expect(answers).toEqual([expect.any(String)]);
+  expect(await m.clock.complete(rowsOf(shard, "k/"))).toEqual(["k/b=b"]);
+});
