@@ -16,7 +16,7 @@ import type {
   MapWrite,
   ShardRequest,
 } from "../store/index.ts";
-import { errorOf, TransactionRunner } from "../store/index.ts";
+import { errorOf, TransactionRunner, withOwnValues } from "../store/index.ts";
 import { requestBytes } from "./core/request-codec.ts";
 
 /** Sends a request on its way; `done` runs once. */
@@ -110,7 +110,9 @@ export class MapFront implements MapShard {
       this.#replica.writesError(writes) ??
       this.#replica.sizeError(requestBytes(request));
     if (error !== undefined) return done(error, 0);
-    this.#ask(request, (lost, timeUs, refusal) => {
+    // It is encoded later, and again for each leader. A transaction has copied its values itself.
+    const kept = request.kind === "write" ? { ...request, writes: withOwnValues(writes) } : request;
+    this.#ask(kept, (lost, timeUs, refusal) => {
       const why = lost ?? errorOf(refusal, request);
       done(why, why === undefined ? timeUs : 0);
     });
