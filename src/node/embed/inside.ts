@@ -103,10 +103,16 @@ export class InsideFace implements Inside {
     for (const filter of wanted) parseTopicFilter(filter);
     const { name } = options;
     const id = name === undefined ? `${++this.#subscriptionCount}` : `by name/${name}`;
-    const { sessions } = this.#parts.broker;
+    const { broker, clock } = this.#parts;
     const onClose = (closed: InsideSubscription): boolean => this.#subscriptions.delete(closed);
-    const request = { clientId: insidePrefix + id, filters: wanted, options, onClose };
-    const subscription = await this.#calls.track(openSubscription(sessions, request));
+    // A copy: it is read when the session is there, and the caller has gone on.
+    const request = {
+      clientId: insidePrefix + id,
+      filters: [...wanted],
+      options,
+      onClose,
+    };
+    const subscription = await this.#calls.track(openSubscription(broker.sessions, clock, request));
     if (this.#gone !== undefined) {
       await subscription.close();
       throw this.#gone;

@@ -7,7 +7,8 @@
 // waits in the store, for as long as it must and while the program is away; without one it waits in
 // memory, and at the brim of that queue the subscription ends with NODE_SUBSCRIPTION_OVERRUN.
 
-import { toError } from "../../base/index.ts";
+import { type Clock, toError } from "../../base/index.ts";
+import { remainingExpiryS } from "../../mqtt/index.ts";
 import type { Delivery, Qos, Session, SessionLink, Sessions } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import { nodeErrors } from "../errors.ts";
@@ -72,7 +73,11 @@ export type SubscriptionRequest = {
   readonly onClose: (closed: InsideSubscription) => void;
 };
 
-type Arrived = { readonly message: InsideMessage; readonly delivery: Delivery };
+type Arrived = {
+  readonly message: InsideMessage;
+  readonly expiryUs: number;
+  readonly delivery: Delivery;
+};
 
 type Waiting = {
   readonly resolve: (result: IteratorResult<InsideMessage>) => void;
@@ -90,11 +95,12 @@ const failureMin = 0x80;
 /** @throws what the session room refuses with; NODE_SUBSCRIBE_REFUSED; the reason of `signal`. */
 export async function openSubscription(
   sessions: Sessions,
+  clock: Clock,
   { clientId, filters, options, onClose }: SubscriptionRequest,
 ): Promise<InsideSubscription> {
   const { name, qos = 1, expiryS = week, windowMax = windowMaxDefault, retained = true } = options;
   options.signal?.throwIfAborted();
-  const link = new LoopLink(windowMax, onClose);
+  const link = new LoopLink(clock, windowMax, onClose);
   const { session, sessionPresent } = await sessions.connect(
     {
       clientId,
@@ -142,6 +148,7 @@ class LoopLink implements SessionLink, InsideSubscription {
   readonly version = 5;
   readonly receiveMaximum: number;
   lostCount = 0;
+  readonly #clock: Clock;
   readonly #onClose: (closed: InsideSubscription) => void;
   readonly #arrived: Arrived[] = [];
   readonly #released = new Set<number>();
@@ -155,7 +162,8 @@ class LoopLink implements SessionLink, InsideSubscription {
   #end: { readonly error: Error | undefined } | undefined;
   #closed: Promise<void> | undefined;
 
-  constructor(windowMax: number, onClose: (closed: InsideSubscription) => void) {
+  constructor(clock: Clock, windowMax: number, onClose: (closed: InsideSubscription) => void) {
+    this.#clock = clock;
     this.receiveMaximum = windowMax;
     this.#onClose = onClose;
   }
@@ -183,7 +191,8 @@ class LoopLink implements SessionLink, InsideSubscription {
       return "full";
     }
     const { qos, retain } = delivery;
-    this.#arrived.push({ message: { ...messageOf(ttv), qos, retain }, delivery: { ...delivery } });
+    const message = { ...messageOf(ttv), qos, retain };
+    this.#arrived.push({ message, expiryUs: ttv.expiryUs, delivery: { ...delivery } });
     // Not at once: a session must not be called back from within.
     if (this.#waiting.length > 0) queueMicrotask(() => this.#give());
     return "sent";
@@ -260,7 +269,7 @@ class LoopLink implements SessionLink, InsideSubscription {
         // Asked for before the one in front of it was given.
         this.acknowledge();
         this.#current = arrived.delivery;
-        waiting.resolve({ done: false, value: arrived.message });
+        waiting.resolve({ done: false, value: this.#asOfNow(arrived) });
         this.#makeRoom();
         continue;
       }
@@ -268,6 +277,13 @@ class LoopLink implements SessionLink, InsideSubscription {
       if (error === undefined) waiting.resolve({ done: true, value: undefined });
       else waiting.reject(error);
     }
+  }
+
+  /** With what is left of its Message Expiry Interval, as any receiver is told (MQTT-3.3.2-6). */
+  #asOfNow({ message, expiryUs }: Arrived): InsideMessage {
+    if (expiryUs === 0) return message;
+    const messageExpiryS = remainingExpiryS(expiryUs, this.#clock.wallUs());
+    return { ...message, properties: { ...message.properties, messageExpiryS } };
   }
 
   #makeRoom(): void {

@@ -257,6 +257,30 @@ test("with a manual clock a delayed will comes when the test says so", async () 
   expect((await next).value?.payload.toString()).toBe("gone");
 });
 
+test("subscribe takes the filters that its list held at the call", async () => {
+  const broker = await open();
+  const filters = ["a"];
+  const subscribed = broker.subscribe(filters);
+  filters[0] = "b";
+  const messages = await subscribed;
+  for (const topic of "ba") await broker.publish(topic, topic);
+  expect(await take(messages, 1)).toEqual(["a"]);
+});
+
+test("a loop is told what is left of a Message Expiry Interval when it gets the message", async () => {
+  const broker = await open({ clock: "manual" });
+  await (await broker.subscribe("e", { name: "away" })).close();
+  await broker.publish("e", "1", { properties: { messageExpiryS: 60, contentType: "t" } });
+  await broker.publish("e", "2", { properties: { messageExpiryS: 60 } });
+  await broker.publish("e", "3");
+  await broker.clock.advance(10_000);
+  const messages = await broker.subscribe("e", { name: "away" });
+  const next = async () => (await messages.next()).value?.properties;
+  expect(await next()).toEqual({ messageExpiryS: 50, contentType: "t" });
+  await broker.clock.advance(5000);
+  expect([await next(), await next()]).toEqual([{ messageExpiryS: 45 }, {}]);
+});
+
 test("wrong use is told with codes", async () => {
   expect(await code(createBroker({}))).toBe("NODE_PLACE_MISSING");
   expect(await code(createBroker({ memory: true, dir: "x" }))).toBe("NODE_PLACE_MISSING");
