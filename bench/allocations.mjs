@@ -4,7 +4,7 @@
 // the launched broker. A count and not a time: it says the same on a busy machine. Each scenario has a
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
 // Where objects are made, a second bound is on what outlives minor collections
-// (docs/decisions/053-shapes.md).
+// (docs/decisions/053-shapes.md). Below 200,000 messages nothing is held to a bound: `isJudged` is false.
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
@@ -20,6 +20,9 @@ const values = readArguments(import.meta.url, {
   only: { type: "string" },
 });
 const messages = Number(values.messages);
+/** The trace counts by collections, of some MiB each: with fewer, a single one breaks a bound. */
+const messagesMin = 200_000;
+const isJudged = messages >= messagesMin;
 
 const four = ["-P", "4", "-S", "4", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/%i"];
 const kept = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/#"];
@@ -86,9 +89,11 @@ async function measured(trace, run) {
 function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
   const faults = faultsOf([result]);
   const isAbove = bytes > bytesMax || surviving > (survivingMax ?? bytesMax);
-  if (isAbove || Object.keys(faults).length > 0) process.exitCode = 1;
+  if ((isJudged && isAbove) || Object.keys(faults).length > 0) process.exitCode = 1;
   const line = { scenario: name, bytesPerMessage: bytes, bytesMax, handled: handledBy(result) };
-  process.stdout.write(`${JSON.stringify({ ...line, surviving, survivingMax, ...faults })}\n`);
+  process.stdout.write(
+    `${JSON.stringify({ ...line, surviving, survivingMax, isJudged, ...faults })}\n`,
+  );
 }
 
 async function measure(scenario) {

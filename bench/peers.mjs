@@ -2,7 +2,7 @@
 //
 //   --brokers flagstone,mosquitto,nats,aedes   who takes part; peers that are missing are installed
 //   --only qos1,store     some scenarios     --runs 3      --seconds 2
-//   --cores pinned,free   broker on one core and load on the other, both free, or both
+//   --cores pinned,free   broker on one core and load on the other, both free, or both (--smoke: free)
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
 //   --save NAME           keeps the lines, a table and a plot under this name in bench/results
 //   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
@@ -31,7 +31,7 @@ const values = readArguments(import.meta.url, {
   only: { type: "string" },
   runs: { type: "string", default: "3" },
   seconds: { type: "string", default: "2" },
-  cores: { type: "string", default: "pinned,free" },
+  cores: { type: "string" },
   dir: { type: "string", default: "bench-data" },
   save: { type: "string" },
   perf: { type: "boolean", default: false },
@@ -216,8 +216,9 @@ function save(name) {
   writeFileSync(at("svg"), peersPlot(lines));
 }
 
+const places = (values.cores ?? (isSmoke ? "free" : "pinned,free")).split(",");
 const isPlace = (place) => place === "pinned" || place === "free";
-if (!values.cores.split(",").every(isPlace)) refuse("--cores takes pinned, free or both");
+if (!places.every(isPlace)) refuse("--cores takes pinned, free or both");
 if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
 const names = values.brokers.split(",");
@@ -226,7 +227,6 @@ const brokers = names.map(brokerOf).filter((broker) => broker !== undefined);
 const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, runs, seconds });
 const canPin = cpus().length > 1 && has("taskset");
-const places = isSmoke ? ["free"] : values.cores.split(",");
 const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
 for (const place of places.filter((one) => one !== "pinned" || canPin)) {
   for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);

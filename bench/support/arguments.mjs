@@ -1,15 +1,17 @@
 // What benches do alike with their arguments: reading them, a folder to work in, names to choose by,
 // and the answer to what cannot be meant.
 
-import { mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { join } from "node:path";
+import { mkdirSync, mkdtempSync, readFileSync, rmdirSync, rmSync } from "node:fs";
+import { dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { nodeDisk } from "../../dist/base/index.js";
 
-/** Ends the bench with 2, as for any wrong use. */
+const wrongUse = 2;
+
+/** Ends the bench, as for any wrong use. */
 export function refuse(reason) {
   process.stderr.write(`${reason}\n`);
-  process.exit(2);
+  process.exit(wrongUse);
 }
 
 /**
@@ -28,9 +30,23 @@ export function readArguments(url, options) {
   for (const [name, text] of Object.entries(values)) checkNumbers(name, text, options[name]);
   if (!/^[\w.-]+$/.test(values.save ?? "none")) refuse("--save takes a name, without a folder");
   if (values.dir !== undefined) {
-    orRefuse("give another --dir", () => mkdirSync(values.dir, { recursive: true }));
+    orRefuse("give another --dir", () => makeDir(values.dir));
   }
   return values;
+}
+
+/** The folders that were not there go again if the bench is refused, as far as they are empty. */
+function makeDir(path) {
+  const first = mkdirSync(resolve(path), { recursive: true });
+  if (first === undefined) return;
+  process.on("exit", (code) => {
+    if (code !== wrongUse) return;
+    try {
+      for (let dir = resolve(path); dir !== dirname(first); dir = dirname(dir)) rmdirSync(dir);
+    } catch {
+      // Somebody else has put something there: it stays.
+    }
+  });
 }
 
 function orRefuse(advice, work) {
@@ -63,11 +79,14 @@ function usageOf(url, options) {
 
 /** A new folder in `parent`, which goes with the process. Whatever else is in `parent` stays. */
 export async function workDir(parent) {
-  mkdirSync(parent, { recursive: true });
+  makeDir(parent);
   const { type } = await nodeDisk.space(parent);
   if (type === "tmpfs") refuse(`${parent} is on tmpfs, which syncs nothing; give another --dir`);
   const dir = mkdtempSync(join(parent, "bench-"));
-  process.on("exit", () => rmSync(dir, { recursive: true, force: true, maxRetries: 3 }));
+  // Before the folders above it.
+  process.prependListener("exit", () =>
+    rmSync(dir, { recursive: true, force: true, maxRetries: 3 }),
+  );
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.exit(1));
   return dir;
 }

@@ -2,7 +2,7 @@
 // held to it: hot paths that allocate for each message would show here.
 
 import { spawn, spawnSync } from "node:child_process";
-import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
@@ -46,6 +46,31 @@ test("a bench leaves what is in its --dir, and nothing of its own", async () => 
   expect((await bench("allocations", [...small, "qos0"])).lines).toHaveLength(1);
   expect(await bench("allocations", [...small, "nosuch"])).toEqual({ code: 2, lines: [] });
   expect(readdirSync(dir)).toEqual(["mine"]);
+});
+
+test("a bench that is refused removes the folders that it made for its --dir, and no others", async () => {
+  const dir = join(root, "bench-data/smoke-refused");
+  rmSync(dir, { recursive: true, force: true });
+  mkdirSync(dir, { recursive: true });
+  // Before it has a folder to work in, and behind that.
+  for (const wrong of [
+    ["--only", "nosuch"],
+    ["--cores", "nosuch"],
+  ]) {
+    expect((await bench("peers", ["--dir", `${dir}/a/b`, ...wrong])).code).toBe(2);
+    expect([existsSync(dir), existsSync(`${dir}/a`)], wrong[0]).toEqual([true, false]);
+  }
+});
+
+test("bench:peers --smoke goes by --cores", async () => {
+  const small = ["--smoke", "--brokers", "flagstone", "--only", "qos1"];
+  const { code, lines } = await bench("peers", [...small, "--cores", "free,free"]);
+  expect([code, ...lines.slice(1).map(({ place }) => place)]).toEqual([0, "free", "free"]);
+});
+
+test("too few messages are not held to the bounds of allocations, and the line says so", async () => {
+  const { code, lines } = await bench("allocations", ["--messages", "3000", "--only", "connect"]);
+  expect([code, lines]).toMatchObject([0, [{ isJudged: false }]]);
 });
 
 function call(line: string) {
@@ -121,6 +146,7 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
     `${names}`,
   ]);
   expect(lines.map(({ scenario }) => scenario)).toEqual(names);
+  expect(lines.every(({ isJudged }) => isJudged)).toBe(true);
   expect(code, JSON.stringify(lines)).toBe(0);
 });
 
