@@ -10,7 +10,7 @@ import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { amountRule, checkArgument, checkOptions, rules } from "./arguments.ts";
 import { Calls } from "./calls.ts";
-import { type HistoryOptions, historyRules, readHistory } from "./history.ts";
+import { type HistoryOptions, historyRules, type InsideHistory, readHistory } from "./history.ts";
 import {
   checkPublishOptions,
   frameOf,
@@ -47,7 +47,7 @@ export interface Inside {
    * Stored messages that match, oldest first. Only what somebody durable wanted was stored.
    * @throws TOPIC_FILTER_INVALID.
    */
-  history(filter: string, options?: HistoryOptions): AsyncGenerator<InsideMessage, void, void>;
+  history(filter: string, options?: HistoryOptions): InsideHistory;
   /** The retained message of a topic. */
   retained(topic: string): Promise<InsideMessage | undefined>;
   /**
@@ -103,10 +103,16 @@ export class InsideFace implements Inside {
     for (const filter of wanted) parseTopicFilter(filter);
     const { name } = options;
     const id = name === undefined ? `${++this.#subscriptionCount}` : `by name/${name}`;
-    const { sessions } = this.#parts.broker;
+    const { broker, clock } = this.#parts;
     const onClose = (closed: InsideSubscription): boolean => this.#subscriptions.delete(closed);
-    const request = { clientId: insidePrefix + id, filters: wanted, options, onClose };
-    const subscription = await this.#calls.track(openSubscription(sessions, request));
+    // A copy: it is read when the session is there, and the caller has gone on.
+    const request = {
+      clientId: insidePrefix + id,
+      filters: [...wanted],
+      options,
+      onClose,
+    };
+    const subscription = await this.#calls.track(openSubscription(broker.sessions, clock, request));
     if (this.#gone !== undefined) {
       await subscription.close();
       throw this.#gone;
@@ -115,15 +121,24 @@ export class InsideFace implements Inside {
     return subscription;
   }
 
-  async *history(
+  history(filter: string, options: HistoryOptions = {}): InsideHistory {
+    const lost = (count: number): void => {
+      history.lostCount += count;
+    };
+    const history = Object.assign(this.#history(filter, options, lost), { lostCount: 0 });
+    return history;
+  }
+
+  async *#history(
     filter: string,
-    options: HistoryOptions = {},
+    options: HistoryOptions,
+    lost: (count: number) => void,
   ): AsyncGenerator<InsideMessage, void, void> {
     this.#checkOpen();
     checkArgument("the filter of history", filter, rules.text);
     checkOptions<HistoryOptions>("history", options, historyRules);
     parseTopicFilter(filter);
-    yield* readHistory({ ...this.#parts, calls: this.#histories }, filter, options);
+    yield* readHistory({ ...this.#parts, calls: this.#histories, lost }, filter, options);
   }
 
   async retained(topic: string): Promise<InsideMessage | undefined> {
