@@ -246,20 +246,33 @@ export class StorePersistence {
     if ((await this.#early?.countAnew(packet)) === true) this.#queues.rename(orders, packet);
   }
 
-  /** @throws AEDES_PACKET_UNKNOWN. */
+  /**
+   * Aedes sends the packet when this resolves, and ends the connection when it rejects. So for one that
+   * is not to be sent it does neither, and tells Aedes by the packet's own callback to go on.
+   * @throws AEDES_PACKET_UNKNOWN, but not for a connection.
+   */
   async outgoingUpdate(client: AedesClient, packet: AedesPacket): Promise<void> {
-    await this.#queues.update(client.id, packet);
+    const { writeCallback, messageId, brokerId, brokerCounter } = packet;
+    if (writeCallback !== undefined) {
+      if (await this.#queues.send(client, packet)) return;
+      systemClock.soon(() => writeCallback());
+      return new Promise(() => undefined);
+    }
+    // A PUBREC is owed its PUBREL: Aedes sends retained messages without a word to its persistence.
+    if ((await this.#queues.update(client.id, packet)) || client.conn !== undefined) return;
+    const name = messageId ?? `${brokerId}:${brokerCounter}`;
+    throw aedesErrors.packetUnknown({ client: client.id, packet: name });
   }
 
   async outgoingClearMessageId(
     client: AedesClient,
     packet: AedesPacket,
   ): Promise<AedesPacket | undefined> {
-    return this.#queues.clear(client.id, packet);
+    return this.#queues.clear(client, packet);
   }
 
   outgoingStream(client: AedesClient): Readable {
-    return Readable.from(this.#queues.packets(client.id));
+    return Readable.from(this.#queues.packets(client));
   }
 
   // -------------------------------------------------------------- QoS 2

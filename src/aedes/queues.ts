@@ -3,23 +3,18 @@
 //
 // Invariants: an entry and its body come and go in one entry of the log; changes of one packet
 // happen one after the other, changes of different packets side by side. A client gets one copy
-// however many of its subscriptions match.
+// however many of its subscriptions match; a connection is sent a packet once, and a packet keeps
+// the id under which it was first sent.
 
 import { createLru, isCodedError, type Logger } from "../base/index.ts";
 import { type MapWrite, mapKeyError } from "../store/index.ts";
 import type { Bodies } from "./bodies.ts";
-import { aedesErrors } from "./errors.ts";
 import { formatNumber } from "./keys.ts";
-import { KeyedLock, Turns } from "./lock.ts";
-import {
-  decodeEntry,
-  decodeNumber,
-  encodeEntry,
-  encodeNumber,
-  type QueueEntry,
-} from "./records.ts";
+import { KeyedLock, type Turn, Turns } from "./lock.ts";
+import { type IdClaim, MessageIds } from "./message-ids.ts";
+import { decodeEntry, encodeEntry, encodeNumber, type QueueEntry } from "./records.ts";
 import type { AedesState } from "./state.ts";
-import type { AedesPacket } from "./types.ts";
+import type { AedesClient, AedesPacket } from "./types.ts";
 
 /** Receivers named in one record of the log; more make several, the body in the first. */
 const receiversMax = 500;
@@ -31,22 +26,29 @@ const placeBytes = 100;
 /** Broker id of packets that had none when they were stored. */
 const earlyBrokerId = "flagstone";
 
+/** Broker id of what a connection gets from its queue: its count is its order. No Aedes has it. */
+const placeBrokerId = "flagstone/#";
+
 type Place = { readonly order: number };
 
 export class Queues {
   readonly #state: AedesState;
   readonly #bodies: Bodies;
   readonly #logger: Logger;
+  readonly #ids: MessageIds;
   readonly #lock = new KeyedLock();
   readonly #turns = new Turns();
   readonly #places = createLru<Place>(placesBytesMax, (_, name) => placeBytes + name.length);
 
   readonly #givenOut = new WeakMap<AedesPacket, number>();
+  /** Orders of what each connection was sent and has not finished. */
+  readonly #sent = new WeakMap<AedesClient, Set<number>>();
 
   constructor(state: AedesState, bodies: Bodies, logger: Logger) {
     this.#state = state;
     this.#bodies = bodies;
     this.#logger = logger;
+    this.#ids = new MessageIds(state);
   }
 
   /** An id too long for a key would fail every publish to it. @throws STORE_KEY_INVALID. */
@@ -84,10 +86,11 @@ export class Queues {
   }
 
   /** Queues what may have been sent before, with its message id, in one entry of the log. */
-  async restore(client: string, packet: AedesPacket): Promise<void> {
+  async restore(client: string, packet: AedesPacket, sent?: Set<number>): Promise<void> {
     const writes: MapWrite[] = [];
     const body = packet.cmd === "pubrel" ? undefined : this.#bodies.share(packet, 1, writes);
     const order = this.#state.takeNumber(writes);
+    sent?.add(order);
     const { brokerId = earlyBrokerId, brokerCounter = order } = packet;
     const messageId = packet.messageId ?? undefined;
     const entry: QueueEntry =
@@ -110,42 +113,92 @@ export class Queues {
   }
 
   /**
-   * Notes the id under which a packet is sent, or that its PUBREL takes its place. Changes of one
-   * client are made in the order of the calls, since Aedes sends what it noted in that order.
-   * A message of another Aedes, or one stored just before its receiver subscribed, is queued now.
+   * Notes that Aedes is about to send a packet, and makes the packet say what is owed: its id is
+   * the one that it had before, or a free one; what is released becomes its PUBREL. False: it is not
+   * to be sent, since this connection has it or the client is done with it. Aedes offers a message
+   * twice, live and from the queue, when it is published while the client connects.
    */
-  async update(client: string, packet: AedesPacket): Promise<void> {
+  async send(connection: AedesClient, packet: AedesPacket): Promise<boolean> {
+    const client = connection.id;
+    const sent = this.#sent.get(connection) ?? new Set();
+    this.#sent.set(connection, sent);
+    const turn = this.#turns.take(client);
+    let claim: IdClaim | undefined;
+    try {
+      const order = await this.#orderByName(client, packet);
+      claim = await this.#ids.claim(client, packet.messageId ?? 1);
+      packet.messageId = claim.messageId;
+      await turn.before;
+      if (order === undefined) {
+        const restored = this.restore(client, packet, sent);
+        turn.begun();
+        await restored;
+        return true;
+      }
+      return await this.#lock.run(`${client}/${order}`, async () => {
+        const entry = await this.#entryAt(client, order);
+        if (entry === undefined || sent.has(order)) return false;
+        sent.add(order);
+        packet.messageId = entry.messageId ?? packet.messageId;
+        if (entry.kind === "release") packet.cmd = "pubrel";
+        await this.#change(client, order, entry, packet, turn);
+        return true;
+      });
+    } finally {
+      turn.begun();
+      claim?.end();
+    }
+  }
+
+  /**
+   * Notes the id of a packet as it is given, or that its PUBREL takes its place. False: there is no
+   * such packet. Changes of one client, here and in `send`, are made in the order of the calls,
+   * since Aedes sends what it noted in that order. A message of another Aedes, or one stored just
+   * before its receiver subscribed, is queued now.
+   */
+  async update(client: string, packet: AedesPacket): Promise<boolean> {
     const turn = this.#turns.take(client);
     try {
-      const isRelease = packet.cmd !== "publish" && packet.cmd !== undefined;
       const order =
-        (isRelease ? undefined : await this.#orderByName(client, packet)) ??
-        (await this.#orderById(client, packet.messageId));
+        (isRelease(packet) ? undefined : await this.#orderByName(client, packet)) ??
+        (await this.#ids.readOrder(client, packet.messageId));
       // Before the lock: who holds a lock waits for no turn.
       await turn.before;
       if (order === undefined) {
-        if (isRelease || packet.topic === undefined) throw unknown(client, packet);
+        if (isRelease(packet) || packet.topic === undefined) return false;
         const restored = this.restore(client, packet);
         turn.begun();
-        return await restored;
+        await restored;
+        return true;
       }
-      await this.#lock.run(`${client}/${order}`, async () => {
+      return await this.#lock.run(`${client}/${order}`, async () => {
         const entry = await this.#entryAt(client, order);
-        if (entry === undefined) throw unknown(client, packet);
-        const writes: MapWrite[] = [];
-        const isReleased = isRelease && entry.kind === "publish";
-        if (isReleased) await this.#bodies.release(entry.body, writes);
-        const { messageId } = packet;
-        const changed: QueueEntry = isRelease ? releaseEntry(messageId) : { ...entry, messageId };
-        writes.push({ key: this.#entryKey(client, order), value: encodeEntry(changed) });
-        await this.#moveId(client, entry.messageId, messageId, order, writes);
-        const written = this.#write(writes, isReleased ? entry.body : undefined);
-        turn.begun();
-        await written;
+        if (entry !== undefined) await this.#change(client, order, entry, packet, turn);
+        return entry !== undefined;
       });
     } finally {
       turn.begun();
     }
+  }
+
+  /** REQUIRES: the lock of the entry, and that it is this turn. */
+  async #change(
+    client: string,
+    order: number,
+    entry: QueueEntry,
+    packet: AedesPacket,
+    turn: Turn,
+  ): Promise<void> {
+    const writes: MapWrite[] = [];
+    const isReleased = isRelease(packet) && entry.kind === "publish";
+    if (isReleased) await this.#bodies.release(entry.body, writes);
+    const { messageId } = packet;
+    const changed = isRelease(packet) ? releaseEntry(messageId) : { ...entry, messageId };
+    writes.push({ key: this.#entryKey(client, order), value: encodeEntry(changed) });
+    await this.#ids.move(client, { before: entry.messageId, after: messageId }, order, writes);
+    const written = this.#write(writes, isReleased ? entry.body : undefined);
+    turn.begun();
+    await written;
   }
 
   /**
@@ -153,10 +206,11 @@ export class Queues {
    * taken only as `packets` gave it out: Aedes also calls this for what it takes for a duplicate, be
    * it of a message that is on its way or of one that was overtaken and never sent.
    */
-  async clear(client: string, packet: AedesPacket): Promise<AedesPacket | undefined> {
+  async clear(connection: AedesClient, packet: AedesPacket): Promise<AedesPacket | undefined> {
+    const client = connection.id;
     const order =
       packet.messageId !== undefined
-        ? await this.#orderById(client, packet.messageId)
+        ? await this.#ids.readOrder(client, packet.messageId)
         : this.#givenOut.get(packet);
     if (order === undefined) return undefined;
     return this.#lock.run(`${client}/${order}`, async () => {
@@ -165,14 +219,19 @@ export class Queues {
       const cleared = await this.#packetOf(entry);
       const writes: MapWrite[] = [{ key: this.#entryKey(client, order), value: undefined }];
       if (entry.kind === "publish") await this.#bodies.release(entry.body, writes);
-      await this.#moveId(client, entry.messageId, undefined, order, writes);
+      await this.#ids.move(client, { before: entry.messageId, after: undefined }, order, writes);
       await this.#write(writes, entry.kind === "publish" ? entry.body : undefined);
+      this.#sent.get(connection)?.delete(order);
       return cleared;
     });
   }
 
-  /** What is queued now, oldest first. What cannot be read is passed over and told. */
-  async *packets(client: string): AsyncGenerator<AedesPacket> {
+  /**
+   * What is queued now, oldest first. What cannot be read is passed over and told. A connection gets
+   * packets named by their places: their own names may be given again while they are on their way.
+   */
+  async *packets(reader: AedesClient): AsyncGenerator<AedesPacket> {
+    const client = reader.id;
     const until = this.#state.takeNumber([]);
     const prefix = this.#state.keys.queue(client);
     for await (const { key, value } of this.#state.entries(prefix)) {
@@ -182,7 +241,8 @@ export class Queues {
         const entry = this.#namedApart(client, decodeEntry(key, value), order);
         const packet = await this.#packetOf(entry);
         if (packet === undefined) continue;
-        this.#remember(client, entry, order);
+        if (reader.conn === undefined) this.#remember(client, entry, order);
+        else Object.assign(packet, { brokerId: placeBrokerId, brokerCounter: order });
         this.#givenOut.set(packet, order);
         yield packet;
       } catch (error) {
@@ -238,6 +298,7 @@ export class Queues {
   async #orderByName(client: string, packet: AedesPacket): Promise<number | undefined> {
     const { brokerId, brokerCounter } = packet;
     if (typeof brokerId !== "string" || brokerCounter === undefined) return undefined;
+    if (brokerId === placeBrokerId) return brokerCounter;
     const known = this.#places.get(placeName(client, brokerId, brokerCounter));
     if (known !== undefined) return known.order;
     for await (const { key, value } of this.#state.entries(this.#state.keys.queue(client))) {
@@ -245,31 +306,6 @@ export class Queues {
       if (entry.brokerId === brokerId && entry.brokerCounter === brokerCounter) return orderOf(key);
     }
     return undefined;
-  }
-
-  async #orderById(client: string, messageId: number | undefined): Promise<number | undefined> {
-    if (typeof messageId !== "number") return undefined;
-    const key = this.#state.keys.sent(client, messageId);
-    const found = await this.#state.get(key);
-    return found === undefined ? undefined : decodeNumber(key, found.value);
-  }
-
-  /** Aedes may give an id again while an old packet still has it: the id names the newer one. */
-  async #moveId(
-    client: string,
-    before: number | undefined,
-    after: number | undefined,
-    order: number,
-    writes: MapWrite[],
-  ): Promise<void> {
-    if (before === after) return;
-    const { keys } = this.#state;
-    if ((await this.#orderById(client, before)) === order) {
-      writes.push({ key: keys.sent(client, before as number), value: undefined });
-    }
-    if (after !== undefined) {
-      writes.push({ key: keys.sent(client, after), value: encodeNumber(order) });
-    }
   }
 
   /** An Aedes with a fixed id counts anew at each start: a name that is taken yields to the place. */
@@ -322,7 +358,6 @@ function orderOf(key: string): number {
   return Number.parseInt(key.slice(key.lastIndexOf("/") + 1), 16);
 }
 
-function unknown(client: string, { messageId, brokerId, brokerCounter }: AedesPacket): Error {
-  const packet = messageId ?? `${brokerId}:${brokerCounter}`;
-  return aedesErrors.packetUnknown({ client, packet });
+function isRelease({ cmd }: AedesPacket): boolean {
+  return cmd !== "publish" && cmd !== undefined;
 }

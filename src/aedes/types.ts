@@ -18,9 +18,16 @@ export type AedesPacket = {
   properties?: Readonly<Record<string, unknown>>;
   /** Milliseconds since 1970. */
   messageExpiry?: number;
+  /** Of a packet that Aedes is about to send: it goes on with the next when this is called. */
+  writeCallback?: (error?: Error) => void;
 };
 
-export type AedesClient = { readonly id: string; readonly brokerId?: string | undefined };
+export type AedesClient = {
+  readonly id: string;
+  readonly brokerId?: string | undefined;
+  /** The socket, where this is a connection and not only the name of a client. */
+  readonly conn?: unknown;
+};
 
 export type AedesSubscription = {
   topic: string;

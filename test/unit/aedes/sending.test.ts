@@ -1,0 +1,207 @@
+// Aedes sends to a connection by two ways that know nothing of each other: live, and from the queue
+// when it connects. Here the test holds one of them back, and says every answer of the client itself.
+
+import { Duplex } from "node:stream";
+import type { Client } from "aedes";
+import { generate, type Packet, parser } from "mqtt-packet";
+import { afterEach, beforeEach, expect, test } from "vitest";
+import { AedesMachine, type Host } from "../../support/aedes-host.ts";
+
+let machine: AedesMachine;
+let host: Host;
+let errors: string[];
+
+beforeEach(async () => {
+  machine = new AedesMachine();
+  host = await machine.start();
+  errors = [];
+  host.aedes.on("clientError", (_client, error) => void errors.push(error.message));
+  await host.persistence.addSubscriptions({ id: "away" }, [{ topic: "#", qos: 2 }]);
+});
+
+afterEach(async () => {
+  await machine.stop();
+  expect(errors).toEqual([]);
+});
+
+class Subscriber {
+  /** Texts of messages, and the names of other packets but CONNACK. */
+  readonly heard: string[] = [];
+  readonly ids = new Map<string, number>();
+  readonly client: Client;
+  /** Aedes has sent the whole queue. */
+  readonly ready: Promise<unknown>;
+  readonly #stream: Duplex;
+
+  constructor(firstId: number) {
+    const packets = parser().on("packet", (packet) => {
+      const text = packet.cmd === "publish" ? packet.payload.toString() : packet.cmd;
+      if (text !== "connack") this.heard.push(text);
+      this.ids.set(text, packet.messageId ?? 0);
+    });
+    const write = (bytes: Buffer, _encoding: string, done: () => void): void => {
+      packets.parse(bytes);
+      done();
+    };
+    this.#stream = new Duplex({ read: () => undefined, write });
+    this.client = Object.assign(host.aedes.handle(this.#stream), { _nextId: firstId });
+    this.ready = new Promise<void>((resolve) => this.client.once("connected", resolve));
+    this.say({ cmd: "connect", clientId: "away", clean: false });
+  }
+
+  say(packet: Packet): void {
+    this.#stream.push(generate(packet));
+  }
+
+  async hears(text: string): Promise<void> {
+    await expect.poll(() => this.heard, { interval: 2 }).toContain(text);
+  }
+
+  async answer(text: string, stage: Stage): Promise<void> {
+    await this.hears(text);
+    if (stage === "sent") return;
+    const messageId = this.ids.get(text) as number;
+    this.say({ cmd: "pubrec", messageId });
+    await this.hears("pubrel");
+    if (stage === "released") return;
+    const cleared = new Promise((resolve) => host.aedes.once("ack", resolve));
+    this.say({ cmd: "pubcomp", messageId });
+    await cleared;
+  }
+
+  /** All that came before a message which is published now. */
+  async heardSoFar(): Promise<string[]> {
+    await (await store("last"))();
+    return this.heard.filter((text) => text !== "last");
+  }
+}
+
+const stages = ["sent", "released", "completed"] as const;
+type Stage = (typeof stages)[number];
+
+/** Stores a publish as that of a client; what it returns lets Aedes send it to who is connected. */
+async function store(text: string): Promise<() => Promise<unknown>> {
+  const packet = { cmd: "publish", topic: "t", payload: Buffer.from(text), qos: 2 } as never;
+  await new Promise((resolve) =>
+    host.aedes.authorizePublish({ id: "p" } as never, packet, resolve),
+  );
+  return () => new Promise((resolve) => host.aedes.publish(packet, resolve));
+}
+
+/** Resolves when Aedes has read a packet of the queue; it gets it with the function. */
+function holdQueue(): Promise<() => void> {
+  const { persistence } = host;
+  const outgoingStream = persistence.outgoingStream.bind(persistence);
+  return new Promise((read) => {
+    persistence.outgoingStream = (client) => {
+      persistence.outgoingStream = outgoingStream;
+      return outgoingStream(client).map(async (packet) => {
+        await new Promise<void>((goOn) => read(goOn));
+        return packet;
+      });
+    };
+  });
+}
+
+async function queued(): Promise<string[]> {
+  const packets = await host.persistence.outgoingStream({ id: "away" }).toArray();
+  return packets.map(({ payload, cmd }) => `${payload ?? cmd}`);
+}
+
+for (const stage of stages) {
+  const once = stage === "sent" ? ["m"] : ["m", "pubrel"];
+
+  test(`a message that is ${stage} live does not come from the queue too`, async () => {
+    const sendLive = await store("m");
+    const held = holdQueue();
+    const subscriber = new Subscriber(1);
+    const sendQueue = await held;
+    await sendLive();
+    await subscriber.answer("m", stage);
+    sendQueue();
+    await subscriber.ready;
+    expect(await subscriber.heardSoFar()).toEqual(once);
+  });
+
+  test(`a message that is ${stage} from the queue does not come live too`, async () => {
+    const sendLive = await store("m");
+    const subscriber = new Subscriber(1);
+    await subscriber.answer("m", stage);
+    await sendLive();
+    expect(await subscriber.heardSoFar()).toEqual(once);
+  });
+}
+
+for (const [stage, owed] of [
+  ["sent", "m"],
+  ["released", "pubrel"],
+] as const) {
+  test(`a message that was ${stage} at one connection goes on live at the next, under its id`, async () => {
+    const sendLive = await store("m");
+    await new Subscriber(7).answer("m", stage);
+    const held = holdQueue();
+    const subscriber = new Subscriber(100);
+    const sendQueue = await held;
+    await sendLive();
+    sendQueue();
+    await subscriber.ready;
+    expect(await subscriber.heardSoFar()).toEqual([owed]);
+    expect(subscriber.ids.get(owed)).toBe(7);
+  });
+}
+
+test("what another Aedes brings while a client connects does not come from the queue too", async () => {
+  const message = { topic: "t", payload: "m", qos: 2, brokerId: "other", brokerCounter: 1 };
+  host.persistence.outgoingEnqueueCombi = async () => undefined;
+  // Asked when the subscriptions are restored, and before the queue is read.
+  host.persistence.delWill = () =>
+    new Promise((resolve) => host.aedes.publish(message as never, () => resolve(undefined)));
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  expect(await subscriber.heardSoFar()).toEqual(["m"]);
+});
+
+test("a new message does not get the id that one of an earlier connection still has", async () => {
+  await (await store("old"))();
+  await new Subscriber(7).hears("old");
+  await store("new");
+  const subscriber = new Subscriber(7);
+  await subscriber.ready;
+  await subscriber.answer("old", "completed");
+  expect(await queued()).toEqual(["new"]);
+  expect(subscriber.ids.get("new")).not.toBe(7);
+});
+
+test("two messages that Aedes numbers alike at one moment get two ids", async () => {
+  const { client, ready, ids } = new Subscriber(7);
+  await ready;
+  Object.defineProperty(client, "_nextId", { get: () => 7, set: () => undefined });
+  const sends = [await store("one"), await store("other")];
+  await Promise.all(sends.map((send) => send()));
+  expect(ids.get("one")).toBe(7);
+  expect(ids.get("other")).toBeGreaterThan(7);
+});
+
+test("a new message is not taken for a queued one that had its name before a restart", async () => {
+  const message = { topic: "t", qos: 2, brokerId: "host", brokerCounter: 1000 } as const;
+  await host.persistence.outgoingEnqueue({ clientId: "away" }, { ...message, payload: "old" });
+  const held = holdQueue();
+  const subscriber = new Subscriber(1);
+  const sendQueue = await held;
+  Object.assign(host.aedes, { counter: 999 });
+  await (await store("new"))();
+  sendQueue();
+  await subscriber.ready;
+  expect(await subscriber.heardSoFar()).toEqual(["new", "old"]);
+  await subscriber.answer("old", "completed");
+  expect(await queued()).toEqual(["new", "last"]);
+});
+
+// Aedes sends it without a word to its persistence.
+test("a retained message at QoS 2 is released to a durable client", async () => {
+  await host.persistence.storeRetained({ topic: "r", payload: "kept", qos: 2, retain: true });
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  subscriber.say({ cmd: "subscribe", messageId: 1, subscriptions: [{ topic: "r", qos: 2 }] });
+  await subscriber.answer("kept", "completed");
+});
