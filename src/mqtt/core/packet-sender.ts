@@ -171,10 +171,10 @@ export class PacketSender {
     const topic = options.topic ?? describeFrame(stored.bytes, stored.version).topic;
     const topicAlias = this.#aliases.find(topic);
     const result = this.#write(stored, this.#formOf(options, topicAlias));
-    if (topicAlias?.sendTopic !== true) return result;
-    // Setting an alias adds three bytes, which may be what is too much.
+    if (topicAlias === undefined) return result;
+    // An alias has three bytes, beside the topic or for a shorter one: they may be what is too much.
     if (result !== "sent") return this.#write(stored, this.#formOf(options, undefined));
-    this.#aliases.confirm(topic, topicAlias);
+    if (topicAlias.sendTopic) this.#aliases.confirm(topic, topicAlias);
     return result;
   }
 

@@ -275,9 +275,13 @@ describe("messages to the client", () => {
     expect(talk.connection.sendPublish(frame, sending)).toBe("sent");
     const short = createFrame({ topic: "s", payload: Buffer.alloc(0), qos: 1, retain: false });
     expect(talk.connection.sendPublish(short, { ...sending, packetId: 2 })).toBe("sent");
+    // One that is set is longer than this topic.
+    const full = createFrame({ topic: "s", payload: Buffer.alloc(8), qos: 1, retain: false });
+    expect(talk.connection.sendPublish(full, { ...sending, packetId: 3 })).toBe("sent");
     expect(talk.heard()).toMatchObject([
       { topic: "a/b", properties: {} },
       { topic: "s", properties: { topicAlias: 1 } },
+      { topic: "s", properties: {} },
     ]);
   });
 
