@@ -122,6 +122,29 @@ test("QoS 1 that was not acked at a node that dies goes to another member, with 
   expect(other.received.at(-1)).toMatchObject({ dup: true });
 });
 
+// DUP speaks of one client's PUBLISH (3.3.1.1), and this one has had no other.
+test("QoS 1 that a cut-off node sends late is a first attempt, though another member has had it", async () => {
+  const late = await join(far, "late", 2);
+  // Its session cannot bind the first, and the second waits behind that.
+  const shard = far.parts!.store.state("late");
+  const write = shard.write.bind(shard);
+  const held: Array<Parameters<typeof write>> = [];
+  const holding = vi.spyOn(shard, "write").mockImplementation((...call) => void held.push(call));
+  writer.say(nextPublish(2), nextPublish(1));
+  await cluster.clock.advance(200);
+  const heal = cluster.cut(far, [dealer]);
+  const other = await join(near, "other", 2);
+  await until(() => got(other).length > 0);
+  expect(got(late)).toEqual([]);
+  heal();
+  holding.mockRestore();
+  for (const call of held) write(...call);
+  await until(() => got(late).length === 2);
+  const dups = (client: SimClient) =>
+    client.received.flatMap((one) => (one.type === "publish" && one.qos === 1 ? [one.dup] : []));
+  expect([dups(other), dups(late)]).toEqual([[true], [false]]);
+});
+
 test("what waits for a member whose window stays full goes to another", async () => {
   const properties = { sessionExpiryS: 60, receiveMaximum: 2 };
   const slow = await join(far, "slow", 2, { properties });
