@@ -4,7 +4,8 @@
 
 import type { CodedError } from "../base/index.ts";
 import type { PublishEffects } from "./publish-effects.ts";
-import type { Publish } from "./publish-step.ts";
+import { givenUp } from "./publish-plan.ts";
+import { isKept, type Publish } from "./publish-step.ts";
 import { isWaiting, type Step, type StepLine } from "./step-line.ts";
 
 export class GivingUp {
@@ -45,7 +46,7 @@ export class GivingUp {
 
   #leaveUnstored(step: Publish): void {
     this.#effects.unstored();
-    step.plan = undefined;
+    step.plan = isKept(step) ? givenUp : undefined;
     this.#line.move(step, "done");
   }
 }

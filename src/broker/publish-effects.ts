@@ -12,6 +12,7 @@ import {
 import { messageAt } from "./live-run.ts";
 import type { LiveMatch } from "./live-subscriptions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
+import { givenUp } from "./publish-plan.ts";
 import type { Publish, Release } from "./publish-step.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import type { WaitingRun } from "./waiting-run.ts";
@@ -21,6 +22,8 @@ type EffectsParts = Pick<PublishQueueParts, "path" | "inbox" | "observer" | "cou
 export class PublishEffects {
   readonly #owner: PublishOwner;
   readonly #parts: EffectsParts;
+  /** A message at QoS 0 may be stored yet, nobody knows when: what is given up would pass it. */
+  #isInDoubt = false;
 
   constructor(owner: PublishOwner, parts: EffectsParts) {
     this.#owner = owner;
@@ -92,6 +95,7 @@ export class PublishEffects {
 
   done({ token, plan, message, isRepeat }: Publish): void {
     if (isRepeat) return this.repeated(message.topic, token);
+    if (plan === givenUp && this.#isInDoubt) return;
     const { path, observer } = this.#parts;
     if (plan !== undefined) path.count(plan);
     const stored = plan?.append?.keep === true;
@@ -124,6 +128,7 @@ export class PublishEffects {
     const { counters, inbox } = this.#parts;
     if (message.qos === 0) {
       counters.qos0Unstored++;
+      this.#isInDoubt ||= error?.code === "STORE_FATE_UNKNOWN";
       return;
     }
     if (message.qos === 2) inbox.forget(packetId);

@@ -13,3 +13,6 @@ export type PublishPlan = {
 
 /** Nothing has to be written, as far as is known here. */
 export const undecided: PublishPlan = { retained: undefined, append: undefined };
+
+/** Of a message at QoS 0 that was to be stored, and has been given up. */
+export const givenUp: PublishPlan = { retained: undefined, append: undefined };

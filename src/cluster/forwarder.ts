@@ -26,7 +26,6 @@ import {
   ForwardQueue,
   type ForwardSettings,
 } from "./core/forward-queue.ts";
-import { versionOf } from "./core/versions.ts";
 import type { ClusterCounters } from "./counters.ts";
 import { ForwardedLog } from "./log-front.ts";
 import { type Ask, MapFront } from "./map-front.ts";
@@ -82,7 +81,7 @@ export class Forwarder implements ShardFronts {
 
   log(replica: LogReplica): LogFront {
     const shard = replica.number;
-    const { clock, name } = this.#parts;
+    const { clock, name, version } = this.#parts;
     const send = (to: number, message: ForwardMessage): void => this.#send(shard, to, message);
     const leader = (): number => this.#parts.peers.leaderOf(shard);
     const calls = new ShardCalls({
@@ -95,8 +94,7 @@ export class Forwarder implements ShardFronts {
       refused: (error) => this.#refused(error),
     });
     const ask = this.#enter(replica, calls);
-    const maySendRuns = (): boolean => this.#parts.version() >= versionOf.runs;
-    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), maySendRuns });
+    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), version });
   }
 
   map(replica: MapReplica): MapShard {

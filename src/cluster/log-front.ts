@@ -2,6 +2,8 @@
 //
 // Keeps: an owner of evidence is a claim in the log, and what older owners had taken by then is applied
 // here before it is open; which ids are taken is known here from then on, since nobody else takes any.
+// No message is stored behind one of its publisher that is fenced
+// (docs/decisions/145-order-behind-a-cut.md).
 
 import type { CodedError } from "../base/index.ts";
 import type {
@@ -20,6 +22,7 @@ import type {
 } from "../store/index.ts";
 import { appendEach, cutRun, errorOf, refusals, storeErrors } from "../store/index.ts";
 import { requestBytes } from "./core/request-codec.ts";
+import { versionOf } from "./core/versions.ts";
 import type { Ask } from "./map-front.ts";
 
 /** Who publishes at this node. */
@@ -28,15 +31,19 @@ type Owner = {
   opens: number;
   /** Taken, asked for included; whether they are routed. */
   ids: Map<number, boolean>;
+  /** The number of its last message that others must not pass, until that is known to be stored. */
+  unsure: number | undefined;
 };
+
+type MessageRequest = ShardRequest & { kind: "append" | "run" };
 
 export type LogFrontParts = {
   readonly replica: LogReplica;
   readonly ask: Ask;
   /** Has it carried out by the leader; resolves when it is applied here. */
   readonly call: (call: ShardCall) => Promise<number>;
-  /** Whoever may lead knows them. */
-  readonly maySendRuns: () => boolean;
+  /** Of the cluster, in force: whoever may lead knows what it brings. */
+  readonly version: () => number;
 };
 
 /** An entry has stamps and numbers beside the request. */
@@ -45,6 +52,8 @@ const itemOverheadBytes = 1_024;
 export class ForwardedLog implements LogFront {
   readonly #parts: LogFrontParts;
   readonly #owners = new Map<string, Owner>();
+  /** Numbers the messages. */
+  #askedCount = 0;
 
   constructor(parts: LogFrontParts) {
     this.#parts = parts;
@@ -55,9 +64,9 @@ export class ForwardedLog implements LogFront {
   }
 
   append(request: AppendRequest, done: AppendDone): void {
-    const { replica, ask } = this.#parts;
+    const { replica } = this.#parts;
     const { topic, publisher, evidence, writer } = request;
-    const asked: ShardRequest = { kind: "append", request };
+    const asked: MessageRequest = { kind: "append", request };
     // What is learned of a topic comes with it.
     const sizeBytes = requestBytes(asked) + 6 * topic.length + itemOverheadBytes;
     const refusal = replica.failure ?? replica.sizeError(sizeBytes);
@@ -68,8 +77,7 @@ export class ForwardedLog implements LogFront {
       const isRouted = owner.ids.get(evidence.packetId) ?? evidence.routed === true;
       owner.ids.set(evidence.packetId, isRouted);
     }
-    ask(asked, (lost, timeUs, why) => {
-      const error = lost ?? errorOf(why, asked);
+    this.#askMessage(asked, (error, timeUs, why) => {
       if (error !== undefined) return done(error, undefined);
       if (why !== refusals.repeat) return done(undefined, { kind: "stored", timeUs });
       if (writer === undefined) return done(undefined, { kind: "repeat" });
@@ -81,9 +89,9 @@ export class ForwardedLog implements LogFront {
   }
 
   appendRun(whole: AppendRun, done: AppendRunDone): void {
-    const { replica, ask, maySendRuns } = this.#parts;
+    const { replica, version } = this.#parts;
     // Between nodes a run has no place for expiries.
-    const pieces = maySendRuns() && whole.expiry === undefined ? cutRun(whole) : [];
+    const pieces = version() >= versionOf.runs && whole.expiry === undefined ? cutRun(whole) : [];
     const fits = pieces.every(({ bytesMax }) => !replica.sizeError(bytesMax + itemOverheadBytes));
     if (pieces.length === 0 || !fits) return appendEach(whole, this, done);
     let refusal = replica.failure;
@@ -94,9 +102,33 @@ export class ForwardedLog implements LogFront {
         done(error, { from, count, timeUs: error === undefined ? lastUs - count + 1 : 0 });
       };
       // Behind one that is refused at once none is tried.
-      if (refusal === undefined) ask({ kind: "run", run }, decided);
+      if (refusal === undefined) this.#askMessage({ kind: "run", run }, decided);
       else decided(refusal, 0, 0);
     }
+  }
+
+  /**
+   * Behind one that may be fenced it names their owner, and so may be fenced itself. At QoS 0 always:
+   * nobody sends that again before what comes from the next owner.
+   */
+  #askMessage(message: MessageRequest, done: Decided): void {
+    const { ask, version } = this.#parts;
+    const { publisher, qos, evidence } = message.kind === "run" ? message.run : message.request;
+    const isStamped = message.kind === "append" && message.request.writer !== undefined;
+    const owner = isStamped ? undefined : this.#owners.get(publisher);
+    const number = ++this.#askedCount;
+    let asked = message;
+    if (owner !== undefined && version() >= versionOf.ownedMessages) {
+      const follows = owner.unsure !== undefined;
+      const isOwned = evidence === undefined && (follows || qos === 0);
+      if (isOwned) asked = { ...message, owner: owner.claim };
+      if (evidence !== undefined || follows) owner.unsure = number;
+    }
+    ask(asked, (lost, timeUs, why) => {
+      const error = lost ?? errorOf(why, asked);
+      if (error === undefined && owner?.unsure === number) owner.unsure = undefined;
+      done(error, timeUs, why);
+    });
   }
 
   /** Without a time its writer was opened anew since, or no replica tells. */
@@ -132,7 +164,7 @@ export class ForwardedLog implements LogFront {
       if (ownerEpoch > known.claim.ownerEpoch) Object.assign(known, { claim, ids: new Map(taken) });
       return;
     }
-    this.#owners.set(publisher, { claim, opens: 1, ids: new Map(taken) });
+    this.#owners.set(publisher, { claim, opens: 1, ids: new Map(taken), unsure: undefined });
   }
 
   closeEvidence(publisher: string, claim: PublisherClaim): void {

@@ -24,7 +24,7 @@ export type EvidenceRouterParts = {
 };
 
 /** An append or a release that waits for those before it, or for its evidence. */
-type Step = { isReady: boolean; run: () => void };
+type Step = { isReady: boolean; run: () => void; refusal?: CodedError };
 
 type Target = Pick<LogFront, "append">;
 
@@ -223,13 +223,16 @@ export class EvidenceRouter implements EvidenceFace {
 
   /** To a shard that is not in `messages`; in the order of the calls for each publisher. */
   appendAway(request: AppendRequest, target: Target, done: AppendDone): void {
-    const { publisher, evidence } = request;
+    const { publisher, evidence, writer } = request;
     const queue = this.#queues.get(publisher);
     if (evidence === undefined && queue === undefined) {
       target.append(request, done);
       return;
     }
-    const run = (): void => (this.#holderOf(request) ?? target).append(request, done);
+    const run = (): void => {
+      if (step.refusal !== undefined && writer === undefined) done(step.refusal, undefined);
+      else (this.#holderOf(request) ?? target).append(request, done);
+    };
     const step: Step = { isReady: evidence === undefined, run };
     this.#queues.set(publisher, queue ?? []);
     this.#queues.get(publisher)?.push(step);
@@ -254,9 +257,18 @@ export class EvidenceRouter implements EvidenceFace {
     const claim = { ...request, keep: false, evidence: { ...evidence, routed: !isStoredHere } };
     home.append(claim, (error, outcome) => {
       if (error !== undefined || isStoredHere) step.run = () => done(error, outcome);
+      if (error !== undefined) this.#refuseBehind(publisher, step, error);
       step.isReady = true;
       this.#drain(publisher);
     });
+  }
+
+  /** One that is fenced, or of unknown fate, is sent again: those that wait shall not be before it. */
+  #refuseBehind(publisher: string, step: Step, error: CodedError): void {
+    if (error.code !== "STORE_OWNER_FENCED" && error.code !== "STORE_FATE_UNKNOWN") return;
+    if (step.refusal !== undefined) return;
+    const queue = this.#queues.get(publisher) ?? [];
+    for (const later of queue.slice(queue.indexOf(step) + 1)) later.refusal = error;
   }
 
   #drain(publisher: string): void {

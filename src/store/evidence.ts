@@ -245,6 +245,11 @@ export class EvidenceTable {
     return this.#owners.get(publisher)?.claimed === true;
   }
 
+  /** @throws STORE_OWNER_FENCED where `decide` would. */
+  checkOwner(item: EvidenceItem): void {
+    this.#owner(item.publisher, item);
+  }
+
   /** The caller proposes the claim in the same turn. @throws STORE_OWNER_FENCED. */
   decideClaim(item: EvidenceItem): void {
     const owner = this.#owner(item.publisher, item);

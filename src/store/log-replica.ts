@@ -9,7 +9,7 @@ import type { ByteWriter, CodedError } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
 import { runBytesMax } from "./cooked-run.ts";
 import { storeErrors } from "./errors.ts";
-import { asCodedError, type EvidenceItem, writeEvidence } from "./evidence.ts";
+import { asCodedError, type EvidenceItem, itemAt, writeEvidence } from "./evidence.ts";
 import type { LogReplica, ShardCall } from "./fronts.ts";
 import { writeHold } from "./holds.ts";
 import { appendBytesMax, logItemKind, namesBytesMax } from "./log-items.ts";
@@ -134,7 +134,8 @@ export class LedLog implements LogReplica {
     } catch (error) {
       return done(asCodedError(error), 0, 0);
     }
-    if (request.kind === "run") {
+    const fenced = this.#ownerRefusal(request);
+    if (request.kind === "run" && fenced === undefined) {
       return log.appendStamped(request.run, stamp, (error, { count, timeUs }) => {
         done(error, error === undefined ? timeUs + count - 1 : 0, 0);
       });
@@ -144,7 +145,7 @@ export class LedLog implements LogReplica {
       done(error, timeUs, refusal);
     };
     log.stamping.begin({ stamp, decided });
-    const { error, refusal } = this.#enter(request);
+    const { error, refusal } = fenced ?? this.#enter(request);
     const left = log.stamping.end();
     if (left === undefined) return; // its item says the rest
     const why = error === undefined ? refusal : refusalOf(error, request);
@@ -166,6 +167,19 @@ export class LedLog implements LogReplica {
     }
     const sizeBytes = sizeOf(request) + 2 * namesBytesMax(stamp.name);
     return shard.refusal ?? shard.sizeError(sizeBytes);
+  }
+
+  /** Of a message that names an owner who is a former one. */
+  #ownerRefusal(request: ShardRequest): Said | undefined {
+    const item = namedOwnerOf(request);
+    if (item === undefined) return undefined;
+    try {
+      this.#checkClaim(item);
+      this.#log.evidence.checkOwner(item);
+      return undefined;
+    } catch (error) {
+      return { error: asCodedError(error), refusal: 0 };
+    }
   }
 
   /** Cooks an item, or says why not. What is on its way already, and told of before, is a repeat. */
@@ -233,9 +247,9 @@ export class LedLog implements LogReplica {
   }
 }
 
-/** Nothing but the stamp of the node tells its repeats. */
-function isPlain({ request }: ShardRequest & { kind: "append" }): boolean {
-  return request.evidence === undefined && request.writer === undefined;
+/** Nothing but the stamp of the node tells its repeats, and it is never decided to do nothing. */
+function isPlain({ request, owner }: ShardRequest & { kind: "append" }): boolean {
+  return request.evidence === undefined && request.writer === undefined && owner === undefined;
 }
 
 function ownerName({ publisher, incarnation, ownerEpoch }: EvidenceItem): string {
@@ -244,8 +258,16 @@ function ownerName({ publisher, incarnation, ownerEpoch }: EvidenceItem): string
 
 function evidenceOf(request: ShardRequest): EvidenceItem | undefined {
   if (request.kind === "claim" || request.kind === "release") return request.item;
-  if (request.kind !== "append" || request.request.evidence === undefined) return undefined;
+  if (request.kind !== "append" || request.request.evidence === undefined) {
+    return namedOwnerOf(request);
+  }
   return { publisher: request.request.publisher, ...request.request.evidence };
+}
+
+function namedOwnerOf(request: ShardRequest): EvidenceItem | undefined {
+  if (request.kind !== "append" && request.kind !== "run") return undefined;
+  const { publisher } = request.kind === "run" ? request.run : request.request;
+  return request.owner && itemAt(publisher, request.owner, 0);
 }
 
 function sizeOf(request: ShardRequest): number {

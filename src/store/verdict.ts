@@ -2,16 +2,19 @@
 // anything. A decided request is in the log with its number, so that it is decided once.
 
 import { type CodedError, isCodedError } from "../base/index.ts";
-import type { AppendRequest, AppendRun, MapGuard, MapWrite } from "./api.ts";
+import type { AppendRequest, AppendRun, MapGuard, MapWrite, PublisherClaim } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 import type { EvidenceItem } from "./evidence.ts";
 import type { Commit } from "./map/transaction.ts";
 
+/** Of messages without evidence: they are refused where evidence of this owner would be. */
+type Owned = { readonly owner?: PublisherClaim };
+
 /** What one node asks of the leader of a shard; the last two of a map, the others of a log. */
 export type ShardRequest =
-  | { readonly kind: "append"; readonly request: AppendRequest }
+  | ({ readonly kind: "append"; readonly request: AppendRequest } & Owned)
   /** All or none, and decided at the time of the last. REQUIRES: at most `runAppendsMax`. */
-  | { readonly kind: "run"; readonly run: AppendRun }
+  | ({ readonly kind: "run"; readonly run: AppendRun } & Owned)
   /** From now on older owners of a publisher are refused, whoever leads. */
   | { readonly kind: "claim"; readonly item: EvidenceItem }
   | { readonly kind: "release"; readonly item: EvidenceItem }
@@ -116,6 +119,7 @@ export function errorOf(refusal: number, request: ShardRequest): CodedError | un
 
 function publisherOf(request: ShardRequest): string {
   if (request.kind === "append") return request.request.publisher;
+  if (request.kind === "run") return request.run.publisher;
   return request.kind === "claim" || request.kind === "release" ? request.item.publisher : "";
 }
 

@@ -23,10 +23,14 @@ const requestKinds = [
   ...(["append", "claim", "release", "open_writer", "close_writer"] as const),
   ...(["hold", "release_hold", "write", "commit", "run"] as const),
 ];
+/** In the place of a kind: an owner follows, and then a message. */
+const ownedKind = 10;
 const callKinds = ["rotate", "drop", "end_evidence"] as const;
 const append = { retain: 1, keep: 2, evidence: 4, writer: 8, routed: 16, all: 31 } as const;
 
 export function writeRequest(to: ByteWriter, request: ShardRequest): void {
+  const owner = "owner" in request ? request.owner : undefined;
+  if (owner !== undefined) to.u8(ownedKind).varint(owner.incarnation).varint(owner.ownerEpoch);
   to.u8(requestKinds.indexOf(request.kind));
   switch (request.kind) {
     case "append":
@@ -59,7 +63,9 @@ export function writeRequest(to: ByteWriter, request: ShardRequest): void {
 
 /** @throws NoRequest, and what a reader throws. Frames and values are views. */
 export function readRequest(from: ByteReader): ShardRequest {
-  const kind = requestKinds[from.u8()];
+  const number = from.u8();
+  if (number === ownedKind) return readOwned(from);
+  const kind = requestKinds[number];
   switch (kind) {
     case "append":
       return { kind, request: readAppend(from) };
@@ -93,6 +99,16 @@ export function readRequest(from: ByteReader): ShardRequest {
     default:
       throw new NoRequest();
   }
+}
+
+function readOwned(from: ByteReader): ShardRequest {
+  const owner = { incarnation: from.varint(), ownerEpoch: from.varint() };
+  const kind = requestKinds[from.u8()];
+  if (kind === "run") return { kind, run: readRun(from), owner };
+  if (kind !== "append") throw new NoRequest();
+  const request = readAppend(from);
+  if (request.evidence !== undefined || request.writer !== undefined) throw new NoRequest();
+  return { kind, request, owner };
 }
 
 export function writeCall(to: ByteWriter, call: ShardCall): void {

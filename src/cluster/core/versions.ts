@@ -15,9 +15,11 @@ export const versionOf = {
   placement: 4,
   /** Messages go from node to node in runs. */
   runs: 5,
+  /** A message without evidence may name its owner, and is fenced with that. */
+  ownedMessages: 6,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.runs };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.ownedMessages };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

@@ -353,6 +353,7 @@ const writes = [
   { key: "b", value: undefined },
 ];
 
+const claim = { incarnation: item.incarnation, ownerEpoch: item.ownerEpoch };
 const run = {
   ...({ publisher: "p", form: "v4", qos: 1, topics: ["é", "é", "", "b"] } as const),
   ...{ bytes: Buffer.from("abcdef"), starts: [0, 1, 1, 4, 6] },
@@ -394,6 +395,8 @@ const messages: ForwardMessage[] = [
   { kind: "opened", token: 3, epoch: 1_767_225_600_000_000 },
   { kind: "batch", name: "node 1.2", ...place, requests },
   { kind: "batch", name: "n", ...place, requests: [{ kind: "run", run }] },
+  { kind: "batch", name: "n", ...place, requests: [{ kind: "run", run, owner: claim }] },
+  { kind: "batch", name: "n", ...place, requests: [{ ...request("x"), owner: claim }] },
   {
     ...{ kind: "answers", ...place, fenced: true },
     verdicts: [
@@ -435,6 +438,15 @@ test.each([
   const requests = [{ kind: "run", run: odd }] as const;
   const read = decodeForward(encodeForward({ kind: "batch", name: "n", ...place, requests }));
   expect(read !== undefined).toBe(isOne);
+});
+
+test("an append that has evidence or a stamp names no owner beside it", () => {
+  const writer = { name: "w", epoch: 1, sequence: 1 };
+  for (const more of [{ evidence: owner }, { writer }]) {
+    const odd = { kind: "append", request: appendRequest("t", "q", more), owner: claim } as const;
+    const bytes = encodeForward({ kind: "batch", name: "n", ...place, requests: [odd] });
+    expect(decodeForward(bytes)).toBeUndefined();
+  }
 });
 
 test("bytes that were changed are another message or none, and never a fault", () => {
