@@ -5,6 +5,7 @@ import { afterEach, expect, test, vi } from "vitest";
 import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
 import type { PublishPacket } from "../../src/mqtt/index.ts";
+import { LogShard } from "../../src/store/log-shard.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -65,6 +66,18 @@ test.each(cases)(
     expect(await cluster.compareReplicas()).toBeGreaterThan(0);
   },
 );
+
+test("a message is fenced also while the leader has the evidence of the next owner open", async () => {
+  const { clock, a, b, reader, writer } = await start();
+  const heal = cluster.cut(a);
+  writer.say(...numbered("s/t", [2, 1]));
+  await clock.advance(5_000);
+  vi.spyOn(LogShard.prototype, "closeEvidence").mockReturnValue();
+  await SimClient.connect(b, "writer");
+  heal();
+  await clock.advance(10_000);
+  expect(reader.payloads("s/t")).toEqual([]);
+});
 
 test("a routed message is not stored behind one whose evidence has waited in vain", async () => {
   const { clock, a, b, reader, writer } = await start();

@@ -8,7 +8,7 @@ import { append, appendRequest } from "../support/store-calls.ts";
 const withinMs = 60_000;
 const incarnation = 1;
 
-test("a late write of a former owner is refused, and what its node sends behind it is taken", async () => {
+test("late writes of a former owner are refused, and what others send behind them is taken", async () => {
   const three = new ReplicaThree("former owner");
   const { clock } = three.world;
   const run = <T>(promise: Promise<T>): Promise<T> => clock.complete(promise, withinMs);
@@ -24,8 +24,12 @@ test("a late write of a former owner is refused, and what its node sends behind 
     await clock.advance(1_000);
     const item = (ownerEpoch: number) => ({ evidence: { incarnation, ownerEpoch, packetId: 1 } });
     const refused = append(late, appendRequest("t", "late", item(5))).catch(({ code }) => code);
-    const behind = append(late, appendRequest("t", "another", { publisher: "p" }));
+    const following = append(late, appendRequest("t", "following")).catch(({ code }) => code);
+    const isNeighbour = (name: string) => late.shardOf("t", name) === late.shardOf("t", "p");
+    const publisher = [..."qrstuvwxyz"].find(isNeighbour) as string;
+    const behind = append(late, appendRequest("t", "another", { publisher }));
     expect(await run(refused)).toBe("STORE_OWNER_FENCED");
+    expect(await run(following)).toBe("STORE_OWNER_FENCED");
     expect(await run(behind)).toMatchObject({ kind: "stored" });
   } finally {
     three.close();
