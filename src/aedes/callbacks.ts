@@ -104,7 +104,8 @@ export class CallbackPersistence extends EventEmitter {
 
   outgoingUpdate(client: AedesClient, packet: AedesPacket, done?: Callback): Promise<unknown> {
     const call = () => this.persistence.outgoingUpdate(client, packet);
-    return this.#call(done, call, () => [client, packet]);
+    // With an error too: Aedes ends the connection of the client that it is given.
+    return this.#call(done && ((error) => done(error, client, packet)), call);
   }
 
   outgoingClearMessageId(

@@ -43,6 +43,8 @@ export class Queues {
   readonly #givenOut = new WeakMap<AedesPacket, number>();
   /** Orders of what each connection was sent and has not finished. */
   readonly #sent = new WeakMap<AedesClient, Set<number>>();
+  /** Offers under way, by name. Both connections of a takeover get one, and only one may queue it. */
+  readonly #offers = new Map<string, { queued?: Promise<number> }>();
 
   constructor(state: AedesState, bodies: Bodies, logger: Logger) {
     this.#state = state;
@@ -85,8 +87,8 @@ export class Queues {
     return orders;
   }
 
-  /** Queues what may have been sent before, with its message id, in one entry of the log. */
-  async restore(client: string, packet: AedesPacket, sent?: Set<number>): Promise<void> {
+  /** Queues what may have been sent before, with its id, in one entry of the log; tells where. */
+  async restore(client: string, packet: AedesPacket, sent?: Set<number>): Promise<number> {
     const writes: MapWrite[] = [];
     const body = packet.cmd === "pubrel" ? undefined : this.#bodies.share(packet, 1, writes);
     const order = this.#state.takeNumber(writes);
@@ -102,6 +104,7 @@ export class Queues {
       writes.push({ key: this.#state.keys.sent(client, messageId), value: encodeNumber(order) });
     }
     await this.#write(writes, body);
+    return order;
   }
 
   /** The packets that stand there have this name now. */
@@ -119,34 +122,54 @@ export class Queues {
    * twice, live and from the queue, when it is published while the client connects.
    */
   async send(connection: AedesClient, packet: AedesPacket): Promise<boolean> {
-    const client = connection.id;
     const sent = this.#sent.get(connection) ?? new Set();
     this.#sent.set(connection, sent);
+    const order = await this.#noteOffer(connection, packet, sent);
+    if (order === undefined) return false;
+    if (connection.connackSent !== false) return true;
+    // Nothing may come before the CONNACK. The queue is read behind it, and has this packet.
+    sent.delete(order);
+    return false;
+  }
+
+  /** Where the packet stands, if it is now added to `sent`. */
+  async #noteOffer(
+    connection: AedesClient,
+    packet: AedesPacket,
+    sent: Set<number>,
+  ): Promise<number | undefined> {
+    const client = connection.id;
     const turn = this.#turns.take(client);
+    const name = placeName(client, packet.brokerId ?? earlyBrokerId, packet.brokerCounter ?? 0);
+    const offer = this.#offers.get(name) ?? {};
+    this.#offers.set(name, offer);
     let claim: IdClaim | undefined;
     try {
-      const order = await this.#orderByName(client, packet);
+      // What another Aedes brings is new: in the queue its name is one from before that one's start.
+      const isOwn = packet.brokerId === connection.broker?.id;
+      const found = isOwn ? await this.#orderByName(client, packet) : this.#placeOf(client, packet);
       claim = await this.#ids.claim(client, packet.messageId ?? 1);
       packet.messageId = claim.messageId;
       await turn.before;
+      const order = found ?? (offer.queued === undefined ? undefined : await offer.queued);
       if (order === undefined) {
-        const restored = this.restore(client, packet, sent);
+        offer.queued = this.restore(client, packet, sent);
         turn.begun();
-        await restored;
-        return true;
+        return await offer.queued;
       }
       return await this.#lock.run(`${client}/${order}`, async () => {
         const entry = await this.#entryAt(client, order);
-        if (entry === undefined || sent.has(order)) return false;
+        if (entry === undefined || sent.has(order)) return undefined;
         sent.add(order);
         packet.messageId = entry.messageId ?? packet.messageId;
-        if (entry.kind === "release") packet.cmd = "pubrel";
+        if (entry.kind === "release") Object.assign(packet, { cmd: "pubrel", dup: false });
         await this.#change(client, order, entry, packet, turn);
-        return true;
+        return order;
       });
     } finally {
       turn.begun();
       claim?.end();
+      this.#offers.delete(name);
     }
   }
 
@@ -222,7 +245,8 @@ export class Queues {
       await this.#ids.move(client, { before: entry.messageId, after: undefined }, order, writes);
       await this.#write(writes, entry.kind === "publish" ? entry.body : undefined);
       this.#sent.get(connection)?.delete(order);
-      return cleared;
+      // `emptyOutgoingQueue` of Aedes puts the result into a stream that nobody reads.
+      return connection.conn !== undefined && this.#givenOut.has(packet) ? undefined : cleared;
     });
   }
 
@@ -254,8 +278,10 @@ export class Queues {
 
   #append(client: string, packet: AedesPacket, body: number, writes: MapWrite[]): number {
     const order = this.#state.takeNumber(writes);
-    // Stored before Aedes named it: its place is its name.
-    const { brokerId = earlyBrokerId, brokerCounter = order } = packet;
+    // Stored before Aedes counted it: its place is its name. Not under the broker that a will names.
+    const { brokerCounter = order } = packet;
+    const brokerId =
+      packet.brokerCounter === undefined ? earlyBrokerId : (packet.brokerId ?? earlyBrokerId);
     const entry: QueueEntry = {
       kind: "publish",
       messageId: undefined,
@@ -295,12 +321,18 @@ export class Queues {
 
   // -------------------------------------------------------------- where packets stand
 
+  /** As far as it is known without a read. */
+  #placeOf(client: string, { brokerId, brokerCounter }: AedesPacket): number | undefined {
+    if (typeof brokerId !== "string" || brokerCounter === undefined) return undefined;
+    if (brokerId === placeBrokerId) return brokerCounter;
+    return this.#places.get(placeName(client, brokerId, brokerCounter))?.order;
+  }
+
   async #orderByName(client: string, packet: AedesPacket): Promise<number | undefined> {
     const { brokerId, brokerCounter } = packet;
     if (typeof brokerId !== "string" || brokerCounter === undefined) return undefined;
-    if (brokerId === placeBrokerId) return brokerCounter;
-    const known = this.#places.get(placeName(client, brokerId, brokerCounter));
-    if (known !== undefined) return known.order;
+    const known = this.#placeOf(client, packet);
+    if (known !== undefined) return known;
     for await (const { key, value } of this.#state.entries(this.#state.keys.queue(client))) {
       const entry = decodeEntry(key, value);
       if (entry.brokerId === brokerId && entry.brokerCounter === brokerCounter) return orderOf(key);

@@ -27,6 +27,10 @@ export type AedesClient = {
   readonly brokerId?: string | undefined;
   /** The socket, where this is a connection and not only the name of a client. */
   readonly conn?: unknown;
+  /** Of a connection. Aedes reads the queue in the turn in which this becomes true. */
+  readonly connackSent?: boolean;
+  /** Of a connection. */
+  readonly broker?: { readonly id: string };
 };
 
 export type AedesSubscription = {

@@ -1,10 +1,11 @@
 // Aedes sends to a connection by two ways that know nothing of each other: live, and from the queue
 // when it connects. Here the test holds one of them back, and says every answer of the client itself.
 
-import { Duplex } from "node:stream";
+import { Duplex, Readable } from "node:stream";
 import type { Client } from "aedes";
 import { generate, type Packet, parser } from "mqtt-packet";
 import { afterEach, beforeEach, expect, test } from "vitest";
+import { CallbackPersistence } from "../../../src/aedes/index.ts";
 import { AedesMachine, type Host } from "../../support/aedes-host.ts";
 
 let machine: AedesMachine;
@@ -28,6 +29,8 @@ class Subscriber {
   /** Texts of messages, and the names of other packets but CONNACK. */
   readonly heard: string[] = [];
   readonly ids = new Map<string, number>();
+  /** Kind of the first packet. */
+  first: string | undefined;
   readonly client: Client;
   /** Aedes has sent the whole queue. */
   readonly ready: Promise<unknown>;
@@ -36,9 +39,11 @@ class Subscriber {
   constructor(firstId: number) {
     const packets = parser().on("packet", (packet) => {
       const text = packet.cmd === "publish" ? packet.payload.toString() : packet.cmd;
+      this.first ??= packet.cmd;
       if (text !== "connack") this.heard.push(text);
       this.ids.set(text, packet.messageId ?? 0);
     });
+    packets.on("error", (error) => void errors.push(error.message));
     const write = (bytes: Buffer, _encoding: string, done: () => void): void => {
       packets.parse(bytes);
       done();
@@ -80,8 +85,9 @@ const stages = ["sent", "released", "completed"] as const;
 type Stage = (typeof stages)[number];
 
 /** Stores a publish as that of a client; what it returns lets Aedes send it to who is connected. */
-async function store(text: string): Promise<() => Promise<unknown>> {
-  const packet = { cmd: "publish", topic: "t", payload: Buffer.from(text), qos: 2 } as never;
+async function store(text: string, fields = {}): Promise<() => Promise<unknown>> {
+  const payload = Buffer.from(text);
+  const packet = { cmd: "publish", topic: "t", payload, qos: 2, ...fields } as never;
   await new Promise((resolve) =>
     host.aedes.authorizePublish({ id: "p" } as never, packet, resolve),
   );
@@ -101,6 +107,18 @@ function holdQueue(): Promise<() => void> {
       });
     };
   });
+}
+
+/** As the bus hands over a message of another Aedes: it is in no queue here. */
+function bring(payload: string, brokerCounter: number): Promise<unknown> {
+  const message = { topic: "t", payload, qos: 2, brokerId: "other", brokerCounter };
+  const { mq } = host.aedes as unknown as { mq: { emit(message: object, done: unknown): void } };
+  return new Promise((resolve) => mq.emit(message, resolve));
+}
+
+/** Runs when a client's subscriptions are restored; its CONNACK and its queue wait for it. */
+function whileConnecting(task: () => Promise<unknown>): void {
+  host.persistence.delWill = () => task().then(() => undefined);
 }
 
 async function queued(): Promise<string[]> {
@@ -151,14 +169,81 @@ for (const [stage, owed] of [
 }
 
 test("what another Aedes brings while a client connects does not come from the queue too", async () => {
-  const message = { topic: "t", payload: "m", qos: 2, brokerId: "other", brokerCounter: 1 };
-  host.persistence.outgoingEnqueueCombi = async () => undefined;
-  // Asked when the subscriptions are restored, and before the queue is read.
-  host.persistence.delWill = () =>
-    new Promise((resolve) => host.aedes.publish(message as never, () => resolve(undefined)));
   const subscriber = new Subscriber(1);
+  const { persistence } = host;
+  const outgoingStream = persistence.outgoingStream.bind(persistence);
+  persistence.outgoingStream = (client) =>
+    Readable.from([client]).flatMap(() => bring("m", 1).then(() => outgoingStream(client)));
   await subscriber.ready;
   expect(await subscriber.heardSoFar()).toEqual(["m"]);
+});
+
+test("what another Aedes brings to both connections of a takeover is queued once", async () => {
+  await new Subscriber(1).ready;
+  whileConnecting(() => bring("m", 1));
+  const subscriber = new Subscriber(100);
+  await subscriber.ready;
+  expect(await subscriber.heardSoFar()).toEqual(["m"]);
+  expect(await queued()).toEqual(["m", "last"]);
+});
+
+test("what another Aedes brings is not taken for what had its name before that one's restart", async () => {
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  await bring("old", 1);
+  await new Promise((resolve) =>
+    host.aedes.publish({ topic: "$SYS/other/birth", payload: "other" } as never, resolve),
+  );
+  await bring("new", 1);
+  expect(subscriber.heard).toEqual(["old", "new"]);
+  expect(await queued()).toEqual(["old", "new"]);
+});
+
+for (const [source, prepare] of [
+  ["this Aedes", () => store("m")],
+  ["another Aedes", async () => () => bring("m", 1)],
+] as const) {
+  test(`a message of ${source} does not come before the CONNACK`, async () => {
+    whileConnecting(await prepare());
+    const subscriber = new Subscriber(1);
+    await subscriber.ready;
+    expect(subscriber.first).toBe("connack");
+    expect(await subscriber.heardSoFar()).toEqual(["m"]);
+  });
+}
+
+test("a PUBREL that goes for a message does not have the DUP of its publisher", async () => {
+  const sendLive = await store("m", { dup: true });
+  await new Subscriber(7).answer("m", "released");
+  const held = holdQueue();
+  const subscriber = new Subscriber(100);
+  const sendQueue = await held;
+  await sendLive();
+  sendQueue();
+  await subscriber.ready;
+  expect(await subscriber.heardSoFar()).toEqual(["pubrel"]);
+});
+
+// A will names its broker and has no count yet.
+test("a will does not take the name of a message that is on its way", async () => {
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  const { persistence } = host;
+  const outgoingUpdate = persistence.outgoingUpdate.bind(persistence);
+  const sendLive = await store("m");
+  const wills: Array<() => Promise<unknown>> = [];
+  persistence.outgoingUpdate = async (client, packet) => {
+    persistence.outgoingUpdate = outgoingUpdate;
+    // So many that one of them stands at the place which is the count of the message.
+    while (wills.length < (packet.brokerCounter as number)) {
+      wills.push(await store("will", { brokerId: "host" }));
+    }
+    return outgoingUpdate(client, packet);
+  };
+  Object.assign(host.aedes, { counter: 10 });
+  await sendLive();
+  for (const send of wills) await send();
+  expect(subscriber.heard).toEqual(["m", ...wills.map(() => "will")]);
 });
 
 test("a new message does not get the id that one of an earlier connection still has", async () => {
@@ -204,4 +289,22 @@ test("a retained message at QoS 2 is released to a durable client", async () => 
   await subscriber.ready;
   subscriber.say({ cmd: "subscribe", messageId: 1, subscriptions: [{ topic: "r", qos: 2 }] });
   await subscriber.answer("kept", "completed");
+});
+
+test("emptyOutgoingQueue ends, also with more than a stream holds", async () => {
+  for (let count = 0; count < 40; count++) await store("m");
+  const { client, ready } = new Subscriber(1);
+  await ready;
+  await new Promise<void>((resolve) => client.emptyOutgoingQueue(resolve));
+  expect(await queued()).toEqual([]);
+});
+
+test("an Aedes before version 1 is told whose packet could not be noted", async () => {
+  const persistence = new CallbackPersistence(host.persistence);
+  await persistence.setup({ id: "host" });
+  const [client, packet] = [{ id: "away" }, { cmd: "pubrel", messageId: 1 }];
+  const told = await new Promise((resolve) => {
+    void persistence.outgoingUpdate(client, packet, (...values) => resolve(values));
+  });
+  expect(told).toMatchObject([{ code: "AEDES_PACKET_UNKNOWN" }, client, packet]);
 });
