@@ -80,6 +80,11 @@ export class EarlyStores {
         done(error);
         return;
       }
+      // Before version 1 Aedes stores it ahead of its answer, and publishes it anew at the PUBREL.
+      if (packet.qos === 2 && isAnswered(packet) && this.#broker.version?.startsWith("0.")) {
+        done(null);
+        return;
+      }
       if (!this.#takeSlot(client, packet)) {
         done(aedesErrors.windowFull({ client: client.id, limit: this.#broker.maxInflightInbound }));
         return;

@@ -61,6 +61,7 @@ export type AuthorizePublish = (
 /** The Aedes that a persistence serves. */
 export type AedesBroker = {
   id: string;
+  readonly version?: string;
   counter?: number;
   /** QoS 2 publishes of a client that are not released; 0: any number. */
   maxInflightInbound?: number;

@@ -308,3 +308,16 @@ test("an Aedes before version 1 is told whose packet could not be noted", async 
   });
   expect(told).toMatchObject([{ code: "AEDES_PACKET_UNKNOWN" }, client, packet]);
 });
+
+// It keeps a publish at QoS 2 until the PUBREL, and publishes what it reads back then.
+test("an Aedes before version 1 queues a publish at QoS 2 once", async () => {
+  Object.defineProperty(host.aedes, "version", { value: "0.51.3" });
+  const { aedes, persistence } = host;
+  const packet = { cmd: "publish", topic: "t", payload: Buffer.from("m"), qos: 2, messageId: 1 };
+  const client = { id: "p" };
+  await new Promise((resolve) => aedes.authorizePublish(client as never, packet as never, resolve));
+  await persistence.incomingStorePacket(client, packet as never);
+  const kept = await persistence.incomingGetPacket(client, { messageId: 1 });
+  await new Promise((resolve) => aedes.publish(kept as never, resolve));
+  expect(await queued()).toEqual(["m"]);
+});
