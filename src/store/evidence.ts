@@ -148,6 +148,11 @@ export class EvidenceTable {
    * incarnation is open; else to be closed.
    */
   async visit({ publisher, incarnation }: RowOwner): Promise<boolean> {
+    const open = this.#owners.get(publisher);
+    if (open?.incarnation === incarnation) {
+      open.opens++;
+      return true;
+    }
     const { ids, claimUs } = await this.#rows.load({ publisher, incarnation });
     const known = this.#owners.get(publisher);
     if (known === undefined)

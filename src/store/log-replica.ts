@@ -96,12 +96,13 @@ export class LedLog implements LogReplica {
     return owners.size === 0 ? undefined : this.#openAll([...owners.values()]);
   }
 
-  /** Older owners are refused by what is asked for next. */
+  /** An owner is refused only behind the claim of the next, which whoever leads later knows too. */
   async #openAll(owners: readonly EvidenceItem[]): Promise<() => void> {
     const opened: EvidenceItem[] = [];
     for (const item of owners) {
       try {
-        await this.#log.openEvidence(item.publisher, item);
+        const isVisited = await this.#log.evidence.visit(item);
+        if (!isVisited) await this.#log.openEvidence(item.publisher, item);
         opened.push(item);
       } catch (error) {
         // Whatever else it is, it is asked for again.

@@ -1,7 +1,8 @@
 // What a node sends for a publisher that has gone on at another node meanwhile.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { LocalStore } from "../../src/store/index.ts";
+import { LedLog } from "../../src/store/log-replica.ts";
 import { ReplicaThree } from "../support/replica-three.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
 
@@ -32,6 +33,27 @@ test("late writes of a former owner are refused, and what others send behind the
     expect(await run(following)).toBe("STORE_OWNER_FENCED");
     expect(await run(behind)).toMatchObject({ kind: "stored" });
   } finally {
+    three.close();
+  }
+});
+
+test("nobody is fenced by a claim that is not in the log: the next leader would not know", async () => {
+  const three = new ReplicaThree("claim to come");
+  const { clock } = three.world;
+  const run = <T>(promise: Promise<T>): Promise<T> => clock.complete(promise, withinMs);
+  const prepare = vi.spyOn(LedLog.prototype, "prepare");
+  try {
+    const store = await run(three.open());
+    const owner = { incarnation, ownerEpoch: 5 };
+    await run(store.evidence.open("p", owner));
+    const leader = prepare.mock.contexts.at(-1) as LedLog;
+    // Its batch waits for the rows of other publishers.
+    const item = { publisher: "p", incarnation, ownerEpoch: 7, packetId: 0 };
+    await run(leader.prepare([{ kind: "claim", item }])!);
+    const first = appendRequest("t", "first", { evidence: { ...owner, packetId: 1 } });
+    expect(await run(append(store, first))).toMatchObject({ kind: "stored" });
+  } finally {
+    prepare.mockRestore();
     three.close();
   }
 });
