@@ -14,6 +14,7 @@ import type { LiveMatch } from "./live-subscriptions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import { givenUp } from "./publish-plan.ts";
 import type { Publish, Release } from "./publish-step.ts";
+import { isTakenOver } from "./refusals.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import type { WaitingRun } from "./waiting-run.ts";
 
@@ -129,6 +130,10 @@ export class PublishEffects {
     if (message.qos === 0) {
       counters.qos0Unstored++;
       this.#isInDoubt ||= error?.code === "STORE_FATE_UNKNOWN";
+      // All that follows would be fenced as well, and nobody would hear of it.
+      if (!isEnded && error !== undefined && isTakenOver(error)) {
+        this.#owner.refuse(token, message.topic, error);
+      }
       return;
     }
     if (message.qos === 2) inbox.forget(packetId);

@@ -18,7 +18,7 @@ export interface PublishOwner {
   oweRun(run: PublishRun): AckToken | undefined;
   /** `ack` with success for `count` tokens from `first` on. */
   ackRow(first: AckToken, count: number): void;
-  /** A message at QoS 1 or 2 will not be taken. */
+  /** A message at QoS 1 or 2 will not be taken; at any QoS, the session has another owner. */
   refuse(token: AckToken, topic: string, error: CodedError): void;
   /** It cannot be answered now: a refusal would free an id whose evidence stays, or may yet come. */
   leaveOpen(topic: string, error: CodedError): void;

@@ -200,7 +200,10 @@ export class PublishPath implements WillPublisher {
   decided({ topic, qos }: Message, { retained, append }: PublishPlan): PublishPlan {
     const keep = this.isWanted(topic, qos);
     if (append !== undefined) return { retained, append: { ...append, keep } };
-    return { retained, append: keep ? { keep, evidence: undefined } : undefined };
+    return {
+      retained,
+      append: keep ? { keep, evidence: undefined, isWantedLate: true } : undefined,
+    };
   }
 
   /** Writes what the plan says. `done` when all of it is durable, or with the first error. */
@@ -242,9 +245,8 @@ export class PublishPath implements WillPublisher {
       keep: append.keep,
       evidence: append.evidence,
     };
-    const { writer } = append;
-    const stamped = writer === undefined ? request : { ...request, writer };
-    this.#parts.store.append(stamped, (error, outcome) => {
+    const isPlain = append.writer === undefined && append.isWantedLate === undefined;
+    this.#parts.store.append(isPlain ? request : { ...request, ...append }, (error, outcome) => {
       if (outcome?.kind === "stored") message.timeUs = outcome.timeUs;
       done(error, outcome);
     });

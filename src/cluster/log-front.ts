@@ -33,6 +33,10 @@ type Owner = {
   ids: Map<number, boolean>;
   /** The number of its last message that others must not pass, until that is known to be stored. */
   unsure: number | undefined;
+  /** Messages under way that name it. */
+  namedCount: number;
+  /** Once its incarnation is to end, none names it any more: who waits for those that do. */
+  enders: Array<() => void> | undefined;
 };
 
 type MessageRequest = ShardRequest & { kind: "append" | "run" };
@@ -109,24 +113,29 @@ export class ForwardedLog implements LogFront {
 
   /**
    * Behind one that may be fenced it names their owner, and so may be fenced itself. At QoS 0 always:
-   * nobody sends that again before what comes from the next owner.
+   * nobody sends that again before what comes from the next owner. So too where its repeat may have
+   * gone unstored.
    */
   #askMessage(message: MessageRequest, done: Decided): void {
     const { ask, version } = this.#parts;
     const { publisher, qos, evidence } = message.kind === "run" ? message.run : message.request;
-    const isStamped = message.kind === "append" && message.request.writer !== undefined;
-    const owner = isStamped ? undefined : this.#owners.get(publisher);
+    const single = message.kind === "append" ? message.request : undefined;
+    const owner = single?.writer === undefined ? this.#owners.get(publisher) : undefined;
     const number = ++this.#askedCount;
-    let asked = message;
-    if (owner !== undefined && version() >= versionOf.ownedMessages) {
-      const follows = owner.unsure !== undefined;
-      const isOwned = evidence === undefined && (follows || qos === 0);
-      if (isOwned) asked = { ...message, owner: owner.claim };
-      if (evidence !== undefined || follows) owner.unsure = number;
+    let named: Owner | undefined;
+    if (owner !== undefined && owner.enders === undefined && version() >= versionOf.ownedMessages) {
+      const isUnsure = owner.unsure !== undefined || single?.isWantedLate === true;
+      if (evidence === undefined && (isUnsure || qos === 0)) named = owner;
+      if (evidence !== undefined || isUnsure) owner.unsure = number;
     }
+    const asked = named === undefined ? message : withOwner(message, named.claim);
+    if (named !== undefined) named.namedCount++;
     ask(asked, (lost, timeUs, why) => {
       const error = lost ?? errorOf(why, asked);
       if (error === undefined && owner?.unsure === number) owner.unsure = undefined;
+      if (named !== undefined && --named.namedCount === 0) {
+        for (const goOn of named.enders ?? []) goOn();
+      }
       done(error, timeUs, why);
     });
   }
@@ -164,7 +173,14 @@ export class ForwardedLog implements LogFront {
       if (ownerEpoch > known.claim.ownerEpoch) Object.assign(known, { claim, ids: new Map(taken) });
       return;
     }
-    this.#owners.set(publisher, { claim, opens: 1, ids: new Map(taken), unsure: undefined });
+    this.#owners.set(publisher, {
+      claim,
+      opens: 1,
+      ids: new Map(taken),
+      unsure: undefined,
+      namedCount: 0,
+      enders: undefined,
+    });
   }
 
   closeEvidence(publisher: string, claim: PublisherClaim): void {
@@ -173,7 +189,13 @@ export class ForwardedLog implements LogFront {
     if (--owner.opens <= 0) this.#owners.delete(publisher);
   }
 
+  /** Behind what names its owner here: a call passes the queue, and would fence that. */
   async endEvidence(publisher: string, incarnation: number): Promise<void> {
+    const owner = this.#owners.get(publisher);
+    if (owner?.claim.incarnation === incarnation) {
+      owner.enders ??= [];
+      if (owner.namedCount > 0) await new Promise<void>((goOn) => owner.enders?.push(goOn));
+    }
     await this.#unlessDropped(this.#parts.call({ kind: "end_evidence", publisher, incarnation }));
     if (this.#owners.get(publisher)?.claim.incarnation === incarnation) {
       this.#owners.delete(publisher);
@@ -264,4 +286,11 @@ export class ForwardedLog implements LogFront {
       });
     });
   }
+}
+
+/** Not a spread, which would give each its own hidden class (docs/decisions/053-shapes.md). */
+function withOwner(message: MessageRequest, owner: PublisherClaim): MessageRequest {
+  return message.kind === "run"
+    ? { kind: "run", run: message.run, owner }
+    : { kind: "append", request: message.request, owner };
 }

@@ -83,6 +83,8 @@ export type AppendRequest = {
     | undefined;
   /** Makes a repeat of the same sequence an answer instead of a second TTV. */
   readonly writer?: WriterStamp;
+  /** Nobody wanted it when it came: a repeat at another node may have been acked unstored. */
+  readonly isWantedLate?: boolean;
 };
 
 /**

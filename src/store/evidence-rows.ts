@@ -4,8 +4,10 @@
 // the hash of every owner that has or had one stored: where it is not set, the store is not asked.
 // And most ids are released before a checkpoint has seen them. Of these nothing is left: an id is
 // taken only while it is free, so the store has no row to delete that is not noted already.
+// The leader of a replicated shard looks up an owner for each batch that names it. Most have a claim
+// and no id: that is remembered until their rows change.
 
-import { assertPresent, ByteWriter, hash32 } from "../base/index.ts";
+import { assertPresent, ByteWriter, createLru, hash32 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import { rowPrefix, type ShardStore } from "./shard-store.ts";
 
@@ -35,6 +37,12 @@ const allRows = Buffer.from([rowPrefix.evidence]);
 const idBytes = 2;
 /** With 10,000 owners of rows in a shard, one in fourteen of the others is looked for in vain. */
 const ownerBits = 2 ** 17;
+/** Some 20,000 publishers of a shard; those silent for the longest are read from the store again. */
+const bareClaimsBytesMax = 4 * 1024 * 1024;
+/** What one takes beside its name. */
+const bareClaimBytes = 160;
+
+type BareClaim = Pick<OwnerRows, "claimUs">;
 
 export class EvidenceRows {
   readonly #store: ShardStore;
@@ -49,6 +57,11 @@ export class EvidenceRows {
   #surveyed: Promise<void> | undefined;
   #isSurveyed = false;
   #hasLostReleases = false;
+  /** By the name of their owner, who has no other row. */
+  readonly #bareClaims = createLru<BareClaim>(
+    bareClaimsBytesMax,
+    (_, name) => bareClaimBytes + name.length,
+  );
 
   constructor(store: ShardStore) {
     this.#store = store;
@@ -92,8 +105,9 @@ export class EvidenceRows {
     this.#surveyed ??= this.#survey();
     await this.#surveyed;
     const name = ownerName(owner);
-    const found: OwnerRows = { ids: new Map(), claimUs: 0 };
-    if (this.isBlank(owner)) return found;
+    const bare = this.#bareClaims.get(name);
+    const found: OwnerRows = { ids: new Map(), claimUs: bare?.claimUs ?? 0 };
+    if (bare !== undefined || this.isBlank(owner)) return found;
     const { ids } = found;
     for (let count = -1; count !== this.#committedCount; ) {
       count = this.#committedCount;
@@ -115,6 +129,7 @@ export class EvidenceRows {
         else ids.set(packetId, mark === "routed");
       }
     }
+    if (ids.size === 0 && found.claimUs > 0) this.#bareClaims.set(name, { claimUs: found.claimUs });
     return found;
   }
 
@@ -172,6 +187,7 @@ export class EvidenceRows {
   }
 
   #changesNamed(name: string): Changes {
+    this.#bareClaims.delete(name);
     let changes = this.#dirty.get(name);
     if (changes === undefined) {
       changes = { deletes: new Set(), puts: new Map() };

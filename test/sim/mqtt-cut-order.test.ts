@@ -111,6 +111,21 @@ test.each(["s/t", "m/t"])(
   },
 );
 
+test("a message that is found to be wanted behind the cut is not stored behind later ones", async () => {
+  const { clock, a, b, reader, writer } = await start();
+  const [first, second] = numbered("unwanted", [1, 1]);
+  const heal = cluster.cut(a);
+  writer.say(first!);
+  await clock.advance(3_000);
+  const again = await SimClient.connect(b, "writer");
+  await again.ask({ ...first!, dup: true }, "puback");
+  await reader.ask(subscribePacket("unwanted", 1), "suback");
+  await again.ask(second!, "puback");
+  heal();
+  await clock.advance(10_000);
+  expect(reader.payloads("unwanted")).toEqual(["2"]);
+});
+
 /** For each message that is asked for from now on, whether it names an owner beside its evidence. */
 function watchOwners(): () => boolean[] {
   const asked = vi.spyOn(ForwardQueue.prototype, "ask");
