@@ -222,9 +222,13 @@ export class PublishPath implements WillPublisher {
         return;
       }
     }
-    if (append !== undefined) {
-      this.append(message, append, (error, outcome) => parts.finish(error, outcome));
-    }
+    if (append === undefined) return;
+    this.append(message, append, (error, outcome) => {
+      // Were it told only with the put, what follows could be stored first. Where other nodes put too,
+      // the put has to be over before its client goes on elsewhere.
+      if (error !== undefined && !this.isShared) parts.fail(error);
+      else parts.finish(error, outcome);
+    });
   }
 
   /** The part of a plan that goes to the log. */
@@ -502,5 +506,11 @@ class Parts {
     this.#outcome ??= outcome;
     this.#left--;
     if (this.#left === 0) this.#done(this.error, this.#outcome);
+  }
+
+  /** No other part is waited for. */
+  fail(error: CodedError): void {
+    this.#left = 1;
+    this.finish(error);
   }
 }

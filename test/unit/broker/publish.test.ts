@@ -1,5 +1,6 @@
 import { describe, expect, test } from "vitest";
 import { CodedError } from "../../../src/base/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
 
@@ -202,6 +203,23 @@ describe("retained", () => {
       "append done, 0 acks",
     ]);
     expect(p.take()).toEqual(["puback #1"]);
+  });
+
+  test("nothing overtakes one whose append has failed while its put is under way", async () => {
+    const world = await BrokerWorld.start({ isWhole: true, syncMs: 5 });
+    const s = await world.connect("s", durable);
+    s.subscribe("t");
+    const p = await world.connect("p");
+    await world.advance();
+    const error = storeErrors.bufferFull({ limitBytes: 1 });
+    let tries = 0;
+    world.store.fate = () => (++tries === 1 ? { error, when: "at_once" } : undefined);
+    p.publish("t", "a", { id: 1, retain: true });
+    await world.advance(1);
+    p.publish("t", "b", { id: 2 });
+    await world.advance(1000);
+    expect(p.take()).toEqual(["puback #1", "puback #2"]);
+    expect(s.take().slice(1)).toEqual(["publish t a q1 #1", "publish t b q1 #2"]);
   });
 
   test("SUBACK goes out before retained messages, which carry RETAIN and their QoS", async () => {
