@@ -411,6 +411,19 @@ describe("of a durable publisher", () => {
     });
   });
 
+  test("a client that never pauses has batches again after a repeat", async () => {
+    const { world, p, batches } = await setUp({ syncMs: 2 }, { ...lasting, level: 4 });
+    p.say(exactly("a", 1));
+    await world.advance(100);
+    p.say(exactly("a", 1), release(1));
+    for (let round = 1; round <= 20; round++) {
+      await world.advance(1);
+      p.say(exactly("b", 2 * round), exactly("c", 2 * round + 1));
+    }
+    await world.advance(100);
+    expect(batches().filter((batch) => batch === "2 q2").length).toBeGreaterThan(15);
+  });
+
   test("a publish that a hook refuses behind the PUBREL of its id is no repeat", async () => {
     const hooks = [
       { authorizePublish: (_: unknown, { topic }: { topic: string }) => topic === "t" },
