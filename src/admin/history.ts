@@ -26,7 +26,7 @@ export type HistoryPosition = {
   readonly told?: ReadonlyArray<readonly [shard: ShardNumber, toUs: number]>;
 };
 
-/** Messages that retention, a quota, an operator or damage removed; `estimated`: at most so many. */
+/** Removed by retention, expiry, a quota, an operator or damage; `estimated`: at most so many. */
 export type Missed = Pick<MissedReport, "count" | "estimated">;
 
 export type HistoryQuery<T> = {

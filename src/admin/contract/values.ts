@@ -113,7 +113,7 @@ export const pageMissed = v.pipe(
     estimated: v.pipe(v.boolean(), v.description("the count is an upper bound")),
   }),
   v.description(
-    "messages of the range that retention, a quota, an operator or damage removed; pages add up",
+    "messages of the range that retention, expiry, a quota, an operator or damage removed; pages add up",
   ),
 );
 export type PageMissed = v.InferOutput<typeof pageMissed>;

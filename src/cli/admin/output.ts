@@ -174,5 +174,5 @@ export function missedLine(missed: PageMissed | undefined): string {
     count === undefined
       ? "messages of this range may be gone"
       : `${estimated ? "up to " : ""}${grouped(count)} messages of this range are gone`;
-  return `${what}: retention, a quota, an operator or damage took them before they were read\n`;
+  return `${what}: retention, expiry, a quota, an operator or damage took them before they were read\n`;
 }
