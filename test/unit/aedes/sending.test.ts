@@ -109,6 +109,17 @@ function holdQueue(): Promise<() => void> {
   });
 }
 
+/** A connection that is offered the message live before its queue is read. */
+async function connectBeside(sendLive: () => Promise<unknown>): Promise<Subscriber> {
+  const held = holdQueue();
+  const subscriber = new Subscriber(100);
+  const sendQueue = await held;
+  await sendLive();
+  sendQueue();
+  await subscriber.ready;
+  return subscriber;
+}
+
 /** As the bus hands over a message of another Aedes: it is in no queue here. */
 function bring(payload: string, brokerCounter: number): Promise<unknown> {
   const message = { topic: "t", payload, qos: 2, brokerId: "other", brokerCounter };
@@ -157,12 +168,7 @@ for (const [stage, owed] of [
   test(`a message that was ${stage} at one connection goes on live at the next, under its id`, async () => {
     const sendLive = await store("m");
     await new Subscriber(7).answer("m", stage);
-    const held = holdQueue();
-    const subscriber = new Subscriber(100);
-    const sendQueue = await held;
-    await sendLive();
-    sendQueue();
-    await subscriber.ready;
+    const subscriber = await connectBeside(sendLive);
     expect(await subscriber.heardSoFar()).toEqual([owed]);
     expect(subscriber.ids.get(owed)).toBe(7);
   });
@@ -215,12 +221,7 @@ for (const [source, prepare] of [
 test("a PUBREL that goes for a message does not have the DUP of its publisher", async () => {
   const sendLive = await store("m", { dup: true });
   await new Subscriber(7).answer("m", "released");
-  const held = holdQueue();
-  const subscriber = new Subscriber(100);
-  const sendQueue = await held;
-  await sendLive();
-  sendQueue();
-  await subscriber.ready;
+  const subscriber = await connectBeside(sendLive);
   expect(await subscriber.heardSoFar()).toEqual(["pubrel"]);
 });
 
