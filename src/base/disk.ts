@@ -49,14 +49,24 @@ export type Done = (error: Error | undefined) => void;
  */
 export type OpenMode = "create" | "write" | "read";
 
+/** Says of a write that it ends a log. REQUIRES: nothing else changes the file meanwhile. */
+export type Appending = {
+  /** From the end of the write up to here the bytes are nobody's: they may become zeros. */
+  readonly spareEnd: number;
+  /** Somebody waits for the write alone, and should not wait for the device. */
+  readonly isAwaited: boolean;
+};
+
 /**
  * An open file. The hot calls take callbacks: promises cost a fifth of the throughput there.
  * Bytes handed to `write` belong to the file until `done` runs.
  */
 export interface DiskFile {
   readonly path: string;
+  /** Its appends go past the page cache. They need `fdatasync` all the same. */
+  readonly isDirect?: boolean;
   /** Writes all bytes at `position` (short writes are completed by the driver). */
-  write(bytes: Uint8Array, position: number, done: Done): void;
+  write(bytes: Uint8Array, position: number, done: Done, appending?: Appending): void;
   /** Makes all finished writes of this file durable. The first error is final: never retried. */
   fdatasync(done: Done): void;
   /** Fills `into` from `position`; resolves with the bytes read, fewer only at the end of file. */
@@ -78,7 +88,8 @@ export type DiskSpace = {
 export type DirEntry = { readonly name: string; readonly isDirectory: boolean };
 
 export interface Disk {
-  open(path: string, mode: OpenMode): Promise<DiskFile>;
+  /** `direct`: for a file that is appended to, synced at once and seldom read. A wish only. */
+  open(path: string, mode: OpenMode, manner?: "direct"): Promise<DiskFile>;
   /** Entries sorted by name. */
   list(path: string): Promise<DirEntry[]>;
   exists(path: string): Promise<boolean>;
@@ -112,9 +123,9 @@ export interface Disk {
   birthMs(path: string): Promise<number | undefined>;
 }
 
-export function writeFully(file: DiskFile, bytes: Uint8Array, position: number): Promise<void> {
+export function writeFully(file: DiskFile, bytes: Uint8Array, position: number, appending?: Appending): Promise<void> {
   return new Promise((resolve, reject) => {
-    file.write(bytes, position, (error) => (error === undefined ? resolve() : reject(error)));
+    file.write(bytes, position, (error) => (error === undefined ? resolve() : reject(error)), appending);
   });
 }
 

@@ -7,6 +7,7 @@
 
 import fs from "node:fs";
 import {
+  type Appending,
   type DirEntry,
   type Disk,
   type DiskFile,
@@ -18,10 +19,13 @@ import {
   parentDir,
 } from "./disk.ts";
 import { isCodedError, toError } from "./errors.ts";
+import { DirectWriter } from "./node-direct.ts";
 
 const fileMode = 0o600;
 const folderMode = 0o700;
 const openFlags = { create: "wx+", write: "r+", read: "r" } as const;
+/** They overwrite blocks in place. Those that copy on write gain nothing by direct writes. */
+const directFileSystems: ReadonlyArray<string | undefined> = ["ext4", "xfs"];
 
 /** The calls of the hot path, replaceable to show what the driver does with what they answer. */
 export type FileCalls = Pick<typeof fs, "write" | "fdatasync" | "read">;
@@ -30,7 +34,7 @@ export const nodeDisk: Disk = createNodeDisk();
 
 export function createNodeDisk(calls: FileCalls = fs): Disk {
   return {
-    open: (path, mode) => openFile(calls, path, mode),
+    open: (path, mode, manner) => openFile(calls, path, mode, manner),
     list,
     exists,
     makeDir,
@@ -85,32 +89,47 @@ async function promised<T>(operation: string, path: string, call: Promise<T>): P
   }
 }
 
-async function openFile(calls: FileCalls, path: string, mode: OpenMode): Promise<DiskFile> {
+async function openFile(calls: FileCalls, path: string, mode: OpenMode, manner?: "direct"): Promise<DiskFile> {
+  const isDirect = manner === "direct" && directFileSystems.includes((await space(parentDir(path))).type);
   const fd = await new Promise<number>((resolve, reject) => {
     fs.open(path, openFlags[mode], fileMode, (error, opened) =>
       error === null ? resolve(opened) : reject(diskError("open", path, error)),
     );
   });
-  return new NodeFile(calls, path, fd);
+  const direct = isDirect ? await DirectWriter.open(calls, path, fd) : undefined;
+  return new NodeFile(calls, path, fd, direct);
 }
 
 class NodeFile implements DiskFile {
   readonly path: string;
   readonly #calls: FileCalls;
   readonly #fd: number;
+  readonly #direct: DirectWriter | undefined;
   #underWay = 0;
   #closing: Promise<void> | undefined;
   #whenIdle: (() => void) | undefined;
 
-  constructor(calls: FileCalls, path: string, fd: number) {
+  constructor(calls: FileCalls, path: string, fd: number, direct: DirectWriter | undefined) {
     this.#calls = calls;
     this.path = path;
     this.#fd = fd;
+    this.#direct = direct;
   }
 
-  write(bytes: Uint8Array, position: number, done: Done): void {
+  get isDirect(): boolean {
+    return this.#direct?.isUsable === true;
+  }
+
+  write(bytes: Uint8Array, position: number, done: Done, appending?: Appending): void {
     const finish = this.#begin("write", done);
-    if (finish !== undefined) this.#writeFrom(bytes, 0, position, finish);
+    if (finish === undefined) return;
+    if (this.#direct === undefined || appending === undefined) {
+      this.#direct?.forget();
+      return this.#writeFrom(bytes, 0, position, finish);
+    }
+    this.#direct.append(bytes, position, appending, (outcome) =>
+      outcome === "declined" ? this.#writeFrom(bytes, 0, position, finish) : finish(outcome),
+    );
   }
 
   fdatasync(done: Done): void {
@@ -143,6 +162,7 @@ class NodeFile implements DiskFile {
   }
 
   async truncate(sizeBytes: number): Promise<void> {
+    this.#direct?.forget();
     await this.#whole<void>("ftruncate", (settle) => fs.ftruncate(this.#fd, sizeBytes, settle));
   }
 
@@ -157,8 +177,12 @@ class NodeFile implements DiskFile {
         this.#whenIdle = resolve;
       });
     }
-    await new Promise<void>((resolve, reject) => {
-      fs.close(this.#fd, (error) =>
+    await Promise.all([this.#closeFd(this.#fd), this.#direct && this.#closeFd(this.#direct.fd)]);
+  }
+
+  #closeFd(fd: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      fs.close(fd, (error) =>
         error == null ? resolve() : reject(diskError("close", this.path, error)),
       );
     });

@@ -327,16 +327,21 @@ export class GroupCommit {
     const { segment, file } = current;
     const number = this.#nextFlush;
     const bytes = this.#encoder.encode(this.#group, number, number - 1, segment.seed);
-    this.#isWriteOut = true;
-    file.write(bytes, segment.endOffset, (error) => {
+    const isAwaited = this.#group.records.some((_, at) => this.#queue[at]?.written !== undefined);
+    // A direct write waits for the device, and may leave nothing for the sync to wait for.
+    const startMs = this.#components.clock.elapsedMs();
+    const written = (error: Error | undefined): void => {
       this.#isWriteOut = false;
       if (this.#phase !== "writing") return;
       if (error === undefined) {
-        this.#sync(current, bytes.length);
-        this.#tellWritten();
+        this.#sync(current, bytes.length, startMs);
+        if (isAwaited) this.#tellWritten();
+        else if (file.isDirect) this.#counters.directFlushes++;
       } else if (isSpaceError(error)) this.#abandon(current);
       else this.fail(error);
-    });
+    };
+    this.#isWriteOut = true;
+    file.write(bytes, segment.endOffset, written, { spareEnd: dataEnd(segment), isAwaited });
   }
 
   /** The system has the flush, and the sync is under way: those who want no more are told. */
@@ -355,9 +360,8 @@ export class GroupCommit {
     void this.#roll(this.#group.sizeBytes);
   }
 
-  #sync(current: OpenSegment, sizeBytes: number): void {
+  #sync(current: OpenSegment, sizeBytes: number, startMs: number): void {
     const { clock } = this.#components;
-    const startMs = clock.elapsedMs();
     current.file.fdatasync((error) => {
       if (this.#phase !== "writing") return;
       if (error !== undefined) {

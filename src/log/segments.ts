@@ -17,6 +17,7 @@ import {
   diskErrors,
   isCodedError,
   joinPath,
+  type OpenMode,
   syncFully,
   toError,
   writeFully,
@@ -395,10 +396,14 @@ export class SegmentPool {
     return { sizeBytes, pace: undefined };
   }
 
+  #open(path: string, mode: OpenMode): Promise<DiskFile> {
+    return this.#components.disk.open(path, mode, this.#settings.direct ? "direct" : undefined);
+  }
+
   // Nothing is lost with a free file that somebody removed.
   async #openFree(path: string): Promise<DiskFile | undefined> {
     try {
-      return await this.#components.disk.open(path, "write");
+      return await this.#open(path, "write");
     } catch (error) {
       if (isCodedError(error, "DISK_NOT_FOUND")) return undefined;
       throw error;
@@ -408,7 +413,7 @@ export class SegmentPool {
   async #create(sizeBytes: number, pace?: FillPace): Promise<Spare> {
     this.#fileNumber++;
     const path = joinPath(this.#dir, segmentFileName(this.#fileNumber));
-    const file = await this.#components.disk.open(path, "create");
+    const file = await this.#open(path, "create");
     const spare = { path, sizeBytes, file };
     this.#fileBytes += sizeBytes;
     try {
@@ -430,7 +435,8 @@ export class SegmentPool {
       }
       if (this.#stopped) throw logErrors.closed({ path: this.#dir });
       const size = Math.min(this.#zeros.length, spare.sizeBytes - at);
-      await writeFully(spare.file, this.#zeros.subarray(0, size), at);
+      const appending = { spareEnd: at + size, isAwaited: false };
+      await writeFully(spare.file, this.#zeros.subarray(0, size), at, appending);
       await syncFully(spare.file);
     }
   }

@@ -65,6 +65,8 @@ export type LogSettings = {
   readonly pendingBytesMax: number;
   /** Step in which a new segment is filled with zeros, in the background. */
   readonly zeroFillBytes: number;
+  /** Segments are written past the page cache, where the disk can do that. */
+  readonly direct: boolean;
   /** When a new log makes its first segment. `append`: for a disk that cannot be full at the start. */
   readonly firstSegmentAt: "open" | "append";
 };
@@ -81,6 +83,7 @@ export const defaultLogSettings: LogSettings = {
   recordBytesMax: 8 * 1024 * 1024 + 64 * 1024,
   pendingBytesMax: 64 * 1024 * 1024,
   zeroFillBytes: 1024 * 1024,
+  direct: true,
   firstSegmentAt: "open",
 };
 
@@ -89,7 +92,7 @@ export type LogComponents = {
   readonly clock: Clock;
   readonly random: Random;
   readonly logger: Logger;
-  /** Where every sync of a flush is noted. */
+  /** Where the time of every flush, write and sync, is noted. */
   readonly syncTimes?: Histogram;
   /** Told once, before any `done` gets the error. */
   readonly onFailure?: (error: Error) => void;

@@ -72,6 +72,7 @@ export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): 
     flushRecordsMax: log.maxItems,
     flushIntervalMs: log.flushIntervalMs,
     idleFlushIntervalMs: log.idleFlushIntervalMs,
+    direct: log.direct,
     onDamage: log.onDamage,
     spareSegmentsMax: log.spareSegmentsMax,
     recordBytesMax: mqtt.maxPacketSizeBytes + recordSpareBytes,

@@ -77,6 +77,8 @@ export type ShardLogHandlers = {
    * `onCommitted`, in the same order, by logs that can tell.
    */
   readonly onWritten?: (index: number) => void;
+  /** Asked at each proposal. False: `onWritten` may be left out for it, which costs less. */
+  readonly awaitsWritten?: () => boolean;
   /** The log has failed for good: nothing that is open will be committed. Called once. */
   readonly onFailed: (error: Error) => void;
   /**
@@ -255,7 +257,8 @@ export class LocalLog implements ShardLog {
     const { index, kind, version, payload } = proposal;
     const epoch = this.#parts.epoch();
     const record = { shard: this.shard, epoch, term: 1, index, kind, version, payload };
-    const onWritten = this.#handlers?.onWritten;
+    const handlers = this.#handlers;
+    const onWritten = handlers?.awaitsWritten?.() === false ? undefined : handlers?.onWritten;
     this.#parts.log.append(
       record,
       (error) => {

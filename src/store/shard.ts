@@ -171,7 +171,8 @@ export class Shard {
     time.claim();
     log.start(nextIndex, {
       onCommitted: (entry) => this.#commit(entry),
-      ...(this.#parts.member !== undefined && { onWritten: (index) => this.#tellEarly(index) }),
+      onWritten: (index) => this.#tellEarly(index),
+      awaitsWritten: () => this.#parts.member?.acksEarly === true,
       onFailed: (error) => this.fail(storeErrors.failed({ reason: error.message }, error)),
       onForeign: (entry) => this.#applyForeign(entry),
       onLost: (index, error) => this.#lose(index, error),

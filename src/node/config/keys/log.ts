@@ -1,6 +1,6 @@
 // Keys: the write-ahead log. See `../keys.ts` for the rules.
 
-import { choice, count, duration, group, size } from "../schema.ts";
+import { choice, count, duration, flag, group, size } from "../schema.ts";
 import { day, gib, kib, mib, second } from "./units.ts";
 
 export const log = group("The write-ahead log that makes acked messages durable.", {
@@ -42,6 +42,11 @@ export const log = group("The write-ahead log that makes acked messages durable.
     max: second,
     zero: "as_is",
     zeroDoc: "no delay",
+  }),
+  direct: flag({
+    doc: "Whether flushes go past the page cache, on ext4 and XFS. They are synced either way.",
+    reload: "restart",
+    fallback: "true",
   }),
   pendingBytesMax: size({
     doc: "Bytes queued and not yet synced at which publishes wait; progress of sessions goes on.",
