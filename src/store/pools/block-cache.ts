@@ -1,8 +1,19 @@
 // Decoded blocks under one byte budget, shared by all readers. A block that several readers need
 // at once is read once. Blocks that are not on disk yet never enter: they would push out what was
 // just read.
+//
+// A long drain comes back to none of its blocks, and to keep them costs a full collection of the heap
+// for each filling. So once nobody has come back during a whole filling, only the newest are kept, and
+// of the others their names: who asks for one of these ends that (docs/decisions/149-drains.md).
 
-import { type Counters, createCounters, createLru, type Lru } from "../../base/index.ts";
+import {
+  type Counters,
+  createCounters,
+  createLru,
+  type Lru,
+  Queue,
+  SlimMap,
+} from "../../base/index.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { RowPageBudget } from "./row-pages.ts";
 
@@ -12,20 +23,38 @@ export type CachedBatch = TtvBatch & { readonly memoryBytes: number };
 export const blockCacheCounterHelp = {
   blocksRead: "blocks read from disk",
   blocksShared: "blocks answered from the cache or from a read under way",
+  blocksDropped: "blocks that the cache let go early, since no reader had come back for any",
   rowPagesEvicted: "pages of index rows that a full cache forgot",
+};
+
+/** Of the budget: what readers that go together have read ahead, and lag behind each other. */
+const newestShare = 1 / 8;
+
+type Entry = {
+  /** Undefined where only its name is kept. */
+  batch: CachedBatch | undefined;
+  readonly sizeBytes: number;
+  isNew: boolean;
 };
 
 export class BlockCache {
   readonly counters: Counters<typeof blockCacheCounterHelp> = createCounters(blockCacheCounterHelp);
   /** For the rows that lead to blocks, beside `bytesMax`. */
   readonly rowBudget = new RowPageBudget(this.counters);
-  readonly #cache: Lru<CachedBatch>;
-  readonly #reads = new Map<string, Promise<CachedBatch>>();
+  readonly #bytesMax: number;
+  readonly #cache: Lru<Entry>;
+  readonly #newest = new Queue<Entry>();
+  #newestBytes = 0;
+  /** Read since somebody has asked for a block that was no longer among the newest. */
+  #drainedBytes = 0;
+  readonly #reads = new SlimMap<string, Promise<CachedBatch>>();
 
   constructor(bytesMax: number) {
-    this.#cache = createLru(bytesMax, (batch) => batch.memoryBytes);
+    this.#bytesMax = bytesMax;
+    this.#cache = createLru(bytesMax, (entry) => entry.sizeBytes);
   }
 
+  /** At most: a name counts as its block. */
   get sizeBytes(): number {
     return this.#cache.sizeBytes;
   }
@@ -39,9 +68,10 @@ export class BlockCache {
   /** The cached batch, or a read of it. `key` is unique for the bytes read, for ever. */
   get(key: string, read: () => Promise<CachedBatch>): CachedBatch | Promise<CachedBatch> {
     const cached = this.#cache.get(key);
-    if (cached !== undefined) {
+    if (cached?.isNew === false) this.#drainedBytes = 0;
+    if (cached?.batch !== undefined) {
       this.counters.blocksShared++;
-      return cached;
+      return cached.batch;
     }
     const underway = this.#reads.get(key);
     if (underway !== undefined) {
@@ -51,11 +81,27 @@ export class BlockCache {
     this.counters.blocksRead++;
     const reading = read()
       .then((batch) => {
-        this.#cache.set(key, batch);
+        this.#add(key, batch);
         return batch;
       })
       .finally(() => this.#reads.delete(key));
     this.#reads.set(key, reading);
     return reading;
+  }
+
+  #add(key: string, batch: CachedBatch): void {
+    const entry: Entry = { batch, sizeBytes: batch.memoryBytes, isNew: true };
+    this.#cache.set(key, entry);
+    this.#newest.push(entry);
+    this.#newestBytes += entry.sizeBytes;
+    this.#drainedBytes += entry.sizeBytes;
+    while (this.#newestBytes > newestShare * this.#bytesMax) {
+      const oldest = this.#newest.shift() as Entry;
+      this.#newestBytes -= oldest.sizeBytes;
+      oldest.isNew = false;
+      if (this.#drainedBytes <= this.#bytesMax) continue;
+      oldest.batch = undefined;
+      this.counters.blocksDropped++;
+    }
   }
 }

@@ -77,3 +77,32 @@ test("blocks that are not written yet are read where they lie, and never enter t
   stuck.mockRestore();
   expect([writes, reader.received.length, store.blockCache.sizeBytes]).toEqual([1, 600, 0]);
 });
+
+/** Room for eighty blocks, of which ten are the newest. `pass` says how many it had to read. */
+function drained() {
+  const cache = new BlockCache(8_000);
+  const pass = async (from: number, to: number): Promise<number> => {
+    const { blocksRead } = cache.counters;
+    for (let key = from; key < to; key++) await cache.get(`${key}`, async () => batch(100));
+    return cache.counters.blocksRead - blocksRead;
+  };
+  return { counters: cache.counters, pass };
+}
+
+test("a long drain keeps only its newest blocks, which its readers share", async () => {
+  const { counters, pass } = drained();
+  for (let key = 0; key < 200; key += 10) {
+    expect([await pass(key, key + 10), await pass(key, key + 10)]).toEqual([10, 0]);
+  }
+  expect(counters.blocksDropped).toBe(120);
+});
+
+test("a reader that comes back behind a drain reads again once, and from then on all is kept", async () => {
+  const { pass } = drained();
+  await pass(0, 200);
+  expect([await pass(150, 200), await pass(150, 200)]).toEqual([40, 0]);
+  // However long it follows another at that distance.
+  for (let key = 200; key < 1000; key += 50) {
+    expect([await pass(key, key + 50), await pass(key, key + 50)]).toEqual([50, 0]);
+  }
+});
