@@ -1,8 +1,10 @@
 // Order among calls: one task at a time for each key, and tasks that prepare side by side and begin
 // in call order. Different keys do not wait for each other.
 
+import { SlimMap } from "../base/index.ts";
+
 export class KeyedLock {
-  readonly #tails = new Map<string, Promise<unknown>>();
+  readonly #tails = new SlimMap<string, Promise<unknown>>();
 
   /** Keys with a task under way. */
   get size(): number {
@@ -29,7 +31,7 @@ export type Turn = {
 };
 
 export class Turns {
-  readonly #tails = new Map<string, Promise<void>>();
+  readonly #tails = new SlimMap<string, Promise<void>>();
 
   take(key: string): Turn {
     const before = this.#tails.get(key);

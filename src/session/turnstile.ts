@@ -1,8 +1,10 @@
 // One task at a time per key, in call order; different keys do not wait for each other. Connects,
 // closes and timers of one client id go through it.
 
+import { SlimMap } from "../base/index.ts";
+
 export class Turnstile {
-  readonly #tails = new Map<string, Promise<unknown>>();
+  readonly #tails = new SlimMap<string, Promise<unknown>>();
 
   run<T>(key: string, task: () => Promise<T>): Promise<T> {
     const before = this.#tails.get(key);

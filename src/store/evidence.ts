@@ -57,7 +57,7 @@ export type ReleaseDecision = "new" | "pending" | "unknown";
  * looked for is nearly always the first, since a shard applies in the order in which it proposes.
  */
 class OnTheWay<T> {
-  readonly #byOwner = new Map<string, { readonly ids: number[]; readonly all: T[] }>();
+  #byOwner = new SlimMap<string, { readonly ids: number[]; readonly all: T[] }>();
 
   add(id: TakenId, one: T): void {
     const name = ownerName(id);
@@ -88,7 +88,7 @@ class OnTheWay<T> {
 
   takeAll(): T[] {
     const all = [...this.#byOwner.values()].flatMap((line) => line.all);
-    this.#byOwner.clear();
+    this.#byOwner = new SlimMap();
     return all;
   }
 }

@@ -16,3 +16,11 @@ test("no connection and no session has a hidden class of its own", async () => {
   // Half of the sessions are durable: one class for each of either kind would show.
   expect(gained).toBeLessThan(clients / 2);
 });
+
+test("what passes through a slim table that has grown old dies young", async () => {
+  const worn = fileURLToPath(new URL("programs/worn-tables.mjs", import.meta.url));
+  const args = ["--expose-gc", "--min-semi-space-size=16", worn];
+  const { stdout } = await promisify(execFile)(process.execPath, args);
+  const { count, kept } = JSON.parse(stdout) as { count: number; kept: number };
+  expect(kept).toBeLessThan(count / 3);
+});

@@ -16,7 +16,7 @@ const steps = fc.array(
 test("a SlimMap is a Map", () => {
   const view = (map: Omit<SlimMap<unknown, number>, "set">) => ({
     size: map.size,
-    order: [[...map.keys()], [...map.values()]],
+    order: [[...map.keys()], [...map.values()], [...map.entries()]],
     found: keys.map((key) => [map.has(key), map.get(key)]),
   });
   const property = fc.property(steps, (all) => {
@@ -47,4 +47,18 @@ test("a SlimSet is a Set", () => {
     }
   });
   fc.assert(property);
+});
+
+test("tables that thousands pass through keep their entries and their order", () => {
+  const [map, set, model] = [
+    new SlimMap<number, number>(),
+    new SlimSet<number>(),
+    new Set<number>(),
+  ];
+  for (let key = 0; key < 3000; key++) {
+    map.set(key, key);
+    for (const table of [set, model]) table.add(key);
+    for (const table of [map, set, model]) table.delete(key - 3);
+    expect([[...map.entries()], [...set.values()]]).toEqual([[...model.entries()], [...model]]);
+  }
 });

@@ -4,13 +4,15 @@
 //
 // Keeps: one counts until the session room has answered, also where its connection has gone before.
 
+import { SlimMap } from "../../base/index.ts";
+
 /** Of one client id. Each takes a few syncs: the last of so many waits for seconds. */
 export const openingsPerClientMax = 64;
 
 export class Openings {
   readonly #totalMax: number;
   /** For each client id that has one under way, those behind it. */
-  readonly #waiting = new Map<string, Array<() => void>>();
+  readonly #waiting = new SlimMap<string, Array<() => void>>();
   #total = 0;
 
   constructor(totalMax: number) {

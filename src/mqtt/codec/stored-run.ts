@@ -67,11 +67,12 @@ export class StoredRun implements FrameRun {
   fill(run: Stored, count: number, version: MqttVersion): boolean {
     const { starts, idOffsets } = this;
     const bytes = run.frames;
+    const first = publishFirst | (run.qos << 1);
     let largest = 0;
     let start = run.frameStart(0);
     for (let index = 0; index < count; index++) {
       const end = run.frameStart(index + 1);
-      if (bytes[start] !== (publishFirst | (run.qos << 1))) return false;
+      if (bytes[start] !== first) return false;
       let at = start + 1;
       while ((bytes[at] as number) >= 0x80) at++;
       starts[index] = start;

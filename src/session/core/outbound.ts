@@ -9,7 +9,7 @@
 // - A message is sent again only by a new `Outbound`, that is on a new connection (4.4.0-1).
 // What must be durable, and when the cursor moves, is the owner's business.
 
-import { assert } from "../../base/index.ts";
+import { assert, SlimMap } from "../../base/index.ts";
 import type { Ttv, TtvRun } from "../../store/index.ts";
 import type { Delivery, MessageRun } from "../api.ts";
 import { type Choice, isExpired } from "./choose.ts";
@@ -51,7 +51,7 @@ export class Outbound {
   #queuedQos0Bytes = 0;
   #resendsLeft = 0;
   /** Messages whose groups have not said yet that they may be bound. */
-  #unassigned: Map<Dealt, InFlight> | undefined;
+  #unassigned: SlimMap<Dealt, InFlight> | undefined;
   /** PUBRELs that wait for their record, in the order of the PUBRECs (4.6.0-4). */
   #releases: InFlight[] = [];
 
@@ -359,7 +359,7 @@ export class Outbound {
     }
     const entry = this.#newEntry(outgoing, packetId, qos);
     if (qos === 2 && dealt?.waitsForGroup) {
-      this.#unassigned ??= new Map();
+      this.#unassigned ??= new SlimMap();
       this.#unassigned.set(dealt, entry);
     }
     this.#enterWindow(entry);

@@ -9,7 +9,7 @@
 // - A member gets deals in the order of dealing; what came back is dealt before anything new.
 // - A member that is back gets nothing until what was on its way to it at QoS 2 is decided.
 
-import { assertPresent } from "../../base/index.ts";
+import { assertPresent, SlimMap } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { Qos } from "../api.ts";
 import type { SessionContext } from "../context.ts";
@@ -38,7 +38,7 @@ export type DealerParts = {
 type Place = Owner & {
   readonly line: Line;
   /** Deals that have not left, in order. */
-  readonly queue: Map<Open, Deal>;
+  readonly queue: SlimMap<Open, Deal>;
   readonly forgotten: string[];
 };
 
@@ -84,7 +84,7 @@ export class Dealer implements GroupHost {
   readonly #choice: MemberChoice;
   readonly #places = new Map<number, Place>();
   /** By ticket. */
-  readonly #open = new Map<string, Open>();
+  readonly #open = new SlimMap<string, Open>();
   readonly #refusedBy = new WeakMap<Assignment, Set<Seat>>();
   /** They may have been sent at QoS 0, which is at most once. */
   readonly #inDoubt = new WeakSet<Assignment>();
@@ -301,7 +301,7 @@ export class Dealer implements GroupHost {
         this.lost(node);
       },
     });
-    const place: Place = { node, start, line, queue: new Map(), forgotten: [] };
+    const place: Place = { node, start, line, queue: new SlimMap(), forgotten: [] };
     this.#places.set(node, place);
     return place;
   }
@@ -329,7 +329,7 @@ export class Dealer implements GroupHost {
   #nextRound({ queue, line, forgotten }: Place, isFirst: boolean): Round {
     const deals: Deal[] = [];
     let bytes = 0;
-    for (const [open, deal] of queue) {
+    for (const [open, deal] of queue.entries()) {
       if (open.stage === "recording") break;
       bytes += open.sizeBytes + deal.message.topic.length + deal.message.publisher.length;
       if (deals.length > 0 && bytes > roundBytesMax) {

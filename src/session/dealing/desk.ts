@@ -8,6 +8,7 @@
 //   not been sent from here, and never will be.
 // - What waits for a member is bounded by its seat, and goes back when the member takes nothing.
 
+import { SlimMap } from "../../base/index.ts";
 import type { Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
@@ -50,7 +51,7 @@ export class Desk implements MemberGroup {
   figures: Figures | undefined;
   readonly #parts: DeskParts;
   readonly #seats = new Map<number, Seat>();
-  readonly #hands = new Map<string, Hand>();
+  readonly #hands = new SlimMap<string, Hand>();
   #dealer: { readonly node: number; readonly epoch: number } | undefined;
   #fates = new Map<string, Fate>();
   #seatsChanged = false;
@@ -192,7 +193,7 @@ export class Desk implements MemberGroup {
     for (const seat of this.#seats.values()) seat.waiting.length = 0;
     this.#seatsChanged = true;
     this.#fates.clear();
-    for (const [ticket, hand] of this.#hands) {
+    for (const [ticket, hand] of this.#hands.entries()) {
       if (hand.isRemembered) this.#fates.set(ticket, hand.fate);
       else this.#hands.delete(ticket);
     }

@@ -5,6 +5,7 @@
 // to a durable member has one before the member binds it. QoS 2 to a member without stored state has
 // none: the cursor is durably past it before it is sent, so that after a crash it reaches nobody else.
 
+import { SlimMap, SlimSet } from "../../base/index.ts";
 import type { TtvRef } from "../../store/index.ts";
 import type { Dealt } from "../core/dealt.ts";
 import type { AssignedRecord, Holder } from "../core/records.ts";
@@ -107,11 +108,11 @@ export type CollectedAssignments = {
 };
 
 export class Assignments {
-  readonly #open = new Map<number, Assignment>();
-  #dirty = new Set<Assignment>();
+  readonly #open = new SlimMap<number, Assignment>();
+  readonly #dirty = new SlimSet<Assignment>();
   #deletes = new Map<number, Array<() => void>>();
   /** Deletes that are being written. */
-  readonly #leaving = new Map<number, Array<() => void>>();
+  readonly #leaving = new SlimMap<number, Array<() => void>>();
   #nextNumber = 1;
 
   get hasChanges(): boolean {
@@ -122,7 +123,7 @@ export class Assignments {
     return this.#open.size;
   }
 
-  values(): IterableIterator<Assignment> {
+  values(): Iterable<Assignment> {
     return this.#open.values();
   }
 
@@ -164,7 +165,7 @@ export class Assignments {
   collect(): CollectedAssignments {
     const puts: Put[] = [];
     const passed: Array<{ assignment: Assignment; round: number }> = [];
-    for (const assignment of this.#dirty) {
+    for (const assignment of this.#dirty.takeAll()) {
       const { round } = assignment;
       if (assignment.isUnrecorded) {
         passed.push({ assignment, round });
@@ -176,7 +177,6 @@ export class Assignments {
       assignment.stored = true;
       puts.push({ assignment, round, record: recordOf(assignment) });
     }
-    this.#dirty = new Set();
     const deletes = [...this.#deletes.keys()];
     for (const [number, waiting] of this.#deletes) this.#leaving.set(number, waiting);
     this.#deletes = new Map();
@@ -186,7 +186,8 @@ export class Assignments {
   /** Everything that is open, for an orderly end. REQUIRES: no member holds anything. */
   collectExact(): CollectedAssignments {
     // In the order of dealing, as in any other write.
-    this.#dirty = new Set(this.#open.values());
+    this.#dirty.takeAll();
+    for (const assignment of this.#open.values()) this.#dirty.add(assignment);
     return this.collect();
   }
 

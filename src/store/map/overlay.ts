@@ -3,10 +3,11 @@
 // Of a new row that is deleted here nothing is left. An overlay is thrown away, not emptied (why:
 // proposed-rows.ts).
 
+import { SlimMap } from "../../base/index.ts";
 import { type Row, versionBytes } from "./value.ts";
 
 export class Overlay {
-  readonly rows = new Map<string, Row>();
+  readonly rows = new SlimMap<string, Row>();
   sizeBytes = 0;
   /**
    * Those that have or had a row, once somebody asks: each of a crowd of sessions that come back is
