@@ -123,9 +123,19 @@ export interface Disk {
   birthMs(path: string): Promise<number | undefined>;
 }
 
-export function writeFully(file: DiskFile, bytes: Uint8Array, position: number, appending?: Appending): Promise<void> {
+export function writeFully(
+  file: DiskFile,
+  bytes: Uint8Array,
+  position: number,
+  appending?: Appending,
+): Promise<void> {
   return new Promise((resolve, reject) => {
-    file.write(bytes, position, (error) => (error === undefined ? resolve() : reject(error)), appending);
+    file.write(
+      bytes,
+      position,
+      (error) => (error === undefined ? resolve() : reject(error)),
+      appending,
+    );
   });
 }
 

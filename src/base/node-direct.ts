@@ -29,12 +29,15 @@ export class DirectWriter {
   #isBusy = false;
 
   /** Beside a descriptor of the same file. Undefined where the system gives no second one. */
-  static open(calls: Calls, path: string, cachedFd: number): Promise<DirectWriter | undefined> {
-    return new Promise((resolve) => {
-      fs.open(path, fs.constants.O_WRONLY | fs.constants.O_DIRECT, (error, fd) =>
-        resolve(error === null ? new DirectWriter(calls, fd, cachedFd) : undefined),
-      );
+  static async open(
+    calls: Calls,
+    path: string,
+    cachedFd: number,
+  ): Promise<DirectWriter | undefined> {
+    const fd = await new Promise<number | undefined>((resolve) => {
+      fs.open(path, fs.constants.O_WRONLY | fs.constants.O_DIRECT, (_, opened) => resolve(opened));
     });
+    return fd === undefined ? undefined : new DirectWriter(calls, fd, cachedFd);
   }
 
   private constructor(calls: Calls, fd: number, cachedFd: number) {

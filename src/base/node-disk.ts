@@ -89,8 +89,14 @@ async function promised<T>(operation: string, path: string, call: Promise<T>): P
   }
 }
 
-async function openFile(calls: FileCalls, path: string, mode: OpenMode, manner?: "direct"): Promise<DiskFile> {
-  const isDirect = manner === "direct" && directFileSystems.includes((await space(parentDir(path))).type);
+async function openFile(
+  calls: FileCalls,
+  path: string,
+  mode: OpenMode,
+  manner?: "direct",
+): Promise<DiskFile> {
+  const isDirect =
+    manner === "direct" && directFileSystems.includes((await space(parentDir(path))).type);
   const fd = await new Promise<number>((resolve, reject) => {
     fs.open(path, openFlags[mode], fileMode, (error, opened) =>
       error === null ? resolve(opened) : reject(diskError("open", path, error)),

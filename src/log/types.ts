@@ -134,6 +134,7 @@ export interface WriteAheadLog {
    * once, in append order over all shards, after the record is on stable storage, or with an error.
    * `written` runs once before it, in the same order, when the operating system has the record: an
    * end of the process loses nothing from then on, an end of the machine at most this one flush.
+   * It makes the flush dearer: that goes through the page cache.
    *
    * @throws when the record is not taken, and then `done` never runs: LOG_CLOSED, LOG_IO_FAILED
    *   (the same error as `failure`), LOG_RECORD_TOO_LARGE, LOG_PENDING_FULL.

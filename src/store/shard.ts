@@ -569,7 +569,7 @@ export class Shard {
     this.#tellItem(item, error);
   }
 
-  #tellItem(item: Item, error: CodedError | undefined): void {
+  #tellItem(item: Item, error?: CodedError): void {
     try {
       item.done(error);
     } catch (fault) {
@@ -579,10 +579,11 @@ export class Shard {
 
   #tellEarly(index: number): void {
     if (this.#failure !== undefined || this.#parts.member?.acksEarly !== true) return;
-    const entry = this.#waiting.find((each) => each.index === index);
-    if (entry === undefined || entry.isEarlyTold) return;
-    entry.isEarlyTold = true;
-    for (const item of entry.items) if (item.isEarly === true) this.#tellItem(item, undefined);
+    // With those that were proposed before it acked early: nobody tells of them.
+    for (const entry of this.#waiting.filter((each) => each.index <= index && !each.isEarlyTold)) {
+      entry.isEarlyTold = true;
+      for (const item of entry.items.slice(entry.told)) if (item.isEarly) this.#tellItem(item);
+    }
   }
 
   /** After a loss: readers whose position lies before it are told when they pass it. */

@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { groupSettingsDefault, type LocalStore } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -55,6 +55,17 @@ describe("fsync: interval", () => {
       expect(isAcked, fsync).toBe(early);
       await m.clock.advance(3_000);
       expect(isAcked).toBe(true);
+    }
+  });
+
+  test("it alone asks the log for word of a write, which keeps that in the page cache", async () => {
+    for (const fsync of ["interval", "always"] as const) {
+      const m = machine(1, fsync);
+      const { store, log } = await m.boot();
+      const appended = vi.spyOn(log, "append");
+      await m.clock.complete(append(store, appendRequest("t", "v")));
+      const asked = appended.mock.calls.map(([, , written]) => written !== undefined);
+      expect(asked).toEqual([fsync === "interval"]);
     }
   });
 

@@ -151,6 +151,20 @@ test("acks wait for the sync as the new group says", async () => {
   }
 });
 
+test("an early ack overtakes none of its flush that was proposed in the old group", async () => {
+  const { m, store } = await started({}, { fsync: "interval" });
+  m.disk.inject({ on: "fdatasync", path: "data/log", delayMs: 10, times: 100 });
+  const moved = store.operator.alterDatabase("d", { group: "b" });
+  const acked: number[] = [];
+  for (let n = 0; n < 100; n++) {
+    store.append(appendRequest("d", "v"), () => acked.push(n));
+    await m.clock.advance(1);
+  }
+  await m.clock.complete(moved);
+  await m.clock.runUntil(() => acked.length === 100);
+  expect(acked).toEqual(acked.toSorted((a, b) => a - b));
+});
+
 test("under moves and an end at any time acks come once and in order, and are kept", async () => {
   for (let seed = 1; seed <= amount(10, 60, 200); seed++) {
     // An end of the machine may lose what was acked early.

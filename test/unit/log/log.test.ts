@@ -282,7 +282,7 @@ describe("settings", () => {
 });
 
 describe("the real disk", () => {
-  test("keeps records over a reopen, and takes free segments again", async () => {
+  test.each([true, false])("keeps records over a reopen; direct: %s", async (direct) => {
     const dir = await mkdtemp(join(tmpdir(), "flagstone-log-"));
     try {
       const components = {
@@ -291,11 +291,13 @@ describe("the real disk", () => {
         random: systemRandom,
         logger: silentLogger,
       };
-      const settings = { ...tinySettings, segmentBytes: 8192 };
+      const settings = { ...tinySettings, segmentBytes: 8192, direct };
       let log = await openLog(settings, components, `${dir}/log`);
       for (let index = 1; index <= 300; index += 10) {
         await appendAll(log, recordsOf(1, index, index + 9));
       }
+      const { type } = await nodeDisk.space(dir);
+      expect(log.counters.directFlushes > 0).toBe(direct && (type === "ext4" || type === "xfs"));
       log.release(1, 200);
       await log.close();
       log = await openLog(settings, components, `${dir}/log`);
@@ -306,6 +308,15 @@ describe("the real disk", () => {
       await rm(dir, { recursive: true });
     }
   });
+});
+
+test("the time of a sync begins with its write, which may be what waits for the device", async () => {
+  const harness = new LogHarness();
+  const log = await harness.open();
+  harness.disk.inject({ on: "write", path: "00000001", delayMs: 50 });
+  await harness.appendAll(log, [makeRecord(1, 1)]);
+  expect(log.counters.syncMsMax).toBeGreaterThanOrEqual(50);
+  await harness.close(log);
 });
 
 describe("closing", () => {
