@@ -54,7 +54,14 @@ export type Appending = {
   /** From the end of the write up to here the bytes are nobody's: they may become zeros. */
   readonly spareEnd: number;
   /** Somebody waits for the write alone, and should not wait for the device. */
-  readonly isAwaited: boolean;
+  readonly isAckedEarly: boolean;
+};
+
+export type DirectState = {
+  /** The last write went past the page cache. It needs `fdatasync` all the same. */
+  readonly wasUsed: boolean;
+  /** The errno with which the system has refused that, for good. */
+  readonly refusal: string | undefined;
 };
 
 /**
@@ -63,8 +70,8 @@ export type Appending = {
  */
 export interface DiskFile {
   readonly path: string;
-  /** Its appends go past the page cache. They need `fdatasync` all the same. */
-  readonly isDirect?: boolean;
+  /** Where it was opened `direct`, on a volume that should be able to. */
+  readonly direct?: DirectState | undefined;
   /** Writes all bytes at `position` (short writes are completed by the driver). */
   write(bytes: Uint8Array, position: number, done: Done, appending?: Appending): void;
   /** Makes all finished writes of this file durable. The first error is final: never retried. */

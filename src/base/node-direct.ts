@@ -6,21 +6,21 @@
 
 import fs from "node:fs";
 import { assert } from "./assert.ts";
-import type { Appending } from "./disk.ts";
+import type { Appending, DirectState } from "./disk.ts";
 
 /** The largest sector in common use, and the smallest page. */
 const blockBytes = 4096;
-/** A full flush, and a block at either end. */
+/** A full flush of the default size, and a block at either end. */
 const memoryBytes = 1024 * 1024 + 2 * blockBytes;
 
 type Calls = Pick<typeof fs, "write" | "read">;
 type Appended = (outcome: Error | "declined" | null) => void;
 
-export class DirectWriter {
-  /** False once the system has refused its blocks. */
-  isUsable = true;
+export class DirectWriter implements DirectState {
+  wasUsed = false;
+  refusal: string | undefined;
   /** Opened with `O_DIRECT`; its owner closes it. */
-  readonly fd: number;
+  fd: number | undefined;
   readonly #cachedFd: number;
   readonly #calls: Calls;
   readonly #memory = allocatePages(memoryBytes);
@@ -28,28 +28,27 @@ export class DirectWriter {
   #end: number | undefined;
   #isBusy = false;
 
-  /** Beside a descriptor of the same file. Undefined where the system gives no second one. */
-  static async open(
-    calls: Calls,
-    path: string,
-    cachedFd: number,
-  ): Promise<DirectWriter | undefined> {
-    const fd = await new Promise<number | undefined>((resolve) => {
-      fs.open(path, fs.constants.O_WRONLY | fs.constants.O_DIRECT, (_, opened) => resolve(opened));
-    });
-    return fd === undefined ? undefined : new DirectWriter(calls, fd, cachedFd);
+  constructor(calls: Calls, cachedFd: number) {
+    this.#calls = calls;
+    this.#cachedFd = cachedFd;
   }
 
-  private constructor(calls: Calls, fd: number, cachedFd: number) {
-    this.#calls = calls;
-    this.fd = fd;
-    this.#cachedFd = cachedFd;
+  /** A second descriptor of the same file, or a `refusal`. */
+  open(path: string): Promise<void> {
+    return new Promise((resolve) => {
+      fs.open(path, fs.constants.O_WRONLY | fs.constants.O_DIRECT, (error, fd) => {
+        if (error === null) this.fd = fd;
+        else this.refusal = error.code;
+        resolve();
+      });
+    });
   }
 
   /** The file is changed in another way. */
   forget(): void {
     assert(!this.#isBusy, "an append has its file to itself");
     this.#end = undefined;
+    this.wasUsed = false;
   }
 
   /** `done` may run within the call, with "declined". */
@@ -61,7 +60,7 @@ export class DirectWriter {
     const usedBytes = headBytes + bytes.length;
     const sizeBytes = Math.ceil(usedBytes / blockBytes) * blockBytes;
     const fits = sizeBytes <= memoryBytes && start + sizeBytes <= appending.spareEnd;
-    if (!fits || !this.isUsable) return done("declined");
+    if (!fits || this.fd === undefined || this.refusal !== undefined) return done("declined");
     this.#isBusy = true;
     const memory = this.#memory;
     if (!hasHead) {
@@ -76,14 +75,15 @@ export class DirectWriter {
     memory.set(bytes, headBytes);
     memory.fill(0, usedBytes, sizeBytes);
     // In whole blocks through the cache too: for a part of one it would read the rest first.
-    const fd = appending.isAwaited ? this.#cachedFd : this.fd;
+    const fd = appending.isAckedEarly ? this.#cachedFd : this.fd;
     this.#calls.write(fd, memory, 0, sizeBytes, start, (error, count) => {
       this.#isBusy = false;
-      if (error?.code === "EINVAL") this.isUsable = false;
+      if (error?.code === "EINVAL") this.refusal = error.code;
       else if (error !== null) return done(error);
       if (error !== null || count < sizeBytes) return done("declined");
       memory.copyWithin(0, usedBytes - (usedBytes % blockBytes), usedBytes);
       this.#end = start + usedBytes;
+      this.wasUsed = fd === this.fd;
       done(null);
     });
   }

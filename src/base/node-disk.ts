@@ -102,7 +102,8 @@ async function openFile(
       error === null ? resolve(opened) : reject(diskError("open", path, error)),
     );
   });
-  const direct = isDirect ? await DirectWriter.open(calls, path, fd) : undefined;
+  const direct = isDirect ? new DirectWriter(calls, fd) : undefined;
+  await direct?.open(path);
   return new NodeFile(calls, path, fd, direct);
 }
 
@@ -110,7 +111,7 @@ class NodeFile implements DiskFile {
   readonly path: string;
   readonly #calls: FileCalls;
   readonly #fd: number;
-  readonly #direct: DirectWriter | undefined;
+  readonly direct: DirectWriter | undefined;
   #underWay = 0;
   #closing: Promise<void> | undefined;
   #whenIdle: (() => void) | undefined;
@@ -119,21 +120,17 @@ class NodeFile implements DiskFile {
     this.#calls = calls;
     this.path = path;
     this.#fd = fd;
-    this.#direct = direct;
-  }
-
-  get isDirect(): boolean {
-    return this.#direct?.isUsable === true;
+    this.direct = direct;
   }
 
   write(bytes: Uint8Array, position: number, done: Done, appending?: Appending): void {
     const finish = this.#begin("write", done);
     if (finish === undefined) return;
-    if (this.#direct === undefined || appending === undefined) {
-      this.#direct?.forget();
+    if (this.direct === undefined || appending === undefined) {
+      this.direct?.forget();
       return this.#writeFrom(bytes, 0, position, finish);
     }
-    this.#direct.append(bytes, position, appending, (outcome) =>
+    this.direct.append(bytes, position, appending, (outcome) =>
       outcome === "declined" ? this.#writeFrom(bytes, 0, position, finish) : finish(outcome),
     );
   }
@@ -168,7 +165,7 @@ class NodeFile implements DiskFile {
   }
 
   async truncate(sizeBytes: number): Promise<void> {
-    this.#direct?.forget();
+    this.direct?.forget();
     await this.#whole<void>("ftruncate", (settle) => fs.ftruncate(this.#fd, sizeBytes, settle));
   }
 
@@ -183,7 +180,8 @@ class NodeFile implements DiskFile {
         this.#whenIdle = resolve;
       });
     }
-    await Promise.all([this.#closeFd(this.#fd), this.#direct && this.#closeFd(this.#direct.fd)]);
+    const fds = [this.#fd, this.direct?.fd].filter((fd) => fd !== undefined);
+    await Promise.all(fds.map((fd) => this.#closeFd(fd)));
   }
 
   #closeFd(fd: number): Promise<void> {

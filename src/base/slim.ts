@@ -5,8 +5,8 @@
 // - What passes through a built-in one that has grown old is kept until the next full collection.
 //   These let theirs go when it is empty, and copy it when it is worn.
 //
-// Order is that of insertion. Unlike the built-in ones, an iteration may not see what is added or
-// deleted while it goes on. REQUIRES: no key is undefined or NaN.
+// Order is that of insertion. An iteration may delete; once something is added while it goes on, it
+// may see no more changes. REQUIRES: no key is undefined or NaN.
 
 /** Far less than passes through a busy table between two minor collections. */
 const wornDeletesMin = 512;
@@ -100,7 +100,8 @@ export class SlimSet<K> {
       this.#key = undefined;
     }
     if (this.#many === undefined) this.#key = key;
-    else if (isWorn(this.#deletes, this.#many.add(key).size)) this.#renew(new Set(this.#many));
+    else this.#many.add(key);
+    if (isWorn(this.#deletes, this.size)) this.#renew(new Set(this.#many));
   }
 
   delete(key: K): boolean {

@@ -15,7 +15,7 @@ export type LogEvent =
       readonly number: number;
       readonly records: number;
       readonly sizeBytes: number;
-      /** From the begin of its write. */
+      /** From the start of its write. */
       readonly syncMs: number;
     }
   | {

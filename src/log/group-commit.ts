@@ -90,6 +90,8 @@ export class GroupCommit {
   #nextFlush: number;
   #proofWanted = false;
   #failure: Error | undefined;
+  /** The last that was logged. */
+  #directRefusal: string | undefined;
   #closing = false;
   // Records counted since open: appended >= synced >= proved.
   #appendedCount = 0;
@@ -327,7 +329,9 @@ export class GroupCommit {
     const { segment, file } = current;
     const number = this.#nextFlush;
     const bytes = this.#encoder.encode(this.#group, number, number - 1, segment.seed);
-    const isAwaited = this.#group.records.some((_, at) => this.#queue[at]?.written !== undefined);
+    const isAckedEarly = this.#group.records.some(
+      (_, at) => this.#queue[at]?.written !== undefined,
+    );
     // A direct write waits for the device, and may leave nothing for the sync to wait for.
     const startMs = this.#components.clock.elapsedMs();
     const written = (error: Error | undefined): void => {
@@ -335,13 +339,12 @@ export class GroupCommit {
       if (this.#phase !== "writing") return;
       if (error === undefined) {
         this.#sync(current, bytes.length, startMs);
-        if (isAwaited) this.#tellWritten();
-        else if (file.isDirect) this.#counters.directFlushes++;
+        if (isAckedEarly) this.#tellWritten();
       } else if (isSpaceError(error)) this.#abandon(current);
       else this.fail(error);
     };
     this.#isWriteOut = true;
-    file.write(bytes, segment.endOffset, written, { spareEnd: dataEnd(segment), isAwaited });
+    file.write(bytes, segment.endOffset, written, { spareEnd: dataEnd(segment), isAckedEarly });
   }
 
   /** The system has the flush, and the sync is under way: those who want no more are told. */
@@ -370,6 +373,7 @@ export class GroupCommit {
       }
       const tookMs = clock.elapsedMs() - startMs;
       this.#counters.syncs++;
+      this.#noteDirect(current.file);
       this.#counters.syncMsSum += tookMs;
       const { syncTimes } = this.#components;
       if (syncTimes !== undefined) observe(syncTimes, tookMs);
@@ -384,6 +388,13 @@ export class GroupCommit {
       }));
       this.#complete(current.segment, sizeBytes);
     });
+  }
+
+  #noteDirect({ direct }: DiskFile): void {
+    if (direct?.wasUsed) this.#counters.directFlushes++;
+    if (direct?.refusal === undefined || direct.refusal === this.#directRefusal) return;
+    this.#directRefusal = direct.refusal;
+    this.#components.logger.info("log.direct_refused", { path: this.#dir, errno: direct.refusal });
   }
 
   #complete(segment: Segment, sizeBytes: number): void {

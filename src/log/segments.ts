@@ -18,6 +18,7 @@ import {
   isCodedError,
   joinPath,
   type OpenMode,
+  sleep,
   syncFully,
   toError,
   writeFully,
@@ -82,7 +83,10 @@ export function dataEnd(segment: { readonly sizeBytes: number }): number {
  * says anything about bytes already written.
  */
 export function isSpaceError(error: unknown): boolean {
-  if (isCodedError(error, "DISK_FULL")) return true;
+  return isCodedError(error, "DISK_FULL") || lacksDescriptor(error);
+}
+
+function lacksDescriptor(error: unknown): boolean {
   if (!isCodedError(error)) return false;
   return error.details.errno === "EMFILE" || error.details.errno === "ENFILE";
 }
@@ -97,6 +101,10 @@ const starterBytes = 4 * 1024 * 1024;
 const firstFillDelayMs = 1000;
 /** Sooner behind more bytes than a start writes: a full volume must show while the log has room. */
 const firstFillBytes = 16 * 1024;
+
+/** Ten seconds, in which clients that have not logged in give theirs back. */
+const descriptorWaitsMax = 200;
+const descriptorWaitMs = 50;
 
 const probeDelayMsMin = 250;
 const probeDelayMsMax = 10_000;
@@ -298,8 +306,25 @@ export class SegmentPool {
     await this.#syncFinally(() => syncFully(spare.file));
     const path = `${spare.path.slice(0, -freeSuffix.length)}${walSuffix}`;
     await disk.rename(spare.path, path);
-    await this.#syncFinally(() => disk.syncDir(this.#dir));
+    await this.#syncFinally(() => this.#syncDir());
     return path;
+  }
+
+  #syncDir(): Promise<void> {
+    return this.#withDescriptor(() => this.#components.disk.syncDir(this.#dir));
+  }
+
+  /** A folder that could not be opened has had no sync, so none is repeated here. */
+  async #withDescriptor(call: () => Promise<void>): Promise<void> {
+    for (let waits = 0; ; waits++) {
+      try {
+        return await call();
+      } catch (error) {
+        if (!lacksDescriptor(error) || waits === descriptorWaitsMax || this.#stopped) throw error;
+        this.#counters.spaceWaits++;
+        await sleep(this.#components.clock, descriptorWaitMs);
+      }
+    }
   }
 
   // "No space" from a sync is as final as any other error of a sync.
@@ -435,7 +460,7 @@ export class SegmentPool {
       }
       if (this.#stopped) throw logErrors.closed({ path: this.#dir });
       const size = Math.min(this.#zeros.length, spare.sizeBytes - at);
-      const appending = { spareEnd: at + size, isAwaited: false };
+      const appending = { spareEnd: at + size, isAckedEarly: false };
       await writeFully(spare.file, this.#zeros.subarray(0, size), at, appending);
       await syncFully(spare.file);
     }
@@ -474,15 +499,15 @@ export class SegmentPool {
       if (isSpaceError(error)) return false;
       throw error;
     }
-    await disk.syncDir(this.#dir);
+    await this.#syncDir();
     this.#free.push({ path, sizeBytes: segment.sizeBytes });
     this.#pace?.hurry();
     return true;
   }
 
   async #removeUsed(segment: FreeFile): Promise<void> {
-    await this.#components.disk.remove(segment.path, "in steps");
-    await this.#components.disk.syncDir(this.#dir);
+    await this.#withDescriptor(() => this.#components.disk.remove(segment.path, "in steps"));
+    await this.#syncDir();
     this.#fileBytes -= segment.sizeBytes;
     this.#counters.segmentsRemoved++;
   }

@@ -25,6 +25,7 @@ export function withBuffer(writeBufferBytesMax: number): Pick<StoreSettings, "gr
 }
 
 export type MachineOptions = {
+  readonly log?: Partial<typeof defaultLogSettings>;
   readonly seed: number | string;
   readonly store?: Partial<StoreSettings>;
   readonly segmentBytes?: number;
@@ -82,6 +83,7 @@ export class StoreMachine {
     const log = await openLog(
       {
         ...defaultLogSettings,
+        ...this.#options.log,
         segmentBytes: this.#options.segmentBytes ?? 64 * 1024,
         zeroFillBytes: 16 * 1024,
       },

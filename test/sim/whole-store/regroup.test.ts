@@ -11,12 +11,12 @@ import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 /** The database `d` is in the group `a`; there is also `b`. */
-async function started(a: Partial<GroupSettings>, b: Partial<GroupSettings>, seed = 1) {
+async function started(a: Partial<GroupSettings>, b: Partial<GroupSettings>, seed = 1, log = {}) {
   const groups = [
     { ...groupSettingsDefault, ...a, name: "a" },
     { ...groupSettingsDefault, ...b, name: "b" },
   ];
-  const m = new StoreMachine({ seed, store: { shards: 1, groups } });
+  const m = new StoreMachine({ seed, log, store: { shards: 1, groups } });
   const { store } = await m.boot();
   const { operator } = store;
   const make = (name: string, layout: "log" | "map" = "log") => {
@@ -152,7 +152,7 @@ test("acks wait for the sync as the new group says", async () => {
 });
 
 test("an early ack overtakes none of its flush that was proposed in the old group", async () => {
-  const { m, store } = await started({}, { fsync: "interval" });
+  const { m, store } = await started({}, { fsync: "interval" }, 1, { flushIntervalMs: 5 });
   m.disk.inject({ on: "fdatasync", path: "data/log", delayMs: 10, times: 100 });
   const moved = store.operator.alterDatabase("d", { group: "b" });
   const acked: number[] = [];

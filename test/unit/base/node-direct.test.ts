@@ -14,7 +14,7 @@ import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 const block = 4096;
 const leftover = 0xee;
 const ext4 = 0xef53;
-const anywhere = { spareEnd: Number.POSITIVE_INFINITY, isAwaited: false };
+const anywhere = { spareEnd: Number.POSITIVE_INFINITY, isAckedEarly: false };
 
 type Rig = {
   readonly file: DiskFile;
@@ -90,7 +90,7 @@ test("an append changes nothing but its own bytes, and spare ones into zeros", a
           await writeFully(file, Buffer.of(99), Math.max(0, position - 1));
         const end = position + sizeBytes;
         const wanted = content().fill(at + 1, position, end);
-        const appending = { spareEnd: end + spareBytes, isAwaited: way === "awaited" };
+        const appending = { spareEnd: end + spareBytes, isAckedEarly: way === "awaited" };
         await writeFully(file, Buffer.alloc(sizeBytes, at + 1), position, appending);
         const found = content();
         for (let spare = end; spare < appending.spareEnd; spare++) {
@@ -104,10 +104,11 @@ test("an append changes nothing but its own bytes, and spare ones into zeros", a
   await fc.assert(property);
 });
 
-test("appends are one write of whole blocks each; one that is awaited goes through the cache", () =>
+test("appends are one write of whole blocks each; one that is acked early goes through the cache", () =>
   withFile(async ({ file, calls }) => {
     await writeFully(file, Buffer.alloc(4000), 512, anywhere);
-    await writeFully(file, Buffer.alloc(8), 4512, { ...anywhere, isAwaited: true });
+    await writeFully(file, Buffer.alloc(8), 4512, { ...anywhere, isAckedEarly: true });
+    expect(file.direct?.wasUsed).toBe(false);
     await writeFully(file, Buffer.alloc(8), 4520, anywhere);
     expect(calls).toEqual(["read 0+512", "direct 0+8192", "cached 4096+4096", "direct 4096+4096"]);
   }));
@@ -115,6 +116,7 @@ test("appends are one write of whole blocks each; one that is awaited goes throu
 test("a huge append, and one behind a hole, are written as they are", () =>
   withFile(async ({ file, calls }) => {
     await writeFully(file, Buffer.alloc(2_000_000), 0, anywhere);
+    expect(file.direct?.wasUsed).toBe(false);
     await writeFully(file, Buffer.alloc(8), 2_000_001, anywhere);
     expect(calls).toEqual(["cached 0+2000000", "read 1998848+1153", "cached 2000001+8"]);
   }));
@@ -125,7 +127,7 @@ test("a system that refuses direct blocks is not asked again, and nothing is los
     await writeFully(file, Buffer.from("ab"), 0, anywhere);
     await writeFully(file, Buffer.from("cd"), 2, anywhere);
     expect(calls).toEqual(["direct 0+4096", "cached 0+2", "cached 2+2"]);
-    expect([file.isDirect, content().toString("latin1", 0, 4)]).toEqual([false, "abcd"]);
+    expect([file.direct?.refusal, content().toString("latin1", 0, 4)]).toEqual(["EINVAL", "abcd"]);
   }));
 
 test.each([
@@ -140,12 +142,12 @@ test.each([
 );
 
 test.each([
-  ["on btrfs", { type: 0x9123683e }],
-  ["without a second descriptor", { openErrno: "EMFILE" }],
-])("%s appends are usual writes", (_, volume) =>
+  ["on btrfs", { type: 0x9123683e }, undefined],
+  ["without a second descriptor", { openErrno: "EMFILE" }, "EMFILE"],
+])("%s appends are usual writes", (_, volume, refusal) =>
   withFile(async ({ file, calls }) => {
     await writeFully(file, Buffer.of(1), 0, anywhere);
-    expect([file.isDirect, calls]).toEqual([false, ["cached 0+1"]]);
+    expect([file.direct?.refusal, calls]).toEqual([refusal, ["cached 0+1"]]);
   }, volume),
 );
 
@@ -155,7 +157,7 @@ test("a real ext4 or XFS takes the memory and the blocks of an append", () =>
     await writeFully(file, Buffer.from("ab"), 0, anywhere);
     await writeFully(file, Buffer.from("cd"), 2, anywhere);
     const { type } = await nodeDisk.space(dir);
-    expect(file.isDirect).toBe(type === "ext4" || type === "xfs");
+    expect(file.direct?.wasUsed === true).toBe(type === "ext4" || type === "xfs");
     await file.close();
     expect(fs.readFileSync(file.path, "latin1").slice(0, 4)).toBe("abcd");
   }));

@@ -1,4 +1,6 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { diskError } from "../../../src/base/index.ts";
+import { openLog } from "../../../src/log/index.ts";
 import {
   appendAll,
   appendOne,
@@ -12,6 +14,55 @@ import {
 // An open file keeps the name it was opened by: the first two segments of a new log.
 const current = "00000001";
 const next = "00000002";
+
+describe("a process without descriptors", () => {
+  /** Syncs of the folder fail while `lacks` says so. */
+  async function opened(lacks: () => boolean) {
+    const harness = new LogHarness();
+    const [disk, other] = [harness.disk.attach(), harness.disk.attach()];
+    const log = await harness.clock.complete(
+      openLog(harness.settings, harness.components(disk), logDir),
+    );
+    const error = diskError(
+      "open",
+      logDir,
+      Object.assign(new Error("none left"), { code: "EMFILE" }),
+    );
+    vi.spyOn(disk, "syncDir").mockImplementation((path) =>
+      lacks() ? Promise.reject(error) : other.syncDir(path),
+    );
+    return { harness, log };
+  }
+
+  test("for a moment begins its segments, and gives them back, a moment later", async () => {
+    let calls = 0;
+    const { harness, log } = await opened(() => ++calls % 5 > 0);
+    await harness.appendAll(log, recordsOf(1, 1, 300));
+    log.release(1, 299);
+    await harness.clock.advance(10_000);
+    expect(log.counters.spaceWaits).toBeGreaterThan(0);
+    expect(harness.failures).toEqual([]);
+    expect((await harness.names()).filter((name) => name.endsWith(".wal"))).toHaveLength(1);
+  });
+
+  test("for good acks nothing out of a segment whose name is not durable", async () => {
+    const { harness, log } = await opened(() => true);
+    await expect(harness.appendAll(log, recordsOf(1, 1, 300))).rejects.toThrow("none left");
+  });
+});
+
+test("a refusal of direct writes is logged once, and no flush counts as direct", async () => {
+  const harness = new LogHarness();
+  const { disk, logger, ...rest } = harness.components();
+  const [open, info] = [disk.open.bind(disk), vi.fn()];
+  const direct = { wasUsed: false, refusal: "EINVAL" };
+  disk.open = async (path, mode) => Object.assign(await open(path, mode), { direct });
+  const components = { ...rest, disk, logger: { ...logger, info } };
+  const log = await harness.clock.complete(openLog(harness.settings, components, logDir));
+  await harness.appendAll(log, recordsOf(1, 1, 300));
+  expect(info.mock.calls).toEqual([["log.direct_refused", { path: logDir, errno: "EINVAL" }]]);
+  expect(log.counters.directFlushes).toBe(0);
+});
 
 describe("a device error", () => {
   for (const on of ["write", "fdatasync"] as const) {

@@ -44,7 +44,7 @@ export const log = group("The write-ahead log that makes acked messages durable.
     zeroDoc: "no delay",
   }),
   direct: flag({
-    doc: "Whether flushes go past the page cache, on ext4 and XFS. They are synced either way.",
+    doc: "Whether flushes up to 1 MiB go past the page cache, on ext4 and XFS. All are synced.",
     reload: "restart",
     fallback: "true",
   }),
