@@ -6,7 +6,7 @@
 // removed name is durable after `syncDir` of its folder. Nothing else promises anything.
 // Errors are CodedErrors of `diskErrors`, with the path in `details.path`.
 
-import { defineErrors } from "./errors.ts";
+import { defineErrors, isCodedError } from "./errors.ts";
 
 export const diskErrors = defineErrors({
   full: {
@@ -128,6 +128,12 @@ export interface Disk {
    * own. To find out whether the volume says, the mode may be set to what it is.
    */
   birthMs(path: string): Promise<number | undefined>;
+}
+
+/** The process, or the system, had none left. That passes, and says nothing of what was written. */
+export function lacksDescriptor(error: unknown): boolean {
+  if (!isCodedError(error)) return false;
+  return error.details.errno === "EMFILE" || error.details.errno === "ENFILE";
 }
 
 export function writeFully(

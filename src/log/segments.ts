@@ -17,6 +17,7 @@ import {
   diskErrors,
   isCodedError,
   joinPath,
+  lacksDescriptor,
   type OpenMode,
   sleep,
   syncFully,
@@ -84,11 +85,6 @@ export function dataEnd(segment: { readonly sizeBytes: number }): number {
  */
 export function isSpaceError(error: unknown): boolean {
   return isCodedError(error, "DISK_FULL") || lacksDescriptor(error);
-}
-
-function lacksDescriptor(error: unknown): boolean {
-  if (!isCodedError(error)) return false;
-  return error.details.errno === "EMFILE" || error.details.errno === "ENFILE";
 }
 
 /**

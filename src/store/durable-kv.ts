@@ -4,12 +4,19 @@
 // Batches are idempotent (absolute puts and deletes), so writing one twice does no harm; opening
 // puts what was written before into synced tables. A failed sync is another matter: what the
 // volume kept of it is not known, so it is not repeated and the owner has to give up, unless all
-// it lacked was space. While the volume is full or sick the caller's data stays in its memory,
-// which the write buffer bounds.
+// it lacked was space or a descriptor. While the volume is full or sick the caller's data stays in
+// its memory, which the write buffer bounds.
 // Damage is another matter again: no waiting mends it. The store is condemned, so that the next start
 // mends it from its files, and everything fails from then on.
 
-import { type Clock, type CodedError, isCodedError, type Logger, toError } from "../base/index.ts";
+import {
+  type Clock,
+  type CodedError,
+  isCodedError,
+  type Logger,
+  lacksDescriptor,
+  toError,
+} from "../base/index.ts";
 import type {
   Kv,
   KvBatch,
@@ -180,7 +187,7 @@ export class DurableKv {
 
   /**
    * Makes what was written durable. @throws STORE_SYNC_FAILED when that will never be known,
-   * KV_DISK_FULL when it may be tried again, KV_CORRUPT, STORE_CLOSED.
+   * KV_DISK_FULL or KV_FAILED when it may be tried again, KV_CORRUPT, STORE_CLOSED.
    */
   async sync(): Promise<Uint8Array> {
     this.#writeBack.reset();
@@ -216,6 +223,7 @@ export class DurableKv {
   #syncFailed(cause: unknown): CodedError {
     this.#failed(toError(cause), retryDelayMsMin);
     if (isCodedError(cause, "KV_DISK_FULL")) return cause;
+    if (isCodedError(cause) && lacksDescriptor(cause.cause)) return cause;
     return storeErrors.syncFailed({ slab: this.path, reason: toError(cause).message }, cause);
   }
 

@@ -1,5 +1,9 @@
 import { expect, test } from "vitest";
+import { diskErrors, nodeDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
+import { createClassicDriver } from "../../../src/kv/index.ts";
+import { DurableKv } from "../../../src/store/durable-kv.ts";
 import { KvBench } from "../../support/store-parts.ts";
+import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 const key = Buffer.from("k");
 const value = Buffer.from("v");
@@ -127,3 +131,26 @@ test("damage is not waited out: the store is condemned, until a start mends it",
     expect((await bench.run(mended.get(key)))?.toString()).toMatch(/^[v2]$/);
   }
 });
+
+test.each([
+  ["EMFILE", "KV_FAILED"],
+  ["EIO", "STORE_SYNC_FAILED"],
+])("a sync that lacked a descriptor is not final: %s is told as %s", (errno, code) =>
+  withTemporaryFolder(async (dir) => {
+    const disk = { ...nodeDisk };
+    const parts = {
+      driver: createClassicDriver({ disk }),
+      clock: systemClock,
+      logger: silentLogger,
+    };
+    const kv = await DurableKv.open(`${dir}/kv`, {}, parts);
+    await kv.write((batch) => batch.put(key, value));
+    disk.open = (path) =>
+      Promise.reject(diskErrors.failed({ operation: "open", path, errno, reason: errno }));
+    await expect(kv.sync()).rejects.toMatchObject({ code });
+    disk.open = nodeDisk.open;
+    if (errno === "EMFILE") await kv.sync();
+    expect(await kv.get(key)).toEqual(value);
+    await kv.close();
+  }),
+);
