@@ -1,10 +1,11 @@
 // Deadlines, connections that ended without notice, and wills left half published, for the state shards
-// that this node leads. Another one that leads, or still believes so, does no harm: every step is
+// that this node leads. Another one that leads, or still believes so, does nothing twice: every step is
 // guarded by what was read, and a will goes out under one writer.
 //
 // A connection counts as ended without notice when its owner, a start of a node, has not been seen here
 // for `restartGrace`: its node is not reached, or runs with another start. Clients come back meanwhile,
-// to whichever node. Judged by the clock of whoever leads: nobody else needs to agree.
+// to whichever node. Judged by the clock of whoever leads. No guard holds that verdict back, and a
+// write may wait out a cut: so it counts only where a majority has followed this leader since.
 
 import { type Cancel, toError } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
@@ -63,6 +64,7 @@ export class Sweeps {
 
   /** A row of `live/` or `will/` names this owner. */
   owned(shard: MapShard, owner: Owner | undefined): void {
+    if (owner !== undefined) this.#absence.named(owner);
     // Of somebody who is not seen from here: nothing else would bring it to mind.
     const led = this.#led.get(shard);
     if (led === undefined || this.#absence.sinceMs(owner) === undefined) return;
@@ -127,7 +129,7 @@ export class Sweeps {
       if (first !== undefined && dueOfKey(first.key) <= timeline.nowUs()) timers.sweep(shard);
       await this.#adoptWills(shard);
       await this.#forgetFences(shard);
-      if (isDue && !this.#isStopped) await this.#settleLost(shard);
+      if (isDue && !this.#isStopped) await this.#settleLost(shard, led, nowMs);
     } catch (error) {
       if (!this.#isStopped) {
         context.logger.warn("session.timers_failed", { error: toError(error).message });
@@ -138,12 +140,16 @@ export class Sweeps {
     }
   }
 
-  async #settleLost(shard: MapShard): Promise<void> {
-    const { timers, keptWills } = this.#parts;
+  /** Of those whose grace had passed at `lookedMs`: who is missed later may be missed for a cut. */
+  async #settleLost(shard: MapShard, led: Led, lookedMs: number): Promise<void> {
+    const { timers, keptWills, nodes } = this.#parts;
+    await shard.barrier();
+    if (this.#led.get(shard) !== led) return;
+    if (!nodes.leads(shard.number)) return void this.#led.delete(shard);
     try {
-      await timers.settleLost(shard, ({ owner }) => this.#lostUs(owner));
+      await timers.settleLost(shard, ({ owner }) => this.#lostUs(owner, lookedMs));
     } finally {
-      await keptWills.sweep(shard, (owner) => this.#lostUs(owner) !== undefined);
+      await keptWills.sweep(shard, (owner) => this.#lostUs(owner, lookedMs) !== undefined);
     }
   }
 
@@ -165,11 +171,10 @@ export class Sweeps {
     }
   }
 
-  #lostUs(owner: Owner | undefined): number | undefined {
+  #lostUs(owner: Owner | undefined, lookedMs: number): number | undefined {
     const sinceMs = this.#absence.sinceMs(owner);
-    if (sinceMs === undefined) return undefined;
+    if (sinceMs === undefined || sinceMs + this.#graceMs() > lookedMs) return undefined;
     const goneMs = this.#nowMs() - sinceMs;
-    if (goneMs < this.#graceMs()) return undefined;
     return this.#parts.timeline.nowUs() - Math.round(goneMs * 1000);
   }
 }

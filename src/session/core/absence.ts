@@ -9,7 +9,7 @@ export class Absence {
   #here = new Set<string>();
   readonly #awaySinceMs = new Map<string, number>();
 
-  /** Whoever was never seen has been away since then. */
+  /** Whoever was never seen or named has been away since then. */
   constructor(nowMs: number) {
     this.#beganMs = nowMs;
   }
@@ -26,6 +26,12 @@ export class Absence {
     for (const name of here) this.#awaySinceMs.delete(name);
     this.#here = here;
     return gone;
+  }
+
+  /** A row names it. One that no look has seen may have come and gone between two: it is here until the next. */
+  named(owner: Owner): void {
+    const name = nameOf(owner);
+    if (!this.#awaySinceMs.has(name)) this.#here.add(name);
   }
 
   /** Moments from which on somebody has been away. */
