@@ -15,6 +15,12 @@ export const diskErrors = defineErrors({
     message: "no space left on the volume of {path}",
     help: "Free space or raise the quota; writing resumes by itself.",
   },
+  noDescriptor: {
+    code: "DISK_NO_DESCRIPTOR",
+    kind: "retry",
+    message: "cannot open {path}: too many open files",
+    help: "Raise the limit of open files (`ulimit -n`, LimitNOFILE), or allow fewer connections.",
+  },
   failed: {
     code: "DISK_IO_FAILED",
     kind: "internal",
@@ -130,10 +136,14 @@ export interface Disk {
   birthMs(path: string): Promise<number | undefined>;
 }
 
-/** The process, or the system, had none left. That passes, and says nothing of what was written. */
+/** The process, or the system, had none left. */
 export function lacksDescriptor(error: unknown): boolean {
-  if (!isCodedError(error)) return false;
-  return error.details.errno === "EMFILE" || error.details.errno === "ENFILE";
+  return isCodedError(error, "DISK_NO_DESCRIPTOR");
+}
+
+/** Of space or of descriptors: it passes, and says nothing of bytes that are written already. */
+export function isShortage(error: unknown): boolean {
+  return isCodedError(error, "DISK_FULL") || lacksDescriptor(error);
 }
 
 export function writeFully(

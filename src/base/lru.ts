@@ -18,10 +18,12 @@ const shrinkCountMin = 1_024;
 export function createLru<V extends object>(
   bytesMax: number,
   sizeOf: (value: V, key: string) => number,
+  onGone?: (value: V) => void,
 ): Lru<V> {
   return new ShrinkingLru({
     maxSize: Math.max(1, bytesMax),
     sizeCalculation: (value: V, key: string) => Math.max(1, sizeOf(value, key)),
+    ...(onGone && { dispose: onGone }),
   });
 }
 

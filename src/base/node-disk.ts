@@ -64,6 +64,9 @@ export function diskError(operation: string, path: string, cause: unknown): Erro
     case "ENOSPC":
     case "EDQUOT":
       return diskErrors.full(details, cause);
+    case "EMFILE":
+    case "ENFILE":
+      return diskErrors.noDescriptor(details, cause);
     case "EACCES":
     case "EPERM":
     case "EROFS":

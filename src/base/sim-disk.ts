@@ -209,5 +209,6 @@ export class SimDisk implements Disk {
 
 function injectedError(operation: string, path: string, errno: SimErrno): Error {
   if (errno === "ENOSPC") return diskErrors.full({ path, errno });
+  if (errno === "EMFILE") return diskErrors.noDescriptor({ path, errno });
   return simError(operation, path, errno);
 }

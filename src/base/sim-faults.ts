@@ -4,7 +4,7 @@
 import type { Cancel } from "./clock.ts";
 
 /** EBADMSG stands for damage that a checksum shows. */
-export type SimErrno = "EIO" | "ENOSPC" | "EBADMSG";
+export type SimErrno = "EIO" | "ENOSPC" | "EMFILE" | "EBADMSG";
 
 export type FaultRule<Operation extends string> = {
   readonly on: Operation;

@@ -21,6 +21,7 @@ export {
   type JwtRules,
   keysOfJwks,
   keysOfSecret,
+  loadJwt,
   RotatingKeys,
 } from "./auth/jwt.ts";
 export {

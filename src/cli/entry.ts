@@ -58,9 +58,9 @@ process.on("uncaughtException", (error) => process.exit(reportError(error, io)))
 // Behind the start: Node compiles its own modules anew once a flag of V8 has changed.
 const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
 if (process.argv[2] === "start" && !isHeapSet) {
-  systemClock.schedule(1000, async () =>
-    (await import("./heap-room.ts")).keepHeapRoom(systemClock),
-  );
+  // Loaded now: by then clients that come back may have taken the last descriptor.
+  const { keepHeapRoom } = await import("./heap-room.ts");
+  systemClock.schedule(1000, () => keepHeapRoom(systemClock));
 }
 
 // Timers do not keep a process alive here (a node lives by its listeners), but a command that waits,

@@ -5,7 +5,7 @@
 // an entry on that puts a version in force which this release does not speak. On a full volume it
 // waits for room; whatever else ends its group ends the node.
 
-import { type Clock, isCodedError, type Logger, sleep } from "../base/index.ts";
+import { type Clock, isCodedError, isShortage, type Logger, sleep } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";
 import { isBoardNote } from "./core/board-codec.ts";
 import { isChannelNote } from "./core/channel-codec.ts";
@@ -134,7 +134,7 @@ export class RosterMachine implements StateMachine {
         this.lacksSpace = false;
         return;
       } catch (error) {
-        if (!isCodedError(error, "DISK_FULL")) throw error;
+        if (!isCodedError(error) || !isShortage(error)) throw error;
         if (!this.lacksSpace) logger.warn("cluster.roster_waits", { reason: error.message });
         this.lacksSpace = true;
         await sleep(clock, roomWaitMs);

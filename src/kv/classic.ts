@@ -14,6 +14,7 @@ import {
   asBuffer,
   assert,
   type Disk,
+  diskErrors,
   isCodedError,
   parentDir,
   realPath,
@@ -290,9 +291,9 @@ class ClassicKv implements Kv {
   ): Promise<KvRange | undefined> {
     const writes = this.#writes;
     if (writes.hasTaken || (await this.approximateBytes(range)) < skimBytesMin) return range;
-    const { skimTables } = await import("./level/skim.ts");
+    const loaded = await import("./level/skim.ts").catch(gaveUp);
     const parts = { disk: this.#disk, path: this.path, isClosed: () => writes.isClosed, gaveUp };
-    return skimTables(parts, range, visit);
+    return loaded ? loaded.skimTables(parts, range, visit) : range;
   }
 
   clear(range: KvRange): Promise<void> {
@@ -548,6 +549,7 @@ function levelError(path: string, error: unknown): Error {
   if (code === "LEVEL_LOCKED") return kvErrors.locked({ path }, error);
   if (code === "LEVEL_CORRUPTION") return kvErrors.corrupt({ path, reason }, error);
   if (/no space left|disk quota/i.test(reason)) return kvErrors.full({ path, reason }, error);
+  if (/too many open/i.test(reason)) return failed(path, diskErrors.noDescriptor({ path }, error));
   if (closedCodes.has(code)) return kvErrors.closed({ path }, error);
   return failed(path, inner);
 }

@@ -12,6 +12,7 @@ import {
   type Cancel,
   type Counters,
   type DiskFile,
+  isShortage,
   observe,
   toError,
 } from "../base/index.ts";
@@ -19,13 +20,7 @@ import { tellLog } from "./channel.ts";
 import type { LogCounterHelp } from "./counters.ts";
 import { logErrors } from "./errors.ts";
 import { recordBytes, type ShardSpan } from "./format.ts";
-import {
-  dataEnd,
-  isSpaceError,
-  type OpenSegment,
-  type Segment,
-  type SegmentPool,
-} from "./segments.ts";
+import { dataEnd, type OpenSegment, type Segment, type SegmentPool } from "./segments.ts";
 import type { LogComponents, LogRecord, LogSettings } from "./types.ts";
 import { emptyFlushBytes, FlushEncoder, RecordGroup } from "./writer.ts";
 
@@ -294,7 +289,7 @@ export class GroupCommit {
       opened = await this.#pool.take(this.#nextOrder, this.#nextFlush, flushBytes);
     } catch (error) {
       if (this.#phase !== "rolling") return;
-      if (isSpaceError(error)) this.#setPhase("full");
+      if (isShortage(error)) this.#setPhase("full");
       else this.fail(toError(error));
       return;
     }
@@ -340,7 +335,7 @@ export class GroupCommit {
       if (error === undefined) {
         this.#sync(current, bytes.length, startMs);
         if (isAckedEarly) this.#tellWritten();
-      } else if (isSpaceError(error)) this.#abandon(current);
+      } else if (isShortage(error)) this.#abandon(current);
       else this.fail(error);
     };
     this.#isWriteOut = true;

@@ -16,6 +16,7 @@ import {
   type DiskFile,
   diskErrors,
   isCodedError,
+  isShortage,
   joinPath,
   lacksDescriptor,
   type OpenMode,
@@ -77,14 +78,6 @@ export function createSegment(
 /** Behind the last place that a flush may reach. */
 export function dataEnd(segment: { readonly sizeBytes: number }): number {
   return segment.sizeBytes - segmentHeaderBytes;
-}
-
-/**
- * The volume has no space, or the process no descriptor, at this moment: both pass, and neither
- * says anything about bytes already written.
- */
-export function isSpaceError(error: unknown): boolean {
-  return isCodedError(error, "DISK_FULL") || lacksDescriptor(error);
 }
 
 /**
@@ -203,7 +196,7 @@ export class SegmentPool {
       (error: unknown) => {
         this.#preparing = undefined;
         if (this.#stopped) return;
-        if (isSpaceError(error)) this.#noteFull();
+        if (isShortage(error)) this.#noteFull(toError(error).message);
         else this.#hooks.onError(toError(error));
       },
     );
@@ -227,7 +220,7 @@ export class SegmentPool {
       return { segment: createSegment(path, header), file: spare.file };
     } catch (error) {
       // Nothing of the use has become durable in a way that counts: the same file may try again.
-      if (isSpaceError(error)) await this.#putBack(spare);
+      if (isShortage(error)) await this.#putBack(spare);
       throw error;
     }
   }
@@ -361,7 +354,7 @@ export class SegmentPool {
     try {
       return await this.#create(sizeBytes);
     } catch (error) {
-      if (isSpaceError(error)) this.#noteFull();
+      if (isShortage(error)) this.#noteFull(toError(error).message);
       throw error;
     }
   }
@@ -492,7 +485,7 @@ export class SegmentPool {
       await disk.rename(segment.path, path);
     } catch (error) {
       // A full directory may have no room for a new name; removing the file needs none.
-      if (isSpaceError(error)) return false;
+      if (isShortage(error)) return false;
       throw error;
     }
     await this.#syncDir();
@@ -516,7 +509,7 @@ export class SegmentPool {
     this.#hooks.onReady();
   }
 
-  #noteFull(): void {
+  #noteFull(reason = "no space left"): void {
     this.#counters.spaceWaits++;
     this.#pace?.hurry();
     this.#cancelTimer?.();
@@ -524,7 +517,7 @@ export class SegmentPool {
     this.#probeDelayMs = Math.min(this.#probeDelayMs * 2, probeDelayMsMax);
     if (this.#full) return;
     this.#full = true;
-    this.#components.logger.warn("log.disk_full", { path: this.#dir });
+    this.#components.logger.warn("log.disk_full", { path: this.#dir, reason });
     this.#hooks.onFull(true);
   }
 

@@ -176,7 +176,7 @@ export const nodeErrors = defineErrors({
     code: "NODE_LISTEN_FAILED",
     kind: "invalid",
     message: "cannot listen on {address} ({key}): {reason}",
-    help: "Choose another port or address, or stop what holds it.",
+    help: "Choose another port (--port, --admin-port) or address, or stop what holds it.",
   },
   noWebAssembly: {
     code: "NODE_NO_WEBASSEMBLY",

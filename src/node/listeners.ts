@@ -50,7 +50,8 @@ export async function openListeners(
       await closer.close();
       const { type, host, port, path } = listener;
       const at = type === "unix" ? path : address(host, port);
-      const reason = toError(error).message;
+      // The network names the address too.
+      const reason = toError(error).message.replace(/^cannot (listen on|use) .*: /, "");
       throw nodeErrors.listenFailed({ key: `listeners.${name}`, address: at, reason }, error);
     }
   }

@@ -25,8 +25,8 @@ import {
   type Rules,
   rules,
 } from "./embed/arguments.ts";
-import { lockHolder } from "./lock-holder.ts";
 import { composeNode, type RunningNode } from "./node.ts";
+import { lockHolder, readMemory } from "./proc.ts";
 
 /** All that a node with default settings needs to be told. */
 export type NodePlace = {
@@ -121,6 +121,6 @@ export function localComponents(): Components {
     network: nodeNetwork,
     logger: silentLogger,
     lockHolder,
-    memoryBytes: () => process.memoryUsage.rss(),
+    memoryBytes: () => readMemory().rss,
   };
 }

@@ -12,6 +12,7 @@ import {
   isCodedError,
   joinPath,
   type Logger,
+  lacksDescriptor,
   readFile,
   replaceFile,
   toError,
@@ -77,6 +78,7 @@ export async function readCopy<T>(
     await replaceFile(disk, quarantinePath, bytes);
     logger.error("store.copy_damaged", { path, quarantinePath });
   } catch (error) {
+    if (lacksDescriptor(error)) throw error;
     // Not even readable: the next checkpoint writes it anew.
     logger.error("store.copy_damaged", { path, reason: toError(error).message });
   }

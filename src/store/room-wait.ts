@@ -1,7 +1,14 @@
 // What a replica cannot refuse, since the others have decided it, waits for room on its volume: the
 // slab of a rotation, and the opening of what it has copied.
 
-import { type Clock, isCodedError, type Logger, sleep } from "../base/index.ts";
+import {
+  type Clock,
+  isCodedError,
+  isShortage,
+  type Logger,
+  lacksDescriptor,
+  sleep,
+} from "../base/index.ts";
 
 export type RoomWaitParts = {
   readonly dir: string;
@@ -12,12 +19,14 @@ export type RoomWaitParts = {
   readonly onWaiting: (isWaiting: boolean) => void;
 };
 
-/** Runs `work`, which may be repeated, until it does not fail for want of room. */
+/** Runs `work`, which may be repeated, until it does not fail for want of room, or of descriptors. */
 export type WithRoom = <T>(work: () => Promise<T>) => Promise<T>;
 
 /** A try costs a few calls of the file system; room that comes back is not left unused for long. */
 const retryMs = 250;
-const help = "free space on the volume: this replica applies nothing of the shard meanwhile";
+const meanwhile = "this replica applies nothing of the shard meanwhile";
+const spaceHelp = `free space on the volume: ${meanwhile}`;
+const descriptorHelp = `raise the limit of open files: ${meanwhile}`;
 
 export function createRoomWait(parts: RoomWaitParts): WithRoom {
   const { dir, clock, logger, mayWait, onWaiting } = parts;
@@ -26,8 +35,10 @@ export function createRoomWait(parts: RoomWaitParts): WithRoom {
       try {
         return await work();
       } catch (error) {
-        const isFull = isCodedError(error, "KV_DISK_FULL") || isCodedError(error, "DISK_FULL");
-        if (!isFull || !mayWait()) throw error;
+        if (!isCodedError(error) || !mayWait()) throw error;
+        const fault = error.code === "KV_FAILED" ? error.cause : error;
+        if (error.code !== "KV_DISK_FULL" && !isShortage(fault)) throw error;
+        const help = lacksDescriptor(fault) ? descriptorHelp : spaceHelp;
         if (!isTold) logger.error("store.replica_waits", { dir, reason: error.message, help });
         onWaiting(true);
         await sleep(clock, retryMs);

@@ -211,7 +211,9 @@ describe("a refused start says why in a sentence and ends with", () => {
       try {
         const { exit, stderr } = await startRefused({ dataDir, port });
         expect(exit.code).toBe(4);
-        expect(stderr).toContain(`cannot listen on 127.0.0.1:${port} (listeners.tcp)`);
+        expect(stderr).toContain(
+          `cannot listen on 127.0.0.1:${port} (listeners.tcp): another program`,
+        );
       } finally {
         server.close();
       }

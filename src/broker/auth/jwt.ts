@@ -28,6 +28,11 @@ const usPerS = 1_000_000;
 const tokenBytesMax = 16 * 1024;
 const secretBytesMin = 32;
 
+/** For a start: an import that fails, as for want of descriptors, fails for ever. */
+export async function loadJwt(): Promise<void> {
+  await import("jose");
+}
+
 /** @throws Error with a reason: no key set, or none that can be used. */
 export async function keysOfJwks(text: string): Promise<JwtKeys> {
   const set = parseJson(text) as jose.JSONWebKeySet;

@@ -17,6 +17,7 @@ import type { Alarm } from "../../store/index.ts";
 import { durability, weakGroupsOf } from "../banner.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
+import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import { certificateAlarms } from "./certificates.ts";
 import { nodeChecks } from "./checks.ts";
@@ -219,7 +220,7 @@ export class NodeView implements AdminHost, Viewed {
       totalBytes: space.totalBytes,
       clients: broker?.counts().connections ?? 0,
       sessions: broker?.sessions.counts().durable ?? 0,
-      memoryBytes: process.memoryUsage.rss(),
+      memoryBytes: readMemory().rss,
       received: sum(["publishesQos0", "publishesQos1", "publishesQos2"]),
       delivered: sum(["deliveriesQos0", "deliveriesQos1", "deliveriesQos2"]),
       logBytes: this.#ready?.log.sizeBytes ?? 0,

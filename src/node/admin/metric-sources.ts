@@ -2,6 +2,7 @@
 // counted but looked up (depths, sizes, times) is a gauge here.
 
 import type { MetricSource } from "../../admin/index.ts";
+import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import type { ReadyParts, Viewed } from "./view.ts";
 
@@ -23,7 +24,6 @@ export function metricSources(view: Viewed): MetricSource[] {
 }
 
 function processSources(view: Viewed): MetricSource[] {
-  const memory = (): NodeJS.MemoryUsage => process.memoryUsage();
   return [
     gauge("build_info", "1, with the version as a label", () => [
       { labels: { version, node: process.versions.node }, value: 1 },
@@ -31,9 +31,13 @@ function processSources(view: Viewed): MetricSource[] {
     gauge("node_state", "1 for the state the node is in", () =>
       states.map((state) => ({ labels: { state }, value: view.state() === state ? 1 : 0 })),
     ),
-    gauge("process_resident_memory_bytes", "resident memory of the process", () => memory().rss),
-    gauge("process_heap_used_bytes", "JavaScript heap in use", () => memory().heapUsed),
-    gauge("process_external_memory_bytes", "memory of buffers", () => memory().external),
+    gauge(
+      "process_resident_memory_bytes",
+      "resident memory of the process",
+      () => readMemory().rss,
+    ),
+    gauge("process_heap_used_bytes", "JavaScript heap in use", () => readMemory().heapUsed),
+    gauge("process_external_memory_bytes", "memory of buffers", () => readMemory().external),
     gauge("process_uptime_seconds", "time since the process began", () => process.uptime()),
     gauge("process_cpu_seconds", "processor time used, by kind", () => {
       const { user, system } = process.cpuUsage();

@@ -3,7 +3,7 @@
 // better comes.
 
 import { type Cancel, type Clock, type Logger, toError } from "../../base/index.ts";
-import { type JwtKeys, keysOfSecret, RotatingKeys } from "../../broker/index.ts";
+import { type JwtKeys, keysOfSecret, loadJwt, RotatingKeys } from "../../broker/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { readSecurityFile } from "./files.ts";
 import { reasonOf, request } from "./http.ts";
@@ -26,6 +26,7 @@ type Jwt = Settings["authentication"]["jwt"];
 
 /** @throws when a secret or file cannot be used; a URL may fail for now. */
 export async function openTokenKeys(jwt: Jwt, clock: Clock, logger: Logger): Promise<TokenKeys> {
+  await loadJwt();
   if (jwt.secret !== "") {
     const current = keysOfSecret(jwt.secret);
     return { current, prepare: async () => nothing, close: nothing };

@@ -5,7 +5,7 @@
 // place; nothing is given up before the program is known to read the snapshot; each step may be
 // repeated, and is, while the volume has no space. What the core does not want is closed.
 
-import { isCodedError, toError } from "../../base/index.ts";
+import { isShortage, toError } from "../../base/index.ts";
 import type { SnapshotMeta } from "../core/types.ts";
 import type { DiskQueue, StepDone } from "./disk-queue.ts";
 import { checkMachineVersion, readPieces } from "./group-boot.ts";
@@ -104,10 +104,11 @@ export class Installing {
         await step();
         return;
       } catch (error) {
-        if (!isCodedError(error, "DISK_FULL") || this.#parts.isEnded()) throw error;
+        if (!isShortage(error) || this.#parts.isEnded()) throw error;
         counters.installsWithoutSpace++;
         const { group } = this.#parts;
-        if (attempt === 1) logger.warn("raft.install_waits", { group, reason: error.message });
+        if (attempt === 1)
+          logger.warn("raft.install_waits", { group, reason: toError(error).message });
         await new Promise<void>((resolve) => later(resolve));
       }
     }

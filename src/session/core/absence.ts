@@ -28,7 +28,7 @@ export class Absence {
     return gone;
   }
 
-  /** A row names it. One that no look has seen may have come and gone between two: it is here until the next. */
+  /** By a row. One never seen may have come and gone between two looks: it is here until the next. */
   named(owner: Owner): void {
     const name = nameOf(owner);
     if (!this.#awaySinceMs.has(name)) this.#here.add(name);

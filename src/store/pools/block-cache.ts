@@ -37,6 +37,11 @@ type Entry = {
   isNew: boolean;
 };
 
+/** Also what is evicted: it may still be queued among the newest. */
+function empty(entry: Entry): void {
+  entry.batch = undefined;
+}
+
 export class BlockCache {
   readonly counters: Counters<typeof blockCacheCounterHelp> = createCounters(blockCacheCounterHelp);
   /** For the rows that lead to blocks, beside `bytesMax`. */
@@ -51,7 +56,7 @@ export class BlockCache {
 
   constructor(bytesMax: number) {
     this.#bytesMax = bytesMax;
-    this.#cache = createLru(bytesMax, (entry) => entry.sizeBytes);
+    this.#cache = createLru(bytesMax, (entry) => entry.sizeBytes, empty);
   }
 
   /** At most: a name counts as its block. */
@@ -100,7 +105,7 @@ export class BlockCache {
       this.#newestBytes -= oldest.sizeBytes;
       oldest.isNew = false;
       if (this.#drainedBytes <= this.#bytesMax) continue;
-      oldest.batch = undefined;
+      empty(oldest);
       this.counters.blocksDropped++;
     }
   }

@@ -124,7 +124,7 @@ test.each([
   ["ENOENT", "DISK_NOT_FOUND"],
   ["EEXIST", "DISK_EXISTS"],
   ["EIO", "DISK_IO_FAILED"],
-  ["EMFILE", "DISK_IO_FAILED"],
+  ["EMFILE", "DISK_NO_DESCRIPTOR"],
 ])("errno %s becomes %s", (errno, code) => {
   const error = diskError("write", "p", Object.assign(new Error("cause"), { code: errno }));
   expect(error).toMatchObject({ code, details: { errno, path: "p" } });

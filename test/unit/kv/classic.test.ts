@@ -370,8 +370,7 @@ test("a write-back syncs the logs; without descriptors it does nothing, and the 
     const disk = watched(synced);
     const kv = await createClassicDriver({ disk }).open(path);
     const { open } = disk;
-    const details = { operation: "open", path, errno: "EMFILE", reason: "too many open files" };
-    disk.open = () => Promise.reject(diskErrors.failed(details));
+    disk.open = () => Promise.reject(diskErrors.noDescriptor({ path }));
     synced.length = 0;
     await kv.writeBack?.();
     disk.open = open;

@@ -47,7 +47,9 @@ describe("a process without descriptors", () => {
 
   test("for good acks nothing out of a segment whose name is not durable", async () => {
     const { harness, log } = await opened(() => true);
-    await expect(harness.appendAll(log, recordsOf(1, 1, 300))).rejects.toThrow("none left");
+    await expect(harness.appendAll(log, recordsOf(1, 1, 300))).rejects.toThrow(
+      "too many open files",
+    );
   });
 });
 

@@ -1,6 +1,7 @@
 import { expect, test, vi } from "vitest";
 import { BlockCache, type CachedBatch } from "../../../src/store/pools/block-cache.ts";
 import { SlabStores } from "../../../src/store/slab/slab-stores.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -105,4 +106,15 @@ test("a reader that comes back behind a drain reads again once, and from then on
   for (let key = 200; key < 1000; key += 50) {
     expect([await pass(key, key + 50), await pass(key, key + 50)]).toEqual([50, 0]);
   }
+});
+
+test("a new block that is evicted before older ones is let go", async () => {
+  const cache = new BlockCache(1_000);
+  const get = (key: string, sizeBytes: number) => cache.get(key, async () => batch(sizeBytes));
+  await get("old", 900);
+  const evicted = new WeakRef(await get("new", 60));
+  await get("old", 900);
+  await get("next", 60);
+  await collectGarbage();
+  expect([cache.sizeBytes, evicted.deref()]).toEqual([960, undefined]);
 });

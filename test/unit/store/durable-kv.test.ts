@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
-import { diskErrors, nodeDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
+import { nodeDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
+import { diskError } from "../../../src/base/node-disk.ts";
 import { createClassicDriver } from "../../../src/kv/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import { KvBench } from "../../support/store-parts.ts";
@@ -146,7 +147,7 @@ test.each([
     const kv = await DurableKv.open(`${dir}/kv`, {}, parts);
     await kv.write((batch) => batch.put(key, value));
     disk.open = (path) =>
-      Promise.reject(diskErrors.failed({ operation: "open", path, errno, reason: errno }));
+      Promise.reject(diskError("open", path, Object.assign(new Error(errno), { code: errno })));
     await expect(kv.sync()).rejects.toMatchObject({ code });
     disk.open = nodeDisk.open;
     if (errno === "EMFILE") await kv.sync();

@@ -332,6 +332,27 @@ test("a volume without space delays the installation of a snapshot, and ends not
   }
 });
 
+test("a moment without descriptors, at any step of a snapshot's way, ends nothing", async () => {
+  for (const on of ["open", "syncDir"] as const) {
+    for (let skip = 0; skip < 8; skip++) {
+      const { cluster, behind } = await withLaggard(6);
+      await cluster.restart(behind);
+      const stations = [1, 2, 3].map((node) => cluster.station(node));
+      for (const { disk } of stations) disk.inject({ on, path: "snap", skip, fails: "EMFILE" });
+      await cluster.until(() => cluster.texts(behind.node).length === 41, 120_000);
+      const leader = await cluster.leader();
+      await cluster.propose(leader, "after");
+      await cluster.complete(leader.checkpoint());
+      for (const { failures } of stations) expect(failures, `${on} ${skip}`).toEqual([]);
+      cluster.stop(behind, "power");
+      behind.disk.heal();
+      await cluster.restart(behind);
+      await cluster.until(() => cluster.texts(behind.node).length === 42);
+      await cluster.close();
+    }
+  }
+});
+
 test("a full volume is left alone for a while after a failed snapshot", async () => {
   const cluster = new RaftCluster({ settings: { snapshotLogBytes: 500 } });
   await cluster.form(1);

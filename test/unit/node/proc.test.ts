@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { holderIn, lockHolder } from "../../../src/node/lock-holder.ts";
+import { holderIn, lockHolder } from "../../../src/node/proc.ts";
 
 const table = `1: FLOCK  ADVISORY  WRITE 11 fe:00:77 0 EOF
 2: POSIX  ADVISORY  WRITE 4711 fe:00:78 0 EOF

@@ -1,7 +1,25 @@
-// Who holds the lock of a data directory: a number for a message, found as well as the system lets
-// us. LevelDB locks a file with fcntl; Linux lists such locks with process and inode.
+// What Linux tells under /proc, as well as it lets us: the memory of this process, and who holds the
+// lock of a data directory. LevelDB locks a file with fcntl; such locks are listed by inode.
 
 import { readFileSync, statSync } from "node:fs";
+
+let memory: NodeJS.MemoryUsage = {
+  rss: 0,
+  heapTotal: 0,
+  heapUsed: 0,
+  external: 0,
+  arrayBuffers: 0,
+};
+
+/** Never throws. */
+export function readMemory(): NodeJS.MemoryUsage {
+  try {
+    memory = process.memoryUsage();
+  } catch {
+    // It takes a descriptor. While there is none, the last answer stands.
+  }
+  return memory;
+}
 
 /** Undefined where the system does not say, or says a process of another container. */
 export function lockHolder(lockFile: string): number | undefined {
