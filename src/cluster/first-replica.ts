@@ -39,10 +39,7 @@ export type FirstReplicaSettings = Pick<ClusterNodeSettings, "dir" | "name" | "l
 export type FirstReplicaComponents = Pick<
   ClusterNodeComponents,
   "disk" | "kv" | "clock" | "random" | "logger"
-> & {
-  /** Runs before the switch, and may be repeated. */
-  readonly beforeSwitch?: () => Promise<void>;
-};
+>;
 
 export type FirstReplica = {
   readonly identity: Identity;
@@ -63,7 +60,7 @@ export async function becomeFirstReplica(
   components: FirstReplicaComponents,
 ): Promise<FirstReplica> {
   const { dir, cluster, name } = settings;
-  const { disk, beforeSwitch } = components;
+  const { disk } = components;
   const wrong = [cluster, name].find((each) => !isName(each));
   if (wrong !== undefined) {
     const reason = `${JSON.stringify(wrong)} is not 1 to 64 of a-z, 0-9, . and -`;
@@ -83,7 +80,6 @@ export async function becomeFirstReplica(
   await disk.removeDir(beside);
   const identity = await prepareBeside(beside, shards, settings, components);
   await checkBeside(beside, shards, settings, components);
-  await beforeSwitch?.();
   await disk.rename(beside, raftDir);
   await disk.syncDir(dir);
   return { identity, isNew: true };

@@ -7,7 +7,6 @@
 // is spent; what a start then still lacks is told as a number.
 
 import {
-  assert,
   CodedError,
   crc32,
   type Disk,
@@ -29,12 +28,12 @@ import { nodeErrors } from "./errors.ts";
 import { closeAfterFailure } from "./failed-start.ts";
 
 /**
- * Highest format of a data directory that this version reads and the one it writes. 2: generation rows
- * of version 2, slabs of layout `log-v2` (docs/formats/data-dir.md).
+ * Highest format of a data directory that this version reads, and that of a node by itself
+ * (docs/formats/data-dir.md).
  */
-export const dataFormat = 2;
-/** Of a directory that is a replica: builds that know no clusters refuse it. */
-export const replicaFormat = 3;
+export const dataFormat = 4;
+/** Builds that know no clusters refuse it. Of the others the version of its cluster decides. */
+const replicaFormat = 3;
 
 /** What a directory is to be: of a node by itself, of a member of a cluster, or about to become one. */
 export type DataDirUse = "local" | "member" | "init";
@@ -49,8 +48,6 @@ export type DataDir = {
   readonly space: DiskSpace;
   /** Of a private one: the catalogue of its databases, which is not among its files. */
   readonly catalogue?: CatalogueRows;
-  /** From now on it is a replica's for every build. May be repeated. */
-  markReplica(): Promise<void>;
   /** Gives the lock back. */
   close(): Promise<void>;
 };
@@ -82,12 +79,10 @@ export async function openDataDir(
     const lock = await withRoom(path, components, () => takeLock(path, components));
     try {
       if (space.freeBytes < startRoomBytes) await spendBallast(path, components);
-      const { stamp, isNew } = await withRoom(path, components, () => stampOf(path, components));
-      const markReplica = async (): Promise<void> => {
-        await writeStamps(path, disk, { ...stamp, format: replicaFormat }, [stampName, copyName]);
-      };
-      if (use === "member" && stamp.format < replicaFormat) await markReplica();
-      return { path, ...stamp, isNew, space, markReplica, close: () => lock.close() };
+      const formatMin = use === "local" ? dataFormat : replicaFormat;
+      const stamping = () => stampOf(path, components, formatMin);
+      const { stamp, isNew } = await withRoom(path, components, stamping);
+      return { path, ...stamp, isNew, space, close: () => lock.close() };
     } catch (error) {
       await closeAfterFailure(lock, logger);
       throw error;
@@ -115,7 +110,6 @@ export async function openPrivateDir(
     isNew,
     space: await disk.space(path),
     catalogue,
-    markReplica: async () => assert(false, "a private directory is no replica"),
     close: async () => undefined,
   };
 }
@@ -152,8 +146,9 @@ async function withRoom<T>(
 async function stampOf(
   path: string,
   components: DataDirComponents,
+  formatMin: number,
 ): Promise<{ stamp: Stamp; isNew: boolean }> {
-  const { stamp, isNew, written } = await readOrWriteStamp(path, components);
+  const { stamp, isNew, written } = await readOrWriteStamp(path, components, formatMin);
   if (written === 0) await probeWrite(components.disk, path);
   return { stamp, isNew };
 }
@@ -252,8 +247,8 @@ export async function readStamps(path: string, disk: Disk): Promise<StampFiles> 
 
 function refuseNewer(path: string, files: StampFiles): void {
   for (const file of files) {
-    if (typeof file === "object" && file.format > replicaFormat) {
-      throw nodeErrors.dataDirNewer({ path, format: file.format, formatMax: replicaFormat });
+    if (typeof file === "object" && file.format > dataFormat) {
+      throw nodeErrors.dataDirNewer({ path, format: file.format, formatMax: dataFormat });
     }
   }
 }
@@ -261,6 +256,7 @@ function refuseNewer(path: string, files: StampFiles): void {
 async function readOrWriteStamp(
   path: string,
   { disk, random, logger }: DataDirComponents,
+  formatMin: number,
 ): Promise<{ stamp: Stamp; isNew: boolean; written: number }> {
   const [main, copy] = await readStamps(path, disk);
   const intact = [main, copy].find((file): file is Stamp => typeof file === "object");
@@ -269,15 +265,15 @@ async function readOrWriteStamp(
   }
   const siteId = intact?.siteId ?? random.bytes(16).toString("hex");
   // Before anything else is written: from now on builds that cannot read it refuse.
-  const stamp = { format: Math.max(dataFormat, intact?.format ?? 0), siteId };
-  if (intact !== undefined && intact.format < dataFormat) {
-    logger.info("node.format_raised", { path, from: intact.format, to: dataFormat });
+  const stamp = { format: Math.max(formatMin, intact?.format ?? 0), siteId };
+  if (intact !== undefined && intact.format < formatMin) {
+    logger.info("node.format_raised", { path, from: intact.format, to: formatMin });
   }
   const files = [
     [stampName, main],
     [copyName, copy],
   ] as const;
-  const wanted = files.filter(([, file]) => typeof file !== "object" || file.format < dataFormat);
+  const wanted = files.filter(([, file]) => typeof file !== "object" || file.format < formatMin);
   for (const [name, file] of wanted) {
     if (file === "damaged") logger.warn("node.stamp_rebuilt", { path: joinPath(path, name) });
   }

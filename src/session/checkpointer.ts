@@ -9,7 +9,7 @@
 import type { Cancel, Clock, CodedError, Logger } from "../base/index.ts";
 import { isCodedError } from "../base/index.ts";
 import type { SessionCounters, SessionSettings } from "./settings.ts";
-import type { BuiltWrites, StateWriter } from "./state-writer.ts";
+import { type BuiltWrites, countRecords, type StateWriter } from "./state-writer.ts";
 
 /** A session with changes. */
 export interface Checkpointed {
@@ -143,7 +143,7 @@ export class Checkpointer {
         const collected = session.collect();
         if (collected === undefined) return undefined;
         settle = (error) => collected.settle(error);
-        this.#lastRoundKeys += collected.writes.length;
+        this.#lastRoundKeys += countRecords(collected);
         this.#phase("session.checkpoint");
         return collected;
       },

@@ -16,12 +16,11 @@ import {
   decodeClaim,
   decodeCursor,
   decodeGroup,
-  decodeInFlight,
   decodeSubscription,
 } from "./core/records.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import { groupPrefix, keyLevel, sessionKeys, sessionPrefix, subscriptionPrefix } from "./keys.ts";
-import { listRows } from "./stored-session.ts";
+import { inFlightOf, listRows } from "./stored-session.ts";
 import type { HasUnread, Want } from "./unread.ts";
 
 /** Rows of one turn: clients are served between them. */
@@ -171,8 +170,10 @@ function lowerBySession(
     const field = key.split("/")[2];
     if (field === "cursor") cursor = decodeCursor(value).positions;
     if (field !== "out") continue;
-    const { source } = decodeInFlight(value);
-    if (source.kind === "log") lower(floors, source.ref.shard, source.ref.timeUs - 1);
+    for (const { record } of inFlightOf({ key, value })) {
+      const { source } = record;
+      if (source.kind === "log") lower(floors, source.ref.shard, source.ref.timeUs - 1);
+    }
   }
   for (const { value } of subscriptions) {
     const { subscription, start } = decodeSubscription(value);

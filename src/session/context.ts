@@ -27,6 +27,8 @@ export type SessionContext = {
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
   readonly largeSessions: LargeSessions;
+  /** Whether in-flight records may share rows. */
+  readonly bundles: () => boolean;
   /** One per state shard. */
   checkpointer(shard: MapShard): Checkpointer;
 };

@@ -25,7 +25,7 @@ import type {
 import type { Checkpointed, Checkpointer } from "./checkpointer.ts";
 import type { SessionContext } from "./context.ts";
 import { chooseDelivery } from "./core/choose.ts";
-import { type CollectedChanges, entryOf } from "./core/in-flight.ts";
+import { type CollectedChanges, entriesOf } from "./core/in-flight.ts";
 import type { Outbound } from "./core/outbound.ts";
 import {
   type ClaimRecord,
@@ -473,9 +473,9 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   #restore({ ids, jobs, inFlight }: StoredSession): void {
     const exact = ids?.exact ?? false;
     for (const job of jobs) this.#jobs.restore(job);
-    for (const { sendNumber, record } of inFlight) {
-      this.#outbound.restore(entryOf(sendNumber, record, exact));
-      const { source } = record;
+    for (const entry of entriesOf(inFlight, exact)) {
+      this.#outbound.restore(entry);
+      const { source } = entry;
       if (source.kind === "retained") {
         this.#jobs.restoreInFlight(source.message);
       } else if (source.group !== undefined) {

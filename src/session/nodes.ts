@@ -27,6 +27,8 @@ export interface SessionNodes {
   handle(kind: string, handler: NodeWordHandler): void;
   /** Whether the version of the cluster has all nodes look after wills of sessions in memory. */
   keepsWills(): boolean;
+  /** Whether it has all nodes read rows of several in-flight records. */
+  readsBundles(): boolean;
   /** Whether this node leads a state shard as far as it knows: guards decide, not this. */
   leads(shard: ShardNumber): boolean;
 }

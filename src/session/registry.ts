@@ -145,6 +145,7 @@ export class SessionRegistry implements Sessions {
       table: this.#table,
       memoryQueues: new MemoryQueues(settings),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
+      bundles: () => nodes?.readsBundles() ?? true,
       checkpointer: (shard) => this.#checkpointer(shard),
       get groups(): Groups {
         return groups;

@@ -5,6 +5,7 @@ import type { Ttv, TtvRun } from "../store/index.ts";
 import type { Delivery, MessageRun, RunDelivery, SessionLink } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import type { Choice } from "./core/choose.ts";
+import { bundleRecordsMax } from "./core/in-flight.ts";
 import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet, SendResult } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
@@ -27,7 +28,7 @@ export interface SendingHost {
 }
 
 export function createOutbound(
-  { settings, counters }: SessionContext,
+  { settings, counters, bundles }: SessionContext,
   host: SendingHost,
   link: SessionLink,
   ids: IdSource,
@@ -38,6 +39,7 @@ export function createOutbound(
     countMax: Math.min(settings.inflightMax, link.receiveMaximum),
     bytesMax: settings.inflightBytesMax,
     durable: host.durable,
+    rowRecordsMax: bundles() ? bundleRecordsMax : 1,
   });
 }
 

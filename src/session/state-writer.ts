@@ -11,8 +11,11 @@ import { isCodedError, Queue } from "../base/index.ts";
 import { countedBytes, type MapGuard, type MapShard, type MapWrite } from "../store/index.ts";
 import type { SessionCounters } from "./settings.ts";
 
+/** `changedCount`: records of a bundle. Turns and rounds are bounded as if each had its own row. */
+export type StateWrite = MapWrite & { readonly changedCount?: number };
+
 export type BuiltWrites = {
-  readonly writes: readonly MapWrite[];
+  readonly writes: readonly StateWrite[];
   readonly guards: readonly MapGuard[];
   /** Never split. For some small rows beside one of any size, which no split makes smaller. */
   readonly isWhole?: boolean;
@@ -122,7 +125,7 @@ export class StateWriter {
         continue;
       }
       batch.push({ operation, built });
-      rows += operationRows + built.writes.length;
+      rows += operationRows + countRecords(built);
       bytes += sizeOf(built);
     }
     return batch;
@@ -187,6 +190,12 @@ export class StateWriter {
       "admitted",
     );
   }
+}
+
+export function countRecords({ writes }: BuiltWrites): number {
+  let count = 0;
+  for (const { changedCount = 1 } of writes) count += changedCount;
+  return count;
 }
 
 function splitWrites({ writes, guards }: BuiltWrites): MapWrite[][] {

@@ -15,7 +15,13 @@ import {
   storeErrors,
 } from "../store/index.ts";
 import type { Will } from "./api.ts";
-import type { CollectedChanges, InFlight } from "./core/in-flight.ts";
+import type { CollectedChanges, RowChange } from "./core/in-flight.ts";
+import {
+  decodeInFlight,
+  encodeInFlight,
+  type NumberedRecord,
+  type StoredInFlight,
+} from "./core/in-flight-rows.ts";
 import {
   type ClaimRecord,
   type ClosedRecord,
@@ -24,7 +30,6 @@ import {
   decodeClosed,
   decodeCursor,
   decodeIds,
-  decodeInFlight,
   decodeJob,
   decodeSubscription,
   decodeWill,
@@ -33,10 +38,8 @@ import {
   encodeCursor,
   encodeDue,
   encodeIds,
-  encodeInFlight,
   encodeJob,
   type IdsRecord,
-  type InFlightRecord,
   type JobRecord,
   type SubscriptionRecord,
 } from "./core/records.ts";
@@ -52,7 +55,7 @@ import {
 } from "./keys.ts";
 import { eachEntry, listAll } from "./listing.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
-import type { BuiltWrites, StateWriter } from "./state-writer.ts";
+import type { BuiltWrites, StateWrite, StateWriter } from "./state-writer.ts";
 
 export type StoredSession = {
   readonly keys: SessionKeys;
@@ -70,10 +73,7 @@ export type StoredSession = {
   readonly ids: IdsRecord | undefined;
   readonly subscriptions: readonly SubscriptionRecord[];
   /** In send order. */
-  readonly inFlight: ReadonlyArray<{
-    readonly sendNumber: number;
-    readonly record: InFlightRecord;
-  }>;
+  readonly inFlight: readonly StoredInFlight[];
   readonly jobs: readonly JobRecord[];
   /** Every key read, for the removal. */
   readonly allKeys: readonly string[];
@@ -198,13 +198,15 @@ function sessionIn(
     dropped: cursor?.dropped ?? 0,
     ids: read(keys.ids, decodeIds),
     subscriptions: subEntries.map((entry) => decodeSubscription(entry.value)),
-    inFlight: under(keys.outPrefix).map((entry) => ({
-      sendNumber: sendNumberOfKey(entry.key),
-      record: decodeInFlight(entry.value),
-    })),
+    inFlight: under(keys.outPrefix).flatMap(inFlightOf),
     jobs: under(keys.jobPrefix).map((entry) => decodeJob(entry.value)),
     allKeys: [...entries, ...subEntries].map((entry) => entry.key),
   };
+}
+
+/** Of a row under `out/`. */
+export function inFlightOf({ key, value }: Pick<MapEntry, "key" | "value">): StoredInFlight[] {
+  return decodeInFlight(sendNumberOfKey(key), value);
 }
 
 export type Removal = {
@@ -341,26 +343,47 @@ async function markRemoving({ writer, session, dropsWill }: Removal): Promise<nu
   });
 }
 
-/** Puts of in-flight records first and deletes last: such a write may be cut off anywhere. */
-export function changeWrites(keys: SessionKeys, changed: ChangedState): MapWrite[] {
+/**
+ * Such a write may be cut off anywhere: an in-flight record comes before the cursor passes it and goes
+ * only behind that, and says what was sent before `ids` calls that exact.
+ */
+export function changeWrites(keys: SessionKeys, changed: ChangedState): StateWrite[] {
   const { changes, jobs, ids, cursor } = changed;
-  const writes: MapWrite[] = [];
-  for (const { entry, record, isNew } of changes.puts) {
-    writes.push({ key: keyOf(entry, keys), value: encodeInFlight(record), isNew, isGiven: true });
+  const writes: StateWrite[] = [];
+  for (const change of changes.rows) {
+    if (change.kind === "create" || change.kind === "repeat") writes.push(rowWrite(keys, change));
   }
   writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
+  for (const change of changes.rows)
+    if (change.kind === "update") writes.push(rowWrite(keys, change));
   if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });
   for (const { filter, record } of jobs) {
     const value = record === undefined ? undefined : encodeJob(record);
     writes.push({ key: keys.job(filter), value });
   }
-  for (const entry of changes.deletes) writes.push(deleteKey(keyOf(entry, keys)));
+  for (const change of changes.rows)
+    if (change.kind === "delete") writes.push(rowWrite(keys, change));
   return writes;
 }
 
-function keyOf(entry: InFlight, keys: SessionKeys): string {
-  entry.key ??= keys.out(entry.sendNumber);
-  return entry.key;
+function rowWrite(keys: SessionKeys, { row, puts, kind, changedCount }: RowChange): StateWrite {
+  row.key ??= keys.out(row.number);
+  const value = kind === "delete" ? undefined : encodeInFlight(row.number, puts);
+  return { key: row.key, value, isNew: kind === "create", isGiven: true, changedCount };
+}
+
+/** What takes these records out of a stored session. */
+export function dropWrites(
+  { keys, inFlight }: StoredSession,
+  gone: ReadonlySet<StoredInFlight>,
+): MapWrite[] {
+  const left = new Map<number, NumberedRecord[]>();
+  for (const { rowNumber } of gone) left.set(rowNumber, []);
+  for (const one of inFlight) if (!gone.has(one)) left.get(one.rowNumber)?.push(one);
+  return [...left].map(([number, records]) => ({
+    key: keys.out(number),
+    value: records.length === 0 ? undefined : encodeInFlight(number, records),
+  }));
 }
 
 export function deleteKey(key: string): MapWrite {

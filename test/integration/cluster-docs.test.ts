@@ -94,7 +94,7 @@ test("two members form a cluster over TLS, and what one is told the other has", 
       await first.call("POST", "/databases", { name: "more", shards: 1 });
       const altered = await second.call("PATCH", "/databases/more", { topics: ["m/#"] });
       expect(altered).toMatchObject({ name: "more", topics: ["m/#"] });
-      expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 6 });
+      expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 7 });
     } finally {
       for (const node of nodes) await node.kill();
     }

@@ -26,10 +26,19 @@ async function initCluster(dataDir: string, set: readonly string[]): Promise<str
   return args;
 }
 
+/** What was in flight comes again. */
+async function expectHeld(port: number): Promise<void> {
+  const { client, got } = await collect(port, "mute", { owed: 40 });
+  expect(got.map(Number).sort((one, other) => one - other)).toEqual([...Array(40).keys()]);
+  await client.endAsync();
+}
+
 test.each([
   ["data-log-v1.json.gz", "by itself"],
   ["data-log-v2.json.gz", "by itself"],
   ["data-log-v2.json.gz", "as a first replica"],
+  ["data-bundles.json.gz", "by itself"],
+  ["data-bundles.json.gz", "as a first replica"],
 ] as const)("%s %s", { timeout: 120_000 }, (fixture, how) =>
   withTemporaryFolder(async (folder) => {
     const dataDir = join(folder, "data");
@@ -43,6 +52,7 @@ test.each([
     {
       await using broker = await startBroker({ dataDir, args });
       await expectGoldenContents(broker.port);
+      if (fixture.includes("bundles")) await expectHeld(broker.port);
       await broker.kill();
     }
     await using broker = await startBroker({ dataDir, args });

@@ -241,6 +241,10 @@ export class SessionNode implements SessionNodes {
     this.#handlers.set(kind, handler);
   }
 
+  readsBundles(): boolean {
+    return true;
+  }
+
   keepsWills(): boolean {
     return this.world.keepsWills;
   }
@@ -260,6 +264,7 @@ export class SessionNode implements SessionNodes {
       ask: (other, kind, bytes, timeoutMs) => this.ask(other, kind, bytes, timeoutMs),
       handle: (kind, handler) => this.handle(kind, handler),
       keepsWills: () => this.keepsWills(),
+      readsBundles: () => this.readsBundles(),
       leads: () => this.leads(),
     };
   }

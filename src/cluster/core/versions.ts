@@ -17,9 +17,11 @@ export const versionOf = {
   runs: 5,
   /** A message without evidence may name its owner, and is fenced with that. */
   ownedMessages: 6,
+  /** In-flight records of a session may share a row. */
+  bundles: 7,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.ownedMessages };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.bundles };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

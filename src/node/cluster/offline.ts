@@ -52,7 +52,7 @@ export async function initCluster(
         cluster: settings.cluster.name,
         address: ownAddressOf(settings),
       },
-      { ...components, beforeSwitch: () => dataDir.markReplica() },
+      components,
     );
   } finally {
     await closer.close();

@@ -17,6 +17,7 @@ export function sessionNodes({
     ask: (node, kind, bytes, timeoutMs) => channel.ask(node, kind, bytes, timeoutMs),
     handle: (kind, handler) => channel.handle(kind, handler),
     keepsWills: () => roster.roster.version >= versionOf.keptWills,
+    readsBundles: () => roster.roster.version >= versionOf.bundles,
     leads: (shard) => host.group(shard)?.leader === channel.node,
   };
 }

@@ -3,10 +3,14 @@
 // Invariants: a packet id belongs to at most one entry; entries are kept in send order; the delete
 // of a record is wanted only if its key may exist. `collect` hands the changes to a write; until it
 // is settled with `committed` or `failed`, later changes gather for the next one.
+//
+// Records that are first written together, and follow each other, share a row. It never grows, is
+// written anew when one of them changes or ends, and goes with the last (decision 150).
 
 import { SlimMap, SlimSet } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { Dealt } from "./dealt.ts";
+import type { NumberedRecord, StoredInFlight } from "./in-flight-rows.ts";
 import type { InFlightRecord, InFlightSource } from "./records.ts";
 
 /**
@@ -34,43 +38,73 @@ export type InFlight = {
   inWindow: boolean;
   /** The body, while it has to be sent. */
   message: Ttv | undefined;
-  /** Its record may exist. */
-  stored: boolean;
+  /** Where its record may exist. */
+  row: InFlightRow | undefined;
   /** What the record says of `sent`: left behind on purpose, and made exact at an orderly end. */
   storedSent: boolean;
   /** Its record is durable: QoS 2 may be sent. */
   bound: boolean;
   /** Its release is durable: PUBREL may be sent. */
   releaseBound: boolean;
-  /** False: it has no record, its shared group answers for it. */
+  /** False: it has no record: its shared group answers for it, or its session keeps nothing. */
   kept: boolean;
   /** Its shared group, as long as it is the group's. */
   dealt: Dealt | undefined;
   /** Its shared group may still ask for the record. */
   awaitsGroup: boolean;
-  /** Of its record, from the first write on: it is written up to three times, and hashed once. */
+};
+
+export type InFlightRow = {
+  /** The first send number that it ever had. */
+  readonly number: number;
+  /** In send order; with finished ones until it is collected. */
+  entries: InFlight[];
+  /** No write has had it yet, not even one that failed. */
+  isNew: boolean;
+  /** Counted within one `collect`. */
+  changedCount: number;
+  /** From the first write on: it is written several times, and hashed once. */
   key: string | undefined;
 };
 
-/** `isNew`: no write has had its record before, not even one that failed. */
-type Put = { readonly entry: InFlight; readonly record: InFlightRecord; readonly isNew: boolean };
+type Put = NumberedRecord & { readonly entry: InFlight };
+
+export type RowChange = {
+  readonly row: InFlightRow;
+  /** All that it holds from now on. */
+  readonly puts: readonly Put[];
+  /** Records that have come, changed or gone. */
+  readonly changedCount: number;
+  /** `repeat`: of a `create` that is not known to be durable. */
+  readonly kind: "create" | "repeat" | "update" | "delete";
+};
 
 export type CollectedChanges = {
-  readonly puts: readonly Put[];
+  readonly rows: readonly RowChange[];
   readonly deletes: readonly InFlight[];
 };
+
+/** A client that acks one message at a time has so many records written for each: some 600 bytes. */
+export const bundleRecordsMax = 32;
+/** A record with more stays by itself, so that bundles stay small. */
+const bundledIdentifiersMax = 8;
 
 export class InFlightTable {
   readonly #byId = new SlimMap<number, InFlight>();
   readonly #dirty = new SlimSet<InFlight>();
-  readonly #deletes = new SlimSet<InFlight>();
+  #deletes: InFlight[] = [];
   /** Finished; their records stay until their groups have forgotten them. */
   readonly #awaiting = new SlimSet<InFlight>();
+  readonly #rowRecordsMax: number;
   #nextSendNumber = 1;
+
+  constructor(rowRecordsMax: number) {
+    this.#rowRecordsMax = rowRecordsMax;
+  }
 
   /** No record is there, once what was collected is written. */
   get isEmpty(): boolean {
-    return this.#byId.size + this.#awaiting.size + this.#deletes.size === 0;
+    return this.#byId.size + this.#awaiting.size + this.#deletes.length === 0;
   }
 
   get size(): number {
@@ -78,7 +112,7 @@ export class InFlightTable {
   }
 
   get hasChanges(): boolean {
-    return this.#dirty.size > 0 || this.#deletes.size > 0;
+    return this.#dirty.size > 0 || this.#deletes.length > 0;
   }
 
   /** Records wait to be written, not only to be deleted. */
@@ -135,28 +169,48 @@ export class InFlightTable {
     this.#byId.delete(entry.packetId);
     entry.isCurrent = false;
     this.#dirty.delete(entry);
-    if (!entry.stored) return;
+    if (entry.row === undefined) return;
     if (entry.awaitsGroup) this.#awaiting.add(entry);
-    else this.#deletes.add(entry);
+    else this.#deletes.push(entry);
   }
 
   /** The group asks no more. True: the record of a finished entry may go now. */
   forgotten(entry: InFlight): boolean {
     entry.awaitsGroup = false;
     if (!this.#awaiting.delete(entry)) return false;
-    this.#deletes.add(entry);
+    this.#deletes.push(entry);
     return true;
   }
 
   collect(): CollectedChanges {
-    const puts: Put[] = [];
+    const deletes = this.#deletes;
+    this.#deletes = [];
+    const rows: InFlightRow[] = [];
     for (const entry of this.#dirty.takeAll()) {
-      const record = recordOf(entry);
-      puts.push({ entry, record, isNew: !entry.stored });
-      entry.stored = true;
-      entry.storedSent = record.sent;
+      entry.row ??= this.#place(entry, rows.at(-1));
+      list(entry.row, rows);
     }
-    return { puts, deletes: this.#deletes.takeAll() };
+    for (const { row } of deletes) list(row as InFlightRow, rows);
+    return { rows: rows.map(collectRow), deletes };
+  }
+
+  /** Without a gap, so that rows in the order of their keys are records in send order. */
+  #place(entry: InFlight, last: InFlightRow | undefined): InFlightRow {
+    const follows =
+      last?.isNew === true &&
+      last.entries.length < this.#rowRecordsMax &&
+      last.number + last.entries.length === entry.sendNumber;
+    if (follows && mayShareRow(entry) && mayShareRow(last.entries[0] as InFlight)) {
+      last.entries.push(entry);
+      return last;
+    }
+    return {
+      number: entry.sendNumber,
+      entries: [entry],
+      isNew: true,
+      changedCount: 0,
+      key: undefined,
+    };
   }
 
   /** As `collect`, with every record exact about what was sent. */
@@ -168,11 +222,38 @@ export class InFlightTable {
   }
 
   failed(changes: CollectedChanges): void {
-    for (const { entry } of changes.puts) {
-      if (entry.isCurrent) this.#dirty.add(entry);
+    for (const { puts } of changes.rows) {
+      for (const { entry } of puts) if (entry.isCurrent) this.#dirty.add(entry);
     }
-    for (const entry of changes.deletes) this.#deletes.add(entry);
+    for (const entry of changes.deletes) this.#deletes.push(entry);
   }
+}
+
+/** A group may ask for a record when its message has finished; a retained message is in its record. */
+function mayShareRow({ source, identifiers }: InFlight): boolean {
+  if (identifiers.length > bundledIdentifiersMax) return false;
+  return source.kind === "log" && source.group === undefined;
+}
+
+function list(row: InFlightRow, rows: InFlightRow[]): void {
+  if (row.changedCount++ === 0) rows.push(row);
+}
+
+function collectRow(row: InFlightRow): RowChange {
+  const { isNew, changedCount } = row;
+  row.isNew = false;
+  row.changedCount = 0;
+  const puts: Put[] = [];
+  for (const entry of row.entries) {
+    if (!entry.isCurrent) continue;
+    const record = recordOf(entry);
+    entry.storedSent = record.sent;
+    puts.push({ sendNumber: entry.sendNumber, record, entry });
+  }
+  const first = puts[0]?.entry;
+  if (first === undefined) return { row, puts, changedCount, kind: "delete" };
+  if (puts.length < row.entries.length) row.entries = puts.map(({ entry }) => entry);
+  return { row, puts, changedCount, kind: isNew ? "create" : first.bound ? "update" : "repeat" };
 }
 
 export function recordOf(entry: InFlight): InFlightRecord {
@@ -182,8 +263,25 @@ export function recordOf(entry: InFlight): InFlightRecord {
   return { packetId, qos, retain, sent, released, sizeBytes, identifiers, source };
 }
 
-/** An entry as it stands at resume. Without an orderly end everything may have been sent. */
-export function entryOf(sendNumber: number, record: InFlightRecord, exact: boolean): InFlight {
+/** The entries as they stand at resume. Without an orderly end everything may have been sent. */
+export function entriesOf(stored: readonly StoredInFlight[], exact: boolean): InFlight[] {
+  let row: InFlightRow | undefined;
+  return stored.map((one) => {
+    const number = one.rowNumber;
+    if (row?.number !== number) {
+      row = { number, entries: [], isNew: false, changedCount: 0, key: undefined };
+    }
+    const entry = entryOf(one, row, exact);
+    row.entries.push(entry);
+    return entry;
+  });
+}
+
+function entryOf(
+  { sendNumber, record }: NumberedRecord,
+  row: InFlightRow,
+  exact: boolean,
+): InFlight {
   const { packetId, qos, retain, sizeBytes, identifiers, source } = record;
   return {
     sendNumber,
@@ -198,13 +296,12 @@ export function entryOf(sendNumber: number, record: InFlightRecord, exact: boole
     dup: record.sent || !exact,
     inWindow: false,
     message: source.kind === "retained" ? source.message : undefined,
-    stored: true,
+    row,
     storedSent: record.sent,
     bound: true,
     releaseBound: record.released,
     kept: true,
     dealt: undefined,
     awaitsGroup: false,
-    key: undefined,
   };
 }

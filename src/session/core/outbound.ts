@@ -28,6 +28,8 @@ export type OutboundOptions = {
   readonly bytesMax: number;
   /** False: nothing is kept, so nothing has to be durable before it is sent. */
   readonly durable: boolean;
+  /** Records that may share a row. */
+  readonly rowRecordsMax: number;
 };
 
 type QueuedQos0 = { readonly kind: "qos0"; readonly message: Ttv; readonly delivery: Delivery };
@@ -39,7 +41,7 @@ const idNotFound = 0x92;
 const refusedFrom = 0x80;
 
 export class Outbound {
-  readonly table = new InFlightTable();
+  readonly table: InFlightTable;
   /** Sent at QoS 1 and without an entry: of a session that keeps nothing, or not recorded yet. */
   readonly plain: PlainSender;
   readonly #outlet: Outlet;
@@ -56,6 +58,7 @@ export class Outbound {
   #releases: InFlight[] = [];
 
   constructor(options: OutboundOptions) {
+    this.table = new InFlightTable(options.rowRecordsMax);
     this.#outlet = options.outlet;
     this.#ids = options.ids;
     this.#durable = options.durable;
@@ -257,9 +260,11 @@ export class Outbound {
 
   /** The changes are durable: bindings and releases among them take effect. */
   committed(changes: CollectedChanges): void {
-    for (const { entry, record } of changes.puts) {
-      entry.bound = true;
-      if (record.released) entry.releaseBound = true;
+    for (const { puts } of changes.rows) {
+      for (const { entry, record } of puts) {
+        entry.bound = true;
+        if (record.released) entry.releaseBound = true;
+      }
     }
     this.tellGroups(changes);
     let sent = 0;
@@ -275,9 +280,11 @@ export class Outbound {
 
   /** The records are durable: what was dealt at QoS 2 is this client's from now on. */
   tellGroups(changes: CollectedChanges): void {
-    for (const { entry } of changes.puts) {
+    for (const { puts } of changes.rows) {
+      // It has a row to itself.
+      const entry = puts[0]?.entry;
+      if (entry?.dealt === undefined) continue;
       const { dealt } = entry;
-      if (dealt === undefined) continue;
       entry.dealt = undefined;
       entry.awaitsGroup = true;
       dealt.bound(() => {
@@ -306,7 +313,7 @@ export class Outbound {
     for (const entry of [...this.table.values()]) {
       const { dealt } = entry;
       if (dealt === undefined) continue;
-      if (entry.stored) {
+      if (entry.row !== undefined) {
         dealt.unsure();
         continue;
       }
@@ -397,14 +404,13 @@ export class Outbound {
       dup: outgoing.dup,
       inWindow: false,
       message: undefined,
-      stored: false,
+      row: undefined,
       storedSent: false,
       bound: !this.#durable && outgoing.dealt?.waitsForGroup !== true,
       releaseBound: false,
-      kept: outgoing.dealt === undefined,
+      kept: this.#durable && outgoing.dealt === undefined,
       dealt: outgoing.dealt,
       awaitsGroup: false,
-      key: undefined,
     };
   }
 
@@ -471,7 +477,7 @@ export class Outbound {
   #finish(entry: InFlight): void {
     this.table.remove(entry);
     this.#leaveWindow(entry);
-    if (entry.stored) this.#outlet.changed(false);
+    if (entry.row !== undefined) this.#outlet.changed(false);
     const { dealt } = entry;
     entry.dealt = undefined;
     dealt?.done();

@@ -252,13 +252,12 @@ export function sentEntry(owed: OwedMessage): InFlight {
     dup: false,
     inWindow: true,
     message: undefined,
-    stored: false,
+    row: undefined,
     storedSent: false,
     bound: false,
     releaseBound: false,
     kept: true,
     dealt: undefined,
     awaitsGroup: false,
-    key: undefined,
   };
 }

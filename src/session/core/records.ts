@@ -318,57 +318,9 @@ export function decodeDue(bytes: Uint8Array): DueRecord {
   return decode("due", bytes, read, versionWithUser);
 }
 
-// ---------------------------------------------------------------- in flight, messages, wills
+// ---------------------------------------------------------------- groups, messages, wills
 
-const sentFlag = 8;
-const releasedFlag = 16;
-const retainedFlag = 32;
-const groupFlag = 64;
-
-/** A message at QoS 2 has two records, and a writer costs more to make than one of them to write. */
-const scratch = new ByteWriter();
-
-export function encodeInFlight(record: InFlightRecord): Buffer {
-  const flags =
-    record.qos |
-    (record.retain ? 4 : 0) |
-    (record.sent ? sentFlag : 0) |
-    (record.released ? releasedFlag : 0) |
-    (record.source.kind === "retained" ? retainedFlag : 0) |
-    (record.source.kind === "log" && record.source.group !== undefined ? groupFlag : 0);
-  scratch.reset();
-  const out = record.source.kind === "retained" ? begin() : scratch.u8(version);
-  out.u8(flags).u16(record.packetId).varint(record.sizeBytes);
-  out.varint(record.identifiers.length);
-  for (const identifier of record.identifiers) out.varint(identifier);
-  if (record.source.kind === "retained") {
-    writeMessage(out, record.source.message);
-  } else {
-    writeRef(out, record.source.ref);
-    if (record.source.group !== undefined) out.string(record.source.group);
-  }
-  return out === scratch ? out.copy() : out.finish();
-}
-
-export function decodeInFlight(bytes: Uint8Array): InFlightRecord {
-  return decode("in-flight", bytes, (input) => {
-    const flags = input.u8();
-    const packetId = input.u16();
-    const sizeBytes = input.varint();
-    const identifiers: number[] = [];
-    for (let left = input.varint(); left > 0; left--) identifiers.push(input.varint());
-    return {
-      packetId,
-      qos: (flags & 3) === 2 ? 2 : 1,
-      retain: (flags & 4) !== 0,
-      sent: (flags & sentFlag) !== 0,
-      released: (flags & releasedFlag) !== 0,
-      sizeBytes,
-      identifiers,
-      source: readSource(input, flags),
-    };
-  });
-}
+export const sentFlag = 8;
 
 /** The claim of a shared group: its whole name. */
 export function encodeGroup(name: string): Buffer {
@@ -399,14 +351,6 @@ export function decodeAssigned(bytes: Uint8Array): AssignedRecord {
     return { ...record, holder };
   };
   return decode("assigned", bytes, read, assignedWithHolder);
-}
-
-function readSource(input: ByteReader, flags: number): InFlightSource {
-  if ((flags & retainedFlag) !== 0) return { kind: "retained", message: readMessage(input) };
-  const ref = readRef(input);
-  return (flags & groupFlag) === 0
-    ? { kind: "log", ref }
-    : { kind: "log", ref, group: input.string() };
 }
 
 export function writeRef(out: ByteWriter, { shard, generation, stream, timeUs }: TtvRef): void {
@@ -446,13 +390,13 @@ export function decodeMessageExpiryUs(bytes: Uint8Array): number {
 
 const forms: readonly TtvForm[] = ["raw", "v4", "v5"];
 
-function writeMessage(out: ByteWriter, message: Ttv): void {
+export function writeMessage(out: ByteWriter, message: Ttv): void {
   out.u8(forms.indexOf(message.form) | (message.qos << 2) | (message.retain ? 16 : 0));
   out.string(message.topic).varint(message.timeUs).string(message.publisher);
   out.varint(message.expiryUs).varint(message.expiryOffset).bytes(message.frame);
 }
 
-function readMessage(input: ByteReader): Ttv {
+export function readMessage(input: ByteReader): Ttv {
   const flags = input.u8();
   const topic = input.string();
   const timeUs = input.varint();
@@ -548,7 +492,7 @@ function begin(written = version): ByteWriter {
   return new ByteWriter(64).u8(written);
 }
 
-function decode<T>(
+export function decode<T>(
   record: string,
   bytes: Uint8Array,
   read: (input: ByteReader, found: number) => T,

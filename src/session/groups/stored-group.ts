@@ -8,12 +8,12 @@ import {
   decodeCursor,
   decodeGroup,
   decodeIds,
-  decodeInFlight,
   type IdsRecord,
   type InFlightSource,
 } from "../core/records.ts";
 import { groupKeys, groupPrefix, sendNumberOfKey, sessionKeys } from "../keys.ts";
 import { eachEntry } from "../listing.ts";
+import { inFlightOf } from "../stored-session.ts";
 
 export type StoredGroup = {
   /** The whole shared filter. */
@@ -87,10 +87,11 @@ export async function boundRefs(
   onCorrupt: (key: string, error: unknown) => void,
 ): Promise<Set<string>> {
   const bound = new Set<string>();
-  await eachEntry(shard, sessionKeys(clientId).outPrefix, ({ key, value }: MapEntry) => {
-    const record = readable(() => decodeInFlight(value), key, onCorrupt);
-    const name = record === undefined ? undefined : boundName(record.source);
-    if (name !== undefined) bound.add(name);
+  await eachEntry(shard, sessionKeys(clientId).outPrefix, (row: MapEntry) => {
+    for (const { record } of readable(() => inFlightOf(row), row.key, onCorrupt) ?? []) {
+      const name = boundName(record.source);
+      if (name !== undefined) bound.add(name);
+    }
   });
   return bound;
 }

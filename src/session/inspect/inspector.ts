@@ -38,6 +38,7 @@ import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
 import {
   deleteKey,
+  dropWrites,
   guarded,
   guardsOf,
   readStoredSession,
@@ -412,15 +413,14 @@ export class Inspector implements SessionInspector {
       }
       // An exchange that has begun at QoS 2 has to be completed; behind an unclean end any may have.
       const isExact = stored.ids?.exact === true;
-      const kept = stored.inFlight.filter(
-        ({ record }) => record.qos === 2 && (record.sent || !isExact),
+      const gone = stored.inFlight.filter(
+        ({ record }) => record.qos === 1 || (isExact && !record.sent),
       );
-      const gone = stored.inFlight.filter((one) => !kept.includes(one));
-      const state = { cursor, inFlight: kept.length, dropped };
+      const state = { cursor, inFlight: stored.inFlight.length - gone.length, dropped };
       const writes: MapWrite[] = [
         ...stateWrites(stored, state),
         ...stored.jobs.map(({ filter }) => deleteKey(keys.job(filter))),
-        ...gone.map(({ sendNumber }) => deleteKey(keys.out(sendNumber))),
+        ...dropWrites(stored, new Set(gone)),
       ];
       await this.#write(clientId, () => ({ writes, guards: guardsOf(stored) }));
       table.closed(clientId, state);

@@ -7,6 +7,7 @@
 
 import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapShard, Store } from "../../store/index.ts";
+import { countInFlight } from "../core/in-flight-rows.ts";
 import { decodeCursor } from "../core/records.ts";
 import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
 import type { ClosedState } from "./closed-state.ts";
@@ -103,6 +104,8 @@ function stateIn(prefix: string, records: readonly MapEntry[]): ClosedState | un
   const cursor = records.find(({ key }) => key === keys.cursor);
   if (cursor === undefined) return undefined;
   const { positions, dropped } = decodeCursor(cursor.value);
-  const inFlight = records.filter(({ key }) => key.startsWith(keys.outPrefix)).length;
+  const inFlight = records
+    .filter(({ key }) => key.startsWith(keys.outPrefix))
+    .reduce((sum, { value }) => sum + countInFlight(value), 0);
   return { cursor: positions, inFlight, dropped };
 }

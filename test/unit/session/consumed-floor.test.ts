@@ -1,10 +1,10 @@
 import { expect, test } from "vitest";
 import { consumedFloors } from "../../../src/session/consumed-floor.ts";
+import { encodeInFlight } from "../../../src/session/core/in-flight-rows.ts";
 import {
   encodeAssigned,
   encodeCursor,
   encodeGroup,
-  encodeInFlight,
   encodeSubscription,
 } from "../../../src/session/core/records.ts";
 import { groupKeys, sessionKeys } from "../../../src/session/keys.ts";
@@ -103,7 +103,12 @@ test("an unfinished message is owed below the cursor; one granted QoS 0 owes not
       ref: { shard: world.shard, generation: 1, stream: 1, timeUs: secondUs },
     } as const,
   };
-  await world.write("c", [{ key: sessionKeys("c").out(1), value: encodeInFlight(record) }]);
+  const later = { ...record.source, ref: { ...record.source.ref, timeUs: lastUs } };
+  const value = encodeInFlight(1, [
+    { sendNumber: 1, record: { ...record, source: later } },
+    { sendNumber: 2, record },
+  ]);
+  await world.write("c", [{ key: sessionKeys("c").out(1), value }]);
   expect(await world.floor()).toBe(secondUs - 1);
   await world.write("c", [{ key: sessionKeys("c").out(1), value: undefined }]);
   const keys = sessionKeys("d");

@@ -3,9 +3,10 @@
 import { describe, expect, test } from "vitest";
 import { chooseDelivery } from "../../../src/session/core/choose.ts";
 import { deadlines, effectiveUs, willAtConnect } from "../../../src/session/core/deadline.ts";
-import { entryOf, InFlightTable } from "../../../src/session/core/in-flight.ts";
+import { entriesOf, InFlightTable } from "../../../src/session/core/in-flight.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
 import { PlainInFlight } from "../../../src/session/core/plain-in-flight.ts";
+import type { InFlightRecord } from "../../../src/session/core/records.ts";
 import { expiryNever, type IdsRecord, neverUs } from "../../../src/session/core/records.ts";
 import { Reservation } from "../../../src/session/core/reservation.ts";
 import { Window } from "../../../src/session/core/window.ts";
@@ -132,8 +133,11 @@ test("the window admits by count and bytes, and always one", () => {
   expect([window.admits(0), window.free]).toEqual([false, 0]);
 });
 
+const entryOf = (sendNumber: number, record: InFlightRecord, exact: boolean) =>
+  entriesOf([{ rowNumber: sendNumber, sendNumber, record }], exact)[0]!;
+
 test("a finished message keeps its record until its shared group has forgotten it", () => {
-  const table = new InFlightTable();
+  const table = new InFlightTable(1);
   const record = {
     packetId: 5,
     qos: 2,
@@ -144,7 +148,7 @@ test("a finished message keeps its record until its shared group has forgotten i
     identifiers: [],
     source: { kind: "log", ref: { shard: 1, generation: 1, stream: 1, timeUs: 5 }, group: "g" },
   } as const;
-  const entry = { ...entryOf(1, record, true), awaitsGroup: true };
+  const entry = Object.assign(entryOf(1, record, true), { awaitsGroup: true });
   table.restore(entry);
   table.remove(entry);
   expect([table.has(5), table.hasChanges]).toEqual([false, false]);
@@ -165,36 +169,45 @@ describe("in-flight records", () => {
   } as const;
 
   test("what was finished before its record was written is never written", () => {
-    const table = new InFlightTable();
-    const entry = { ...entryOf(1, record, true), stored: false };
+    const table = new InFlightTable(1);
+    const entry = { ...entryOf(1, record, true), row: undefined, bound: false };
     table.add(entry);
     table.remove(entry);
     expect(table.hasChanges).toBe(false);
   });
 
   test("what was finished after its record was written is deleted, again after a failure", () => {
-    const table = new InFlightTable();
-    const entry = { ...entryOf(1, record, true), stored: false };
+    const table = new InFlightTable(1);
+    const entry = { ...entryOf(1, record, true), row: undefined, bound: false };
     table.add(entry);
     const first = table.collect();
     table.remove(entry);
     table.failed(first);
     const second = table.collect();
-    expect([second.puts.length, second.deletes]).toEqual([0, [entry]]);
+    expect([second.rows.map(({ kind }) => kind), second.deletes]).toEqual([["delete"], [entry]]);
     table.failed(second);
     expect(table.collect().deletes).toEqual([entry]);
   });
 
   test("a record is new to its first write alone, whatever became of that", () => {
-    const table = new InFlightTable();
-    table.add({ ...entryOf(1, record, true), stored: false });
+    const table = new InFlightTable(1);
+    table.add({ ...entryOf(1, record, true), row: undefined, bound: false });
     const first = table.collect();
     table.failed(first);
-    expect([first, table.collect()].map(({ puts }) => puts[0]?.isNew)).toEqual([true, false]);
+    expect([first, table.collect()].map(({ rows }) => rows[0]?.kind)).toEqual(["create", "repeat"]);
+  });
+
+  test("what a shared group has dealt has a row to itself", () => {
+    const table = new InFlightTable(9);
+    const dealt = { ...record, source: { ...record.source, group: "g" } };
+    for (const [at, one] of [record, record, dealt, dealt, record].entries()) {
+      table.add({ ...entryOf(at + 1, one, true), packetId: at + 1, row: undefined });
+    }
+    expect(table.collect().rows.map(({ puts }) => puts.length)).toEqual([2, 1, 1, 1]);
   });
 
   test("of two records under one id the older one was finished", () => {
-    const table = new InFlightTable();
+    const table = new InFlightTable(1);
     table.restore(entryOf(1, record, true));
     table.restore(entryOf(9, record, true));
     expect(table.get(5)?.sendNumber).toBe(9);

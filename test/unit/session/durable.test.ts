@@ -1,5 +1,6 @@
 import { describe, expect, test } from "vitest";
 import type { DurableSession } from "../../../src/session/durable.ts";
+import { readStoredSession } from "../../../src/session/stored-session.ts";
 import { World } from "../../support/session-world.ts";
 
 describe("delivery", () => {
@@ -368,20 +369,22 @@ describe("checkpoints", () => {
     const publishAll = async (count: number) => {
       for (let n = 0; n < count; n++) await world.publish("p", "t", "open");
     };
+    const records = async () =>
+      (await world.clock.complete(readStoredSession(world.store.state("s"), "s")))?.inFlight;
     await publishAll(10);
     await world.advance(1000);
-    expect(outKeys(world)).toHaveLength(10);
+    expect(await records()).toHaveLength(10);
     await publishAll(60);
     await world.advance(1000);
-    expect(outKeys(world)).toHaveLength(70);
+    expect(await records()).toHaveLength(70);
     s.puback(1);
     await world.advance(900);
-    expect(outKeys(world)).toHaveLength(70);
+    expect(await records()).toHaveLength(70);
     await world.advance(150);
-    expect(outKeys(world)).toHaveLength(69);
+    expect(await records()).toHaveLength(69);
     s.puback(2);
     await world.advance(120);
-    expect(outKeys(world)).toHaveLength(68);
+    expect(await records()).toHaveLength(68);
   });
 
   test("an idle session writes nothing", async () => {

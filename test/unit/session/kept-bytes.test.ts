@@ -68,7 +68,13 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
   };
   const outlet = { publish, changed: () => undefined, count: () => undefined } as unknown as Outlet;
   const limits = { countMax: 10, bytesMax: 30_000 };
-  const outbound = new Outbound({ outlet, ids: new PacketIds(), durable: true, ...limits });
+  const outbound = new Outbound({
+    outlet,
+    ids: new PacketIds(),
+    durable: true,
+    rowRecordsMax: 1,
+    ...limits,
+  });
   const dispatch = (qos: 0 | 2) => {
     const message = messageOf("x");
     const choice = { qos, retain: false, identifiers: [], owed: false };

@@ -3,6 +3,7 @@
 import { readFileSync } from "node:fs";
 import fc from "fast-check";
 import { describe, expect, test } from "vitest";
+import { decodeInFlight, encodeInFlight } from "../../../src/session/core/in-flight-rows.ts";
 import * as records from "../../../src/session/core/records.ts";
 import { subscription, will } from "../../support/session-world.ts";
 
@@ -17,6 +18,20 @@ const message = {
   expiryOffset: 0,
   frame: Buffer.from("hi"),
 } as const;
+
+const sourceAt = (timeUs: number) =>
+  ({ kind: "log", ref: { shard: 3, generation: 1, stream: 2, timeUs } }) as const;
+
+const released: records.InFlightRecord = {
+  packetId: 12,
+  qos: 2,
+  retain: false,
+  sent: true,
+  released: true,
+  sizeBytes: 100,
+  identifiers: [7],
+  source: sourceAt(1000),
+};
 
 const examples: Record<
   string,
@@ -79,25 +94,22 @@ const examples: Record<
     subscription: subscription("a/+", { qos: 2, noLocal: true, retainHandling: 1, identifier: 7 }),
     start: new Map([[3, 1000]]),
   }),
-  "in-flight": example(records.encodeInFlight, records.decodeInFlight, {
-    packetId: 12,
-    qos: 2,
-    retain: false,
-    sent: true,
-    released: true,
-    sizeBytes: 100,
-    identifiers: [7],
-    source: { kind: "log", ref: { shard: 3, generation: 1, stream: 2, timeUs: 1000 } },
+  "in-flight": rowExample({ 20: released }),
+  "in-flight bundle": rowExample({
+    21: released,
+    23: { ...released, packetId: 14, released: false, identifiers: [], source: sourceAt(1001) },
   }),
-  "in-flight retained": example(records.encodeInFlight, records.decodeInFlight, {
-    packetId: 13,
-    qos: 1,
-    retain: true,
-    sent: true,
-    released: false,
-    sizeBytes: 2,
-    identifiers: [],
-    source: { kind: "retained", message },
+  "in-flight retained": rowExample({
+    20: {
+      packetId: 13,
+      qos: 1,
+      retain: true,
+      sent: true,
+      released: false,
+      sizeBytes: 2,
+      identifiers: [],
+      source: { kind: "retained", message },
+    },
   }),
   message: example(records.encodeMessage, records.decodeMessage, message),
   job: example(records.encodeJob, records.decodeJob, {
@@ -141,6 +153,17 @@ const examples: Record<
 
 function example<T>(encode: (value: T) => Buffer, decode: (bytes: Buffer) => unknown, value: T) {
   return { bytes: Buffer.from(encode(value)), back: decode, value };
+}
+
+/** The records of row 20, by their send numbers. */
+function rowExample(held: Record<number, records.InFlightRecord>) {
+  const rowNumber = 20;
+  const all = Object.entries(held).map(([at, record]) => ({ rowNumber, sendNumber: +at, record }));
+  return example(
+    (given) => encodeInFlight(rowNumber, given),
+    (bytes) => decodeInFlight(rowNumber, bytes),
+    all,
+  );
 }
 
 describe("records", () => {
