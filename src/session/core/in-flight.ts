@@ -191,7 +191,9 @@ export class InFlightTable {
       list(entry.row, rows);
     }
     for (const { row } of deletes) list(row as InFlightRow, rows);
-    return { rows: rows.map(collectRow), deletes };
+    const changed: RowChange[] = [];
+    for (const row of rows) changed.push(collectRow(row));
+    return { rows: changed, deletes };
   }
 
   /** Without a gap, so that rows in the order of their keys are records in send order. */
@@ -252,7 +254,7 @@ function collectRow(row: InFlightRow): RowChange {
   }
   const first = puts[0]?.entry;
   if (first === undefined) return { row, puts, changedCount, kind: "delete" };
-  if (puts.length < row.entries.length) row.entries = puts.map(({ entry }) => entry);
+  if (puts.length < row.entries.length) row.entries = row.entries.filter((one) => one.isCurrent);
   return { row, puts, changedCount, kind: isNew ? "create" : first.bound ? "update" : "repeat" };
 }
 

@@ -2,16 +2,35 @@
 //
 // Everything here was checked by block.ts; the view adds no checks and owns no rules of the format.
 // Residuals are compared as bytes and word ids, so that a selective reader makes no string at all.
+// It keeps no literal, through which its bytes would outlive it (docs/decisions/053-shapes.md).
 
 import { formatTopic, type ResidualPattern, type Structure } from "../core/structure.ts";
 import type { TtvBatch } from "./ttv-view.ts";
 
 /** Strings of a dictionary, as their UTF-8 in the block. */
-export type Texts = {
+export class Texts {
   readonly bytes: Buffer;
   /** Where each begins and ends. */
   readonly bounds: Uint32Array;
-};
+  /** Made when the first is asked for: a reader that counts asks for none. */
+  #texts: Array<string | undefined> | undefined;
+
+  constructor(bytes: Buffer, bounds: Uint32Array) {
+    this.bytes = bytes;
+    this.bounds = bounds;
+  }
+
+  get count(): number {
+    return this.bounds.length / 2;
+  }
+
+  at(id: number): string {
+    const { bytes, bounds } = this;
+    this.#texts ??= new Array(this.count);
+    this.#texts[id] ??= bytes.toString("utf8", bounds[2 * id], bounds[2 * id + 1]);
+    return this.#texts[id];
+  }
+}
 
 export type BlockParts = {
   readonly count: number;
@@ -41,78 +60,96 @@ const unknownWord = -3;
 
 export class BlockView implements TtvBatch {
   readonly count: number;
-  readonly #parts: BlockParts;
-  // Made when the first text is asked for: a reader that counts asks for none.
+  readonly #frames: Buffer;
+  readonly #words: Texts;
+  readonly #publishers: Texts;
+  readonly #topicWords: Uint32Array;
+  readonly #topicStarts: Uint32Array;
+  readonly #times: Float64Array;
+  readonly #flags: Uint8Array;
+  readonly #topicIds: Uint16Array;
+  readonly #publisherIds: Uint16Array;
+  readonly #frameStarts: Uint32Array;
+  readonly #expiries: Float64Array | undefined;
+  readonly #expiryOffsets: Uint32Array | undefined;
   #varying: Array<readonly string[] | undefined> | undefined;
   #topics: Array<string | undefined> | undefined;
-  #words: Array<string | undefined> | undefined;
-  #publishers: Array<string | undefined> | undefined;
 
   constructor(parts: BlockParts) {
     this.count = parts.count;
-    this.#parts = parts;
+    this.#frames = parts.frames;
+    this.#words = parts.words;
+    this.#publishers = parts.publishers;
+    this.#topicWords = parts.topicWords;
+    this.#topicStarts = parts.topicStarts;
+    this.#times = parts.times;
+    this.#flags = parts.flags;
+    this.#topicIds = parts.topicIds;
+    this.#publisherIds = parts.publisherIds;
+    this.#frameStarts = parts.frameStarts;
+    this.#expiries = parts.expiries;
+    this.#expiryOffsets = parts.expiryOffsets;
   }
 
   get topicCount(): number {
-    return this.#parts.topicStarts.length;
+    return this.#topicStarts.length;
   }
 
   get publisherCount(): number {
-    return this.#parts.publishers.bounds.length / 2;
+    return this.#publishers.count;
   }
 
   /** Memory held, for the budget of a cache: the block's bytes and the tables made from them. */
   get memoryBytes(): number {
-    return this.#parts.words.bytes.length + tableBytesPerTtv * this.count + viewBytes;
+    return this.#words.bytes.length + tableBytesPerTtv * this.count + viewBytes;
   }
 
   timeUs(index: number): number {
-    return this.#parts.times[index] as number;
+    return this.#times[index] as number;
   }
 
   flags(index: number): number {
-    return this.#parts.flags[index] as number;
+    return this.#flags[index] as number;
   }
 
   topicId(index: number): number {
-    return this.#parts.topicIds[index] as number;
+    return this.#topicIds[index] as number;
   }
 
   publisherId(index: number): number {
-    return this.#parts.publisherIds[index] as number;
+    return this.#publisherIds[index] as number;
   }
 
   expiryUs(index: number): number {
-    return this.#parts.expiries?.[index] ?? 0;
+    return this.#expiries?.[index] ?? 0;
   }
 
   expiryOffset(index: number): number {
-    return this.#parts.expiryOffsets?.[index] ?? 0;
+    return this.#expiryOffsets?.[index] ?? 0;
   }
 
   frameStart(index: number): number {
-    return this.#parts.frameStarts[index] as number;
+    return this.#frameStarts[index] as number;
   }
 
   frames(): Buffer {
-    return this.#parts.frames;
+    return this.#frames;
   }
 
   frame(index: number): Buffer {
-    return this.#parts.frames.subarray(this.frameStart(index), this.frameStart(index + 1));
+    return this.#frames.subarray(this.frameStart(index), this.frameStart(index + 1));
   }
 
   varying(topicId: number): readonly string[] {
     this.#varying ??= new Array(this.topicCount);
-    this.#words ??= new Array(this.#parts.words.bounds.length / 2);
     const known = this.#varying[topicId];
     if (known !== undefined) return known;
-    const { topicStarts, topicWords } = this.#parts;
+    const topicWords = this.#topicWords;
     const words: string[] = [];
-    const start = topicStarts[topicId] as number;
+    const start = this.#topicStarts[topicId] as number;
     const end = start + (topicWords[start] as number);
     for (let at = start + 1; at <= end; at++) {
-      words.push(textOf(this.#words, this.#parts.words, topicWords[at] as number));
+      words.push(this.#words.at(topicWords[at] as number));
     }
     this.#varying[topicId] = words;
     return words;
@@ -130,13 +167,12 @@ export class BlockView implements TtvBatch {
   }
 
   publisher(publisherId: number): string {
-    this.#publishers ??= new Array(this.publisherCount);
-    return textOf(this.#publishers, this.#parts.publishers, publisherId);
+    return this.#publishers.at(publisherId);
   }
 
   matchVarying(pattern: ResidualPattern): Uint8Array {
     const match = new Uint8Array(this.topicCount);
-    const ids = pattern.map((word) => patternId(this.#parts.words, word));
+    const ids = pattern.map((word) => patternId(this.#words, word));
     if (ids.includes(unknownWord)) return match;
     for (let topic = 0; topic < match.length; topic++) {
       if (this.#topicMatches(topic, ids)) match[topic] = 1;
@@ -145,8 +181,8 @@ export class BlockView implements TtvBatch {
   }
 
   #topicMatches(topicId: number, ids: readonly number[]): boolean {
-    const { topicStarts, topicWords } = this.#parts;
-    const start = topicStarts[topicId] as number;
+    const topicWords = this.#topicWords;
+    const start = this.#topicStarts[topicId] as number;
     const end = start + 1 + (topicWords[start] as number);
     let at = start + 1;
     for (const id of ids) {
@@ -156,15 +192,6 @@ export class BlockView implements TtvBatch {
     }
     return at === end;
   }
-}
-
-function textOf(texts: Array<string | undefined>, from: Texts, id: number): string {
-  let text = texts[id];
-  if (text === undefined) {
-    text = from.bytes.toString("utf8", from.bounds[2 * id], from.bounds[2 * id + 1]);
-    texts[id] = text;
-  }
-  return text;
 }
 
 function patternId(texts: Texts, word: string): number {

@@ -8,7 +8,7 @@ import { asBuffer, assert, ByteReader, ByteWriter, crc32, isCodedError } from ".
 import { nextNumber, type Place, type Word } from "../core/place.ts";
 import { storeErrors } from "../errors.ts";
 import { areFlags } from "../types.ts";
-import { type BlockParts, BlockView, type Texts } from "./block-view.ts";
+import { type BlockParts, BlockView, Texts } from "./block-view.ts";
 import { type TtvBatch, varyingWords } from "./ttv-view.ts";
 
 const blockVersion = 1;
@@ -164,13 +164,13 @@ function readBlock(body: Buffer, levels: number | undefined): BlockParts {
   if (framesStart + framesBytes !== body.length) throw corrupt("frames do not end the block");
   const tables = new ByteReader(body.subarray(0, framesStart), headerBytes);
   const words = readTexts(tables, body, "words");
-  const topics = readTopics(tables, words.bounds.length / 2, levels);
+  const topics = readTopics(tables, words.count, levels);
   const publishers = readTexts(tables, body, "publishers");
   const rows = allocateRows(count);
   readTimes(tables, firstTimeUs, rows.times);
   const flags = readFlags(tables, count);
   readIds(tables, topics.topicStarts.length, rows.topicIds);
-  readIds(tables, publishers.bounds.length / 2, rows.publisherIds);
+  readIds(tables, publishers.count, rows.publisherIds);
   readFrameStarts(tables, framesBytes, rows.frameStarts);
   const expiry = (blockFlags & expiryFlag) !== 0 ? readExpiry(tables, rows.frameStarts) : noExpiry;
   if (tables.remaining > 0) throw corrupt(`${tables.remaining} bytes before the frames`);
@@ -210,7 +210,7 @@ function readTexts(reader: ByteReader, body: Buffer, what: string): Texts {
     reader.skip(sizeBytes);
     bounds[at + 1] = reader.offset;
   }
-  return { bytes: body, bounds };
+  return new Texts(body, bounds);
 }
 
 type BlockTopics = Pick<BlockParts, "topicWords" | "topicStarts">;

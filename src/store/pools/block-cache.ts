@@ -6,14 +6,7 @@
 // for each filling. So once nobody has come back during a whole filling, only the newest are kept, and
 // of the others their names: who asks for one of these ends that (docs/decisions/149-drains.md).
 
-import {
-  type Counters,
-  createCounters,
-  createLru,
-  type Lru,
-  Queue,
-  SlimMap,
-} from "../../base/index.ts";
+import { type Counters, createCounters, createLru, type Lru, Queue } from "../../base/index.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { RowPageBudget } from "./row-pages.ts";
 
@@ -37,6 +30,8 @@ type Entry = {
   isNew: boolean;
 };
 
+type Read = { reading: Promise<CachedBatch> | undefined };
+
 /** Also what is evicted: it may still be queued among the newest. */
 function empty(entry: Entry): void {
   entry.batch = undefined;
@@ -52,7 +47,8 @@ export class BlockCache {
   #newestBytes = 0;
   /** Read since somebody has asked for a block that was no longer among the newest. */
   #drainedBytes = 0;
-  readonly #reads = new SlimMap<string, Promise<CachedBatch>>();
+  /** Each is emptied at its end: a dead table of the map would keep its block. */
+  readonly #reads = new Map<string, Read>();
 
   constructor(bytesMax: number) {
     this.#bytesMax = bytesMax;
@@ -78,7 +74,7 @@ export class BlockCache {
       this.counters.blocksShared++;
       return cached.batch;
     }
-    const underway = this.#reads.get(key);
+    const underway = this.#reads.get(key)?.reading;
     if (underway !== undefined) {
       this.counters.blocksShared++;
       return underway;
@@ -89,8 +85,12 @@ export class BlockCache {
         this.#add(key, batch);
         return batch;
       })
-      .finally(() => this.#reads.delete(key));
-    this.#reads.set(key, reading);
+      .finally(() => {
+        slot.reading = undefined;
+        this.#reads.delete(key);
+      });
+    const slot: Read = { reading };
+    this.#reads.set(key, slot);
     return reading;
   }
 
