@@ -2,7 +2,7 @@
 // no message is copied (docs/decisions/094-first-replica.md).
 //
 // Keeps: all that is written before the switch is in a folder that nobody reads, and is made anew by
-// the next try; the switch is one rename. Before it the directory is what it was, behind it a member of
+// the next try; the switch is one rename. Before it the directory is a local one, behind it a member of
 // a cluster of one. Each shard goes on behind its last entry, with the slabs and stores that are there.
 
 import { Closer, type Disk, joinPath, type ListenAddress } from "../base/index.ts";

@@ -2,8 +2,8 @@
 //
 // Keeps: a site is known to this node's host, durably, before anybody can name it as the member of a
 // group; one that left is taken for nobody from the entry on that says so; nothing is applied from
-// an entry on that puts a version in force which this release does not speak. On a full volume it
-// waits for room; whatever else ends its group ends the node.
+// an entry on that puts a version in force which this release does not speak. It waits for room
+// and for descriptors; whatever else ends its group ends the node.
 
 import { type Clock, isCodedError, isShortage, type Logger, sleep } from "../base/index.ts";
 import type { CommandEntry, RaftHost, SnapshotHead, StateMachine } from "../raft/index.ts";

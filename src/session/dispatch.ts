@@ -17,12 +17,14 @@ import type {
   SubscriberFilter,
   SubscriberPort,
   Ttv,
+  TtvRef,
   TtvRun,
 } from "../store/index.ts";
 import type { MessageRun, Subscription } from "./api.ts";
 import { BacklogTrim } from "./backlog-trim.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
+import type { InFlight } from "./core/in-flight.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { runIdentifiersMax } from "./core/plain-sender.ts";
 import type { CursorRecord } from "./core/records.ts";
@@ -66,6 +68,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   readonly #cursor: Map<number, number>;
   /** Records above the stored cursor, as "shard:time": dispatched already. */
   readonly #recovered = new SlimSet<string>();
+  /** Their entries, until the cursor is written behind them: nothing else says that they were. */
+  #held: Map<InFlight, TtvRef> | undefined;
   #subscriber: Subscriber<Subscription> | undefined;
   #resends: Resends | undefined;
   /** From the first message on that had to wait. */
@@ -114,10 +118,16 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return this.#passedForGood;
   }
 
-  /** The cursor is being written as it stands. */
+  /** The cursor is being written as it stands. Before the records are collected. */
   collected(): void {
     this.#cursorChanged = false;
     this.#passedForGood = false;
+    if (this.#held === undefined) return;
+    for (const [entry, { shard, timeUs }] of this.#held) {
+      if (timeUs > (this.#cursor.get(shard) ?? 0)) continue;
+      this.#held.delete(entry);
+      this.#parts.outbound.table.forgotten(entry);
+    }
   }
 
   failed(): void {
@@ -125,8 +135,12 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   /** In flight, from a record: what lies above the cursor was dispatched before an unclean end. */
-  restored(shard: number, timeUs: number): void {
-    if (timeUs > (this.#cursor.get(shard) ?? 0)) this.#recovered.add(`${shard}:${timeUs}`);
+  restored(entry: InFlight, ref: TtvRef): void {
+    if (ref.timeUs <= (this.#cursor.get(ref.shard) ?? 0)) return;
+    this.#recovered.add(`${ref.shard}:${ref.timeUs}`);
+    this.#held ??= new Map();
+    this.#held.set(entry, ref);
+    entry.isHeld = true;
   }
 
   // -------------------------------------------------------------- life

@@ -3,9 +3,9 @@
 // of it outlives the connection but its records.
 //
 // Invariants
-// - Cursor and in-flight records are collected into one write, puts of in-flight records first and
-//   deletes last, so that a write cut in parts loses and repeats nothing: a record above the stored
-//   cursor is recognised at resume.
+// - Cursor and in-flight records are collected into one write, new records before the cursor and
+//   all else behind it, so that a write cut in parts loses and repeats nothing: a record above the
+//   stored cursor is recognised at resume, and stays until the cursor has passed it.
 // - Of a busy reader the cursor is written as it stood before its oldest message in flight, and no
 //   records (docs/decisions/058): what stays unacked has them one checkpoint delay later.
 // - After `stop` nothing is sent and nothing is collected; the closing write takes the exact state.
@@ -374,6 +374,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   /** The exact state at an orderly end, and what settles it. REQUIRES: stopped. */
   collectExact(): { writes: MapWrite[]; settle: Settle } {
     const { keys } = this.#stored;
+    this.#dispatch.collected();
     const changes = this.#outbound.collectExact();
     const jobs = this.#jobs.collect();
     const { cursor } = this.#dispatch;
@@ -481,7 +482,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       } else if (source.group !== undefined) {
         // Nothing of its own: the cursor of the group has passed it.
       } else {
-        this.#dispatch.restored(source.ref.shard, source.ref.timeUs);
+        this.#dispatch.restored(entry, source.ref);
       }
     }
   }

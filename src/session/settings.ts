@@ -35,7 +35,7 @@ export type SessionSettings = {
   readonly checkpointDelayMs: number;
   /** ... and at most this long after it, under load. */
   readonly checkpointDelayMsMax: number;
-  /** Keys a second written by checkpoints of one state shard before they begin to spread out. */
+  /** Records a second written by checkpoints of one state shard before they begin to spread out. */
   readonly checkpointKeysPerS: number;
   /** First and longest wait before a failed write is tried again. */
   readonly retryDelayMs: number;

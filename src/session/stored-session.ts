@@ -354,15 +354,17 @@ export function changeWrites(keys: SessionKeys, changed: ChangedState): StateWri
     if (change.kind === "create" || change.kind === "repeat") writes.push(rowWrite(keys, change));
   }
   writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
-  for (const change of changes.rows)
+  for (const change of changes.rows) {
     if (change.kind === "update") writes.push(rowWrite(keys, change));
+  }
   if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });
   for (const { filter, record } of jobs) {
     const value = record === undefined ? undefined : encodeJob(record);
     writes.push({ key: keys.job(filter), value });
   }
-  for (const change of changes.rows)
+  for (const change of changes.rows) {
     if (change.kind === "delete") writes.push(rowWrite(keys, change));
+  }
   return writes;
 }
 

@@ -60,7 +60,10 @@ export async function removeCopy({ dir, disk, logger }: CopyPlace, fileName: str
   }
 }
 
-/** `read` gets what stands behind the version. "damaged" has been set aside already. */
+/**
+ * `read` gets what stands behind the version. "damaged" has been set aside already.
+ * @throws DISK_NO_DESCRIPTOR
+ */
 export async function readCopy<T>(
   { dir, disk, quarantineDir, logger }: CopyPlace,
   fileName: string,

@@ -9,14 +9,7 @@
 // Damage is another matter again: no waiting mends it. The store is condemned, so that the next start
 // mends it from its files, and everything fails from then on.
 
-import {
-  type Clock,
-  type CodedError,
-  isCodedError,
-  type Logger,
-  lacksDescriptor,
-  toError,
-} from "../base/index.ts";
+import { type Clock, type CodedError, isCodedError, type Logger, toError } from "../base/index.ts";
 import type {
   Kv,
   KvBatch,
@@ -29,6 +22,7 @@ import type {
   KvTextVisit,
 } from "../kv/index.ts";
 import { storeErrors } from "./errors.ts";
+import { isStoreShortage } from "./room-wait.ts";
 import { WriteBack } from "./write-back.ts";
 
 /** First and longest wait between attempts. */
@@ -222,8 +216,7 @@ export class DurableKv {
 
   #syncFailed(cause: unknown): CodedError {
     this.#failed(toError(cause), retryDelayMsMin);
-    if (isCodedError(cause, "KV_DISK_FULL")) return cause;
-    if (isCodedError(cause) && lacksDescriptor(cause.cause)) return cause;
+    if (isStoreShortage(cause)) return cause;
     return storeErrors.syncFailed({ slab: this.path, reason: toError(cause).message }, cause);
   }
 

@@ -3,6 +3,7 @@
 
 import {
   type Clock,
+  type CodedError,
   isCodedError,
   isShortage,
   type Logger,
@@ -28,6 +29,12 @@ const meanwhile = "this replica applies nothing of the shard meanwhile";
 const spaceHelp = `free space on the volume: ${meanwhile}`;
 const descriptorHelp = `raise the limit of open files: ${meanwhile}`;
 
+/** Of space or of descriptors, as the disk tells it or a key-value store: it passes. */
+export function isStoreShortage(error: unknown): error is CodedError {
+  if (isCodedError(error, "KV_FAILED")) return lacksDescriptor(error.cause);
+  return isCodedError(error, "KV_DISK_FULL") || isShortage(error);
+}
+
 export function createRoomWait(parts: RoomWaitParts): WithRoom {
   const { dir, clock, logger, mayWait, onWaiting } = parts;
   const insist: WithRoom = async (work) => {
@@ -35,10 +42,8 @@ export function createRoomWait(parts: RoomWaitParts): WithRoom {
       try {
         return await work();
       } catch (error) {
-        if (!isCodedError(error) || !mayWait()) throw error;
-        const fault = error.code === "KV_FAILED" ? error.cause : error;
-        if (error.code !== "KV_DISK_FULL" && !isShortage(fault)) throw error;
-        const help = lacksDescriptor(fault) ? descriptorHelp : spaceHelp;
+        if (!isStoreShortage(error) || !mayWait()) throw error;
+        const help = error.code.endsWith("_FULL") ? spaceHelp : descriptorHelp;
         if (!isTold) logger.error("store.replica_waits", { dir, reason: error.message, help });
         onWaiting(true);
         await sleep(clock, retryMs);

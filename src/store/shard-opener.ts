@@ -39,7 +39,7 @@ import { endMending, type MendParts, markDamaged } from "./mending.ts";
 import { createPacer } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
-import { createRoomWait } from "./room-wait.ts";
+import { createRoomWait, isStoreShortage } from "./room-wait.ts";
 import { Shard } from "./shard.ts";
 import { LocalLog, LogSender, type ShardLog, type ShardLogs } from "./shard-log.ts";
 import type { ShardStore } from "./shard-store.ts";
@@ -136,7 +136,11 @@ export class ShardOpener {
         const staged = await stageMap(source, { dir, store, own, phase, kv: this.#mendParts() });
         const settle = async (): Promise<void> => {
           place = staged.folder;
-          await removeMaps(dir, place, this.#mendParts());
+          await removeMaps(dir, place, this.#mendParts()).catch((error: unknown) => {
+            if (!isStoreShortage(error)) throw error;
+            // The next copy or start removes it.
+            this.#parts.logger.warn("store.copy_failed", { path: dir, reason: error.message });
+          });
         };
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };

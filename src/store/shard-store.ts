@@ -9,11 +9,12 @@
 // cannot be written stays behind. It may be all that is left one day: as long as it is, the log goes
 // back to it (`releasableIndex`), and the folders that it names stay (`isCopied`).
 
-import { ByteReader, ByteWriter, crc32, isCodedError, joinPath } from "../base/index.ts";
+import { ByteReader, ByteWriter, crc32, joinPath } from "../base/index.ts";
 import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
 import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
+import { isStoreShortage } from "./room-wait.ts";
 import { factsName, WatchedBatch, writeBlankFacts, writeFacts } from "./shard-facts.ts";
 
 /** Everything at or below it is in synced slabs and in this store. */
@@ -210,8 +211,8 @@ export class ShardStore {
     try {
       proof = await this.#kv.sync();
     } catch (error) {
-      // All it lacked was space: the older copy stands, the checkpoint as well.
-      if (isCodedError(error, "KV_DISK_FULL")) return;
+      // All it lacked was space or a descriptor: the older copy stands, the checkpoint as well.
+      if (isStoreShortage(error)) return;
       throw error;
     }
     const isWritten = await writeFacts(copy, { proof: Buffer.from(proof), rows: this.#facts });

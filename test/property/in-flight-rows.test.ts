@@ -75,7 +75,7 @@ class Model {
     expect(stored).toEqual([...this.table.values()].map((one) => [one.sendNumber, recordOf(one)]));
   }
 
-  /** What has no record is dispatched again, up to the last that has one. */
+  /** What has no record is dispatched again, up to the last that has one: none is held here. */
   resume(): void {
     this.#written = undefined;
     this.table = new InFlightTable(rowRecordsMax);

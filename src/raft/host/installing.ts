@@ -3,7 +3,7 @@
 //
 // Keeps: one at a time, since the next would overwrite what of the one before is not yet in its
 // place; nothing is given up before the program is known to read the snapshot; each step may be
-// repeated, and is, while the volume has no space. What the core does not want is closed.
+// repeated, and is, while space or descriptors lack. What the core does not want is closed.
 
 import { isShortage, toError } from "../../base/index.ts";
 import type { SnapshotMeta } from "../core/types.ts";
@@ -107,8 +107,9 @@ export class Installing {
         if (!isShortage(error) || this.#parts.isEnded()) throw error;
         counters.installsWithoutSpace++;
         const { group } = this.#parts;
-        if (attempt === 1)
+        if (attempt === 1) {
           logger.warn("raft.install_waits", { group, reason: toError(error).message });
+        }
         await new Promise<void>((resolve) => later(resolve));
       }
     }

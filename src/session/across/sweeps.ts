@@ -144,8 +144,8 @@ export class Sweeps {
   async #settleLost(shard: MapShard, led: Led, lookedMs: number): Promise<void> {
     const { timers, keptWills, nodes } = this.#parts;
     await shard.barrier();
+    if (!nodes.leads(shard.number)) this.#led.delete(shard);
     if (this.#led.get(shard) !== led) return;
-    if (!nodes.leads(shard.number)) return void this.#led.delete(shard);
     try {
       await timers.settleLost(shard, ({ owner }) => this.#lostUs(owner, lookedMs));
     } finally {

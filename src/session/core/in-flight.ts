@@ -50,8 +50,8 @@ export type InFlight = {
   kept: boolean;
   /** Its shared group, as long as it is the group's. */
   dealt: Dealt | undefined;
-  /** Its shared group may still ask for the record. */
-  awaitsGroup: boolean;
+  /** Its record outlasts it: its shared group may still ask for that, or the cursor is behind it. */
+  isHeld: boolean;
 };
 
 export type InFlightRow = {
@@ -93,7 +93,7 @@ export class InFlightTable {
   readonly #byId = new SlimMap<number, InFlight>();
   readonly #dirty = new SlimSet<InFlight>();
   #deletes: InFlight[] = [];
-  /** Finished; their records stay until their groups have forgotten them. */
+  /** Finished; their records stay while they are held. */
   readonly #awaiting = new SlimSet<InFlight>();
   readonly #rowRecordsMax: number;
   #nextSendNumber = 1;
@@ -170,13 +170,13 @@ export class InFlightTable {
     entry.isCurrent = false;
     this.#dirty.delete(entry);
     if (entry.row === undefined) return;
-    if (entry.awaitsGroup) this.#awaiting.add(entry);
+    if (entry.isHeld) this.#awaiting.add(entry);
     else this.#deletes.push(entry);
   }
 
-  /** The group asks no more. True: the record of a finished entry may go now. */
+  /** It is held no more. True: the record of a finished entry may go now. */
   forgotten(entry: InFlight): boolean {
-    entry.awaitsGroup = false;
+    entry.isHeld = false;
     if (!this.#awaiting.delete(entry)) return false;
     this.#deletes.push(entry);
     return true;
@@ -237,6 +237,10 @@ function mayShareRow({ source, identifiers }: InFlight): boolean {
   return source.kind === "log" && source.group === undefined;
 }
 
+function needsRecord(entry: InFlight): boolean {
+  return entry.isCurrent || entry.isHeld;
+}
+
 function list(row: InFlightRow, rows: InFlightRow[]): void {
   if (row.changedCount++ === 0) rows.push(row);
 }
@@ -247,14 +251,14 @@ function collectRow(row: InFlightRow): RowChange {
   row.changedCount = 0;
   const puts: Put[] = [];
   for (const entry of row.entries) {
-    if (!entry.isCurrent) continue;
+    if (!needsRecord(entry)) continue;
     const record = recordOf(entry);
     entry.storedSent = record.sent;
     puts.push({ sendNumber: entry.sendNumber, record, entry });
   }
   const first = puts[0]?.entry;
   if (first === undefined) return { row, puts, changedCount, kind: "delete" };
-  if (puts.length < row.entries.length) row.entries = row.entries.filter((one) => one.isCurrent);
+  if (puts.length < row.entries.length) row.entries = row.entries.filter(needsRecord);
   return { row, puts, changedCount, kind: isNew ? "create" : first.bound ? "update" : "repeat" };
 }
 
@@ -304,6 +308,6 @@ function entryOf(
     releaseBound: record.released,
     kept: true,
     dealt: undefined,
-    awaitsGroup: false,
+    isHeld: false,
   };
 }

@@ -286,7 +286,7 @@ export class Outbound {
       if (entry?.dealt === undefined) continue;
       const { dealt } = entry;
       entry.dealt = undefined;
-      entry.awaitsGroup = true;
+      entry.isHeld = true;
       dealt.bound(() => {
         if (this.table.forgotten(entry)) this.#outlet.changed(false);
       });
@@ -410,7 +410,7 @@ export class Outbound {
       releaseBound: false,
       kept: this.#durable && outgoing.dealt === undefined,
       dealt: outgoing.dealt,
-      awaitsGroup: false,
+      isHeld: false,
     };
   }
 

@@ -258,6 +258,6 @@ export function sentEntry(owed: OwedMessage): InFlight {
     releaseBound: false,
     kept: true,
     dealt: undefined,
-    awaitsGroup: false,
+    isHeld: false,
   };
 }

@@ -148,7 +148,7 @@ test("a finished message keeps its record until its shared group has forgotten i
     identifiers: [],
     source: { kind: "log", ref: { shard: 1, generation: 1, stream: 1, timeUs: 5 }, group: "g" },
   } as const;
-  const entry = Object.assign(entryOf(1, record, true), { awaitsGroup: true });
+  const entry = Object.assign(entryOf(1, record, true), { isHeld: true });
   table.restore(entry);
   table.remove(entry);
   expect([table.has(5), table.hasChanges]).toEqual([false, false]);

@@ -186,9 +186,12 @@ test("a checkpoint that is cut in parts by a crash repeats and loses nothing", a
     // With keys of this length a part has a thousand rows.
     const model = new ModelClient(world, "s".repeat(290));
     await model.connect({});
-    await model.client.subscribe("#", { qos: 2 });
+    // And with nine identifiers each record has its own.
+    for (let identifier = 1; identifier <= 9; identifier++) {
+      await model.client.subscribe(`${"t/".repeat(identifier)}#`, { qos: 2, identifier });
+    }
     const sent = Array.from({ length: 2500 }, (_, n) =>
-      world.publishLater("p", "t", `p-${n}`, { qos: 2 }),
+      world.publishLater("p", "t/".repeat(9), `p-${n}`, { qos: 2 }),
     );
     await world.clock.complete(Promise.all(sent));
     await world.advance(cutMs);
@@ -207,6 +210,48 @@ test("a checkpoint that is cut in parts by a crash repeats and loses nothing", a
     expect(keys.filter((key) => key.includes("/out/"))).toEqual([]);
   }
 }, 60_000);
+
+test.each(["drop", "crash"])(
+  "what a cut write left above the cursor, and has been completed, does not come again: %s",
+  async (end) => {
+    const world = await World.start();
+    const model = new ModelClient(world, "s");
+    await model.connect({});
+    await model.client.subscribe("t", { qos: 2 });
+    await world.advance(100);
+    // The rows of QoS 2 land; that of the first message, and the cursor, do not.
+    const shard = world.store.state("s");
+    const write = shard.write.bind(shard);
+    vi.spyOn(shard, "write").mockImplementation((all) =>
+      write(all.slice(0, 1), [], () => undefined),
+    );
+    const levels = [1, 2, 2, 2, 2] as const;
+    const sent = levels.map((qos, n) => world.publishLater("p", "t", `p-${n}`, { qos }));
+    await world.clock.complete(Promise.all(sent));
+    await world.advance(100);
+    model.crashed = true;
+    await world.crash();
+    const answer = async (rounds: number): Promise<void> => {
+      await model.connect({ receiveMaximum: 1 });
+      for (let round = 0; round < rounds; round++) {
+        await world.advance(100);
+        model.answer(0);
+      }
+      await world.advance(100);
+    };
+    await answer(4);
+    await (end === "drop" ? model.client.drop() : world.crash());
+    await answer(20);
+    for (const [n, qos] of levels.entries()) model.check(`p-${n}`, qos === 2);
+    expect(model.faults).toEqual([]);
+    expect(
+      world.store
+        .state("s")
+        .keys()
+        .filter((key) => key.includes("/out/")),
+    ).toEqual([]);
+  },
+);
 
 test("checkpoints keep their pace, also where a session changes before its turn has come", async () => {
   const { clock, writer } = setUp();
