@@ -181,7 +181,8 @@ describe("the state writer", () => {
 });
 
 test("a checkpoint that is cut in parts by a crash repeats and loses nothing", async () => {
-  for (const cutMs of [0.5, 1.5, 2.5, 3.5, 4.5, 6, 8].filter((_, at) => at % amount(3, 1) === 0)) {
+  // At 1.5 and 2.5 ms it is between two parts.
+  for (const cutMs of [1.5, 0.5, 3.5, 2.5, 4.5, 6, 8].filter((_, at) => at % amount(3, 1) === 0)) {
     const world = await World.start({ settings: { inflightMax: 3000 } });
     // With keys of this length a part has a thousand rows.
     const model = new ModelClient(world, "s".repeat(290));
