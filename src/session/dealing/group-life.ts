@@ -60,13 +60,7 @@ export async function claimGroup(
   }
   const stored = await readStoredGroup(shard, name, onCorrupt);
   if (stored === undefined || (await shard.get(key))?.timeUs !== epoch) return undefined;
-  // A write that was cut in parts has its records in the order of dealing, and the cursor behind them.
-  const cursor = new Map(stored.cursor);
-  for (const { record } of stored.assigned) {
-    const { shard: number, timeUs: dealtUs } = record.ref;
-    cursor.set(number, Math.max(dealtUs, cursor.get(number) ?? 0));
-  }
-  return { ...stored, cursor };
+  return stored;
 }
 
 /** Removes the group, unless `isWanted` says otherwise once all subscriptions are known here. */

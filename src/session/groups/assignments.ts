@@ -204,7 +204,10 @@ export class Assignments {
   }
 
   failed(collected: CollectedAssignments): void {
-    for (const { assignment } of [...collected.puts, ...collected.passed]) {
+    const again = [...collected.puts, ...collected.passed].map(({ assignment }) => assignment);
+    // In the order of dealing: before those that were dealt meanwhile.
+    const all = again.concat(this.#dirty.takeAll()).sort((one, other) => one.number - other.number);
+    for (const assignment of all) {
       if (this.#open.get(assignment.number) === assignment) this.#dirty.add(assignment);
     }
     for (const number of collected.deletes) {

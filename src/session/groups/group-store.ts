@@ -5,7 +5,7 @@
 // Invariants
 // - Nothing is dealt from here before the group's claim is durable.
 // - After an end without notice everything up to the durable "may have been sent" counts as sent.
-// - Of messages recorded above the stored cursor none is dealt twice.
+// - Records come in the order of dealing: the last one stands for a cursor that was cut off.
 
 import { type CodedError, isCodedError, sleep } from "../../base/index.ts";
 import type {
@@ -83,8 +83,6 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   readonly #cursor: Map<number, number>;
   readonly #reservation: Reservation;
   readonly #start: Positions;
-  /** Records above the stored cursor, as "shard:time". */
-  readonly #recovered = new Set<string>();
   #dropped: number;
   #epoch: number | undefined;
   #subscriber: Subscriber<undefined> | undefined;
@@ -112,8 +110,6 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     for (const { number, record } of stored?.assigned ?? []) {
       const assignment = this.assignments.restore(number, record, this);
       this.restored.push({ assignment, record });
-      const { shard, timeUs } = record.ref;
-      if (timeUs > (this.#cursor.get(shard) ?? 0)) this.#recovered.add(`${shard}:${timeUs}`);
     }
   }
 
@@ -289,7 +285,6 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   #take(ttv: DeliverableTtv): boolean {
     if (this.#host.isBusy) return false;
     const { shard } = ttv.ref;
-    if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) return true;
     const { clock, counters } = this.#context;
     if (ttv.expiryUs !== 0 && isExpired(ttv, clock.wallUs())) {
       counters.expiredDropped++;

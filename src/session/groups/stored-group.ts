@@ -56,10 +56,16 @@ export async function readStoredGroup(
   const idsEntry = await shard.get(keys.ids);
   const cursor = cursorEntry === undefined ? undefined : decodeCursor(cursorEntry.value);
   const assigned = await readAssigned(shard, name, onCorrupt);
+  // A write that was cut in parts has its records in the order of dealing, and the cursor behind them.
+  const positions = new Map(cursor?.positions);
+  for (const { record } of assigned) {
+    const { shard: number, timeUs: dealtUs } = record.ref;
+    positions.set(number, Math.max(dealtUs, positions.get(number) ?? 0));
+  }
   return {
     name,
     epoch: claim.timeUs,
-    cursor: cursor?.positions ?? new Map(),
+    cursor: positions,
     dropped: cursor?.dropped ?? 0,
     ids: idsEntry === undefined ? undefined : decodeIds(idsEntry.value),
     assigned,
