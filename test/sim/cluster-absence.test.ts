@@ -32,6 +32,13 @@ function mortal(machine: MqttMachine, how: object = {}): Promise<SimClient> {
   return SimClient.connect(machine, "one", { ...how, will: { ...content, qos: 1, retain: false } });
 }
 
+/** It misses the others at once, before it stops leading. */
+function cutLoudly(machine: MqttMachine): () => void {
+  const mend = cluster.cut(machine);
+  cluster.network.reset((link) => Object.values(link).includes(machine.name));
+  return mend;
+}
+
 test.each(phasesMs)("a start that ends between two looks has its grace: at %i ms", async (ms) => {
   const { other, wills, clock } = await start("brief", "10s");
   other.die("power");
@@ -49,9 +56,7 @@ test.each(phasesMs)("a leader that is cut off takes nobody for dead: at %i ms", 
   const { leader, other, wills, clock } = await start("cut", "0");
   const client = await mortal(other);
   await clock.advance(ms);
-  const mend = cluster.cut(leader);
-  // It misses the others before it stops leading.
-  cluster.network.reset((link) => Object.values(link).includes(leader.name));
+  const mend = cutLoudly(leader);
   await clock.advance(8_000);
   mend();
   await clock.advance(10_000);
@@ -79,3 +84,20 @@ test("a leader that is cut off amid the dead does not go on to the living", asyn
   await clock.advance(10_000);
   expect([wills(), client.received]).toMatchObject([[], [{ type: "connack" }]]);
 });
+
+test.each([400, 700, 1_000, 1_300])(
+  "a leader that outlasts a cut of %i ms ends nobody",
+  async (ms) => {
+    const { other, wills, clock } = await start("outlast", "0");
+    const client = await mortal(other);
+    for (const phaseMs of phasesMs) {
+      const leader = cluster.leaderOf("one")!;
+      if (leader === other) break;
+      const mend = cutLoudly(leader);
+      await clock.advance(ms);
+      mend();
+      await clock.advance(5_000 + phaseMs);
+    }
+    expect([wills(), client.received]).toMatchObject([[], [{ type: "connack" }]]);
+  },
+);

@@ -7,7 +7,7 @@
 // to whichever node. Judged by the clock of whoever leads. No guard holds that verdict back, and a
 // write may wait out a cut: so it counts only where a majority has followed this leader since.
 
-import { type Cancel, toError } from "../../base/index.ts";
+import { type Cancel, sleep, toError } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import { Absence } from "../core/absence.ts";
@@ -45,6 +45,8 @@ export class Sweeps {
   readonly #absence: Absence;
   /** By state shards that this node leads: when to look for connections that have ended. */
   readonly #led = new Map<MapShard, Led>();
+  /** Of the last look that reached nobody. */
+  #aloneMs = Number.NEGATIVE_INFINITY;
   #cancel: Cancel | undefined;
   #isStopped = false;
 
@@ -83,6 +85,7 @@ export class Sweeps {
     const { context, nodes } = this.#parts;
     const nowMs = this.#nowMs();
     const gone = this.#absence.look(this.#present(), nowMs);
+    if (nodes.peers().length === 0) this.#aloneMs = nowMs;
     for (const shard of context.store.stateShards) {
       if (!nodes.leads(shard.number)) {
         this.#led.delete(shard);
@@ -142,8 +145,11 @@ export class Sweeps {
 
   /** Of those whose grace had passed at `lookedMs`: who is missed later may be missed for a cut. */
   async #settleLost(shard: MapShard, led: Led, lookedMs: number): Promise<void> {
-    const { timers, keptWills, nodes } = this.#parts;
+    const { timers, keptWills, nodes, context } = this.#parts;
     await shard.barrier();
+    // It may have outlasted a cut: who is back shows in a look, once the links are there again.
+    if (lookedMs <= this.#aloneMs) await sleep(context.clock, 2 * lookMs);
+    if (this.#isStopped) return;
     if (!nodes.leads(shard.number)) this.#led.delete(shard);
     if (this.#led.get(shard) !== led) return;
     try {
