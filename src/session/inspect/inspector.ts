@@ -4,6 +4,7 @@
 // Every change is made in the turn of its client, guarded by the session's claim, and durable when the
 // call resolves.
 
+import { isCodedError } from "../../base/index.ts";
 import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
   BacklogPage,
@@ -259,7 +260,11 @@ export class Inspector implements SessionInspector {
   /** @throws SESSION_CLIENT_RESTLESS. */
   async #retried<T>(clientId: string, attempt: () => Promise<T | CameBack>): Promise<T> {
     for (let count = 0; count < attemptsMax; count++) {
-      const outcome = await attempt();
+      const outcome = await attempt().catch((error: unknown): CameBack => {
+        // It has come to another node, or was closed there.
+        if (isCodedError(error, "STORE_GUARD_FAILED")) return cameBack;
+        throw error;
+      });
       if (outcome !== cameBack) return outcome;
     }
     this.#parts.context.counters.ordersGivenUp++;

@@ -337,6 +337,19 @@ describe("what each node knows of the sessions of all", () => {
     expect(world.keys()).toEqual([]);
   });
 
+  test("a purge follows a client that comes back at another node meanwhile", async () => {
+    for (let delayMs = 0; delayMs < 12; delayMs++) {
+      const one = await world.node(1).client("a").connect();
+      await one.drop();
+      await clock.advance(100);
+      const coming = one.connectLater();
+      await clock.advance(delayMs / 2);
+      const purging = world.node(2).sessions.inspector.purge({}, { countMax: 9, dryRun: false });
+      const [{ clientIds }] = await clock.complete(Promise.all([purging, coming]));
+      expect(clientIds).toEqual(["a"]);
+    }
+  });
+
   test("what was gone through while a node was cut off is known when it is not any more", async () => {
     await world.node(1).client("a").connect();
     world.node(3).cut();
