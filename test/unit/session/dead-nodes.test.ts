@@ -117,7 +117,8 @@ describe("a node that is gone", () => {
     world.node(2).kill();
     await clock.advance(graceMs / 2);
     world.node(3).kill();
-    await clock.advance(graceMs / 2 + 2_000);
+    // Who reaches nobody looks twice more.
+    await clock.advance(graceMs / 2 + 4_000);
     expect(world.wills).toEqual(["a w bye"]);
     await clock.advance(graceMs / 2);
     expect(world.wills).toEqual(["a w bye", "b w bye"]);
