@@ -14,7 +14,10 @@ export interface Lru<V extends object> {
 /** Tables of fewer entries are not worth making anew. */
 const shrinkCountMin = 1_024;
 
-/** A cache bounded by the bytes of its values and keys, as `sizeOf` counts them. */
+/**
+ * A cache bounded by the bytes of its values and keys, as `sizeOf` counts them.
+ * `onGone` is told of each value that is evicted, replaced or deleted.
+ */
 export function createLru<V extends object>(
   bytesMax: number,
   sizeOf: (value: V, key: string) => number,

@@ -1,5 +1,5 @@
 // When the changes of attached sessions are written: eager and coalescing. A change waits about
-// 50 ms for others, longer under load (as long as the keys of the last round take at the
+// 50 ms for others, longer under load (as long as the records of the last round take at the
 // configured rate, at most 1 s); what sending waits for is written in the same turn. All dirty
 // sessions of a state shard share its writes.
 //
@@ -32,7 +32,7 @@ export class Checkpointer {
   #timerDueMs = 0;
   #urgent = new Set<Checkpointed>();
   #lastRoundMs = Number.NEGATIVE_INFINITY;
-  #lastRoundKeys = 0;
+  #lastRoundRecords = 0;
   #failures = 0;
 
   constructor(
@@ -105,10 +105,10 @@ export class Checkpointer {
     return Math.min(checkpointDelayMsMax, Math.max(checkpointDelayMs, this.#paceMs()));
   }
 
-  /** What the keys since the last round began take at the configured rate. */
+  /** What the records since the last round began take at the configured rate. */
   #paceMs(): number {
     const { checkpointKeysPerS, checkpointDelayMsMax } = this.#settings;
-    return Math.min(checkpointDelayMsMax, (this.#lastRoundKeys / checkpointKeysPerS) * 1000);
+    return Math.min(checkpointDelayMsMax, (this.#lastRoundRecords / checkpointKeysPerS) * 1000);
   }
 
   #arm(delayMs: number): void {
@@ -118,7 +118,7 @@ export class Checkpointer {
     this.#timerDueMs = dueMs;
     this.#timer = this.#clock.schedule(delayMs, () => {
       this.#timer = undefined;
-      // It may have been set before the last round had its keys.
+      // It may have been set before the last round had its records.
       const leftMs = this.#lastRoundMs + this.#paceMs() - this.#clock.elapsedMs();
       if (leftMs >= 1 && this.#failures === 0) this.#arm(leftMs);
       else this.#round();
@@ -130,7 +130,7 @@ export class Checkpointer {
     const sessions = this.#dirty;
     this.#dirty = new Set();
     this.#lastRoundMs = this.#clock.elapsedMs();
-    this.#lastRoundKeys = 0;
+    this.#lastRoundRecords = 0;
     // What failed has gone with its session.
     if (sessions.size === 0) this.#failures = 0;
     for (const session of sessions) this.#submit(session);
@@ -143,7 +143,7 @@ export class Checkpointer {
         const collected = session.collect();
         if (collected === undefined) return undefined;
         settle = (error) => collected.settle(error);
-        this.#lastRoundKeys += countRecords(collected);
+        this.#lastRoundRecords += countRecords(collected);
         this.#phase("session.checkpoint");
         return collected;
       },

@@ -188,9 +188,9 @@ export class InFlightTable {
     const rows: InFlightRow[] = [];
     for (const entry of this.#dirty.takeAll()) {
       entry.row ??= this.#place(entry, rows.at(-1));
-      list(entry.row, rows);
+      countChange(entry.row, rows);
     }
-    for (const { row } of deletes) list(row as InFlightRow, rows);
+    for (const { row } of deletes) countChange(row as InFlightRow, rows);
     const changed: RowChange[] = [];
     for (const row of rows) changed.push(collectRow(row));
     return { rows: changed, deletes };
@@ -241,7 +241,7 @@ function needsRecord(entry: InFlight): boolean {
   return entry.isCurrent || entry.isHeld;
 }
 
-function list(row: InFlightRow, rows: InFlightRow[]): void {
+function countChange(row: InFlightRow, rows: InFlightRow[]): void {
   if (row.changedCount++ === 0) rows.push(row);
 }
 
