@@ -51,7 +51,7 @@ export async function openListeners(
       const { type, host, port, path } = listener;
       const at = type === "unix" ? path : address(host, port);
       // The network names the address too.
-      const reason = toError(error).message.replace(/^cannot (listen on|use) .*: /, "");
+      const reason = toError(error).message.replace(/^cannot listen on \S+: /, "");
       throw nodeErrors.listenFailed({ key: `listeners.${name}`, address: at, reason }, error);
     }
   }

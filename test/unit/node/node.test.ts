@@ -160,6 +160,13 @@ test("listeners are bound all or none, and the one that fails is named", async (
   expect(network.open.size).toBe(0);
 });
 
+test("a listener whose certificate cannot be read names the file", async () => {
+  const tls = { cert: "/nowhere/one.pem", key: "/nowhere/one.pem" };
+  const listening = createSettings({ listeners: { s: { type: "tls", port: 0, tls } } });
+  const opening = openListeners(listening, partsOn(fakeNetwork()));
+  await expect(opening).rejects.toThrow('cannot use the file "/nowhere/one.pem"');
+});
+
 test("a member without space to begin its log is told how much a start needs", async () => {
   const { components, clock } = paperComponents();
   const assemble: Assemble = () => Promise.reject(raftErrors.volumeFull({ dir: "data/raft" }));
