@@ -1,5 +1,5 @@
 // How one message goes to one session: a single copy over all its subscriptions that match, at the
-// highest QoS, with every identifier (MQTT 5: 3.3.4-2 to 3.3.4-5). Pure.
+// highest QoS, with the identifier of each, equal ones too (MQTT 5: 3.3.4-2 to 3.3.4-5). Pure.
 
 import type { Ttv } from "../../store/index.ts";
 import type { Qos, Subscription } from "../api.ts";
@@ -30,9 +30,7 @@ export function chooseDelivery(
     if (subscription.retainAsPublished) retain = message.retain;
     if (subscription.identifier !== 0) {
       if (identifiers === undefined) identifiers = [subscription.identifier];
-      else if (!identifiers.includes(subscription.identifier)) {
-        identifiers.push(subscription.identifier);
-      }
+      else identifiers.push(subscription.identifier);
     }
   }
   if (granted < 0) return undefined;

@@ -247,7 +247,7 @@ describe("deadlines", () => {
   });
 });
 
-test("a choice: retain only as published, identifiers once each", () => {
+test("a choice: retain only as published, an identifier for each subscription", () => {
   const message = {
     topic: "t",
     timeUs: 1,
@@ -267,13 +267,13 @@ test("a choice: retain only as published, identifiers once each", () => {
   expect(chooseDelivery(message, filters, "s")).toEqual({
     qos: 2,
     retain: true,
-    identifiers: [3, 4],
+    identifiers: [3, 3, 4],
     owed: true,
   });
   expect(chooseDelivery(message, filters, "p")).toEqual({
     qos: 1,
     retain: false,
-    identifiers: [3],
+    identifiers: [3, 3],
     owed: true,
   });
   expect(chooseDelivery(message, [filters[2]!], "p")).toBeUndefined();
