@@ -18,6 +18,7 @@ import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
 import { conditions, settle, watchStolen } from "./support/machine.mjs";
+import { pausesIn, probeArgs } from "./support/pause-report.mjs";
 
 const values = readArguments(import.meta.url, {
   backlog: { type: "string", default: "1000000" },
@@ -56,14 +57,6 @@ async function load(args, name = `r${results.length}`) {
   return result;
 }
 
-/** What the probe has told since the output had this length. Below 10 ms it tells nothing. */
-function pausesSince(length) {
-  const told = [...output.slice(length).matchAll(/^pause (\d+) (\d+)$/gm)];
-  const most = (field) => Math.max(0, ...told.map((match) => Number(match[field])));
-  const pausesOver50Ms = told.filter(([, ms]) => Number(ms) > 50).length;
-  return { pausesOver50Ms, pauseMsMax: most(1), pauseCpuMsMax: most(2) };
-}
-
 async function beside(scenario, work) {
   await settle();
   const toldBefore = output.length;
@@ -83,7 +76,8 @@ async function beside(scenario, work) {
   };
   const [workMs] = await Promise.all([timed(), pace()]);
   const [latencyUs] = stretches.sort((a, b) => b.p99 - a.p99);
-  say({ scenario, workMs, latencyUs, ...pausesSince(toldBefore), stolenPercent: stolen() });
+  const pauses = pausesIn(output.slice(toldBefore));
+  say({ scenario, workMs, latencyUs, ...pauses, stolenPercent: stolen() });
 }
 
 async function compact(admin) {
@@ -113,8 +107,7 @@ let output = "";
 const onOutput = (text) => {
   output += text;
 };
-const nodeArgs = ["--import", new URL("support/pause-probe.mjs", import.meta.url).href];
-const start = (extra) => startBroker(build, { dir, onOutput, extra, nodeArgs });
+const start = (extra) => startBroker(build, { dir, onOutput, extra, nodeArgs: probeArgs });
 let broker = await start(["sessions.perUserMax=0"]);
 const adminUrl = () => `http://127.0.0.1:${broker.metricsPort}`;
 try {

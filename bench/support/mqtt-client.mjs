@@ -35,6 +35,13 @@ export class Client {
     return this;
   }
 
+  /** Resolves with the next packet that comes. */
+  ask(packet) {
+    return new Promise((resolve) => {
+      this.say(packet).onPacket = resolve;
+    });
+  }
+
   bytes(bytes) {
     if (!this.socket.destroyed) this.socket.write(bytes);
     return this;

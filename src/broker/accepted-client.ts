@@ -80,6 +80,12 @@ export class AcceptedClient {
     );
   }
 
+  /** Resolves when nothing that it has published is under way. */
+  async idle(): Promise<void> {
+    await this.#publishGate?.idle();
+    await this.#queue?.idle();
+  }
+
   /** See `PublishQueue.flush`. */
   flush(): void {
     this.#queue?.flush();

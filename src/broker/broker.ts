@@ -45,6 +45,7 @@ import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { clusterTurnMessagesMax, Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
 import { DisconnectLine } from "./reading.ts";
+import { Rounds } from "./rounds.ts";
 import type { BrokerSettings } from "./settings.ts";
 import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
 import type { SysFacts } from "./sys-values.ts";
@@ -206,6 +207,7 @@ export class Broker implements ConnectionOwner {
       log,
       turn,
       portions: new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax),
+      rounds: new Rounds({ clock, live, store, counters }),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),
       runs,
@@ -400,6 +402,7 @@ export class Broker implements ConnectionOwner {
     await this.#closeSessions();
     this.#peers?.close();
     this.#parts.turn.stop();
+    this.#parts.rounds.stop();
     tellNoMore();
   }
 

@@ -17,6 +17,7 @@ import type { LivePeers } from "./peers/ports.ts";
 import type { Portions } from "./portions.ts";
 import type { PublishPath } from "./publish-path.ts";
 import type { DisconnectLine } from "./reading.ts";
+import type { Rounds } from "./rounds.ts";
 import type { BrokerSettings } from "./settings.ts";
 import type { SysTopics } from "./sys-topics.ts";
 import type { Tap } from "./tap.ts";
@@ -31,6 +32,7 @@ export type ConnectionParts = {
   readonly log: LimitedLog;
   readonly turn: WriteTurn;
   readonly portions: Portions;
+  readonly rounds: Rounds;
   readonly disconnects: DisconnectLine;
   readonly hearings: Hearings;
   readonly runs: RunReader;

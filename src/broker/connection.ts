@@ -112,12 +112,12 @@ export class ClientConnection
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
     this.#timers = new ConnectionTimers(clock, this.#core);
-    const { counters, log } = parts;
+    const { counters, log, portions, rounds } = parts;
     const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers] = [this.#core, this.#output, this.#timers];
     this.#reading = new Reading(
-      { core, output, timers, transport, traffic, portions: parts.portions, clock, counters },
+      { core, output, timers, transport, traffic, portions, rounds, clock, counters },
       this,
     );
     this.#timers.watch();
@@ -137,8 +137,12 @@ export class ClientConnection
     return this.hasEnded() ? 0 : (this.#accepted?.session.unfinishedCount ?? 0);
   }
 
-  get isBlocked(): boolean {
-    return this.#accepted?.isBlocked ?? false;
+  get accepted(): AcceptedClient | undefined {
+    return this.#accepted;
+  }
+
+  get pace(): Reading {
+    return this.#reading;
   }
 
   get isDurable(): boolean {

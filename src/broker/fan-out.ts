@@ -6,7 +6,7 @@
 // and before any other broadcast. One run waits at most.
 
 import type { Cancel, Clock } from "../base/index.ts";
-import { PublishRun, runFramesMax } from "../mqtt/index.ts";
+import { PublishRun } from "../mqtt/index.ts";
 import type { AppendRunSpan, Ttv } from "../store/index.ts";
 import { matches as filterMatches, splitTopic, type TopicFilter } from "../topic/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -24,6 +24,8 @@ const waitShare = 1 / 8;
 const waitMsMax = 20;
 /** At this size a receiver's bytes cost as much as its write: to gather more gains little. */
 const gatheredBytesMax = 8 * 1024;
+/** Little more than a round reads (rounds.ts). */
+const gatheredCountMax = 96;
 
 export type FanOutParts = {
   readonly clock: Clock;
@@ -128,7 +130,7 @@ export class FanOut {
 
   #gather(matches: readonly LiveMatch[], first: PublishRun, publisher: string): void {
     const { clock } = this.#parts;
-    const frames = PublishRun.startedWith(first, gatheredBytesMax);
+    const frames = PublishRun.startedWith(first, gatheredBytesMax, gatheredCountMax);
     const gathered: Gathered = { matches, publisher, frames, cancel: undefined };
     this.#gathered = gathered;
     const waitMs = Math.min(waitMsMax, waitShare * servingMs(matches));
@@ -152,5 +154,5 @@ function servingMs(matches: readonly LiveMatch[]): number {
 function hasRoom(before: PublishRun, next: PublishRun): boolean {
   if (!before.isAlike(next)) return false;
   const sizeBytes = before.end - before.start + next.end - next.start;
-  return sizeBytes <= gatheredBytesMax && before.count + next.count <= runFramesMax;
+  return sizeBytes <= gatheredBytesMax && before.count + next.count <= gatheredCountMax;
 }

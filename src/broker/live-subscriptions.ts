@@ -9,6 +9,7 @@ import type { LiveSubscriptions, LiveTarget, Subscription } from "../session/ind
 import {
   CachedTrie,
   type CachedTrieCounters,
+  FilterTrie,
   parseTopicFilter,
   type TopicFilter,
   topicLimitsWidest,
@@ -22,13 +23,19 @@ export type LiveMatch = {
 type Entry = { readonly target: LiveTarget; readonly subscription: Subscription };
 type Held = { readonly filter: TopicFilter; readonly entry: Entry };
 
+/** So many with the same filter are a crowd. */
+export const crowdMin = 16;
+
 export class LiveTrie implements LiveSubscriptions {
+  readonly #filters = new FilterTrie<Entry>();
+  /** Their sizes. Apart from the others: most topics leave it at their first level. */
+  readonly #crowds = new FilterTrie<number>();
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
   readonly #targets = new Map<LiveTarget, SlimMap<string, Held>>();
   #storedTakers = 0;
 
   constructor(topicCacheMax: number, counters?: CachedTrieCounters) {
-    this.#trie = new CachedTrie(topicCacheMax, byTarget, undefined, counters);
+    this.#trie = new CachedTrie(topicCacheMax, byTarget, this.#filters, counters);
   }
 
   get filterCount(): number {
@@ -49,6 +56,15 @@ export class LiveTrie implements LiveSubscriptions {
     return this.#storedTakers > 0;
   }
 
+  get hasCrowds(): boolean {
+    return this.#crowds.filterCount > 0;
+  }
+
+  /** How many are in the crowds whose filters match. */
+  crowdOf(topic: string): number {
+    return this.#crowds.foldMarks(topic, 0, addSize);
+  }
+
   /** Whether the target had no subscription to this filter. */
   set(target: LiveTarget, subscription: Subscription): boolean {
     let held = this.#targets.get(target);
@@ -58,10 +74,11 @@ export class LiveTrie implements LiveSubscriptions {
       if (target.takes !== "unstored") this.#storedTakers++;
     }
     const before = held.get(subscription.filter);
-    if (before !== undefined) this.#trie.remove(before.filter, before.entry);
+    if (before !== undefined) this.#takeOut(before);
     const filter = before?.filter ?? parseTopicFilter(subscription.filter, topicLimitsWidest);
     const entry = { target, subscription };
     this.#trie.add(filter, entry);
+    this.#resize(filter, 1);
     held.set(subscription.filter, { filter, entry });
     return before === undefined;
   }
@@ -71,7 +88,7 @@ export class LiveTrie implements LiveSubscriptions {
     const held = this.#targets.get(target);
     const found = held?.get(filter);
     if (held === undefined || found === undefined) return false;
-    this.#trie.remove(found.filter, found.entry);
+    this.#takeOut(found);
     held.delete(filter);
     if (held.size === 0) this.#forget(target);
     return true;
@@ -81,7 +98,7 @@ export class LiveTrie implements LiveSubscriptions {
   removeAll(target: LiveTarget): readonly string[] {
     const held = this.#targets.get(target);
     if (held === undefined) return [];
-    for (const { filter, entry } of held.values()) this.#trie.remove(filter, entry);
+    for (const one of held.values()) this.#takeOut(one);
     this.#forget(target);
     return [...held.keys()];
   }
@@ -91,10 +108,26 @@ export class LiveTrie implements LiveSubscriptions {
     return this.#trie.match(topic);
   }
 
+  #takeOut({ filter, entry }: Held): void {
+    this.#trie.remove(filter, entry);
+    this.#resize(filter, -1);
+  }
+
+  #resize(filter: TopicFilter, change: 1 | -1): void {
+    const size = this.#filters.countOf(filter);
+    if (size - change >= crowdMin) this.#crowds.remove(filter, size - change);
+    if (size >= crowdMin) this.#crowds.add(filter, size);
+  }
+
   #forget(target: LiveTarget): void {
     this.#targets.delete(target);
     if (target.takes !== "unstored") this.#storedTakers--;
   }
+}
+
+/** The mark of a filter's only value is that value. */
+function addSize(sum: number, mark: unknown): number {
+  return sum + (mark as number);
 }
 
 function byTarget(entries: readonly Entry[]): readonly LiveMatch[] {

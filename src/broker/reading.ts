@@ -1,7 +1,8 @@
 // When one client is read. Its transport is paused while CONNECT waits for its answer, while its
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
-// broadcast is being written. The keep alive stands still while the broker is the cause.
+// broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts). The
+// keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
@@ -9,13 +10,21 @@
 // answer, since a client may send its message and DISCONNECT, and leave.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
-import { type InboundPublish, type ServerConnection, takeCensus } from "../mqtt/index.ts";
+import {
+  type InboundPublish,
+  type PublishPace,
+  type PublishRun,
+  type ServerConnection,
+  takeCensus,
+} from "../mqtt/index.ts";
+import type { Session } from "../session/index.ts";
 import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Heard } from "./hearings.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import type { RoundClient, Rounds } from "./rounds.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -25,16 +34,22 @@ export type ReadingParts = {
   readonly timers: ConnectionTimers;
   readonly traffic: Traffic;
   readonly portions: Portions;
+  readonly rounds: Rounds;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
 };
 
-export interface ReadingOwner {
-  readonly client: Client;
+type Accepted = Pick<RoundClient, "idle"> & {
+  readonly session: Session;
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
+};
+
+export interface ReadingOwner {
+  readonly client: Client;
+  readonly accepted: Accepted | undefined;
   hasEnded(): boolean;
-  /** Returns how many of them it has read: all, unless `isSpent`. */
+  /** Returns how many of them it has read: all, unless `isSpent` or a PUBLISH was not admitted. */
   read(bytes: Buffer): number;
 }
 
@@ -42,6 +57,8 @@ export interface ReadingOwner {
 const costMax = 1024 * 1024;
 /** 256 filters between two breaks. */
 const filterCost = 4 * 1024;
+/** 2,048 that go one by one: the system hands on up to 2 MiB of a socket in a turn. */
+const publishCost = 512;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
 /** Each is an object, however few bytes it has. */
@@ -53,13 +70,14 @@ const largeBytesMin = 16 * 1024;
 /** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
 export const largeWaitMsMax = 500;
 
-export class Reading implements PortionWaiter, Heard {
+export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   onReadable: (() => void) | undefined;
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
   /** It waits until `goOn`. */
   #isInLine = false;
+  #awaitsRound = false;
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
@@ -105,12 +123,45 @@ export class Reading implements PortionWaiter, Heard {
 
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
     if (aliasOffset > 0) this.#cost += topic.length;
-    if (retain) this.#cost += retainedCost;
+    this.#cost += retain ? retainedCost : publishCost;
   }
 
   /** Where they have blocked the client, the portion ends with them. */
   spendFilters(count: number): void {
-    this.#cost += this.#owner.isBlocked ? costMax : count * filterCost;
+    this.#cost += this.#owner.accepted?.isBlocked ? costMax : count * filterCost;
+  }
+
+  admits(publish: InboundPublish): boolean {
+    const { rounds } = this.#parts;
+    if (rounds.admits(this, publish) || this.#passesRounds()) return true;
+    this.#awaitsRound = true;
+    rounds.wait(this);
+    return false;
+  }
+
+  admitsOf(run: PublishRun): number {
+    const count = this.#parts.rounds.admitsOf(this, run);
+    return count < run.count && this.#passesRounds() ? run.count : count;
+  }
+
+  /** To wait would cost it messages: it is being taken over, or its own acks are overdue. */
+  #passesRounds(): boolean {
+    return this.onReadable !== undefined || this.#owner.accepted?.session.isFillingUp === true;
+  }
+
+  takeShare(): void {
+    this.#awaitsRound = false;
+    // Something in any case: between the two lines it would never be read.
+    this.#readUnread(Math.max(portionBytesMin, this.#parts.portions.allow(this.#unreadBytes())));
+  }
+
+  async idle(): Promise<void> {
+    await this.#owner.accepted?.idle();
+  }
+
+  #leaveRounds(): void {
+    if (this.#awaitsRound) this.#parts.rounds.leave(this);
+    this.#awaitsRound = false;
   }
 
   creditAcks(count: number): void {
@@ -205,7 +256,7 @@ export class Reading implements PortionWaiter, Heard {
     this.#isHeld = isHeld;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
-    if ((mayRead && hasUnread) || mayClose || this.isSpent) this.#planTurn();
+    if ((mayRead && hasUnread && !this.#awaitsRound) || mayClose || this.isSpent) this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
     const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
@@ -226,6 +277,7 @@ export class Reading implements PortionWaiter, Heard {
     if (this.#isPaused) this.#parts.transport.resume();
     this.#isPaused = false;
     this.#unread.length = 0;
+    this.#leaveRounds();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
   }
@@ -239,7 +291,8 @@ export class Reading implements PortionWaiter, Heard {
   }
 
   #isBlocked(): boolean {
-    return this.#owner.isBlocked || (this.#partBytes >= largeBytesMin && this.#awaitsLarge());
+    if (this.#owner.accepted?.isBlocked) return true;
+    return this.#partBytes >= largeBytesMin && this.#awaitsLarge();
   }
 
   /** The next large broadcast would have the rest of this one written in one turn. */
@@ -288,6 +341,7 @@ export class Reading implements PortionWaiter, Heard {
   /** As much as may stand in line without a pause of the transport. It keeps its place there. */
   readAhead(): void {
     this.goOn();
+    this.#leaveRounds();
     this.#cost = 0;
     this.#readUnread(2 * portionBytesMax);
   }
@@ -295,7 +349,7 @@ export class Reading implements PortionWaiter, Heard {
   #readUnread(bytesMax: number): void {
     const unread = this.#unread;
     let left = bytesMax;
-    while (left > 0 && !this.isSpent && this.#mayRead()) {
+    while (left > 0 && !this.isSpent && !this.#awaitsRound && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
       if (bytes === undefined) break;

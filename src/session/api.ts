@@ -256,6 +256,8 @@ export interface Session {
    * that wait or are in flight. Of a durable one: those at QoS 0 that wait in memory.
    */
   readonly unfinishedCount: number;
+  /** What waits in memory for its acks has reached a quarter of a limit at which it is ended. */
+  readonly isFillingUp?: boolean;
   /** True per filter that existed. Durable when it resolves. */
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]>;
   /** Starts the paging of retained messages for these results. */

@@ -462,7 +462,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #startLive(): Subscriber<Subscription> {
     const filters = this.#parts.host.filters();
     const { store } = this.#context;
-    return store.subscribe({ filters, positions: this.#cursor, port: this, acrossRoutes: true });
+    return store.subscribe({
+      filters,
+      positions: this.#cursor,
+      port: this,
+      acrossRoutes: true,
+      sharesTurns: true,
+    });
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */

@@ -80,6 +80,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     return this.#waiting.size + this.#outbound.inFlightCount;
   }
 
+  get isFillingUp(): boolean {
+    return this.#account.isFillingUp;
+  }
+
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     const { settings, counters } = this.#context;
     const budget = new FilterBudget(filterLimits(settings), this.#subscriptions.keys());

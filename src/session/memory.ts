@@ -59,6 +59,10 @@ export class MemorySession implements Session {
     return this.#receiver?.unfinishedCount ?? 0;
   }
 
+  get isFillingUp(): boolean {
+    return this.#receiver?.isFillingUp ?? false;
+  }
+
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     return this.#receiving().subscribe(subscriptions);
   }

@@ -408,6 +408,11 @@ export type SubscriberOptions<T> = {
    * that the port refuses may then hold up those of other shards. Default: each shard by itself.
    */
   readonly acrossRoutes?: boolean;
+  /**
+   * Behind the tail it waits for a later turn of the event loop where others have taken much of this
+   * one. Default: those who begin together read in step.
+   */
+  readonly sharesTurns?: boolean;
 };
 
 /** Filters that make a message worth keeping; counted by filter text, without sessions. */
@@ -490,6 +495,8 @@ export interface Store {
   readonly growthRefusal?: CodedError | undefined;
   /** How many TTVs readers have taken while they were behind the tail, since the start. */
   readonly catchUpTtvs?: number | undefined;
+  /** `behindLine` calls back when those of them that wait for a turn have had it, or at once. */
+  readonly catchUp?: { behindLine(task: () => void): void } | undefined;
   /** Counts admitted rows of the state that wait for their turn, until that is cancelled, once. */
   expectGrowth?(writes: readonly MapWrite[]): Cancel;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */

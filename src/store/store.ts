@@ -67,6 +67,7 @@ import {
   poolCounterHelp,
   SubscriberState,
 } from "./pools/subscriber.ts";
+import { CatchUpTurns } from "./pools/turns.ts";
 import { type RetainedDatabase, RetentionKeeper, retentionCounterHelp } from "./retention.ts";
 import { defaultDatabase } from "./routes.ts";
 import type { StoreSettings } from "./settings.ts";
@@ -107,6 +108,7 @@ export class LocalStore implements Store {
     ...dropCounterHelp,
   });
   readonly blockCache: BlockCache;
+  readonly catchUp: CatchUpTurns;
   readonly readAhead: ReadAhead;
   readonly openSlabs: OpenSlabs;
   readonly slabCounters = createCounters(slabCounterHelp);
@@ -139,6 +141,7 @@ export class LocalStore implements Store {
     this.#settings = settings;
     this.#components = components;
     this.blockCache = new BlockCache(settings.blockCacheBytesMax);
+    this.catchUp = new CatchUpTurns(components.clock, components.log);
     this.readAhead = new ReadAhead(settings.readAheadBytesMax, this.counters);
     this.openSlabs = new OpenSlabs(settings.openSlabsMax, settings.restingTriesBytesMax);
     this.#interest = new InterestTable((ordinal) => this.#sources[ordinal]?.appliedUs ?? 0);
@@ -473,9 +476,8 @@ export class LocalStore implements Store {
   }
 
   #subscribe<T>(sources: readonly ShardSource[], options: SubscriberOptions<T>): Subscriber<T> {
-    const { clock, logger, log } = this.#components;
+    const { clock, logger } = this.#components;
     this.#poolParts ??= {
-      log,
       interest: this.#interest,
       counters: this.counters,
       readAhead: this.readAhead,
@@ -484,7 +486,7 @@ export class LocalStore implements Store {
       wideStreamsMin: this.#settings.wideStreamsMin,
       logger,
       nowMs: () => clock.elapsedMs(),
-      nextTurn: () => new Promise<void>((resolve) => clock.soon(resolve)),
+      turns: this.catchUp,
       later: (task) => clock.schedule(readRetryMs, task),
       onClosed: (closed) => this.#subscribers.delete(closed),
     };

@@ -104,6 +104,12 @@ export class FilterTrie<V> {
     return values;
   }
 
+  /** How many they are. */
+  countOf(filter: TopicFilter): number {
+    const held = this.#heldBy(filter);
+    return held instanceof Several ? held.values.size : Number(held !== undefined);
+  }
+
   /** What `foldMarks` has for exactly this filter; undefined while it has no value. */
   markOf(filter: TopicFilter): unknown {
     return this.#heldBy(filter);

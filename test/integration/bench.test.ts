@@ -175,6 +175,11 @@ test("a paced client loses nothing beside a drain, a compaction, a drop and chec
   expect(lines).toHaveLength(6);
 });
 
+test("bursts reach all their subscribers in order, on every way", async () => {
+  const { code, lines } = await bench("bursts", ["--subscribers", "100", "--messages", "400"]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 20]);
+});
+
 test("bench cluster measures three nodes, and one that comes back", async () => {
   const short = ["--seconds", "0.3", "--away", "0.5"];
   const { code, lines } = await bench("cluster", ["--parts", "store", "--nodes", "3", ...short]);

@@ -115,8 +115,8 @@ test("a receiver gets each frame of a broadcast once, as it came and in order", 
 });
 
 test("more frames than a run has places for are not gathered into one", async () => {
-  const all = [370, 5, 370, 370].map((count) => ({ ...pair, count }) as Burst);
-  expect(await play(all)).toBe(375);
+  const all = [40, 5, 40, 40].map((count) => ({ ...pair, count }) as Burst);
+  expect(await play(all)).toBe(45);
 });
 
 test("a broadcast waits 20 ms at most, and all of its own time behind one that left early", async () => {

@@ -4,6 +4,7 @@
 import fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import type { Hooks } from "../../src/broker/index.ts";
+import { Rounds } from "../../src/broker/rounds.ts";
 import { PlainPackets } from "../../src/mqtt/core/plain-packets.ts";
 import type { Packet, Properties, Qos } from "../../src/mqtt/index.ts";
 import { amount } from "../support/amount.ts";
@@ -209,4 +210,26 @@ test("random traffic is answered and delivered alike, in runs and one by one", {
     { numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(4, 12)), endOnFailure: true },
   );
   expect(runs).toBeGreaterThan(0);
+});
+
+test("so it is where any PUBLISH may be left unread at first, and any run be cut", {
+  timeout: 60_000,
+}, async () => {
+  const counts = fc.infiniteStream(fc.noBias(fc.nat(3)));
+  await fc.assert(
+    fc.asyncProperty(traffic, manners, counts, async (steps, manner, admitted) => {
+      const whole = await play(steps, manner);
+      const { prototype } = Rounds;
+      vi.spyOn(prototype, "admits").mockImplementation(() => admitted.next().value > 1);
+      vi.spyOn(prototype, "admitsOf").mockImplementation((_, { count }) =>
+        Math.min(count, admitted.next().value),
+      );
+      vi.spyOn(prototype, "wait").mockImplementation((client) =>
+        queueMicrotask(() => client.takeShare()),
+      );
+      const paced = await play(steps, manner).finally(() => vi.restoreAllMocks());
+      expect(withoutEnds(paced, whole)).toEqual(withoutEnds(whole, paced));
+    }),
+    { numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(4, 12)), endOnFailure: true },
+  );
 });

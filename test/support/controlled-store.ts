@@ -65,6 +65,10 @@ export class ControlledStore implements Store {
     return this.#refusal ?? this.inner.refusal;
   }
 
+  get catchUp(): Store["catchUp"] {
+    return this.inner.catchUp;
+  }
+
   get catchUpTtvs(): number | undefined {
     return this.inner.catchUpTtvs;
   }

@@ -50,6 +50,7 @@ export class PacketFramer {
   #chunk: Buffer | undefined;
   #pendingLength = 0;
   #stopped = false;
+  #isLeft = false;
   // Results of the last #readHeader, in fields because there is one for every packet.
   #bodyStart = 0;
   #end = 0;
@@ -86,14 +87,21 @@ export class PacketFramer {
     this.#pendingLength = 0;
   }
 
+  /** The packet at hand is not used: it comes again with the rest. REQUIRES: within `onFrame`. */
+  leave(): void {
+    this.#isLeft = true;
+  }
+
   /**
    * Hands the packets of the next chunk to the sink. Returns how many bytes of it were used: fewer
    * than all only when the sink said stop. The rest is the caller's to keep or drop.
    */
   push(chunk: Buffer): number {
     let offset = 0;
+    this.#isLeft = false;
     if (this.#pending !== undefined) {
       const used = this.#finishPending(chunk);
+      if (this.#isLeft) return used;
       if (used < 0) return -used;
       offset = used;
     }
@@ -111,7 +119,9 @@ export class PacketFramer {
       }
       const start = offset;
       offset = this.#end;
-      if (!this.#sink.onFrame(chunk, start, this.#bodyStart, offset)) return offset;
+      const goesOn = this.#sink.onFrame(chunk, start, this.#bodyStart, offset);
+      if (this.#isLeft) return start;
+      if (!goesOn) return offset;
     }
     return offset;
   }
@@ -139,6 +149,14 @@ export class PacketFramer {
     this.#append(chunk, used, used + take, end);
     used += take;
     if (this.#pendingLength < end) return -used;
+    const goesOn = this.#handOutPending(bodyStart, end);
+    if (!this.#isLeft) return goesOn ? used : -used;
+    // It lacks its last byte again.
+    this.#pendingLength = end - 1;
+    return used - 1;
+  }
+
+  #handOutPending(bodyStart: number, end: number): boolean {
     const packet = this.#pending as Buffer;
     const pooled = this.#chunk;
     this.#chunk = undefined;
@@ -147,8 +165,9 @@ export class PacketFramer {
     // By itself it would end the run that the rest of the chunk is, in every read of a busy client.
     const behind = this.#sink.onMany?.(packet.subarray(0, end), 0) ?? 0;
     const goesOn = behind === 0 ? this.#sink.onFrame(packet, 0, bodyStart, end) : behind > 0;
-    if (pooled !== undefined) this.#pool?.release(pooled);
-    return goesOn ? used : -used;
+    if (this.#isLeft) [this.#pending, this.#chunk] = [packet, pooled];
+    else if (pooled !== undefined) this.#pool?.release(pooled);
+    return goesOn;
   }
 
   #keep(chunk: Buffer, offset: number): number {

@@ -14,7 +14,13 @@ import type { DecodeContext } from "./decode-context.ts";
 import type { MqttVersion, Qos } from "./packets.ts";
 import { readTopicName, type StoredFrame } from "./publish-frame.ts";
 import { locateExpiry } from "./publish-properties.ts";
-import { createRunExpiry, expiryTimeUs, joinExpiry, type RunExpiry } from "./run-expiry.ts";
+import {
+  createRunExpiry,
+  expiryTimeUs,
+  joinExpiry,
+  type RunExpiry,
+  sliceExpiry,
+} from "./run-expiry.ts";
 import {
   type Guesses,
   guessesMax,
@@ -91,6 +97,13 @@ export class PublishRun {
     if (next.expiry !== undefined) this.expiry = joinExpiry(this.expiry, next.expiry);
     this.isMixed ||= next.isMixed || next.topic !== this.topic;
     this.frameBytesMax = Math.max(this.frameBytesMax, next.frameBytesMax);
+  }
+
+  /** Keeps the first ones; `isMixed` and `frameBytesMax` may then say too much. */
+  cut(count: number): void {
+    this.count = count;
+    this.end = this.starts[count] as number;
+    this.expiry &&= sliceExpiry(this.expiry, 0, count);
   }
 
   /** Whether the two could be one. */

@@ -4,6 +4,7 @@
 
 import type { DecodeContext } from "../codec/decode-context.ts";
 import type { Qos } from "../codec/packets.ts";
+import type { InboundPublish } from "../codec/publish-frame.ts";
 import {
   isPlainPublish,
   PubackRun,
@@ -38,6 +39,7 @@ export class PlainPackets {
   readonly #events: ServerEvents;
   readonly #owner: PlainOwner;
   #last: KnownTopic | undefined;
+  #isInRun = false;
 
   constructor(reader: RunReader, events: ServerEvents, owner: PlainOwner) {
     this.#reader = reader;
@@ -53,6 +55,11 @@ export class PlainPackets {
     const { pubrec, pubrel, pubcomp } = ackFirst;
     const isOfQos2 = first === pubrec || first === pubrel || first === pubcomp;
     return isOfQos2 ? this.#takeQos2Ack(bytes, offset) : offset;
+  }
+
+  /** Of one that comes by itself: those of a run have been admitted together. */
+  admits(publish: InboundPublish): boolean {
+    return this.#isInRun || this.#events.pace?.admits(publish) !== false;
   }
 
   /** One that says nothing but success is not decoded. */
@@ -91,11 +98,17 @@ export class PlainPackets {
     const run = this.#reader.read(bytes, offset, sizeBytesMax, this.#owner.context, this.#last);
     if (run === undefined) return offset;
     this.#reader.extend(run, sizeBytesMax, this.#owner.context, events);
+    const count = events.pace?.admitsOf(run) ?? run.count;
+    if (count === 0) return offset;
+    if (count < run.count) run.cut(count);
     this.#last = run.topicAt(run.count - 1);
     this.#owner.heard();
     const { end } = run;
     if (events.onPublishRun(run)) return end;
-    return this.#eachOf(run);
+    this.#isInRun = true;
+    const behind = this.#eachOf(run);
+    this.#isInRun = false;
+    return behind;
   }
 
   #eachOf(run: PublishRun): number {

@@ -1,7 +1,6 @@
 // PUBLISHes of one client, one by one: read, their aliases resolved, held to what CONNACK offered and
 // to our Receive Maximum.
 
-import type { CodedError } from "../../base/index.ts";
 import type { DecodeContext } from "../codec/decode-context.ts";
 import { type InboundPublish, PublishReader } from "../codec/publish-frame.ts";
 import { reason } from "../codec/reasons.ts";
@@ -26,7 +25,10 @@ export class PublishIntake {
     this.#aliases = new InboundAliases(settings.topicAliasMaximum);
   }
 
-  /** @throws the faults of the packet, each with the reason code to answer. */
+  /**
+   * The same packet may be read again, until it is taken.
+   * @throws the faults of the packet, each with the reason code to answer.
+   */
   read(bytes: Buffer, start: number, bodyStart: number, end: number): InboundPublish {
     const publish = this.#reader.read(bytes, start, bodyStart, end);
     if (publish.aliasOffset > 0) {
@@ -34,17 +36,14 @@ export class PublishIntake {
     }
     const fault = offerFault(publish, this.#settings);
     if (fault !== undefined) throw fault;
-    const { qos, packetId } = publish;
-    if (qos === 0 || this.#context.version !== 5) return publish;
-    if (!this.#quota.take(qos, packetId)) {
-      throw this.#tooMany();
-    }
     return publish;
   }
 
-  #tooMany(): CodedError {
+  /** @throws MQTT_RECEIVE_MAXIMUM_EXCEEDED */
+  take({ qos, packetId }: InboundPublish): void {
+    if (qos === 0 || this.#context.version !== 5 || this.#quota.take(qos, packetId)) return;
     const { receiveMaximum } = this.#quota;
     const reasonCode = reason.receiveMaximumExceeded;
-    return mqttErrors.receiveMaximumExceeded({ reasonCode, receiveMaximum });
+    throw mqttErrors.receiveMaximumExceeded({ reasonCode, receiveMaximum });
   }
 }

@@ -408,6 +408,8 @@ export class ServerConnection implements FrameSink, PlainOwner {
     let publish: InboundPublish;
     try {
       publish = this.#intake.read(bytes, start, bodyStart, end);
+      if (!this.#plain.admits(publish)) return this.#framer.leave();
+      this.#intake.take(publish);
     } catch (error) {
       return this.#failOrThrow(error);
     }
@@ -420,8 +422,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     try {
       packet = decodePacket(bytes, start, bodyStart, end, this.#context);
     } catch (error) {
-      this.#failOrThrow(error);
-      return;
+      return this.#failOrThrow(error);
     }
     if (this.#state === "opening") this.#onConnect(packet as ConnectPacket);
     else if (this.#state === "deciding") this.#onHandshakePacket(packet);
@@ -482,8 +483,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     try {
       tell = filtersEvent(packet, this.connectPacket.bridge, this.#settings);
     } catch (error) {
-      this.#failOrThrow(error);
-      return;
+      return this.#failOrThrow(error);
     }
     tell(this.#events);
   }

@@ -103,11 +103,22 @@ export type ConnectionEnd = {
 };
 
 /**
+ * Asked before PUBLISHes take effect or are owed anything. At one that is not admitted the call that
+ * brought it returns what it has not read, as after `wantsBreak`.
+ */
+export interface PublishPace {
+  admits(publish: InboundPublish): boolean;
+  /** How many, from the first on. `admits` is asked only where it is 0, of the first. */
+  admitsOf(run: PublishRun): number;
+}
+
+/**
  * What a connection tells its owner, synchronously, in the order of arrival. `InboundPublish` is
  * only valid during the call; everything else may be kept. After `onEnd` nothing follows: write
  * what the output holds, then close the transport.
  */
 export interface ServerEvents extends RunWays {
+  readonly pace?: PublishPace;
   /** Answer with `acceptConnect`, `refuseConnect` or a challenge, now or later. */
   onConnect(packet: ConnectPacket): void;
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */

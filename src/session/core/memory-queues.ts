@@ -128,6 +128,17 @@ export class QueueAccount {
     this.#all.count(message, identifierCount, -1);
   }
 
+  /** It holds something, and a quarter of one of the limits is reached. */
+  get isFillingUp(): boolean {
+    const { limits, sizeBytes } = this.#all;
+    const share = Math.max(
+      this.count / limits.memoryQueueMax,
+      this.sizeBytes / limits.memoryQueueBytesMax,
+      sizeBytes / limits.memoryQueueTotalBytesMax,
+    );
+    return this.count > 0 && share >= 1 / 4;
+  }
+
   /** The limit of one queue that it is above, if any. One message may have any size. */
   limitPassed(): keyof MemoryQueueLimits | undefined {
     const { limits } = this.#all;

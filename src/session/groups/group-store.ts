@@ -197,7 +197,13 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     const start = positions;
     const filters = [{ filter: this.#filter, start, durable: true, context: undefined }];
     const { store } = this.#context;
-    this.#subscriber = store.subscribe({ filters, positions, port: this, acrossRoutes: true });
+    this.#subscriber = store.subscribe({
+      filters,
+      positions,
+      port: this,
+      acrossRoutes: true,
+      sharesTurns: true,
+    });
   }
 
   /** A message waits for a member with room. */

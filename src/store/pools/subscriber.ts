@@ -30,6 +30,7 @@ import { createReader, letGo, type Reader, useChanged } from "./reader.ts";
 import { limitBy, type RouteOrder } from "./route-order.ts";
 import type { CursorItem, ReaderCursor, ShardSource } from "./source.ts";
 import type { TailRun } from "./tail-run.ts";
+import { type CatchUpTurns, sliceTtvs } from "./turns.ts";
 
 /** What subscribers share: the pools' view of the store. */
 export type PoolParts = {
@@ -40,10 +41,7 @@ export type PoolParts = {
   readonly identity: () => StoreIdentity | undefined;
   readonly wideStreamsMin: number;
   readonly logger: Logger;
-  /** Resolves in a later turn of the event loop: long backlogs must not hold up the others. */
-  readonly nextTurn: () => Promise<void>;
-  /** What waits for a sync. */
-  readonly log: { readonly pendingBytes: number };
+  readonly turns: CatchUpTurns;
   /** Monotonic. */
   readonly nowMs: () => number;
   /** A read failed: calls back when it makes sense to try again. */
@@ -91,17 +89,6 @@ export const poolCounterHelp = {
   missedReports: "reports to readers of what was dropped or damaged before they got it",
 };
 
-/** TTVs of one shard before the next shard has its turn. */
-const sliceTtvs = 64;
-/** Slices in one turn of the event loop. */
-const slicesPerTurn = 16;
-/**
- * A write takes some four turns to its ack, so beside a light one a turn has fewer TTVs: still more
- * than that brings, or a reader would stay behind.
- */
-const lightWriteBytesMax = 16 * 1024;
-const shortTurnTtvs = 128;
-
 type Step = "blocked" | "idle" | "more" | Promise<void>;
 
 export class SubscriberState implements Subscriber, UseOwner {
@@ -111,6 +98,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   readonly #readers: Reader[];
   readonly #byOrdinal: Array<Reader | undefined>;
   readonly #order: RouteOrder | undefined;
+  readonly #sharesTurns: boolean;
   /** The version of the order by which no reader lags; void when one leaves the tail. */
   #clearAt = -1;
   #nextReader = 0;
@@ -129,6 +117,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     this.#parts = parts;
     this.#port = options.port;
     this.#order = options.acrossRoutes === true ? parts.order : undefined;
+    this.#sharesTurns = options.sharesTurns === true;
     // A position above what is applied names TTVs that were lost: their times may come again.
     this.#readers = sources.map((source) =>
       createReader(source, Math.min(options.positions.get(source.number) ?? 0, source.appliedUs)),
@@ -210,7 +199,7 @@ export class SubscriberState implements Subscriber, UseOwner {
       }
     }
     // Others may have waited for them. Not now: more shards may be about to go.
-    if (this.#order !== undefined) void this.#parts.nextTurn().then(() => this.wake());
+    if (this.#order !== undefined) void this.#parts.turns.next().then(() => this.wake());
   }
 
   /** A shard that has gone, with its TTVs. */
@@ -378,11 +367,13 @@ export class SubscriberState implements Subscriber, UseOwner {
 
   /** Slices of all readers in turn, until each is at the tail or there is no room. */
   async #round(): Promise<void> {
-    const { counters } = this.#parts;
-    let [slices, ttvs] = [0, 0];
+    const { counters, turns } = this.#parts;
+    let [slices, ttvs, hasRead] = [0, 0, false];
     for (let idle = 0; idle < this.#readers.length && !this.#closed; ) {
       const count = this.#readers.length;
       const reader = this.#readers[this.#nextReader % count] as Reader;
+      const waits = turns.isSpent && this.#sharesTurns && !this.#isAtTail(reader);
+      if (waits) return turns.wait(this, hasRead);
       this.#nextReader = (this.#nextReader + 1) % count;
       if (reader.mode === "tail") {
         idle++;
@@ -401,20 +392,16 @@ export class SubscriberState implements Subscriber, UseOwner {
         continue;
       }
       idle = 0;
-      if (step instanceof Promise) {
+      hasRead = step instanceof Promise;
+      if (hasRead) {
+        turns.spendRead();
         await step;
-      } else if (this.#isTurnOver(++slices, ttvs)) {
+      } else if (turns.isOver(++slices, ttvs)) {
         [slices, ttvs] = [0, 0];
-        await this.#parts.nextTurn();
+        await turns.next();
       }
     }
     this.#relax();
-  }
-
-  #isTurnOver(slices: number, ttvs: number): boolean {
-    const { pendingBytes } = this.#parts.log;
-    const isShort = pendingBytes > 0 && pendingBytes <= lightWriteBytesMax;
-    return slices >= slicesPerTurn || (isShort && ttvs >= shortTurnTtvs);
   }
 
   #advance(reader: Reader): Step {
@@ -467,6 +454,7 @@ export class SubscriberState implements Subscriber, UseOwner {
     if (taken === 0) reader.singles = run.count;
     if (taken === 0 || taken === "full") return taken;
     const timeUs = run.timeUs(taken - 1);
+    this.#parts.turns.spendOffer(taken, run.frameBytes(0));
     cursor.consume(taken);
     this.#took(reader, taken, timeUs);
     return taken;
@@ -475,6 +463,7 @@ export class SubscriberState implements Subscriber, UseOwner {
   #offerOne(reader: Reader, cursor: ReaderCursor, { ttv, matches }: CursorItem): 1 | "full" {
     if (!this.#offerSafely(ttv, matches)) return "full";
     reader.singles = Math.max(0, reader.singles - 1);
+    this.#parts.turns.spendOffer(1, ttv.frame.length);
     cursor.consume();
     this.#took(reader, 1, ttv.timeUs);
     return 1;

@@ -86,6 +86,10 @@ test("a takeover that has waited in vain drops what is unread, and the connectio
 
 test.each([
   ["SUBSCRIBEs", numbers(300).map((id) => subscribing(["x"], {}, id))],
+  [
+    "aliases",
+    numbers(2100).map(() => publishing("x", "", { qos: 0, properties: { topicAlias: 1 } })),
+  ],
   ["retained messages", numbers(1100).map(() => publishing("x", "", { qos: 0, retain: true }))],
 ])("a flood of %s leaves turns to others", async (_, flood) => {
   const { world, say } = await start();

@@ -1,0 +1,99 @@
+// How much the readers that are behind take in a turn of the event loop: each by itself, and all
+// together (docs/decisions/151-rounds.md). A thousand that come back have a window each to be filled.
+//
+// Keeps: a line is in order, and nobody in it waits for another's client or disk. Who has just read
+// a block holds it, and goes before those who would read more of them.
+
+import type { Clock } from "../../base/index.ts";
+
+/** TTVs of one shard before the next shard has its turn. */
+export const sliceTtvs = 64;
+/** Of one subscriber. */
+const slicesPerTurn = 16;
+/**
+ * A write takes some four turns to its ack, so beside a light one a turn has fewer TTVs: still more
+ * than that brings, or a reader would stay behind.
+ */
+const lightWriteBytesMax = 16 * 1024;
+const shortTurnTtvs = 128;
+
+/** Of all together, in TTVs of runs: some 10 ms. */
+export const turnTtvsMax = 32 * 1024;
+/** What costs as much as one of those, or as several. */
+const ttvBytes = 512;
+const offerTtvs = 3;
+const readTtvs = 128;
+
+type Waiter = { wake(): void };
+
+export class CatchUpTurns {
+  readonly #clock: Pick<Clock, "soon">;
+  readonly #log: { readonly pendingBytes: number };
+  readonly #loaded = new Set<Waiter>();
+  readonly #line = new Set<Waiter>();
+  /** Renewed only once somebody waits: that costs a reader by itself one turn in thirty. */
+  #left = turnTtvsMax;
+  #isPlanned = false;
+
+  /** `log`: what waits for a sync. */
+  constructor(clock: Pick<Clock, "soon">, log: { readonly pendingBytes: number }) {
+    this.#clock = clock;
+    this.#log = log;
+  }
+
+  /** Who has something to read has to `wait`. */
+  get isSpent(): boolean {
+    return this.#left <= 0;
+  }
+
+  /** Of a subscriber that has had so much since `next`. */
+  isOver(slices: number, ttvs: number): boolean {
+    const { pendingBytes } = this.#log;
+    const isShort = pendingBytes > 0 && pendingBytes <= lightWriteBytesMax;
+    return slices >= slicesPerTurn || (isShort && ttvs >= shortTurnTtvs);
+  }
+
+  next(): Promise<void> {
+    return new Promise((resolve) => this.#clock.soon(resolve));
+  }
+
+  /** So many were taken together, of about this size each. */
+  spendOffer(count: number, sizeBytes: number): void {
+    this.#left -= offerTtvs + count + Math.floor((count * sizeBytes) / ttvBytes);
+  }
+
+  spendRead(): void {
+    this.#left -= readTtvs;
+  }
+
+  /** It is woken in a later turn. */
+  wait(waiter: Waiter, hasRead: boolean): void {
+    if (!this.#loaded.has(waiter)) (hasRead ? this.#loaded : this.#line).add(waiter);
+    this.#plan();
+  }
+
+  /** Calls back when those who stand in line now have had their turn; at once where none does. */
+  behindLine(wake: () => void): void {
+    if (this.#isPlanned) this.#line.add({ wake });
+    else wake();
+  }
+
+  #plan(): void {
+    if (this.#isPlanned) return;
+    this.#isPlanned = true;
+    this.#clock.soon(() => {
+      this.#isPlanned = false;
+      this.#left = turnTtvsMax;
+      this.#serve(this.#loaded);
+      this.#serve(this.#line);
+    });
+  }
+
+  #serve(line: Set<Waiter>): void {
+    for (const waiter of line) {
+      if (this.isSpent) return this.#plan();
+      line.delete(waiter);
+      waiter.wake();
+    }
+  }
+}

@@ -1,0 +1,240 @@
+// Bursts for a crowd, and a crowd that catches up: how much of them a turn delivers, and who waits.
+
+import { expect, test, vi } from "vitest";
+import { SimClock } from "../../../src/base/index.ts";
+import { crowdMin } from "../../../src/broker/live-subscriptions.ts";
+import { Rounds, roundDeliveriesMin, roundMsMax } from "../../../src/broker/rounds.ts";
+import type { InboundPublish, Packet } from "../../../src/mqtt/index.ts";
+import { type LocalStore, storeErrors } from "../../../src/store/index.ts";
+import { turnTtvsMax } from "../../../src/store/pools/turns.ts";
+import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
+import {
+  type ConnectFields,
+  type PublishFields,
+  publishing,
+  type RawMqtt,
+  subscribing,
+} from "../../support/raw-mqtt.ts";
+
+const durable = { properties: { sessionExpiryS: 3600 } };
+const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
+const burst = (count: number, fields: PublishFields = {}, sizeBytes = 0): Packet[] =>
+  numbers(count).map((id) =>
+    publishing("all/x", `${id}`.padEnd(sizeBytes), fields.qos === 0 ? fields : { id, ...fields }),
+  );
+const received = ({ packets }: RawMqtt): number[] =>
+  packets.flatMap((one) => (one.type === "publish" ? [Number(`${one.payload}`)] : []));
+const crowdSize = 512;
+/** Of small messages in runs. */
+const roundMessages = roundDeliveriesMin / crowdSize;
+const alias = { properties: { topicAlias: 1 } };
+
+/** One client is a crowd where it is in many groups; `reader` gets the same. */
+async function open(
+  fields: ConnectFields = {},
+  options: BrokerWorldOptions = {},
+  size = crowdSize,
+) {
+  const world = await BrokerWorld.start({ isWhole: true, ...options });
+  const crowd = await world.connect("crowd");
+  crowd.say(
+    subscribing(
+      numbers(size).map((n) => `$share/g${n}/all/#`),
+      { qos: 0 },
+    ),
+  );
+  const reader = await world.connect("reader", fields);
+  reader.subscribe("#", { qos: 2 }).autoAck = true;
+  const publisher = await world.connect("p");
+  crowd.transport.pause();
+  const { counters } = world.broker;
+  const read = () => counters.publishesQos0 + counters.publishesQos1 + counters.publishesQos2;
+  return { world, crowd, reader, publisher, counters, read };
+}
+
+/** The most by which `count` grows in one task of the clock, until it is `total`. */
+async function largestStep({ clock }: BrokerWorld, count: () => number, total: number) {
+  let [before, largest] = [count(), 0];
+  await clock.runUntil(() => {
+    largest = Math.max(largest, count() - before);
+    before = count();
+    return before >= total;
+  });
+  return largest;
+}
+
+test.each([
+  ["runs", burst(150, { qos: 0 }), roundMessages],
+  ["runs that expire", burst(150, { properties: { messageExpiryS: 60 } }), roundMessages],
+  ["aliases", burst(80, alias), roundMessages / 2],
+  ["QoS 2", burst(80, { qos: 2 }), roundMessages / 2],
+  ["4 KiB", burst(20, {}, 4096), 8],
+  [
+    "a long topic behind an alias",
+    numbers(20).map((id) =>
+      publishing(id === 1 ? "all/".padEnd(4096) : "", `${id}`, { id, ...alias }),
+    ),
+    7,
+  ],
+  ["packets of several reads", burst(3, {}, 100_000), 1],
+])("a turn reads one round of a burst, and all comes in order: %s", async (_, packets, most) => {
+  const { world, reader, publisher, read } = await open();
+  publisher.say(...packets);
+  const step = await largestStep(world, read, 1);
+  expect(step).toBeLessThanOrEqual(most);
+  expect(step).toBeGreaterThan(most / 2);
+  await world.advance();
+  expect(received(reader)).toEqual(numbers(packets.length));
+});
+
+test("what is stored is delivered before the next round is read", async () => {
+  const { world, reader, publisher, counters, read } = await open(durable, { syncMs: 5 });
+  publisher.say(...burst(200));
+  await world.clock.runUntil(() => counters.publishesStored > 0);
+  expect(read()).toBeLessThanOrEqual(roundMessages);
+  await world.advance(roundMsMax - 10);
+  expect(received(reader)).toEqual(numbers(200));
+});
+
+test("rounds grow while they are quick, and shrink when they are not", async () => {
+  const clock = new SimClock();
+  const live = { hasCrowds: true, crowdOf: () => 10_000 };
+  const rounds = new Rounds({ clock, live, store: {}, counters: { roundWaits: 0 } });
+  const client = { takeShare: () => undefined, idle: () => Promise.resolve() };
+  const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
+  const sizes: number[] = [];
+  for (const ms of [1, 1, 1, 1, 60, 20, 1000, 1]) {
+    let count = 0;
+    while (rounds.admits(client, publish)) count++;
+    sizes.push(count);
+    await clock.advance(ms);
+  }
+  expect(sizes).toEqual([32, 64, 128, 256, 256, 128, 192, 32]);
+});
+
+test("a subscriber less than a crowd has no rounds", async () => {
+  const { world, crowd, publisher, counters } = await open({}, {}, crowdMin);
+  publisher.say(...burst(1500, { qos: 0, ...alias }));
+  await world.advance();
+  expect(counters.roundWaits).toBe(1);
+  crowd.say({ type: "unsubscribe", packetId: 2, filters: ["$share/g1/all/#"], properties: {} });
+  await world.advance();
+  publisher.say(...burst(1500, { qos: 0, ...alias }));
+  await world.advance();
+  expect(counters.roundWaits).toBe(1);
+});
+
+/** A round is used up by what the store does not take, and lasts as long as it may. */
+async function stuck(options?: BrokerWorldOptions) {
+  const opened = await open(durable, options);
+  const { world, publisher } = opened;
+  const will = {
+    topic: "will",
+    payload: Buffer.from("0"),
+    qos: 0,
+    retain: false,
+    properties: {},
+  } as const;
+  const [a, b] = [await world.connect("a", { will }), await world.connect("b")];
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  publisher.say(...burst(100));
+  await world.advance(1);
+  return { ...opened, a, b };
+}
+
+test("a store that takes nothing holds up a crowd for one round, and nobody else", async () => {
+  const { world, reader, a, b } = await stuck();
+  a.publish("all/x", "2", { qos: 0 }).publish("few", "3", { qos: 0 });
+  b.publish("few", "1", { qos: 0 });
+  await world.advance(5);
+  expect(received(reader)).toEqual([1]);
+  await world.advance(roundMsMax);
+  expect(received(reader)).toEqual([1, 2, 3]);
+});
+
+test("those in line share a round", async () => {
+  const { world, reader, a, b } = await stuck();
+  a.say(...burst(150, { qos: 0 }));
+  await world.advance(1);
+  b.publish("all/x", "0", { qos: 0 });
+  await world.advance(2 * roundMsMax);
+  expect(received(reader)).toHaveLength(151);
+  expect(received(reader).indexOf(0)).toBeLessThanOrEqual(roundMessages / 2);
+});
+
+test("who has left while it stood in line is read to its DISCONNECT", async () => {
+  const { world, reader, a } = await stuck();
+  a.say(...burst(150, { qos: 0 }))
+    .disconnect()
+    .transport.end();
+  await world.advance(500);
+  expect(received(reader)).toEqual(numbers(150));
+});
+
+test("who comes back passes the line", async () => {
+  const { world, reader, a } = await stuck();
+  a.say(...burst(100, { qos: 0 })).disconnect();
+  (await world.dial()).connect("a");
+  await world.advance(10);
+  expect(received(reader)).toEqual(numbers(100));
+});
+
+test("a publisher is not ended for acks that stand behind its own burst", async () => {
+  const sessions = { inflightMax: 10, memoryQueueMax: 200 };
+  const { world, reader, publisher } = await open({}, { sessions, syncMs: 5 });
+  reader.say({ type: "unsubscribe", packetId: 2, filters: ["#"], properties: {} }).subscribe("few");
+  await world.advance();
+  reader.say(...burst(500, { qos: 0, retain: true }));
+  for (let ms = 0; ms < 100; ms++) {
+    publisher.say(...numbers(5).map((n) => publishing("few", `${5 * ms + n}`, { id: 5 * ms + n })));
+    await world.advance(1);
+  }
+  await world.advance();
+  expect(received(reader)).toEqual(numbers(500));
+});
+
+/** Sessions that have a full window, and two more behind it. Each message costs as much as 65. */
+async function behind() {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { inflightMax: 20 } });
+  const readers: RawMqtt[] = [];
+  for (const n of numbers(64)) {
+    readers.push((await world.connect(`r${n}`, durable)).subscribe("all/#"));
+  }
+  const publisher = await world.connect("p");
+  publisher.say(...burst(60, {}, 32 * 1024));
+  await world.advance(1000);
+  return { world, readers };
+}
+
+test("sessions that catch up together share a turn, and each gets all", async () => {
+  const { world, readers } = await behind();
+  const { catchUp } = world.store.inner as LocalStore;
+  const waits = vi.spyOn(catchUp, "wait");
+  for (const reader of readers) {
+    reader.autoAck = true;
+    for (const one of reader.packets)
+      if (one.type === "publish") reader.ack("puback", one.packetId);
+  }
+  await world.advance(1000);
+  expect(waits).toHaveBeenCalled();
+  for (const reader of readers) expect(received(reader)).toEqual(numbers(60));
+});
+
+test("those who wait for a turn have it before the next round, who holds a block first", async () => {
+  const { world, publisher, read } = await open();
+  const { catchUp } = world.store.inner as LocalStore;
+  publisher.say(...burst(100, { qos: 0 }));
+  await world.clock.runUntil(() => read() > 0);
+  const [woken, readBefore] = [[] as number[], read()];
+  for (const n of numbers(6)) {
+    const wake = (): void => {
+      woken.push(n);
+      catchUp.spendOffer(turnTtvsMax / 2, 0);
+    };
+    catchUp.wait({ wake }, n === 4);
+  }
+  expect(await largestStep(world, () => woken.length, 6)).toBe(2);
+  expect([woken, read()]).toEqual([[4, 1, 2, 3, 5, 6], readBefore]);
+  await world.advance(1);
+  expect(read()).toBe(100);
+});
