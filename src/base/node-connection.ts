@@ -16,6 +16,10 @@ import { depart } from "./node-departures.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
+/** For so long a paused connection that was reset keeps what it has not handed on. */
+export const resetPauseMsMax = 3000;
+const pauseLookMs = 20;
+
 export class NodeConnection implements ByteConnection {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
@@ -181,8 +185,8 @@ export class StagedConnection implements ByteConnection {
 /**
  * A write may hear of a reset before all that the peer has sent is read, its DISCONNECT among it,
  * and a stream destroys itself when a write fails. So such a write fails only behind a turn of the
- * loop in which nothing was read. A peer on a Unix socket may have ended its reading alone, and go
- * on sending: it is served until it pauses.
+ * loop in which nothing was read, or a long pause. A peer on a Unix socket may have ended its reading
+ * alone, and go on sending: it is served until it rests.
  */
 export function readBeforeReset(socket: net.Socket): void {
   const { _write: write, _writev: writev } = socket;
@@ -207,12 +211,23 @@ type Written = (error?: Error | null) => void;
 function behindReads(socket: net.Socket, done: Written): Written {
   return (error) => {
     if (!error || !isReset(errnoOf(error))) return done(error);
-    const look = (bytesBefore: number | undefined): void => {
-      if (socket.bytesRead === bytesBefore) done(error);
-      else setImmediate(look, socket.bytesRead);
+    let [bytesBefore, pausedMs, wasCalm] = [socket.bytesRead, 0, false];
+    const look = (): void => {
+      if (socket.bytesRead > bytesBefore)
+        [bytesBefore, pausedMs, wasCalm] = [socket.bytesRead, 0, false];
+      const holds = socket.isPaused() || socket.readableLength > 0;
+      if (holds && !socket.destroyed && pausedMs < resetPauseMsMax) {
+        [pausedMs, wasCalm] = [pausedMs + pauseLookMs, false];
+        setTimeout(look, pauseLookMs);
+      } else if (wasCalm) {
+        done(error);
+      } else {
+        // The reads of this turn may be over.
+        wasCalm = true;
+        setImmediate(look);
+      }
     };
-    // The reads of this turn may be over.
-    setImmediate(look, undefined);
+    setImmediate(look);
   };
 }
 

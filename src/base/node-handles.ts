@@ -14,7 +14,7 @@ import {
   formatAddress,
   networkErrors,
 } from "./network.ts";
-import { type Accept, isReset } from "./node-connection.ts";
+import { type Accept, isReset, resetPauseMsMax } from "./node-connection.ts";
 import { closeInTurn, depart } from "./node-departures.ts";
 
 /** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
@@ -131,7 +131,7 @@ function findStreams(): Streams | undefined {
 /**
  * Behaves as a socket does. A paused one is read once more, so that a peer that just leaves is noticed.
  * When the peer has ended, what is queued is still sent. When it has reset the connection, what it sent
- * before is still read, up to a pause: a write may hear of the reset first.
+ * before is still read, up to a long pause: a write may hear of the reset first.
  */
 class HandleConnection implements ByteConnection {
   readonly remote: string;
@@ -204,9 +204,18 @@ class HandleConnection implements ByteConnection {
     if (result < 0) return this.#depart(result);
     const bytes = readBuffer.subarray(0, result);
     if (!this.#isPaused) return this.#handlers?.onData(bytes);
-    if (this.#writeErrno !== 0) return this.#closeOn(this.#writeErrno);
     this.#held = Buffer.from(bytes);
     this.#handle.readStop();
+    if (this.#writeErrno !== 0) this.#limitPause();
+  }
+
+  /** Its owner may wait for room that will never come. */
+  #limitPause(): void {
+    const held = this.#held;
+    const look = (): void => {
+      if (this.#held === held) this.#closeOn(this.#writeErrno);
+    };
+    setTimeout(look, resetPauseMsMax).unref();
   }
 
   #handOn(): void {
@@ -246,9 +255,10 @@ class HandleConnection implements ByteConnection {
 
   #writeFailed(errno: number): void {
     this.#writeErrno ||= errno;
-    const isReading = this.#held === undefined && this.#state !== "ended by peer";
+    const isReading = this.#state !== "ended by peer";
     // Else no end of its reads is sure to come.
     if (!isReset(getSystemErrorName(errno)) || !isReading) this.#closeOn(errno);
+    else if (this.#held !== undefined) this.#limitPause();
   }
 
   #closeOn(errno: number): void {

@@ -391,7 +391,7 @@ export class Broker implements ConnectionOwner {
     this.#sys.stop();
     const tellNoMore = this.#tellWhatIsLeft();
     // A member serves each client until its turn, which may be far off: the cluster goes on anyway.
-    if (this.#peers === undefined) for (const one of this.#connections) one.takeNoPublishes();
+    if (this.#peers === undefined) this.#takeLastPublishes();
     const closing = this.#listeners.map((listener) => listener.close());
     const [waitedMs] = await Promise.all([this.#deliverTaken(), ...closing]);
     await this.#letClientsGo();
@@ -404,6 +404,16 @@ export class Broker implements ConnectionOwner {
     this.#parts.turn.stop();
     this.#parts.rounds.stop();
     tellNoMore();
+  }
+
+  /** What stands in a line has come before the stop, and nobody sends QoS 0 again. */
+  #takeLastPublishes(): void {
+    const { clock, settings } = this.#parts;
+    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs;
+    for (const one of this.#connections) {
+      if (one.pace.isBehind && clock.elapsedMs() < untilMs) one.pace.readAhead();
+      one.takeNoPublishes();
+    }
   }
 
   /**

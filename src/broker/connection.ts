@@ -225,7 +225,8 @@ export class ClientConnection
   }
 
   read(bytes: Buffer): number {
-    const readBytes = bytes.length - (this.#core.receive(bytes, this.#nowMs())?.length ?? 0);
+    const readBytes =
+      bytes.length - (this.#core.receive(bytes, this.#reading.begin())?.length ?? 0);
     this.#accepted?.flush();
     this.#reading.charge(this.#published, readBytes);
     this.#published = 0;
@@ -373,7 +374,7 @@ export class ClientConnection
     this.#tap.connected(sessionPresent, session.durable);
     this.#transport.admitted?.();
     const properties = answerProperties(this.#core.connectPacket, request, data);
-    const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#nowMs());
+    const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#reading.begin());
     if (unread !== undefined) this.#reading.putBack(unread);
     this.#accepted.flush();
     // What was pipelined behind CONNECT may have ended it already.
@@ -436,7 +437,8 @@ export class ClientConnection
   }
 
   wayOf(topic: KnownTopic, qos: Qos): object | undefined {
-    return this.#parts.path.wayOf(this.client, topic, qos);
+    this.#reading.spendStep();
+    return this.#reading.isSpent ? undefined : this.#parts.path.wayOf(this.client, topic, qos);
   }
 
   onPublishRun(run: PublishRun): boolean {

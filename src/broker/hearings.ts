@@ -20,8 +20,8 @@ export interface Heard {
   readonly isBehind: boolean;
   /** A turn's portion, whoever stands in line for portions or DISCONNECTs. */
   readAhead(): void;
-  /** Called where it may be read, or has ended. */
-  onReadable: (() => void) | undefined;
+  /** Called where it may be read, or has ended. `isFlowing`: much has come, and more may follow. */
+  onReadable: ((isFlowing?: boolean) => void) | undefined;
 }
 
 type HearingParts = {
@@ -74,11 +74,11 @@ class Hearing {
     this.#client = client;
     this.#done = done;
     this.#cancel = clock.schedule(hearingMsMax, () => this.#end());
-    client.onReadable = () => this.plan();
+    client.onReadable = (isFlowing) => this.plan(isFlowing);
   }
 
-  plan(): void {
-    if (this.#client.isBehind) this.#turnsLeft = calmTurns;
+  plan(isFlowing = false): void {
+    if (isFlowing || this.#client.isBehind) this.#turnsLeft = calmTurns;
     if (this.#isPlanned) return;
     this.#isPlanned = true;
     this.#clock.soon(() => this.#takeTurn());

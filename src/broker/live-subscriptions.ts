@@ -28,14 +28,15 @@ export const crowdMin = 16;
 
 export class LiveTrie implements LiveSubscriptions {
   readonly #filters = new FilterTrie<Entry>();
-  /** Their sizes. Apart from the others: most topics leave it at their first level. */
-  readonly #crowds = new FilterTrie<number>();
+  /** Their sizes, apart from the others: what is stored mostly needs no match with those. */
+  readonly #crowds: CachedTrie<number, { readonly size: number }>;
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
   readonly #targets = new Map<LiveTarget, SlimMap<string, Held>>();
   #storedTakers = 0;
 
   constructor(topicCacheMax: number, counters?: CachedTrieCounters) {
     this.#trie = new CachedTrie(topicCacheMax, byTarget, this.#filters, counters);
+    this.#crowds = new CachedTrie(topicCacheMax, (sizes) => ({ size: sizes.reduce(add, 0) }));
   }
 
   get filterCount(): number {
@@ -62,7 +63,7 @@ export class LiveTrie implements LiveSubscriptions {
 
   /** How many are in the crowds whose filters match. */
   crowdOf(topic: string): number {
-    return this.#crowds.foldMarks(topic, 0, addSize);
+    return this.#crowds.match(topic).size;
   }
 
   /** Whether the target had no subscription to this filter. */
@@ -125,10 +126,7 @@ export class LiveTrie implements LiveSubscriptions {
   }
 }
 
-/** The mark of a filter's only value is that value. */
-function addSize(sum: number, mark: unknown): number {
-  return sum + (mark as number);
-}
+const add = (one: number, other: number): number => one + other;
 
 function byTarget(entries: readonly Entry[]): readonly LiveMatch[] {
   const found = new Map<LiveTarget, Subscription[]>();

@@ -57,8 +57,10 @@ export interface ReadingOwner {
 const costMax = 1024 * 1024;
 /** 256 filters between two breaks. */
 const filterCost = 4 * 1024;
-/** 2,048 that go one by one: the system hands on up to 2 MiB of a socket in a turn. */
-const publishCost = 512;
+/** 16 ms between two breaks: filters, rules and subscribers make a publish dear, not its bytes. */
+const msCost = costMax / 16;
+/** Packets, runs and topics of runs between two looks at the clock. */
+const stepsPerLook = 32;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
 /** Each is an object, however few bytes it has. */
@@ -71,19 +73,22 @@ const largeBytesMin = 16 * 1024;
 export const largeWaitMsMax = 500;
 
 export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
-  onReadable: (() => void) | undefined;
+  onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
   /** It waits until `goOn`. */
   #isInLine = false;
   #awaitsRound = false;
+  #isReadAhead = false;
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
   /** The transport is paused while this is more than a portion, or may not be read. */
   readonly #unread: Buffer[] = [];
   #cost = 0;
+  #steps = 0;
+  #lookedMs = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
   /** Of the last reads, which have all ended within one packet. */
@@ -123,7 +128,23 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
 
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
     if (aliasOffset > 0) this.#cost += topic.length;
-    this.#cost += retain ? retainedCost : publishCost;
+    if (retain) this.#cost += retainedCost;
+    this.spendStep();
+  }
+
+  /** Its packets are looked at from now on. Returns the time. */
+  begin(): number {
+    const nowMs = this.#parts.clock.elapsedMs();
+    this.#lookedMs = nowMs;
+    return nowMs;
+  }
+
+  spendStep(): void {
+    if (++this.#steps < stepsPerLook) return;
+    this.#steps = 0;
+    const beforeMs = this.#lookedMs;
+    const cost = Math.floor((this.begin() - beforeMs) * msCost);
+    if (this.#cost + cost < costMax || !this.isUrgent) this.#cost += cost;
   }
 
   /** Where they have blocked the client, the portion ends with them. */
@@ -133,24 +154,27 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
 
   admits(publish: InboundPublish): boolean {
     const { rounds } = this.#parts;
-    if (rounds.admits(this, publish) || this.#passesRounds()) return true;
+    if (rounds.admits(this, publish)) return true;
     this.#awaitsRound = true;
     rounds.wait(this);
     return false;
   }
 
   admitsOf(run: PublishRun): number {
-    const count = this.#parts.rounds.admitsOf(this, run);
-    return count < run.count && this.#passesRounds() ? run.count : count;
+    this.spendStep();
+    return this.#parts.rounds.admitsOf(this, run);
   }
 
-  /** To wait would cost it messages: it is being taken over, or its own acks are overdue. */
-  #passesRounds(): boolean {
-    return this.onReadable !== undefined || this.#owner.accepted?.session.isFillingUp === true;
+  /** It is about to be ended, or its own acks are overdue. */
+  get isUrgent(): boolean {
+    if (this.#isReadAhead || this.onReadable !== undefined) return true;
+    return this.#owner.accepted?.session.isFillingUp === true;
   }
 
   takeShare(): void {
     this.#awaitsRound = false;
+    this.#cost = 0;
+    this.#steps = 0;
     // Something in any case: between the two lines it would never be read.
     this.#readUnread(Math.max(portionBytesMin, this.#parts.portions.allow(this.#unreadBytes())));
   }
@@ -170,6 +194,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
 
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
+    if (bytes.length >= portionBytesMin) this.onReadable?.(true);
     const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
     const readBytes = waits ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
@@ -343,7 +368,9 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     this.goOn();
     this.#leaveRounds();
     this.#cost = 0;
+    this.#isReadAhead = true;
     this.#readUnread(2 * portionBytesMax);
+    this.#isReadAhead = false;
   }
 
   #readUnread(bytesMax: number): void {

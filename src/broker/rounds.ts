@@ -27,8 +27,12 @@ const singleDeliveries = 2;
 const crowdMax = 512;
 /** Of a round, among those in line. */
 const sharesMax = 16;
+/** So often those in line are asked whether they can still wait. */
+const lookMs = 10;
 
 export interface RoundClient {
+  /** To wait would cost messages: all of it is admitted. */
+  readonly isUrgent: boolean;
   /** It has stood in line, and is read now. */
   takeShare(): void;
   /** Resolves when what it has published is fanned out. */
@@ -58,6 +62,7 @@ export class Rounds {
   #share: number | undefined;
   /** The next begins with its first message. */
   #round: Round | undefined;
+  #cancelLook: Cancel | undefined;
 
   constructor(parts: RoundsParts) {
     this.#parts = parts;
@@ -68,7 +73,7 @@ export class Rounds {
     const { live } = this.#parts;
     const crowd = live.hasCrowds ? live.crowdOf(topic) : 0;
     if (crowd === 0) return true;
-    if (this.#room() <= 0) return false;
+    if (this.#room() <= 0) return client.isUrgent;
     const aliasedBytes = topicLength === 0 ? topic.length : 0;
     this.#spend(client, costOf(crowd, singleDeliveries, sizeBytes + aliasedBytes));
     return true;
@@ -91,13 +96,14 @@ export class Rounds {
       cost += costOf(crowd, weight, (starts[count + 1] as number) - (starts[count] as number));
     }
     if (cost > 0) this.#spend(client, cost);
-    return count;
+    return count < run.count && client.isUrgent ? run.count : count;
   }
 
   /** REQUIRES: something of it was not admitted just now. */
   wait(client: RoundClient): void {
     this.#parts.counters.roundWaits++;
     this.#line.add(client);
+    this.#planLook();
   }
 
   leave(client: RoundClient): void {
@@ -107,6 +113,17 @@ export class Rounds {
   /** REQUIRES: the connections have ended. */
   stop(): void {
     this.#round?.cancel();
+    this.#cancelLook?.();
+  }
+
+  #planLook(): void {
+    this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
+      this.#cancelLook = undefined;
+      for (const client of [...this.#line]) {
+        if (client.isUrgent && this.#line.delete(client)) client.takeShare();
+      }
+      if (this.#line.size > 0) this.#planLook();
+    });
   }
 
   /** A small run is not cut for what is left: its receivers would have two writes for one. */

@@ -256,7 +256,7 @@ export interface Session {
    * that wait or are in flight. Of a durable one: those at QoS 0 that wait in memory.
    */
   readonly unfinishedCount: number;
-  /** What waits in memory for its acks has reached a quarter of a limit at which it is ended. */
+  /** Of one in memory: what waits for its acks, also in its groups, is at a sixteenth of a limit. */
   readonly isFillingUp?: boolean;
   /** True per filter that existed. Durable when it resolves. */
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]>;

@@ -81,7 +81,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   }
 
   get isFillingUp(): boolean {
-    return this.#account.isFillingUp;
+    return this.#account.isFillingUp || this.#shared?.isFillingUp === true;
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {

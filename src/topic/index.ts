@@ -24,6 +24,7 @@ export { FilterTrie, type Visit } from "./trie.ts";
 export {
   hasWildcard,
   isDollarTopic,
+  levelEnd,
   parseTopicName,
   rememberedTopicMax,
   splitTopic,

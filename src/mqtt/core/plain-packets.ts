@@ -104,7 +104,7 @@ export class PlainPackets {
     this.#last = run.topicAt(run.count - 1);
     this.#owner.heard();
     const { end } = run;
-    if (events.onPublishRun(run)) return end;
+    if (events.onPublishRun(run)) return events.wantsBreak?.() === true ? -end : end;
     this.#isInRun = true;
     const behind = this.#eachOf(run);
     this.#isInRun = false;

@@ -124,8 +124,8 @@ export interface ServerEvents extends RunWays {
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */
   onPublish(publish: InboundPublish, token: AckToken): void;
   /**
-   * Asked behind a packet that came by itself. True: the call that brought it returns what it has not
-   * read, which the owner hands in again before anything else.
+   * Asked behind a run, or a packet that came by itself. True: the call that brought it returns what
+   * it has not read, which the owner hands in again before anything else.
    */
   wantsBreak?(): boolean;
   /** `disconnect` was called: the last moment to hand in a DISCONNECT that the client has sent. */

@@ -128,7 +128,7 @@ export class QueueAccount {
     this.#all.count(message, identifierCount, -1);
   }
 
-  /** It holds something, and a quarter of one of the limits is reached. */
+  /** It holds something, and a sixteenth of one of the limits is reached. */
   get isFillingUp(): boolean {
     const { limits, sizeBytes } = this.#all;
     const share = Math.max(
@@ -136,7 +136,7 @@ export class QueueAccount {
       this.sizeBytes / limits.memoryQueueBytesMax,
       sizeBytes / limits.memoryQueueTotalBytesMax,
     );
-    return this.count > 0 && share >= 1 / 4;
+    return this.count > 0 && share >= 1 / 16;
   }
 
   /** The limit of one queue that it is above, if any. One message may have any size. */

@@ -72,6 +72,10 @@ export class Desk implements MemberGroup {
     return this.#dealer?.epoch;
   }
 
+  get isFillingUp(): boolean {
+    return this.live.isFillingUp;
+  }
+
   get isUnused(): boolean {
     return this.#seats.size === 0 && this.#dealer === undefined;
   }

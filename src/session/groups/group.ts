@@ -106,6 +106,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     return this.#returned.liveCount;
   }
 
+  get isFillingUp(): boolean {
+    return this.#returned.isFillingUp;
+  }
+
   /** As an operator sees it. */
   get summary(): GroupSummary {
     const store = this.#stored;

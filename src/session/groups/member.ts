@@ -26,6 +26,8 @@ export interface Member extends Candidate {
 
 /** A group, as its members see it. */
 export interface MemberGroup {
+  /** As `Session.isFillingUp`. */
+  readonly isFillingUp: boolean;
   connect(member: Member, subscription: Subscription): void;
   disconnect(member: Member): void;
   /** A member has room that had none. */
@@ -106,6 +108,11 @@ export class SharedMember implements Member {
 
   get hasGroups(): boolean {
     return this.#groups.size > 0;
+  }
+
+  get isFillingUp(): boolean {
+    for (const group of this.#groups.values()) if (group.isFillingUp) return true;
+    return false;
   }
 
   get hasRoom(): boolean {

@@ -49,6 +49,10 @@ export class Returned {
     return this.#live.count;
   }
 
+  get isFillingUp(): boolean {
+    return this.#live.isFillingUp;
+  }
+
   get hasLive(): boolean {
     return this.#live.count > 0;
   }

@@ -144,7 +144,9 @@ async function writeBehindReset(prepare: (connection: ByteConnection) => unknown
   client.write("bye");
   client.resetAndDestroy();
   connection.write(Buffer.from("unheard"));
-  await expect.poll(() => heard.closes).toMatchObject([{ code: "NETWORK_FAILED" }]);
+  await expect
+    .poll(() => heard.closes, { timeout: 10_000 })
+    .toMatchObject([{ code: "NETWORK_FAILED" }]);
   return heard.text;
 }
 
@@ -156,6 +158,15 @@ test("a reset that a write has met ends a paused connection too", async () => {
   expect(await writeBehindReset((connection) => connection.pause())).toBe("hello ");
 });
 
+test("what stands behind a short pause is not lost to it", async () => {
+  const pauseShortly = async (connection: ByteConnection) => {
+    connection.pause();
+    for (let turn = 0; turn < 5; turn++) await nextTurn();
+    connection.resume();
+  };
+  expect(await writeBehindReset(pauseShortly)).toBe("hello bye");
+});
+
 test("a write that meets a reset ends a connection that is not read any more", async () => {
   await listening();
   const { client, connection, heard } = await dial();
@@ -165,7 +176,9 @@ test("a write that meets a reset ends a connection that is not read any more", a
   await nextTurn();
   client.resetAndDestroy();
   connection.write(Buffer.from("unheard"));
-  await expect.poll(() => heard.closes).toMatchObject([{ code: "NETWORK_FAILED" }]);
+  await expect
+    .poll(() => heard.closes, { timeout: 10_000 })
+    .toMatchObject([{ code: "NETWORK_FAILED" }]);
 });
 
 test("connections that come in a crowd are served together, 32 at a time", async () => {

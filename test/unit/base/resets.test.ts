@@ -34,6 +34,10 @@ async function shakeHands(below: net.Socket, options: ListenOptions) {
   return (text: string) => webSocket.send(Buffer.from(text));
 }
 
+async function turns(count: number): Promise<void> {
+  for (let turn = 0; turn < count; turn++) await new Promise(setImmediate);
+}
+
 async function dial(options: ListenOptions) {
   const heard = { text: "", closes: 0 };
   const made: ByteConnection[] = [];
@@ -78,7 +82,21 @@ describe.each([
     say("bye");
     reset();
     connection.write(Buffer.from("unheard"));
-    await expect.poll(() => heard.closes).toBe(1);
+    await expect.poll(() => heard.closes, { timeout: 10_000 }).toBe(1);
+  });
+
+  test("and what stands behind a short pause is not lost to it", async () => {
+    const { connection, heard, say, reset } = await dial(options);
+    connection.pause();
+    for (let piece = 0; piece < 4; piece++) {
+      say("x".repeat(25_000));
+      await turns(5);
+    }
+    reset();
+    connection.write(Buffer.from("unheard"));
+    await turns(5);
+    connection.resume();
+    await expect.poll(() => [heard.text.length, heard.closes]).toEqual([100_006, 1]);
   });
 
   test.each(["end", "destroy"] as const)("%s behind such a write is told once", async (call) => {
@@ -95,7 +113,7 @@ test("what a paused WebSocket has read before a reset is handed on before its cl
   connection.pause();
   say("bye");
   // One turn has it read, and the next sees that through.
-  for (let turn = 0; turn < 2; turn++) await new Promise(setImmediate);
+  await turns(2);
   reset();
   await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
 });

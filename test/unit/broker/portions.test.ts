@@ -2,6 +2,7 @@
 
 import { expect, test, vi } from "vitest";
 import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
+import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { Portions, turnMessagesMax } from "../../../src/broker/portions.ts";
 import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
@@ -70,6 +71,23 @@ test("the end of a transport counts behind what came before it", async () => {
   expect(world.broker.counts().connections).toBe(1);
 });
 
+test("a takeover waits for a connection of which every turn brings much", async () => {
+  const { world, say, received } = await start();
+  world.store.recover();
+  say(hello);
+  await world.advance();
+  const soon = vi.spyOn(SimProcessClock.prototype, "soon");
+  soon.mockImplementation((task) => void world.clock.schedule(1, task));
+  (await world.dial()).say(hello);
+  for (const packet of large) {
+    say(packet);
+    await world.advance(1);
+  }
+  soon.mockRestore();
+  await world.advance(500);
+  expect(received()).toEqual(numbers(40));
+});
+
 test("a takeover that has waited in vain drops what is unread, and the connection that has gone", async () => {
   const { world, handlers, say } = await start();
   say(hello);
@@ -86,10 +104,6 @@ test("a takeover that has waited in vain drops what is unread, and the connectio
 
 test.each([
   ["SUBSCRIBEs", numbers(300).map((id) => subscribing(["x"], {}, id))],
-  [
-    "aliases",
-    numbers(2100).map(() => publishing("x", "", { qos: 0, properties: { topicAlias: 1 } })),
-  ],
   ["retained messages", numbers(1100).map(() => publishing("x", "", { qos: 0, retain: true }))],
 ])("a flood of %s leaves turns to others", async (_, flood) => {
   const { world, say } = await start();
@@ -100,6 +114,23 @@ test.each([
   expect(world.broker.counters.publishesQos1).toBe(0);
   await world.advance();
   expect(world.broker.counters.publishesQos1).toBe(1);
+});
+
+test.each([
+  ["in one run", (n: number) => publishing(`t/${n}`, `${n}`, { qos: 0 })],
+  ["one by one", (n: number) => publishing("t", `${n}`, { qos: 0, properties: { topicAlias: 1 } })],
+])("so do publishes that take long to match: %s", async (_, packetOf) => {
+  const { world, say, received } = await start();
+  say(hello);
+  await world.advance();
+  const matches = vi.spyOn(LiveTrie.prototype, "match");
+  const now = vi.spyOn(SimProcessClock.prototype, "elapsedMs");
+  now.mockImplementation(() => matches.mock.calls.length);
+  say(...numbers(200).map(packetOf));
+  vi.restoreAllMocks();
+  expect(world.broker.counters.publishesQos0).toBeLessThanOrEqual(32);
+  await world.advance();
+  expect(received()).toEqual(numbers(200));
 });
 
 test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {

@@ -1,8 +1,8 @@
 // Bursts for a crowd, and a crowd that catches up: how much of them a turn delivers, and who waits.
 
-import { expect, test, vi } from "vitest";
+import { afterEach, expect, test, vi } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
-import { crowdMin } from "../../../src/broker/live-subscriptions.ts";
+import { crowdMin, LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { Rounds, roundDeliveriesMin, roundMsMax } from "../../../src/broker/rounds.ts";
 import type { InboundPublish, Packet } from "../../../src/mqtt/index.ts";
 import { type LocalStore, storeErrors } from "../../../src/store/index.ts";
@@ -15,6 +15,8 @@ import {
   type RawMqtt,
   subscribing,
 } from "../../support/raw-mqtt.ts";
+
+afterEach(() => void vi.restoreAllMocks());
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
@@ -87,6 +89,23 @@ test.each([
   expect(received(reader)).toEqual(numbers(packets.length));
 });
 
+test("the pieces of a run keep their own expiries where they are gathered again", async () => {
+  const { world, reader, publisher } = await open();
+  const expiring = (id: number) =>
+    publishing("all/x", `${id}`, { id, properties: { messageExpiryS: id } });
+  publisher.say(
+    ...burst(40, { qos: 0 }),
+    ...numbers(49).map(expiring),
+    { type: "pingreq" },
+    expiring(50),
+  );
+  await world.advance();
+  const told = reader.packets.flatMap((one) =>
+    one.type === "publish" ? (one.properties.messageExpiryS ?? []) : [],
+  );
+  expect(told).toEqual(numbers(50));
+});
+
 test("what is stored is delivered before the next round is read", async () => {
   const { world, reader, publisher, counters, read } = await open(durable, { syncMs: 5 });
   publisher.say(...burst(200));
@@ -100,7 +119,7 @@ test("rounds grow while they are quick, and shrink when they are not", async () 
   const clock = new SimClock();
   const live = { hasCrowds: true, crowdOf: () => 10_000 };
   const rounds = new Rounds({ clock, live, store: {}, counters: { roundWaits: 0 } });
-  const client = { takeShare: () => undefined, idle: () => Promise.resolve() };
+  const client = { isUrgent: false, takeShare: () => undefined, idle: () => Promise.resolve() };
   const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
   const sizes: number[] = [];
   for (const ms of [1, 1, 1, 1, 60, 20, 1000, 1]) {
@@ -181,7 +200,7 @@ test("who comes back passes the line", async () => {
 
 test("a publisher is not ended for acks that stand behind its own burst", async () => {
   const sessions = { inflightMax: 10, memoryQueueMax: 200 };
-  const { world, reader, publisher } = await open({}, { sessions, syncMs: 5 });
+  const { world, reader, publisher } = await open({}, { sessions, syncMs: 30 });
   reader.say({ type: "unsubscribe", packetId: 2, filters: ["#"], properties: {} }).subscribe("few");
   await world.advance();
   reader.say(...burst(500, { qos: 0, retain: true }));
@@ -189,8 +208,41 @@ test("a publisher is not ended for acks that stand behind its own burst", async 
     publisher.say(...numbers(5).map((n) => publishing("few", `${5 * ms + n}`, { id: 5 * ms + n })));
     await world.advance(1);
   }
-  await world.advance();
+  await world.advance(500);
   expect(received(reader)).toEqual(numbers(500));
+});
+
+test.each(["few", "$share/g/few"])(
+  "nor does it lose what fills up while it waits: %s",
+  async (filter) => {
+    const world = await BrokerWorld.start({
+      isWhole: true,
+      sessions: { inflightMax: 10, memoryQueueMax: 100 },
+    });
+    const [reader, publisher] = [await world.connect("reader"), await world.connect("p")];
+    reader.subscribe(filter).autoAck = true;
+    await world.advance();
+    vi.spyOn(LiveTrie.prototype, "hasCrowds", "get").mockReturnValue(true);
+    vi.spyOn(LiveTrie.prototype, "crowdOf").mockImplementation((topic) =>
+      topic === "few" ? 0 : crowdSize,
+    );
+    // No second round begins.
+    vi.spyOn(world.store.catchUp!, "behindLine").mockReturnValue();
+    reader.say(...burst(100, { qos: 0 }));
+    for (const id of numbers(200)) {
+      publisher.publish("few", `${id}`, { id });
+      await world.advance(1);
+    }
+    expect([world.broker.counters.roundWaits, received(reader)]).toEqual([1, numbers(200)]);
+  },
+);
+
+test("what stands in line at a stop is delivered", async () => {
+  const { world, reader, publisher, counters } = await open();
+  publisher.say(...burst(200, { qos: 0 }));
+  await world.clock.runUntil(() => counters.roundWaits > 0);
+  await world.clock.complete(world.broker.close());
+  expect(received(reader)).toEqual(numbers(200));
 });
 
 /** Sessions that have a full window, and two more behind it. Each message costs as much as 65. */

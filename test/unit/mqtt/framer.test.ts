@@ -68,6 +68,27 @@ describe("framing", () => {
     expect(memories.size).toBeLessThanOrEqual(3);
   });
 
+  test.each([1, 2, 3, 7, 40_000, 1 << 20])(
+    "a packet that is left comes again: chunks of %i",
+    (size) => {
+      const pool = new ChunkPool(0, 1 << 22);
+      const large = Buffer.concat([hex("30 808005"), Buffer.alloc(5 << 14, 1)]);
+      const stream = Buffer.concat([hex("3003000161"), large, hex("3003000162")]);
+      const taken: Buffer[] = [];
+      let calls = 0;
+      const onFrame = (bytes: Buffer, start: number, _body: number, end: number) => {
+        pool.release(pool.acquire(large.length + 4096).fill(0xee));
+        if (++calls % 3 === 0) taken.push(Buffer.from(bytes.subarray(start, end)));
+        else framer.leave();
+        return true;
+      };
+      const sink = { onFrame, onHeader: () => undefined, onFault: () => expect.unreachable() };
+      const framer = new PacketFramer(1 << 20, sink, pool);
+      for (let at = 0; at < stream.length; ) at += framer.push(stream.subarray(at, at + size));
+      expect([calls, Buffer.concat(taken).equals(stream)]).toEqual([9, true]);
+    },
+  );
+
   test("a packet that was cut is offered to who takes many, without a byte behind it", () => {
     const taken: string[] = [];
     const framer = new PacketFramer(1000, {

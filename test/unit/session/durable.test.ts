@@ -288,6 +288,13 @@ describe("subscriptions", () => {
       expect((await s.subscribe("c")).reasonCode).toBe(1);
     },
   );
+
+  test("levels behind the sixteenth count as the memory that they take", async () => {
+    const world = await World.start({ settings: { subscriptionBytesMax: 100 } });
+    const s = await world.client("s").connect({ expiryS: 0 });
+    expect((await s.subscribe("/".repeat(15))).reasonCode).toBe(1);
+    expect((await s.subscribe("/".repeat(16))).reasonCode).toBe(0x97);
+  });
 });
 
 describe("acks", () => {

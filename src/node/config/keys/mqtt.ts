@@ -70,7 +70,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     zero: "no_limit",
   }),
   subscriptionBytesMax: size({
-    doc: "Bytes of all filters of one client. Beyond: 0x97 for that filter.",
+    doc: "Bytes of all filters of one client; a level behind the 16th adds 128. Beyond: 0x97 for that filter.",
     reload: "restart",
     fallback: "1MiB",
     min: 64 * kib,
