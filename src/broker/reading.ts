@@ -167,7 +167,10 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
 
   /** It is about to be ended, or its own acks are overdue. */
   get isUrgent(): boolean {
-    if (this.#isReadAhead || this.onReadable !== undefined) return true;
+    return this.#isReadAhead || this.onReadable !== undefined || this.#hasAcksOverdue();
+  }
+
+  #hasAcksOverdue(): boolean {
     return this.#owner.accepted?.session.isFillingUp === true;
   }
 
@@ -214,6 +217,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   #passesLine(bytes: Buffer): boolean {
     // CONNECTs of one client keep their order, whatever follows them.
     if (this.#parts.core.state === "opening") return true;
+    if (this.#hasAcksOverdue()) return true;
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
     const credit = Math.min(ackCreditMax, this.#ackCredit + acks);
@@ -354,6 +358,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   takeTurn(): void {
     this.#isTurnPlanned = false;
     this.#cost = 0;
+    if (this.#hasAcksOverdue()) return this.#readUnread(2 * portionBytesMax);
     const shareBytes = this.#parts.portions.allow(this.#unreadBytes());
     this.#readUnread(shareBytes);
     // Acks bring more acks: a reader that left some of them here would never get out of the line.

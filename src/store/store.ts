@@ -498,7 +498,8 @@ export class LocalStore implements Store {
   }
 
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
-    return Promise.all(refs.map((ref) => this.#databases.fetch(ref)));
+    const fetch = () => Promise.all(refs.map((ref) => this.#databases.fetch(ref)));
+    return this.catchUp.fetching(refs.length, fetch);
   }
 
   /** How its readers stand now. */

@@ -22,6 +22,7 @@ export const turnTtvsMax = 32 * 1024;
 /** What costs as much as one of those, or as several. */
 const ttvBytes = 512;
 const offerTtvs = 3;
+const fetchTtvs = 16;
 const readTtvs = 128;
 
 type Waiter = { wake(): void };
@@ -64,6 +65,16 @@ export class CatchUpTurns {
 
   spendRead(): void {
     this.#left -= readTtvs;
+  }
+
+  /** Runs `fetch`, of so many TTVs by their references, now or in its turn. */
+  fetching<T>(count: number, fetch: () => Promise<T>): Promise<T> {
+    const run = (): Promise<T> => {
+      this.#left -= count * fetchTtvs;
+      return fetch();
+    };
+    if (!this.isSpent) return run();
+    return new Promise((resolve) => this.wait({ wake: () => resolve(run()) }, false));
   }
 
   /** It is woken in a later turn. */

@@ -55,7 +55,7 @@ async function open(
 }
 
 /** The most by which `count` grows in one task of the clock, until it is `total`. */
-async function largestStep({ clock }: BrokerWorld, count: () => number, total: number) {
+async function largestStep({ clock }: { clock: SimClock }, count: () => number, total: number) {
   let [before, largest] = [count(), 0];
   await clock.runUntil(() => {
     largest = Math.max(largest, count() - before);
@@ -270,6 +270,14 @@ test("sessions that catch up together share a turn, and each gets all", async ()
   await world.advance(1000);
   expect(waits).toHaveBeenCalled();
   for (const reader of readers) expect(received(reader)).toEqual(numbers(60));
+});
+
+test("so do the reads of what is sent again", async () => {
+  const { store, clock } = await BrokerWorld.start();
+  const refs = numbers(1024).map((timeUs) => ({ shard: -1, generation: 0, stream: 0, timeUs }));
+  let fetched = 0;
+  for (const _ of numbers(6)) void store.fetch(refs).then(() => fetched++);
+  expect(await largestStep({ clock }, () => fetched, 6)).toBe(2);
 });
 
 test("those who wait for a turn have it before the next round, who holds a block first", async () => {
