@@ -178,6 +178,7 @@ export class Broker implements ConnectionOwner {
     const { counters: queues } = sessions;
     const caughtUp = () =>
       (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
+    const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
       logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });
@@ -206,8 +207,8 @@ export class Broker implements ConnectionOwner {
       counters,
       log,
       turn,
-      portions: new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax),
-      rounds: new Rounds({ clock, live, store, counters }),
+      portions,
+      rounds: new Rounds({ clock, live, store, portions, counters }),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),
       runs,

@@ -14,6 +14,7 @@ import {
   type InboundPublish,
   type PublishPace,
   type PublishRun,
+  putAcksFirst,
   type ServerConnection,
   takeCensus,
 } from "../mqtt/index.ts";
@@ -65,6 +66,8 @@ const stepsPerLook = 32;
 const retainedCost = 1024;
 /** Each is an object, however few bytes it has. */
 const unreadsMax = 256;
+/** What stands in line when the transport is paused, but for a large message of WebSocket. */
+const aheadBytesMax = 2 * portionBytesMax;
 /** A window. */
 const ackCreditMax = 1000;
 /** Reads of so many bytes that end no packet are part of a large one. */
@@ -81,6 +84,8 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   #isInLine = false;
   #awaitsRound = false;
   #isReadAhead = false;
+  /** Acks of it may stand where they cannot be read ahead. */
+  #mayHideAcks = false;
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
@@ -171,6 +176,10 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   }
 
   #hasAcksOverdue(): boolean {
+    return this.#mayHideAcks && this.#isFillingUp();
+  }
+
+  #isFillingUp(): boolean {
     return this.#owner.accepted?.session.isFillingUp === true;
   }
 
@@ -199,11 +208,28 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   take(bytes: Buffer): void {
     if (bytes.length >= portionBytesMin) this.onReadable?.(true);
     const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
+    this.#mayHideAcks &&= waits || this.#isFillingUp();
     const readBytes = waits ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
       this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
     }
+    this.#readAcksAhead();
     this.update();
+  }
+
+  /** Where all of a crowd publish, the queues of all would fill while they stand in line. */
+  #readAcksAhead(): void {
+    if (!this.#awaitsRound || !this.#mayRead()) return;
+    const session = this.#owner.accepted?.session;
+    if (session?.durable !== false || session.unfinishedCount === 0) return;
+    const unread = this.#unread;
+    const canLook = this.#parts.core.isBetweenPackets && this.#unreadBytes() <= aheadBytesMax;
+    const sorted = canLook ? putAcksFirst(Buffer.concat(unread)) : undefined;
+    this.#mayHideAcks ||= sorted?.isBarred ?? true;
+    if (sorted === undefined || sorted.ackBytes === 0) return;
+    unread.splice(0, unread.length, sorted.bytes);
+    const readBytes = this.#read(sorted.bytes, sorted.ackBytes);
+    if (!this.#owner.hasEnded()) unread[0] = sorted.bytes.subarray(readBytes);
   }
 
   #readPortion(bytes: Buffer): number {
@@ -289,6 +315,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
     const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
+    this.#mayHideAcks ||= isMuch;
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
@@ -358,7 +385,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   takeTurn(): void {
     this.#isTurnPlanned = false;
     this.#cost = 0;
-    if (this.#hasAcksOverdue()) return this.#readUnread(2 * portionBytesMax);
+    if (this.#hasAcksOverdue()) return this.#readUnread(aheadBytesMax);
     const shareBytes = this.#parts.portions.allow(this.#unreadBytes());
     this.#readUnread(shareBytes);
     // Acks bring more acks: a reader that left some of them here would never get out of the line.
@@ -374,7 +401,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     this.#leaveRounds();
     this.#cost = 0;
     this.#isReadAhead = true;
-    this.#readUnread(2 * portionBytesMax);
+    this.#readUnread(aheadBytesMax);
     this.#isReadAhead = false;
   }
 
@@ -390,6 +417,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
       if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
       else unread[0] = bytes.subarray(readBytes);
     }
+    this.#readAcksAhead();
     const close = this.#close;
     if (close === undefined || !this.#isAllRead()) return this.update();
     this.#close = undefined;

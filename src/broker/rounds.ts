@@ -13,6 +13,7 @@ import type { InboundPublish, PublishRun } from "../mqtt/index.ts";
 import type { Store } from "../store/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LiveTrie } from "./live-subscriptions.ts";
+import type { Portions } from "./portions.ts";
 
 /** Of the first round of a burst. Later ones grow while they take less than `roundMs`. */
 export const roundDeliveriesMin = 32 * 1024;
@@ -25,6 +26,8 @@ const deliveryBytes = 512;
 const singleDeliveries = 2;
 /** More count as so many: each costs a write in each round, which has to carry enough. */
 const crowdMax = 512;
+/** While readers are behind, a window: who acks passes the line of portions with its publishes. */
+const shortRoundMessagesMax = 1000;
 /** Of a round, among those in line. */
 const sharesMax = 16;
 /** So often those in line are asked whether they can still wait. */
@@ -42,6 +45,7 @@ export interface RoundClient {
 export type RoundsParts = {
   readonly clock: Clock;
   readonly live: Pick<LiveTrie, "hasCrowds" | "crowdOf">;
+  readonly portions: Pick<Portions, "isShort">;
   readonly store: Pick<Store, "catchUp">;
   readonly counters: Pick<BrokerCounters, "roundWaits">;
 };
@@ -70,8 +74,7 @@ export class Rounds {
 
   /** False: it is not to be read now. */
   admits(client: RoundClient, { topic, sizeBytes, topicLength }: InboundPublish): boolean {
-    const { live } = this.#parts;
-    const crowd = live.hasCrowds ? live.crowdOf(topic) : 0;
+    const crowd = this.#parts.live.hasCrowds ? this.#crowdOf(topic) : 0;
     if (crowd === 0) return true;
     if (this.#room() <= 0) return client.isUrgent;
     const aliasedBytes = topicLength === 0 ? topic.length : 0;
@@ -81,15 +84,14 @@ export class Rounds {
 
   /** How many of them are to be read now. */
   admitsOf(client: RoundClient, run: PublishRun): number {
-    const { live } = this.#parts;
-    if (!live.hasCrowds) return run.count;
+    if (!this.#parts.live.hasCrowds) return run.count;
     const { topics, starts, qos } = run;
     const weight = qos === 2 ? singleDeliveries : 1;
     let room: number | undefined;
     let [count, cost, crowd] = [0, 0, 0];
     for (; count < run.count; count++) {
       const isOther = count === 0 || topics[count] !== topics[count - 1];
-      if (isOther) crowd = live.crowdOf(run.topicAt(count).text);
+      if (isOther) crowd = this.#crowdOf(run.topicAt(count).text);
       if (crowd === 0) continue;
       room ??= this.#room();
       if (cost >= room) break;
@@ -124,6 +126,14 @@ export class Rounds {
       }
       if (this.#line.size > 0) this.#planLook();
     });
+  }
+
+  /** As it counts. */
+  #crowdOf(topic: string): number {
+    const { live, portions } = this.#parts;
+    const size = Math.min(live.crowdOf(topic), crowdMax);
+    if (size === 0 || !portions.isShort) return size;
+    return Math.max(size, this.#current().size / shortRoundMessagesMax);
   }
 
   /** A small run is not cut for what is left: its receivers would have two writes for one. */
@@ -189,5 +199,5 @@ function sizeBehind({ size, left, beganMs }: Round, nowMs: number): number {
 }
 
 function costOf(crowd: number, weight: number, sizeBytes: number): number {
-  return Math.min(crowd, crowdMax) * (weight + sizeBytes / deliveryBytes);
+  return crowd * (weight + sizeBytes / deliveryBytes);
 }

@@ -1,5 +1,5 @@
-// What kinds of packets some bytes hold, by their fixed headers alone. Nothing is checked: the counts
-// say in which order clients are read, never what a packet does.
+// What kinds of packets some bytes hold, by their fixed headers alone. Nothing is checked: it says
+// in which order packets are read, never what one does.
 
 import { packetTypes } from "./packets.ts";
 
@@ -17,19 +17,64 @@ const { publish, puback, pubrec, pubcomp } = packetTypes;
 /** REQUIRES: a packet begins with the first byte. The last one may be cut off. */
 export function takeCensus(bytes: Uint8Array): Census {
   const census = { publishes: 0, ackedPublishes: 0, acks: 0 };
-  for (let at = 0; at < bytes.length; ) {
-    const first = bytes[at++] as number;
+  for (let at = 0; at < bytes.length; at = endOf(bytes, at)) {
+    const first = bytes[at] as number;
     const type = first >>> 4;
     if (type === publish) census.publishes++;
     if (type === publish && (first & qosBits) !== 0) census.ackedPublishes++;
-    if (type === puback || type === pubrec || type === pubcomp) census.acks++;
-    let remaining = 0;
-    for (let shift = 0, more = true; more && shift < 28; shift += 7) {
-      const byte = bytes[at++] ?? 0;
-      remaining |= (byte & 0x7f) << shift;
-      more = byte >= 0x80;
-    }
-    at += remaining;
+    if (isAck(type)) census.acks++;
   }
   return census;
+}
+
+export type AcksFirst = {
+  readonly bytes: Buffer;
+  /** At their beginning. */
+  readonly ackBytes: number;
+  /** A packet of another kind was met: from there on all is as it was. */
+  readonly isBarred: boolean;
+};
+
+/** The acks before the PUBLISHes among which they stood. REQUIRES: as for `takeCensus`. */
+export function putAcksFirst(bytes: Buffer): AcksFirst {
+  const [acks, publishes]: [Buffer[], Buffer[]] = [[], []];
+  let [at, ackBytes] = [0, 0];
+  for (;;) {
+    const start = endOfAll(bytes, at, isPublish);
+    const end = endOfAll(bytes, start, isAck);
+    if (end === at) break;
+    publishes.push(bytes.subarray(at, start));
+    acks.push(bytes.subarray(start, end));
+    ackBytes += end - start;
+    at = end;
+  }
+  const isBarred = endOf(bytes, at) <= bytes.length;
+  if (ackBytes === 0) return { bytes, ackBytes, isBarred };
+  return { bytes: Buffer.concat([...acks, ...publishes, bytes.subarray(at)]), ackBytes, isBarred };
+}
+
+const isPublish = (type: number): boolean => type === publish;
+const isAck = (type: number): boolean => type === puback || type === pubrec || type === pubcomp;
+
+/** Of the whole packets of a kind that follow each other. */
+function endOfAll(bytes: Buffer, start: number, isOfKind: (type: number) => boolean): number {
+  let at = start;
+  while (at < bytes.length && isOfKind((bytes[at] as number) >>> 4)) {
+    const end = endOf(bytes, at);
+    if (end > bytes.length) break;
+    at = end;
+  }
+  return at;
+}
+
+/** Beyond the bytes where it is cut off. */
+function endOf(bytes: Uint8Array, start: number): number {
+  let at = start + 1;
+  let remaining = 0;
+  for (let shift = 0, more = true; more && shift < 28; shift += 7) {
+    const byte = bytes[at++] ?? 0;
+    remaining |= (byte & 0x7f) << shift;
+    more = byte >= 0x80;
+  }
+  return at + remaining;
 }

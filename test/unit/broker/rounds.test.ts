@@ -115,20 +115,38 @@ test("what is stored is delivered before the next round is read", async () => {
   expect(received(reader)).toEqual(numbers(200));
 });
 
+/** How many are admitted, each by itself and so counted twice. */
+function useUp(rounds: Rounds): number {
+  const client = { isUrgent: false, takeShare: () => undefined, idle: () => Promise.resolve() };
+  const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
+  let count = 0;
+  while (rounds.admits(client, publish)) count++;
+  return count;
+}
+
 test("rounds grow while they are quick, and shrink when they are not", async () => {
   const clock = new SimClock();
   const live = { hasCrowds: true, crowdOf: () => 10_000 };
-  const rounds = new Rounds({ clock, live, store: {}, counters: { roundWaits: 0 } });
-  const client = { isUrgent: false, takeShare: () => undefined, idle: () => Promise.resolve() };
-  const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
+  const rounds = new Rounds({
+    clock,
+    live,
+    store: {},
+    portions: { isShort: false },
+    counters: { roundWaits: 0 },
+  });
   const sizes: number[] = [];
   for (const ms of [1, 1, 1, 1, 60, 20, 1000, 1]) {
-    let count = 0;
-    while (rounds.admits(client, publish)) count++;
-    sizes.push(count);
+    sizes.push(useUp(rounds));
     await clock.advance(ms);
   }
   expect(sizes).toEqual([32, 64, 128, 256, 256, 128, 192, 32]);
+});
+
+test("while readers are behind a round of a small crowd is no more than a window", () => {
+  const live = { hasCrowds: true, crowdOf: () => crowdMin };
+  const parts = { live, store: {}, portions: { isShort: true }, counters: { roundWaits: 0 } };
+  const rounds = new Rounds({ clock: new SimClock(), ...parts });
+  expect(useUp(rounds)).toBeLessThanOrEqual(501);
 });
 
 test("a subscriber less than a crowd has no rounds", async () => {
@@ -203,7 +221,7 @@ test("a publisher is not ended for acks that stand behind its own burst", async 
   const { world, reader, publisher } = await open({}, { sessions, syncMs: 30 });
   reader.say({ type: "unsubscribe", packetId: 2, filters: ["#"], properties: {} }).subscribe("few");
   await world.advance();
-  reader.say(...burst(500, { qos: 0, retain: true }));
+  reader.say(...burst(500, { qos: 0, retain: true }), { type: "pingreq" });
   for (let ms = 0; ms < 100; ms++) {
     publisher.say(...numbers(5).map((n) => publishing("few", `${5 * ms + n}`, { id: 5 * ms + n })));
     await world.advance(1);
@@ -228,12 +246,32 @@ test.each(["few", "$share/g/few"])(
     );
     // No second round begins.
     vi.spyOn(world.store.catchUp!, "behindLine").mockReturnValue();
-    reader.say(...burst(100, { qos: 0 }));
+    reader.say(...burst(100, { qos: 0 }), { type: "pingreq" });
     for (const id of numbers(200)) {
       publisher.publish("few", `${id}`, { id });
       await world.advance(1);
     }
     expect([world.broker.counters.roundWaits, received(reader)]).toEqual([1, numbers(200)]);
+  },
+);
+
+test.each([1, 2] as const)(
+  "acks of QoS %i pass the publishes that wait, and nothing else",
+  async (qos) => {
+    const { world, reader, publisher, counters } = await open({}, { sessions: { inflightMax: 2 } });
+    vi.spyOn(world.store.catchUp!, "behindLine").mockReturnValue();
+    reader.say(...burst(100, { qos: 0 }));
+    await world.advance();
+    reader.packets.length = 0;
+    const feed = numbers(10).map((id) => publishing("few", `${id}`, { id, qos }));
+    publisher.say(...feed);
+    await world.advance();
+    expect(received(reader)).toEqual(numbers(10));
+    expect(counters.publishesQos0).toBeLessThanOrEqual(roundMessages);
+    reader.subscribe("more");
+    publisher.say(...numbers(5).map((n) => publishing("few", "0", { id: 10 + n, qos })));
+    await world.advance();
+    expect(received(reader)).toHaveLength(12);
   },
 );
 
