@@ -81,7 +81,10 @@ export interface ByteConnection {
    * `destroy` and the close by the peer. No handler of any connection runs inside the call.
    */
   write(bytes: Uint8Array): void;
-  /** Stops `onData` until `resume`; the peer is slowed down by its own network window. */
+  /**
+   * Stops `onData` until `resume`; the peer is slowed down by its own network window. What was read
+   * before a reset may still come, right before `onClose`.
+   */
   pause(): void;
   resume(): void;
   /** Sends what is queued, then closes; `onData` may still come until `onClose`. */

@@ -16,7 +16,10 @@ import { depart } from "./node-departures.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
-/** For so long a paused connection that was reset keeps what it has not handed on. */
+/**
+ * For so long a paused connection that was reset keeps what it has not handed on: longer than a line of
+ * readers takes, and short for its will.
+ */
 export const resetPauseMsMax = 3000;
 const pauseLookMs = 20;
 
@@ -47,7 +50,12 @@ export class NodeConnection implements ByteConnection {
       this.#error = networkErrors.failed({ address: this.remote, errno: errnoOf(error) }, error);
     });
     socket.on("close", () => {
+      const wasCut = !this.#isClosing;
       this.#isClosing = true;
+      // A paused socket reads on, and may meet a reset by itself.
+      if (wasCut)
+        for (let bytes = socket.read(); bytes !== null; bytes = socket.read())
+          handlers.onData(bytes);
       depart(() => handlers.onClose(this.#error));
     });
   }

@@ -407,12 +407,12 @@ export class Broker implements ConnectionOwner {
     tellNoMore();
   }
 
-  /** What stands in a line has come before the stop, and nobody sends QoS 0 again. */
+  /** What stands in a line has come before the stop. */
   #takeLastPublishes(): void {
     const { clock, settings } = this.#parts;
-    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs;
+    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs / 2;
     for (const one of this.#connections) {
-      if (one.pace.isBehind && clock.elapsedMs() < untilMs) one.pace.readAhead();
+      if (clock.elapsedMs() < untilMs) one.readLast();
       one.takeNoPublishes();
     }
   }

@@ -11,6 +11,7 @@ import {
   type ConnectPacket,
   type InboundPublish,
   type KnownTopic,
+  type PublishAdmission,
   type PublishRun,
   type Qos,
   type ReasonCode,
@@ -141,7 +142,7 @@ export class ClientConnection
     return this.#accepted;
   }
 
-  get pace(): Reading {
+  get admission(): PublishAdmission {
     return this.#reading;
   }
 
@@ -154,6 +155,11 @@ export class ClientConnection
     return this.#core.acksOwed > 0;
   }
 
+  /** Before the broker ends it: nobody sends QoS 0 again that stands in a line. */
+  readLast(): void {
+    if (this.#reading.isBehind) this.#reading.readAhead();
+  }
+
   /** What it publishes from now on stays unanswered, and its own. It is read on, for its acks. */
   takeNoPublishes(): void {
     this.#takesPublishes = false;
@@ -161,6 +167,7 @@ export class ClientConnection
 
   /** The broker stops. */
   shutDown(): void {
+    this.readLast();
     this.#leaves = "shutdown";
     const { reasonCode, properties } = this.#parts.moves.stopping(this.#terms.name);
     if (this.#core.state === "deciding" && reasonCode === reason.serverShuttingDown) {
@@ -174,6 +181,7 @@ export class ClientConnection
   move(): void {
     const elsewhere = this.#parts.moves.elsewhere(this.#terms.name);
     if (elsewhere === undefined) return;
+    this.readLast();
     this.#leaves = "moved";
     this.#core.disconnect(elsewhere.reasonCode, elsewhere.properties);
   }
@@ -226,7 +234,7 @@ export class ClientConnection
 
   read(bytes: Buffer): number {
     const readBytes =
-      bytes.length - (this.#core.receive(bytes, this.#reading.begin())?.length ?? 0);
+      bytes.length - (this.#core.receive(bytes, this.#reading.markMs())?.length ?? 0);
     this.#accepted?.flush();
     this.#reading.charge(this.#published, readBytes);
     this.#published = 0;
@@ -234,7 +242,7 @@ export class ClientConnection
   }
 
   wantsBreak(): boolean {
-    return this.#reading.isSpent;
+    return this.#reading.wantsBreak();
   }
 
   onDrain(): void {
@@ -242,6 +250,8 @@ export class ClientConnection
   }
 
   onClose(_error: Error | undefined): void {
+    // Its next CONNECT may come to another node, which hears nobody out.
+    if (this.#parts.peers !== undefined) this.readLast();
     this.#reading.closeBehindUnread(() => {
       this.#core.transportClosed();
       this.#cancelLinger?.();
@@ -260,10 +270,7 @@ export class ClientConnection
     this.#tap.connect(packet, this.#terms.name);
     const elsewhere = this.#parts.moves.elsewhere(this.#terms.name);
     const fault = elsewhere?.reasonCode ?? clientIdFault(clientId, settings);
-    if (fault !== undefined) {
-      this.#core.refuseConnect(fault, elsewhere?.properties);
-      return;
-    }
+    if (fault !== undefined) return this.#core.refuseConnect(fault, elsewhere?.properties);
     const { userName, password } = packet;
     const { certificate } = this.#transport;
     const { auth, name: listener } = this.#terms;
@@ -288,8 +295,7 @@ export class ClientConnection
       const { reasonCode, why } = outcome;
       log.warn("broker.login_refused", { ...this.#names(), listener: this.#terms.name, why });
       this.#tap.loginRefused(why);
-      this.#core.refuseConnect(reasonCode);
-      return;
+      return this.#core.refuseConnect(reasonCode);
     }
     // From here on it waits for the broker, which must not cost its neighbours their places.
     this.#ticket.decided();
@@ -363,8 +369,7 @@ export class ClientConnection
   #accept(request: ConnectRequest, { data }: LetIn, opened: Opened | undefined): void {
     if (opened === undefined || this.#core.state !== "deciding") {
       // The transport went while the session was made.
-      this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
-      return;
+      return this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
     }
     const { session, sessionPresent } = opened;
     const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
@@ -374,7 +379,7 @@ export class ClientConnection
     this.#tap.connected(sessionPresent, session.durable);
     this.#transport.admitted?.();
     const properties = answerProperties(this.#core.connectPacket, request, data);
-    const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#reading.begin());
+    const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#reading.markMs());
     if (unread !== undefined) this.#reading.putBack(unread);
     this.#accepted.flush();
     // What was pipelined behind CONNECT may have ended it already.
@@ -437,8 +442,7 @@ export class ClientConnection
   }
 
   wayOf(topic: KnownTopic, qos: Qos): object | undefined {
-    this.#reading.spendStep();
-    return this.#reading.isSpent ? undefined : this.#parts.path.wayOf(this.client, topic, qos);
+    return this.wantsBreak() ? undefined : this.#parts.path.wayOf(this.client, topic, qos);
   }
 
   onPublishRun(run: PublishRun): boolean {

@@ -24,7 +24,7 @@ const waitShare = 1 / 8;
 const waitMsMax = 20;
 /** At this size a receiver's bytes cost as much as its write: to gather more gains little. */
 const gatheredBytesMax = 8 * 1024;
-/** Little more than a round reads (rounds.ts). */
+/** Little more than a first round reads (rounds.ts). */
 const gatheredCountMax = 96;
 
 export type FanOutParts = {

@@ -18,7 +18,7 @@ export interface Heard {
   readonly user: string | undefined;
   /** Something of it is unread, here or behind a pause of its transport. */
   readonly isBehind: boolean;
-  /** A turn's portion, whoever stands in line for portions or DISCONNECTs. */
+  /** Two portions, whoever stands in line for portions, rounds or DISCONNECTs. */
   readAhead(): void;
   /** Called where it may be read, or has ended. `isFlowing`: much has come, and more may follow. */
   onReadable: ((isFlowing?: boolean) => void) | undefined;
@@ -51,8 +51,8 @@ export class Hearings {
     if (client === undefined || client.user !== user || isGivenUp?.()) return undefined;
     const { clock, counters } = this.#parts;
     return new Promise((resolve) => {
-      const done = (): void => {
-        if (client.isBehind && !isGivenUp?.()) counters.takeoversUnread++;
+      const done = (isFlowing: boolean): void => {
+        if ((isFlowing || client.isBehind) && !isGivenUp?.()) counters.takeoversUnread++;
         resolve();
       };
       new Hearing(clock, client, done).plan();
@@ -63,13 +63,14 @@ export class Hearings {
 class Hearing {
   readonly #clock: Clock;
   readonly #client: Heard;
-  readonly #done: () => void;
+  readonly #done: (isFlowing: boolean) => void;
   readonly #cancel: Cancel;
   #turnsLeft = calmTurns;
   #isPlanned = false;
+  #hasFlowed = false;
   #isOver = false;
 
-  constructor(clock: Clock, client: Heard, done: () => void) {
+  constructor(clock: Clock, client: Heard, done: (isFlowing: boolean) => void) {
     this.#clock = clock;
     this.#client = client;
     this.#done = done;
@@ -78,6 +79,7 @@ class Hearing {
   }
 
   plan(isFlowing = false): void {
+    this.#hasFlowed ||= isFlowing;
     if (isFlowing || this.#client.isBehind) this.#turnsLeft = calmTurns;
     if (this.#isPlanned) return;
     this.#isPlanned = true;
@@ -97,6 +99,6 @@ class Hearing {
     this.#isOver = true;
     this.#client.onReadable = undefined;
     this.#cancel();
-    this.#done();
+    this.#done(this.#hasFlowed && this.#turnsLeft > 0);
   }
 }

@@ -6,16 +6,16 @@
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
-// order, and the end of the transport behind it; also behind what came with CONNECT and waits for its
-// answer, since a client may send its message and DISCONNECT, and leave.
+// order but for acks, and the end of the transport behind it; also behind what came with CONNECT and
+// waits for its answer, since a client may send its message and DISCONNECT, and leave.
 
 import type { ByteConnection, Clock } from "../base/index.ts";
 import {
   type InboundPublish,
-  type PublishPace,
+  type PublishAdmission,
   type PublishRun,
-  putAcksFirst,
   type ServerConnection,
+  siftAcks,
   takeCensus,
 } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
@@ -50,7 +50,7 @@ export interface ReadingOwner {
   readonly client: Client;
   readonly accepted: Accepted | undefined;
   hasEnded(): boolean;
-  /** Returns how many of them it has read: all, unless `isSpent` or a PUBLISH was not admitted. */
+  /** Returns how many of them it has read: all, but for a break or a PUBLISH that has to wait. */
   read(bytes: Buffer): number;
 }
 
@@ -60,7 +60,7 @@ const costMax = 1024 * 1024;
 const filterCost = 4 * 1024;
 /** 16 ms between two breaks: filters, rules and subscribers make a publish dear, not its bytes. */
 const msCost = costMax / 16;
-/** Packets, runs and topics of runs between two looks at the clock. */
+/** Packets, and topics of runs, between two looks at the clock. */
 const stepsPerLook = 32;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
@@ -75,7 +75,7 @@ const largeBytesMin = 16 * 1024;
 /** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
 export const largeWaitMsMax = 500;
 
-export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
+export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundClient {
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
@@ -91,6 +91,8 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   #isHeld = false;
   /** The transport is paused while this is more than a portion, or may not be read. */
   readonly #unread: Buffer[] = [];
+  /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
+  #sifted = 0;
   #cost = 0;
   #steps = 0;
   #lookedMs = 0;
@@ -127,28 +129,32 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   }
 
   /** Nothing more is to be read in this turn. */
-  get isSpent(): boolean {
+  #isSpent(): boolean {
     return this.#cost >= costMax;
   }
 
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
     if (aliasOffset > 0) this.#cost += topic.length;
     if (retain) this.#cost += retainedCost;
-    this.spendStep();
   }
 
-  /** Its packets are looked at from now on. Returns the time. */
-  begin(): number {
+  /** Its packets are looked at from now on. */
+  markMs(): number {
     const nowMs = this.#parts.clock.elapsedMs();
     this.#lookedMs = nowMs;
     return nowMs;
   }
 
-  spendStep(): void {
-    if (++this.#steps < stepsPerLook) return;
+  /** Asked behind a packet, a run, or a topic of a run. */
+  wantsBreak(): boolean {
+    if (++this.#steps >= stepsPerLook) this.#spendTime();
+    return this.#isSpent();
+  }
+
+  #spendTime(): void {
     this.#steps = 0;
     const beforeMs = this.#lookedMs;
-    const cost = Math.floor((this.begin() - beforeMs) * msCost);
+    const cost = Math.floor((this.markMs() - beforeMs) * msCost);
     if (this.#cost + cost < costMax || !this.isUrgent) this.#cost += cost;
   }
 
@@ -157,17 +163,19 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     this.#cost += this.#owner.accepted?.isBlocked ? costMax : count * filterCost;
   }
 
-  admits(publish: InboundPublish): boolean {
+  admit(publish: InboundPublish): boolean {
     const { rounds } = this.#parts;
-    if (rounds.admits(this, publish)) return true;
+    if (rounds.admit(this, publish)) return true;
     this.#awaitsRound = true;
+    this.#sifted = 0;
     rounds.wait(this);
     return false;
   }
 
-  admitsOf(run: PublishRun): number {
-    this.spendStep();
-    return this.#parts.rounds.admitsOf(this, run);
+  admitRun(run: PublishRun): number {
+    const count = this.#parts.rounds.admitRun(this, run);
+    this.#steps += count;
+    return count;
   }
 
   /** It is about to be ended, or its own acks are overdue. */
@@ -207,7 +215,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
     if (bytes.length >= portionBytesMin) this.onReadable?.(true);
-    const waits = this.#unread.length > 0 || this.isSpent || this.#isInLine;
+    const waits = this.#unread.length > 0 || this.#isSpent() || this.#isInLine;
     this.#mayHideAcks &&= waits || this.#isFillingUp();
     const readBytes = waits ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
@@ -223,13 +231,18 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
     const unread = this.#unread;
-    const canLook = this.#parts.core.isBetweenPackets && this.#unreadBytes() <= aheadBytesMax;
-    const sorted = canLook ? putAcksFirst(Buffer.concat(unread)) : undefined;
-    this.#mayHideAcks ||= sorted?.isBarred ?? true;
-    if (sorted === undefined || sorted.ackBytes === 0) return;
-    unread.splice(0, unread.length, sorted.bytes);
-    const readBytes = this.#read(sorted.bytes, sorted.ackBytes);
-    if (!this.#owner.hasEnded()) unread[0] = sorted.bytes.subarray(readBytes);
+    if (!this.#parts.core.isBetweenPackets || this.#unreadBytes() > aheadBytesMax) {
+      this.#mayHideAcks = true;
+      return;
+    }
+    const { acks, publishes, rest, isBarred } = siftAcks(Buffer.concat(unread.slice(this.#sifted)));
+    this.#mayHideAcks ||= isBarred;
+    if (acks.length + publishes.length === 0) return;
+    unread.length = this.#sifted;
+    if (publishes.length > 0) this.#sifted = unread.push(publishes);
+    if (rest.length > 0) unread.push(rest);
+    // Also beyond a break: they have no place to wait in.
+    for (let at = 0; at < acks.length; ) at += this.#owner.read(acks.subarray(at));
   }
 
   #readPortion(bytes: Buffer): number {
@@ -311,7 +324,8 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     this.#isHeld = isHeld;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
-    if ((mayRead && hasUnread && !this.#awaitsRound) || mayClose || this.isSpent) this.#planTurn();
+    if ((mayRead && hasUnread && !this.#awaitsRound) || mayClose || this.#isSpent())
+      this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
     const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
@@ -395,7 +409,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
     }
   }
 
-  /** As much as may stand in line without a pause of the transport. It keeps its place there. */
+  /** As much as may stand in line without a pause of the transport. No line holds it back. */
   readAhead(): void {
     this.goOn();
     this.#leaveRounds();
@@ -408,7 +422,7 @@ export class Reading implements PortionWaiter, Heard, PublishPace, RoundClient {
   #readUnread(bytesMax: number): void {
     const unread = this.#unread;
     let left = bytesMax;
-    while (left > 0 && !this.isSpent && !this.#awaitsRound && this.#mayRead()) {
+    while (left > 0 && !this.#isSpent() && !this.#awaitsRound && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
       if (bytes === undefined) break;

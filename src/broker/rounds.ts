@@ -5,8 +5,9 @@
 // store has taken that: what it takes together is delivered together. Meanwhile who has more for a
 // crowd stands in line, with that PUBLISH unread, as if the network had brought it later.
 //
-// Keeps: no round waits for a subscriber, nor longer than `roundMsMax` for the store. The line is in
-// order, and each has at least one message in its turn. Other publishes neither count nor wait.
+// Keeps: no round waits for a client, nor longer than `roundMsMax` for a write; beyond that only for
+// the turns of those who catch up. The line is in order, and each has at least one message in its
+// turn. Other publishes neither count nor wait.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { InboundPublish, PublishRun } from "../mqtt/index.ts";
@@ -31,7 +32,9 @@ const shortRoundMessagesMax = 1000;
 /** Of a round, among those in line. */
 const sharesMax = 16;
 /** So often those in line are asked whether they can still wait. */
-const lookMs = 10;
+const lookMs = 5;
+/** A look that comes no later has had nothing in its way. */
+const lateMs = 2;
 
 export interface RoundClient {
   /** To wait would cost messages: all of it is admitted. */
@@ -56,6 +59,8 @@ type Round = {
   readonly beganMs: number;
   readonly cancel: Cancel;
   left: number;
+  /** In which it has only waited: a slow disk holds up no other client. */
+  idleMs: number;
   state: "open" | "ending" | "over";
 };
 
@@ -73,8 +78,8 @@ export class Rounds {
   }
 
   /** False: it is not to be read now. */
-  admits(client: RoundClient, { topic, sizeBytes, topicLength }: InboundPublish): boolean {
-    const crowd = this.#parts.live.hasCrowds ? this.#crowdOf(topic) : 0;
+  admit(client: RoundClient, { topic, sizeBytes, topicLength }: InboundPublish): boolean {
+    const crowd = this.#parts.live.hasCrowds ? this.#weightOf(topic) : 0;
     if (crowd === 0) return true;
     if (this.#room() <= 0) return client.isUrgent;
     const aliasedBytes = topicLength === 0 ? topic.length : 0;
@@ -83,7 +88,7 @@ export class Rounds {
   }
 
   /** How many of them are to be read now. */
-  admitsOf(client: RoundClient, run: PublishRun): number {
+  admitRun(client: RoundClient, run: PublishRun): number {
     if (!this.#parts.live.hasCrowds) return run.count;
     const { topics, starts, qos } = run;
     const weight = qos === 2 ? singleDeliveries : 1;
@@ -91,7 +96,7 @@ export class Rounds {
     let [count, cost, crowd] = [0, 0, 0];
     for (; count < run.count; count++) {
       const isOther = count === 0 || topics[count] !== topics[count - 1];
-      if (isOther) crowd = this.#crowdOf(run.topicAt(count).text);
+      if (isOther) crowd = this.#weightOf(run.topicAt(count).text);
       if (crowd === 0) continue;
       room ??= this.#room();
       if (cost >= room) break;
@@ -119,8 +124,12 @@ export class Rounds {
   }
 
   #planLook(): void {
-    this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
+    if (this.#cancelLook !== undefined) return;
+    const { clock } = this.#parts;
+    const [round, dueMs] = [this.#current(), clock.elapsedMs() + lookMs];
+    this.#cancelLook = clock.schedule(lookMs, () => {
       this.#cancelLook = undefined;
+      if (clock.elapsedMs() < dueMs + lateMs) round.idleMs += lookMs;
       for (const client of [...this.#line]) {
         if (client.isUrgent && this.#line.delete(client)) client.takeShare();
       }
@@ -128,8 +137,8 @@ export class Rounds {
     });
   }
 
-  /** As it counts. */
-  #crowdOf(topic: string): number {
+  /** The size of its crowds, as it counts. */
+  #weightOf(topic: string): number {
     const { live, portions } = this.#parts;
     const size = Math.min(live.crowdOf(topic), crowdMax);
     if (size === 0 || !portions.isShort) return size;
@@ -147,9 +156,9 @@ export class Rounds {
     if (last !== undefined && last.state !== "over") return last;
     const { clock } = this.#parts;
     const beganMs = clock.elapsedMs();
-    const size = last === undefined ? roundDeliveriesMin : sizeBehind(last, beganMs);
+    const size = last === undefined ? roundDeliveriesMin : nextRoundSize(last, beganMs);
     const cancel = clock.schedule(roundMsMax, () => this.#end(round));
-    const round: Round = { size, beganMs, cancel, left: size, state: "open" };
+    const round: Round = { size, beganMs, cancel, left: size, idleMs: 0, state: "open" };
     this.#round = round;
     return round;
   }
@@ -193,8 +202,8 @@ export class Rounds {
 }
 
 /** At the pace of the last one: some deliveries cost thirty times what others do. */
-function sizeBehind({ size, left, beganMs }: Round, nowMs: number): number {
-  const fitting = (size - left) * Math.min(2, roundMs / (nowMs - beganMs));
+function nextRoundSize({ size, left, beganMs, idleMs }: Round, nowMs: number): number {
+  const fitting = (size - left) * Math.min(2, roundMs / Math.max(1, nowMs - beganMs - idleMs));
   return Math.min(roundDeliveriesMax, Math.max(roundDeliveriesMin, fitting));
 }
 

@@ -216,8 +216,8 @@ export const raftErrors = defineErrors({
   hostFailed: {
     code: "RAFT_HOST_FAILED",
     kind: "internal",
-    message: "the Raft host stopped after an IO error: {reason}",
-    help: "The volume reported an error that is never retried. Check the device; then start again.",
+    message: "the Raft host has stopped: {reason}",
+    help: "It is never retried. Mend what the reason names, the device for an IO error; then start again.",
   },
   hostClosed: {
     code: "RAFT_HOST_CLOSED",

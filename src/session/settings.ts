@@ -17,7 +17,7 @@ export type SessionSettings = {
   readonly inflightBytesMax: number;
   /** Filters of one client: each costs memory while the client is away. */
   readonly subscriptionsMax: number;
-  /** Bytes of all filters of one client: one filter alone may have 64 KiB. */
+  /** Bytes of all filters of one client, deep levels counted dearer: one alone may have 64 KiB. */
   readonly subscriptionBytesMax: number;
   /** Durable sessions of one user, and of all anonymous clients together; beyond: refused. */
   readonly sessionsPerUserMax: number;

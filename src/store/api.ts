@@ -519,7 +519,7 @@ export interface Store {
   checkPositions?(...all: readonly Positions[]): void;
   /** Offers begin in a later turn of the event loop, without a `wake`. @throws as `checkPositions`. */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;
-  /** TTVs by reference, undefined where the body is gone. Order of the input. */
+  /** TTVs by reference, undefined where the body is gone. Order of the input. Shares turns. */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>>;
 
   /** Ends the current generation of every shard of a database (default `messages`). */

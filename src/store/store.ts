@@ -141,7 +141,7 @@ export class LocalStore implements Store {
     this.#settings = settings;
     this.#components = components;
     this.blockCache = new BlockCache(settings.blockCacheBytesMax);
-    this.catchUp = new CatchUpTurns(components.clock, components.log);
+    this.catchUp = new CatchUpTurns(components.clock, components.log, this.counters);
     this.readAhead = new ReadAhead(settings.readAheadBytesMax, this.counters);
     this.openSlabs = new OpenSlabs(settings.openSlabsMax, settings.restingTriesBytesMax);
     this.#interest = new InterestTable((ordinal) => this.#sources[ordinal]?.appliedUs ?? 0);

@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 535 and 2.92 million: a room or a package that a start does not need would show. */
-const modulesMax = 538;
-const bytesMax = 2_930_000;
+/** Now 537 and 2.94 million: a room or a package that a start does not need would show. */
+const modulesMax = 540;
+const bytesMax = 2_950_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { encodePacket, type Packet, putAcksFirst } from "../../src/mqtt/index.ts";
+import { encodePacket, type Packet, siftAcks } from "../../src/mqtt/index.ts";
 import { publishing } from "../support/raw-mqtt.ts";
 
 const ack = fc.record({
@@ -25,14 +25,10 @@ test("whole acks pass PUBLISHes, each kind in its order, wherever the bytes end"
       const part = bytesOf([last]).subarray(0, cut % bytesOf([last]).length);
       const bar = packets.findIndex(({ type }) => type === "pingreq");
       const before = bar < 0 ? packets : packets.slice(0, bar);
-      const acks = bytesOf(before.filter(({ type }) => type !== "publish"));
-      const rest = [
-        ...before.filter(({ type }) => type === "publish"),
-        ...packets.slice(before.length),
-      ];
-      expect(putAcksFirst(Buffer.concat([bytesOf(packets), part]))).toEqual({
-        bytes: Buffer.concat([acks, bytesOf(rest), part]),
-        ackBytes: acks.length,
+      expect(siftAcks(Buffer.concat([bytesOf(packets), part]))).toEqual({
+        acks: bytesOf(before.filter(({ type }) => type !== "publish")),
+        publishes: bytesOf(before.filter(({ type }) => type === "publish")),
+        rest: Buffer.concat([bytesOf(packets.slice(before.length)), part]),
         isBarred: bar >= 0,
       });
     }),

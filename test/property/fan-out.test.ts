@@ -23,8 +23,8 @@ const burst = fc.record({
   version: fc.constantFrom<4 | 5>(4, 4, 4, 5),
   qos: fc.constantFrom<0 | 1>(1, 1, 1, 1, 0),
   topics: fc.constantFrom(["a"], ["a"], ["longer"], ["a", "ä"]),
-  // 370 of the smallest frames are more than a third of a run, and less than a third of its bytes.
-  count: fc.constantFrom(1, 2, 5, 370, 370),
+  // 40 of the smallest frames are more than a third of what is gathered, but not of its bytes.
+  count: fc.constantFrom(1, 2, 5, 40, 40),
   sizeBytes: fc.constantFrom(0, 0, 0, 200),
   pauseMs: fc.constantFrom(0, 0, 0, 0.5, 100),
 });

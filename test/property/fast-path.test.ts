@@ -220,8 +220,8 @@ test("so it is where any PUBLISH may be left unread at first, and any run be cut
     fc.asyncProperty(traffic, manners, counts, async (steps, manner, admitted) => {
       const whole = await play(steps, manner);
       const { prototype } = Rounds;
-      vi.spyOn(prototype, "admits").mockImplementation(() => admitted.next().value > 1);
-      vi.spyOn(prototype, "admitsOf").mockImplementation((_, { count }) =>
+      vi.spyOn(prototype, "admit").mockImplementation(() => admitted.next().value > 1);
+      vi.spyOn(prototype, "admitRun").mockImplementation((_, { count }) =>
         Math.min(count, admitted.next().value),
       );
       vi.spyOn(prototype, "wait").mockImplementation((client) =>

@@ -1,6 +1,7 @@
 // A client of a cluster that does not wait for its SUBACK is served as at a node by itself.
 
-import { afterEach, expect, test } from "vitest";
+import { afterEach, expect, onTestFinished, test, vi } from "vitest";
+import { Rounds } from "../../src/broker/rounds.ts";
 import type { Packet } from "../../src/mqtt/index.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -35,6 +36,22 @@ test("a client gets what it publishes right behind its SUBSCRIBE", async () => {
   client.say(publishPacket("t", "at QoS 1", 1));
   await cluster.clock.advance(500);
   expect(client.payloads("t")).toEqual(["at QoS 0", "at QoS 1"]);
+});
+
+test("who has closed its connection waits for no round: it may be back at another node", async () => {
+  const { machine, client } = await start();
+  const reader = await SimClient.connect(machine, "reader");
+  await reader.ask(subscribePacket("t", 1), "suback");
+  onTestFinished(() => void vi.restoreAllMocks());
+  vi.spyOn(Rounds.prototype, "admitRun").mockReturnValue(0);
+  vi.spyOn(Rounds.prototype, "admit").mockImplementation(({ isUrgent }) => isUrgent);
+  vi.spyOn(Rounds.prototype, "wait").mockReturnValue();
+  client.say(publishPacket("t", "last", 0));
+  await cluster.clock.advance(100);
+  expect(reader.payloads("t")).toEqual([]);
+  client.drop();
+  await cluster.clock.advance(100);
+  expect(reader.payloads("t")).toEqual(["last"]);
 });
 
 test("what comes behind a SUBSCRIBE that waits for a majority waits a second at most", async () => {

@@ -27,30 +27,29 @@ export function takeCensus(bytes: Uint8Array): Census {
   return census;
 }
 
-export type AcksFirst = {
-  readonly bytes: Buffer;
-  /** At their beginning. */
-  readonly ackBytes: number;
-  /** A packet of another kind was met: from there on all is as it was. */
+export type SiftedPackets = {
+  /** Whole ones, each kind in its order. */
+  readonly acks: Buffer;
+  readonly publishes: Buffer;
+  /** From the first packet on that is cut off or, with `isBarred`, of another kind. */
+  readonly rest: Buffer;
   readonly isBarred: boolean;
 };
 
-/** The acks before the PUBLISHes among which they stood. REQUIRES: as for `takeCensus`. */
-export function putAcksFirst(bytes: Buffer): AcksFirst {
+/** Takes the acks from among PUBLISHes. REQUIRES: as for `takeCensus`. */
+export function siftAcks(bytes: Buffer): SiftedPackets {
   const [acks, publishes]: [Buffer[], Buffer[]] = [[], []];
-  let [at, ackBytes] = [0, 0];
+  let at = 0;
   for (;;) {
     const start = endOfAll(bytes, at, isPublish);
     const end = endOfAll(bytes, start, isAck);
     if (end === at) break;
     publishes.push(bytes.subarray(at, start));
     acks.push(bytes.subarray(start, end));
-    ackBytes += end - start;
     at = end;
   }
-  const isBarred = endOf(bytes, at) <= bytes.length;
-  if (ackBytes === 0) return { bytes, ackBytes, isBarred };
-  return { bytes: Buffer.concat([...acks, ...publishes, bytes.subarray(at)]), ackBytes, isBarred };
+  const [rest, isBarred] = [bytes.subarray(at), endOf(bytes, at) <= bytes.length];
+  return { acks: Buffer.concat(acks), publishes: Buffer.concat(publishes), rest, isBarred };
 }
 
 const isPublish = (type: number): boolean => type === publish;

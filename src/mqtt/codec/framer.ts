@@ -94,7 +94,7 @@ export class PacketFramer {
 
   /**
    * Hands the packets of the next chunk to the sink. Returns how many bytes of it were used: fewer
-   * than all only when the sink said stop. The rest is the caller's to keep or drop.
+   * than all only when the sink said stop or left a packet. The rest is the caller's to keep or drop.
    */
   push(chunk: Buffer): number {
     let offset = 0;

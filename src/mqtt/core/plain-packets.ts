@@ -58,8 +58,8 @@ export class PlainPackets {
   }
 
   /** Of one that comes by itself: those of a run have been admitted together. */
-  admits(publish: InboundPublish): boolean {
-    return this.#isInRun || this.#events.pace?.admits(publish) !== false;
+  admit(publish: InboundPublish): boolean {
+    return this.#isInRun || this.#events.admission?.admit(publish) !== false;
   }
 
   /** One that says nothing but success is not decoded. */
@@ -98,7 +98,7 @@ export class PlainPackets {
     const run = this.#reader.read(bytes, offset, sizeBytesMax, this.#owner.context, this.#last);
     if (run === undefined) return offset;
     this.#reader.extend(run, sizeBytesMax, this.#owner.context, events);
-    const count = events.pace?.admitsOf(run) ?? run.count;
+    const count = events.admission?.admitRun(run) ?? run.count;
     if (count === 0) return offset;
     if (count < run.count) run.cut(count);
     this.#last = run.topicAt(run.count - 1);

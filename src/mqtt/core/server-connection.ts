@@ -171,7 +171,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
 
   // --- inputs ---------------------------------------------------------------------------------
 
-  /** The next bytes of the peer, valid during the call. Returns what a break has left unread. */
+  /** The next bytes of the peer, valid during the call. Returns what the owner has left unread. */
   receive(bytes: Buffer, nowMs: number): Buffer | undefined {
     if (this.#state === "ended") return;
     this.#nowMs = nowMs;
@@ -408,7 +408,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     let publish: InboundPublish;
     try {
       publish = this.#intake.read(bytes, start, bodyStart, end);
-      if (!this.#plain.admits(publish)) return this.#framer.leave();
+      if (!this.#plain.admit(publish)) return this.#framer.leave();
       this.#intake.take(publish);
     } catch (error) {
       return this.#failOrThrow(error);

@@ -106,10 +106,10 @@ export type ConnectionEnd = {
  * Asked before PUBLISHes take effect or are owed anything. At one that is not admitted the call that
  * brought it returns what it has not read, as after `wantsBreak`.
  */
-export interface PublishPace {
-  admits(publish: InboundPublish): boolean;
-  /** How many, from the first on. `admits` is asked only where it is 0, of the first. */
-  admitsOf(run: PublishRun): number;
+export interface PublishAdmission {
+  admit(publish: InboundPublish): boolean;
+  /** How many, from the first on. `admit` is asked only where it is 0, of the first. */
+  admitRun(run: PublishRun): number;
 }
 
 /**
@@ -118,7 +118,7 @@ export interface PublishPace {
  * what the output holds, then close the transport.
  */
 export interface ServerEvents extends RunWays {
-  readonly pace?: PublishPace;
+  readonly admission?: PublishAdmission;
   /** Answer with `acceptConnect`, `refuseConnect` or a challenge, now or later. */
   onConnect(packet: ConnectPacket): void;
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */

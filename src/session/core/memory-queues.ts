@@ -21,6 +21,8 @@ const placeBytes = 112;
 const identifierBytes = 12;
 /** Of the total, after a relief: the next search for the longest queues is far away. */
 const relievedShare = 3 / 4;
+/** Of a limit. The rest has to last while a burst of its client is read. */
+const fillingShare = 1 / 16;
 /** Of slabs begun between two sweeps: what waits for a moment hardly ever meets one. */
 const unsweptBytesMax = 16 * 1024 * 1024;
 /** So few messages keep 8 MiB of slabs at most, and to ask a frame for its slab takes time. */
@@ -128,7 +130,7 @@ export class QueueAccount {
     this.#all.count(message, identifierCount, -1);
   }
 
-  /** It holds something, and a sixteenth of one of the limits is reached. */
+  /** It holds something, and `fillingShare` of one of the limits is reached. */
   get isFillingUp(): boolean {
     const { limits, sizeBytes } = this.#all;
     const share = Math.max(
@@ -136,7 +138,7 @@ export class QueueAccount {
       this.sizeBytes / limits.memoryQueueBytesMax,
       sizeBytes / limits.memoryQueueTotalBytesMax,
     );
-    return this.count > 0 && share >= 1 / 16;
+    return this.count > 0 && share >= fillingShare;
   }
 
   /** The limit of one queue that it is above, if any. One message may have any size. */

@@ -52,6 +52,7 @@ export type PoolParts = {
 export type PoolCounters = {
   realtimeTtvs: number;
   catchUpTtvs: number;
+  catchUpWaits: number;
   handOvers: number;
   fallBehinds: number;
   readFailures: number;
@@ -79,6 +80,7 @@ const stuckMs = 60_000;
 export const poolCounterHelp = {
   realtimeTtvs: "TTVs taken from the realtime pool",
   catchUpTtvs: "TTVs taken from the catch-up pool",
+  catchUpWaits: "times that a reader waited for a later turn, since others had used this one up",
   handOvers: "readers that went from catch-up to the tail",
   fallBehinds:
     "readers that left the tail: without room, behind another database, or where a replica copied what it lacked",
@@ -373,7 +375,11 @@ export class SubscriberState implements Subscriber, UseOwner {
       const count = this.#readers.length;
       const reader = this.#readers[this.#nextReader % count] as Reader;
       const waits = turns.isSpent && this.#sharesTurns && !this.#isAtTail(reader);
-      if (waits) return turns.wait(this, hasRead);
+      if (waits && hasRead) return turns.waitLoaded(this);
+      if (waits) {
+        turns.wait(this);
+        break;
+      }
       this.#nextReader = (this.#nextReader + 1) % count;
       if (reader.mode === "tail") {
         idle++;

@@ -30,6 +30,7 @@ type Waiter = { wake(): void };
 export class CatchUpTurns {
   readonly #clock: Pick<Clock, "soon">;
   readonly #log: { readonly pendingBytes: number };
+  readonly #counters: { catchUpWaits: number };
   readonly #loaded = new Set<Waiter>();
   readonly #line = new Set<Waiter>();
   /** Renewed only once somebody waits: that costs a reader by itself one turn in thirty. */
@@ -37,7 +38,12 @@ export class CatchUpTurns {
   #isPlanned = false;
 
   /** `log`: what waits for a sync. */
-  constructor(clock: Pick<Clock, "soon">, log: { readonly pendingBytes: number }) {
+  constructor(
+    clock: Pick<Clock, "soon">,
+    log: { readonly pendingBytes: number },
+    counters: { catchUpWaits: number },
+  ) {
+    this.#counters = counters;
     this.#clock = clock;
     this.#log = log;
   }
@@ -74,12 +80,22 @@ export class CatchUpTurns {
       return fetch();
     };
     if (!this.isSpent) return run();
-    return new Promise((resolve) => this.wait({ wake: () => resolve(run()) }, false));
+    return new Promise((resolve) => this.wait({ wake: () => resolve(run()) }));
   }
 
   /** It is woken in a later turn. */
-  wait(waiter: Waiter, hasRead: boolean): void {
-    if (!this.#loaded.has(waiter)) (hasRead ? this.#loaded : this.#line).add(waiter);
+  wait(waiter: Waiter): void {
+    if (!this.#loaded.has(waiter)) this.#join(this.#line, waiter);
+  }
+
+  /** The same for one that has just read a block. */
+  waitLoaded(waiter: Waiter): void {
+    this.#join(this.#loaded, waiter);
+  }
+
+  #join(line: Set<Waiter>, waiter: Waiter): void {
+    if (!line.has(waiter)) this.#counters.catchUpWaits++;
+    line.add(waiter);
     this.#plan();
   }
 

@@ -206,7 +206,11 @@ test("the system probes a connection that is silent", async () => {
   const { connection } = await dial();
   const port = Number(connection.remote.split(":")[1]).toString(16).toUpperCase().padStart(4, "0");
   const rows = readFileSync("/proc/net/tcp", "utf8").split("\n");
-  const own = rows.map((row) => row.trim().split(/\s+/)).find((row) => row[2]?.endsWith(port));
+  // An earlier connection of that port may linger.
+  const established = "01";
+  const own = rows
+    .map((row) => row.trim().split(/\s+/))
+    .find((row) => row[3] === established && row[2]?.endsWith(port));
   const [timer, leftCs] = (own?.[5] ?? "").split(":").map((hex) => Number.parseInt(hex, 16));
   expect(timer, "the timer of probes").toBe(2);
   expect(leftCs).toBeLessThanOrEqual(6000);

@@ -106,14 +106,14 @@ describe.each([
     connection[call]();
     await expect.poll(() => heard.closes).toBe(1);
   });
-});
 
-test("what a paused WebSocket has read before a reset is handed on before its close", async () => {
-  const { connection, heard, say, reset } = await dial(framed);
-  connection.pause();
-  say("bye");
-  // One turn has it read, and the next sees that through.
-  await turns(2);
-  reset();
-  await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
+  test("what a paused one has read before a reset is handed on before its close", async () => {
+    const { connection, heard, say, reset } = await dial(options);
+    connection.pause();
+    say("bye");
+    // One turn has it read, and the next sees that through.
+    await turns(2);
+    reset();
+    await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
+  });
 });

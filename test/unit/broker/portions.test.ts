@@ -133,6 +133,17 @@ test.each([
   expect(received()).toEqual(numbers(200));
 });
 
+test("and runs of one topic that take long to deliver", async () => {
+  const { world, say } = await start();
+  say(hello);
+  await world.advance();
+  const { counters } = world.broker;
+  vi.spyOn(SimProcessClock.prototype, "elapsedMs").mockImplementation(() => counters.publishesQos0);
+  say(...numbers(1100).map(() => publishing("t", "", { qos: 0 })));
+  vi.restoreAllMocks();
+  expect(counters.publishesQos0).toBe(1024);
+});
+
 test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {
   const clock = new SimClock();
   let progress = 0;

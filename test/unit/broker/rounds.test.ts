@@ -2,6 +2,7 @@
 
 import { afterEach, expect, test, vi } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
+import { ClientConnection } from "../../../src/broker/connection.ts";
 import { crowdMin, LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { Rounds, roundDeliveriesMin, roundMsMax } from "../../../src/broker/rounds.ts";
 import type { InboundPublish, Packet } from "../../../src/mqtt/index.ts";
@@ -120,7 +121,7 @@ function useUp(rounds: Rounds): number {
   const client = { isUrgent: false, takeShare: () => undefined, idle: () => Promise.resolve() };
   const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
   let count = 0;
-  while (rounds.admits(client, publish)) count++;
+  while (rounds.admit(client, publish)) count++;
   return count;
 }
 
@@ -142,11 +143,21 @@ test("rounds grow while they are quick, and shrink when they are not", async () 
   expect(sizes).toEqual([32, 64, 128, 256, 256, 128, 192, 32]);
 });
 
+test("a client that is sent away is read first", async () => {
+  const { world, reader, a } = await stuck();
+  const read = vi.spyOn(ClientConnection.prototype, "read");
+  a.say(...burst(3, { qos: 0 })).disconnect();
+  await world.advance(1);
+  (read.mock.contexts[0] as ClientConnection).shutDown();
+  await world.advance(5);
+  expect(received(reader)).toEqual([1, 2, 3]);
+});
+
 test("while readers are behind a round of a small crowd is no more than a window", () => {
   const live = { hasCrowds: true, crowdOf: () => crowdMin };
   const parts = { live, store: {}, portions: { isShort: true }, counters: { roundWaits: 0 } };
   const rounds = new Rounds({ clock: new SimClock(), ...parts });
-  expect(useUp(rounds)).toBeLessThanOrEqual(501);
+  expect(useUp(rounds)).toBeCloseTo(500, -1);
 });
 
 test("a subscriber less than a crowd has no rounds", async () => {
@@ -189,14 +200,14 @@ test("a store that takes nothing holds up a crowd for one round, and nobody else
   expect(received(reader)).toEqual([1, 2, 3]);
 });
 
-test("those in line share a round", async () => {
+test("those in line share a round, which has grown: the last one has only waited", async () => {
   const { world, reader, a, b } = await stuck();
   a.say(...burst(150, { qos: 0 }));
   await world.advance(1);
   b.publish("all/x", "0", { qos: 0 });
   await world.advance(2 * roundMsMax);
   expect(received(reader)).toHaveLength(151);
-  expect(received(reader).indexOf(0)).toBeLessThanOrEqual(roundMessages / 2);
+  expect(received(reader).indexOf(0)).toBeCloseTo(roundMessages, -1);
 });
 
 test("who has left while it stood in line is read to its DISCONNECT", async () => {
@@ -284,11 +295,11 @@ test("what stands in line at a stop is delivered", async () => {
 });
 
 /** Sessions that have a full window, and two more behind it. Each message costs as much as 65. */
-async function behind() {
+async function behind(filterOf: (n: number) => string) {
   const world = await BrokerWorld.start({ isWhole: true, sessions: { inflightMax: 20 } });
   const readers: RawMqtt[] = [];
   for (const n of numbers(64)) {
-    readers.push((await world.connect(`r${n}`, durable)).subscribe("all/#"));
+    readers.push((await world.connect(`r${n}`, durable)).subscribe(filterOf(n)));
   }
   const publisher = await world.connect("p");
   publisher.say(...burst(60, {}, 32 * 1024));
@@ -296,17 +307,19 @@ async function behind() {
   return { world, readers };
 }
 
-test("sessions that catch up together share a turn, and each gets all", async () => {
-  const { world, readers } = await behind();
-  const { catchUp } = world.store.inner as LocalStore;
-  const waits = vi.spyOn(catchUp, "wait");
+test.each([
+  ["sessions", () => "all/#"],
+  ["groups", (n: number) => `$share/g${n}/all/#`],
+])("%s that catch up together wait for turns, and each gets all", async (_, filterOf) => {
+  const { world, readers } = await behind(filterOf);
+  const { counters } = world.store.inner as LocalStore;
   for (const reader of readers) {
     reader.autoAck = true;
     for (const one of reader.packets)
       if (one.type === "publish") reader.ack("puback", one.packetId);
   }
   await world.advance(1000);
-  expect(waits).toHaveBeenCalled();
+  expect(counters.catchUpWaits).toBeGreaterThanOrEqual(4);
   for (const reader of readers) expect(received(reader)).toEqual(numbers(60));
 });
 
@@ -329,7 +342,8 @@ test("those who wait for a turn have it before the next round, who holds a block
       woken.push(n);
       catchUp.spendOffer(turnTtvsMax / 2, 0);
     };
-    catchUp.wait({ wake }, n === 4);
+    if (n === 4) catchUp.waitLoaded({ wake });
+    else catchUp.wait({ wake });
   }
   expect(await largestStep(world, () => woken.length, 6)).toBe(2);
   expect([woken, read()]).toEqual([[4, 1, 2, 3, 5, 6], readBefore]);
