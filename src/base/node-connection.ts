@@ -18,7 +18,7 @@ export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
 /**
  * For so long a paused connection that was reset keeps what it has not handed on: longer than a line of
- * readers takes, and short for its will.
+ * readers takes but under overload, and short for its will.
  */
 export const resetPauseMsMax = 3000;
 const pauseLookMs = 20;
@@ -52,10 +52,7 @@ export class NodeConnection implements ByteConnection {
     socket.on("close", () => {
       const wasCut = !this.#isClosing;
       this.#isClosing = true;
-      // A paused socket reads on, and may meet a reset by itself.
-      if (wasCut)
-        for (let bytes = socket.read(); bytes !== null; bytes = socket.read())
-          handlers.onData(bytes);
+      if (wasCut) handOnBuffered(socket, handlers);
       depart(() => handlers.onClose(this.#error));
     });
   }
@@ -99,6 +96,11 @@ export class NodeConnection implements ByteConnection {
     this.#awaitsDrain = false;
     this.#handlers?.onDrain();
   };
+}
+
+/** A paused socket reads on, and may meet a reset by itself. */
+function handOnBuffered(socket: net.Socket, handlers: ConnectionHandlers): void {
+  for (let bytes = socket.read(); bytes !== null; bytes = socket.read()) handlers.onData(bytes);
 }
 
 /** A connection that can be given its handlers: what a handshake ends in. */

@@ -80,7 +80,7 @@ export class AcceptedClient {
     );
   }
 
-  /** Resolves when nothing that it has published is under way. */
+  /** Unlike `PublishPath.idleOf` it also waits for the writes of what hooks hand on meanwhile. */
   async idle(): Promise<void> {
     await this.#publishGate?.idle();
     await this.#queue?.idle();

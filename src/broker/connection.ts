@@ -233,8 +233,8 @@ export class ClientConnection
   }
 
   read(bytes: Buffer): number {
-    const readBytes =
-      bytes.length - (this.#core.receive(bytes, this.#reading.markMs())?.length ?? 0);
+    const unread = this.#core.receive(bytes, this.#reading.markMs());
+    const readBytes = bytes.length - (unread?.length ?? 0);
     this.#accepted?.flush();
     this.#reading.charge(this.#published, readBytes);
     this.#published = 0;

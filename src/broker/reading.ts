@@ -138,7 +138,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     if (retain) this.#cost += retainedCost;
   }
 
-  /** Its packets are looked at from now on. */
+  /** The time, from which on it is charged: what has passed before was spent on others. */
   markMs(): number {
     const nowMs = this.#parts.clock.elapsedMs();
     this.#lookedMs = nowMs;
@@ -322,10 +322,10 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
       timers.watch();
     }
     this.#isHeld = isHeld;
+    const mayGoOn = mayRead && hasUnread && !this.#awaitsRound;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
-    if ((mayRead && hasUnread && !this.#awaitsRound) || mayClose || this.#isSpent())
-      this.#planTurn();
+    if (mayGoOn || mayClose || this.#isSpent()) this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
     const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;

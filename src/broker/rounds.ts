@@ -79,7 +79,7 @@ export class Rounds {
 
   /** False: it is not to be read now. */
   admit(client: RoundClient, { topic, sizeBytes, topicLength }: InboundPublish): boolean {
-    const crowd = this.#parts.live.hasCrowds ? this.#weightOf(topic) : 0;
+    const crowd = this.#parts.live.hasCrowds ? this.#countedCrowdOf(topic) : 0;
     if (crowd === 0) return true;
     if (this.#room() <= 0) return client.isUrgent;
     const aliasedBytes = topicLength === 0 ? topic.length : 0;
@@ -96,7 +96,7 @@ export class Rounds {
     let [count, cost, crowd] = [0, 0, 0];
     for (; count < run.count; count++) {
       const isOther = count === 0 || topics[count] !== topics[count - 1];
-      if (isOther) crowd = this.#weightOf(run.topicAt(count).text);
+      if (isOther) crowd = this.#countedCrowdOf(run.topicAt(count).text);
       if (crowd === 0) continue;
       room ??= this.#room();
       if (cost >= room) break;
@@ -137,8 +137,7 @@ export class Rounds {
     });
   }
 
-  /** The size of its crowds, as it counts. */
-  #weightOf(topic: string): number {
+  #countedCrowdOf(topic: string): number {
     const { live, portions } = this.#parts;
     const size = Math.min(live.crowdOf(topic), crowdMax);
     if (size === 0 || !portions.isShort) return size;
