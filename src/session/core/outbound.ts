@@ -18,7 +18,7 @@ import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight
 import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
 import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
-import { PlainSender } from "./plain-sender.ts";
+import { PlainSender, runIdentifiersMax } from "./plain-sender.ts";
 import { Window } from "./window.ts";
 
 export type OutboundOptions = {
@@ -39,6 +39,8 @@ type Queued = QueuedQos0 | InFlight;
 const protocolError = 0x82;
 const idNotFound = 0x92;
 const refusedFrom = 0x80;
+/** Of a window of messages that have many: each keeps its own, and may have a thousand. */
+const windowIdentifiersMax = 16_000;
 
 export class Outbound {
   readonly table: InFlightTable;
@@ -354,7 +356,7 @@ export class Outbound {
 
   #dispatchAcked(outgoing: Outgoing, qos: 1 | 2): "taken" | "wait" {
     const sizeBytes = outgoing.message.frame.length;
-    if (!this.#window.admits(sizeBytes)) return "wait";
+    if (!this.#window.admits(sizeBytes) || !this.#admitsIdentifiers(outgoing.choice)) return "wait";
     const position = this.#ids.next;
     const packetId = this.#ids.take(this.plain.inUse);
     if (packetId === undefined) return "wait";
@@ -388,6 +390,10 @@ export class Outbound {
     }
     this.#outlet.changed(false);
     return "taken";
+  }
+
+  #admitsIdentifiers({ identifiers: { length } }: Choice): boolean {
+    return length <= runIdentifiersMax || this.#window.count * length < windowIdentifiersMax;
   }
 
   #newEntry(outgoing: Outgoing, packetId: number, qos: 1 | 2): InFlight {

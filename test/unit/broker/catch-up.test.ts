@@ -82,6 +82,31 @@ test("a reader that reads nothing holds no more than its window, and stops nobod
   expect(received(slow)).toHaveLength(320);
 });
 
+test.each([
+  [1, durable],
+  [2, durable],
+  [1, {}],
+] as const)(
+  "nor a window of messages with a thousand identifiers: QoS %i, %j",
+  async (qos, fields) => {
+    const world = await BrokerWorld.start({ isWhole: true });
+    const s = await world.connect("s", fields);
+    const filters = Array.from({ length: 1000 }, (_, n) =>
+      [...n.toString(2).padStart(10, "0")].join("/").replaceAll("1", "+"),
+    );
+    s.say(subscribing(filters, { qos }, 1, { subscriptionIdentifiers: [5] })).autoAck = false;
+    const p = await world.connect("p");
+    const payloads = Array.from({ length: 40 }, (_, n) => `${n}`);
+    p.say(...payloads.map((payload, n) => publishing(filters[0]!, payload, { qos, id: n + 1 })));
+    await world.advance(300);
+    expect(received(s)).toHaveLength(16);
+    s.autoAck = true;
+    for (const { packetId } of received(s)) s.ack(qos === 1 ? "puback" : "pubrec", packetId);
+    await world.advance(1000);
+    expect(received(s).map(({ payload }) => `${payload}`)).toEqual(payloads);
+  },
+);
+
 test("a reader that is behind gains on a publisher that never rests, and reaches the tail", async () => {
   const { world, p } = await backlog(1000, durable);
   let published = 1000;

@@ -23,7 +23,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: uint16Max,
   }),
   inflightMax: count({
-    doc: "Unacknowledged messages sent to one client; more wait.",
+    doc: "Unacknowledged messages sent to one client, fewer of those with many subscription identifiers; more wait.",
     reload: "restart",
     fallback: "1000",
     min: 1,
