@@ -166,6 +166,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,
     inflightBytesMax: mqtt.inflightBytesMax,
+    inflightTotalBytesMax: mqtt.inflightTotalBytesMax,
     subscriptionsMax: mqtt.subscriptionsMax,
     subscriptionBytesMax: mqtt.subscriptionBytesMax,
     restartGraceMs: mqtt.restartGraceMs,

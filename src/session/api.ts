@@ -218,9 +218,9 @@ export interface Sessions {
   /** Detaches who is still attached (as `shutdown`) and commits everything. The store is next. */
   close(): Promise<void>;
   counts(): { readonly durable: number; readonly connected: number };
-  /** Of all queues in memory, as `memoryQueueTotalBytesMax` counts. */
-  readonly memoryQueuesBytes: number;
-  /** They grow as readers fall behind into those queues, and work them off. */
+  /** As `memoryQueueTotalBytesMax` and `inflightTotalBytesMax` count. */
+  readonly totals: Readonly<Record<"memoryQueues" | "windowTotal", { readonly sizeBytes: number }>>;
+  /** They grow as readers fall behind into queues in memory, and work them off. */
   readonly counters: { readonly memoryQueuesBegun: number; readonly memoryQueueTaken: number };
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where

@@ -304,6 +304,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#stopped = true;
     this.#tellAnswered();
     this.#dispatch.stop();
+    this.#outbound.stop();
     this.#jobs.stop();
     this.#followUp?.();
     this.#checkpointer.forget(this);

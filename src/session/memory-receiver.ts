@@ -197,6 +197,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     if (this.#stopped) return;
     this.#stopped = true;
     this.#jobs.stop();
+    this.#outbound.stop();
     while (this.#waiting.size > 0) this.#shift();
     this.#context.live.removeAll(this);
     this.#shared?.stop();

@@ -26,6 +26,7 @@ import type { SessionContext } from "./context.ts";
 import { willAtConnect } from "./core/deadline.ts";
 import { MemoryQueues } from "./core/memory-queues.ts";
 import { decodeDue, decodeLive } from "./core/records.ts";
+import { WindowTotal } from "./core/window.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
 import { type NodeGroups, SharedGroups } from "./groups/groups.ts";
@@ -88,6 +89,7 @@ const sessionTakenOver = 0x8e;
 export class SessionRegistry implements Sessions {
   readonly retained: Retained;
   readonly counters: SessionCounters;
+  readonly totals: Sessions["totals"];
   readonly #context: SessionContext;
   readonly #timeline: Timeline;
   readonly #turnstile = new Turnstile();
@@ -144,6 +146,7 @@ export class SessionRegistry implements Sessions {
       counters: this.counters,
       table: this.#table,
       memoryQueues: new MemoryQueues(settings),
+      windowTotal: new WindowTotal(settings.inflightTotalBytesMax, clock, this.counters),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       bundles: () => nodes?.readsBundles() ?? true,
       checkpointer: (shard) => this.#checkpointer(shard),
@@ -151,6 +154,7 @@ export class SessionRegistry implements Sessions {
         return groups;
       },
     };
+    this.totals = this.#context;
     const groups: NodeGroups =
       (nodes && components.createGroups?.(this.#context, nodes)) ?? new SharedGroups(this.#context);
     this.#groups = groups;
@@ -299,10 +303,6 @@ export class SessionRegistry implements Sessions {
   counts(): { readonly durable: number; readonly connected: number } {
     const durable = this.#across === undefined ? this.#durableCount : this.#table.size;
     return { durable, connected: this.#active.size };
-  }
-
-  get memoryQueuesBytes(): number {
-    return this.#context.memoryQueues.sizeBytes;
   }
 
   listMaybeOwed(shards: readonly number[]): Promise<string[] | undefined> {

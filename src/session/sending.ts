@@ -25,10 +25,11 @@ export interface SendingHost {
   readonly isStopped: boolean;
   /** Records have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
+  pump(): void;
 }
 
 export function createOutbound(
-  { settings, counters, bundles }: SessionContext,
+  { settings, counters, bundles, windowTotal }: SessionContext,
   host: SendingHost,
   link: SessionLink,
   ids: IdSource,
@@ -38,6 +39,7 @@ export function createOutbound(
     ids,
     countMax: Math.min(settings.inflightMax, link.receiveMaximum),
     bytesMax: settings.inflightBytesMax,
+    total: windowTotal,
     durable: host.durable,
     rowRecordsMax: bundles() ? bundleRecordsMax : 1,
   });
@@ -68,6 +70,10 @@ class LinkOutlet implements Outlet {
 
   changed(urgent: boolean): void {
     this.#host.changed(urgent);
+  }
+
+  wake(): void {
+    this.#host.pump();
   }
 
   count(event: OutboundEvent, times = 1): void {

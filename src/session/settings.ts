@@ -15,6 +15,8 @@ export type SessionSettings = {
   readonly inflightMax: number;
   /** Bytes under way to one client; one message is admitted whatever its size. */
   readonly inflightBytesMax: number;
+  /** The same of all clients together, with what a message takes of the heap. */
+  readonly inflightTotalBytesMax: number;
   /** Filters of one client: each costs memory while the client is away. */
   readonly subscriptionsMax: number;
   /** Bytes of all filters of one client, deep levels counted dearer: one alone may have 64 KiB. */
@@ -64,6 +66,7 @@ export type SessionSettings = {
 export const sessionSettingsDefault: SessionSettings = {
   inflightMax: 1000,
   inflightBytesMax: 1024 * 1024,
+  inflightTotalBytesMax: 256 * 1024 * 1024,
   subscriptionsMax: 1000,
   // A kilobyte for each of them; filters in use have some dozens.
   subscriptionBytesMax: 1024 * 1024,
@@ -108,6 +111,7 @@ export function createSessionCounters() {
     sessionsOfUserFull: "durable sessions not made because their user has too many",
     delivered: "messages handed to connections",
     resent: "messages sent again after a reconnect",
+    inflightTotalFull: "times that a window was kept smaller because all together hold much",
     expiredDropped: "messages dropped because their expiry had passed",
     tooLargeDropped: "messages above a client's Maximum Packet Size",
     qos0Dropped:

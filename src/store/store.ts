@@ -60,6 +60,7 @@ import { BlockCache } from "./pools/block-cache.ts";
 import type { FilterUse } from "./pools/filter-use.ts";
 import { InterestTable } from "./pools/interest.ts";
 import { ReadAhead } from "./pools/read-ahead.ts";
+import { Rests } from "./pools/rests.ts";
 import type { ShardSource } from "./pools/source.ts";
 import {
   type PoolParts,
@@ -487,6 +488,7 @@ export class LocalStore implements Store {
       logger,
       nowMs: () => clock.elapsedMs(),
       turns: this.catchUp,
+      rests: new Rests(clock),
       later: (task) => clock.schedule(readRetryMs, task),
       onClosed: (closed) => this.#subscribers.delete(closed),
     };

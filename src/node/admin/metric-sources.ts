@@ -120,7 +120,12 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
     gauge(
       "session_memory_queues_bytes",
       "what waits in memory for sessions and groups, as mqtt.memoryQueueTotalBytesMax counts it",
-      () => broker.sessions.memoryQueuesBytes,
+      () => broker.sessions.totals.memoryQueues.sizeBytes,
+    ),
+    gauge(
+      "session_inflight_bytes",
+      "what clients have not acknowledged, as mqtt.inflightTotalBytesMax counts it",
+      () => broker.sessions.totals.windowTotal.sizeBytes,
     ),
     gauge(
       "broker_outbound_bytes",

@@ -19,13 +19,14 @@ import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
 import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
 import { PlainSender, runIdentifiersMax } from "./plain-sender.ts";
-import { Window } from "./window.ts";
+import { Window, type WindowTotal } from "./window.ts";
 
 export type OutboundOptions = {
   readonly outlet: Outlet;
   readonly ids: IdSource;
   readonly countMax: number;
   readonly bytesMax: number;
+  readonly total: WindowTotal;
   /** False: nothing is kept, so nothing has to be durable before it is sent. */
   readonly durable: boolean;
   /** Records that may share a row. */
@@ -51,6 +52,8 @@ export class Outbound {
   readonly #durable: boolean;
   readonly #window: Window;
   readonly #bytesMax: number;
+  /** Until `stop`. What keeps nothing joins it with its first entry: a plain message takes six bytes. */
+  #total: WindowTotal | undefined;
   #queue: Queued[] = [];
   #queuedQos0Bytes = 0;
   #resendsLeft = 0;
@@ -65,8 +68,10 @@ export class Outbound {
     this.#ids = options.ids;
     this.#durable = options.durable;
     this.#bytesMax = options.bytesMax;
-    this.#window = new Window(options.countMax, options.bytesMax);
-    const { outlet, ids, durable } = options;
+    const { outlet, ids, durable, total } = options;
+    this.#window = new Window(options.countMax, options.bytesMax, outlet);
+    this.#total = total;
+    if (durable) this.#window.join(total);
     this.plain = new PlainSender({ outlet, ids, durable, window: this.#window, table: this.table });
   }
 
@@ -115,15 +120,20 @@ export class Outbound {
     }
   }
 
-  /** Entries whose bodies are needed next, at most as many as there are free slots. */
+  /** The connection has ended: its room is for others. */
+  stop(): void {
+    this.#total = undefined;
+    this.#window.leave();
+  }
+
+  /** Entries whose bodies are needed next, as far as the window has room for them. */
   bodiesWanted(countMax: number): InFlight[] {
     const wanted: InFlight[] = [];
-    const limit = Math.min(countMax, this.#window.free);
-    let bytes = 0;
+    let [count, bytes] = [0, 0];
     for (const item of this.#queue) {
-      if (wanted.length >= limit || bytes > this.#bytesMax) break;
-      if (isQos0(item) || !item.isCurrent) continue;
+      if (isQos0(item) || !item.isCurrent || item.inWindow || item.stage !== "waiting") continue;
       bytes += item.sizeBytes;
+      if (++count > countMax || !this.#window.admits(bytes, count)) break;
       if (item.message === undefined) wanted.push(item);
     }
     return wanted;
@@ -384,7 +394,7 @@ export class Outbound {
     const result = this.#send(entry, outgoing.message);
     if (result === "full") {
       this.table.remove(entry);
-      this.#leaveWindow(entry);
+      this.#window.giveBack(sizeBytes);
       this.#ids.rewind(position);
       return "wait";
     }
@@ -492,6 +502,7 @@ export class Outbound {
   #enterWindow(entry: InFlight): void {
     if (entry.inWindow) return;
     entry.inWindow = true;
+    this.#window.join(this.#total);
     this.#window.take(entry.sizeBytes);
   }
 

@@ -34,5 +34,7 @@ export interface Outlet {
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;
+  /** As `WindowOwner.wake`. */
+  wake(): void;
   count(event: OutboundEvent, times?: number): void;
 }

@@ -8,6 +8,8 @@ import type { TtvRef } from "../../store/index.ts";
 import type { InFlight } from "./in-flight.ts";
 
 const placesMin = 16;
+/** Of a ring that is kept behind a checkpoint: 3 KB, where one drain would leave 46 for good. */
+const keptPlacesMax = 64;
 
 /** Where messages of a row stand, but for their times. */
 export type Origin = Omit<TtvRef, "timeUs">;
@@ -167,6 +169,7 @@ export class PlainInFlight {
     const taken: OwedMessage[] = [];
     this.#eachPlace((at) => taken.push(this.#owedAt(at)));
     for (const { packetId } of taken) this.remove(packetId);
+    if (this.#ids.length > keptPlacesMax) this.#resize(placesMin);
     return taken.sort((a, b) => a.sendNumber - b.sendNumber);
   }
 
@@ -200,7 +203,11 @@ export class PlainInFlight {
 
   /** Ends at a place for every packet id, at the latest. */
   #makeRoom(firstId: number, count: number): void {
-    while (!this.#areFree(firstId, count)) this.#grow();
+    while (!this.#areFree(firstId, count)) {
+      let places = Math.max(placesMin, 2 * this.#ids.length);
+      while (places < this.#count + count) places *= 2;
+      this.#resize(places);
+    }
   }
 
   #areFree(firstId: number, count: number): boolean {
@@ -212,8 +219,7 @@ export class PlainInFlight {
     return true;
   }
 
-  #grow(): void {
-    const places = Math.max(placesMin, 2 * this.#ids.length);
+  #resize(places: number): void {
     const ids = new Uint16Array(places);
     const sizes = new Uint32Array(places);
     const facts = this.#facts === noFacts ? noFacts : new Float64Array(factCount * places);

@@ -15,14 +15,22 @@ import { LostBatch } from "../layout/lost-batch.ts";
 import { indexAfter, type TtvBatch } from "../layout/ttv-view.ts";
 import { BatchRun } from "./batch-run.ts";
 import type { FilterUse } from "./filter-use.ts";
-import { type BlockAhead, createHead, type Head, matchedAt, nextOf, runLength } from "./head.ts";
+import {
+  type BlockAhead,
+  createHead,
+  type Head,
+  holdsUnwritten,
+  matchedAt,
+  nextOf,
+  runLength,
+} from "./head.ts";
 import { Merge } from "./merge.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import type { BatchRef, BatchWindow, CursorItem, ShardSource, SlabSource } from "./source.ts";
 import { StoredTtv } from "./stored-ttv.ts";
 
 export type CursorParts = {
-  readonly counters: { blocksSkipped: number };
+  readonly counters: { blocksSkipped: number; cursorsShed: number };
   /** Shared with all other cursors: `close` gives back what is left of it. */
   readonly readAhead: ReadAhead;
   /** Whole streams from which on a cursor goes by windows. */
@@ -49,10 +57,12 @@ export class ShardCursor {
   #item: CursorItem | undefined;
   /** Where `#item` is: it is the first head, which moves on when its item is consumed. */
   #itemBatch: TtvBatch | undefined;
-  readonly #run = new BatchRun();
+  #run = new BatchRun();
   /** What `#item` is when there is one. */
   readonly #offered = { ttv: new StoredTtv(), matches: nothing };
   #missed: MissedReport | undefined;
+  /** Where the damaged blocks end that it has passed. */
+  #lostUntilUs = 0;
 
   readonly #parts: CursorParts;
 
@@ -133,6 +143,30 @@ export class ShardCursor {
       head.ahead.length = 0;
       if (head.ref?.kind === "disk") head.batch = undefined;
     }
+  }
+
+  /**
+   * Keeps only its position, and finds the rest again when it is asked: if its reader has stalled, or
+   * it holds what the shard lets go once that is written. REQUIRES: no promise of `peek` is open.
+   */
+  shed(isStalled: boolean): void {
+    if (this.#slab === undefined) return;
+    if (!isStalled && ![...this.#byStream.values()].some(holdsUnwritten)) return;
+    const endUs = Math.min(this.#windowUs ?? this.#slab.untilUs, this.#untilUs);
+    const nextUs = this.#item?.ttv.timeUs ?? this.#heads.firstUs;
+    const positionUs = Math.max(this.#positionUs, Math.min(nextUs - 1, endUs));
+    // It would be reported twice.
+    if (positionUs < this.#lostUntilUs) return;
+    this.#parts.counters.cursorsShed++;
+    this.relax();
+    this.#positionUs = positionUs;
+    this.#slab = undefined;
+    this.#byStream = new Map();
+    this.#heads.clear();
+    this.#item = undefined;
+    this.#itemBatch = undefined;
+    this.#run = new BatchRun();
+    this.#offered.ttv = new StoredTtv();
   }
 
   /** It is not asked any more. */
@@ -369,6 +403,7 @@ export class ShardCursor {
 
   #passLost(slab: SlabSource, head: Head, batch: LostBatch): Promise<void> | undefined {
     const { firstTimeUs, lastTimeUs, count } = batch.row;
+    this.#lostUntilUs = Math.max(this.#lostUntilUs, lastTimeUs);
     // One report says why: damage counts for more.
     const isDamaged = batch.reason === "damaged" || this.#missed?.reason === "damaged";
     this.#missed = {

@@ -62,6 +62,11 @@ export function nextOf({ queue }: Head, afterUs: number): BatchRef | undefined {
   return undefined;
 }
 
+/** A batch that was not on disk when the head met it. */
+export function holdsUnwritten({ ref, queue }: Head): boolean {
+  return ref?.kind === "memory" || queue.at(-1)?.kind === "memory";
+}
+
 /** The filters that match a TTV of the head's batch. */
 export function matchedAt(head: Head, batch: TtvBatch, index: number): Matched {
   // An open batch meets new topics while it is read.

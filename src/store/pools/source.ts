@@ -60,6 +60,7 @@ export interface ReaderCursor {
   ignores?(use: FilterUse): boolean;
   takeMissed(): MissedReport | undefined;
   relax(): void;
+  shed?(isStalled: boolean): void;
   close(): void;
 }
 

@@ -27,6 +27,7 @@ import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import { createReader, letGo, type Reader, useChanged } from "./reader.ts";
+import type { Resting, Rests } from "./rests.ts";
 import { limitBy, type RouteOrder } from "./route-order.ts";
 import type { CursorItem, ReaderCursor, ShardSource } from "./source.ts";
 import type { TailRun } from "./tail-run.ts";
@@ -42,6 +43,7 @@ export type PoolParts = {
   readonly wideStreamsMin: number;
   readonly logger: Logger;
   readonly turns: CatchUpTurns;
+  readonly rests: Rests;
   /** Monotonic. */
   readonly nowMs: () => number;
   /** A read failed: calls back when it makes sense to try again. */
@@ -59,6 +61,7 @@ export type PoolCounters = {
   offerFailures: number;
   missedReports: number;
   blocksSkipped: number;
+  cursorsShed: number;
   readAheadsRefused: number;
 };
 
@@ -87,13 +90,14 @@ export const poolCounterHelp = {
   readFailures: "catch-up reads that failed and were tried again",
   offerFailures: "TTVs whose subscriber failed to take them, offered again later",
   blocksSkipped: "blocks passed over unread because their summaries rule out a match",
+  cursorsShed: "times that a reader without room let go of its blocks",
   readAheadsRefused: "blocks that a reader did not read ahead: all readers share a bound",
   missedReports: "reports to readers of what was dropped or damaged before they got it",
 };
 
 type Step = "blocked" | "idle" | "more" | Promise<void>;
 
-export class SubscriberState implements Subscriber, UseOwner {
+export class SubscriberState implements Subscriber, UseOwner, Resting {
   readonly #parts: PoolParts;
   readonly #port: SubscriberPort;
   readonly #uses = new SlimMap<string, FilterUse>();
@@ -251,7 +255,12 @@ export class SubscriberState implements Subscriber, UseOwner {
     this.#closed = true;
     for (const filter of [...this.#uses.keys()]) this.removeFilter(filter);
     for (const reader of this.#readers) letGo(reader);
+    this.#parts.rests.end(this);
     this.#parts.onClosed(this);
+  }
+
+  shed(isStalled: boolean): void {
+    if (!this.#pumping) for (const { cursor } of this.#readers) cursor?.shed?.(isStalled);
   }
 
   // -------------------------------------------------------------- realtime
@@ -516,6 +525,7 @@ export class SubscriberState implements Subscriber, UseOwner {
 
   #relax(): void {
     for (const reader of this.#readers) reader.cursor?.relax();
+    if (this.#readers.some(({ cursor }) => cursor !== undefined)) this.#parts.rests.begin(this);
   }
 
   #isAtTail(reader: Reader): boolean {

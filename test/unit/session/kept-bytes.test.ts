@@ -7,6 +7,7 @@ import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-que
 import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
+import { WindowTotal } from "../../../src/session/core/window.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
 import type { Ttv } from "../../../src/store/index.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
@@ -73,6 +74,7 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
     ids: new PacketIds(),
     durable: true,
     rowRecordsMax: 1,
+    total: new WindowTotal(1e6, { soon: () => undefined }, { inflightTotalFull: 0 }),
     ...limits,
   });
   const dispatch = (qos: 0 | 2) => {

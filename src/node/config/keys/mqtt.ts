@@ -37,6 +37,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
     zero: "no_limit",
   }),
+  inflightTotalBytesMax: size({
+    doc: "The same of all clients together. From half on, windows grow only as their clients ack.",
+    reload: "restart",
+    fallback: "256MiB",
+    min: 64 * kib,
+    max: 64 * gib,
+  }),
   topicAliasMaximum: count({
     doc: "Topic aliases of one connection, each way. Beyond: 0x94.",
     reload: "restart",
