@@ -166,7 +166,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,
     inflightBytesMax: mqtt.inflightBytesMax,
-    inflightTotalBytesMax: mqtt.inflightTotalBytesMax,
+    inflightTotalMax: mqtt.inflightTotalMax,
     subscriptionsMax: mqtt.subscriptionsMax,
     subscriptionBytesMax: mqtt.subscriptionBytesMax,
     restartGraceMs: mqtt.restartGraceMs,

@@ -218,8 +218,11 @@ export interface Sessions {
   /** Detaches who is still attached (as `shutdown`) and commits everything. The store is next. */
   close(): Promise<void>;
   counts(): { readonly durable: number; readonly connected: number };
-  /** As `memoryQueueTotalBytesMax` and `inflightTotalBytesMax` count. */
-  readonly totals: Readonly<Record<"memoryQueues" | "windowTotal", { readonly sizeBytes: number }>>;
+  /** As `memoryQueueTotalBytesMax` and `inflightTotalMax` count. */
+  readonly totals: {
+    readonly memoryQueues: { readonly sizeBytes: number };
+    readonly inFlightTotal: { readonly count: number };
+  };
   /** They grow as readers fall behind into queues in memory, and work them off. */
   readonly counters: { readonly memoryQueuesBegun: number; readonly memoryQueueTaken: number };
   /**

@@ -4,9 +4,9 @@ import type { Clock, Logger } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";
 import type { LiveSubscriptions, WillPublisher } from "./api.ts";
 import type { Checkpointer } from "./checkpointer.ts";
+import type { InFlightTotal } from "./core/in-flight-total.ts";
 import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
-import type { WindowTotal } from "./core/window.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
 import type { LargeSessions } from "./large-sessions.ts";
@@ -27,7 +27,7 @@ export type SessionContext = {
   readonly groups: Groups;
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
-  readonly windowTotal: WindowTotal;
+  readonly inFlightTotal: InFlightTotal;
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;

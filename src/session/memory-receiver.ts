@@ -20,9 +20,7 @@ import { FilterBudget, filterLimits } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
-import { createOutbound, nowhere, type SendingHost } from "./sending.ts";
-
-const quotaExceeded = 0x97;
+import { createOutbound, nowhere, quotaExceeded, type SendingHost } from "./sending.ts";
 
 type Waiting = { readonly message: Ttv; readonly choice: Choice };
 

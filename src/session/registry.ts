@@ -24,9 +24,9 @@ import { Claiming } from "./claiming.ts";
 import { Closing } from "./closing.ts";
 import type { SessionContext } from "./context.ts";
 import { willAtConnect } from "./core/deadline.ts";
+import { InFlightTotal } from "./core/in-flight-total.ts";
 import { MemoryQueues } from "./core/memory-queues.ts";
 import { decodeDue, decodeLive } from "./core/records.ts";
-import { WindowTotal } from "./core/window.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
 import { type NodeGroups, SharedGroups } from "./groups/groups.ts";
@@ -146,7 +146,7 @@ export class SessionRegistry implements Sessions {
       counters: this.counters,
       table: this.#table,
       memoryQueues: new MemoryQueues(settings),
-      windowTotal: new WindowTotal(settings.inflightTotalBytesMax, clock, this.counters),
+      inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, this.counters),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       bundles: () => nodes?.readsBundles() ?? true,
       checkpointer: (shard) => this.#checkpointer(shard),

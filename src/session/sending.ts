@@ -10,7 +10,8 @@ import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet, SendResult } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
 import type { InFlightSource } from "./core/records.ts";
-import type { SessionCounters } from "./settings.ts";
+
+export const quotaExceeded = 0x97;
 
 /** Of a message that is not stored: nothing is read again. */
 export const nowhere: InFlightSource = {
@@ -20,26 +21,29 @@ export const nowhere: InFlightSource = {
 
 /** The session, as its window sees it. */
 export interface SendingHost {
+  readonly clientId: string;
   readonly durable: boolean;
   /** Nothing is sent any more. */
   readonly isStopped: boolean;
   /** Records have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
   pump(): void;
+  stop(): void;
 }
 
 export function createOutbound(
-  { settings, counters, bundles, windowTotal }: SessionContext,
+  context: SessionContext,
   host: SendingHost,
   link: SessionLink,
   ids: IdSource,
 ): Outbound {
+  const { settings, bundles, inFlightTotal } = context;
   return new Outbound({
-    outlet: new LinkOutlet(host, link, counters),
+    outlet: new LinkOutlet(host, link, context),
     ids,
     countMax: Math.min(settings.inflightMax, link.receiveMaximum),
     bytesMax: settings.inflightBytesMax,
-    total: windowTotal,
+    total: inFlightTotal,
     durable: host.durable,
     rowRecordsMax: bundles() ? bundleRecordsMax : 1,
   });
@@ -48,12 +52,12 @@ export function createOutbound(
 class LinkOutlet implements Outlet {
   readonly #host: SendingHost;
   readonly #link: SessionLink;
-  readonly #counters: SessionCounters;
+  readonly #context: SessionContext;
 
-  constructor(host: SendingHost, link: SessionLink, counters: SessionCounters) {
+  constructor(host: SendingHost, link: SessionLink, context: SessionContext) {
     this.#host = host;
     this.#link = link;
-    this.#counters = counters;
+    this.#context = context;
   }
 
   publish(message: Ttv, delivery: Delivery): SendResult {
@@ -76,8 +80,14 @@ class LinkOutlet implements Outlet {
     this.#host.pump();
   }
 
+  cut(messages: number): void {
+    this.#context.logger.warn("session.inflight_cut", { clientId: this.#host.clientId, messages });
+    this.#host.stop();
+    this.#link.end(quotaExceeded);
+  }
+
   count(event: OutboundEvent, times = 1): void {
-    this.#counters[event] += times;
+    this.#context.counters[event] += times;
   }
 }
 

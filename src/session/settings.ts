@@ -15,8 +15,8 @@ export type SessionSettings = {
   readonly inflightMax: number;
   /** Bytes under way to one client; one message is admitted whatever its size. */
   readonly inflightBytesMax: number;
-  /** The same of all clients together, with what a message takes of the heap. */
-  readonly inflightTotalBytesMax: number;
+  /** Messages under way to all clients together, beyond a few of each: some 400 bytes of heap apiece. */
+  readonly inflightTotalMax: number;
   /** Filters of one client: each costs memory while the client is away. */
   readonly subscriptionsMax: number;
   /** Bytes of all filters of one client, deep levels counted dearer: one alone may have 64 KiB. */
@@ -66,7 +66,7 @@ export type SessionSettings = {
 export const sessionSettingsDefault: SessionSettings = {
   inflightMax: 1000,
   inflightBytesMax: 1024 * 1024,
-  inflightTotalBytesMax: 256 * 1024 * 1024,
+  inflightTotalMax: 500_000,
   subscriptionsMax: 1000,
   // A kilobyte for each of them; filters in use have some dozens.
   subscriptionBytesMax: 1024 * 1024,
@@ -112,6 +112,7 @@ export function createSessionCounters() {
     delivered: "messages handed to connections",
     resent: "messages sent again after a reconnect",
     inflightTotalFull: "times that a window was kept smaller because all together hold much",
+    inflightCuts: "connections ended because they held much of inflightTotalMax",
     expiredDropped: "messages dropped because their expiry had passed",
     tooLargeDropped: "messages above a client's Maximum Packet Size",
     qos0Dropped:

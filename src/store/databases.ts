@@ -7,7 +7,7 @@
 
 import { assertPresent, type Clock, Closer, hash32, type Logger, toError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
-import type { MapShard as MapShardFace, ShardNumber, TtvRef } from "./api.ts";
+import type { MapShard as MapShardFace, ShardNumber, Ttv, TtvRef } from "./api.ts";
 import { invalid, isWhole } from "./arguments.ts";
 import {
   alterRecord,
@@ -248,8 +248,24 @@ export class Databases {
     });
   }
 
-  /** Undefined where the body is gone. Rejects with STORE_ARGUMENT_INVALID. */
-  fetch(ref: TtvRef): ReturnType<LogShard["fetch"]> | undefined {
+  /**
+   * Undefined where a body is gone. The first of each stream goes ahead: the rows that it looks up
+   * mostly lead to the others too. Rejects with STORE_ARGUMENT_INVALID.
+   */
+  fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
+    const firsts = new Map<string, Promise<unknown> | undefined>();
+    const bodies = refs.map((ref) => {
+      const name = `${ref.shard} ${ref.generation} ${ref.stream}`;
+      const first = firsts.get(name);
+      if (first !== undefined) return first.then(() => this.#fetch(ref));
+      const body = this.#fetch(ref);
+      firsts.set(name, body);
+      return body;
+    });
+    return Promise.all(bodies);
+  }
+
+  #fetch(ref: TtvRef): Promise<Ttv | undefined> | undefined {
     const log = this.sources.find(({ number }) => number === ref.shard);
     if (log === undefined || (isWhole(ref.stream) && isWhole(ref.timeUs))) return log?.fetch(ref);
     return Promise.reject(invalid("stream and time of a reference", "whole"));

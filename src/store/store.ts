@@ -500,8 +500,7 @@ export class LocalStore implements Store {
   }
 
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
-    const fetch = () => Promise.all(refs.map((ref) => this.#databases.fetch(ref)));
-    return this.catchUp.fetching(refs.length, fetch);
+    return this.catchUp.fetching(refs.length, () => this.#databases.fetch(refs));
   }
 
   /** How its readers stand now. */

@@ -123,9 +123,9 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
       () => broker.sessions.totals.memoryQueues.sizeBytes,
     ),
     gauge(
-      "session_inflight_bytes",
-      "what clients have not acknowledged, as mqtt.inflightTotalBytesMax counts it",
-      () => broker.sessions.totals.windowTotal.sizeBytes,
+      "session_inflight_messages",
+      "what clients have not acknowledged, as mqtt.inflightTotalMax counts it",
+      () => broker.sessions.totals.inFlightTotal.count,
     ),
     gauge(
       "broker_outbound_bytes",

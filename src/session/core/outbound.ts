@@ -15,18 +15,19 @@ import type { Delivery, MessageRun } from "../api.ts";
 import { type Choice, isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
+import { type InFlightTotal, ownCountMax, type Share } from "./in-flight-total.ts";
 import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
 import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
 import { PlainSender, runIdentifiersMax } from "./plain-sender.ts";
-import { Window, type WindowTotal } from "./window.ts";
+import { Window } from "./window.ts";
 
 export type OutboundOptions = {
   readonly outlet: Outlet;
   readonly ids: IdSource;
   readonly countMax: number;
   readonly bytesMax: number;
-  readonly total: WindowTotal;
+  readonly total: InFlightTotal;
   /** False: nothing is kept, so nothing has to be durable before it is sent. */
   readonly durable: boolean;
   /** Records that may share a row. */
@@ -52,8 +53,10 @@ export class Outbound {
   readonly #durable: boolean;
   readonly #window: Window;
   readonly #bytesMax: number;
-  /** Until `stop`. What keeps nothing joins it with its first entry: a plain message takes six bytes. */
-  #total: WindowTotal | undefined;
+  /** Until `stop`. */
+  #total: InFlightTotal | undefined;
+  /** From when it first wants more than its own. */
+  #share: Share | undefined;
   #queue: Queued[] = [];
   #queuedQos0Bytes = 0;
   #resendsLeft = 0;
@@ -68,10 +71,9 @@ export class Outbound {
     this.#ids = options.ids;
     this.#durable = options.durable;
     this.#bytesMax = options.bytesMax;
-    const { outlet, ids, durable, total } = options;
-    this.#window = new Window(options.countMax, options.bytesMax, outlet);
-    this.#total = total;
-    if (durable) this.#window.join(total);
+    this.#total = options.total;
+    this.#window = new Window(options.countMax, options.bytesMax);
+    const { outlet, ids, durable } = options;
     this.plain = new PlainSender({ outlet, ids, durable, window: this.#window, table: this.table });
   }
 
@@ -99,7 +101,7 @@ export class Outbound {
 
   /** A slot is free for a message of this size. */
   admits(sizeBytes: number): boolean {
-    return this.#window.admits(sizeBytes);
+    return this.#window.admits(sizeBytes) && this.#roomInTotal(1) > 0;
   }
 
   /** Takes over what an earlier connection left, in send order. Call before `open`. */
@@ -118,22 +120,25 @@ export class Outbound {
         this.#resendsLeft++;
       }
     }
+    const { size } = this.table;
+    if (size > ownCountMax) this.#share ??= this.#total?.join(this.#outlet, size);
   }
 
   /** The connection has ended: its room is for others. */
   stop(): void {
+    if (this.#share !== undefined) this.#total?.leave(this.#share);
     this.#total = undefined;
-    this.#window.leave();
   }
 
-  /** Entries whose bodies are needed next, as far as the window has room for them. */
+  /** Entries whose bodies are needed next, at most as many as there are free slots. */
   bodiesWanted(countMax: number): InFlight[] {
     const wanted: InFlight[] = [];
-    let [count, bytes] = [0, 0];
+    const limit = Math.min(countMax, this.#window.free);
+    let bytes = 0;
     for (const item of this.#queue) {
-      if (isQos0(item) || !item.isCurrent || item.inWindow || item.stage !== "waiting") continue;
+      if (wanted.length >= limit || bytes > this.#bytesMax) break;
+      if (isQos0(item) || !item.isCurrent) continue;
       bytes += item.sizeBytes;
-      if (++count > countMax || !this.#window.admits(bytes, count)) break;
       if (item.message === undefined) wanted.push(item);
     }
     return wanted;
@@ -157,9 +162,11 @@ export class Outbound {
 
   /** Sends or queues a new message. "wait": no room now; nothing was changed. */
   dispatch(outgoing: Outgoing): "taken" | "wait" {
-    return outgoing.choice.qos === 0
-      ? this.#dispatchQos0(outgoing)
-      : this.#dispatchAcked(outgoing, outgoing.choice.qos);
+    const { qos } = outgoing.choice;
+    if (qos === 0) return this.#dispatchQos0(outgoing);
+    const outcome = this.#dispatchAcked(outgoing, qos);
+    this.#recount();
+    return outcome;
   }
 
   /**
@@ -176,7 +183,10 @@ export class Outbound {
     assert(this.#durable, "nothing is owed");
     if (this.blocked) return 0;
     if (choice.qos === 0) return this.plain.sendLive(run, choice);
-    return this.plain.sendOwed(run, { dup, subscriptionIds: choice.identifiers });
+    const manner = { dup, subscriptionIds: choice.identifiers };
+    const count = this.plain.sendOwed(run, manner, this.#roomInTotal(run.count));
+    this.#recount();
+    return count;
   }
 
   /** Sends what can be sent of what waits. */
@@ -191,7 +201,10 @@ export class Outbound {
   }
 
   puback(packetId: number): number | undefined {
-    if (this.plain.acked(packetId)) return undefined;
+    if (this.plain.acked(packetId)) {
+      if (this.#durable) this.#recount();
+      return undefined;
+    }
     const entry = this.table.get(packetId);
     // An id of before a crash is not known any more; its message is sent again under another.
     if (entry === undefined) return undefined;
@@ -207,6 +220,7 @@ export class Outbound {
       const packetId = packetIds[index] as number;
       if (index < count && this.puback(packetId) !== undefined) return packetId;
     }
+    if (this.#durable) this.#recount();
     return undefined;
   }
 
@@ -367,11 +381,13 @@ export class Outbound {
   #dispatchAcked(outgoing: Outgoing, qos: 1 | 2): "taken" | "wait" {
     const sizeBytes = outgoing.message.frame.length;
     if (!this.#window.admits(sizeBytes) || !this.#admitsIdentifiers(outgoing.choice)) return "wait";
+    const isPlain = qos === 1 && !this.blocked && this.plain.takes(outgoing);
+    if ((this.#durable || !isPlain) && this.#roomInTotal(1) === 0) return "wait";
     const position = this.#ids.next;
     const packetId = this.#ids.take(this.plain.inUse);
     if (packetId === undefined) return "wait";
     const { dealt } = outgoing;
-    if (qos === 1 && !this.blocked && this.plain.takes(outgoing)) {
+    if (isPlain) {
       if (this.plain.send(outgoing, packetId)) return "taken";
       this.#ids.rewind(position);
       return "wait";
@@ -394,12 +410,30 @@ export class Outbound {
     const result = this.#send(entry, outgoing.message);
     if (result === "full") {
       this.table.remove(entry);
-      this.#window.giveBack(sizeBytes);
+      this.#leaveWindow(entry);
       this.#ids.rewind(position);
       return "wait";
     }
     this.#outlet.changed(false);
     return "taken";
+  }
+
+  /** A plain message of a session that keeps nothing never gets an entry. */
+  #countInTotal(): number {
+    return this.#durable ? this.inFlightCount : this.table.size;
+  }
+
+  /** How many of so many more are admitted. */
+  #roomInTotal(count: number): number {
+    const total = this.#total;
+    const held = this.#countInTotal();
+    if (total === undefined || held + count <= ownCountMax) return count;
+    this.#share ??= total.join(this.#outlet, held);
+    return Math.min(count, total.ask(this.#share));
+  }
+
+  #recount(): void {
+    if (this.#share !== undefined) this.#total?.update(this.#share, this.#countInTotal());
   }
 
   #admitsIdentifiers({ identifiers: { length } }: Choice): boolean {
@@ -493,6 +527,7 @@ export class Outbound {
   #finish(entry: InFlight): void {
     this.table.remove(entry);
     this.#leaveWindow(entry);
+    this.#recount();
     if (entry.row !== undefined) this.#outlet.changed(false);
     const { dealt } = entry;
     entry.dealt = undefined;
@@ -502,7 +537,6 @@ export class Outbound {
   #enterWindow(entry: InFlight): void {
     if (entry.inWindow) return;
     entry.inWindow = true;
-    this.#window.join(this.#total);
     this.#window.take(entry.sizeBytes);
   }
 

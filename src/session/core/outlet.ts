@@ -5,6 +5,7 @@ import type { Ttv, TtvRun } from "../../store/index.ts";
 import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
 import type { Choice } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
+import type { ShareOwner } from "./in-flight-total.ts";
 import type { InFlightSource } from "./records.ts";
 
 /** A message that may be sent, and how. */
@@ -27,14 +28,12 @@ export type OutboundEvent =
   | "tooLargeDropped"
   | "bodyGone";
 
-export interface Outlet {
+export interface Outlet extends ShareOwner {
   publish(message: Ttv, delivery: Delivery): SendResult;
   /** See `SessionLink.publishRun`. */
   publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;
-  /** As `WindowOwner.wake`. */
-  wake(): void;
   count(event: OutboundEvent, times?: number): void;
 }

@@ -88,7 +88,7 @@ export class PlainSender {
       if (durable) outlet.changed(false);
       return true;
     }
-    if (this.#sent.remove(packetId) !== undefined) window.giveBack(sizeBytes);
+    if (this.#sent.remove(packetId) !== undefined) window.release(sizeBytes);
     if (result === "too_large") outlet.count("tooLargeDropped");
     return result === "too_large";
   }
@@ -99,7 +99,7 @@ export class PlainSender {
     if (subscriptionIds.length > runIdentifiersMax) return 0;
     const qos = choice.qos === 0 ? 0 : 1;
     const delivery: RunDelivery = { qos, dup: false, subscriptionIds, packetIds: rowIds };
-    if (qos === 1) return this.#sendRow(run, delivery);
+    if (qos === 1) return this.#sendRow(run, delivery, run.count);
     const { outlet } = this.#parts;
     if (!outlet.publishRun(run, run.count, delivery)) return 0;
     outlet.count("delivered", run.count);
@@ -107,9 +107,9 @@ export class PlainSender {
   }
 
   /** The same for what is owed, at QoS 1. */
-  sendOwed(run: TtvRun, { dup, subscriptionIds }: Manner): number {
+  sendOwed(run: TtvRun, { dup, subscriptionIds }: Manner, countMax: number): number {
     const { outlet, table } = this.#parts;
-    const count = this.#sendRow(run, { qos: 1, dup, subscriptionIds, packetIds: rowIds });
+    const count = this.#sendRow(run, { qos: 1, dup, subscriptionIds, packetIds: rowIds }, countMax);
     if (count === 0) return 0;
     const firstId = rowIds[0] as number;
     this.#sent.owe(firstId, count, table.takeSendNumbers(count), run);
@@ -119,9 +119,9 @@ export class PlainSender {
   }
 
   /** Sends what finds room of a run under ids that follow each other, which are in `rowIds` then. */
-  #sendRow(run: MessageRun | TtvRun, delivery: RunDelivery): number {
+  #sendRow(run: MessageRun | TtvRun, delivery: RunDelivery, countMax: number): number {
     const { outlet, ids, window } = this.#parts;
-    const count = Math.min(window.admitsOf(run), ids.rowMax, rowIds.length);
+    const count = Math.min(window.admitsOf(run), countMax, ids.rowMax, rowIds.length);
     const position = ids.next;
     const first = count === 0 ? undefined : ids.takeRow(count, this.inUse);
     if (first === undefined) return 0;

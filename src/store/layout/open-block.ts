@@ -48,6 +48,8 @@ export class OpenBlock implements TtvBatch {
   #count = 0;
   #sealed = false;
   #isShared = false;
+  /** Its slab has let it go: only readers keep it alive. */
+  isWritten = false;
   #dictionaryBytes = 0;
   #frames: Buffer;
   /** Of the same memory. */
@@ -200,8 +202,9 @@ export class OpenBlock implements TtvBatch {
     return this;
   }
 
-  /** Gives its memory up and is empty, unless it was shared or has a huge frame. */
+  /** It is written: gives its memory up and is empty, unless it was shared or has a huge frame. */
   vacate(): BlockMemory | undefined {
+    this.isWritten = true;
     if (this.#isShared || this.framesBytes > this.#settings.bytesMax) return undefined;
     const memory = { frames: this.#frames, view: this.#view, rows: this.#rows };
     // Runs that never expire leave these as they find them.

@@ -19,7 +19,7 @@ import {
   type BlockAhead,
   createHead,
   type Head,
-  holdsUnwritten,
+  holdsWritten,
   matchedAt,
   nextOf,
   runLength,
@@ -146,15 +146,19 @@ export class ShardCursor {
   }
 
   /**
-   * Keeps only its position, and finds the rest again when it is asked: if its reader has stalled, or
-   * it holds what the shard lets go once that is written. REQUIRES: no promise of `peek` is open.
+   * Lets go of the block of its next TTV too. Where its reader has stalled, or its heads keep blocks
+   * alive, it keeps only its position. REQUIRES: no promise of `peek` is open.
    */
   shed(isStalled: boolean): void {
+    if (this.#item !== undefined) this.#heads.moveFirst(this.#item.ttv.timeUs);
+    this.#item = undefined;
+    this.#itemBatch = undefined;
+    this.#run = new BatchRun();
+    this.#offered.ttv = new StoredTtv();
     if (this.#slab === undefined) return;
-    if (!isStalled && ![...this.#byStream.values()].some(holdsUnwritten)) return;
+    if (!isStalled && ![...this.#byStream.values()].some(holdsWritten)) return;
     const endUs = Math.min(this.#windowUs ?? this.#slab.untilUs, this.#untilUs);
-    const nextUs = this.#item?.ttv.timeUs ?? this.#heads.firstUs;
-    const positionUs = Math.max(this.#positionUs, Math.min(nextUs - 1, endUs));
+    const positionUs = Math.max(this.#positionUs, Math.min(this.#heads.firstUs - 1, endUs));
     // It would be reported twice.
     if (positionUs < this.#lostUntilUs) return;
     this.#parts.counters.cursorsShed++;
@@ -163,10 +167,6 @@ export class ShardCursor {
     this.#slab = undefined;
     this.#byStream = new Map();
     this.#heads.clear();
-    this.#item = undefined;
-    this.#itemBatch = undefined;
-    this.#run = new BatchRun();
-    this.#offered.ttv = new StoredTtv();
   }
 
   /** It is not asked any more. */

@@ -62,9 +62,13 @@ export function nextOf({ queue }: Head, afterUs: number): BatchRef | undefined {
   return undefined;
 }
 
-/** A batch that was not on disk when the head met it. */
-export function holdsUnwritten({ ref, queue }: Head): boolean {
-  return ref?.kind === "memory" || queue.at(-1)?.kind === "memory";
+/** A batch that it met in memory, and that its slab has let go since. */
+export function holdsWritten({ ref, queue }: Head): boolean {
+  return isWritten(ref) || queue.some(isWritten);
+}
+
+function isWritten(ref: BatchRef | undefined): boolean {
+  return ref?.kind === "memory" && ref.batch.isWritten === true;
 }
 
 /** The filters that match a TTV of the head's batch. */

@@ -10,7 +10,7 @@ export const lookMs = 1000;
 export const stalledLooks = 5;
 
 export interface Resting {
-  /** Its cursors let go: all of them where it has stalled, else those that hold unwritten blocks. */
+  /** As `ShardCursor.shed`, for each of its cursors. */
   shed(isStalled: boolean): void;
 }
 

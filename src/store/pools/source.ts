@@ -13,7 +13,7 @@ import type { FilterUse } from "./filter-use.ts";
 
 /** A batch by its extent: in memory with its view, on disk with its index row. */
 export type BatchRef =
-  | { readonly kind: "memory"; readonly batch: TtvBatch }
+  | { readonly kind: "memory"; readonly batch: TtvBatch & { readonly isWritten?: boolean } }
   | { readonly kind: "disk"; readonly row: BlockRow };
 
 /** Batches between two times that no batch spans. */

@@ -90,7 +90,7 @@ export const poolCounterHelp = {
   readFailures: "catch-up reads that failed and were tried again",
   offerFailures: "TTVs whose subscriber failed to take them, offered again later",
   blocksSkipped: "blocks passed over unread because their summaries rule out a match",
-  cursorsShed: "times that a reader without room let go of its blocks",
+  cursorsShed: "times that a reader without room kept nothing but its position",
   readAheadsRefused: "blocks that a reader did not read ahead: all readers share a bound",
   missedReports: "reports to readers of what was dropped or damaged before they got it",
 };

@@ -67,6 +67,21 @@ describe("a block", () => {
     expect((await readAll(m, store)).missedReports).toHaveLength(1);
   });
 
+  test("that is damaged is reported once, also to who stalls between its times", async () => {
+    const m = oneShard(1);
+    const before = (await m.boot()).store;
+    for (const topic of ["a", "b", "b", "a", "b"]) await put(m, before, topic, topic);
+    await m.clock.complete(before.checkpoint());
+    m.kill();
+    await changeBlocks(m, (value, at) => (at === 0 ? flipped(value) : value));
+    const reader = new Reader((await m.boot()).store, ["#"], new Map(), { room: 1 });
+    await m.clock.advance(10_000);
+    reader.room = 9;
+    reader.subscriber.wake();
+    await m.clock.advance(100);
+    expect([reader.values.length, reader.missedReports.length]).toEqual([3, 1]);
+  });
+
   test("that is gone is reported, and a full volume does not stop its readers", async () => {
     const m = oneShard(2);
     await threeBlocks(m);

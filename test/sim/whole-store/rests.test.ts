@@ -37,11 +37,14 @@ test("a slow reader keeps its place on disk, until it stalls", async () => {
   expect(store.counters.cursorsShed).toBe(1);
 });
 
-test("what was not written yet is let go at the next look, also by who keeps reading", async () => {
-  const { store, send, take } = await start(1);
+test("a block that was met in memory is let go once it is written, also by who keeps reading", async () => {
+  const { m, store, send, take } = await start(1);
   for (let n = 0; n < 6; n++) await send("t");
   const reader = new Reader(store, ["t"], new Map(), { room: 0 });
   for (let n = 0; n < 3; n++) await take(reader, 1, lookMs / 2);
+  expect(store.counters.cursorsShed).toBe(0);
+  await m.clock.complete(store.checkpoint());
+  await take(reader, 1, lookMs);
   expect(store.counters.cursorsShed).toBe(1);
 });
 

@@ -121,10 +121,8 @@ describe("the reservation", () => {
   });
 });
 
-const owner = { wake: () => undefined };
-
 test("the window admits by count and bytes, and always one", () => {
-  const window = new Window(2, 100, owner);
+  const window = new Window(2, 100);
   expect(window.admits(1000)).toBe(true);
   window.take(1000);
   expect(window.admits(1)).toBe(false);
@@ -132,7 +130,7 @@ test("the window admits by count and bytes, and always one", () => {
   window.take(60);
   expect([window.admits(40), window.admits(41)]).toEqual([true, false]);
   window.take(40);
-  expect([window.admits(0), window.count]).toEqual([false, 2]);
+  expect([window.admits(0), window.free]).toEqual([false, 0]);
 });
 
 const entryOf = (sendNumber: number, record: InFlightRecord, exact: boolean) =>
@@ -374,10 +372,10 @@ test("a row of packet ids neither rolls over nor meets one in use", () => {
 
 test("of a run the window admits what it has room for, and always one", () => {
   const run = { count: 5, frameBytes: () => 40 };
-  const window = new Window(3, 100, owner);
+  const window = new Window(3, 100);
   expect(window.admitsOf(run)).toBe(2);
-  expect(new Window(3, 1000, owner).admitsOf(run)).toBe(3);
-  expect(new Window(3, 10, owner).admitsOf(run)).toBe(1);
+  expect(new Window(3, 1000).admitsOf(run)).toBe(3);
+  expect(new Window(3, 10).admitsOf(run)).toBe(1);
   window.take(90);
   expect(window.admitsOf(run)).toBe(0);
 });

@@ -2,13 +2,14 @@
 // of Node's buffer pool meanwhile.
 
 import { expect, test } from "vitest";
+import { InFlightTotal } from "../../../src/session/core/in-flight-total.ts";
 import { keepMessage } from "../../../src/session/core/kept-message.ts";
 import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-queues.ts";
 import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
-import { WindowTotal } from "../../../src/session/core/window.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
+import { createSessionCounters } from "../../../src/session/settings.ts";
 import type { Ttv } from "../../../src/store/index.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
 
@@ -74,7 +75,7 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
     ids: new PacketIds(),
     durable: true,
     rowRecordsMax: 1,
-    total: new WindowTotal(1e6, { soon: () => undefined }, { inflightTotalFull: 0 }),
+    total: new InFlightTotal(1e6, { schedule: () => () => undefined }, createSessionCounters()),
     ...limits,
   });
   const dispatch = (qos: 0 | 2) => {

@@ -51,3 +51,14 @@ test("the sessions of a fleet look the rows of their stream up once, and pass th
   // All that it needs is in memory.
   expect(new Reader(store, ["d/399"], new Map()).values).toEqual([]);
 });
+
+test("bodies of one stream that are fetched together share a look-up", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const reader = new Reader(store, ["t"], new Map());
+  for (let n = 0; n < 40; n++) await m.clock.complete(append(store, appendRequest("t", `${n}`)));
+  await m.clock.complete(store.checkpoint());
+  const bodies = await m.clock.complete(store.fetch(reader.received.map(({ ref }) => ref)));
+  expect(bodies.map((ttv) => String(ttv?.frame))).toEqual(reader.values);
+  expect(store.slabCounters.rowSeeks).toBe(1);
+});

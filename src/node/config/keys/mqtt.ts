@@ -37,12 +37,12 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
     zero: "no_limit",
   }),
-  inflightTotalBytesMax: size({
-    doc: "The same of all clients together. From half on, windows grow only as their clients ack.",
+  inflightTotalMax: count({
+    doc: "Unacknowledged messages of all clients, beyond 32 each. Half is kept for those who ack.",
     reload: "restart",
-    fallback: "256MiB",
-    min: 64 * kib,
-    max: 64 * gib,
+    fallback: "500000",
+    min: 100,
+    max: 100_000_000,
   }),
   topicAliasMaximum: count({
     doc: "Topic aliases of one connection, each way. Beyond: 0x94.",
