@@ -74,9 +74,9 @@ export class Rights {
     return !this.#isClosed(action, topic) && this.#access.authorize(action, client, topic);
   }
 
-  /** Without rules, what may be done with one ordinary topic may be done with all. */
-  isOpenLike(topic: string): boolean {
-    return this.#access === allowAll && topic.charCodeAt(0) !== dollar;
+  /** Without rules, what may be done with one ordinary topic, by its first byte, may be done with all. */
+  isOpenLike(firstByte: number): boolean {
+    return this.#access === allowAll && firstByte !== dollar;
   }
 
   /**

@@ -58,9 +58,8 @@ export class LiveRun implements MessageRun {
     return this.#firstUs !== undefined;
   }
 
-  frameBytes(index: number): number {
-    const { starts } = this.frames;
-    return (starts[index + 1] as number) - (starts[index] as number);
+  frameStart(index: number): number {
+    return this.frames.starts[index] as number;
   }
 
   message(index: number): Ttv {

@@ -129,7 +129,7 @@ export class ClientLink implements SessionLink {
 
   #mayReceive(run: TtvRun, count: number): boolean {
     const { owner, rights } = this.#parts;
-    if (rights.isOpenLike(run.topic(0))) return true;
+    if (rights.isOpenLike(StoredRun.firstTopicByte(run))) return true;
     for (let index = 0; index < count; index++) {
       if (index > 0 && run.topicId(index) === run.topicId(index - 1)) continue;
       if (!rights.may("receive", owner.client, run.topic(index))) return false;

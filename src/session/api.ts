@@ -32,7 +32,8 @@ export interface MessageRun {
   /** They also reach durable readers by their cursors. */
   readonly isStored: boolean;
   readonly count: number;
-  frameBytes(index: number): number;
+  /** Frames lie back to back; for `count` it is the end of the last one. */
+  frameStart(index: number): number;
 }
 
 /** One of a run by itself. Others come between two sessions that keep it, so it carries their copy. */

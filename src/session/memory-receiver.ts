@@ -295,8 +295,9 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       const retainedNext =
         this.#jobs.ready && (this.#turn === "retained" || this.#waiting.size === 0);
       if (retainedNext) {
-        if (!this.#jobs.sendOne()) break;
-        this.#turn = "live";
+        // It may have passed over the rest of its page: then no ack comes for those that wait.
+        if (this.#jobs.sendOne()) this.#turn = "live";
+        else if (this.#jobs.ready) break;
         continue;
       }
       const next = this.#waiting.first;

@@ -15,7 +15,8 @@ import type { Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs } from "./core/records.ts";
-import type { RetainedEntry } from "./retained.ts";
+import { ownPageBytesMax } from "./held-pages.ts";
+import { entriesBytes, type RetainedEntry, type RetainedPage } from "./retained.ts";
 
 /** Retained messages held in memory for one session, about; one is read whatever its size. */
 const pageBytesMax = 1024 * 1024;
@@ -45,7 +46,13 @@ type Job = {
   inheritedDoubt: string | undefined;
   /** Last topic of the page being sent: the doubt this owner would leave. */
   pageTopic: string | undefined;
+  /** What is left of it, and the page as it was read. */
   page: RetainedEntry[];
+  read: RetainedPage | undefined;
+  /** Ends its count among the held pages. */
+  release: (() => void) | undefined;
+  /** Small once a page was dropped. */
+  pageBytesMax: number;
   /** The doubt of this page is durable, or need not be. */
   pageBound: boolean;
   /** Position after the page; undefined = the end. */
@@ -58,7 +65,8 @@ type Job = {
   tail: Positions;
   /** Topics of which a message with RETAIN was sent live, and how it stands to the retained one. */
   readonly sentLive: Map<string, "newer" | "unknown">;
-  state: "start" | "reading" | "sending" | "done";
+  /** `dropped`: its page is read again when its turn comes. */
+  state: "start" | "reading" | "sending" | "dropped" | "done";
 };
 
 export type LivePlace = Pick<TtvRef, "shard" | "timeUs"> & {
@@ -99,10 +107,10 @@ export class RetainedJobs {
     return this.#dirty.size > 0;
   }
 
-  /** A message is at hand that may be sent. */
+  /** A message is at hand that may be sent, or was until its page was dropped. */
   get ready(): boolean {
     const job = this.#current();
-    return job?.pageBound === true && job.page.length > 0;
+    return job?.state === "dropped" || (job?.pageBound === true && job.page.length > 0);
   }
 
   /**
@@ -111,7 +119,7 @@ export class RetainedJobs {
    */
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
-    const replaces = this.#jobs.delete(filter);
+    const replaces = this.#delete(filter);
     this.#jobs.set(filter, job);
     job.hasRow = (replaces && this.#host.durable) || this.#needsRow(filter);
     return job.hasRow ? recordOf(job) : undefined;
@@ -151,7 +159,7 @@ export class RetainedJobs {
 
   /** The filter was unsubscribed: what is unsent is dropped. */
   remove(filter: string): boolean {
-    const existed = this.#jobs.delete(filter);
+    const existed = this.#delete(filter);
     // What the cursor would have brought for this filter it does not bring any more.
     for (const { sentLive } of this.#jobs.values()) {
       for (const [topic, how] of sentLive) if (how === "unknown") sentLive.delete(topic);
@@ -192,6 +200,7 @@ export class RetainedJobs {
   sendOne(): boolean {
     for (;;) {
       const job = this.#current();
+      if (job?.state === "dropped") this.#read(job);
       if (job === undefined || !job.pageBound) return false;
       const entry = job.page[0];
       if (entry === undefined) return false;
@@ -209,8 +218,10 @@ export class RetainedJobs {
   /** Reads the next page of the job whose turn it is. */
   advance(): void {
     const job = this.#current();
-    if (this.#stopped || job === undefined || job.state === "reading") return;
-    if (job.page.length > 0) return;
+    if (!this.#stopped && job?.state === "start") this.#read(job);
+  }
+
+  #read(job: Job): void {
     job.state = "reading";
     const { retained, settings } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
@@ -218,8 +229,9 @@ export class RetainedJobs {
       (page) => {
         if (this.#stopped || this.#jobs.get(job.filter) !== job) return;
         job.page = [...page.entries];
+        job.read = page;
         job.next = page.next;
-        job.pageCount = pageCountAfter(job.page, job.pageCount);
+        job.pageCount = pageCountAfter(job);
         this.#pageRead(job);
       },
       (error: unknown) => this.#readFailed(job, error),
@@ -277,7 +289,7 @@ export class RetainedJobs {
       const job = this.#jobs.get(filter);
       if (job === undefined || job.pageBound || job.pageTopic !== pageTopic) continue;
       job.pageBound = true;
-      this.#host.pump();
+      this.#offerPage(job);
     }
   }
 
@@ -295,6 +307,12 @@ export class RetainedJobs {
 
   stop(): void {
     this.#stopped = true;
+    for (const job of this.#jobs.values()) job.release?.();
+  }
+
+  #delete(filter: string): boolean {
+    this.#jobs.get(filter)?.release?.();
+    return this.#jobs.delete(filter);
   }
 
   #needsRow(filter: string): boolean {
@@ -319,11 +337,21 @@ export class RetainedJobs {
     const acked = granted > 0 && job.page.some((entry) => entry.message.qos > 0);
     job.pageBound = !(this.#host.durable && acked);
     if (job.pageBound) {
-      this.#host.pump();
+      this.#offerPage(job);
       return;
     }
     this.#dirty.add(job.filter);
     this.#host.changed(true);
+  }
+
+  /** It is held only behind its first chance: a job with room always gets on. */
+  #offerPage(job: Job): void {
+    this.#host.pump();
+    const { read } = job;
+    if (this.#stopped || read === undefined || this.#jobs.get(job.filter) !== job) return;
+    const sizeBytes = entriesBytes(read);
+    if (sizeBytes <= ownPageBytesMax) return;
+    job.release = this.#context.retained.held.hold(read, sizeBytes, () => dropPage(job));
   }
 
   #passed(job: Job, entry: RetainedEntry): void {
@@ -336,8 +364,7 @@ export class RetainedJobs {
 
   #pageDone(job: Job): void {
     job.after = job.next ?? job.after;
-    job.pageTopic = undefined;
-    job.pageBound = false;
+    clearPage(job);
     job.state = "start";
     if (job.next === undefined) {
       job.state = "done";
@@ -367,12 +394,29 @@ export class RetainedJobs {
   }
 }
 
+function clearPage(job: Job): void {
+  job.release?.();
+  job.release = undefined;
+  job.read = undefined;
+  job.page.length = 0;
+  job.pageTopic = undefined;
+  job.pageBound = false;
+}
+
+function dropPage(job: Job): void {
+  job.pageBytesMax = ownPageBytesMax;
+  job.pageCount = pageCountAfter(job);
+  job.state = "dropped";
+  clearPage(job);
+}
+
 /** How many entries of the size seen make a page. */
-function pageCountAfter(page: readonly RetainedEntry[], before: number): number {
-  if (page.length === 0) return before;
+function pageCountAfter(job: Job): number {
+  const { page } = job;
+  if (page.length === 0) return job.pageCount;
   let bytes = 0;
   for (const { message } of page) bytes += message.frame.length;
-  return Math.max(1, Math.floor((pageBytesMax * page.length) / Math.max(1, bytes)));
+  return Math.max(1, Math.floor((job.pageBytesMax * page.length) / Math.max(1, bytes)));
 }
 
 function newJob(filter: string, start: Positions): Job {
@@ -385,6 +429,9 @@ function newJob(filter: string, start: Positions): Job {
     inheritedDoubt: undefined,
     pageTopic: undefined,
     page: [],
+    read: undefined,
+    release: undefined,
+    pageBytesMax,
     pageBound: false,
     next: undefined,
     pageCount: firstPageCount,

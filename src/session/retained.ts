@@ -26,6 +26,7 @@ import type { Retained } from "./api.ts";
 import { isExpired } from "./core/choose.ts";
 import { decodeMessage, encodeMessage } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
+import { HeldPages } from "./held-pages.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { RetainedBranches } from "./retained-branches.ts";
@@ -51,8 +52,8 @@ export type RetainedOptions = PutOwners & {
   readonly onCorrupt: (key: string, error: CodedError) => void;
   /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
   readonly onUnlisted?: (shard: number, reason: string) => void;
-  readonly settings: Pick<SessionSettings, "retainedCacheBytesMax">;
-  readonly counters: RevisionCounters;
+  readonly settings: Pick<SessionSettings, "retainedCacheBytesMax" | "retainedHeldBytesMax">;
+  readonly counters: RevisionCounters & { retainedPagesDropped: number };
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
@@ -69,8 +70,13 @@ const slabBytes = 8 * 1024;
 
 /** An empty page counts too, and its name: a filter may be as long as a message. */
 function pageBytes({ page }: KeptPage, name: string): number {
-  let bytes = pageOverheadBytes + 2 * name.length + Math.min(2, page.entries.length) * slabBytes;
-  for (const { message } of page.entries) {
+  const sharedBytes = Math.min(2, page.entries.length) * slabBytes;
+  return pageOverheadBytes + 2 * name.length + sharedBytes + entriesBytes(page);
+}
+
+export function entriesBytes({ entries }: RetainedPage): number {
+  let bytes = 0;
+  for (const { message } of entries) {
     bytes += message.frame.length + 4 * message.topic.length + entryOverheadBytes;
   }
   return bytes;
@@ -110,12 +116,14 @@ export class RetainedStore implements Retained {
   readonly #revisions = new Map<number, RetainedRevisions>();
   readonly #branches = new Map<number, RetainedBranches>();
   readonly owned: OwnedPuts;
+  readonly held: HeldPages;
 
   constructor(store: Store, options: RetainedOptions) {
     this.#store = store;
     this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
     this.owned = new OwnedPuts(options);
+    this.held = new HeldPages(options.settings.retainedHeldBytesMax, options.counters);
     this.#pages = createLru(options.settings.retainedCacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));

@@ -15,7 +15,7 @@ export type SessionSettings = {
   readonly inflightMax: number;
   /** Bytes under way to one client; one message is admitted whatever its size. */
   readonly inflightBytesMax: number;
-  /** Messages under way to all clients together, beyond a few of each: some 400 bytes of heap apiece. */
+  /** Messages under way to all clients together, beyond a few of each: 400 bytes of heap apiece. */
   readonly inflightTotalMax: number;
   /** Filters of one client: each costs memory while the client is away. */
   readonly subscriptionsMax: number;
@@ -52,6 +52,8 @@ export type SessionSettings = {
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
   readonly retainedCacheBytesMax: number;
+  /** Those that wait for sessions without room; beyond, the oldest are read again. */
+  readonly retainedHeldBytesMax: number;
   /** Topics remembered as retained anew and sent live while jobs run; others may come once more. */
   readonly liveTopicsMax: number;
   /** Messages waiting for a window slot of an expiry-0 session; at the brim it ends with 0x97. */
@@ -87,6 +89,7 @@ export const sessionSettingsDefault: SessionSettings = {
   putWaitMs: 15_000,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
+  retainedHeldBytesMax: 64 * 1024 * 1024,
   liveTopicsMax: 10_000,
   memoryQueueMax: 100_000,
   memoryQueueBytesMax: 16 * 1024 * 1024,
@@ -134,6 +137,7 @@ export function createSessionCounters() {
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedExpired: "retained messages deleted because their expiry had passed",
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
+    retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
     retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",

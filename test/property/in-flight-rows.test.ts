@@ -31,7 +31,7 @@ class Model {
 
   send(choice: number): void {
     const packetId = ++this.#dispatched;
-    if (this.table.has(packetId) || this.#bound.has(packetId)) return;
+    if (this.table.hasAny(packetId, 1) || this.#bound.has(packetId)) return;
     // Some were acked without a record.
     if (choice % 7 === 0) this.table.takeSendNumbers(1);
     const ref = { shard: 1, generation: 1, stream: 1, timeUs: packetId };

@@ -40,7 +40,7 @@ function retainedOver(shard: MatchedRows): RetainedStore {
   return new RetainedStore({ stateShards: [shard] } as unknown as Store, {
     clock: new SimClock(),
     onCorrupt: () => expect.unreachable(),
-    settings: { retainedCacheBytesMax: 1024 * 1024, putWaitMs: 15_000 },
+    settings: { retainedCacheBytesMax: 1024 * 1024, retainedHeldBytesMax: 1, putWaitMs: 15_000 },
     counters: createSessionCounters(),
     owns: async () => true,
   });

@@ -68,6 +68,8 @@ function endOfAll(bytes: Buffer, start: number, isOfKind: (type: number) => bool
 
 /** Beyond the bytes where it is cut off. */
 function endOf(bytes: Uint8Array, start: number): number {
+  // As most acks. The processor guesses this, and goes on before it has the length.
+  if (bytes[start + 1] === 2) return start + 4;
   let at = start + 1;
   let remaining = 0;
   for (let shift = 0, more = true; more && shift < 28; shift += 7) {

@@ -56,6 +56,13 @@ export class StoredRun implements FrameRun {
   readonly idOffsets = new Uint32Array(runFramesMax);
   expiry: RunExpiry | undefined;
 
+  /** Of its first frame. */
+  static firstTopicByte(run: Stored): number {
+    let at = run.frameStart(0) + 1;
+    while ((run.frames[at] as number) >= 0x80) at++;
+    return run.frames[at + 3] as number;
+  }
+
   get start(): number {
     return this.starts[0] as number;
   }

@@ -130,8 +130,11 @@ export class InFlightTable {
     return this.#nextSendNumber - count;
   }
 
-  has(packetId: number): boolean {
-    return this.#byId.size > 0 && this.#byId.has(packetId);
+  /** Of so many packet ids that follow each other. */
+  hasAny(firstId: number, count: number): boolean {
+    if (this.#byId.size === 0) return false;
+    for (let id = firstId; id < firstId + count; id++) if (this.#byId.has(id)) return true;
+    return false;
   }
 
   get(packetId: number): InFlight | undefined {

@@ -6,10 +6,13 @@
 
 const idCount = 65_535;
 
+/** Whether any of so many ids that follow each other is. */
+export type InUse = (firstId: number, count: number) => boolean;
+
 export type IdSource = {
-  take(inUse: (packetId: number) => boolean): number | undefined;
+  take(inUse: InUse): number | undefined;
   /** See `PacketIds.takeRow`. */
-  takeRow(count: number, inUse: (packetId: number) => boolean): number | undefined;
+  takeRow(count: number, inUse: InUse): number | undefined;
   readonly rowMax: number;
   readonly next: number;
   rewind(position: number): void;
@@ -45,11 +48,11 @@ export class PacketIds {
   }
 
   /** An id that is not in use; undefined when the reservation or all ids are used up. */
-  take(inUse: (packetId: number) => boolean): number | undefined {
+  take(inUse: InUse): number | undefined {
     const end = Math.min(this.#end, this.#next + idCount);
     for (let position = this.#next; position < end; position++) {
       const packetId = ((position - 1) % idCount) + 1;
-      if (inUse(packetId)) continue;
+      if (inUse(packetId, 1)) continue;
       this.#next = position + 1;
       return packetId;
     }
@@ -62,12 +65,9 @@ export class PacketIds {
    * Takes `count` ids that follow each other without rolling over, none of them in use: the first;
    * undefined, and nothing is taken, where the next ones are not like that.
    */
-  takeRow(count: number, inUse: (packetId: number) => boolean): number | undefined {
+  takeRow(count: number, inUse: InUse): number | undefined {
     const first = ((this.#next - 1) % idCount) + 1;
-    if (count > this.rowMax) return undefined;
-    for (let packetId = first; packetId < first + count; packetId++) {
-      if (inUse(packetId)) return undefined;
-    }
+    if (count > this.rowMax || inUse(first, count)) return undefined;
     this.#next += count;
     return first;
   }

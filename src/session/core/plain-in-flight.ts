@@ -23,7 +23,7 @@ export type OwedMessage = {
 };
 
 /** Messages that have left under packet ids that follow each other. */
-export type SentRow = { frameBytes(index: number): number };
+export type SentRow = { frameStart(index: number): number };
 export type OwedRow = { readonly ref: Origin; timeUs(index: number): number };
 
 /** What is kept of an owed message, side by side. */
@@ -60,6 +60,15 @@ export class PlainInFlight {
     return this.#count > 0 && ids[packetId & (ids.length - 1)] === packetId;
   }
 
+  /** Of so many that follow each other. */
+  hasAny(firstId: number, count: number): boolean {
+    if (this.#count === 0) return false;
+    const ids = this.#ids;
+    const mask = ids.length - 1;
+    for (let id = firstId; id < firstId + count; id++) if (ids[id & mask] === id) return true;
+    return false;
+  }
+
   /** REQUIRES: the id is not here. */
   add(packetId: number, sizeBytes: number): void {
     this.#makeRoom(packetId, 1);
@@ -76,16 +85,15 @@ export class PlainInFlight {
     const ids = this.#ids;
     const sizes = this.#sizes;
     const mask = ids.length - 1;
-    let rowBytes = 0;
-    for (let index = 0; index < count; index++) {
+    for (let index = 0, start = row.frameStart(0); index < count; index++) {
       const at = (firstId + index) & mask;
-      const sizeBytes = row.frameBytes(index);
+      const end = row.frameStart(index + 1);
       ids[at] = firstId + index;
-      sizes[at] = sizeBytes;
-      rowBytes += sizeBytes;
+      sizes[at] = end - start;
+      start = end;
     }
     this.#count += count;
-    this.#sizeBytes += rowBytes;
+    this.#sizeBytes += row.frameStart(count) - row.frameStart(0);
   }
 
   /** Those just added are owed; their send numbers follow each other. */

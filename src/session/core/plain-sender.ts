@@ -10,7 +10,7 @@ import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
 import type { Choice } from "./choose.ts";
 import type { InFlightTable } from "./in-flight.ts";
 import type { Outgoing, Outlet } from "./outlet.ts";
-import type { IdSource } from "./packet-ids.ts";
+import type { IdSource, InUse } from "./packet-ids.ts";
 import { PlainInFlight, sentEntry } from "./plain-in-flight.ts";
 import type { Window } from "./window.ts";
 
@@ -43,9 +43,9 @@ export class PlainSender {
   #acks = 0;
   #firstNumber = 0;
 
-  /** Whether a packet id belongs to a message, plain or not. */
-  readonly inUse = (packetId: number): boolean =>
-    this.#sent.has(packetId) || this.#parts.table.has(packetId);
+  /** By a message, plain or not. */
+  readonly inUse: InUse = (firstId, count) =>
+    this.#sent.hasAny(firstId, count) || this.#parts.table.hasAny(firstId, count);
 
   constructor(parts: PlainParts) {
     this.#parts = parts;

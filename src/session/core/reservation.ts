@@ -7,7 +7,7 @@
 // Both lie ahead of what is needed and are renewed early, so that sending rarely waits. Nothing
 // here writes: `renewal` gives the record to write, `committed` takes it into use.
 
-import { PacketIds } from "./packet-ids.ts";
+import { type InUse, PacketIds } from "./packet-ids.ts";
 import type { IdsRecord } from "./records.ts";
 
 /** Largest number of ids reserved at a time: a quarter of all, so that ends do not wrap into it. */
@@ -88,7 +88,7 @@ export class Reservation {
   }
 
   /** An id for a new message. Undefined asks for a renewal. */
-  take(inUse: (packetId: number) => boolean): number | undefined {
+  take(inUse: InUse): number | undefined {
     const packetId = this.ids.take(inUse);
     // A fast reader may take the other half sooner than a lazy write comes.
     if (this.ids.left < this.#size / 2) this.#want(this.ids.left < this.#size / urgentPart);
@@ -96,7 +96,7 @@ export class Reservation {
   }
 
   /** As `take`, for several that follow each other. See `PacketIds.takeRow`. */
-  takeRow(count: number, inUse: (packetId: number) => boolean): number | undefined {
+  takeRow(count: number, inUse: InUse): number | undefined {
     const first = this.ids.takeRow(count, inUse);
     if (this.ids.left < this.#size / 2) this.#want(this.ids.left < this.#size / urgentPart);
     return first;

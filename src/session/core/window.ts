@@ -26,15 +26,13 @@ export class Window {
   }
 
   /** How many messages of a run are admitted, from its first on. */
-  admitsOf(run: { readonly count: number; frameBytes(index: number): number }): number {
-    const countMax = Math.min(run.count, this.free);
-    let bytes = this.#bytes;
-    for (let index = 0; index < countMax; index++) {
-      bytes += run.frameBytes(index);
-      // One is admitted whatever its size.
-      if (bytes > this.#bytesMax && this.#count + index > 0) return index;
-    }
-    return countMax;
+  admitsOf(run: { readonly count: number; frameStart(index: number): number }): number {
+    const endMax = run.frameStart(0) + this.#bytesMax - this.#bytes;
+    // One is admitted whatever its size.
+    const countMin = this.#count === 0 ? 1 : 0;
+    let count = Math.min(run.count, this.free);
+    while (count > countMin && run.frameStart(count) > endMax) count--;
+    return count;
   }
 
   /** May exceed the limits: releases owed from an earlier connection hold slots too. */

@@ -34,6 +34,7 @@ export class Texts {
 
 export type BlockParts = {
   readonly count: number;
+  readonly isUniform: boolean;
   readonly frames: Buffer;
   readonly words: Texts;
   readonly publishers: Texts;
@@ -60,6 +61,7 @@ const unknownWord = -3;
 
 export class BlockView implements TtvBatch {
   readonly count: number;
+  readonly isUniform: boolean;
   readonly #frames: Buffer;
   readonly #words: Texts;
   readonly #publishers: Texts;
@@ -77,6 +79,7 @@ export class BlockView implements TtvBatch {
 
   constructor(parts: BlockParts) {
     this.count = parts.count;
+    this.isUniform = parts.isUniform;
     this.#frames = parts.frames;
     this.#words = parts.words;
     this.#publishers = parts.publishers;

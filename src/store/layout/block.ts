@@ -168,14 +168,15 @@ function readBlock(body: Buffer, levels: number | undefined): BlockParts {
   const publishers = readTexts(tables, body, "publishers");
   const rows = allocateRows(count);
   readTimes(tables, firstTimeUs, rows.times);
-  const flags = readFlags(tables, count);
+  const flags = tables.raw(count);
+  const isUniform = checkFlags(flags) === 1 && (blockFlags & expiryFlag) === 0;
   readIds(tables, topics.topicStarts.length, rows.topicIds);
   readIds(tables, publishers.count, rows.publisherIds);
   readFrameStarts(tables, framesBytes, rows.frameStarts);
   const expiry = (blockFlags & expiryFlag) !== 0 ? readExpiry(tables, rows.frameStarts) : noExpiry;
   if (tables.remaining > 0) throw corrupt(`${tables.remaining} bytes before the frames`);
   const frames = body.subarray(framesStart);
-  return { count, frames, words, publishers, flags, ...rows, ...topics, ...expiry };
+  return { count, isUniform, frames, words, publishers, flags, ...rows, ...topics, ...expiry };
 }
 
 type BlockRows = Pick<BlockParts, "times" | "frameStarts" | "topicIds" | "publisherIds">;
@@ -280,15 +281,18 @@ function readTimes(reader: ByteReader, firstTimeUs: number, times: Float64Array)
   }
 }
 
-function readFlags(reader: ByteReader, count: number): Uint8Array {
-  const flags = reader.raw(count);
+/** Returns how many stretches of equal ones there are. */
+function checkFlags(flags: Uint8Array): number {
+  let stretches = 0;
   let former = -1;
-  for (let index = 0; index < count; index++) {
+  for (let index = 0; index < flags.length; index++) {
     const value = flags[index] as number;
-    if (value !== former && !areFlags(value)) throw corrupt(`flags ${value}`);
+    if (value === former) continue;
+    if (!areFlags(value)) throw corrupt(`flags ${value}`);
     former = value;
+    stretches++;
   }
-  return flags;
+  return stretches;
 }
 
 function readIds(reader: ByteReader, limit: number, ids: Uint16Array): void {

@@ -20,6 +20,8 @@ export interface TtvBatch {
   readonly topicCount: number;
   /** Distinct publishers. */
   readonly publisherCount: number;
+  /** True: all have the same flags, and none expires. */
+  readonly isUniform?: boolean;
   timeUs(index: number): number;
   flags(index: number): number;
   topicId(index: number): number;

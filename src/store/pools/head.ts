@@ -3,7 +3,7 @@
 
 import type { PlannedStream } from "../core/lts.ts";
 import type { BlockRow } from "../layout/index-row.ts";
-import type { TtvBatch } from "../layout/ttv-view.ts";
+import { indexAfter, type TtvBatch } from "../layout/ttv-view.ts";
 import type { BatchRef } from "./source.ts";
 import type { BatchOrigin } from "./stored-ttv.ts";
 import { type BatchMatches, Matched, StreamWants } from "./wants.ts";
@@ -91,6 +91,8 @@ export function runLength(head: Head, batch: TtvBatch, untilUs: number): number 
   const isLasting = batch.expiryUs(at) === 0;
   const byTopic = head.matches instanceof Matched ? undefined : head.matches;
   const end = Math.min(batch.count, at + runTtvsMax);
+  if (batch.isUniform && byTopic === undefined)
+    return Math.min(end, indexAfter(batch, untilUs)) - at;
   let next = at + 1;
   while (next < end && batch.timeUs(next) <= untilUs) {
     if (batch.flags(next) !== flags || (batch.expiryUs(next) === 0) !== isLasting) break;

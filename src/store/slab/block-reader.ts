@@ -46,6 +46,21 @@ export const blockReaderCounterHelp = {
 /** A write buffer of LevelDB, as log and as table. */
 const replaceFreeBytesMin = 32 * 1024 * 1024;
 
+/** Sixteen bits to a character: a path and decimals took 3 % of a drain to be made and hashed. */
+function cacheKey({ serial }: SlabStores, { stream, lastTimeUs }: BlockRow): string {
+  const [high, low] = [Math.floor(lastTimeUs / 2 ** 32), lastTimeUs | 0];
+  return String.fromCharCode(
+    serial,
+    serial >> 16,
+    stream,
+    stream >> 16,
+    high,
+    high >> 16,
+    low,
+    low >> 16,
+  );
+}
+
 export class BlockReader {
   readonly counters: Counters<typeof blockReaderCounterHelp>;
   readonly #parts: BlockReaderParts;
@@ -66,8 +81,7 @@ export class BlockReader {
   }
 
   read(stores: SlabStores, structure: Structure, row: BlockRow): TtvBatch | Promise<TtvBatch> {
-    const key = `${stores.path}:${row.stream}:${row.lastTimeUs}`;
-    return this.#parts.cache.get(key, () => this.#load(stores, structure, row));
+    return this.#parts.cache.get(cacheKey(stores, row), () => this.#load(stores, structure, row));
   }
 
   readUncached(stores: SlabStores, structure: Structure, row: BlockRow): Promise<TtvBatch> {

@@ -41,7 +41,11 @@ export const slabCounterHelp = {
 
 export type SlabCounters = Counters<typeof slabCounterHelp>;
 
+let lastSerial = 0;
+
 export class SlabStores {
+  /** No other of this process has it. */
+  readonly serial = ++lastSerial;
   readonly path: string;
   readonly counters: SlabCounters;
   readonly #open: () => Promise<SlabPair>;

@@ -151,7 +151,7 @@ test("a finished message keeps its record until its shared group has forgotten i
   const entry = Object.assign(entryOf(1, record, true), { isHeld: true });
   table.restore(entry);
   table.remove(entry);
-  expect([table.has(5), table.hasChanges]).toEqual([false, false]);
+  expect([table.hasAny(5, 1), table.hasChanges]).toEqual([false, false]);
   expect(table.forgotten(entry)).toBe(true);
   expect(table.collect().deletes).toEqual([entry]);
 });
@@ -365,13 +365,13 @@ test("a row of packet ids neither rolls over nor meets one in use", () => {
   const ids = new PacketIds(65_533);
   expect(ids.takeRow(4, () => false)).toBeUndefined();
   expect(ids.takeRow(3, () => false)).toBe(65_533);
-  expect(ids.takeRow(2, (id) => id === 2)).toBeUndefined();
+  expect(ids.takeRow(2, (first, count) => first === 1 && count === 2)).toBeUndefined();
   expect(ids.next).toBe(65_536);
   expect(new PacketIds(1, 3).takeRow(3, () => false)).toBeUndefined();
 });
 
 test("of a run the window admits what it has room for, and always one", () => {
-  const run = { count: 5, frameBytes: () => 40 };
+  const run = { count: 5, frameStart: (index: number) => 500 + 40 * index };
   const window = new Window(3, 100);
   expect(window.admitsOf(run)).toBe(2);
   expect(new Window(3, 1000).admitsOf(run)).toBe(3);

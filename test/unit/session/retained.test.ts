@@ -453,7 +453,7 @@ test("pages of filters that nothing matches count against the cache with the len
   const retained = new RetainedStore(store, {
     clock,
     onCorrupt: () => undefined,
-    settings: { retainedCacheBytesMax: 1024 * 1024, putWaitMs: 15_000 },
+    settings: { retainedCacheBytesMax: 1024 * 1024, retainedHeldBytesMax: 1, putWaitMs: 15_000 },
     counters: createSessionCounters(),
     owns: async () => true,
   });
