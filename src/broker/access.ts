@@ -74,7 +74,7 @@ export class Rights {
     return !this.#isClosed(action, topic) && this.#access.authorize(action, client, topic);
   }
 
-  /** Without rules, what may be done with one ordinary topic, by its first byte, may be done with all. */
+  /** Without rules, what may be done with one topic that begins so may be done with all. */
   isOpenLike(firstByte: number): boolean {
     return this.#access === allowAll && firstByte !== dollar;
   }

@@ -2,8 +2,10 @@
 
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
+import type { TtvRun } from "../../../src/store/index.ts";
 import { lookMs, stalledLooks } from "../../../src/store/pools/rests.ts";
 import { amount } from "../../support/amount.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -35,6 +37,23 @@ test("a slow reader keeps its place on disk, until it stalls", async () => {
   expect(store.counters.cursorsShed).toBe(0);
   await m.clock.advance(stalledMs);
   expect(store.counters.cursorsShed).toBe(1);
+});
+
+test("a reader without room keeps no block alive beyond the next look", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1, blockCacheBytesMax: 1 } });
+  const { store } = await m.boot();
+  await m.clock.complete(append(store, appendRequest("t", "x")));
+  await m.clock.complete(store.checkpoint());
+  let frames: WeakRef<Buffer> | undefined;
+  const offerRun = (run: TtvRun): "full" => {
+    frames = new WeakRef(run.frames);
+    return "full";
+  };
+  const reader = Object.assign(new Reader(store, ["t"], new Map()), { offerRun });
+  await m.clock.advance(2 * lookMs);
+  await new Promise(setImmediate);
+  collectGarbage();
+  expect([frames!.deref(), reader.subscriber.atTail]).toEqual([undefined, false]);
 });
 
 test("a block that was met in memory is let go once it is written, also by who keeps reading", async () => {

@@ -12,6 +12,7 @@ import { Reservation } from "../../../src/session/core/reservation.ts";
 import { Window } from "../../../src/session/core/window.ts";
 import { dueOfKey, keyLevel, sendNumberOfKey, sessionKeys } from "../../../src/session/keys.ts";
 import { Turnstile } from "../../../src/session/turnstile.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 import { subscription } from "../../support/session-world.ts";
 
 describe("packet ids", () => {
@@ -350,6 +351,21 @@ describe("plain messages in flight", () => {
       [1000, 11, 4],
     ]);
     expect([table.size, table.has(5)]).toEqual([0, false]);
+  });
+
+  test("a large ring goes when it is emptied for a checkpoint", () => {
+    const table = new PlainInFlight();
+    table.addRow(1, 60_000, { frameStart: (index) => index });
+    table.owe(1, 60_000, 1, { ref: { shard: 1, generation: 2, stream: 3 }, timeUs: () => 1 });
+    const heldBytes = (): number => {
+      // The second waits for the sweeping of the first.
+      for (let n = 0; n < 2; n++) collectGarbage();
+      return process.memoryUsage().arrayBuffers;
+    };
+    const before = heldBytes();
+    table.takeOwed();
+    expect(before - heldBytes()).toBeGreaterThan(2_000_000);
+    expect(table.size).toBe(0);
   });
 
   test("all ids can be in flight", () => {
