@@ -32,6 +32,7 @@ import { Hearings } from "./hearings.ts";
 import { HookedAuth } from "./hooks/auth.ts";
 import { HookRunner } from "./hooks/runner.ts";
 import type { Hooks } from "./hooks/types.ts";
+import { InboundTotal } from "./inbound-total.ts";
 import { LimitedLog } from "./limited-log.ts";
 import { Admission } from "./limits/admission.ts";
 import { Flapping } from "./limits/flapping.ts";
@@ -176,9 +177,13 @@ export class Broker implements ConnectionOwner {
     const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));
     const sessions = this.sessions;
     const { counters: queues } = sessions;
-    const caughtUp = () =>
+    const progress = () =>
       (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
-    const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
+    const isStoreBusy = () => store.room?.isBusy === true;
+    const portions = new Portions(
+      { clock, counters, progress, isStoreBusy },
+      peers && clusterTurnMessagesMax,
+    );
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
       logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });
@@ -209,6 +214,7 @@ export class Broker implements ConnectionOwner {
       turn,
       portions,
       rounds: new Rounds({ clock, live, store, portions, counters }),
+      inbound: new InboundTotal(settings.inboundTotalBytesMax, { counters, log }),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),
       runs,

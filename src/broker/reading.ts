@@ -14,6 +14,7 @@ import {
   type InboundPublish,
   type PublishAdmission,
   type PublishRun,
+  reason,
   type ServerConnection,
   siftAcks,
   takeCensus,
@@ -23,6 +24,7 @@ import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Heard } from "./hearings.ts";
+import type { InboundTotal, Sender } from "./inbound-total.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
@@ -36,6 +38,7 @@ export type ReadingParts = {
   readonly traffic: Traffic;
   readonly portions: Portions;
   readonly rounds: Rounds;
+  readonly inbound: InboundTotal;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
 };
@@ -64,6 +67,10 @@ const msCost = costMax / 16;
 const stepsPerLook = 32;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
+/** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
+const heldCost = costMax / 16;
+/** A small read with no more passes those who wait with their bursts. */
+const lightPublishesMax = 4;
 /** Each is an object, however few bytes it has. */
 const unreadsMax = 256;
 /** What stands in line when the transport is paused, but for a large message of WebSocket. */
@@ -75,7 +82,7 @@ const largeBytesMin = 16 * 1024;
 /** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
 export const largeWaitMsMax = 500;
 
-export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundClient {
+export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundClient, Sender {
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
   readonly #owner: ReadingOwner;
@@ -89,7 +96,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
-  /** The transport is paused while this is more than a portion, or may not be read. */
+  /** The transport is paused while this is a portion or more, or may not be read. */
   readonly #unread: Buffer[] = [];
   /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
   #sifted = 0;
@@ -115,6 +122,10 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     return this.#owner.client.user;
   }
 
+  get remote(): string {
+    return this.#parts.transport.remote;
+  }
+
   get isPaused(): boolean {
     return this.#isPaused;
   }
@@ -136,6 +147,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
     if (aliasOffset > 0) this.#cost += topic.length;
     if (retain) this.#cost += retainedCost;
+    if (this.#owner.accepted?.isBlocked) this.#cost += heldCost;
   }
 
   /** The time, from which on it is charged: what has passed before was spent on others. */
@@ -247,7 +259,8 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
 
   #readPortion(bytes: Buffer): number {
     const { portions } = this.#parts;
-    const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
+    const hasLine = portions.isShort || portions.isSpent;
+    const passes = hasLine && bytes.length <= portionBytesMax && this.#passesLine(bytes);
     const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
     return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
   }
@@ -256,12 +269,20 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   #passesLine(bytes: Buffer): boolean {
     // CONNECTs of one client keep their order, whatever follows them.
     if (this.#parts.core.state === "opening") return true;
-    if (this.#hasAcksOverdue()) return true;
+    if (this.#hasAcksOverdue() || this.#finishesLarge()) return true;
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
     const credit = Math.min(ackCreditMax, this.#ackCredit + acks);
-    const waiting = this.#parts.portions.isOverBound ? publishes : ackedPublishes;
-    return credit > publishes || (waiting === 0 && bytes.length <= portionBytesMin);
+    if (credit > publishes) return true;
+    if (bytes.length > portionBytesMin) return false;
+    const { isShort, isOverBound } = this.#parts.portions;
+    if (!isShort) return publishes <= lightPublishesMax;
+    return (isOverBound ? publishes : ackedPublishes) === 0;
+  }
+
+  /** A portion each in turn, all in the line would have a large packet half read. */
+  #finishesLarge(): boolean {
+    return this.#partBytes >= largeBytesMin && !this.#parts.portions.isShort;
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
@@ -291,9 +312,8 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   /** What was read counts for the rates of the client and its address. */
   charge(messages: number, sizeBytes: number): void {
     const { core, traffic, clock, counters, timers, portions } = this.#parts;
-    this.#partBytes = messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes;
-    if (this.#partBytes === 0) this.#largeWait = undefined;
-    portions.count(messages);
+    this.#countPart(messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes);
+    portions.count(messages, sizeBytes);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
     const waitMs = traffic.charge(messages, sizeBytes, clock.elapsedMs());
@@ -304,6 +324,18 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
       this.#isTooFast = false;
       this.update();
     });
+  }
+
+  #countPart(partBytes: number): void {
+    const { inbound } = this.#parts;
+    if (partBytes >= largeBytesMin) inbound.count(this, partBytes);
+    else if (this.#partBytes >= largeBytesMin) inbound.forget(this);
+    this.#partBytes = partBytes;
+    if (partBytes === 0) this.#largeWait = undefined;
+  }
+
+  cut(): void {
+    this.#parts.core.disconnect(reason.quotaExceeded);
   }
 
   /** One of the reasons to be read or not may have changed. */
@@ -328,7 +360,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     if (mayGoOn || mayClose || this.#isSpent()) this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
     // What follows in the transport joins what stands in line: it may be DISCONNECT.
-    const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() > portionBytesMax;
+    const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() >= portionBytesMax;
     this.#mayHideAcks ||= isMuch;
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
@@ -347,6 +379,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     if (this.#isPaused) this.#parts.transport.resume();
     this.#isPaused = false;
     this.#unread.length = 0;
+    this.#countPart(0);
     this.#leaveRounds();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
@@ -402,6 +435,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     if (this.#hasAcksOverdue()) return this.#readUnread(aheadBytesMax);
     const shareBytes = this.#parts.portions.allow(this.#unreadBytes());
     this.#readUnread(shareBytes);
+    if (this.#finishesLarge()) this.#readUnread(aheadBytesMax);
     // Acks bring more acks: a reader that left some of them here would never get out of the line.
     for (let bytes = shareBytes; bytes < portionBytesMax; bytes += portionBytesMin) {
       if (this.#ackCredit === 0 || this.#unread.length === 0) return;

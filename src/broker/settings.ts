@@ -28,6 +28,8 @@ export type BrokerSettings = {
   readonly outboundBufferBytesMax: number;
   /** The same of all together; from half of it on, connections that have stalled are cut. */
   readonly outboundTotalBytesMax: number;
+  /** Of all large packets that have come in part; beyond, who has been silent longest is cut. */
+  readonly inboundTotalBytesMax: number;
   /** Bytes of one client's publishes that are not finished; beyond it is not read. */
   readonly publishBytesMax: number;
   /** The same as a count: clients before MQTT 5 know no Receive Maximum. */
@@ -96,6 +98,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   storeQos0: false,
   outboundBufferBytesMax: 4 * 1024 * 1024,
   outboundTotalBytesMax: 512 * 1024 * 1024,
+  inboundTotalBytesMax: 512 * 1024 * 1024,
   publishBytesMax: 4 * 1024 * 1024,
   publishesMax: 2000,
   subscribesMax: 100,

@@ -65,7 +65,7 @@ export const nodeErrors = defineErrors({
     code: "NODE_SUBSCRIPTION_OVERRUN",
     kind: "limit",
     message: "the subscription was ended by the broker with reason code {reasonCode}",
-    help: "0x97: more waited than memory may hold; read faster or subscribe with a name. 0x8E: taken over.",
+    help: "0x97: too much waited in memory; read faster, or use a name and subscribe again. 0x8E: taken over.",
   },
   certificateRefused: {
     code: "NODE_CERTIFICATE_REFUSED",

@@ -233,6 +233,7 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
     storeQos0: mqtt.storeQos0,
     outboundBufferBytesMax: mqtt.outboundBufferBytesMax,
     publishBytesMax: mqtt.publishBytesMax,
+    inboundTotalBytesMax: mqtt.inboundTotalBytesMax,
     outboundTotalBytesMax: mqtt.outboundTotalBytesMax,
     publishesMax: mqtt.publishesMax,
     connectionsMax: mqtt.connectionsMax,

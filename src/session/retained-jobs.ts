@@ -19,7 +19,7 @@ import { ownPageBytesMax } from "./held-pages.ts";
 import { entriesBytes, type RetainedEntry, type RetainedPage } from "./retained.ts";
 
 /** Retained messages held in memory for one session, about; one is read whatever its size. */
-const pageBytesMax = 1024 * 1024;
+const usualPageBytesMax = 1024 * 1024;
 /** The first page is small: nothing is known of the sizes yet. */
 const firstPageCount = 10;
 
@@ -41,6 +41,8 @@ type Job = {
   /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
   active: boolean;
+  /** An earlier connection has begun it. */
+  isRestored: boolean;
   after: string | undefined;
   /** Up to this topic messages may have been sent by an owner that ended without notice. */
   inheritedDoubt: string | undefined;
@@ -148,6 +150,7 @@ export class RetainedJobs {
   restore(record: JobRecord): void {
     const job = newJob(record.filter, record.start);
     job.active = true;
+    job.isRestored = true;
     job.after = record.after;
     job.inheritedDoubt = record.doubtTopic;
     this.#jobs.set(record.filter, job);
@@ -383,7 +386,7 @@ export class RetainedJobs {
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
     const { message, shard } = entry;
     if (isExpired(message, this.#context.clock.wallUs())) return true;
-    if (this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
+    if (job.isRestored && this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
     const sentLive = job.sentLive.get(message.topic);
     if (sentLive === "newer") return true;
     // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
@@ -425,13 +428,14 @@ function newJob(filter: string, start: Positions): Job {
     start,
     hasRow: true,
     active: false,
+    isRestored: false,
     after: undefined,
     inheritedDoubt: undefined,
     pageTopic: undefined,
     page: [],
     read: undefined,
     release: undefined,
-    pageBytesMax,
+    pageBytesMax: usualPageBytesMax,
     pageBound: false,
     next: undefined,
     pageCount: firstPageCount,

@@ -15,7 +15,7 @@ export type SessionSettings = {
   readonly inflightMax: number;
   /** Bytes under way to one client; one message is admitted whatever its size. */
   readonly inflightBytesMax: number;
-  /** Messages under way to all clients together, beyond a few of each: 400 bytes of heap apiece. */
+  /** Messages under way to all durable sessions, beyond a few of each: 400 bytes of heap apiece. */
   readonly inflightTotalMax: number;
   /** Filters of one client: each costs memory while the client is away. */
   readonly subscriptionsMax: number;

@@ -85,6 +85,10 @@ export class Groups {
     return [...this.#groups.values()];
   }
 
+  get isBusy(): boolean {
+    return this.list.some(({ gate }) => gate.isBusy);
+  }
+
   get keeper(): GroupKeeper | undefined {
     return this.#keeper;
   }

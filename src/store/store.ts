@@ -356,8 +356,8 @@ export class LocalStore implements Store {
     return this.counters.catchUpTtvs;
   }
 
-  /** For the nodes of a cluster to tell each other. */
-  get room(): Pick<Groups, "shortage" | "heed"> {
+  /** For who writes much, and for the nodes of a cluster to tell each other. */
+  get room(): Pick<Groups, "isBusy" | "shortage" | "heed"> {
     return this.#groups;
   }
 

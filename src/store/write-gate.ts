@@ -28,6 +28,8 @@ type Waiter = {
 type Brim = "full" | number;
 
 const resumeShare = 7 / 8;
+/** Of the log's queue: what is synced together is applied in one turn. */
+const busyShare = 1 / 16;
 /** How often a closed gate looks whether it may open. */
 const lookIntervalMs = 5;
 
@@ -60,6 +62,13 @@ export class WriteGate {
       this.#relieving = false;
       relieve();
     });
+  }
+
+  /** Writes are under way that will make room. */
+  get isBusy(): boolean {
+    const { settings, log } = this.#parts;
+    if (log.pendingBytes > settings.pendingBytesMax * busyShare) return true;
+    return this.#memoryBytes > settings.writeBufferBytesMax * resumeShare;
   }
 
   get refusal(): CodedError | undefined {

@@ -13,8 +13,8 @@ const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.u
 const execute = promisify(execFile);
 
 /** Now 537 and 2.94 million: a room or a package that a start does not need would show. */
-const modulesMax = 540;
-const bytesMax = 2_950_000;
+const modulesMax = 543;
+const bytesMax = 2_980_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

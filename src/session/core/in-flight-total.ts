@@ -1,13 +1,14 @@
-// Messages in flight to all clients of a node together (docs/decisions/152-stalled-readers.md): one
+// Messages in flight to all durable sessions of a node (docs/decisions/152-stalled-readers.md): one
 // that stays unacked has an entry and a record, some 400 bytes of the heap.
 //
-// Keeps: a client may always have a few. Beyond these it is sent no more than is free of the total,
+// Keeps: a client may always have a few. Beyond these it is given no more than is free of the total,
 // and of its second half no more than it has acked lately. Nobody is cut below three quarters.
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
 /** Not counted: about what a connection costs by itself, and the whole window of other brokers. */
 export const ownCountMax = 32;
+/** Longer than a round trip: acks count in full for so long. */
 export const lookMs = 1000;
 /** Without an ack for so many, a client has stalled. */
 export const stalledLooks = 10;
@@ -83,14 +84,17 @@ export class InFlightTotal {
   /** It has so many now; what has gone counts as acked. */
   update(share: Share, count: number): void {
     const acked = Math.max(0, share.count - count);
-    if (acked > 0 || share.count <= ownCountMax) {
-      share.acks = this.#cancelLook === undefined ? 0 : this.#recentAcksOf(share) + acked;
-      share.heardLook = this.#looks;
-      share.isRefused &&= acked === 0;
-    }
+    if (acked > 0 || share.count <= ownCountMax) this.heard(share, acked);
     this.count += Math.max(count, ownCountMax) - Math.max(share.count, ownCountMax);
     share.count = count;
     this.#planLook();
+  }
+
+  /** Its client has not stalled, and has finished so many. */
+  heard(share: Share, acked = 0): void {
+    share.acks = this.#cancelLook === undefined ? 0 : this.#recentAcksOf(share) + acked;
+    share.heardLook = this.#looks;
+    share.isRefused &&= acked === 0;
   }
 
   #roomOf(share: Share): number {

@@ -53,7 +53,7 @@ export class Outbound {
   readonly #durable: boolean;
   readonly #window: Window;
   readonly #bytesMax: number;
-  /** Until `stop`. */
+  /** Until `stop`. None where nothing is kept: what it held back would wait in memory too. */
   #total: InFlightTotal | undefined;
   /** From when it first wants more than its own. */
   #share: Share | undefined;
@@ -71,7 +71,7 @@ export class Outbound {
     this.#ids = options.ids;
     this.#durable = options.durable;
     this.#bytesMax = options.bytesMax;
-    this.#total = options.total;
+    this.#total = options.durable ? options.total : undefined;
     this.#window = new Window(options.countMax, options.bytesMax);
     const { outlet, ids, durable } = options;
     this.plain = new PlainSender({ outlet, ids, durable, window: this.#window, table: this.table });
@@ -202,7 +202,7 @@ export class Outbound {
 
   puback(packetId: number): number | undefined {
     if (this.plain.acked(packetId)) {
-      if (this.#durable) this.#recount();
+      this.#recount();
       return undefined;
     }
     const entry = this.table.get(packetId);
@@ -220,7 +220,7 @@ export class Outbound {
       const packetId = packetIds[index] as number;
       if (index < count && this.puback(packetId) !== undefined) return packetId;
     }
-    if (this.#durable) this.#recount();
+    this.#recount();
     return undefined;
   }
 
@@ -248,6 +248,7 @@ export class Outbound {
       this.#outlet.pubrel(packetId, 0);
       return undefined;
     }
+    if (this.#share !== undefined) this.#total?.heard(this.#share);
     this.#releases.push(entry);
     this.table.changed(entry);
     this.#outlet.changed(true);
@@ -380,14 +381,12 @@ export class Outbound {
 
   #dispatchAcked(outgoing: Outgoing, qos: 1 | 2): "taken" | "wait" {
     const sizeBytes = outgoing.message.frame.length;
-    if (!this.#window.admits(sizeBytes) || !this.#admitsIdentifiers(outgoing.choice)) return "wait";
-    const isPlain = qos === 1 && !this.blocked && this.plain.takes(outgoing);
-    if ((this.#durable || !isPlain) && this.#roomInTotal(1) === 0) return "wait";
+    if (!this.admits(sizeBytes) || !this.#admitsIdentifiers(outgoing.choice)) return "wait";
     const position = this.#ids.next;
     const packetId = this.#ids.take(this.plain.inUse);
     if (packetId === undefined) return "wait";
     const { dealt } = outgoing;
-    if (isPlain) {
+    if (qos === 1 && !this.blocked && this.plain.takes(outgoing)) {
       if (this.plain.send(outgoing, packetId)) return "taken";
       this.#ids.rewind(position);
       return "wait";
@@ -418,22 +417,16 @@ export class Outbound {
     return "taken";
   }
 
-  /** A plain message of a session that keeps nothing never gets an entry. */
-  #countInTotal(): number {
-    return this.#durable ? this.inFlightCount : this.table.size;
-  }
-
   /** How many of so many more are admitted. */
   #roomInTotal(count: number): number {
     const total = this.#total;
-    const held = this.#countInTotal();
-    if (total === undefined || held + count <= ownCountMax) return count;
-    this.#share ??= total.join(this.#outlet, held);
+    if (total === undefined || this.inFlightCount + count <= ownCountMax) return count;
+    this.#share ??= total.join(this.#outlet, this.inFlightCount);
     return Math.min(count, total.ask(this.#share));
   }
 
   #recount(): void {
-    if (this.#share !== undefined) this.#total?.update(this.#share, this.#countInTotal());
+    if (this.#share !== undefined) this.#total?.update(this.#share, this.inFlightCount);
   }
 
   #admitsIdentifiers({ identifiers: { length } }: Choice): boolean {

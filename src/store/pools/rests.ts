@@ -5,6 +5,7 @@
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
+/** What is written in so long may be kept alive. */
 export const lookMs = 1000;
 /** To find its place again costs a cursor a plan for each filter, and a look-up for each stream. */
 export const stalledLooks = 5;

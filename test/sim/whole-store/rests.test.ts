@@ -51,8 +51,7 @@ test("a reader without room keeps no block alive beyond the next look", async ()
   };
   const reader = Object.assign(new Reader(store, ["t"], new Map()), { offerRun });
   await m.clock.advance(2 * lookMs);
-  await new Promise(setImmediate);
-  collectGarbage();
+  await collectGarbage();
   expect([frames!.deref(), reader.subscriber.atTail]).toEqual([undefined, false]);
 });
 

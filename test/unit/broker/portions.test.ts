@@ -14,7 +14,7 @@ const goodbye: Packet = { type: "disconnect", reasonCode: 0, properties: {} };
 const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
 /** Four of them pass 64 KiB. */
 const large = numbers(40).map((id) => publishing("t", `${id}`.padEnd(20_000), { id }));
-/** The topics of eighteen pass 1 MiB. */
+/** Nine that are held cost 1 MiB, with their topics. */
 const aliased = numbers(40).map((id) =>
   publishing(id === 1 ? "t".repeat(60_000) : "", `${id}`, { id, properties: { topicAlias: 1 } }),
 );
@@ -44,9 +44,9 @@ async function start() {
 
 test.each([
   ["a large piece", [hello], [large], 3],
-  ["aliases of a long topic", [hello], [aliased], 18],
-  ["aliases, each a piece", [hello], aliased.map((one) => [one]), 18],
-  ["aliases behind CONNECT", [hello, ...aliased], [], 18],
+  ["aliases of a long topic", [hello], [aliased], 9],
+  ["aliases, each a piece", [hello], aliased.map((one) => [one]), 9],
+  ["aliases behind CONNECT", [hello, ...aliased], [], 9],
 ])("%s: one portion is held, the rest is read later, in order", async (_, first, pieces, held) => {
   const { world, say, received } = await start();
   say(...first);
@@ -147,7 +147,12 @@ test("and runs of one topic that take long to deliver", async () => {
 test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {
   const clock = new SimClock();
   let progress = 0;
-  const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
+  const portions = new Portions({
+    clock,
+    counters: { portionsCut: 0 },
+    progress: () => progress,
+    isStoreBusy: () => false,
+  });
   const turnKib = async (clients: number): Promise<number> => {
     const allowed = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
     await clock.advance(1);
@@ -163,13 +168,18 @@ test("while readers catch up a turn reads little; one that takes nothing costs n
 test("those in line go on in their order, a turn's messages at a time, and before newcomers", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
+  const portions = new Portions({
+    clock,
+    counters: { portionsCut: 0 },
+    progress: () => 1,
+    isStoreBusy: () => false,
+  });
   const read: number[] = [];
   const say = (client: number): void => {
     const waiter = { takeTurn: () => say(client) };
     if (portions.allow(100) === 0) return portions.wait(waiter);
     read.push(client);
-    portions.count(turnMessagesMax / 2);
+    portions.count(turnMessagesMax / 2, 0);
   };
   for (const client of numbers(5)) say(client);
   expect(read).toEqual(numbers(2));
@@ -221,12 +231,15 @@ test("the keep alive stands still while a large message is read in portions", as
 test("a long turn with a bound reads up to it, and the next ones as much of the line, in order", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions(clock, { portionsCut: 0 }, () => 0, 3000);
+  const portions = new Portions(
+    { clock, counters: { portionsCut: 0 }, progress: () => 0, isStoreBusy: () => false },
+    3000,
+  );
   const read: number[] = [];
   const say = (client: number): void => {
     if (portions.allow(50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
     read.push(client);
-    portions.count(1000);
+    portions.count(1000, 0);
   };
   for (const client of numbers(7)) say(client);
   expect(read).toEqual(numbers(3));

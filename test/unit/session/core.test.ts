@@ -353,18 +353,18 @@ describe("plain messages in flight", () => {
     expect([table.size, table.has(5)]).toEqual([0, false]);
   });
 
-  test("a large ring goes when it is emptied for a checkpoint", () => {
+  test("a large ring goes when it is emptied for a checkpoint", async () => {
     const table = new PlainInFlight();
     table.addRow(1, 60_000, { frameStart: (index) => index });
     table.owe(1, 60_000, 1, { ref: { shard: 1, generation: 2, stream: 3 }, timeUs: () => 1 });
-    const heldBytes = (): number => {
+    const heldBytes = async (): Promise<number> => {
       // The second waits for the sweeping of the first.
-      for (let n = 0; n < 2; n++) collectGarbage();
+      for (let n = 0; n < 2; n++) await collectGarbage();
       return process.memoryUsage().arrayBuffers;
     };
-    const before = heldBytes();
+    const before = await heldBytes();
     table.takeOwed();
-    expect(before - heldBytes()).toBeGreaterThan(2_000_000);
+    expect(before - (await heldBytes())).toBeGreaterThan(2_000_000);
     expect(table.size).toBe(0);
   });
 

@@ -61,8 +61,21 @@ test("live messages go on where all that is left of a page has been replaced", a
   const world = await start(2);
   const { got, ack } = await reader(world, "a", "r/+", 0);
   await world.publish("p", "r/live", "one");
+  await world.publish("p", "r/live", "two");
+  await ack();
   await world.publish("p", `r/${1 - Number(got[0])}`, "new", { retain: true });
   await ack();
-  await ack();
-  expect(got.slice(1)).toEqual(["one", "new"]);
+  expect(got.slice(1)).toEqual(["one", "two"]);
+});
+
+test("what was in flight at a reconnect is not left out of a later SUBSCRIBE", async () => {
+  const world = await start(3);
+  const { client, got, ack } = await reader(world, "a", "r/+", 1000);
+  await client.drop();
+  await client.connect({ receiveMaximum: 1 });
+  for (let n = 0; n < 4; n++) await ack();
+  got.length = 0;
+  await client.subscribe("r/+", { qos: 1 });
+  for (let n = 0; n < 4; n++) await ack();
+  expect(got.sort()).toEqual(["0", "1", "2"]);
 });

@@ -20,13 +20,15 @@ async function reader(world: World, name: string, count: number, kind = durable)
   const unacked: number[] = [];
   client.onPublish = (_, { packetId }) => void unacked.push(packetId);
   await client.subscribe(isShared ? `$share/g/${name}` : name, { qos });
-  const publish = async (more: number, options = { qos }): Promise<void> => {
-    const all = Array.from({ length: more }, () => world.publishLater("p", name, "x", options));
+  const publish = async (more: number): Promise<void> => {
+    const all = Array.from({ length: more }, () => world.publishLater("p", name, "x", { qos }));
     await world.clock.complete(Promise.all(all));
     await world.advance(100);
   };
   const ack = async (some = unacked.length): Promise<void> => {
-    for (const packetId of unacked.splice(0, some)) client.puback(packetId);
+    const ids = Uint16Array.from(unacked.splice(0, some));
+    if (some === 1) client.puback(ids[0]!);
+    else client.session!.pubacks(ids, some);
     await world.advance(20);
   };
   await publish(count);
@@ -40,32 +42,29 @@ async function crowd(world: World, kind = durable) {
 }
 
 /** One after the other, each has left with 64 beyond its own. Now they are all back. */
-async function returned(world: World, count: number) {
+async function returned(world: World, count: number, kind = durable) {
   const all = [];
   for (let n = 0; n < count; n++) {
-    all.push(await reader(world, `s${n}`, ownCountMax + 64));
+    all.push(await reader(world, `s${n}`, ownCountMax + 64, kind));
     await all[n]!.client.drop();
   }
   for (const { client } of all) await client.connect();
   return all;
 }
 
-test.each<Kind>([
-  durable,
-  { expiryS: 1000, qos: 2 },
-  { expiryS: 0, qos: 2 },
-  { expiryS: 1000, qos: 1, isShared: true },
-  { expiryS: 0, qos: 1, isShared: true },
-])("who never acks has half of the total, until it goes by itself: %o", async (kind) => {
-  const world = await start();
-  const all = await crowd(world, kind);
-  await world.advance(2 * stalledLooks * lookMs);
-  expect(all.flatMap(({ unacked }) => unacked).length).toBe(total / 2 + 8 * ownCountMax);
-  expect(countOf(world)).toBe(total / 2);
-  expect(world.sessions.counters).toMatchObject({ inflightTotalFull: 8, inflightCuts: 0 });
-  for (const { client } of all) await client.drop();
-  expect(countOf(world)).toBe(0);
-});
+test.each<Kind>([durable, { expiryS: 1000, qos: 2 }, { expiryS: 1000, qos: 1, isShared: true }])(
+  "who never acks has half of the total, until it goes by itself: %o",
+  async (kind) => {
+    const world = await start();
+    const all = await crowd(world, kind);
+    await world.advance(2 * stalledLooks * lookMs);
+    expect(all.flatMap(({ unacked }) => unacked).length).toBe(total / 2 + 8 * ownCountMax);
+    expect(countOf(world)).toBe(total / 2);
+    expect(world.sessions.counters).toMatchObject({ inflightTotalFull: 8, inflightCuts: 0 });
+    for (const { client } of all) await client.drop();
+    expect(countOf(world)).toBe(0);
+  },
+);
 
 test("beside those who never ack a window grows with its acks, within the total", async () => {
   const world = await start();
@@ -75,6 +74,7 @@ test("beside those who never ack a window grows with its acks, within the total"
   for (let n = 0; n < 4; n++) await ack();
   expect(unacked.length).toBeGreaterThan(2 * ownCountMax);
   expect(countOf(world)).toBeLessThanOrEqual(total);
+  await ack(1);
   while (unacked.length > 0) await ack();
   expect(countOf(world)).toBe(total / 2);
 });
@@ -99,12 +99,11 @@ test("who waits for more before it acks gets that when there is room", async () 
   expect(unacked.length).toBeGreaterThan(ownCountMax);
 });
 
-test("plain messages of a session in memory neither count nor wait", async () => {
+test("a session in memory neither counts nor waits", async () => {
   const world = await start();
   await crowd(world);
-  const { unacked, publish } = await reader(world, "r", ownCountMax, { expiryS: 0, qos: 2 });
-  await publish(200, { qos: 1 });
-  expect([unacked.length, countOf(world)]).toEqual([ownCountMax + 200, total / 2]);
+  const { unacked } = await reader(world, "r", 200, { expiryS: 0, qos: 2 });
+  expect([unacked.length, countOf(world)]).toEqual([200, total / 2]);
 });
 
 test("near the limit as many of the silent are cut as it takes, and lose nothing", async () => {
@@ -120,6 +119,16 @@ test("near the limit as many of the silent are cut as it takes, and lose nothing
   await cut[0]!.client.connect();
   await world.advance(100);
   expect(cut[0]!.unacked.length).toBe(ownCountMax + 64);
+});
+
+test("PUBREC shows that a client has not stalled", async () => {
+  const world = await start();
+  const all = await returned(world, 4, { expiryS: 1000, qos: 2 });
+  for (let n = 0; n < 2 * stalledLooks; n++) {
+    for (const { client, unacked } of all) client.pubrec(unacked[n]!);
+    await world.advance(lookMs);
+  }
+  expect([countOf(world), world.sessions.counters.inflightCuts]).toEqual([total, 0]);
 });
 
 test("what sessions bring back above twice the limit is cut at the next look", async () => {

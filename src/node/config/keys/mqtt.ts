@@ -15,6 +15,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     min: 1024,
     max: 8 * mib,
   }),
+  inboundTotalBytesMax: size({
+    doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the longest silent.",
+    reload: "restart",
+    fallback: "512MiB",
+    min: mib,
+    max: 64 * gib,
+  }),
   receiveMaximum: count({
     doc: "Unacknowledged QoS 1 and 2 messages taken from one client. Beyond: 0x93.",
     reload: "restart",
@@ -38,7 +45,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     zero: "no_limit",
   }),
   inflightTotalMax: count({
-    doc: "Unacknowledged messages of all clients, beyond 32 each. Half is kept for those who ack.",
+    doc: "Unacknowledged messages of all durable sessions, beyond 32 each. Half is for those who ack.",
     reload: "restart",
     fallback: "500000",
     min: 100,

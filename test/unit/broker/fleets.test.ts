@@ -1,0 +1,122 @@
+// Many clients that have much to say at once (docs/decisions/153-fleets-that-flush.md).
+
+import { expect, test } from "vitest";
+import { SimClock } from "../../../src/base/index.ts";
+import {
+  busyMsMax,
+  longLineMin,
+  Portions,
+  readBytesMax,
+  readMsMax,
+  watchedBytesMin,
+} from "../../../src/broker/portions.ts";
+import { encodePacket } from "../../../src/mqtt/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { connecting, publishing } from "../../support/raw-mqtt.ts";
+
+const mib = 1024 * 1024;
+
+/** So many PUBLISHes at QoS 1, of this size each. */
+function burst(count: number, sizeBytes = 1024): Buffer {
+  const one = (n: number) => encodePacket(publishing("t", "x".repeat(sizeBytes - 9), { id: n }), 5);
+  return Buffer.concat(Array.from({ length: count }, (_, n) => one(n + 1)));
+}
+
+/** Connections whose bytes arrive when the test says, all in one turn. */
+async function start(count: number) {
+  const world = await BrokerWorld.start({ isWhole: true, settings: { inboundTotalBytesMax: mib } });
+  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("#").autoAck = false;
+  const ended: number[] = [];
+  const nothing = (): void => undefined;
+  const calls = { write: nothing, pause: nothing, resume: nothing, destroy: nothing };
+  const fleet = Array.from({ length: count }, (_, n) => {
+    const end = (): void => void ended.push(n);
+    const handlers = world.broker.accept({
+      remote: `10.0.0.${n}:1`,
+      unsentBytes: 0,
+      end,
+      ...calls,
+    });
+    handlers.onData(encodePacket(connecting(`d${n}`, { cleanStart: true }), 5));
+    return handlers;
+  });
+  await world.advance();
+  return { world, fleet, ended, counters: world.broker.counters };
+}
+
+/** Of 32 KiB, that spend a turn. */
+const turnBursts = readBytesMax / (32 * 1024);
+
+test("a turn reads some megabytes of bursts, and then only who has little to say", async () => {
+  const { world, fleet, counters } = await start(102);
+  for (const one of fleet.slice(2)) one.onData(burst(32));
+  fleet[0]!.onData(burst(2, 100));
+  fleet[1]!.onData(burst(20, 100));
+  expect(counters.publishesQos1).toBe(32 * turnBursts + 2);
+  await world.advance(1000);
+  expect(counters.publishesStored).toBe(3222);
+});
+
+test("a large packet that is begun is read to its end, whoever waits", async () => {
+  const { fleet, counters } = await start(100);
+  const large = burst(1, 100_000);
+  fleet[0]!.onData(large.subarray(0, 50_000));
+  for (const one of fleet.slice(1)) one.onData(burst(32));
+  const before = counters.publishesQos1;
+  fleet[0]!.onData(large.subarray(50_000));
+  expect(counters.publishesQos1).toBe(before + 1);
+});
+
+test("a long line waits for a busy store, but not for ever; a short one does not", async () => {
+  for (const waiting of [longLineMin - 1, longLineMin]) {
+    const { world, fleet, counters } = await start(turnBursts + waiting);
+    Object.assign(world.store, { room: { isBusy: true } });
+    for (const one of fleet) one.onData(burst(32));
+    await world.advance(busyMsMax / 2);
+    expect(counters.publishesQos1).toBe(32 * (waiting < longLineMin ? fleet.length : turnBursts));
+    await world.advance(busyMsMax);
+    expect(counters.publishesQos1).toBe(32 * fleet.length);
+  }
+});
+
+test("a turn is spent by its time too", () => {
+  let nowMs = 1000;
+  const clock = Object.assign(new SimClock(), { elapsedMs: () => nowMs });
+  const counters = { portionsCut: 0 };
+  const portions = new Portions({ clock, counters, progress: () => 0, isStoreBusy: () => false });
+  portions.count(1, watchedBytesMin);
+  expect(portions.allow(100)).toBe(100);
+  nowMs += readMsMax;
+  portions.count(1, 100);
+  expect(portions.allow(100)).toBe(0);
+});
+
+test("of a burst that the store does not take a few are held, and the rest stays bytes", async () => {
+  const { world, fleet, counters } = await start(1);
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  fleet[0]!.onData(burst(500, 50));
+  await world.advance(100);
+  expect(counters.publishesHeld).toBe(17);
+  world.store.recover();
+  await world.advance(100);
+  expect(counters.publishesStored).toBe(500);
+});
+
+test("above the total of packets that have come in part, the longest silent is cut", async () => {
+  const { world, fleet, ended, counters } = await start(5);
+  const large = burst(1, 500_000);
+  const send = async (n: number, from: number, to?: number): Promise<void> => {
+    fleet[n]!.onData(large.subarray(from, to));
+    await world.advance();
+  };
+  // Neither one that is whole counts, nor one whose connection has gone.
+  await send(3, 0);
+  await send(4, 0, 400_000);
+  fleet[4]!.onClose(undefined);
+  await send(0, 0, 300_000);
+  await send(1, 0, 400_000);
+  await send(0, 300_000, 400_000);
+  await send(2, 0, 400_000);
+  expect([ended, counters.inboundCuts]).toEqual([[4, 1], 1]);
+});
