@@ -62,7 +62,9 @@ test("the frames of a run go out as each would by itself, in any form", () => {
       const expiryOffset = (index: number) =>
         isExpiring ? frames[index]!.indexOf("01020304", 0, "hex") : 0;
       const all = Buffer.concat([before, ...frames]);
-      run.fill({ frames: all, qos, frameStart, expiryUs, expiryOffset }, frames.length, from);
+      const stored = { frames: all, qos, frameStart, expiryUs, expiryOffset };
+      expect(StoredRun.firstTopicByte(stored)).toBe(Buffer.from(messages[0]!.topic)[0]);
+      run.fill(stored, frames.length, from);
       const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
       forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds });
       const out = Buffer.alloc(5 + forward.sizeBytes);

@@ -288,6 +288,8 @@ export class TestClient {
   /** Called with every PUBLISH before the automatic answer. */
   onPublish: (message: Ttv, delivery: Delivery) => void = () => undefined;
   onPubrel: (packetId: number, reasonCode: number) => void = () => undefined;
+  /** True: so many are taken together. */
+  onRun: ((count: number) => boolean) | undefined;
   #lines: string[] = [];
   #live = 0;
 
@@ -407,6 +409,7 @@ export class TestClient {
     return {
       version,
       receiveMaximum,
+      publishRun: (_, count) => isLive() && this.onRun?.(count) === true,
       publish: (message, delivery) => {
         if (!isLive()) return "full";
         if (message.frame.length > this.maxBytes) return "too_large";

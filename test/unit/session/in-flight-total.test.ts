@@ -6,7 +6,6 @@ import { World } from "../../support/session-world.ts";
 
 const total = 256;
 
-/** On the real store, which offers runs. */
 const start = () => World.start({ machineSeed: 1, settings: { inflightTotalMax: total } });
 const countOf = (world: World): number => world.sessions.totals.inFlightTotal.count;
 
@@ -77,6 +76,19 @@ test("beside those who never ack a window grows with its acks, within the total"
   await ack(1);
   while (unacked.length > 0) await ack();
   expect(countOf(world)).toBe(total / 2);
+});
+
+test("of a run no more is sent than the total has room for", async () => {
+  const world = await start();
+  await crowd(world);
+  const { client, publish } = await reader(world, "r", 0);
+  await client.drop();
+  await publish(100);
+  const counts: number[] = [];
+  client.onRun = (count) => counts.push(count) > 0;
+  await client.connect();
+  await world.advance(100);
+  expect(counts).toEqual([ownCountMax]);
 });
 
 test("acks earn nothing for long, nor before there is a crowd", async () => {

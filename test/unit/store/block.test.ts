@@ -217,3 +217,10 @@ describe("flags", () => {
     }
   });
 });
+
+test("a block is uniform where all have the same flags and none expires", () => {
+  const isUniform = (fields: Partial<Ttv>): boolean =>
+    decodeBlock(encodeBlock(blockOf([makeTtv(), makeTtv({ timeUs: 2000, ...fields })]))).isUniform;
+  const seconds = [{}, { flags: packFlags(5, 2) }, { expiryUs: 9 }];
+  expect(seconds.map(isUniform)).toEqual([true, false, false]);
+});
