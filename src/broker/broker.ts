@@ -33,6 +33,7 @@ import { HookedAuth } from "./hooks/auth.ts";
 import { HookRunner } from "./hooks/runner.ts";
 import type { Hooks } from "./hooks/types.ts";
 import { InboundTotal } from "./inbound-total.ts";
+import { Intake } from "./intake.ts";
 import { LimitedLog } from "./limited-log.ts";
 import { Admission } from "./limits/admission.ts";
 import { Flapping } from "./limits/flapping.ts";
@@ -177,13 +178,9 @@ export class Broker implements ConnectionOwner {
     const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));
     const sessions = this.sessions;
     const { counters: queues } = sessions;
-    const progress = () =>
+    const caughtUp = () =>
       (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
-    const isStoreBusy = () => store.room?.isBusy === true;
-    const portions = new Portions(
-      { clock, counters, progress, isStoreBusy },
-      peers && clusterTurnMessagesMax,
-    );
+    const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
       logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });
@@ -214,7 +211,8 @@ export class Broker implements ConnectionOwner {
       turn,
       portions,
       rounds: new Rounds({ clock, live, store, portions, counters }),
-      inbound: new InboundTotal(settings.inboundTotalBytesMax, { counters, log }),
+      intake: new Intake({ clock, store, path, counters }),
+      inbound: new InboundTotal(settings.inboundTotalBytesMax, { clock, counters, log }),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),
       runs,
@@ -415,12 +413,14 @@ export class Broker implements ConnectionOwner {
 
   /** What stands in a line has come before the stop. */
   #takeLastPublishes(): void {
-    const { clock, settings } = this.#parts;
+    const { clock, settings, intake, log } = this.#parts;
     const untilMs = clock.elapsedMs() + settings.closeDeliveryMs / 2;
     for (const one of this.#connections) {
       if (clock.elapsedMs() < untilMs) one.readLast();
       one.takeNoPublishes();
     }
+    const clients = intake.waitingCount;
+    if (clients > 0) log.warn("broker.bursts_unread_at_stop", { clients });
   }
 
   /**

@@ -8,6 +8,7 @@ import type { BrokerCounters } from "./counters.ts";
 import type { Hearings } from "./hearings.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { InboundTotal } from "./inbound-total.ts";
+import type { Intake } from "./intake.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { Ticket } from "./limits/admission.ts";
 import type { Flapping } from "./limits/flapping.ts";
@@ -34,6 +35,7 @@ export type ConnectionParts = {
   readonly turn: WriteTurn;
   readonly portions: Portions;
   readonly rounds: Rounds;
+  readonly intake: Intake;
   readonly inbound: InboundTotal;
   readonly disconnects: DisconnectLine;
   readonly hearings: Hearings;

@@ -113,14 +113,11 @@ export class ClientConnection
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
     this.#timers = new ConnectionTimers(clock, this.#core);
-    const { counters, log, portions, rounds, inbound } = parts;
+    const { counters, log } = parts;
     const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers] = [this.#core, this.#output, this.#timers];
-    this.#reading = new Reading(
-      { core, output, timers, transport, traffic, portions, rounds, inbound, clock, counters },
-      this,
-    );
+    this.#reading = new Reading({ core, output, timers, transport, traffic }, parts, this);
     this.#timers.watch();
   }
 

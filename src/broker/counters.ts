@@ -47,7 +47,7 @@ export function createBrokerCounters() {
     qos0Shed: "QoS 0 PUBLISHes dropped because the broker was overloaded",
     ratePauses: "times that a client was not read because it, its address or all were too fast",
     portionsCut:
-      "reads of a client that were cut short or put off: readers caught up, or a turn was spent",
+      "reads of a client that were cut short or put off because readers were catching up",
     readPauses: "times that reading of a client was paused until the broker had caught up",
     roundWaits: "times that a client was not read on until the next round of publishes for many",
     broadcastsGathered: "messages for very many clients that left together with earlier ones",
@@ -60,6 +60,7 @@ export function createBrokerCounters() {
     deliveriesPaced: "messages not taken because of a device profile's pace",
     deliveriesFull: "messages not taken because a client's outbound buffer was full",
     outboundTotalFull: "times that a client got no more because all outbound buffers held too much",
+    intakeWaits: "times that a burst for the store waited unread for a later turn",
     inboundCuts: "connections cut within a large packet, for inboundTotalBytesMax",
     outboundCuts: "connections cut because they had stalled while all outbound buffers held much",
     subscribes: "filters subscribed",

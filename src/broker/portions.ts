@@ -5,8 +5,6 @@
 // is in memory. So while readers catch up, a turn reads a fraction of a window, and who has more to say
 // stands in line.
 //
-// Any turn is spent after some milliseconds or megabytes (docs/decisions/153-fleets-that-flush.md):
-// thousands may have a burst ready, and what was read is written and acked only in later turns.
 // On a cluster any turn becomes a short one once it has read very much: other nodes wait for its end.
 //
 // Keeps: nobody waits for a reader. For readers turns only become shorter, and only behind progress:
@@ -26,16 +24,6 @@ export const turnMessagesMax = 256;
 const turnBytesMax = 256 * 1024;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
-/** As much again goes into applying and answering it. */
-export const readMsMax = 16;
-/** What log and slabs take in a turn. */
-export const readBytesMax = 2 * 1024 * 1024;
-/** A turn is watched once so much was read, in it or before: quiet ones need no clock. */
-export const watchedBytesMin = 32 * 1024;
-/** From so many on a line waits for a busy store: refused, they would go on one by one. */
-export const longLineMin = 32;
-/** For one turn: not all in the line need the store, and it may never come back. */
-export const busyMsMax = 100;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
 
@@ -43,19 +31,10 @@ export interface PortionWaiter {
   takeTurn(): void;
 }
 
-export type PortionsParts = {
-  readonly clock: Clock;
-  readonly counters: Pick<BrokerCounters, "portionsCut">;
-  /** A number that changes when a reader falls behind, or takes something there. */
-  readonly progress: () => number;
-  readonly isStoreBusy: () => boolean;
-};
-
 export class Portions {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
-  readonly #isStoreBusy: () => boolean;
   readonly #longTurnMessagesMax: number | undefined;
   readonly #line = new Queue<PortionWaiter>();
   #seenProgress = 0;
@@ -64,21 +43,17 @@ export class Portions {
   /** Read in this turn, if it is a short one or may become one. */
   #messages = 0;
   #bytes = 0;
-  /** Since the last turn that was planned. */
-  #readBytes = 0;
-  #readUntilMs = 0;
-  #busyUntilMs: number | undefined;
-  /** This turn reads no more bursts. */
-  isSpent = false;
 
+  /** `progress`: a number that changes when a reader falls behind, or takes something there. */
   constructor(
-    { clock, counters, progress, isStoreBusy }: PortionsParts,
+    clock: Clock,
+    counters: Pick<BrokerCounters, "portionsCut">,
+    progress: () => number,
     longTurnMessagesMax?: number,
   ) {
     this.#clock = clock;
     this.#counters = counters;
     this.#progress = progress;
-    this.#isStoreBusy = isStoreBusy;
     this.#longTurnMessagesMax = longTurnMessagesMax;
   }
 
@@ -97,7 +72,7 @@ export class Portions {
 
   /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
-    if (!this.isShort && !this.isSpent) return Math.min(sentBytes, portionBytesMax);
+    if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
     this.#planTurn();
     const shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
@@ -107,23 +82,12 @@ export class Portions {
   }
 
   /** A portion had so many PUBLISHes. */
-  count(messages: number, sizeBytes: number): void {
-    this.#spend(sizeBytes);
+  count(messages: number): void {
     const isBounded = this.#longTurnMessagesMax !== undefined;
     if (messages === 0 || (this.#turnsLeft === 0 && !isBounded)) return;
     if (isBounded) this.#planTurn();
     this.#messages += messages;
     if (this.isOverBound) this.#turnsLeft ||= 1;
-  }
-
-  #spend(sizeBytes: number): void {
-    const isWatched = this.#readBytes >= watchedBytesMin;
-    this.#readBytes += sizeBytes;
-    if (this.#readBytes < watchedBytesMin || this.isSpent) return;
-    this.#planTurn();
-    const nowMs = this.#clock.elapsedMs();
-    if (!isWatched) this.#readUntilMs = nowMs + readMsMax;
-    this.isSpent = this.#readBytes >= readBytesMax || nowMs >= this.#readUntilMs;
   }
 
   /** Has it go on in a later turn, behind those who wait already. */
@@ -133,7 +97,6 @@ export class Portions {
   }
 
   #isFull(): boolean {
-    if (this.isSpent) return true;
     if (this.#turnsLeft === 0) return false;
     return this.#messages >= turnMessagesMax || this.#bytes >= turnBytesMax;
   }
@@ -144,21 +107,10 @@ export class Portions {
     this.#clock.soon(this.#beginTurn);
   }
 
-  #awaitsStore(): boolean {
-    if (!this.isSpent || this.#line.size < longLineMin || !this.#isStoreBusy()) return false;
-    const nowMs = this.#clock.elapsedMs();
-    this.#busyUntilMs ??= nowMs + busyMsMax;
-    return nowMs < this.#busyUntilMs;
-  }
-
   readonly #beginTurn = (): void => {
-    if (this.#awaitsStore()) return void this.#clock.schedule(1, this.#beginTurn);
-    this.#busyUntilMs = undefined;
     this.#isTurnPlanned = false;
     this.#messages = 0;
     this.#bytes = 0;
-    this.#readBytes = 0;
-    this.isSpent = false;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
     for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
       this.#line.shift()?.takeTurn();

@@ -1,8 +1,9 @@
 // When one client is read. Its transport is paused while CONNECT waits for its answer, while its
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
-// broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts). The
-// keep alive stands still while the broker is the cause.
+// broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts), a
+// burst for the store for its turn (intake.ts). The keep alive stands still while the broker is
+// the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
@@ -25,6 +26,7 @@ import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { Heard } from "./hearings.ts";
 import type { InboundTotal, Sender } from "./inbound-total.ts";
+import type { Intake, IntakeClient } from "./intake.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
@@ -36,8 +38,13 @@ export type ReadingParts = {
   readonly output: ConnectionOutput;
   readonly timers: ConnectionTimers;
   readonly traffic: Traffic;
+};
+
+/** Of all connections. */
+export type SharedReading = {
   readonly portions: Portions;
   readonly rounds: Rounds;
+  readonly intake: Intake;
   readonly inbound: InboundTotal;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
@@ -69,8 +76,8 @@ const stepsPerLook = 32;
 const retainedCost = 1024;
 /** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
 const heldCost = costMax / 16;
-/** A small read with no more passes those who wait with their bursts. */
-const lightPublishesMax = 4;
+/** In one turn of the intake, where more waits in its transport: a gateway has more than a device. */
+const burstBytesMax = 512 * 1024;
 /** Each is an object, however few bytes it has. */
 const unreadsMax = 256;
 /** What stands in line when the transport is paused, but for a large message of WebSocket. */
@@ -82,14 +89,22 @@ const largeBytesMin = 16 * 1024;
 /** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
 export const largeWaitMsMax = 500;
 
-export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundClient, Sender {
+export class Reading
+  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Sender
+{
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
+  readonly #shared: SharedReading;
   readonly #owner: ReadingOwner;
   #isTooFast = false;
   /** It waits until `goOn`. */
   #isInLine = false;
-  #awaitsRound = false;
+  /** Of a round, or of the intake. */
+  #awaitsShare = false;
+  /** What it may still read of the burst whose turn has come. */
+  #burstBytes = 0;
+  /** Its last PUBLISH in a turn that the intake has watched. One that none has seen may be. */
+  #wasStored = true;
   #isReadAhead = false;
   /** Acks of it may stand where they cannot be read ahead. */
   #mayHideAcks = false;
@@ -113,8 +128,9 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   /** The transport has closed behind what is unread. */
   #close: (() => void) | undefined;
 
-  constructor(parts: ReadingParts, owner: ReadingOwner) {
+  constructor(parts: ReadingParts, shared: SharedReading, owner: ReadingOwner) {
     this.#parts = parts;
+    this.#shared = shared;
     this.#owner = owner;
   }
 
@@ -152,7 +168,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
 
   /** The time, from which on it is charged: what has passed before was spent on others. */
   markMs(): number {
-    const nowMs = this.#parts.clock.elapsedMs();
+    const nowMs = this.#shared.clock.elapsedMs();
     this.#lookedMs = nowMs;
     return nowMs;
   }
@@ -176,16 +192,24 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   }
 
   admit(publish: InboundPublish): boolean {
-    const { rounds } = this.#parts;
+    const { rounds, intake } = this.#shared;
+    const { topic, qos, retain } = publish;
+    if (intake.isWatched) this.#wasStored = retain || intake.isStored(topic, qos);
     if (rounds.admit(this, publish)) return true;
-    this.#awaitsRound = true;
-    this.#sifted = 0;
-    rounds.wait(this);
+    this.#awaitShare(rounds);
     return false;
   }
 
+  #awaitShare(line: Rounds | Intake): void {
+    this.#awaitsShare = true;
+    this.#sifted = 0;
+    line.wait(this);
+  }
+
   admitRun(run: PublishRun): number {
-    const count = this.#parts.rounds.admitRun(this, run);
+    const { rounds, intake } = this.#shared;
+    if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
+    const count = rounds.admitRun(this, run);
     this.#steps += count;
     return count;
   }
@@ -204,20 +228,37 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   }
 
   takeShare(): void {
-    this.#awaitsRound = false;
+    this.#awaitsShare = false;
     this.#cost = 0;
     this.#steps = 0;
     // Something in any case: between the two lines it would never be read.
-    this.#readUnread(Math.max(portionBytesMin, this.#parts.portions.allow(this.#unreadBytes())));
+    this.#readUnread(Math.max(portionBytesMin, this.#shared.portions.allow(this.#unreadBytes())));
+  }
+
+  takeBurst(): number {
+    this.#burstBytes = this.#isPaused ? burstBytesMax : this.#unreadBytes();
+    this.takeShare();
+    return this.#burstBytes;
+  }
+
+  /** Whether these have to wait while the intake is spent. A large packet that is begun does not. */
+  #isBurst(bytes: Buffer): boolean {
+    if (this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
+    if (this.#owner.accepted === undefined || this.#owner.hasEnded() || this.isUrgent) return false;
+    const before = { ackCredit: this.#ackCredit, wasStored: this.#wasStored };
+    if (this.#parts.core.isBetweenPackets) return this.#shared.intake.isBurst(bytes, before);
+    return before.wasStored && before.ackCredit === 0 && bytes.length > portionBytesMin;
   }
 
   async idle(): Promise<void> {
     await this.#owner.accepted?.idle();
   }
 
-  #leaveRounds(): void {
-    if (this.#awaitsRound) this.#parts.rounds.leave(this);
-    this.#awaitsRound = false;
+  #leaveLines(): void {
+    if (!this.#awaitsShare) return;
+    this.#shared.rounds.leave(this);
+    this.#shared.intake.leave(this);
+    this.#awaitsShare = false;
   }
 
   creditAcks(count: number): void {
@@ -239,7 +280,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
 
   /** Where all of a crowd publish, the queues of all would fill while they stand in line. */
   #readAcksAhead(): void {
-    if (!this.#awaitsRound || !this.#mayRead()) return;
+    if (!this.#awaitsShare || !this.#mayRead()) return;
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
     const unread = this.#unread;
@@ -258,9 +299,8 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   }
 
   #readPortion(bytes: Buffer): number {
-    const { portions } = this.#parts;
-    const hasLine = portions.isShort || portions.isSpent;
-    const passes = hasLine && bytes.length <= portionBytesMax && this.#passesLine(bytes);
+    const { portions } = this.#shared;
+    const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
     const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
     return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
   }
@@ -269,20 +309,12 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   #passesLine(bytes: Buffer): boolean {
     // CONNECTs of one client keep their order, whatever follows them.
     if (this.#parts.core.state === "opening") return true;
-    if (this.#hasAcksOverdue() || this.#finishesLarge()) return true;
+    if (this.#hasAcksOverdue()) return true;
     if (!this.isBetweenPackets) return this.#ackCredit > 0;
     const { publishes, ackedPublishes, acks } = takeCensus(bytes);
     const credit = Math.min(ackCreditMax, this.#ackCredit + acks);
-    if (credit > publishes) return true;
-    if (bytes.length > portionBytesMin) return false;
-    const { isShort, isOverBound } = this.#parts.portions;
-    if (!isShort) return publishes <= lightPublishesMax;
-    return (isOverBound ? publishes : ackedPublishes) === 0;
-  }
-
-  /** A portion each in turn, all in the line would have a large packet half read. */
-  #finishesLarge(): boolean {
-    return this.#partBytes >= largeBytesMin && !this.#parts.portions.isShort;
+    const waiting = this.#shared.portions.isOverBound ? publishes : ackedPublishes;
+    return credit > publishes || (waiting === 0 && bytes.length <= portionBytesMin);
   }
 
   /** Nothing is read until `goOn`. REQUIRES: the next packet is DISCONNECT. */
@@ -311,9 +343,14 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
 
   /** What was read counts for the rates of the client and its address. */
   charge(messages: number, sizeBytes: number): void {
-    const { core, traffic, clock, counters, timers, portions } = this.#parts;
+    const { core, traffic, timers } = this.#parts;
+    const { clock, counters, portions, intake } = this.#shared;
     this.#countPart(messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes);
-    portions.count(messages, sizeBytes);
+    // Reads of a burst end within packets, but for the last: nothing is saved for the next one.
+    const isOver = this.#burstBytes <= sizeBytes || (core.isBetweenPackets && !this.isBehind);
+    this.#burstBytes = isOver ? 0 : this.#burstBytes - sizeBytes;
+    intake.spend(sizeBytes);
+    portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
     const waitMs = traffic.charge(messages, sizeBytes, clock.elapsedMs());
@@ -327,9 +364,8 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   }
 
   #countPart(partBytes: number): void {
-    const { inbound } = this.#parts;
-    if (partBytes >= largeBytesMin) inbound.count(this, partBytes);
-    else if (this.#partBytes >= largeBytesMin) inbound.forget(this);
+    if (partBytes >= largeBytesMin) this.#shared.inbound.count(this, partBytes);
+    else if (this.#partBytes >= largeBytesMin) this.#shared.inbound.forget(this);
     this.#partBytes = partBytes;
     if (partBytes === 0) this.#largeWait = undefined;
   }
@@ -341,7 +377,8 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   /** One of the reasons to be read or not may have changed. */
   update(): void {
     if (this.#owner.hasEnded()) return;
-    const { core, transport, timers, clock, counters } = this.#parts;
+    const { core, transport, timers } = this.#parts;
+    const { clock, counters } = this.#shared;
     const isLimited = this.#isTooFast || this.#isBlocked();
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
@@ -354,7 +391,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
       timers.watch();
     }
     this.#isHeld = isHeld;
-    const mayGoOn = mayRead && hasUnread && !this.#awaitsRound;
+    const mayGoOn = mayRead && hasUnread && !this.#awaitsShare;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if (mayGoOn || mayClose || this.#isSpent()) this.#planTurn();
@@ -380,7 +417,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
     this.#isPaused = false;
     this.#unread.length = 0;
     this.#countPart(0);
-    this.#leaveRounds();
+    this.#leaveLines();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
   }
@@ -420,22 +457,25 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   }
 
   #read(bytes: Buffer, bytesMax: number): number {
-    return this.#owner.read(bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes);
+    const { intake } = this.#shared;
+    const portion = bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
+    if (!intake.isSpent || !this.#isBurst(portion)) return this.#owner.read(portion);
+    this.#awaitShare(intake);
+    return 0;
   }
 
   #planTurn(): void {
     if (this.#isTurnPlanned) return;
     this.#isTurnPlanned = true;
-    this.#parts.portions.wait(this);
+    this.#shared.portions.wait(this);
   }
 
   takeTurn(): void {
     this.#isTurnPlanned = false;
     this.#cost = 0;
     if (this.#hasAcksOverdue()) return this.#readUnread(aheadBytesMax);
-    const shareBytes = this.#parts.portions.allow(this.#unreadBytes());
+    const shareBytes = this.#shared.portions.allow(this.#unreadBytes());
     this.#readUnread(shareBytes);
-    if (this.#finishesLarge()) this.#readUnread(aheadBytesMax);
     // Acks bring more acks: a reader that left some of them here would never get out of the line.
     for (let bytes = shareBytes; bytes < portionBytesMax; bytes += portionBytesMin) {
       if (this.#ackCredit === 0 || this.#unread.length === 0) return;
@@ -446,7 +486,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   /** As much as may stand in line without a pause of the transport. No line holds it back. */
   readAhead(): void {
     this.goOn();
-    this.#leaveRounds();
+    this.#leaveLines();
     this.#cost = 0;
     this.#isReadAhead = true;
     this.#readUnread(aheadBytesMax);
@@ -456,7 +496,7 @@ export class Reading implements PortionWaiter, Heard, PublishAdmission, RoundCli
   #readUnread(bytesMax: number): void {
     const unread = this.#unread;
     let left = bytesMax;
-    while (left > 0 && !this.#isSpent() && !this.#awaitsRound && this.#mayRead()) {
+    while (left > 0 && !this.#isSpent() && !this.#awaitsShare && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
       if (bytes === undefined) break;

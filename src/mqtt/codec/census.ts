@@ -1,7 +1,7 @@
-// What kinds of packets some bytes hold, by their fixed headers alone. Nothing is checked: it says
+// What kinds of packets some bytes hold, by their headers alone. Nothing is checked: it says
 // in which order packets are read, never what one does.
 
-import { packetTypes } from "./packets.ts";
+import { packetTypes, type Qos } from "./packets.ts";
 
 export type Census = {
   readonly publishes: number;
@@ -25,6 +25,21 @@ export function takeCensus(bytes: Uint8Array): Census {
     if (isAck(type)) census.acks++;
   }
   return census;
+}
+
+export type PeekedPublish = { readonly topic: string; readonly qos: Qos; readonly retain: boolean };
+
+/** The first PUBLISH; undefined where its topic is not there. REQUIRES: as for `takeCensus`. */
+export function peekPublish(bytes: Buffer): PeekedPublish | undefined {
+  let at = endOfAll(bytes, 0, (type) => !isPublish(type));
+  const first = bytes[at++] ?? 0;
+  while ((bytes[at] ?? 0) >= 0x80) at++;
+  const start = at + 3;
+  if (!isPublish(first >>> 4) || start > bytes.length) return undefined;
+  const end = start + bytes.readUInt16BE(at + 1);
+  if (end === start || end > bytes.length) return undefined;
+  const qos = Math.min(2, (first & qosBits) >>> 1) as Qos;
+  return { topic: bytes.toString("utf8", start, end), qos, retain: (first & 1) === 1 };
 }
 
 export type SiftedPackets = {

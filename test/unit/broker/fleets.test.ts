@@ -2,14 +2,15 @@
 
 import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
+import { silentMs } from "../../../src/broker/inbound-total.ts";
 import {
   busyMsMax,
+  Intake,
+  intakeBytesMax,
+  intakeMsMax,
   longLineMin,
-  Portions,
-  readBytesMax,
-  readMsMax,
   watchedBytesMin,
-} from "../../../src/broker/portions.ts";
+} from "../../../src/broker/intake.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -18,15 +19,16 @@ import { connecting, publishing } from "../../support/raw-mqtt.ts";
 const mib = 1024 * 1024;
 
 /** So many PUBLISHes at QoS 1, of this size each. */
-function burst(count: number, sizeBytes = 1024): Buffer {
-  const one = (n: number) => encodePacket(publishing("t", "x".repeat(sizeBytes - 9), { id: n }), 5);
+function burst(count: number, sizeBytes = 1024, topic = "t"): Buffer {
+  const one = (n: number) =>
+    encodePacket(publishing(topic, "x".repeat(sizeBytes - 9), { id: n }), 5);
   return Buffer.concat(Array.from({ length: count }, (_, n) => one(n + 1)));
 }
 
 /** Connections whose bytes arrive when the test says, all in one turn. */
 async function start(count: number) {
   const world = await BrokerWorld.start({ isWhole: true, settings: { inboundTotalBytesMax: mib } });
-  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("#").autoAck = false;
+  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("t").autoAck = false;
   const ended: number[] = [];
   const nothing = (): void => undefined;
   const calls = { write: nothing, pause: nothing, resume: nothing, destroy: nothing };
@@ -46,7 +48,7 @@ async function start(count: number) {
 }
 
 /** Of 32 KiB, that spend a turn. */
-const turnBursts = readBytesMax / (32 * 1024);
+const turnBursts = intakeBytesMax / (32 * 1024);
 
 test("a turn reads some megabytes of bursts, and then only who has little to say", async () => {
   const { world, fleet, counters } = await start(102);
@@ -83,13 +85,31 @@ test("a long line waits for a busy store, but not for ever; a short one does not
 test("a turn is spent by its time too", () => {
   let nowMs = 1000;
   const clock = Object.assign(new SimClock(), { elapsedMs: () => nowMs });
-  const counters = { portionsCut: 0 };
-  const portions = new Portions({ clock, counters, progress: () => 0, isStoreBusy: () => false });
-  portions.count(1, watchedBytesMin);
-  expect(portions.allow(100)).toBe(100);
-  nowMs += readMsMax;
-  portions.count(1, 100);
-  expect(portions.allow(100)).toBe(0);
+  const path = { isWanted: () => true };
+  const intake = new Intake({ clock, counters: { intakeWaits: 0 }, store: {}, path });
+  intake.spend(watchedBytesMin);
+  expect(intake.isSpent).toBe(false);
+  nowMs += intakeMsMax;
+  intake.spend(100);
+  expect(intake.isSpent).toBe(true);
+});
+
+test("a burst that needs no store does not wait, wherever its reads end", async () => {
+  const { fleet, counters } = await start(100);
+  for (const one of fleet.slice(1)) one.onData(burst(32));
+  const bytes = burst(100, 1024, "u");
+  for (const piece of [bytes.subarray(0, 50_000), bytes.subarray(50_000)]) fleet[0]!.onData(piece);
+  expect(counters.publishesQos1).toBe(32 * turnBursts + 100);
+});
+
+test("who has more than a portion stands in line once for it", async () => {
+  const { world, fleet, counters } = await start(200);
+  for (const [n, one] of fleet.entries()) one.onData(burst(n === turnBursts ? 200 : 32));
+  await world.advance(1000);
+  expect(counters).toMatchObject({
+    intakeWaits: 200 - turnBursts,
+    publishesStored: 199 * 32 + 200,
+  });
 });
 
 test("of a burst that the store does not take a few are held, and the rest stays bytes", async () => {
@@ -118,5 +138,18 @@ test("above the total of packets that have come in part, the longest silent is c
   await send(1, 0, 400_000);
   await send(0, 300_000, 400_000);
   await send(2, 0, 400_000);
+  expect(counters.inboundCuts).toBe(0);
+  await world.advance(silentMs);
+  await send(2, 400_000, 400_001);
   expect([ended, counters.inboundCuts]).toEqual([[4, 1], 1]);
+});
+
+test("far above that total one is cut that has not been silent", async () => {
+  const { world, fleet, ended } = await start(5);
+  const part = burst(1, mib).subarray(0, 900_000);
+  for (const one of fleet) {
+    one.onData(part);
+    await world.advance();
+  }
+  expect(ended).toEqual([0]);
 });

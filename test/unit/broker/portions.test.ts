@@ -147,12 +147,7 @@ test("and runs of one topic that take long to deliver", async () => {
 test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {
   const clock = new SimClock();
   let progress = 0;
-  const portions = new Portions({
-    clock,
-    counters: { portionsCut: 0 },
-    progress: () => progress,
-    isStoreBusy: () => false,
-  });
+  const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
   const turnKib = async (clients: number): Promise<number> => {
     const allowed = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
     await clock.advance(1);
@@ -168,18 +163,13 @@ test("while readers catch up a turn reads little; one that takes nothing costs n
 test("those in line go on in their order, a turn's messages at a time, and before newcomers", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions({
-    clock,
-    counters: { portionsCut: 0 },
-    progress: () => 1,
-    isStoreBusy: () => false,
-  });
+  const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
   const read: number[] = [];
   const say = (client: number): void => {
     const waiter = { takeTurn: () => say(client) };
     if (portions.allow(100) === 0) return portions.wait(waiter);
     read.push(client);
-    portions.count(turnMessagesMax / 2, 0);
+    portions.count(turnMessagesMax / 2);
   };
   for (const client of numbers(5)) say(client);
   expect(read).toEqual(numbers(2));
@@ -231,15 +221,12 @@ test("the keep alive stands still while a large message is read in portions", as
 test("a long turn with a bound reads up to it, and the next ones as much of the line, in order", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions(
-    { clock, counters: { portionsCut: 0 }, progress: () => 0, isStoreBusy: () => false },
-    3000,
-  );
+  const portions = new Portions(clock, { portionsCut: 0 }, () => 0, 3000);
   const read: number[] = [];
   const say = (client: number): void => {
     if (portions.allow(50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
     read.push(client);
-    portions.count(1000, 0);
+    portions.count(1000);
   };
   for (const client of numbers(7)) say(client);
   expect(read).toEqual(numbers(3));
