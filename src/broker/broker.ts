@@ -211,7 +211,7 @@ export class Broker implements ConnectionOwner {
       turn,
       portions,
       rounds: new Rounds({ clock, live, store, portions, counters }),
-      intake: new Intake({ clock, store, path, counters }),
+      intake: new Intake({ clock, store, portions, path, counters }),
       inbound: new InboundTotal(settings.inboundTotalBytesMax, { clock, counters, log }),
       disconnects: new DisconnectLine(clock),
       hearings: new Hearings({ clock, counters }),

@@ -8,8 +8,8 @@ import type { Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LimitedLog } from "./limited-log.ts";
 
-/** As for outbound buffers near their limit. */
-export const silentMs = 5000;
+/** Of hundreds that upload together, some are not heard for five seconds and more. */
+export const silentMs = 30_000;
 /** Times the total: a byte every few seconds is no silence. */
 export const brimTimes = 4;
 

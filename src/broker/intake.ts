@@ -9,7 +9,7 @@ import { peekPublish, type Qos, takeCensus } from "../mqtt/index.ts";
 import type { NotedTopic, Store } from "../store/index.ts";
 import { topicLimitsWidest, topicNameFault } from "../topic/index.ts";
 import type { BrokerCounters } from "./counters.ts";
-import { portionBytesMin } from "./portions.ts";
+import { type Portions, portionBytesMin } from "./portions.ts";
 
 /** As much again goes into applying and answering it. */
 export const intakeMsMax = 16;
@@ -32,6 +32,7 @@ export interface IntakeClient {
 export type IntakeParts = {
   readonly clock: Clock;
   readonly store: Pick<Store, "room">;
+  readonly portions: Pick<Portions, "waitingCount">;
   readonly path: { isWanted(topic: string | NotedTopic, qos: Qos): boolean };
   readonly counters: Pick<BrokerCounters, "intakeWaits">;
 };
@@ -101,7 +102,7 @@ export class Intake {
   }
 
   readonly #beginTurn = (): void => {
-    if (this.#awaitsStore()) return void this.#parts.clock.schedule(1, this.#beginTurn);
+    if (this.#isHeldUp()) return void this.#parts.clock.schedule(1, this.#beginTurn);
     this.#busyUntilMs = undefined;
     this.#readBytes = 0;
     this.isSpent = false;
@@ -112,9 +113,11 @@ export class Intake {
     }
   };
 
-  #awaitsStore(): boolean {
-    const { clock, store } = this.#parts;
-    if (this.#line.size < longLineMin || store.room?.isBusy !== true) return false;
+  /** While readers catch up, those whose turn has come stand in the line of portions. */
+  #isHeldUp(): boolean {
+    const { clock, store, portions } = this.#parts;
+    if (this.#line.size < longLineMin) return false;
+    if (store.room?.isBusy !== true && portions.waitingCount < longLineMin) return false;
     const nowMs = clock.elapsedMs();
     this.#busyUntilMs ??= nowMs + busyMsMax;
     return nowMs < this.#busyUntilMs;

@@ -70,6 +70,10 @@ export class Portions {
     return this.#messages >= (this.#longTurnMessagesMax ?? Number.POSITIVE_INFINITY);
   }
 
+  get waitingCount(): number {
+    return this.#line.size;
+  }
+
   /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
     if (!this.isShort) return Math.min(sentBytes, portionBytesMax);

@@ -237,7 +237,8 @@ export class Reading
 
   takeBurst(): number {
     this.#burstBytes = this.#isPaused ? burstBytesMax : this.#unreadBytes();
-    this.takeShare();
+    this.#awaitsShare = false;
+    this.#readUnread(this.#shared.portions.allow(this.#unreadBytes()));
     return this.#burstBytes;
   }
 

@@ -28,7 +28,7 @@ export type BrokerSettings = {
   readonly outboundBufferBytesMax: number;
   /** The same of all together; from half of it on, connections that have stalled are cut. */
   readonly outboundTotalBytesMax: number;
-  /** Of all large packets that have come in part; beyond, who has been silent longest is cut. */
+  /** Of all large packets that have come in part; beyond, who has fallen silent is cut. */
   readonly inboundTotalBytesMax: number;
   /** Bytes of one client's publishes that are not finished; beyond it is not read. */
   readonly publishBytesMax: number;

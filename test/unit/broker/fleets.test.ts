@@ -82,11 +82,27 @@ test("a long line waits for a busy store, but not for ever; a short one does not
   }
 });
 
+function intakeOf(clock: SimClock, portions = { waitingCount: 0 }): Intake {
+  const path = { isWanted: () => true };
+  return new Intake({ clock, counters: { intakeWaits: 0 }, store: {}, portions, path });
+}
+
+test("a long line is not poured into a long line of portions", async () => {
+  const [clock, portions] = [new SimClock(), { waitingCount: longLineMin }];
+  const intake = intakeOf(clock, portions);
+  intake.spend(intakeBytesMax);
+  for (let n = 0; n < longLineMin; n++) intake.wait({ takeBurst: () => 0 });
+  await clock.advance(10);
+  expect(intake.waitingCount).toBe(longLineMin);
+  portions.waitingCount--;
+  await clock.advance(10);
+  expect(intake.waitingCount).toBe(0);
+});
+
 test("a turn is spent by its time too", () => {
   let nowMs = 1000;
   const clock = Object.assign(new SimClock(), { elapsedMs: () => nowMs });
-  const path = { isWanted: () => true };
-  const intake = new Intake({ clock, counters: { intakeWaits: 0 }, store: {}, path });
+  const intake = intakeOf(clock);
   intake.spend(watchedBytesMin);
   expect(intake.isSpent).toBe(false);
   nowMs += intakeMsMax;
