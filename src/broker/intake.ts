@@ -25,6 +25,8 @@ export const busyMsMax = 100;
 const lightPublishesMax = 4;
 
 export interface IntakeClient {
+  /** As `RoundClient.isUrgent`: it passes the line. */
+  readonly isUrgent: boolean;
   /** It has stood in line. Returns how many bytes it may still read, whoever waits. */
   takeBurst(): number;
 }
@@ -54,7 +56,7 @@ export class Intake {
     return this.#line.size;
   }
 
-  /** So the next turn is planned. */
+  /** Its time is measured, and the next turn is planned. */
   get isWatched(): boolean {
     return this.#readBytes >= watchedBytesMin;
   }
@@ -106,10 +108,9 @@ export class Intake {
     this.#busyUntilMs = undefined;
     this.#readBytes = 0;
     this.isSpent = false;
-    for (const client of this.#line) {
-      if (this.isSpent) return;
-      this.#line.delete(client);
-      this.spend(client.takeBurst());
+    for (const client of [...this.#line]) {
+      if (this.isSpent && !client.isUrgent) continue;
+      if (this.#line.delete(client)) this.spend(client.takeBurst());
     }
   };
 

@@ -103,7 +103,7 @@ export class Reading
   #awaitsShare = false;
   /** What it may still read of the burst whose turn has come. */
   #burstBytes = 0;
-  /** Its last PUBLISH in a turn that the intake has watched. One that none has seen may be. */
+  /** Of its last PUBLISH in a turn that the intake has watched; assumed until there is one. */
   #wasStored = true;
   #isReadAhead = false;
   /** Acks of it may stand where they cannot be read ahead. */

@@ -91,12 +91,24 @@ test("a long line is not poured into a long line of portions", async () => {
   const [clock, portions] = [new SimClock(), { waitingCount: longLineMin }];
   const intake = intakeOf(clock, portions);
   intake.spend(intakeBytesMax);
-  for (let n = 0; n < longLineMin; n++) intake.wait({ takeBurst: () => 0 });
+  for (let n = 0; n < longLineMin; n++) intake.wait({ isUrgent: false, takeBurst: () => 0 });
   await clock.advance(10);
   expect(intake.waitingCount).toBe(longLineMin);
   portions.waitingCount--;
   await clock.advance(10);
   expect(intake.waitingCount).toBe(0);
+});
+
+test("who has become urgent passes the line", async () => {
+  const clock = new SimClock();
+  const intake = intakeOf(clock);
+  const served: number[] = [];
+  intake.spend(intakeBytesMax);
+  for (let n = 0; n < 4; n++) {
+    intake.wait({ isUrgent: n === 3, takeBurst: () => served.push(n) * intakeBytesMax });
+  }
+  await clock.advance(10);
+  expect(served).toEqual([0, 3, 1, 2]);
 });
 
 test("a turn is spent by its time too", () => {
