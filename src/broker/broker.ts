@@ -395,8 +395,6 @@ export class Broker implements ConnectionOwner {
     this.#overload.stop();
     this.#sys.stop();
     const tellNoMore = this.#tellWhatIsLeft();
-    // A member serves each client until its turn, which may be far off: the cluster goes on anyway.
-    if (this.#peers === undefined) this.#takeLastPublishes();
     const closing = this.#listeners.map((listener) => listener.close());
     const [waitedMs] = await Promise.all([this.#deliverTaken(), ...closing]);
     await this.#letClientsGo();
@@ -411,26 +409,37 @@ export class Broker implements ConnectionOwner {
     tellNoMore();
   }
 
-  /** What stands in a line has come before the stop. */
-  #takeLastPublishes(): void {
+  /** What stands in a line has come before the stop: bursts have their turns, within `lingerMs`. */
+  async #takeLastPublishes(): Promise<void> {
     const { clock, settings, intake, log } = this.#parts;
-    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs / 2;
-    for (const one of this.#connections) {
-      if (clock.elapsedMs() < untilMs) one.readLast();
-      one.takeNoPublishes();
+    const untilMs = clock.elapsedMs() + settings.lingerMs;
+    const left = new Set(this.#connections);
+    intake.stop();
+    for (;;) {
+      for (const one of left) {
+        const hasTime = clock.elapsedMs() < untilMs;
+        if (hasTime && one.admission.awaitsIntake) continue;
+        if (hasTime) one.readLast();
+        one.takeNoPublishes();
+        left.delete(one);
+      }
+      if (left.size === 0) break;
+      await sleep(clock, deliveryLookMs);
     }
     const clients = intake.waitingCount;
     if (clients > 0) log.warn("broker.bursts_unread_at_stop", { clients });
   }
 
   /**
-   * Until nothing that was taken would be lost with a connection; `closeDeliveryMs` at most. Resolves
-   * with the milliseconds that it took.
+   * Takes the last publishes, and waits until none would be lost with a connection, `closeDeliveryMs`
+   * at most. Resolves with the milliseconds that both took.
    */
   async #deliverTaken(): Promise<number> {
     const { clock, path, settings } = this.#parts;
     const beganMs = clock.elapsedMs();
-    const untilMs = beganMs + settings.closeDeliveryMs;
+    // A member serves each client until its turn, which may be far off: the cluster goes on anyway.
+    if (this.#peers === undefined) await this.#takeLastPublishes();
+    const untilMs = clock.elapsedMs() + settings.closeDeliveryMs;
     await settlesWithin(clock, settings.closeDeliveryMs, path.idle());
     // Not before: a run that has waited behind a write may be gathered too.
     path.fanOut.flush();

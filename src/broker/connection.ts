@@ -139,7 +139,7 @@ export class ClientConnection
     return this.#accepted;
   }
 
-  get admission(): PublishAdmission {
+  get admission(): PublishAdmission & Pick<Reading, "awaitsIntake"> {
     return this.#reading;
   }
 

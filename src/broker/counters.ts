@@ -61,6 +61,7 @@ export function createBrokerCounters() {
     deliveriesFull: "messages not taken because a client's outbound buffer was full",
     outboundTotalFull: "times that a client got no more because all outbound buffers held too much",
     intakeWaits: "times that a burst for the store waited unread for a later turn",
+    intakeHoldsOver: "times that waiting bursts were read though store or readers were still busy",
     inboundCuts: "connections cut within a large packet, for inboundTotalBytesMax",
     outboundCuts: "connections cut because they had stalled while all outbound buffers held much",
     subscribes: "filters subscribed",

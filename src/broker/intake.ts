@@ -1,7 +1,10 @@
 // Bursts for the store are read at its pace (docs/decisions/153-fleets-that-flush.md): thousands of
 // clients may have one ready, and nothing is written or acked before the turn ends.
 //
-// Keeps: the line is in order, and moves at least every `busyMsMax`. Nobody stands in it whose bytes
+// Small bursts and large ones have a line each, and these go first by turns: a window of ten does not
+// wait for the backlog of a fleet.
+//
+// Keeps: each line is in order, and moves whatever the store does. Nobody stands in one whose bytes
 // begin with what needs no store, or who has little to say.
 
 import type { Clock } from "../base/index.ts";
@@ -17,10 +20,18 @@ export const intakeMsMax = 16;
 export const intakeBytesMax = 2 * 1024 * 1024;
 /** A turn is watched once so much was read, in it or before: quiet ones need no clock. */
 export const watchedBytesMin = 32 * 1024;
-/** From so many on a line waits for a busy store: refused, they would go on one by one. */
-export const longLineMin = 32;
-/** For one turn: it may be another group of databases that is busy, and for good. */
-export const busyMsMax = 100;
+/** Less than a record of TLS, which may be the first of many. */
+export const smallBurstBytesMax = 12 * 1024;
+/** So many fill the line of portions, where who has little to say would wait behind them. */
+export const portionWaitersMax = 32;
+/** A line waits so long for each who stands in it: a few cannot overrun a busy store. */
+export const holdMsEach = 10;
+/** Busy without a break for longer than an election: it may be one shard or group, and for good. */
+export const stuckMs = 5000;
+/** From then on, and for the line of portions, which others may keep full. */
+export const shortHoldMs = 100;
+/** So often those in line are asked whether they can still wait. */
+const lookMs = 5;
 /** A small read with no more is no burst. */
 const lightPublishesMax = 4;
 
@@ -31,29 +42,52 @@ export interface IntakeClient {
   takeBurst(): number;
 }
 
+/** What was read of a client so far. */
+export type ReadBefore = {
+  readonly isBetweenPackets: boolean;
+  /** Its acks, less its publishes. */
+  readonly ackCredit: number;
+  /** Its last PUBLISH. */
+  readonly wasStored: boolean;
+};
+
 export type IntakeParts = {
   readonly clock: Clock;
   readonly store: Pick<Store, "room">;
   readonly portions: Pick<Portions, "waitingCount">;
   readonly path: { isWanted(topic: string | NotedTopic, qos: Qos): boolean };
-  readonly counters: Pick<BrokerCounters, "intakeWaits">;
+  readonly counters: Pick<BrokerCounters, "intakeWaits" | "intakeHoldsOver">;
 };
 
+type Line = { readonly clients: Set<IntakeClient>; movedMs: number };
+
 export class Intake {
-  /** This turn reads no more bursts. */
-  isSpent = false;
   readonly #parts: IntakeParts;
-  readonly #line = new Set<IntakeClient>();
+  readonly #small: Line = { clients: new Set(), movedMs: 0 };
+  readonly #large: Line = { clients: new Set(), movedMs: 0 };
+  /** The one that has not moved for longer comes first. */
+  #lines = [this.#small, this.#large];
   #readBytes = 0;
   #untilMs = 0;
-  #busyUntilMs: number | undefined;
+  #isSpent = false;
+  #isTurnPlanned = false;
+  #isStopping = false;
+  #busySinceMs: number | undefined;
+  #nextLookMs = 0;
 
   constructor(parts: IntakeParts) {
     this.#parts = parts;
   }
 
   get waitingCount(): number {
-    return this.#line.size;
+    return this.#small.clients.size + this.#large.clients.size;
+  }
+
+  /** A burst that comes now has to wait. */
+  get isShut(): boolean {
+    if (this.#isStopping) return false;
+    if (this.#isSpent || this.#busySinceMs !== undefined) return true;
+    return this.waitingCount > 0 || this.#arePortionsFull();
   }
 
   /** Its time is measured, and the next turn is planned. */
@@ -62,17 +96,16 @@ export class Intake {
   }
 
   spend(sizeBytes: number): void {
-    if (this.isSpent) return;
+    if (this.#isSpent) return;
     const wasWatched = this.isWatched;
     this.#readBytes += sizeBytes;
     if (!this.isWatched) return;
-    const { clock } = this.#parts;
-    const nowMs = clock.elapsedMs();
+    const nowMs = this.#parts.clock.elapsedMs();
     if (!wasWatched) {
       this.#untilMs = nowMs + intakeMsMax;
-      clock.soon(this.#beginTurn);
+      this.#planTurn();
     }
-    this.isSpent = this.#readBytes >= intakeBytesMax || nowMs >= this.#untilMs;
+    this.#isSpent = this.#readBytes >= intakeBytesMax || nowMs >= this.#untilMs;
   }
 
   isStored(topic: string | NotedTopic, qos: Qos): boolean {
@@ -81,46 +114,97 @@ export class Intake {
 
   /**
    * Whether they are one for the store, by their first PUBLISH; where that does not tell, by the
-   * client's last. Not of who acks as much as it publishes. REQUIRES: a packet begins with them.
+   * client's last. Not of who acks as much as it publishes.
    */
-  isBurst(bytes: Buffer, before: { ackCredit: number; wasStored: boolean }): boolean {
+  isBurst(bytes: Buffer, { isBetweenPackets, ackCredit, wasStored }: ReadBefore): boolean {
+    const isLittle = bytes.length <= portionBytesMin;
+    if (!isBetweenPackets) return wasStored && ackCredit === 0 && !isLittle;
     const { publishes, acks } = takeCensus(bytes);
-    if (before.ackCredit + acks >= publishes) return false;
-    if (publishes <= lightPublishesMax && bytes.length <= portionBytesMin) return false;
+    if (ackCredit + acks >= publishes || (isLittle && publishes <= lightPublishesMax)) return false;
     const first = peekPublish(bytes);
-    if (first === undefined) return before.wasStored;
-    if (topicNameFault(first.topic, topicLimitsWidest) !== undefined) return before.wasStored;
+    if (first === undefined) return wasStored;
+    if (topicNameFault(first.topic, topicLimitsWidest) !== undefined) return wasStored;
     return first.retain || this.isStored(first.topic, first.qos);
   }
 
-  /** REQUIRES: `isSpent`. */
+  /** As a small one, until `weigh` says otherwise. */
   wait(client: IntakeClient): void {
     this.#parts.counters.intakeWaits++;
-    this.#line.add(client);
+    this.#join(this.#small, client);
+    this.#planTurn();
   }
 
-  leave(client: IntakeClient): void {
-    this.#line.delete(client);
+  /** So much of it is unread by now. */
+  weigh(client: IntakeClient, unreadBytes: number): void {
+    if (unreadBytes <= smallBurstBytesMax || !this.#small.clients.delete(client)) return;
+    this.#join(this.#large, client);
+  }
+
+  /** False: it stood in no line. */
+  leave(client: IntakeClient): boolean {
+    return this.#small.clients.delete(client) || this.#large.clients.delete(client);
+  }
+
+  /** Nobody joins a line any more. Who stands in one has its turn. */
+  stop(): void {
+    this.#isStopping = true;
+  }
+
+  #join(line: Line, client: IntakeClient): void {
+    if (line.clients.size === 0) line.movedMs = this.#parts.clock.elapsedMs();
+    line.clients.add(client);
+  }
+
+  #arePortionsFull(): boolean {
+    return this.#parts.portions.waitingCount >= portionWaitersMax;
+  }
+
+  #planTurn(): void {
+    if (this.#isTurnPlanned) return;
+    this.#isTurnPlanned = true;
+    this.#parts.clock.soon(this.#beginTurn);
   }
 
   readonly #beginTurn = (): void => {
-    if (this.#isHeldUp()) return void this.#parts.clock.schedule(1, this.#beginTurn);
-    this.#busyUntilMs = undefined;
+    const { clock, store } = this.#parts;
+    const nowMs = clock.elapsedMs();
+    this.#isTurnPlanned = false;
     this.#readBytes = 0;
-    this.isSpent = false;
-    for (const client of [...this.#line]) {
-      if (this.isSpent && !client.isUrgent) continue;
-      if (this.#line.delete(client)) this.spend(client.takeBurst());
-    }
+    this.#isSpent = false;
+    this.#busySinceMs = store.room?.isBusy ? (this.#busySinceMs ?? nowMs) : undefined;
+    if (this.waitingCount === 0) return;
+    for (const line of this.#lines) if (this.#mayMove(line, nowMs)) this.#serve(line, nowMs);
+    if (nowMs >= this.#nextLookMs) this.#serveUrgent(nowMs);
+    if (this.#isTurnPlanned || this.waitingCount === 0) return;
+    this.#isTurnPlanned = true;
+    clock.schedule(1, this.#beginTurn);
   };
 
-  /** While readers catch up, those whose turn has come stand in the line of portions. */
-  #isHeldUp(): boolean {
-    const { clock, store, portions } = this.#parts;
-    if (this.#line.size < longLineMin) return false;
-    if (store.room?.isBusy !== true && portions.waitingCount < longLineMin) return false;
-    const nowMs = clock.elapsedMs();
-    this.#busyUntilMs ??= nowMs + busyMsMax;
-    return nowMs < this.#busyUntilMs;
+  #mayMove({ clients, movedMs }: Line, nowMs: number): boolean {
+    if (this.#isSpent || clients.size === 0) return false;
+    const sinceMs = this.#busySinceMs;
+    if (sinceMs === undefined && !this.#arePortionsFull()) return true;
+    const holdMsMax = sinceMs !== undefined && nowMs < sinceMs + stuckMs ? stuckMs : shortHoldMs;
+    if (nowMs < movedMs + Math.min(holdMsMax, clients.size * holdMsEach)) return false;
+    this.#parts.counters.intakeHoldsOver++;
+    return true;
+  }
+
+  #serve(line: Line, nowMs: number): void {
+    line.movedMs = nowMs;
+    this.#lines = [line === this.#small ? this.#large : this.#small, line];
+    let left = line.clients.size;
+    for (const client of line.clients) {
+      if (this.#isSpent || left-- === 0) return;
+      line.clients.delete(client);
+      this.spend(client.takeBurst());
+    }
+  }
+
+  #serveUrgent(nowMs: number): void {
+    this.#nextLookMs = nowMs + lookMs;
+    for (const client of [...this.#small.clients, ...this.#large.clients]) {
+      if (client.isUrgent && this.leave(client)) this.spend(client.takeBurst());
+    }
   }
 }

@@ -428,32 +428,35 @@ export class PublishQueue implements StoreWaitOwner {
 
   // -------------------------------------------------------------- out, in order
 
+  /** A loop: the store may answer each of thousands at once, and every answer comes here. */
   #drain(): void {
     if (this.#isEnded) this.#givingUp.drop(this.#steps.listFromHeld());
     if (this.#isDraining) return;
     this.#isDraining = true;
-    let settled = 0;
     try {
-      for (; ; settled++) {
-        const step = this.#steps.at(settled);
-        if (step === undefined || !this.#settle(step)) break;
-      }
+      do this.#settleFirst();
+      while (this.#steps.mayGoOn && this.#goOn());
     } finally {
       this.#isDraining = false;
-      this.#steps.drop(settled);
-    }
-    if (this.#steps.mayGoOn && this.#goOn()) {
-      this.#drain();
-      return;
     }
     // What was held behind one that has failed, once that one is refused.
     if (this.#steps.held > 0 && !this.#hasFailed() && !this.#isResuming) this.#awaitStore();
     this.#update();
   }
 
+  #settleFirst(): void {
+    if (this.#isEnded) this.#givingUp.drop(this.#steps.listFromHeld());
+    let settled = 0;
+    try {
+      while (this.#settle(this.#steps.at(settled))) settled++;
+    } finally {
+      this.#steps.drop(settled);
+    }
+  }
+
   /** Finishes a step if it can be; true when it is done with. */
-  #settle(step: Step): boolean {
-    switch (step.state) {
+  #settle(step: Step | undefined): boolean {
+    switch (step?.state) {
       case "dropped":
         return true;
       case "done":
@@ -557,10 +560,7 @@ export class PublishQueue implements StoreWaitOwner {
   waitEnded(): void {
     const { store } = this.#parts.path;
     const refusal = store.refusalOf(this.#steps.firstHeld()?.message.topic ?? "");
-    if (refusal === undefined) {
-      this.tryAgain();
-      return;
-    }
+    if (refusal === undefined) return this.tryAgain();
     this.#givingUp.refuse(this.#steps.listFromHeld(), refusal);
     this.#drain();
   }

@@ -99,8 +99,8 @@ export class Reading
   #isTooFast = false;
   /** It waits until `goOn`. */
   #isInLine = false;
-  /** Of a round, or of the intake. */
-  #awaitsShare = false;
+  /** In whose line it stands. */
+  #awaited: Rounds | Intake | undefined;
   /** What it may still read of the burst whose turn has come. */
   #burstBytes = 0;
   /** Of its last PUBLISH in a turn that the intake has watched; assumed until there is one. */
@@ -201,7 +201,7 @@ export class Reading
   }
 
   #awaitShare(line: Rounds | Intake): void {
-    this.#awaitsShare = true;
+    this.#awaited = line;
     this.#sifted = 0;
     line.wait(this);
   }
@@ -228,7 +228,7 @@ export class Reading
   }
 
   takeShare(): void {
-    this.#awaitsShare = false;
+    this.#awaited = undefined;
     this.#cost = 0;
     this.#steps = 0;
     // Something in any case: between the two lines it would never be read.
@@ -237,18 +237,25 @@ export class Reading
 
   takeBurst(): number {
     this.#burstBytes = this.#isPaused ? burstBytesMax : this.#unreadBytes();
-    this.#awaitsShare = false;
+    this.#awaited = undefined;
     this.#readUnread(this.#shared.portions.allow(this.#unreadBytes()));
     return this.#burstBytes;
   }
 
-  /** Whether these have to wait while the intake is spent. A large packet that is begun does not. */
-  #isBurst(bytes: Buffer): boolean {
-    if (this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
+  get awaitsIntake(): boolean {
+    return this.#awaited === this.#shared.intake;
+  }
+
+  /** Stands in its line, if these have to wait. A large packet that is begun does not. */
+  #joinIntake(bytes: Buffer): boolean {
+    const { intake } = this.#shared;
+    if (!intake.isShut || this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
     if (this.#owner.accepted === undefined || this.#owner.hasEnded() || this.isUrgent) return false;
-    const before = { ackCredit: this.#ackCredit, wasStored: this.#wasStored };
-    if (this.#parts.core.isBetweenPackets) return this.#shared.intake.isBurst(bytes, before);
-    return before.wasStored && before.ackCredit === 0 && bytes.length > portionBytesMin;
+    const { isBetweenPackets } = this.#parts.core;
+    const before = { isBetweenPackets, ackCredit: this.#ackCredit, wasStored: this.#wasStored };
+    if (!intake.isBurst(headOf(bytes, portionBytesMax), before)) return false;
+    this.#awaitShare(intake);
+    return true;
   }
 
   async idle(): Promise<void> {
@@ -256,10 +263,8 @@ export class Reading
   }
 
   #leaveLines(): void {
-    if (!this.#awaitsShare) return;
-    this.#shared.rounds.leave(this);
-    this.#shared.intake.leave(this);
-    this.#awaitsShare = false;
+    this.#awaited?.leave(this);
+    this.#awaited = undefined;
   }
 
   creditAcks(count: number): void {
@@ -271,7 +276,7 @@ export class Reading
     if (bytes.length >= portionBytesMin) this.onReadable?.(true);
     const waits = this.#unread.length > 0 || this.#isSpent() || this.#isInLine;
     this.#mayHideAcks &&= waits || this.#isFillingUp();
-    const readBytes = waits ? 0 : this.#readPortion(bytes);
+    const readBytes = waits || this.#joinIntake(bytes) ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
       this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
     }
@@ -281,7 +286,7 @@ export class Reading
 
   /** Where all of a crowd publish, the queues of all would fill while they stand in line. */
   #readAcksAhead(): void {
-    if (!this.#awaitsShare || !this.#mayRead()) return;
+    if (this.#awaited === undefined || !this.#mayRead()) return;
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
     const unread = this.#unread;
@@ -303,7 +308,7 @@ export class Reading
     const { portions } = this.#shared;
     const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
     const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
-    return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
+    return bytesMax === 0 ? 0 : this.#owner.read(headOf(bytes, bytesMax));
   }
 
   /** Who makes more room in windows than it takes, and a little that takes none. */
@@ -379,7 +384,8 @@ export class Reading
   update(): void {
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers } = this.#parts;
-    const { clock, counters } = this.#shared;
+    const { clock, counters, intake } = this.#shared;
+    if (this.awaitsIntake) intake.weigh(this, this.#unreadBytes());
     const isLimited = this.#isTooFast || this.#isBlocked();
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
@@ -392,7 +398,7 @@ export class Reading
       timers.watch();
     }
     this.#isHeld = isHeld;
-    const mayGoOn = mayRead && hasUnread && !this.#awaitsShare;
+    const mayGoOn = mayRead && hasUnread && this.#awaited === undefined;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if (mayGoOn || mayClose || this.#isSpent()) this.#planTurn();
@@ -457,14 +463,6 @@ export class Reading
     return this.#close !== undefined || !output.isOver();
   }
 
-  #read(bytes: Buffer, bytesMax: number): number {
-    const { intake } = this.#shared;
-    const portion = bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
-    if (!intake.isSpent || !this.#isBurst(portion)) return this.#owner.read(portion);
-    this.#awaitShare(intake);
-    return 0;
-  }
-
   #planTurn(): void {
     if (this.#isTurnPlanned) return;
     this.#isTurnPlanned = true;
@@ -497,11 +495,11 @@ export class Reading
   #readUnread(bytesMax: number): void {
     const unread = this.#unread;
     let left = bytesMax;
-    while (left > 0 && !this.#isSpent() && !this.#awaitsShare && this.#mayRead()) {
+    while (left > 0 && !this.#isSpent() && this.#awaited === undefined && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
-      if (bytes === undefined) break;
-      const readBytes = this.#read(bytes, left);
+      if (bytes === undefined || this.#joinIntake(bytes)) break;
+      const readBytes = this.#owner.read(headOf(bytes, left));
       left -= readBytes;
       if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
       else unread[0] = bytes.subarray(readBytes);
@@ -512,6 +510,10 @@ export class Reading
     this.#close = undefined;
     close();
   }
+}
+
+function headOf(bytes: Buffer, bytesMax: number): Buffer {
+  return bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
 }
 
 /** A few milliseconds, as for connections that are cut. */

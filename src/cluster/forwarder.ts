@@ -79,6 +79,11 @@ export class Forwarder implements ShardFronts {
     this.#plan();
   }
 
+  get isBusy(): boolean {
+    for (const { queue } of this.#places.values()) if (queue.isBusy) return true;
+    return false;
+  }
+
   log(replica: LogReplica): LogFront {
     const shard = replica.number;
     const { clock, name, version } = this.#parts;

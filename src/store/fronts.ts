@@ -100,6 +100,8 @@ export interface MapReplica
 
 /** Puts something in front of each shard that is opened. */
 export interface ShardFronts {
+  /** Enough waits in front of some shard for now. */
+  readonly isBusy: boolean;
   log(replica: LogReplica): LogFront;
   map(replica: MapReplica): MapShard;
 }

@@ -8,6 +8,7 @@ import { generationsPerRetention } from "./core/retention.ts";
 import { majorityRefusals, type Shortage, type Shortages } from "./core/shortage.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
+import type { ShardFronts } from "./fronts.ts";
 import { Group, type groupCounterHelp, groupSettingsDefault } from "./group.ts";
 import { type ConsumedFloors, GroupKeeper, type GroupShard } from "./group-keeper.ts";
 import type { Retention } from "./operator-api.ts";
@@ -19,6 +20,7 @@ export type GroupsParts = {
   readonly logger: Logger;
   readonly disk: Disk;
   readonly volumeBytes: number;
+  readonly fronts: Pick<ShardFronts, "isBusy"> | undefined;
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly databases: () => readonly OpenDatabase[];
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;
@@ -86,7 +88,7 @@ export class Groups {
   }
 
   get isBusy(): boolean {
-    return this.list.some(({ gate }) => gate.isBusy);
+    return this.#parts.fronts?.isBusy === true || this.list.some(({ gate }) => gate.isBusy);
   }
 
   get keeper(): GroupKeeper | undefined {

@@ -152,6 +152,7 @@ export class LocalStore implements Store {
       logger,
       disk,
       volumeBytes,
+      fronts: components.fronts,
       counters: this.counters,
       databases: () => this.#databases.list,
       consumed: () => this.#consumed,

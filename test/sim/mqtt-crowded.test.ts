@@ -82,6 +82,37 @@ test.each([1, 2] as const)(
   },
 );
 
+test("messages that are refused in a row do not deepen the stack", async () => {
+  const { writers, reasonCodes } = await start();
+  const crowded = clusterErrors.forwardsCrowded({ shard: 0 });
+  let [depth, depthMax] = [0, 0];
+  vi.spyOn(cluster.machine("a").parts!.store, "append").mockImplementation((_, done) => {
+    depthMax = Math.max(depthMax, ++depth);
+    done(crowded, undefined);
+    depth--;
+  });
+  writers[0]!.say(...numbers.map((n) => publishPacket("t", "x", 1, { packetId: n, retain: true })));
+  await cluster.clock.advance(16_000);
+  expect(reasonCodes()).toEqual(numbers.map(() => 0x83));
+  expect(depthMax).toBeLessThan(3);
+});
+
+test.each([
+  ["batchRequestsMax", 5],
+  ["batchBytesMax", 1000],
+] as const)("the store is busy while twice %s wait for a leader", async (limit, value) => {
+  vi.spyOn(defaultForwardSettings, limit, "get").mockReturnValue(value);
+  const { flood } = await start();
+  const a = cluster.machine("a");
+  const mend = cluster.cut(a);
+  flood(2);
+  await cluster.clock.advance(100);
+  expect(a.parts!.store.room.isBusy).toBe(true);
+  mend();
+  await cluster.clock.advance(10_000);
+  expect(a.parts!.store.room.isBusy).toBe(false);
+});
+
 const gone = { topic: "status", payload: Buffer.from("gone"), properties: {} };
 const will = { ...gone, qos: 1, retain: true } as const;
 

@@ -113,6 +113,13 @@ export class ForwardQueue {
     return this.#waiting.length;
   }
 
+  /** A full batch is ready behind the one under way: more would only wait. */
+  get isBusy(): boolean {
+    const { batchRequestsMax, batchBytesMax } = this.#settings;
+    const count = this.#waiting.length + this.#landing.length;
+    return count > 2 * batchRequestsMax || this.#bytes > 2 * batchBytesMax;
+  }
+
   ask(request: ShardRequest, nowMs: number, done: Decided): void {
     const bytes = requestBytes(request);
     const refusal = isMessage(request) ? this.#messageRefusal() : this.#refusalOf(bytes);

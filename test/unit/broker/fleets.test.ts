@@ -4,11 +4,14 @@ import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
 import { silentMs } from "../../../src/broker/inbound-total.ts";
 import {
-  busyMsMax,
+  holdMsEach,
   Intake,
+  type IntakeParts,
   intakeBytesMax,
   intakeMsMax,
-  longLineMin,
+  portionWaitersMax,
+  shortHoldMs,
+  stuckMs,
   watchedBytesMin,
 } from "../../../src/broker/intake.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
@@ -70,33 +73,105 @@ test("a large packet that is begun is read to its end, whoever waits", async () 
   expect(counters.publishesQos1).toBe(before + 1);
 });
 
-test("a long line waits for a busy store, but not for ever; a short one does not", async () => {
-  for (const waiting of [longLineMin - 1, longLineMin]) {
-    const { world, fleet, counters } = await start(turnBursts + waiting);
-    Object.assign(world.store, { room: { isBusy: true } });
-    for (const one of fleet) one.onData(burst(32));
-    await world.advance(busyMsMax / 2);
-    expect(counters.publishesQos1).toBe(32 * (waiting < longLineMin ? fleet.length : turnBursts));
-    await world.advance(busyMsMax);
-    expect(counters.publishesQos1).toBe(32 * fleet.length);
-  }
+test.each([2, 40])("a line of %i waits for a busy store, by its length", async (waiting) => {
+  const { world, fleet, counters } = await start(turnBursts + waiting);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet) one.onData(burst(32));
+  await world.advance((waiting - 1) * holdMsEach);
+  expect(counters.publishesQos1).toBe(32 * turnBursts);
+  await world.advance(2 * holdMsEach);
+  expect(counters).toMatchObject({ publishesQos1: 32 * fleet.length, intakeHoldsOver: 1 });
 });
 
-function intakeOf(clock: SimClock, portions = { waitingCount: 0 }): Intake {
-  const path = { isWanted: () => true };
-  return new Intake({ clock, counters: { intakeWaits: 0 }, store: {}, portions, path });
+test("bursts that come one after the other wait for a busy store too", async () => {
+  const { world, fleet, counters } = await start(20);
+  const room = { isBusy: true };
+  Object.assign(world.store, { room });
+  for (const one of fleet) {
+    one.onData(burst(32));
+    await world.advance(2);
+  }
+  expect(counters.publishesQos1).toBe(32);
+  room.isBusy = false;
+  await world.advance(2);
+  expect(counters.publishesQos1).toBe(32 * 20);
+});
+
+test("a small burst does not wait for large ones, unless it grows", async () => {
+  const { world, fleet, counters } = await start(200);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet.slice(2)) one.onData(burst(32));
+  const growing = burst(20);
+  fleet[0]!.onData(growing.subarray(0, 8000));
+  fleet[0]!.onData(growing.subarray(8000));
+  fleet[1]!.onData(burst(10));
+  await world.advance(3 * holdMsEach);
+  expect(counters.publishesQos1).toBe(32 * turnBursts + 10);
+});
+
+test("a stop stores the bursts that wait, at the pace of the store", async () => {
+  const { world, fleet, counters } = await start(200);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet) one.onData(burst(32));
+  const closing = world.broker.close();
+  await world.advance(100);
+  fleet[0]!.onData(burst(32));
+  expect(counters).toMatchObject({ publishesQos1: 32 * turnBursts, publishesAtStop: 32 });
+  await world.clock.complete(closing);
+  expect(counters.publishesStored).toBe(32 * 200);
+  expect(world.events("broker.bursts_unread_at_stop")).toEqual([]);
+});
+
+test("a stop does not wait for them for ever, and says how many were left", async () => {
+  const { world, fleet } = await start(turnBursts + 400);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet) one.onData(burst(32));
+  await world.clock.complete(world.broker.close());
+  expect(world.events("broker.bursts_unread_at_stop")).toHaveLength(1);
+});
+
+function intakeOf(clock: SimClock, others: Partial<IntakeParts> = {}): Intake {
+  const [path, portions] = [{ isWanted: () => true }, { waitingCount: 0 }];
+  const counters = { intakeWaits: 0, intakeHoldsOver: 0 };
+  return new Intake({ clock, counters, store: {}, portions, path, ...others });
 }
 
-test("a long line is not poured into a long line of portions", async () => {
-  const [clock, portions] = [new SimClock(), { waitingCount: longLineMin }];
-  const intake = intakeOf(clock, portions);
-  intake.spend(intakeBytesMax);
-  for (let n = 0; n < longLineMin; n++) intake.wait({ isUrgent: false, takeBurst: () => 0 });
-  await clock.advance(10);
-  expect(intake.waitingCount).toBe(longLineMin);
+/** So many of which each spends a turn. */
+function lineUp(intake: Intake, count: number): void {
+  for (let n = 0; n < count; n++) intake.wait({ isUrgent: false, takeBurst: () => intakeBytesMax });
+}
+
+test("bursts do not join a long line of portions, unless it stays so", async () => {
+  const [clock, portions] = [new SimClock(), { waitingCount: portionWaitersMax }];
+  const intake = intakeOf(clock, { portions });
+  expect(intake.isShut).toBe(true);
+  lineUp(intake, 100);
+  await clock.advance(1.5 * shortHoldMs);
+  expect(intake.waitingCount).toBe(99);
   portions.waitingCount--;
   await clock.advance(10);
-  expect(intake.waitingCount).toBe(0);
+  expect([intake.waitingCount, intake.isShut]).toEqual([0, false]);
+});
+
+test("a store that is busy for good holds a line only shortly", async () => {
+  const clock = new SimClock();
+  const intake = intakeOf(clock, { store: { room: { isBusy: true } } });
+  lineUp(intake, 1000);
+  await clock.advance(stuckMs + 2.5 * shortHoldMs);
+  expect(intake.waitingCount).toBe(997);
+});
+
+test("small bursts and large ones take turns", async () => {
+  const clock = new SimClock();
+  const intake = intakeOf(clock);
+  const served: number[] = [];
+  for (const size of [1, 2, 3, mib, 2 * mib]) {
+    const client = { isUrgent: false, takeBurst: () => served.push(size) * intakeBytesMax };
+    intake.wait(client);
+    intake.weigh(client, size);
+  }
+  await clock.advance(10);
+  expect(served).toEqual([1, mib, 2, 2 * mib, 3]);
 });
 
 test("who has become urgent passes the line", async () => {
@@ -116,10 +191,10 @@ test("a turn is spent by its time too", () => {
   const clock = Object.assign(new SimClock(), { elapsedMs: () => nowMs });
   const intake = intakeOf(clock);
   intake.spend(watchedBytesMin);
-  expect(intake.isSpent).toBe(false);
+  expect(intake.isShut).toBe(false);
   nowMs += intakeMsMax;
   intake.spend(100);
-  expect(intake.isSpent).toBe(true);
+  expect(intake.isShut).toBe(true);
 });
 
 test("a burst that needs no store does not wait, wherever its reads end", async () => {
