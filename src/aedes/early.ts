@@ -55,14 +55,13 @@ export class EarlyStores {
   /**
    * For a packet that Aedes has counted before it was stored (a retained one at QoS 0, one of the
    * program): it would drop it for each client that got a later one meanwhile. In a turn of its own,
-   * so that no other is between its count and its delivery. False: it is not this broker's.
+   * so that no other is between its count and its delivery. Only one of this broker.
    */
-  async countAnew(packet: AedesPacket): Promise<boolean> {
+  async countAnew(packet: AedesPacket): Promise<void> {
     const broker = this.#broker;
-    if (packet.brokerId !== broker.id || broker.counter === undefined) return false;
+    if (packet.brokerId !== broker.id || broker.counter === undefined) return;
     await new Promise<void>((resolve) => systemClock.soon(resolve));
     packet.brokerCounter = ++broker.counter;
-    return true;
   }
 
   /** A program may keep the function and ask it from the next one: only the last word stores. */

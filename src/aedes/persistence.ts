@@ -243,7 +243,9 @@ export class StorePersistence {
 
   async #enqueueLate(clients: readonly string[], packet: AedesPacket): Promise<void> {
     const orders = await this.#queues.enqueue(clients, packet);
-    if ((await this.#early?.countAnew(packet)) === true) this.#queues.rename(orders, packet);
+    await this.#early?.countAnew(packet);
+    // Not before: a copy that the program publishes comes under the name of one that is on its way.
+    this.#queues.rename(orders, packet);
   }
 
   /**

@@ -290,7 +290,6 @@ export class Queues {
       body,
     };
     writes.push({ key: this.#entryKey(client, order), value: encodeEntry(entry) });
-    this.#remember(client, entry, order);
     return order;
   }
 

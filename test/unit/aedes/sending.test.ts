@@ -132,6 +132,14 @@ function whileConnecting(task: () => Promise<unknown>): void {
   host.persistence.delWill = () => task().then(() => undefined);
 }
 
+/** As a bridge does: each copy has the broker and the count of its original. */
+async function publishCopies(): Promise<void> {
+  const { aedes } = host;
+  const copy: Parameters<typeof aedes.subscribe>[1] = (packet, done) =>
+    aedes.publish({ ...packet, topic: "copies", payload: "copy" }, () => done());
+  await new Promise<void>((resolve) => aedes.subscribe("t", copy, resolve));
+}
+
 async function queued(): Promise<string[]> {
   const packets = await host.persistence.outgoingStream({ id: "away" }).toArray();
   return packets.map(({ payload, cmd }) => `${payload ?? cmd}`);
@@ -321,4 +329,23 @@ test("an Aedes before version 1 queues a publish at QoS 2 once", async () => {
   const kept = await persistence.incomingGetPacket(client, { messageId: 1 });
   await new Promise((resolve) => aedes.publish(kept as never, resolve));
   expect(await queued()).toEqual(["m"]);
+});
+
+test("a copy that the program publishes does not take the name of its original", async () => {
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  await publishCopies();
+  await (await store("m"))();
+  await subscriber.answer("m", "completed");
+  expect(await queued()).toEqual(["copy"]);
+  expect(subscriber.heard).toEqual(["m", "copy", "pubrel"]);
+});
+
+test("what another Aedes brings is not lost to a copy that the program publishes", async () => {
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  await publishCopies();
+  await bring("m", 1);
+  expect((await queued()).sort()).toEqual(["copy", "m"]);
+  expect(subscriber.heard).toContain("m");
 });
