@@ -29,7 +29,8 @@ const earlyBrokerId = "flagstone";
 /** Broker id of what a connection gets from its queue: its count is its order. No Aedes has it. */
 const placeBrokerId = "flagstone/#";
 
-type Place = { readonly order: number };
+/** `isListed`: the name was only read from the queue, and may have been given again since. */
+type Place = { readonly order: number; readonly isListed?: true };
 
 export class Queues {
   readonly #state: AedesState;
@@ -147,7 +148,8 @@ export class Queues {
     try {
       // What another Aedes brings is new: in the queue its name is one from before that one's start.
       const isOwn = packet.brokerId === connection.broker?.id;
-      const found = isOwn ? await this.#orderByName(client, packet) : this.#placeOf(client, packet);
+      const known = this.#places.get(name)?.isListed ? undefined : this.#placeOf(client, packet);
+      const found = isOwn ? await this.#orderByName(client, packet) : known;
       claim = await this.#ids.claim(client, packet.messageId ?? 1);
       packet.messageId = claim.messageId;
       await turn.before;
@@ -351,7 +353,8 @@ export class Queues {
   #remember(client: string, entry: QueueEntry, order: number): void {
     const { brokerId, brokerCounter } = entry;
     if (brokerId === undefined) return;
-    this.#places.set(placeName(client, brokerId, brokerCounter), { order });
+    const name = placeName(client, brokerId, brokerCounter);
+    if (this.#places.get(name) === undefined) this.#places.set(name, { order, isListed: true });
   }
 
   #entryKey(client: string, order: number): string {

@@ -349,3 +349,16 @@ test("what another Aedes brings is not lost to a copy that the program publishes
   expect((await queued()).sort()).toEqual(["copy", "m"]);
   expect(subscriber.heard).toContain("m");
 });
+
+test("a look into a queue does not make another Aedes' next message one that was sent", async () => {
+  const subscriber = new Subscriber(1);
+  await subscriber.ready;
+  await bring("old", 1);
+  expect(await queued()).toEqual(["old"]);
+  await subscriber.answer("old", "completed");
+  await new Promise((resolve) =>
+    host.aedes.publish({ topic: "$SYS/other/birth", payload: "other" } as never, resolve),
+  );
+  await bring("new", 1);
+  expect(subscriber.heard).toEqual(["old", "pubrel", "new"]);
+});
