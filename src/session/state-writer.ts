@@ -9,6 +9,7 @@
 import type { Clock, CodedError } from "../base/index.ts";
 import { isCodedError, Queue } from "../base/index.ts";
 import { countedBytes, type MapGuard, type MapShard, type MapWrite } from "../store/index.ts";
+import { Pump } from "./pump.ts";
 import type { SessionCounters } from "./settings.ts";
 
 /** `changedCount`: records of a bundle. Turns and rounds are bounded as if each had its own row. */
@@ -41,6 +42,9 @@ export class StateWriter {
   readonly #clock: Clock;
   readonly #counters: SessionCounters;
   readonly #queue = new Queue<StateOperation>();
+  /** A shard may refuse at once, each of a thousand: a write begins behind the last, not within. */
+  readonly #pump: Pump;
+  #begin: (() => void) | undefined;
   #scheduled = false;
   #writing = false;
   #idleWaiters: Array<() => void> = [];
@@ -50,6 +54,7 @@ export class StateWriter {
     this.#shard = shard;
     this.#clock = clock;
     this.#counters = counters;
+    this.#pump = new Pump(clock, () => this.#begin?.());
   }
 
   get shard(): MapShard {
@@ -180,15 +185,15 @@ export class StateWriter {
   ): void {
     this.#counters.checkpointWrites++;
     this.#counters.checkpointKeys += writes.length;
-    this.#shard.write(
-      writes,
-      guards,
-      (error, timeUs) => {
-        this.#failing = error !== undefined && !isCodedError(error, "STORE_GUARD_FAILED");
-        done(error, timeUs);
-      },
-      "admitted",
-    );
+    const written: typeof done = (error, timeUs) => {
+      this.#failing = error !== undefined && !isCodedError(error, "STORE_GUARD_FAILED");
+      done(error, timeUs);
+    };
+    this.#begin = () => {
+      this.#begin = undefined;
+      this.#shard.write(writes, guards, written, "admitted");
+    };
+    this.#pump.run();
   }
 }
 

@@ -12,6 +12,7 @@ import { amount } from "../../support/amount.ts";
 import { FakeStore, storeError } from "../../support/fake-store.ts";
 import { ModelClient } from "../../support/session-model.ts";
 import { subscription, World } from "../../support/session-world.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
 
 function setUp() {
   const clock = new SimClock();
@@ -71,6 +72,21 @@ describe("the state writer", () => {
     await clock.complete(writer.idle());
     expect(outcomes).toEqual(["a ok", "b STORE_GUARD_FAILED", "c ok"]);
     expect(shard.keys()).toEqual(["a", "c"]);
+  });
+
+  test("thousands whose guards fail at once do not overflow the stack", async () => {
+    const machine = new StoreMachine({ seed: 1 });
+    const { clock } = machine;
+    const shard = (await machine.boot()).store.stateShards[0]!;
+    const writer = new StateWriter(shard, clock, createSessionCounters());
+    await clock.complete(writer.write(() => ({ writes: [put("claim")], guards: [] })));
+    const guards = [{ key: "claim", timeUs: 5 }];
+    const codes: unknown[] = [];
+    for (let n = 0; n < 3000; n++) {
+      writer.submit(operation([put(`k/${n}`)], guards, (error) => codes.push(error?.code)));
+    }
+    await clock.complete(writer.idle());
+    expect(codes).toEqual(Array(3000).fill("STORE_GUARD_FAILED"));
   });
 
   test("one larger than a write is split in order; a failure ends it there", async () => {
