@@ -327,7 +327,7 @@ export class EvidenceTable {
   /** Forgets what is decided: whoever has a publisher open has to open it again. */
   depose(reason: CodedError): void {
     const waiting = this.#takings.takeAll().flatMap(({ waiters }) => waiters);
-    waiting.push(...this.#releases.takeAll().flat());
+    for (const waiter of this.#releases.takeAll().flat()) waiting.push(waiter);
     this.#owners.clear();
     for (const waiter of waiting) waiter(reason);
   }

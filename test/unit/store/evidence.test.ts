@@ -272,6 +272,18 @@ describe("rows", () => {
 });
 
 describe("a process that is deposed", () => {
+  test("tells more repeated releases than fit on the stack", async () => {
+    const { table, open } = await bench();
+    await open();
+    table.decide(item(1), never);
+    table.applyTaken(item(1));
+    table.decideRelease(item(1), never);
+    let toldCount = 0;
+    for (let n = 0; n < 150_000; n++) table.decideRelease(item(1), () => toldCount++);
+    table.depose(storeErrors.closed());
+    expect(toldCount).toBe(150_000);
+  });
+
   test("forgets what it decided, and whoever had a publisher open has to open it again", async () => {
     const { table, open } = await bench();
     await open();
