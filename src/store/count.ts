@@ -30,7 +30,8 @@ type Counted = Pick<Store, "subscribe" | "tail" | "checkPositions">;
  * two steps.
  */
 export function* countTtvs<T>(store: Counted, wanted: CountWanted<T>): Generator<number> {
-  store.checkPositions?.(wanted.positions, ...wanted.filters.map(({ start }) => start));
+  store.checkPositions?.(wanted.positions);
+  for (const { start } of wanted.filters) store.checkPositions?.(start);
   for (const [shard, tailUs] of store.tail()) {
     if (shard === identityKey) continue;
     const untilUs = Math.min(tailUs, wanted.toUs ?? tailUs);

@@ -30,7 +30,7 @@ export class StoreIdentity {
    * Those without a mark are plain times.
    * @throws STORE_POSITION_FOREIGN, STORE_POSITION_GONE, STORE_ARGUMENT_INVALID.
    */
-  check(...all: readonly Positions[]): void {
+  check(all: readonly Positions[]): void {
     const known = new Set([identityKey, ...this.#logShards()]);
     for (const positions of all) {
       const isMap = positions instanceof Map && [...positions].flat().every(isWhole);

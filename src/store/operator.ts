@@ -201,7 +201,8 @@ export class Operator implements StoreOperator {
   }
 
   async waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
-    this.#checkPositions(options.positions, ...wishes.map(({ start }) => start));
+    this.#checkPositions(options.positions);
+    for (const { start } of wishes) this.#checkPositions(start);
     return waitingStreams(this.#chosen({}), wishes, options);
   }
 

@@ -470,7 +470,7 @@ export class LocalStore implements Store {
   }
 
   checkPositions(...all: readonly Positions[]): void {
-    this.#identity?.check(...all);
+    this.#identity?.check(all);
   }
 
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T> {

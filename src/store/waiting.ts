@@ -101,7 +101,8 @@ async function oldestIn(
   stream: number,
   { wanted, nowUs, budget }: { wanted: readonly Wanted[]; nowUs: number; budget: Budget },
 ): Promise<Found | undefined> {
-  for (let afterUs = Math.min(...wanted.map((each) => each.afterUs)); ; ) {
+  const startUs = wanted.reduce((us, each) => Math.min(us, each.afterUs), Number.POSITIVE_INFINITY);
+  for (let afterUs = startUs; ; ) {
     const next = await slab.next(stream, afterUs);
     if (next === undefined) return undefined;
     if (budget.blocks <= 0) return { fromUs: afterUs, isExact: false };

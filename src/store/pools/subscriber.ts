@@ -119,7 +119,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     sources: readonly ShardSource[],
     options: SubscriberOptions<unknown>,
   ) {
-    parts.identity()?.check(options.positions, ...options.filters.map(({ start }) => start));
+    parts.identity()?.check([options.positions, ...options.filters.map(({ start }) => start)]);
     this.#parts = parts;
     this.#port = options.port;
     this.#order = options.acrossRoutes === true ? parts.order : undefined;
@@ -235,7 +235,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   /** A replaced filter keeps the positions: they are the subscriber's, not the filter's. */
   setFilter(filter: SubscriberFilter): void {
     if (this.#closed) return;
-    this.#parts.identity()?.check(filter.start);
+    this.#parts.identity()?.check([filter.start]);
     const replaced = this.#uses.get(filter.filter);
     this.#addUse(filter);
     // After the new use was added, so that the shared entry keeps what it knows.

@@ -107,3 +107,15 @@ test("a remote consumer gets the identity with its positions; a refusal ends no 
   expect(() => other.checkPositions(share!.positions)).toThrow(coded("STORE_POSITION_FOREIGN"));
   dispatch.close();
 });
+
+test("a reader may have more filters than fit on the stack", async () => {
+  const store = await open();
+  await put(store, "v");
+  const positions = new Map();
+  const filters = Array(150_000).fill(filterOf(positions));
+  const count = countTtvs(store, { filters, positions, toUs: 0, isCounted: () => true });
+  expect.soft(() => count.next()).not.toThrow();
+  expect.soft(() => new Reader(store, Array(filters.length).fill("#"), positions)).not.toThrow();
+  const { streams } = await store.operator.waiting(filters, { positions, nowUs: 0 });
+  expect(streams).toHaveLength(1);
+});
