@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { isCodedError, nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { createClassicDriver, type Kv } from "../../src/kv/index.ts";
+import { salvageLevel } from "../../src/kv/level/salvage.ts";
 import { amount } from "../support/amount.ts";
 
 const driver = createClassicDriver({ disk: nodeDisk });
@@ -157,4 +158,19 @@ describe.each([
     expect(noticed).toBeGreaterThan(amount(1, 3, 10));
     expect(mended).toBeGreaterThan(amount(0, 1, 3));
   });
+});
+
+test("a batch with more entries than fit on the stack is salvaged", async () => {
+  const path = join(root, "large-batch");
+  const kv = await driver.open(path);
+  const batch = kv.batch();
+  for (let n = 0; n < 150_000; n++) batch.put(Buffer.from(`k${n}`), Buffer.from("v"));
+  await batch.write();
+  await kv.close();
+  let count = 0;
+  await salvageLevel(nodeDisk, path, ({ value }) => {
+    if (value?.toString() === "v") count++;
+    return undefined;
+  });
+  expect(count).toBe(150_000);
 });

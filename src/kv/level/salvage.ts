@@ -99,8 +99,7 @@ function isComplete(state: LevelState, files: LevelFiles): boolean {
 
 async function readLog(disk: Disk, path: string, name: string): ReturnType<Source> {
   const log = readLevelLog(await readLevelFile(disk, path, name));
-  const entries: LevelEntry[] = [];
-  for (const record of log.records) entries.push(...entriesOfBatch(record).entries);
+  const entries = log.records.flatMap((record) => entriesOfBatch(record).entries);
   const fault = log.badOffset === undefined ? undefined : `${name} at offset ${log.badOffset}`;
   return { entries, fault };
 }
