@@ -33,7 +33,7 @@ export function printed(format: Format, value: unknown, table: () => string): st
 export function tableOf<T>(rows: readonly T[], columns: readonly Column<T>[]): string {
   const cells = rows.map((row) => columns.map(({ cell }) => safe(cell(row))));
   const widths = columns.map(({ head }, index) =>
-    Math.max(head.length, ...cells.map((line) => line[index]?.length ?? 0)),
+    cells.reduce((width, line) => Math.max(width, line[index]?.length ?? 0), head.length),
   );
   const line = (texts: readonly string[]): string =>
     texts
