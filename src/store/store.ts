@@ -448,6 +448,7 @@ export class LocalStore implements Store {
   }
 
   onceWritable(listener: () => void, topic?: string): Cancel {
+    if (this.#failure !== undefined) return () => undefined;
     const databases = this.#databases;
     const open = topic === undefined ? databases.find(defaultDatabase) : databases.byTopic(topic);
     return (open?.member ?? this.#homeGroup().gate).onceWritable(listener);

@@ -3,6 +3,7 @@
 import { expect, test, vi } from "vitest";
 import { Group } from "../../../src/store/group.ts";
 import { storeErrors } from "../../../src/store/index.ts";
+import { Shard } from "../../../src/store/shard.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { subscribing } from "../../support/raw-mqtt.ts";
 
@@ -130,4 +131,19 @@ test("rows that wait for their store do not keep a small write buffer full", asy
   }
   await world.advance(100);
   expect(p.take().length).toBe(200);
+});
+
+test("a publish is not tried again without end where a shard has failed and the log has room", async () => {
+  const world = await BrokerWorld.start();
+  (await world.connect("s", durable)).subscribe("t");
+  const p = await world.connect("p");
+  using cooks = vi.spyOn(Shard.prototype, "cook");
+  (await world.connect("other")).publish("r", "x", { retain: true });
+  await world.advance();
+  (cooks.mock.contexts[0] as Shard).fail(storeErrors.failed({ reason: "broken" }));
+  const waits = vi.spyOn(world.store, "onceWritable");
+  p.publish("t", "x");
+  await world.advance(15_100);
+  expect(waits.mock.calls.length).toBe(1);
+  expect(p.take()).toEqual(["puback #1 0x83"]);
 });
