@@ -410,7 +410,8 @@ export type SubscriberOptions<T> = {
   readonly acrossRoutes?: boolean;
   /**
    * Behind the tail it waits for a later turn of the event loop where others have taken much of this
-   * one. Default: those who begin together read in step.
+   * one; so it does at the tail, where a TTV has very many readers. Default: those who begin together
+   * read in step.
    */
   readonly sharesTurns?: boolean;
 };

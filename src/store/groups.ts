@@ -20,7 +20,7 @@ export type GroupsParts = {
   readonly logger: Logger;
   readonly disk: Disk;
   readonly volumeBytes: number;
-  readonly fronts: Pick<ShardFronts, "isBusy"> | undefined;
+  readonly fronts?: Pick<ShardFronts, "isBusy">;
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly databases: () => readonly OpenDatabase[];
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;

@@ -9,6 +9,7 @@ import type { Place } from "./core/place.ts";
 import { sourceToDeliverable } from "./deliverable.ts";
 import type { UseEntry, UseOwner, UseTable } from "./pools/filter-use.ts";
 import { TailRun } from "./pools/tail-run.ts";
+import { liveReadersMax } from "./pools/turns.ts";
 import { type RunSpan, sourceAt, type TtvRunSource, type TtvSource } from "./types.ts";
 
 type Offer = {
@@ -110,14 +111,18 @@ export class LiveOffers {
   }
 
   #offer(ttv: DeliverableTtv, entries: readonly UseEntry[]): void {
+    let left = liveReadersMax(ttv.frame.length);
     for (const receiver of this.#receivers(ttv.timeUs, entries)) {
+      if (left-- <= 0) receiver.putOff(this.#ordinal, ttv.timeUs);
       receiver.offerLive(this.#ordinal, ttv);
     }
     this.dispatchedUs = ttv.timeUs;
   }
 
   #offerRun(run: TailRun, entries: readonly UseEntry[]): void {
+    let left = liveReadersMax(run.frameBytes(0));
     for (const receiver of this.#receivers(run.firstUs, entries)) {
+      if (left-- <= 0) receiver.putOff(this.#ordinal, run.firstUs);
       receiver.offerLiveRun(this.#ordinal, run);
     }
     this.dispatchedUs = run.lastUs;

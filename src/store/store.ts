@@ -147,12 +147,8 @@ export class LocalStore implements Store {
     this.openSlabs = new OpenSlabs(settings.openSlabsMax, settings.restingTriesBytesMax);
     this.#interest = new InterestTable((ordinal) => this.#sources[ordinal]?.appliedUs ?? 0);
     this.#groups = new Groups(settings, {
-      log,
-      clock,
-      logger,
-      disk,
+      ...components,
       volumeBytes,
-      fronts: components.fronts,
       counters: this.counters,
       databases: () => this.#databases.list,
       consumed: () => this.#consumed,

@@ -53,6 +53,7 @@ export type Received = {
 type ReaderOptions = {
   readonly room?: number;
   readonly acrossRoutes?: boolean;
+  readonly sharesTurns?: boolean;
   readonly start?: Positions;
   readonly starts?: ReadonlyMap<string, Positions>;
   /** So much of each value is kept. Default: all. */
@@ -87,6 +88,7 @@ export class Reader implements SubscriberPort<string> {
       positions,
       port: this,
       acrossRoutes: options.acrossRoutes === true,
+      sharesTurns: options.sharesTurns === true,
     });
     this.subscriber.wake();
   }

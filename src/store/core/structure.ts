@@ -19,14 +19,12 @@ export const catchAllStructure: Structure = ["#"];
 export function formatTopic(structure: Structure, varying: readonly string[]): string {
   if (structure[0] === "#") return varying.join("/");
   if (varying.length === 0) return structure.join("/");
-  let topic = "";
-  let taken = 0;
-  for (let level = 0; level < structure.length; level++) {
-    const word = structure[level] as string;
-    if (level > 0) topic += "/";
-    topic += word === "+" ? (varying[taken++] as string) : word;
+  // Joined, since blocks keep it: a sum of strings is a tree with two objects for each level.
+  const words = structure.slice();
+  for (let level = 0, taken = 0; level < words.length; level++) {
+    if (words[level] === "+") words[level] = varying[taken++] as string;
   }
-  return topic;
+  return words.join("/");
 }
 
 /** Number of varying levels; undefined where it differs from topic to topic. */

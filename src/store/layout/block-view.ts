@@ -50,8 +50,10 @@ export type BlockParts = {
   readonly expiryOffsets: Uint32Array | undefined;
 };
 
-/** Tables of a TTV: times and expiries 8 bytes, the others less; dictionaries are about as much. */
-const tableBytesPerTtv = 64;
+/** Tables of a TTV: times and expiries 8 bytes, the others less. */
+const tableBytesPerTtv = 32;
+/** Of a topic, a word or a publisher that was asked for: a short string, and its places in tables. */
+const textBytes = 56;
 const viewBytes = 1024;
 
 /** Ids in a pattern that is being matched. */
@@ -74,7 +76,6 @@ export class BlockView implements TtvBatch {
   readonly #frameStarts: Uint32Array;
   readonly #expiries: Float64Array | undefined;
   readonly #expiryOffsets: Uint32Array | undefined;
-  #varying: Array<readonly string[] | undefined> | undefined;
   #topics: Array<string | undefined> | undefined;
 
   constructor(parts: BlockParts) {
@@ -102,9 +103,10 @@ export class BlockView implements TtvBatch {
     return this.#publishers.count;
   }
 
-  /** Memory held, for the budget of a cache: the block's bytes and the tables made from them. */
+  /** Memory held, for the budget of a cache: the block's bytes and what is made of them. */
   get memoryBytes(): number {
-    return this.#words.bytes.length + tableBytesPerTtv * this.count + viewBytes;
+    const texts = this.topicCount + this.#words.count + this.publisherCount;
+    return this.#words.bytes.length + tableBytesPerTtv * this.count + textBytes * texts + viewBytes;
   }
 
   timeUs(index: number): number {
@@ -143,10 +145,8 @@ export class BlockView implements TtvBatch {
     return this.#frames.subarray(this.frameStart(index), this.frameStart(index + 1));
   }
 
+  /** Not kept: the list would take more than its message. */
   varying(topicId: number): readonly string[] {
-    this.#varying ??= new Array(this.topicCount);
-    const known = this.#varying[topicId];
-    if (known !== undefined) return known;
     const topicWords = this.#topicWords;
     const words: string[] = [];
     const start = this.#topicStarts[topicId] as number;
@@ -154,7 +154,6 @@ export class BlockView implements TtvBatch {
     for (let at = start + 1; at <= end; at++) {
       words.push(this.#words.at(topicWords[at] as number));
     }
-    this.#varying[topicId] = words;
     return words;
   }
 

@@ -12,6 +12,8 @@ export type UseTable = InterestTable<FilterUse>;
 export interface UseOwner {
   /** Notes a match of the TTV being dispatched; true for the first one of this owner. */
   collect(use: FilterUse, shard: ShardNumber, timeUs: number): boolean;
+  /** Before an offer: so many have it in this turn that a reader who shares turns catches up later. */
+  putOff(ordinal: number, timeUs: number): void;
   /** All matches are noted: takes the TTV if the shard's reader is at the tail. */
   offerLive(ordinal: number, ttv: DeliverableTtv): void;
   /** The same for several that are matched alike. */

@@ -36,14 +36,26 @@ export class RouteOrder {
 
   /** The lowest of those that lag in other databases than its own. */
   lowestBeside<R extends OrderedReader>(reader: R, readers: readonly R[]): R | undefined {
-    const own = this.#databaseOf[reader.source.ordinal];
+    const own = this.#databaseAt(reader);
     let lowest: R | undefined;
     for (const other of readers) {
-      if (!this.lags(other) || this.#databaseOf[other.source.ordinal] === own) continue;
+      if (!this.lags(other) || this.#databaseAt(other) === own) continue;
       if (lowest === undefined || other.positionUs < lowest.positionUs) lowest = other;
     }
     return lowest;
   }
+
+  /** A shard of none is by itself. */
+  #databaseAt({ source: { ordinal } }: OrderedReader): number {
+    return this.#databaseOf[ordinal] ?? -1 - ordinal;
+  }
+}
+
+/** All shards in the order of commit times, much as the tail has them. */
+export function createTimeOrder(): RouteOrder {
+  const order = new RouteOrder();
+  order.set([], Number.POSITIVE_INFINITY);
+  return order;
 }
 
 /** The latest time that overtakes nothing of this reader. Equal times do not wait for each other. */

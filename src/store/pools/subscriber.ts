@@ -86,7 +86,7 @@ export const poolCounterHelp = {
   catchUpWaits: "times that a reader waited for a later turn, since others had used this one up",
   handOvers: "readers that went from catch-up to the tail",
   fallBehinds:
-    "readers that left the tail: without room, behind another database, or where a replica copied what it lacked",
+    "readers that left the tail: without room, in a crowd, behind another database, or where a replica copied what it lacked",
   readFailures: "catch-up reads that failed and were tried again",
   offerFailures: "TTVs whose subscriber failed to take them, offered again later",
   blocksSkipped: "blocks passed over unread because their summaries rule out a match",
@@ -103,7 +103,9 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   readonly #uses = new SlimMap<string, FilterUse>();
   readonly #readers: Reader[];
   readonly #byOrdinal: Array<Reader | undefined>;
-  readonly #order: RouteOrder | undefined;
+  readonly #ownOrder: RouteOrder | undefined;
+  /** From `putOff` to the tail, or until it has no room, that of times. */
+  #order: RouteOrder | undefined;
   readonly #sharesTurns: boolean;
   /** The version of the order by which no reader lags; void when one leaves the tail. */
   #clearAt = -1;
@@ -122,7 +124,8 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     parts.identity()?.check([options.positions, ...options.filters.map(({ start }) => start)]);
     this.#parts = parts;
     this.#port = options.port;
-    this.#order = options.acrossRoutes === true ? parts.order : undefined;
+    this.#ownOrder = options.acrossRoutes === true ? parts.order : undefined;
+    this.#order = this.#ownOrder;
     this.#sharesTurns = options.sharesTurns === true;
     // A position above what is applied names TTVs that were lost: their times may come again.
     this.#readers = sources.map((source) =>
@@ -272,6 +275,14 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     return this.#matched.length === 1;
   }
 
+  putOff(ordinal: number, timeUs: number): void {
+    const reader = this.#byOrdinal[ordinal];
+    if (!this.#sharesTurns || reader?.mode !== "tail") return;
+    this.#fallBehind(reader, Math.max(timeUs, reader.positionUs + 1));
+    this.#order = this.#parts.turns.timeOrder;
+    this.#parts.turns.wait(this);
+  }
+
   /** All uses were collected: offers the TTV if this reader is at the tail. */
   offerLive(ordinal: number, ttv: DeliverableTtv): void {
     const matches = this.#matched.splice(0);
@@ -366,6 +377,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   }
 
   #readFailed(error: Error): void {
+    this.#order = this.#ownOrder;
     for (const reader of this.#readers) letGo(reader);
     if (this.#closed) return;
     // Its slab was dropped, or closed to keep to the limit: the next cursor finds out.
@@ -387,7 +399,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       if (waits && hasRead) return turns.waitLoaded(this);
       if (waits) {
         turns.wait(this);
-        break;
+        return this.#relax();
       }
       this.#nextReader = (this.#nextReader + 1) % count;
       if (reader.mode === "tail") {
@@ -399,7 +411,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       const ttvsBefore = counters.catchUpTtvs;
       const step = this.#advance(reader);
       ttvs += counters.catchUpTtvs - ttvsBefore;
-      if (step === "blocked") return this.#relax();
+      if (step === "blocked") break;
       if (step === "idle") {
         // Those that wait for it may have had their turn.
         const hasMoved = reader.positionUs > positionUs || reader.mode !== "behind";
@@ -416,6 +428,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
         await turns.next();
       }
     }
+    this.#order = this.#ownOrder;
     this.#relax();
   }
 

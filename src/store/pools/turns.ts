@@ -5,6 +5,7 @@
 // a block holds it, and goes before those who would read more of them.
 
 import type { Clock } from "../../base/index.ts";
+import { createTimeOrder } from "./route-order.ts";
 
 /** TTVs of one shard before the next shard has its turn. */
 export const sliceTtvs = 64;
@@ -24,10 +25,19 @@ const ttvBytes = 512;
 const offerTtvs = 3;
 const fetchTtvs = 16;
 const readTtvs = 128;
+/** A cursor, and a write to its client. */
+const wakeTtvs = 64;
+
+/** How many readers at the tail get a TTV of this size at once: some 20 ms. Others stand in line. */
+export function liveReadersMax(sizeBytes: number): number {
+  return Math.ceil((2 * turnTtvsMax) / (wakeTtvs + (sizeBytes >> 10)));
+}
 
 type Waiter = { wake(): void };
 
 export class CatchUpTurns {
+  /** For readers that stand in line only because they are many. */
+  readonly timeOrder = createTimeOrder();
   readonly #clock: Pick<Clock, "soon">;
   readonly #log: { readonly pendingBytes: number };
   readonly #counters: { catchUpWaits: number };
@@ -120,6 +130,7 @@ export class CatchUpTurns {
     for (const waiter of line) {
       if (this.isSpent) return this.#plan();
       line.delete(waiter);
+      this.#left -= wakeTtvs;
       waiter.wake();
     }
   }

@@ -296,7 +296,8 @@ async function writeRestored(
     }
   });
   const kept = known.rows.filter((row) => !replaced.includes(row));
-  known.rows.splice(0, known.rows.length, ...kept, ...writes.map(({ row }) => row));
+  known.rows.length = 0;
+  for (const row of [...kept, ...writes.map((write) => write.row)]) known.rows.push(row);
   sort(known.rows);
   for (const { row } of writes) known.whole.add(row.lastTimeUs);
 }

@@ -1,4 +1,5 @@
 import { expect, test, vi } from "vitest";
+import { liveReadersMax } from "../../../src/store/pools/turns.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -24,4 +25,54 @@ test.each([
   expect(reader.received.length).toBe(count);
   await m.clock.advance(1000);
   expect(reader.received.length).toBe(2000);
+});
+
+/** So many at the tail of `all`; the last one reads everything. */
+async function openCrowd(count: number, { sharesTurns = true } = {}) {
+  const m = new StoreMachine({ seed: 1, store: { shards: 4 } });
+  const { store } = await m.boot();
+  const readers = Array.from({ length: count }, (_, n) => {
+    const filters = n === count - 1 ? ["all", "own"] : ["all"];
+    return new Reader(store, filters, new Map(), { sharesTurns, headBytes: 1 });
+  });
+  await m.clock.advance(100);
+  const served = (): number => readers.filter(({ received }) => received.length > 0).length;
+  return { clock: m.clock, store, last: readers.at(-1)!, served };
+}
+
+test.each([1, 500_000])("a crowd at the tail gets a TTV of %i bytes in turns", async (bytes) => {
+  const atOnce = liveReadersMax(bytes);
+  const { clock, store, served } = await openCrowd(3 * atOnce);
+  const appended = append(store, appendRequest("all", "x".repeat(bytes)));
+  for (let before = 0; before < 3 * atOnce; before = served()) {
+    await clock.runUntil(() => served() > before);
+    expect(served() - before).toBeLessThanOrEqual(atOnce);
+  }
+  await appended;
+  expect(store.counters).toMatchObject({ realtimeTtvs: atOnce, catchUpTtvs: 2 * atOnce });
+});
+
+test("readers that do not share turns get it at once, however many they are", async () => {
+  const { clock, store } = await openCrowd(liveReadersMax(1) + 1, { sharesTurns: false });
+  await clock.complete(append(store, appendRequest("all", "x")));
+  expect(store.counters.fallBehinds).toBe(0);
+});
+
+test("who waits in a crowd gets what several publish in the order of its times", async () => {
+  const { clock, store, last } = await openCrowd(liveReadersMax(1) + 1);
+  const spent = vi.spyOn(store.catchUp, "isSpent", "get").mockReturnValue(true);
+  const waiting = vi.spyOn(store.catchUp, "wait").mockReturnValue();
+  const values = [..."0123456789"];
+  for (const [at, value] of values.entries()) {
+    const request = appendRequest(at % 3 === 0 ? "all" : "own", value, { publisher: value });
+    await clock.complete(append(store, request));
+    // As an ack of its client does.
+    last.subscriber.wake();
+  }
+  spent.mockRestore();
+  waiting.mockRestore();
+  last.subscriber.wake();
+  await clock.advance(100);
+  expect([last.values, last.subscriber.atTail]).toEqual([values, true]);
+  expect(new Set(last.refs.map(({ shard }) => shard)).size).toBeGreaterThan(2);
 });
