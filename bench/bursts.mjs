@@ -7,10 +7,12 @@
 //   --save NAME         keeps the lines under this name in bench/results
 //
 // A line for each way that messages take, in a new process each: the longest wait of a bystander for
-// its PINGRESP, the most that the event loop computed in one turn, and how long all of it took.
+// its PINGRESP, the most that the event loop computed in one turn, how long all of it took, and the
+// highest RSS. `crowd` has sixteen times the subscribers for as many deliveries; in `fleet` ten times as
+// many publish half of the messages each.
 
 import { once } from "node:events";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Worker } from "node:worker_threads";
 import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
@@ -36,6 +38,10 @@ function say(line) {
   console.log(lines.at(-1));
 }
 
+function peakMib(pid) {
+  return Math.round(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1] / 1024);
+}
+
 async function measure(scenario) {
   let output = "";
   const onOutput = (text) => {
@@ -44,7 +50,7 @@ async function measure(scenario) {
   const options = { dir: join(dir, scenario.name), onOutput, nodeArgs: probeArgs };
   const broker = await startBroker(build, options);
   try {
-    const burst = await prepareBurst(broker.port, scenario, sizes);
+    const burst = await prepareBurst(broker, scenario, sizes);
     const bystander = new Worker(new URL("support/bystander.mjs", import.meta.url), {
       workerData: broker.port,
     });
@@ -55,7 +61,13 @@ async function measure(scenario) {
     const allMs = Math.round(performance.now() - beganMs);
     bystander.postMessage("stop");
     const [pingMsMax] = await once(bystander, "message");
-    say({ scenario: scenario.name, pingMsMax, ...pausesIn(output), allMs });
+    say({
+      scenario: scenario.name,
+      pingMsMax,
+      ...pausesIn(output),
+      allMs,
+      rssMibMax: peakMib(broker.pid),
+    });
     burst.end();
   } finally {
     await broker.stop();

@@ -3,6 +3,7 @@
 
 import { setTimeout as pause } from "node:timers/promises";
 import { encodePacket, PacketFramer } from "../../dist/mqtt/index.js";
+import { buildLoad, faultsOf, runLoad } from "./load.mjs";
 import { Client, connecting, lasting, publishing, subscribing } from "./mqtt-client.mjs";
 
 export const burstScenarios = [
@@ -25,6 +26,9 @@ export const burstScenarios = [
   { name: "drains", qos: 1, isDurable: true, isAckedLate: true },
   { name: "queues", qos: 1, isAckedLate: true },
   { name: "drains-qos2", qos: 2, isDurable: true, isAckedLate: true },
+  { name: "durable-stalled", qos: 1, isDurable: true, payloadBytes: 1000, isStalled: true },
+  { name: "crowd", qos: 1, isDurable: true, crowdFactor: 16 },
+  { name: "fleet", isFleet: true },
 ];
 
 /** By the first byte of a packet, that of its answer. */
@@ -40,7 +44,29 @@ const stalledMs = 500;
 const windowMax = 1000;
 
 /** Connects all. `run` resolves when the burst is over, and rejects where a subscriber misses some. */
-export async function prepareBurst(port, scenario, { subscribers, messages }) {
+export function prepareBurst(broker, scenario, { subscribers, messages }) {
+  if (scenario.isFleet) return prepareFleet(broker, 10 * subscribers, Math.ceil(messages / 2));
+  const { crowdFactor = 1 } = scenario;
+  const sizes = {
+    subscribers: subscribers * crowdFactor,
+    messages: Math.ceil(messages / crowdFactor),
+  };
+  return prepareBroadcast(broker.port, scenario, sizes);
+}
+
+/** The other way round: each device has its messages ready for the store. They connect in `run`. */
+function prepareFleet(broker, devices, messages) {
+  buildLoad();
+  const sizes = `-P ${devices} -S 1 -w ${windowMax} -s 50 -n ${devices * messages}`;
+  const run = async () => {
+    const args = `store -t d/%i -f d/# ${sizes}`.split(" ");
+    const faults = faultsOf([await runLoad(args, { broker, name: "fleet" })]);
+    if (Object.keys(faults).length > 0) throw new Error(JSON.stringify(faults));
+  };
+  return { run, end: () => undefined };
+}
+
+async function prepareBroadcast(port, scenario, { subscribers, messages }) {
   const { qos, isDurable, isShared, isStalled, isSubscribedLate, isAckedLate } = scenario;
   const clients = [];
   const connect = async (more) => {

@@ -183,7 +183,7 @@ export class Broker implements ConnectionOwner {
     const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
     const memoryBytes = components.memoryBytes ?? (() => 0);
     this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
-      logger.warn("broker.overload", { level, lagMs: Math.round(lagMs) });
+      logger.warn("broker.overload", { stage: level, lagMs: Math.round(lagMs) });
     });
     this.#admission = new Admission(settings, counters, this.#overload, clock.elapsedMs());
     this.#throttle = new LoginThrottle(settings.throttle, clock, random);

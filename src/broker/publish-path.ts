@@ -76,6 +76,8 @@ export class PublishPath implements WillPublisher {
   readonly #queues = new Map<string, Set<RegisteredQueue>>();
 
   readonly fanOut: FanOut;
+  /** Unfinished steps of all clients, where `isShared`: no store refuses what is being decided. */
+  readonly steps = { count: 0 };
   /** Undefined on a single node. */
   readonly #unwanted: UnwantedCheck | undefined;
 

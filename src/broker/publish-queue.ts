@@ -573,6 +573,7 @@ export class PublishQueue implements StoreWaitOwner {
     // Hysteresis: a client at the brim is not stopped and started for every message.
     const share = this.#isBlocked ? 0.5 : 1;
     const isBlocked =
+      (path.isShared && this.#steps.countIn(path.steps)) ||
       this.#isStuck() ||
       path.isCrowded ||
       messages > settings.publishesMax * share ||

@@ -16,7 +16,12 @@ import type { WaitingRun } from "./waiting-run.ts";
 
 export type Step = Publish | Release | StoredBatch | WaitingRun;
 
+/** A step takes a kilobyte or two with what waits for it. Few of its own stop no client. */
+export const stepLimits = { totalMax: 50_000, ownMax: 8 };
+
 export class StepLine {
+  /** Of its steps, in the total. */
+  #counted = 0;
   #steps: Step[] = [];
   #messages = 0;
   #bytes = 0;
@@ -74,6 +79,13 @@ export class StepLine {
   /** False spares each packet of a long read a walk through the line. */
   get mayGoOn(): boolean {
     return this.#behind > 0 && !this.#isHalted;
+  }
+
+  /** Counts its steps among those of all clients. True: they are too many, and it has its share. */
+  countIn(total: { count: number }): boolean {
+    total.count += this.length - this.#counted;
+    this.#counted = this.length;
+    return total.count > stepLimits.totalMax && this.length > stepLimits.ownMax;
   }
 
   at(index: number): Step | undefined {

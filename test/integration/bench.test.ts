@@ -177,7 +177,7 @@ test("a paced client loses nothing beside a drain, a compaction, a drop and chec
 
 test("bursts reach all their subscribers in order, on every way", async () => {
   const { code, lines } = await bench("bursts", ["--subscribers", "100", "--messages", "400"]);
-  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 20]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 23]);
 });
 
 test("bench cluster measures three nodes, and one that comes back", async () => {

@@ -2,6 +2,7 @@
 
 import { afterEach, expect, test, vi } from "vitest";
 import { clusterTurnMessagesMax } from "../../src/broker/portions.ts";
+import { stepLimits } from "../../src/broker/step-line.ts";
 import { clusterErrors, defaultForwardSettings } from "../../src/cluster/index.ts";
 import { encodePacket } from "../../src/mqtt/index.ts";
 import { putGateLimits } from "../../src/session/put-gate.ts";
@@ -111,6 +112,24 @@ test.each([
   mend();
   await cluster.clock.advance(10_000);
   expect(a.parts!.store.room.isBusy).toBe(false);
+});
+
+test("above a total of unfinished messages a member leaves the rest unread", async () => {
+  vi.spyOn(stepLimits, "totalMax", "get").mockReturnValue(50);
+  const { reader, writers } = await start();
+  const a = cluster.machine("a");
+  const many = Array.from({ length: 200 }, (_, n) => n + 1);
+  for (const round of [0, 1]) {
+    const mend = cluster.cut(a);
+    const one = (n: number) => publishPacket(`${round}`, `${n}`, 1, { packetId: n, retain: true });
+    writers[round]!.say(...many.map(one));
+    await cluster.clock.advance(1000);
+    const readCount = a.parts!.broker!.counters.publishesQos1 - round * many.length;
+    expect([readCount > 50, readCount < 70]).toEqual([true, true]);
+    mend();
+    await cluster.clock.advance(10_000);
+    expect(reader.payloads(`${round}`).map(Number)).toEqual(many);
+  }
 });
 
 const gone = { topic: "status", payload: Buffer.from("gone"), properties: {} };

@@ -245,7 +245,7 @@ describe("overload of the event loop", () => {
     await world.advance(8000);
     expect(await isShed()).toBe(true);
     expect(await say(2)).toEqual(["one"]);
-    expect(world.events("broker.overload").map(({ level }) => level)).toEqual([1, 2]);
+    expect(world.events("broker.overload").map(({ stage }) => stage)).toEqual([1, 2]);
     expect(world.broker.counters).toMatchObject({ connectionsShed: 2, qos0Shed: 1 });
     lagMs = 0;
     await world.advance(8000);
