@@ -11,7 +11,6 @@ import {
   type ConnectPacket,
   type InboundPublish,
   type KnownTopic,
-  type PublishAdmission,
   type PublishRun,
   type Qos,
   type ReasonCode,
@@ -139,7 +138,7 @@ export class ClientConnection
     return this.#accepted;
   }
 
-  get admission(): PublishAdmission & Pick<Reading, "awaitsIntake"> {
+  get admission(): Reading {
     return this.#reading;
   }
 

@@ -14,7 +14,8 @@ import type { Client } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { PublishOwner } from "./publish-parts.ts";
-import { isTakenOver, publishReason } from "./refusals.ts";
+import type { Reading } from "./reading.ts";
+import { isOfPeers, isTakenOver, publishReason } from "./refusals.ts";
 import type { ConnectionTap } from "./tap.ts";
 
 export type PublishAnswersParts = {
@@ -28,6 +29,8 @@ export interface AnsweredClient {
   /** Its rights may change with a new login. */
   readonly client: Client;
   readonly remote: string;
+  readonly isDurable: boolean;
+  readonly admission: Pick<Reading, "isBehind">;
   /** Its publishes may be too many now, or not any more. */
   blockedChanged(): void;
 }
@@ -86,13 +89,22 @@ export class PublishAnswers implements PublishOwner {
     if (isTakenOver(error)) return core.disconnect(reason.sessionTakenOver);
     const fields = { ...this.#names(), topic, reason: reasonName(publishReason(error)), error };
     log.warn("broker.publish_refused", fields);
-    this.#notTaken(token, topic, publishReason(error));
+    const isLeftOpen = token === 0 || this.#mayBeOvertaken(error);
+    this.#notTaken(isLeftOpen ? 0 : token, topic, publishReason(error));
+    if (isLeftOpen) core.disconnect(publishReason(error));
+  }
+
+  /**
+   * Who is not read may have left unnoticed, and will send this again: behind what is unread now,
+   * once that is stored (docs/decisions/155-unread-behind-a-refusal.md).
+   */
+  #mayBeOvertaken(error: CodedError): boolean {
+    return isOfPeers(error) && this.#of.isDurable && this.#of.admission.isBehind;
   }
 
   leaveOpen(topic: string, error: CodedError): void {
     // Without a token nothing is answered: the client says it again when it is back.
     this.refuse(0, topic, error);
-    this.#parts.core.disconnect(publishReason(error));
   }
 
   releaseFailed(error: CodedError): void {

@@ -38,6 +38,7 @@ import type { LimitedLog } from "./limited-log.ts";
 import type { LiveMatch, LiveTrie } from "./live-subscriptions.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import { type Message, type PublishPlan, undecided } from "./publish-plan.ts";
+import { StepTotal } from "./step-line.ts";
 import type { StoredBatch } from "./stored-batch.ts";
 import { UnwantedCheck } from "./unwanted-check.ts";
 
@@ -76,8 +77,8 @@ export class PublishPath implements WillPublisher {
   readonly #queues = new Map<string, Set<RegisteredQueue>>();
 
   readonly fanOut: FanOut;
-  /** Unfinished steps of all clients, where `isShared`: no store refuses what is being decided. */
-  readonly steps = { count: 0 };
+  /** Counted where `isShared`: no store refuses what is being decided. */
+  readonly steps: StepTotal;
   /** Undefined on a single node. */
   readonly #unwanted: UnwantedCheck | undefined;
 
@@ -86,6 +87,7 @@ export class PublishPath implements WillPublisher {
     const { store, clock, counters, publishWaitMs: waitMs } = parts;
     const mayGather = parts.peers === undefined && parts.hooks === undefined;
     this.fanOut = new FanOut({ clock, counters, mayGather });
+    this.steps = new StepTotal(counters);
     this.#unwanted = store.isShared ? new UnwantedCheck({ store, clock, waitMs }) : undefined;
   }
 

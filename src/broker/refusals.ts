@@ -33,6 +33,11 @@ export function isUnheard(error: CodedError | undefined): boolean {
   );
 }
 
+/** Other nodes are away or too slow: nothing is wrong with the message, and nothing is full. */
+export function isOfPeers(error: CodedError): boolean {
+  return isUnheard(error) || error.code === "CLUSTER_FORWARDS_CROWDED";
+}
+
 /**
  * Trying the same later may help: the message is held back instead of refused. A limit passes when it
  * is the store's own (disk, quota), which then refuses everything; the others are the message's.

@@ -76,7 +76,7 @@ export type BrokerSettings = {
   readonly serverReference: string;
   /** For one answer of one hook; beyond, what it was asked for is refused. */
   readonly hookTimeoutMs: number;
-  /** How long a closed connection may take to send its rest. */
+  /** How long a closed connection may take to send its rest, and each wait of a stop. */
   readonly lingerMs: number;
   /** How long a stop waits for what is only in memory to reach its readers; the rest is told. */
   readonly closeDeliveryMs: number;

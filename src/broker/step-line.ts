@@ -3,6 +3,7 @@
 // Keeps: the counts are of the states that `move` has set: nobody sets a state by itself.
 
 import type { AckToken, KnownTopic, PublishRun } from "../mqtt/index.ts";
+import type { BrokerCounters } from "./counters.ts";
 import {
   isKept,
   type Publish,
@@ -18,6 +19,26 @@ export type Step = Publish | Release | StoredBatch | WaitingRun;
 
 /** A step takes a kilobyte or two with what waits for it. Few of its own stop no client. */
 export const stepLimits = { totalMax: 50_000, ownMax: 8 };
+
+/** Unfinished steps of all clients. */
+export class StepTotal {
+  readonly #counters: BrokerCounters;
+  #count = 0;
+
+  constructor(counters: BrokerCounters) {
+    this.#counters = counters;
+  }
+
+  get isOver(): boolean {
+    return this.#count > stepLimits.totalMax;
+  }
+
+  add(count: number): void {
+    const wasOver = this.isOver;
+    this.#count += count;
+    if (this.isOver && !wasOver) this.#counters.publishesTotalFull++;
+  }
+}
 
 export class StepLine {
   /** Of its steps, in the total. */
@@ -82,10 +103,10 @@ export class StepLine {
   }
 
   /** Counts its steps among those of all clients. True: they are too many, and it has its share. */
-  countIn(total: { count: number }): boolean {
-    total.count += this.length - this.#counted;
+  countIn(total: StepTotal): boolean {
+    total.add(this.length - this.#counted);
     this.#counted = this.length;
-    return total.count > stepLimits.totalMax && this.length > stepLimits.ownMax;
+    return total.isOver && this.length > stepLimits.ownMax;
   }
 
   at(index: number): Step | undefined {

@@ -18,7 +18,9 @@ afterEach(() => {
 
 const numbers = Array.from({ length: 30 }, (_, n) => n + 1);
 
-async function start() {
+const inMemory = { cleanStart: true, properties: {} };
+
+async function start(writersConnect = {}) {
   vi.spyOn(defaultForwardSettings, "requestsMax", "get").mockReturnValue(200);
   vi.spyOn(defaultForwardSettings, "requestsBytesMax", "get").mockReturnValue(40_000);
   vi.spyOn(putGateLimits, "putsMax", "get").mockReturnValue(20);
@@ -29,7 +31,7 @@ async function start() {
   await reader.ask(subscribePacket("#", 1), "suback");
   const writers: SimClient[] = [];
   for (const n of numbers.slice(0, 12)) {
-    const writer = await SimClient.connect(cluster.machine("a"), `writer ${n}`);
+    const writer = await SimClient.connect(cluster.machine("a"), `writer ${n}`, writersConnect);
     writer.onPacket = (packet) => {
       if (packet.type !== "pubrec") return;
       writer.say({ type: "pubrel", packetId: packet.packetId, reasonCode: 0, properties: {} });
@@ -84,7 +86,7 @@ test.each([1, 2] as const)(
 );
 
 test("messages that are refused in a row do not deepen the stack", async () => {
-  const { writers, reasonCodes } = await start();
+  const { writers, reasonCodes } = await start(inMemory);
   const crowded = clusterErrors.forwardsCrowded({ shard: 0 });
   let [depth, depthMax] = [0, 0];
   vi.spyOn(cluster.machine("a").parts!.store, "append").mockImplementation((_, done) => {
@@ -96,6 +98,16 @@ test("messages that are refused in a row do not deepen the stack", async () => {
   await cluster.clock.advance(16_000);
   expect(reasonCodes()).toEqual(numbers.map(() => 0x83));
   expect(depthMax).toBeLessThan(3);
+});
+
+test("a durable publisher that is held back in vain is ended, and its message stays its own", async () => {
+  const { writers } = await start();
+  vi.spyOn(cluster.machine("a").parts!.store, "append").mockImplementation((_, done) => {
+    done(clusterErrors.forwardsCrowded({ shard: 0 }), undefined);
+  });
+  writers[0]!.say(publishPacket("t", "x", 2, { packetId: 1 }));
+  await cluster.clock.advance(16_000);
+  expect(writers[0]!.received.slice(1)).toMatchObject([{ type: "disconnect", reasonCode: 0x83 }]);
 });
 
 test.each([
@@ -130,6 +142,24 @@ test("above a total of unfinished messages a member leaves the rest unread", asy
     await cluster.clock.advance(10_000);
     expect(reader.payloads(`${round}`).map(Number)).toEqual(many);
   }
+  expect(a.parts!.broker!.counters.publishesTotalFull).toBeGreaterThan(1);
+});
+
+test("what is unread does not overtake what has waited in vain for a majority", async () => {
+  vi.spyOn(stepLimits, "totalMax", "get").mockReturnValue(5);
+  const { reader, writers, reasonCodes } = await start();
+  const a = cluster.machine("a");
+  const mend = cluster.cut(a);
+  const all = numbers.map((n) => publishPacket("t", `${n}`, 1, { packetId: n, retain: true }));
+  writers[0]!.say(...all);
+  while (reasonCodes().length === 0) await cluster.clock.advance(100);
+  mend();
+  await cluster.clock.advance(10_000);
+  // It has heard nothing.
+  (await SimClient.connect(a, "writer 1")).say(...all);
+  await cluster.clock.advance(5000);
+  expect(reader.payloads("t").map(Number)).toEqual(numbers);
+  expect(writers[0]!.received.slice(1)).toMatchObject([{ type: "disconnect", reasonCode: 0x83 }]);
 });
 
 const gone = { topic: "status", payload: Buffer.from("gone"), properties: {} };
@@ -187,7 +217,7 @@ test.each([0, 1] as const)("a member puts off what is too much for a turn: QoS %
 test.each([false, true])(
   "without a majority it waits as long as any publish, and is refused as that (retained: %s)",
   async (retain) => {
-    const { writers, flood, reasonCodes } = await start();
+    const { writers, flood, reasonCodes } = await start(inMemory);
     cluster.cut(cluster.machine("a"));
     flood(1, { retain });
     await cluster.clock.advance(14_000);
