@@ -55,7 +55,8 @@ export class WriteGate {
     this.#memoryBytes += deltaBytes;
     const { settings, clock, relieve } = this.#parts;
     const isHigh = this.#memoryBytes > settings.writeBufferBytesMax * resumeShare;
-    if (deltaBytes <= 0 || !isHigh || this.#relieving) return;
+    // Also as it sinks: one relief frees half, and nothing more may come to set off the next.
+    if (deltaBytes === 0 || !isHigh || this.#relieving) return;
     this.#relieving = true;
     // In the next turn: what adds memory is in the middle of an apply.
     clock.soon(() => {

@@ -213,6 +213,17 @@ describe("the write gate", () => {
     expect(refused).toBeGreaterThan(0);
   });
 
+  test("opens without a checkpoint, however far one turn has taken it over its brim", async () => {
+    const m = oneShard(9, withBuffer(64 * 1024));
+    const { store } = await m.boot();
+    const burst = Array.from({ length: 200 }, (_, n) =>
+      append(store, appendRequest(`${n % 10}/${n % 7}`, "x".repeat(1_000))),
+    );
+    await m.clock.complete(Promise.all(burst));
+    await m.clock.advance(200);
+    expect([store.refusal?.code, store.room.isBusy]).toEqual([undefined, false]);
+  });
+
   test("a full disk refuses; freeing space is enough", async () => {
     const m = oneShard(10, { watermarks: noWatermarks });
     const { store } = await m.boot();
