@@ -71,12 +71,16 @@ const measureShare = 1 / 64;
 const logQuotaShare = 1 / 8;
 /** A floor is looked up again after so many times what the last look-up took. */
 const floorPause = 4;
+/** A shard whose volume takes nothing must not end the looks, which alone open a full group. */
+const shardWaitMsMax = 10_000;
 
 export class GroupKeeper {
   readonly #parts: GroupKeeperParts;
   readonly #measuredAtMs = new Map<Group, number>();
   readonly #told = new Map<Group, Group["state"]>();
   readonly #reclaimers = new Map<Group, MapReclaimer>();
+  /** Those that have not done yet what a look has asked of them. */
+  readonly #working = new Set<Shard>();
   #floors: ConsumedFloors | undefined;
   #floorsAtMs = Number.NEGATIVE_INFINITY;
   #floorsTookMs = 0;
@@ -263,9 +267,10 @@ export class GroupKeeper {
   /** Nothing acked goes for a guess: rows are written, to be measured. */
   async #copyRows(group: Group, shards: readonly GroupShard[]): Promise<void> {
     const due = shards.filter(
-      ({ map, shard }) => map?.room.isExpecting === true && shard.refusal === undefined,
+      ({ map, shard }) =>
+        map?.room.isExpecting === true && shard.refusal === undefined && !this.#working.has(shard),
     );
-    for (const { shard } of due) await shard.checkpoint();
+    for (const { shard } of due) await this.#ask(shard, () => shard.checkpoint());
     if (due.length > 0 || group.rowsBytes > 0) this.measureSoon(group);
   }
 
@@ -290,7 +295,15 @@ export class GroupKeeper {
     const shards = groups.flatMap((each) => shardsOf(each));
     const pinning = shards.find(({ shard }) => shard.number === pin?.shard)?.shard;
     if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;
-    await pinning.checkpoint();
+    await this.#ask(pinning, () => pinning.checkpoint());
+  }
+
+  /** Waits for a while; who takes longer is asked nothing more until it is done. */
+  async #ask(shard: Shard, work: () => Promise<unknown>): Promise<void> {
+    if (this.#working.has(shard)) return;
+    this.#working.add(shard);
+    const done = work().finally(() => this.#working.delete(shard));
+    await settlesWithin(this.#parts.clock, shardWaitMsMax, done);
   }
 
   /** Oldest first over all shards; resolves with the bytes that went. */

@@ -402,3 +402,24 @@ describe("a group at its quota", () => {
     expect(reader.missedReports.every(({ estimated }) => !estimated)).toBe(true);
   });
 });
+
+describe("a group does not stay full", () => {
+  const segmentBytes = quotaBytes / 32;
+  const large = appendRequest("a", "x".repeat(250_000));
+
+  test("behind the checkpoint of a shard whose volume takes nothing", async () => {
+    const groups = [{ ...groupSettingsDefault, name: "own", databases: ["messages"], quotaBytes }];
+    const m = new StoreMachine({ seed: 1, store: { groups }, segmentBytes });
+    const { store } = await m.boot();
+    store.useConsumed(async () => store.tail());
+    m.kv.inject({ on: "write", path: /state/, fails: "ENOSPC", times: Number.POSITIVE_INFINITY });
+    await m.clock.complete(write(store.state("owner"), "row", Buffer.of(1)));
+    for (let n = 0; n < 200; n++) {
+      // By then its entries are copied out of the log.
+      if (store.refusal !== undefined) await m.clock.advance(400_000);
+      await m.clock.complete(append(store, large));
+      await m.clock.advance(100);
+    }
+    expect(store.counters.generationsConsumed).toBeGreaterThan(0);
+  });
+});
