@@ -69,6 +69,8 @@ const measureIntervalMs = 30_000;
 const measureShare = 1 / 64;
 /** A log that takes more of the quota than this is shortened. */
 const logQuotaShare = 1 / 8;
+/** Spare segments that take more of the quota go; their default number never does. */
+const spareQuotaShare = 1 / 4;
 /** A floor is looked up again after so many times what the last look-up took. */
 const floorPause = 4;
 /** A shard whose volume takes nothing must not end the looks, which alone open a full group. */
@@ -292,6 +294,9 @@ export class GroupKeeper {
     const { log, groups, shardsOf } = this.#parts;
     if (group.logBytes <= group.quotaBytes * logQuotaShare) return;
     const pin = log.pinnedBy();
+    // Spare segments count too, and only writes would use them up.
+    const spareBytes = group.logBytes - (pin?.bytes ?? 0);
+    if (spareBytes > group.quotaBytes * spareQuotaShare) await log.trim();
     const shards = groups.flatMap((each) => shardsOf(each));
     const pinning = shards.find(({ shard }) => shard.number === pin?.shard)?.shard;
     if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;

@@ -422,4 +422,20 @@ describe("a group does not stay full", () => {
     }
     expect(store.counters.generationsConsumed).toBeGreaterThan(0);
   });
+
+  test("by the spare segments that a burst has left", async () => {
+    const groups = [
+      { ...groupSettingsDefault, quotaBytes },
+      { ...groupSettingsDefault, name: "roomy", databases: ["messages"] },
+    ];
+    const log = { spareSegmentsMax: 64 };
+    const m = new StoreMachine({ seed: 1, store: { groups }, segmentBytes, log });
+    const { store } = await m.boot();
+    m.kv.inject({ on: "sync", delayMs: 3_000, times: 1 });
+    await m.clock.complete(Promise.all(Array.from({ length: 200 }, () => append(store, large))));
+    await m.clock.advance(600_000);
+    expect(
+      await m.clock.complete(write(store.state("owner"), "row", Buffer.of(1))),
+    ).toBeUndefined();
+  });
 });
