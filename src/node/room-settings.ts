@@ -65,6 +65,7 @@ export function roomBytesOf(groups: Settings["groups"], { totalBytes }: DiskSpac
 }
 
 export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): LogSettings {
+  const recordBytesMax = mqtt.maxPacketSizeBytes + recordSpareBytes;
   return {
     ...defaultLogSettings,
     segmentBytes: segmentBytesOf(log.segmentBytes, roomBytesOf(groups, space)),
@@ -75,9 +76,10 @@ export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): 
     direct: log.direct,
     onDamage: log.onDamage,
     spareSegmentsMax: log.spareSegmentsMax,
-    recordBytesMax: mqtt.maxPacketSizeBytes + recordSpareBytes,
-    // Publishes stop at the store's brim; the second half is left to the progress of sessions.
-    pendingBytesMax: 2 * log.pendingBytesMax,
+    recordBytesMax,
+    // Publishes stop at the store's brim; the rest is left to the progress of sessions.
+    // Any record fits in there: the queue of a busy member is never empty.
+    pendingBytesMax: log.pendingBytesMax + Math.max(log.pendingBytesMax, recordBytesMax),
   };
 }
 

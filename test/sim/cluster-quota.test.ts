@@ -3,6 +3,7 @@
 
 import { expect, onTestFinished, test } from "vitest";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { append, appendRequest } from "../support/store-calls.ts";
 
 const mib = 2 ** 20;
 
@@ -37,4 +38,28 @@ test("the log of a member stays within an eighth of the quota; who was away, and
   await put(away, 33);
   await clock.advance(1_000);
   await expectRow(33);
+});
+
+test("a message larger than the queue of the log is stored while others keep writing", async () => {
+  const cluster = new MqttCluster(1, {
+    log: { pendingBytesMax: "1MiB" },
+    store: {},
+    databases: { messages: { shards: 1 }, state: { shards: 4 } },
+  });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(10_000);
+  const rows = [{ key: "cursor", value: Buffer.of(1) }];
+  for (const machine of machines) {
+    machine.crawl(0, 20);
+    for (let n = 0; n < 6; n++) {
+      const map = machine.parts!.store.state(`o${n}`);
+      const write = (): void => map.write(rows, [], () => clock.schedule(n, write), "admitted");
+      write();
+    }
+  }
+  await clock.advance(500);
+  const stored = append(machines[0]!.parts!.store, appendRequest("a", "x".repeat(3 * mib)));
+  expect(await clock.complete(stored)).toMatchObject({ kind: "stored" });
 });
