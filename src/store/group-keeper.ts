@@ -25,6 +25,7 @@ import { type Generation, totalOf } from "./core/generations.ts";
 import { excessBytes } from "./core/quota.ts";
 import { nextSpaceState, type SpaceState, type Watermarks } from "./core/watermarks.ts";
 import { storeErrors } from "./errors.ts";
+import type { LogFront } from "./fronts.ts";
 import type { Group } from "./group.ts";
 import type { LogShard } from "./log-shard.ts";
 import { MapReclaimer } from "./map/map-reclaimer.ts";
@@ -55,6 +56,8 @@ export type GroupKeeperParts = {
   readonly log: WriteAheadLog;
   readonly groups: readonly Group[];
   readonly shardsOf: (group: Group) => readonly GroupShard[];
+  /** The way to whoever leads it. */
+  readonly frontOf: (log: LogShard) => LogFront | undefined;
   /** Asked near a quota only; undefined while nobody knows what is consumed. */
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;
 };
@@ -261,9 +264,31 @@ export class GroupKeeper {
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
     const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
+    if (freed === 0) await this.#dropAtLeader(group, shards, isAsFound);
     const isStuck = freed === 0 && (await this.#endConsumed(logs, isAsFound)) === 0;
     if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
     this.measureSoon(group);
+  }
+
+  /** A leader that is a little less full never gets full by the messages that are refused here. */
+  async #dropAtLeader(
+    group: Group,
+    shards: readonly GroupShard[],
+    mayGo: () => boolean,
+  ): Promise<void> {
+    const followed = shards.flatMap(({ log, shard }) =>
+      log !== undefined && shard.refusal?.code === "STORE_NOT_LEADER" ? [log] : [],
+    );
+    const { log, generation } = oldestOf(followed, mayGo) ?? {};
+    if (log === undefined || generation?.toUs === undefined) return;
+    const { number, toUs } = generation;
+    await this.#ask(log.shard, async () => {
+      const count = (await this.#parts.frontOf(log)?.dropUntil(toUs - 1)) ?? 0;
+      if (count === 0) return;
+      group.counters.generationsSacrificed += count;
+      const fields = { group: group.name, shard: log.number, number, ...totalOf(generation) };
+      this.#parts.logger.info("store.generation_sacrificed", fields);
+    });
   }
 
   /** Nothing acked goes for a guess: rows are written, to be measured. */

@@ -79,6 +79,10 @@ export class Groups {
       watermarks: settings.watermarks,
       groups: this.list,
       shardsOf: (group) => this.shardsOf(group),
+      frontOf: (log) => {
+        const database = parts.databases().find(({ logs }) => logs.includes(log));
+        return database?.logFronts[database.logs.indexOf(log)];
+      },
       consumed: parts.consumed,
     };
   }

@@ -63,3 +63,28 @@ test("a message larger than the queue of the log is stored while others keep wri
   const stored = append(machines[0]!.parts!.store, appendRequest("a", "x".repeat(3 * mib)));
   expect(await clock.complete(stored)).toMatchObject({ kind: "stored" });
 });
+
+test("drop_oldest makes room at a member that is full before the leader is", async () => {
+  const cluster = new MqttCluster(3, {
+    groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
+    databases: { messages: { shards: 1 }, state: { shards: 1 } },
+  });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(20_000);
+  const nodes = machines.map(({ parts }) => parts!);
+  for (const { store } of nodes) store.useConsumed(async () => new Map());
+  const { store } = nodes.find(
+    ({ member, store }) => member!.host.group(store.logShards[0]!)!.role !== "leader",
+  )!;
+  for (let n = 0; n < 330; n++) {
+    if (store.refusal !== undefined) await clock.advance(10_000);
+    await clock.complete(
+      append(store, appendRequest("a", "x".repeat(100_000), { publisher: "p" })),
+    );
+    await clock.advance(20);
+  }
+  const { physicalBytes, logBytes } = store.operator.groups()[0]!;
+  expect(physicalBytes - logBytes).toBeGreaterThan(18 * mib);
+});
