@@ -574,7 +574,7 @@ export class ClientConnection
     this.#isPaced = true;
     this.#timers.after(waitMs, () => {
       this.#isPaced = false;
-      this.#accepted?.session.drained();
+      this.#onRoom();
     });
   }
 

@@ -100,3 +100,18 @@ test("small messages that wait for a hook are bounded by the memory that they ta
   const { counters } = world.broker.sessions as SessionRegistry;
   expect(counters.qos0Dropped).toBeGreaterThan(880);
 });
+
+test("what a hook has allowed later goes on at the pace of a small device", async () => {
+  const world = await BrokerWorld.start({
+    settings: { devices: [{ clientIds: ["esp"], packetBytesMax: 1000, messagesPerS: 10 }] },
+    hooks: [{ authorizeForward: async () => true }],
+  });
+  const esp = await world.connect("esp");
+  esp.subscribe("a", { qos: 1 }).autoAck = true;
+  await world.advance();
+  esp.take();
+  const p = await world.connect("p");
+  for (let id = 1; id <= 30; id++) p.publish("a", "m", { id });
+  await world.advance(10_000);
+  expect(esp.take()).toHaveLength(30);
+});
