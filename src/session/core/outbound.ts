@@ -137,7 +137,7 @@ export class Outbound {
     let bytes = 0;
     for (const item of this.#queue) {
       if (wanted.length >= limit || bytes > this.#bytesMax) break;
-      if (isQos0(item) || !item.isCurrent) continue;
+      if (isQos0(item) || !item.isCurrent || item.stage !== "waiting") continue;
       bytes += item.sizeBytes;
       if (item.message === undefined) wanted.push(item);
     }
