@@ -460,6 +460,7 @@ export class PublishQueue implements StoreWaitOwner {
       case "dropped":
         return true;
       case "done":
+        if (step.kind === "publish" && step.isDecided && step.plan?.retained) this.#wait.taken();
         if (step.kind === "publish") this.#effects.done(step);
         else if (step.kind === "batch") this.#effects.batchDone(step);
         else if (step.kind === "run") this.#effects.runDone(step);

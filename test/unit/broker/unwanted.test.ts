@@ -8,6 +8,7 @@ import { encodePacket } from "../../../src/mqtt/index.ts";
 import { encodeMessage, encodeSubscription } from "../../../src/session/core/records.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
+import type { FakeStore } from "../../support/fake-store.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
 /** The barrier of all shards, held by the test. */
@@ -317,4 +318,17 @@ test("whoever has waited for too long is told, however the times round", async (
   }
   await clock.advance(15_001);
   expect(told).toBe(50);
+});
+
+test("who only retains what nobody wants has all of publishWait at each new fault", async () => {
+  const { world, p } = await start({ publishWaitMs: 3_000 });
+  const fake = world.store.inner as FakeStore;
+  for (const id of [1, 2]) {
+    fake.failWrites = new CodedError("CLUSTER_FORWARDS_CROWDED", "retry", "busy", {});
+    p.publish("t", "x", { id, retain: true });
+    await world.advance(300);
+    fake.failWrites = undefined;
+    await world.advance(10_000);
+    expect(p.take()).toEqual([`puback #${id} 0x10`]);
+  }
 });
