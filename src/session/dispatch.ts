@@ -265,6 +265,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   reachedTail(shard: number): void {
     this.#unstored?.passed(shard, Number.POSITIVE_INFINITY);
+    // The turn of stored messages may have sent nothing, and then no ack comes.
+    if (this.#parts.jobs.ready) this.#pumps.soon(() => this.pump());
   }
 
   missed(report: MissedReport): void {

@@ -59,3 +59,18 @@ describe("a SUBSCRIBE for a branch in which nothing is retained", () => {
     ).toEqual([]);
   });
 });
+
+test("retained messages go on where the stored one whose turn it was has expired", async () => {
+  const world = await World.start({ machineSeed: 1 });
+  for (let n = 0; n < 20; n++) await world.publish("p", `r/${n}`, "m", { qos: 0, retain: true });
+  const s = await world.client("s").connect();
+  await s.subscribe("a");
+  s.room = 0;
+  await s.subscribe("r/#");
+  await world.publish("p", "a", "m", { expiryS: 5 });
+  await world.advance(10_000);
+  s.take();
+  s.drain();
+  await world.advance(60_000);
+  expect(s.take()).toHaveLength(20);
+});
