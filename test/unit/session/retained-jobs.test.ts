@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import { World } from "../../support/session-world.ts";
+import { subscription, World } from "../../support/session-world.ts";
 
 describe("a SUBSCRIBE for a branch in which nothing is retained", () => {
   async function start() {
@@ -73,4 +73,19 @@ test("retained messages go on where the stored one whose turn it was has expired
   s.drain();
   await world.advance(60_000);
   expect(s.take()).toHaveLength(20);
+});
+
+test("a job goes on where the one before it is replaced by a SUBSCRIBE that is too late", async () => {
+  const world = await World.start({ machineSeed: 1 });
+  const s = await world.client("s").connect();
+  s.room = 0;
+  for (const topic of ["a", "b"]) {
+    await world.publish("p", topic, "m", { qos: 0, retain: true });
+    await s.subscribe(topic);
+  }
+  // Answered as a failure, so nobody calls `sendRetained`.
+  await world.clock.complete(s.session!.subscribe([subscription("a")]));
+  s.drain();
+  await world.advance(60_000);
+  expect(s.take()).toContain("publish q0 retain b m");
 });
