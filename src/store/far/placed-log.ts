@@ -95,10 +95,10 @@ export class PlacedLog implements ShardSource {
 
   /** As last told, within seconds; undefined where the replica here counts. */
   get summary(): ShardSummary | undefined {
-    return this.#isElsewhere() ? this.#summary : undefined;
+    return this.isElsewhere ? this.#summary : undefined;
   }
 
-  #isElsewhere(): boolean {
+  get isElsewhere(): boolean {
     return !this.#isCurrent() || this.#parts.whereabouts.isElsewhere(this.number);
   }
 
@@ -158,7 +158,7 @@ export class PlacedLog implements ShardSource {
   }
 
   async fetch(ref: TtvRef): Promise<Ttv | undefined> {
-    const isHere = (): boolean => ref.timeUs <= this.log.appliedUs || !this.#isElsewhere();
+    const isHere = (): boolean => ref.timeUs <= this.log.appliedUs || !this.isElsewhere;
     if (isHere()) {
       const found = await this.log.fetch(ref);
       // It may have been cleared meanwhile.
@@ -194,7 +194,7 @@ export class PlacedLog implements ShardSource {
 
   /** Behind it `summary` is no older than what is applied now. */
   async refresh(): Promise<void> {
-    if (!this.#isElsewhere()) return;
+    if (!this.isElsewhere) return;
     this.#summary = decodeSummary(await this.#insist({ kind: "facts", atUs: this.appliedUs }));
   }
 

@@ -70,6 +70,8 @@ export interface ShardSource {
   readonly appliedUs: number;
   /** Everything up to here has been offered to readers at the tail. */
   readonly dispatchedUs: number;
+  /** What is behind the tail has to be asked of other nodes. */
+  readonly isElsewhere?: boolean;
   /** In the place of a cursor over slabs, where these are at other nodes. */
   pageCursor?(uses: readonly FilterUse[], span: Span, wake: () => void): ReaderCursor | undefined;
   /** The slab that holds the first TTVs after a position, opened when needed. */

@@ -51,19 +51,7 @@ export type PoolParts = {
   readonly onClosed: (subscriber: SubscriberState) => void;
 };
 
-export type PoolCounters = {
-  realtimeTtvs: number;
-  catchUpTtvs: number;
-  catchUpWaits: number;
-  handOvers: number;
-  fallBehinds: number;
-  readFailures: number;
-  offerFailures: number;
-  missedReports: number;
-  blocksSkipped: number;
-  cursorsShed: number;
-  readAheadsRefused: number;
-};
+export type PoolCounters = Record<keyof typeof poolCounterHelp, number>;
 
 /** How the readers of a store stand now, one for each subscriber and shard. */
 export type PoolState = {
@@ -278,6 +266,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   putOff(ordinal: number, timeUs: number): void {
     const reader = this.#byOrdinal[ordinal];
     if (!this.#sharesTurns || reader?.mode !== "tail") return;
+    if (this.#readers.some(({ source }) => source.isElsewhere)) return;
     this.#fallBehind(reader, Math.max(timeUs, reader.positionUs + 1));
     this.#order = this.#parts.turns.timeOrder;
     this.#parts.turns.wait(this);
@@ -440,7 +429,12 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       const item = cursor.peek();
       this.#tellMissed(cursor.takeMissed());
       if (item instanceof Promise) return item;
-      if (item === "later") return "idle";
+      if (item === "later" && this.#order === this.#ownOrder) return "idle";
+      if (item === "later") {
+        // Other nodes may never answer.
+        this.#order = this.#ownOrder;
+        return "more";
+      }
       if (item === "end") {
         reader.positionUs = Math.max(reader.positionUs, cursor.untilUs);
         letGo(reader);

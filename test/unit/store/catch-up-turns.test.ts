@@ -1,4 +1,5 @@
 import { expect, test, vi } from "vitest";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { liveReadersMax } from "../../../src/store/pools/turns.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -75,4 +76,32 @@ test("who waits in a crowd gets what several publish in the order of its times",
   await clock.advance(100);
   expect([last.values, last.subscriber.atTail]).toEqual([values, true]);
   expect(new Set(last.refs.map(({ shard }) => shard)).size).toBeGreaterThan(2);
+});
+
+/** A crowd whose last reader has had no room for a TTV, and the shard of that. */
+async function openLaggingCrowd() {
+  const crowd = await openCrowd(liveReadersMax(1) + 1);
+  const dispatch = vi.spyOn(LogShard.prototype, "dispatch");
+  crowd.last.room = 0;
+  await crowd.clock.complete(append(crowd.store, appendRequest("own", "x", { publisher: "0" })));
+  crowd.last.room = 10;
+  const shard = dispatch.mock.contexts[0] as LogShard;
+  dispatch.mockRestore();
+  return { ...crowd, shard };
+}
+
+test("nobody of a crowd is put off while a shard is at other nodes", async () => {
+  const { clock, store, last, shard } = await openLaggingCrowd();
+  Object.assign(shard, { isElsewhere: true });
+  await clock.complete(append(store, appendRequest("all", "y", { publisher: "1" })));
+  expect([last.values, store.counters.fallBehinds]).toEqual([["y"], 1]);
+});
+
+test("who is put off does not wait for a shard whose nodes are silent", async () => {
+  const { clock, store, last, shard } = await openLaggingCrowd();
+  const cursor = { peek: () => "later", takeMissed: vi.fn(), relax: vi.fn() };
+  Object.assign(shard, { pageCursor: () => cursor });
+  await clock.complete(append(store, appendRequest("all", "y", { publisher: "1" })));
+  await clock.advance(100);
+  expect(last.values).toEqual(["y"]);
 });
