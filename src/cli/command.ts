@@ -58,6 +58,8 @@ export type Io = {
   out(text: string | Uint8Array): void;
   /** From now on a reader of standard output that goes away ends nothing. */
   outliveReader(): void;
+  /** The node of this process has begun to serve. */
+  serving?(): void;
   error(text: string): void;
   readonly signals: {
     on(signal: NodeJS.Signals, listener: () => void): unknown;

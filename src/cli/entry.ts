@@ -59,8 +59,10 @@ process.on("uncaughtException", (error) => process.exit(reportError(error, io)))
 const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
 if (process.argv[2] === "start" && !isHeapSet) {
   // Loaded now: by then clients that come back may have taken the last descriptor.
-  const { keepHeapRoom } = await import("./heap-room.ts");
+  const { keepHeapRoom, stopPretenuring } = await import("./heap-room.ts");
   systemClock.schedule(1000, () => keepHeapRoom(systemClock));
+  // What V8 decides at the first clients would stay.
+  io.serving = stopPretenuring;
 }
 
 // Timers do not keep a process alive here (a node lives by its listeners), but a command that waits,

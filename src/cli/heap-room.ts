@@ -34,6 +34,14 @@ const processHeap: Heap = {
   growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
 };
 
+/**
+ * Where most objects of a literal have once lived long, as behind a slow sync, V8 makes them old
+ * from then on, and only full collections free them.
+ */
+export function stopPretenuring(): void {
+  setFlagsFromString("--no-allocation-site-pretenuring");
+}
+
 /** For as long as the process runs. */
 export function keepHeapRoom(clock: Clock, heap = processHeap): void {
   const look = (bytesBefore: number, lastDelayMs: number): void => {

@@ -7,7 +7,7 @@
 // The leader of a replicated shard looks up an owner for each batch that names it. Most have a claim
 // and no id: that is remembered until their rows change.
 
-import { assertPresent, ByteWriter, createLru, hash32 } from "../base/index.ts";
+import { assertPresent, ByteWriter, createLru, hash32, SlimMap } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import { rowPrefix, type ShardStore } from "./shard-store.ts";
 
@@ -21,7 +21,7 @@ type Mark = "taken" | "routed" | number;
 export type OwnerRows = { readonly ids: Map<number, boolean>; claimUs: number };
 
 /** Of one owner, by packet id. An id that is in both is put. */
-type Changes = { readonly deletes: Set<number>; readonly puts: Map<number, Mark> };
+type Changes = { readonly deletes: Set<number>; readonly puts: SlimMap<number, Mark> };
 
 /** By the name of their owner. */
 type DirtyRows = Map<string, Changes>;
@@ -124,7 +124,7 @@ export class EvidenceRows {
       if (changes === undefined) continue;
       if (changes.deletes.has(claimId)) found.claimUs = 0;
       for (const packetId of changes.deletes) ids.delete(packetId);
-      for (const [packetId, mark] of changes.puts) {
+      for (const [packetId, mark] of changes.puts.entries()) {
         if (typeof mark === "number") found.claimUs = mark;
         else ids.set(packetId, mark === "routed");
       }
@@ -160,7 +160,7 @@ export class EvidenceRows {
       for (const [owner, { deletes, puts }] of rows) {
         const keyOf = (packetId: number) => Buffer.from(rowName(owner, packetId), "latin1");
         for (const packetId of deletes) if (!puts.has(packetId)) batch.delete(keyOf(packetId));
-        for (const [packetId, mark] of puts) batch.put(keyOf(packetId), encodeMark(mark));
+        for (const [packetId, mark] of puts.entries()) batch.put(keyOf(packetId), encodeMark(mark));
       }
     };
   }
@@ -175,7 +175,7 @@ export class EvidenceRows {
     // Newer changes win over those that have failed, which may be in the store all the same.
     for (const [name, failed] of rows) {
       const { deletes, puts } = this.#changesNamed(name);
-      for (const [packetId, mark] of failed.puts) {
+      for (const [packetId, mark] of failed.puts.entries()) {
         if (!deletes.has(packetId) && !puts.has(packetId)) puts.set(packetId, mark);
       }
       for (const packetId of [...failed.deletes, ...failed.puts.keys()]) deletes.add(packetId);
@@ -190,7 +190,7 @@ export class EvidenceRows {
     this.#bareClaims.delete(name);
     let changes = this.#dirty.get(name);
     if (changes === undefined) {
-      changes = { deletes: new Set(), puts: new Map() };
+      changes = { deletes: new Set(), puts: new SlimMap() };
       this.#dirty.set(name, changes);
     }
     return changes;

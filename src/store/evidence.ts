@@ -234,7 +234,7 @@ export class EvidenceTable {
     const { packetIds } = evidence;
     const owner = this.#owners.get(publisher);
     if (owner === undefined || isFenced(owner, evidence)) return undefined;
-    if (new Set(packetIds).size < packetIds.length) return undefined;
+    if (hasRepeats(packetIds)) return undefined;
     let count = 0;
     for (const packetId of packetIds) if (owner.ids.has(packetId)) count++;
     return count;
@@ -393,6 +393,12 @@ export class EvidenceTable {
 
 function isFenced(owner: Owner, claim: PublisherClaim): boolean {
   return claim.incarnation !== owner.incarnation || claim.ownerEpoch < owner.ownerEpoch;
+}
+
+/** Most clients count up. */
+function hasRepeats(ids: readonly number[]): boolean {
+  const isRising = ids.every((id, at) => at === 0 || id > (ids[at - 1] as number));
+  return !isRising && new Set(ids).size < ids.length;
 }
 
 function sortedIds(ids: Iterable<number>): number[] {

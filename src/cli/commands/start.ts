@@ -78,6 +78,7 @@ async function runNode(
   configuration.fitTo(() => node.databases());
   watchTestSignals(io, node.store, logger);
   io.out(`${bannerLines(factsOf(node, io)).join("\n")}\n`);
+  io.serving?.();
   const failed = node.failed.catch((error: CodedError) => error);
   const ended = await Promise.race([stopAsked, failed]);
   if (typeof ended === "string") {

@@ -27,9 +27,11 @@ test("the share follows a growing heap closely, and one at rest once a second", 
   expect(percents).toHaveLength(3);
 });
 
-test("the V8 of this Node knows the flag", () => {
+test("the V8 of this Node knows the flags", () => {
   const module = new URL("../../../dist/cli/heap-room.js", import.meta.url);
-  const program = `(await import("${module}")).keepHeapRoom({ schedule() {} })`;
+  const program = `const heap = await import("${module}");
+    heap.stopPretenuring();
+    heap.keepHeapRoom({ schedule() {} })`;
   const run = spawnSync(process.execPath, ["--input-type=module", "-e", program]);
   expect([run.status, String(run.stdout), String(run.stderr)]).toEqual([0, "", ""]);
 });
