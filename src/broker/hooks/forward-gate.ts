@@ -3,8 +3,9 @@
 // the client's place; one that it changes is changed for this delivery only. Where a hook fails, what a
 // durable session is owed stays in flight and the connection ends: the next one asks again.
 //
-// Bounded: with more than `bytesMax` waiting for hooks the session is told "full", and that there is
-// room again once half of it has gone.
+// Bounded: with more than `bytesMax` waiting for hooks the session is told "full" until half of it has
+// gone; where the connection has had no room, until all has. What was taken waits for room, at QoS 0
+// too: only the session knows what may be dropped.
 
 import { toError } from "../../base/index.ts";
 import { createFrame } from "../../mqtt/index.ts";
@@ -44,7 +45,8 @@ export class ForwardGate implements SessionLink {
   readonly #waiting: Waiting[] = [];
   #bytes = 0;
   #isAsking = false;
-  #isFull = false;
+  /** Nothing more is taken until no more than this waits. */
+  #roomAtBytes: number | undefined;
   #hasFailed = false;
   /** The first one as it may go, while the connection has no room for it. */
   #stuck: Ttv | undefined;
@@ -68,10 +70,9 @@ export class ForwardGate implements SessionLink {
       this.#await(Promise.resolve(decided));
       return "sent";
     }
-    if (this.#bytes + keptBytes(message) > this.#parts.bytesMax) {
-      this.#isFull = true;
-      return "full";
-    }
+    const { bytesMax } = this.#parts;
+    if (this.#bytes + keptBytes(message) > bytesMax) this.#roomAtBytes ??= bytesMax / 2;
+    if (this.#roomAtBytes !== undefined) return "full";
     this.#wait(message, delivery);
     return "sent";
   }
@@ -133,14 +134,11 @@ export class ForwardGate implements SessionLink {
       const first = this.#waiting[0];
       if (first === undefined) break;
       const decided = this.#ask(first.message);
-      if (decided instanceof Promise) {
-        this.#await(decided);
-        return;
-      }
-      this.#decided(decided);
+      if (decided instanceof Promise) this.#await(decided);
+      else this.#decided(decided);
     }
-    if (!this.#isFull || this.#bytes > this.#parts.bytesMax / 2) return;
-    this.#isFull = false;
+    if (this.#roomAtBytes === undefined || this.#bytes > this.#roomAtBytes) return;
+    this.#roomAtBytes = undefined;
     this.#parts.room();
   }
 
@@ -162,8 +160,9 @@ export class ForwardGate implements SessionLink {
   #send(message: Ttv): void {
     const { delivery } = this.#waiting[0] as Waiting;
     const result = this.#parts.link.publish(message, delivery);
-    this.#stuck = result === "full" && delivery.qos > 0 ? message : undefined;
+    this.#stuck = result === "full" ? message : undefined;
     if (this.#stuck === undefined) this.#leave(result === "sent" ? "sent" : "refused");
+    else this.#roomAtBytes = 0;
   }
 
   #leave(how: "sent" | "refused"): void {

@@ -1,6 +1,7 @@
 // What `authorizeForward` makes of a delivery, where that meets a client's limits and a reconnect.
 
 import { describe, expect, test } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
 import type { ForwardChange } from "../../../src/broker/index.ts";
 import type { SessionRegistry } from "../../../src/session/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -114,4 +115,61 @@ test("what a hook has allowed later goes on at the pace of a small device", asyn
   for (let id = 1; id <= 30; id++) p.publish("a", "m", { id });
   await world.advance(10_000);
   expect(esp.take()).toHaveLength(30);
+});
+
+describe("QoS 0 that a hook allows later, for a small device", () => {
+  const durable = { properties: { sessionExpiryS: 600 }, cleanStart: false };
+
+  async function start() {
+    const devices = [{ clientIds: ["esp"], packetBytesMax: 1000, messagesPerS: 10 }];
+    const hooks = [{ authorizeForward: async () => true }];
+    const world = await BrokerWorld.start({ settings: { devices, storeQos0: true }, hooks });
+    return { world, p: await world.connect("p") };
+  }
+
+  test.each(["retained", "stored"])("waits where it is %s", async (how) => {
+    const { world, p } = await start();
+    const retain = how === "retained";
+    const first = await world.connect("esp", durable);
+    if (!retain) first.subscribe("a/#", { qos: 1 });
+    await world.advance();
+    first.disconnect();
+    await world.advance();
+    for (let n = 0; n < 30; n++) p.publish(`a/${n}`, "m", { qos: 0, retain });
+    await world.advance(500);
+    const esp = await world.connect("esp", durable);
+    if (retain) esp.subscribe("a/#");
+    await world.advance(10_000);
+    expect(esp.take().filter((line) => line.startsWith("publish"))).toHaveLength(30);
+  });
+
+  test("does not pile up where it is live, and what is dropped is counted", async () => {
+    const { world, p } = await start();
+    const esp = await world.connect("esp");
+    esp.subscribe("a");
+    await world.advance();
+    esp.take();
+    for (let n = 0; n < 200; n++) {
+      p.publish("a", "m", { qos: 0 });
+      await world.advance(10);
+    }
+    await world.advance(500);
+    const { counters } = world.broker.sessions as SessionRegistry;
+    expect(esp.take().length + counters.qos0Dropped).toBe(200);
+  });
+});
+
+test("QoS 1 that has found no room before a slow hook is not starved by QoS 0", async () => {
+  const authorizeForward = () => sleep(world.clock, 10).then(() => true);
+  const settings = { publishBytesMax: 3_000 };
+  const world: BrokerWorld = await BrokerWorld.start({ hooks: [{ authorizeForward }], settings });
+  const s = await world.connect("s");
+  s.subscribe("a", { qos: 1 });
+  const p = await world.connect("p");
+  for (let n = 0; n < 200; n++) {
+    p.publish("a", "x", { qos: 0 }).publish("a", "x", { qos: 0 });
+    if (n === 50) p.publish("a", "m".repeat(500), { id: 1 });
+    await world.advance(10);
+  }
+  expect(s.take()).toContain("publish a (500) q1 #1");
 });
