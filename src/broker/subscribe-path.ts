@@ -188,11 +188,16 @@ export class SubscribePath {
     for (const { subscription, isNew } of granted) {
       if (isNew) this.#unwanted.add(subscription.filter);
     }
-    const filters = granted
-      .map(({ subscription }) => subscription.filter)
-      .filter((filter) => this.#lastAsked.get(filter) === request && this.#unwanted.delete(filter));
-    if (filters.length === 0) return;
     const { session, owner, log } = this.#parts;
+    const filters: string[] = [];
+    for (const result of granted) {
+      const { filter } = result.subscription;
+      if (this.#lastAsked.get(filter) !== request) continue;
+      if (this.#unwanted.delete(filter)) filters.push(filter);
+      // It stands from before, and its job has replaced one that may not have been through.
+      else session.sendRetained([result]);
+    }
+    if (filters.length === 0) return;
     session.unsubscribe(filters).catch((error) => {
       log.warn("broker.subscribe_not_taken_back", { clientId: owner.client.clientId, error });
     });

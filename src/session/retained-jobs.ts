@@ -136,7 +136,7 @@ export class RetainedJobs {
     // Something may have been put meanwhile, and its turn may be far off.
     job.hasRow ||= this.#needsRow(filter);
     this.#changedLazily(job);
-    // It may have replaced the one whose turn it was, and a late SUBSCRIBE activates nothing.
+    // It may have replaced the one whose turn it was, and a late SUBSCRIBE may activate nothing.
     this.advance();
   }
 

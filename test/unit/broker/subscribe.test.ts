@@ -276,3 +276,22 @@ describe("rights", () => {
     ]);
   });
 });
+
+test("a subscription that stands loses no retained messages to a repeat that is too late", async () => {
+  const store = { commitMs: 1 };
+  const world = await BrokerWorld.start({ store });
+  const p = await world.connect("p");
+  for (const id of [1, 2, 3]) p.publish(`a/${id}`, "m", { id, retain: true });
+  const s = await world.connect("s", { properties: { ...durable.properties, receiveMaximum: 1 } });
+  s.subscribe("a/#");
+  await world.advance(5_000);
+  store.commitMs = 11_000;
+  s.subscribe("a/#");
+  await world.advance(10_500);
+  expect(s.lines.at(-1)).toBe("suback #1 0x83");
+  store.commitMs = 1;
+  s.autoAck = true;
+  s.say({ type: "puback", packetId: 1, reasonCode: 0, properties: {} });
+  await world.advance(30_000);
+  expect(new Set(s.take().join().match(/a\/\d/g)).size).toBe(3);
+});
