@@ -1,5 +1,6 @@
 // Reads the bodies of messages that an earlier connection left unfinished, as slots for them come free.
 
+import { assert } from "../base/index.ts";
 import type { SessionContext } from "./context.ts";
 import type { Outbound } from "./core/outbound.ts";
 
@@ -29,7 +30,10 @@ export class Resends {
     const wanted = this.#outbound.bodiesWanted(bodiesMax);
     if (wanted.length === 0) return;
     this.#reading = true;
-    const refs = wanted.flatMap(({ source }) => (source.kind === "log" ? [source.ref] : []));
+    const refs = wanted.map(({ source }) => {
+      assert(source.kind === "log", "a retained message has its body in its record");
+      return source.ref;
+    });
     this.#context.store.fetch(refs).then(
       (bodies) => {
         this.#reading = false;
