@@ -1,8 +1,9 @@
 // Overload, by how late the event loop is and how much memory is used. Level 1: no new connections.
 // Level 2: QoS 0 messages are dropped too. What is acked is never touched: it slows down by itself.
 //
-// A level is reached when two looks in a row say so, and left when the signs have been below half of
-// the bound for a second: one long step is no overload, and the edge does not flutter.
+// A level is reached when two looks in a row say so, and left when for a second the lag has been below
+// half of its bound, and memory that has passed its own a tenth below that: one long step is no
+// overload, and the edge does not flutter.
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
@@ -26,6 +27,8 @@ export class Overload {
   readonly #changed: (level: OverloadLevel, lagMs: number) => void;
   #level: OverloadLevel = 0;
   #seen: OverloadLevel = 0;
+  /** What memory by itself keeps up: it may lie just below its bound for good. */
+  #byMemory: OverloadLevel = 0;
   #looks = 0;
   #cancel: Cancel | undefined;
 
@@ -62,7 +65,9 @@ export class Overload {
     const isBounded = this.#settings.memoryBytesMax !== Number.POSITIVE_INFINITY;
     const memory = isBounded ? this.#memoryBytes() : 0;
     const above = this.#levelOf(lagMs, memory);
-    const below = this.#levelOf(2 * lagMs, memory * 1.1);
+    const kept = Math.min(this.#byMemory, this.#level, this.#levelOf(0, memory * 1.1));
+    this.#byMemory = Math.max(kept, this.#levelOf(0, memory)) as OverloadLevel;
+    const below = Math.max(this.#byMemory, this.#levelOf(2 * lagMs, 0)) as OverloadLevel;
     let seen = this.#level;
     if (above > seen) seen = above;
     else if (below < seen) seen = below;

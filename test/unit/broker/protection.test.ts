@@ -362,3 +362,16 @@ test("a reader that stalls in its retained messages has few long topics remember
   await world.advance();
   expect(world.broker.sessions).toHaveProperty("counters.liveTopicsFull", 3);
 });
+
+test("memory that has never passed its bound keeps up no overload that came of lag", async () => {
+  let lagMs = 1500;
+  const world = await BrokerWorld.start({
+    settings: { overload: { lagMsMax: 1000, memoryBytesMax: 1000 } },
+    memoryBytes: () => 950,
+    lagMs: () => lagMs,
+  });
+  await world.advance(5000);
+  lagMs = 0;
+  await world.advance(60_000);
+  expect(world.events("broker.overload").map(({ stage }) => stage)).toEqual([1, 0]);
+});
