@@ -116,7 +116,7 @@ export class Across {
     nodes.handle(releaseKind, (from, bytes) => this.#onRelease(from, bytes));
     nodes.handle(operateKind, (_, bytes) => this.#onOperate(bytes));
     nodes.onPeersChanged((node, isReached) => {
-      if (isReached) this.#settle(node);
+      if (isReached) this.#presence.settle(node);
     });
   }
 
@@ -299,6 +299,7 @@ export class Across {
       const answers = await Promise.race([asking, overtaken(coming)]);
       if (answers === undefined) throw this.#overtaken(clientId);
       if (answers.includes(releasedAs.refused)) throw this.#mismatch(clientId);
+      coming.passedOver.push(...users.filter((_, at) => answers[at] === undefined));
       releasedBy = users.filter((_, at) => answers[at] === releasedAs.released);
       failure = await shard.barrier()?.then(
         () => undefined,
@@ -511,15 +512,6 @@ export class Across {
   #isOwn(owner: Owner | undefined): boolean {
     const { node, start } = this.#parts.nodes;
     return owner?.node === node && owner.start === start;
-  }
-
-  // -------------------------------------------------------------- after a time apart
-
-  #settle(node: number): void {
-    this.#presence.settle(node).catch((error: unknown) => {
-      // It is told anew when the peer is reached the next time.
-      this.#parts.context.logger.warn("session.presence_failed", { node, error });
-    });
   }
 }
 

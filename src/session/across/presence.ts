@@ -5,7 +5,7 @@
 // clocks of their nodes, then the one of the lower node: both nodes know both, since each counts its
 // own as coming before it asks. A connection that is in always gives way to one that comes.
 // Who cannot be asked is passed over; when it is reached again, both say which client ids they use, and
-// the later connection stays.
+// the later connection stays. One that stays reached, and was busy or slow, is told until it answers.
 
 import { isCodedError, toError } from "../../base/index.ts";
 import type { SessionContext } from "../context.ts";
@@ -33,16 +33,22 @@ export type Coming = Arrival & {
   isOvertaken: boolean;
   /** Told when it is. */
   onOvertaken: () => void;
+  /** Nodes that have not answered a question about it. */
+  readonly passedOver: number[];
 };
 
 type Question = { readonly coming: Coming; told(nodes: readonly number[]): void };
 
 const whoKind = "session.who";
 const mineKind = "session.mine";
+/** Many round trips: a full window to a peer has had time to empty. */
+const tellAgainMs = 1_000;
 
 export class Presence {
   readonly #parts: PresenceParts;
   readonly #coming = new Map<string, Coming>();
+  /** By node: client ids in use here that it may not have heard of. Each entry has a timer. */
+  readonly #untold = new Map<number, Set<string>>();
   #questions: Question[] = [];
 
   constructor(parts: PresenceParts) {
@@ -55,13 +61,14 @@ export class Presence {
   comes(clientId: string): Coming {
     const arrivedUs = this.#parts.context.clock.wallUs();
     const onOvertaken = (): void => undefined;
-    const coming = { clientId, arrivedUs, isOvertaken: false, onOvertaken };
+    const coming = { clientId, arrivedUs, isOvertaken: false, onOvertaken, passedOver: [] };
     this.#coming.set(clientId, coming);
     return coming;
   }
 
   left(coming: Coming): void {
     this.#coming.delete(coming.clientId);
+    for (const node of coming.passedOver) this.#tellLater(node, coming.clientId);
   }
 
   /**
@@ -84,9 +91,40 @@ export class Presence {
   }
 
   /** A peer that was not reached may have let the same client ids in. */
-  async settle(node: number): Promise<void> {
-    const { nodes, inMemory, displaced, context } = this.#parts;
-    const all = [...inMemory()];
+  settle(node: number): void {
+    this.#tell(node, [...this.#parts.inMemory()]);
+  }
+
+  // -------------------------------------------------------------- telling
+
+  #tell(node: number, all: readonly Arrival[]): void {
+    this.#tellPages(node, all).catch((error: unknown) => {
+      this.#parts.context.logger.warn("session.presence_failed", { node, error });
+      for (const { clientId } of all) this.#tellLater(node, clientId);
+    });
+  }
+
+  #tellLater(node: number, clientId: string): void {
+    const { nodes, context } = this.#parts;
+    // One that is lost is told when it is reached again.
+    if (nodes.startOf(node) === undefined) return;
+    const clientIds = this.#untold.get(node) ?? new Set();
+    clientIds.add(clientId);
+    if (this.#untold.has(node)) return;
+    this.#untold.set(node, clientIds);
+    context.clock.schedule(tellAgainMs, () => {
+      this.#untold.delete(node);
+      const arrivals = [...clientIds].flatMap((id) => {
+        // One that comes asks by itself, and its session does not know its time yet.
+        const arrivedUs = this.#coming.has(id) ? undefined : this.#parts.arrivedUs(id);
+        return arrivedUs === undefined ? [] : [{ clientId: id, arrivedUs }];
+      });
+      this.#tell(node, arrivals);
+    });
+  }
+
+  async #tellPages(node: number, all: readonly Arrival[]): Promise<void> {
+    const { nodes, displaced, context } = this.#parts;
     for (let at = 0; at < all.length; at += arrivalsMax) {
       const page = all.slice(at, at + arrivalsMax);
       const timeoutMs = context.settings.takeoverWaitMs;
@@ -122,6 +160,7 @@ export class Presence {
       } catch (error) {
         if (!isCodedError(error)) throw error;
         context.counters.peersUnanswered++;
+        for (const { coming } of questions) coming.passedOver.push(node);
         return;
       }
       for (const [index, { coming }] of questions.entries()) {

@@ -211,6 +211,37 @@ describe("sessions in memory", () => {
     expect(two.take()).toEqual([]);
   });
 
+  test.each([
+    ["who uses the id", 0, memory],
+    ["who uses the id of a durable one", 0, {}],
+    ["for a release", 1.5, memory],
+  ])("one ends whose node was reached and did not hear the question %s", async (_, ms, fields) => {
+    const one = await world.node(1).client("s").connect(memory);
+    const two = world.node(2).client("s");
+    const coming = two.connectLater(fields);
+    await clock.advance(ms);
+    world.node(1).isMute = true;
+    await clock.complete(coming);
+    await clock.advance(10_000);
+    expect(one.take()).toEqual([]);
+    world.node(1).isMute = false;
+    await clock.advance(10_000);
+    expect([one.take(), two.take()]).toEqual([["end 0x8e"], []]);
+  });
+
+  test("nodes that reach each other again compare until they are heard", async () => {
+    world.node(1).cut();
+    const one = await world.node(1).client("s").connect(memory);
+    await clock.advance(10);
+    const two = await world.node(2).client("s").connect(memory);
+    for (const node of world.nodes) node.isMute = true;
+    world.node(1).heal();
+    await clock.advance(1_000);
+    for (const node of world.nodes) node.isMute = false;
+    await clock.advance(10_000);
+    expect([one.take(), two.take()]).toEqual([["end 0x8e"], []]);
+  });
+
   test("without a quorum one is let in where nothing is stored, and a stored one is refused", async () => {
     await (await world.node(1).client("s").connect()).disconnect();
     world.node(1).cut();
