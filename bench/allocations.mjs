@@ -47,6 +47,13 @@ const scenarios = [
     bytesMax: 12_000,
     survivingMax: 1000,
   },
+  {
+    name: "qos2-both",
+    args: ["pubsub", "-q", "2", "-c", "0", "--pubclean", "0", ...four],
+    fan: 4,
+    bytesMax: 12_000,
+    survivingMax: 450,
+  },
   // By connection, from its accept to its close.
   { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
 ];

@@ -490,6 +490,7 @@ export class PublishQueue implements StoreWaitOwner {
   }
 
   #fail(step: Publish, error: CodedError): void {
+    this.#wait.failed();
     step.error = error;
     this.#steps.move(step, this.#mayPass(error, step.message.topic) ? "failed" : "refused");
   }
@@ -579,9 +580,7 @@ export class PublishQueue implements StoreWaitOwner {
       path.isCrowded ||
       messages > settings.publishesMax * share ||
       (messages > 1 && bytes > settings.publishBytesMax * share);
-    if (messages === 0) {
-      for (const resolve of this.#idleWaiters.splice(0)) resolve();
-    }
+    if (messages === 0) for (const resolve of this.#idleWaiters.splice(0)) resolve();
     if (isBlocked !== this.#isBlocked) {
       this.#isBlocked = isBlocked;
       this.#owner.blockedChanged();

@@ -22,6 +22,7 @@ export class StoreWait {
   readonly #parts: Pick<PublishQueueParts, "path" | "clock" | "settings">;
   /** The store takes no writes of this client since then. */
   #sinceMs: number | undefined;
+  #lastFaultMs = 0;
   #isWaiting = false;
   #cancelWait: Cancel | undefined;
   #cancelDeadline: Cancel | undefined;
@@ -47,7 +48,16 @@ export class StoreWait {
 
   /** Something was not taken. */
   refused(): void {
-    this.#sinceMs ??= this.#parts.clock.elapsedMs();
+    this.#lastFaultMs = this.#parts.clock.elapsedMs();
+    this.#sinceMs ??= this.#lastFaultMs;
+  }
+
+  /** A write has failed. Long behind the last fault, with the store open, that is a new outage. */
+  failed(): void {
+    const { clock, settings } = this.#parts;
+    const nowMs = clock.elapsedMs();
+    if (!this.#isWaiting && nowMs - this.#lastFaultMs > 2 * settings.publishWaitMs) this.taken();
+    this.#lastFaultMs = nowMs;
   }
 
   /** Something was taken. */

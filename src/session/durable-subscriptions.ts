@@ -354,8 +354,15 @@ export class DurableSubscriptions {
         this.#wanted.delete(filter);
         this.#host.filterRemoved(filter);
       } else this.#wanted.set(filter, before);
-      if (after !== undefined) this.#jobs.remove(filter);
+      if (after !== undefined) this.#undoJob({ filter, before, after });
     }
+  }
+
+  #undoJob(change: Change): void {
+    const { filter, before } = change;
+    if (before === undefined || !this.#jobs.isOwed(filter)) return void this.#jobs.remove(filter);
+    this.#noteStarts([change]);
+    this.#jobs.activate(filter);
   }
 }
 

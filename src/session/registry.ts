@@ -2,7 +2,7 @@
 // resumes, takes over or discards a session. One connect, close or timer at a time per client id.
 //
 // Takeover: the old session stops, its state is committed under its epoch, the claim is made (a new
-// epoch), and only then is the old connection ended. A connection that is refused changes nothing.
+// epoch), and only then is the old connection ended. A connection of another user changes nothing.
 
 import { type Clock, isCodedError, type Logger, settlesWithin } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";

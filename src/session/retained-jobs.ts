@@ -41,6 +41,8 @@ type Job = {
   /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
   active: boolean;
+  /** It has taken the place of one that was not through. */
+  replaces: boolean;
   /** An earlier connection has begun it. */
   isRestored: boolean;
   after: string | undefined;
@@ -121,9 +123,9 @@ export class RetainedJobs {
    */
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
-    const replaces = this.#delete(filter);
+    job.replaces = this.#delete(filter);
     this.#jobs.set(filter, job);
-    job.hasRow = (replaces && this.#host.durable) || this.#needsRow(filter);
+    job.hasRow = (job.replaces && this.#host.durable) || this.#needsRow(filter);
     return job.hasRow ? recordOf(job) : undefined;
   }
 
@@ -171,6 +173,12 @@ export class RetainedJobs {
     }
     this.advance();
     return existed;
+  }
+
+  /** Whatever becomes of the last SUBSCRIBE: an earlier one has asked for it. */
+  isOwed(filter: string): boolean {
+    const job = this.#jobs.get(filter);
+    return job !== undefined && (job.active || job.replaces);
   }
 
   has(filter: string): boolean {
@@ -430,6 +438,7 @@ function newJob(filter: string, start: Positions): Job {
     start,
     hasRow: true,
     active: false,
+    replaces: false,
     isRestored: false,
     after: undefined,
     inheritedDoubt: undefined,

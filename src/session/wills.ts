@@ -277,7 +277,10 @@ export class WillFirer {
     clock.schedule(Math.min(delayMs, settings.retryDelayMsMax), () => {
       this.#timed.delete(clientId);
       if (this.#stopped) return;
-      this.#turnstile.run(clientId, () => this.finishPending(clientId)).catch(() => undefined);
+      // Where marks cannot be listed, the attempt still sets the next timer.
+      const attempt = () =>
+        this.finishPending(clientId).catch(() => this.#publishPending(clientId));
+      void this.#turnstile.run(clientId, attempt);
     });
   }
 

@@ -151,8 +151,9 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
 });
 
 test("what is made for a message at QoS 2 dies young", { timeout: 300_000 }, async () => {
-  const { code, lines } = await bench("allocations", ["--messages", "400000", "--only", "qos2"]);
-  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 1]);
+  const only = ["--only", "qos2,qos2-both"];
+  const { code, lines } = await bench("allocations", ["--messages", "400000", ...only]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 2]);
 });
 
 test("a connection that only logs in makes little", { timeout: 300_000 }, async () => {

@@ -194,7 +194,9 @@ export class Presence {
     return Uint8Array.from(theirs, ({ clientId, arrivedUs }) => {
       const own = this.#parts.arrivedUs(clientId);
       if (own === undefined) return presence.none;
-      if (this.#isLater(own, arrivedUs, from)) return presence.later;
+      // A session that has just been attached does not know its time yet.
+      const ownUs = own > 0 ? own : (this.#coming.get(clientId)?.arrivedUs ?? 0);
+      if (this.#isLater(ownUs, arrivedUs, from)) return presence.later;
       this.#parts.displaced(clientId);
       return presence.none;
     });
