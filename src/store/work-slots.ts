@@ -19,15 +19,15 @@ export class WorkSlots {
   }
 
   async run<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#used >= this.#slotsMax) {
-      await new Promise<void>((resolve) => this.#waiting.push(resolve));
-    }
-    this.#used++;
+    if (this.#used < this.#slotsMax) this.#used++;
+    else await new Promise<void>((resolve) => this.#waiting.push(resolve));
     try {
       return await work();
     } finally {
-      this.#used--;
-      this.#waiting.shift()?.();
+      // From hand to hand: a slot that is free for a moment would be taken twice.
+      const next = this.#waiting.shift();
+      if (next === undefined) this.#used--;
+      else next();
     }
   }
 }
