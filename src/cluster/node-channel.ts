@@ -391,18 +391,20 @@ export class MemberChannel implements NodeChannel {
   }
 
   async #answer(node: number, { id, kind, bytes }: Letter & { what: "asked" }): Promise<void> {
+    const start = this.startOf(node);
+    // Each start numbers its questions anew.
+    const reply = (what: "answered" | "failed", bytes: Uint8Array): void => {
+      if (this.startOf(node) === start) this.#post(node, { what, id, bytes });
+      else this.#parts.counters.wordsUnreached++;
+    };
     try {
       const answer = await this.#handlers.get(kind)?.(node, bytes);
-      if (answer !== undefined) this.#post(node, { what: "answered", id, bytes: answer });
-      else this.#fail(node, id, `nothing here answers ${kind}`);
+      if (answer !== undefined) reply("answered", answer);
+      else reply("failed", Buffer.from(`nothing here answers ${kind}`));
     } catch (error) {
       if (!isCodedError(error)) this.#failed(error);
-      this.#fail(node, id, toError(error).message);
+      reply("failed", Buffer.from(toError(error).message));
     }
-  }
-
-  #fail(node: number, id: number, reason: string): void {
-    this.#post(node, { what: "failed", id, bytes: Buffer.from(reason) });
   }
 
   #answered(id: number): Asked | undefined {

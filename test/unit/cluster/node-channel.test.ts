@@ -230,4 +230,20 @@ describe("a channel between nodes", () => {
     await world.clock.advance(10);
     expect(heard).toEqual(["2: still here"]);
   });
+
+  test("a late answer to an earlier start does not pass for that of a new question", async () => {
+    const world = new ChannelWorld();
+    const [one, two] = [world.add(1), world.add(2)];
+    await world.clock.advance(1_000);
+    two.handle("slow", (_from, bytes) => {
+      return new Promise((resolve) => world.clock.schedule(3_000, () => resolve(bytes)));
+    });
+    one.ask(2, "slow", word("old"), 10_000).catch(() => undefined);
+    await world.clock.advance(10);
+    world.end(1);
+    const again = world.add(1);
+    await world.clock.advance(1_000);
+    const answer = await world.clock.complete(again.ask(2, "slow", word("new"), 10_000));
+    expect(answer.toString()).toBe("new");
+  });
 });
