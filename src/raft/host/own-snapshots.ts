@@ -103,7 +103,12 @@ export class OwnSnapshots {
     const { log, settings } = this.#host;
     const wanted = logBytes > 2 * settings.logBytesMax ? this.index : this.#sparing(this.index);
     const cut = Math.min(wanted, this.#raft.persisted);
-    if (!this.#raft.compact(cut).accepted) return cut < this.index ? "held" : "needs_snapshot";
+    // What was cut before it was durable here is not released yet.
+    const firstIndex = log.range(this.#group)?.firstIndex ?? Number.POSITIVE_INFINITY;
+    const isLeft = firstIndex <= cut && cut <= this.#raft.status().startIndex;
+    if (!isLeft && !this.#raft.compact(cut).accepted) {
+      return cut < this.index ? "held" : "needs_snapshot";
+    }
     log.release(this.#group, cut);
     this.#keptBytes = log.bytesSinceRelease(this.#group);
     return "cut";

@@ -402,3 +402,18 @@ test("what a log said before it lost entries is not taken any more", async () =>
   expect(host.counters.lettersOldIncarnation).toBe(1);
   await cluster.close();
 });
+
+test("a group at rest releases what it had cut before its own record was durable", async () => {
+  const cluster = new RaftCluster({ settings: { keptEntries: 0, logBytesMax: 128 * 1024 } });
+  await cluster.form(3, [1, 2]);
+  const [resting, busy] = [await cluster.leader(1), await cluster.leader(2)];
+  await cluster.clock.advance(1_000);
+  const { disk, log } = cluster.station(resting.node);
+  disk.inject({ on: "fdatasync", path: logDir, delayMs: 200, times: 1 });
+  await cluster.propose(resting, "last");
+  await cluster.complete(resting.checkpoint());
+  for (let count = 0; count < 100; count++) await cluster.propose(busy, "x".repeat(8_000));
+  await cluster.clock.advance(10_000);
+  expect(log!.pinnedBy()?.bytes ?? 0).toBeLessThanOrEqual(128 * 1024);
+  await cluster.close();
+});
