@@ -404,7 +404,8 @@ export class StreamTransport implements Transport {
     this.#accepted.add(connection);
     this.#makeRoom();
     this.counters.accepted++;
-    const cancel = clock.schedule(helloMs, () => connection.destroy());
+    let cancel = clock.schedule(helloMs, () => connection.destroy());
+    let isRefused = false;
     const cutter = new FrameCutter(helloBytesMax);
     let sender: Buffer | undefined;
     let siteId = "";
@@ -426,12 +427,15 @@ export class StreamTransport implements Transport {
     };
     return {
       onData: (bytes) => {
+        if (isRefused) return;
         this.#dials.get(siteId)?.watch.noteBytes(clock.elapsedMs());
         if (cutter.add(bytes, onFrame)) return;
         this.counters.malformed++;
-        // What was written of a refusal still leaves.
+        // What was written of a refusal still leaves; but the other side may never end.
+        isRefused = true;
         connection.end();
         cancel();
+        cancel = clock.schedule(helloMs, () => connection.destroy());
       },
       onDrain: () => undefined,
       onClose: () => {

@@ -475,3 +475,17 @@ test("a dial for one member does not displace the connection to another at that 
     expect.stringContaining("another site answers at this address"),
   ]);
 });
+
+test("a refused stranger that keeps its side open is not read any more, and is cut off", async () => {
+  const streams = new Streams();
+  const { out, closed } = await raw(streams, await streams.site(1));
+  const halfOpen = vi.spyOn(Object.getPrototypeOf(out), "end").mockReturnValue(undefined);
+  out.write(Buffer.from("ffffffff", "hex"));
+  await streams.clock.advance(1_000);
+  const kept = vi.spyOn(FrameCutter.prototype, "add");
+  out.write(Buffer.alloc(10_000));
+  await streams.clock.advance(10_000);
+  const keptBytes = kept.mock.calls.reduce((sum, [bytes]) => sum + bytes.length, 0);
+  for (const spy of [halfOpen, kept]) spy.mockRestore();
+  expect([keptBytes, closed()]).toEqual([0, true]);
+});
