@@ -185,13 +185,20 @@ export class GroupKeeper {
   async #look(): Promise<void> {
     try {
       await this.#lookAtVolume();
-      for (const group of this.#parts.groups) {
-        const { moves } = group;
-        await this.#measure(group);
-        if (group.moves !== moves) continue;
-        if (group.state !== "open") await this.#free(group);
-        if (group.state === "full") this.#reclaim(group);
-      }
+      for (const group of this.#parts.groups) await this.#lookAt(group);
+    } catch (error) {
+      this.#failed(error);
+    }
+  }
+
+  async #lookAt(group: Group): Promise<void> {
+    try {
+      const { moves } = group;
+      const counted = this.#oldestOnDisk(group);
+      await this.#measure(group);
+      if (group.moves !== moves) return;
+      if (group.state !== "open") await this.#free(group, counted);
+      if (group.state === "full") this.#reclaim(group);
     } catch (error) {
       this.#failed(error);
     }
@@ -243,7 +250,7 @@ export class GroupKeeper {
 
   // -------------------------------------------------------------- freeing
 
-  async #free(group: Group): Promise<void> {
+  async #free(group: Group, counted: ReadonlyMap<LogShard, number>): Promise<void> {
     const shards = this.#parts.shardsOf(group);
     const { moves } = group;
     const isAsFound = (): boolean => group.moves === moves;
@@ -263,10 +270,25 @@ export class GroupKeeper {
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
+    const shrunk = [...counted].find(([log, number]) => log.generations.oldest.number !== number);
+    if (shrunk !== undefined) return this.#finishDrop(group, shrunk[0]);
     const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
     if (freed === 0) await this.#dropAtLeader(group, shards, isAsFound);
     const isStuck = freed === 0 && (await this.#endConsumed(logs, isAsFound)) === 0;
     if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
+    this.measureSoon(group);
+  }
+
+  /** By shard: the first generation that a measurement counts, which may be dropped already. */
+  #oldestOnDisk(group: Group): Map<LogShard, number> {
+    const logs = this.#parts.shardsOf(group).flatMap(({ log }) => log ?? []);
+    return new Map(logs.map((log) => [log, log.generations.list[0]?.number ?? 0]));
+  }
+
+  /** Nothing acked goes for what another has dropped: it takes room until a checkpoint here. */
+  async #finishDrop(group: Group, { shard }: LogShard): Promise<void> {
+    if (this.#working.has(shard)) return;
+    await this.#ask(shard, () => shard.checkpoint());
     this.measureSoon(group);
   }
 
@@ -276,6 +298,8 @@ export class GroupKeeper {
     shards: readonly GroupShard[],
     mayGo: () => boolean,
   ): Promise<void> {
+    // No drop shortens a log that is stuck here: all members would lose all that they have.
+    if (group.logBytes > group.quotaBytes * (logQuotaShare + spareQuotaShare)) return;
     const followed = shards.flatMap(({ log, shard }) =>
       log !== undefined && shard.refusal?.code === "STORE_NOT_LEADER" ? [log] : [],
     );

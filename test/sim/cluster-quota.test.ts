@@ -88,3 +88,33 @@ test("drop_oldest makes room at a member that is full before the leader is", asy
   const { physicalBytes, logBytes } = store.operator.groups()[0]!;
   expect(physicalBytes - logBytes).toBeGreaterThan(18 * mib);
 });
+
+test.each([
+  { why: "a generation that is dropped already", hasRoom: true, keptMibMin: 16 },
+  { why: "a log that it cannot shorten", hasRoom: false, keptMibMin: 12 },
+])("a member has nothing dropped for $why", async ({ hasRoom, keptMibMin }) => {
+  const cluster = new MqttCluster(3, {
+    groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
+    databases: { messages: { shards: 1 }, state: { shards: 1 } },
+  });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(20_000);
+  for (const { parts } of machines) parts!.store.useConsumed(async () => new Map());
+  const leads = ({ parts }: MqttMachine) =>
+    parts!.member!.host.group(parts!.store.logShards[0]!)!.role === "leader";
+  const { store } = machines.find(leads)!.parts!;
+  const { disk } = machines.find((machine) => !leads(machine))!;
+  for (let n = 0; n < 450; n++) {
+    if (n === 220 && !hasRoom) {
+      disk.inject({ on: "write", path: /messages/, fails: "ENOSPC", times: Infinity });
+    }
+    if (store.refusal !== undefined) await clock.advance(2_000);
+    const request = appendRequest("a", "x".repeat(100_000), { publisher: `p${n % 17}` });
+    await clock.complete(append(store, request));
+    await clock.advance(20);
+    const { physicalBytes, logBytes } = store.operator.groups()[0]!;
+    if (n > 220) expect((physicalBytes - logBytes) / mib).toBeGreaterThan(keptMibMin);
+  }
+});
