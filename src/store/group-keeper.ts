@@ -270,6 +270,8 @@ export class GroupKeeper {
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
+    // What a slow shard is about to free may be enough.
+    if (logs.some(({ shard }) => this.#working.has(shard))) return;
     const shrunk = [...counted].find(([log, number]) => log.generations.oldest.number !== number);
     if (shrunk !== undefined) return this.#finishDrop(group, shrunk[0]);
     const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
@@ -373,11 +375,12 @@ export class GroupKeeper {
       const oldest = oldestOf(logs, mayGo);
       if (oldest === undefined) break;
       const { log, generation } = oldest;
+      if (this.#working.has(log.shard)) break;
       const { ttvs } = totalOf(generation);
       const sizeBytes = log.generations.physicalOf(generation.number);
       const fields = { group: group.name, shard: log.number, number: generation.number, ttvs };
       this.#parts.logger.info(`store.generation_${why}`, { ...fields, sizeBytes });
-      await log.drop([generation.number]);
+      await this.#ask(log.shard, () => log.drop([generation.number]));
       group.counters[why === "consumed" ? "generationsConsumed" : "generationsSacrificed"]++;
       freed += Math.max(1, sizeBytes);
     }
@@ -390,10 +393,11 @@ export class GroupKeeper {
     mayGo: (log: LogShard, untilUs: number) => boolean,
   ): Promise<number> {
     const idle = logs.filter((log) => {
+      if (this.#working.has(log.shard)) return false;
       const { firstUs } = log.generations.currentRow;
       return firstUs > 0 && log.generations.oldest.state === "current" && mayGo(log, log.appliedUs);
     });
-    for (const log of idle) await log.rotate();
+    for (const log of idle) await this.#ask(log.shard, () => log.rotate());
     return idle.length;
   }
 

@@ -1,4 +1,4 @@
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { excessBytes, nextQuotaState } from "../../../src/store/core/quota.ts";
 import { nextSpaceState, watermarksDefault } from "../../../src/store/core/watermarks.ts";
 import {
@@ -7,6 +7,7 @@ import {
   type LocalStore,
   type MapShard,
 } from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { amount } from "../../support/amount.ts";
 import { ReplicaThree } from "../../support/replica-three.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -437,5 +438,35 @@ describe("a group does not stay full", () => {
     expect(
       await m.clock.complete(write(store.state("owner"), "row", Buffer.of(1))),
     ).toBeUndefined();
+  });
+
+  test.each([
+    ["drop", "hangs"],
+    ["drop", "fails"],
+    ["rotate", "hangs"],
+    ["rotate", "fails"],
+  ] as const)("behind another group whose %s %s", async (call, how) => {
+    const groups = [
+      { ...groupSettingsDefault, name: "first", databases: ["messages"], quotaBytes },
+      { ...groupSettingsDefault, quotaBytes },
+    ];
+    const m = new StoreMachine({ seed: 1, store: { groups }, segmentBytes });
+    const { store } = await m.boot();
+    const broken = vi.spyOn(LogShard.prototype, call).mockImplementation((): Promise<void> => {
+      return how === "hangs" ? new Promise(() => undefined) : Promise.reject(new Error("no"));
+    });
+    onTestFinished(() => broken.mockRestore());
+    store.useConsumed(async () => store.tail());
+    for (let n = 0; n < 105 && store.refusal === undefined; n++) {
+      await m.clock.complete(append(store, large));
+      await m.clock.advance(200);
+    }
+    await m.clock.advance(60_000);
+    // Rows that replace each other fill a group until it is measured.
+    for (let n = 0; n < 80; n++) {
+      const written = write(store.state("owner"), "row", Buffer.alloc(250_000));
+      expect(await m.clock.complete(written)).toBeUndefined();
+      await m.clock.advance(2_000);
+    }
   });
 });
