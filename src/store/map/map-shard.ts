@@ -539,6 +539,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
         return () => {
           this.depose(storeErrors.fateUnknown({ shard: this.number }));
           this.#slab = staged.slab;
+          this.room.copied(this.room.uncopiedBytes);
           this.#writers = writers;
           this.#superintend(staged.slab);
           this.claim();
