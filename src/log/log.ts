@@ -240,10 +240,12 @@ class Log implements WriteAheadLog {
   }
 
   pinnedBy(): LogPin | undefined {
-    const oldest = this.#segments[0];
-    if (oldest === undefined || oldest.pins.size === 0) return undefined;
+    // One that was free when it ended stays until the next release.
+    const oldest = this.#segments.find(({ pins }) => pins.size > 0);
+    if (oldest === undefined) return undefined;
     let bytes = 0;
-    for (const segment of this.#segments) bytes += segment.endOffset;
+    for (const { order, endOffset } of this.#segments)
+      if (order >= oldest.order) bytes += endOffset;
     let shard = -1;
     for (const candidate of oldest.pins.keys()) {
       if (shard < 0 || this.bytesSinceRelease(candidate) > this.bytesSinceRelease(shard)) {

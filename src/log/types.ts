@@ -184,7 +184,7 @@ export interface WriteAheadLog {
   forget(shard: number): void;
   /** Bytes of this shard's records that are not released, about: to decide when to checkpoint. */
   bytesSinceRelease(shard: number): number;
-  /** Who keeps the oldest segment; undefined when nobody does. */
+  /** Who keeps the oldest segment that is kept; undefined when none is. */
   pinnedBy(): LogPin | undefined;
   /**
    * Copies the shard's unreleased records to a file of their own and releases them. For a shard

@@ -62,6 +62,8 @@ export type GroupKeeperParts = {
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;
 };
 
+type Oldest = { readonly log: LogShard; readonly generation: Generation };
+
 const lookIntervalMs = 1_000;
 /** Measuring takes as long as there are files, and a start must not. */
 const startWaitMsMax = 1_000;
@@ -72,6 +74,8 @@ const measureIntervalMs = 30_000;
 const measureShare = 1 / 64;
 /** A log that takes more of the quota than this is shortened. */
 const logQuotaShare = 1 / 8;
+/** While it takes more than this, nothing is sacrificed. */
+const longLogQuotaShare = 1 / 4;
 /** Spare segments that take more of the quota go; their default number never does. */
 const spareQuotaShare = 1 / 4;
 /** A floor is looked up again after so many times what the last look-up took. */
@@ -257,9 +261,7 @@ export class GroupKeeper {
     await this.#shortenLog(group);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return;
-    const logs = shards.flatMap(({ log }) =>
-      log?.shard.refusal === undefined && log ? [log] : [],
-    );
+    const logs = this.#logsOf(group).filter(({ shard }) => shard.refusal === undefined);
     const floors = await this.#lookUpFloors();
     if (floors !== undefined) {
       const isConsumed = (log: LogShard, untilUs: number): boolean =>
@@ -274,17 +276,36 @@ export class GroupKeeper {
     if (logs.some(({ shard }) => this.#working.has(shard))) return;
     const shrunk = [...counted].find(([log, number]) => log.generations.oldest.number !== number);
     if (shrunk !== undefined) return this.#finishDrop(group, shrunk[0]);
-    const freed = await this.#drop(group, logs, 1, isAsFound, "sacrificed");
-    if (freed === 0) await this.#dropAtLeader(group, shards, isAsFound);
-    const isStuck = freed === 0 && (await this.#endConsumed(logs, isAsFound)) === 0;
-    if (isStuck) await sleep(this.#parts.clock, stuckPauseMs);
+    const hasMoved = !this.#isLogLong(group) && (await this.#sacrifice(group, logs, isAsFound));
+    if (!hasMoved) await sleep(this.#parts.clock, stuckPauseMs);
     this.measureSoon(group);
+  }
+
+  /** No drop shortens a log that is stuck here: all members would lose all that they have. */
+  #isLogLong({ logBytes, quotaBytes }: Group): boolean {
+    const pinnedBytes = this.#parts.log.pinnedBy()?.bytes ?? 0;
+    return Math.min(logBytes, pinnedBytes) > quotaBytes * longLogQuotaShare;
+  }
+
+  /** The oldest generation, whoever leads its shard. True: something has changed here. */
+  async #sacrifice(group: Group, led: readonly LogShard[], mayGo: () => boolean): Promise<boolean> {
+    const followed = this.#logsOf(group).filter(
+      ({ shard }) => shard.refusal?.code === "STORE_NOT_LEADER",
+    );
+    const oldest = oldestOf([...led, ...followed], mayGo);
+    if (oldest === undefined) return (await this.#endConsumed(led, mayGo)) > 0;
+    if (led.includes(oldest.log)) return (await this.#drop(group, led, 1, mayGo, "sacrificed")) > 0;
+    await this.#dropAtLeader(group, oldest);
+    return false;
+  }
+
+  #logsOf(group: Group): LogShard[] {
+    return this.#parts.shardsOf(group).flatMap(({ log }) => log ?? []);
   }
 
   /** By shard: the first generation that a measurement counts, which may be dropped already. */
   #oldestOnDisk(group: Group): Map<LogShard, number> {
-    const logs = this.#parts.shardsOf(group).flatMap(({ log }) => log ?? []);
-    return new Map(logs.map((log) => [log, log.generations.list[0]?.number ?? 0]));
+    return new Map(this.#logsOf(group).map((log) => [log, log.generations.list[0]?.number ?? 0]));
   }
 
   /** Nothing acked goes for what another has dropped: it takes room until a checkpoint here. */
@@ -295,19 +316,8 @@ export class GroupKeeper {
   }
 
   /** A leader that is a little less full never gets full by the messages that are refused here. */
-  async #dropAtLeader(
-    group: Group,
-    shards: readonly GroupShard[],
-    mayGo: () => boolean,
-  ): Promise<void> {
-    // No drop shortens a log that is stuck here: all members would lose all that they have.
-    if (group.logBytes > group.quotaBytes * (logQuotaShare + spareQuotaShare)) return;
-    const followed = shards.flatMap(({ log, shard }) =>
-      log !== undefined && shard.refusal?.code === "STORE_NOT_LEADER" ? [log] : [],
-    );
-    const { log, generation } = oldestOf(followed, mayGo) ?? {};
-    if (log === undefined || generation?.toUs === undefined) return;
-    const { number, toUs } = generation;
+  async #dropAtLeader(group: Group, { log, generation }: Oldest): Promise<void> {
+    const { number, toUs = 0 } = generation;
     await this.#ask(log.shard, async () => {
       const count = (await this.#parts.frontOf(log)?.dropUntil(toUs - 1)) ?? 0;
       if (count === 0) return;
@@ -417,8 +427,8 @@ export class GroupKeeper {
 function oldestOf(
   logs: readonly LogShard[],
   mayGo: (log: LogShard, untilUs: number) => boolean,
-): { log: LogShard; generation: Generation } | undefined {
-  let found: { log: LogShard; generation: Generation } | undefined;
+): Oldest | undefined {
+  let found: Oldest | undefined;
   for (const log of logs) {
     const generation = droppable(log);
     if (generation?.toUs === undefined || !mayGo(log, generation.toUs - 1)) continue;

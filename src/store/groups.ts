@@ -99,7 +99,7 @@ export class Groups {
     return this.#keeper;
   }
 
-  /** Without groups that drop their oldest: a leader does so only once it is full itself. */
+  /** Without groups that drop their oldest: who is full has that done, and the others write on. */
   get shortage(): Shortage | undefined {
     const { state: space = "roomy", freeBytes = 0 } = this.#keeper?.space ?? {};
     const full = this.list

@@ -92,7 +92,8 @@ test("drop_oldest makes room at a member that is full before the leader is", asy
 test.each([
   { why: "a generation that is dropped already", hasRoom: true, keptMibMin: 16 },
   { why: "a log that it cannot shorten", hasRoom: false, keptMibMin: 12 },
-])("a member has nothing dropped for $why", async ({ hasRoom, keptMibMin }) => {
+  { why: "such a log while it leads", hasRoom: false, keptMibMin: 12, isLeader: true },
+])("a member has nothing dropped for $why", async ({ hasRoom, keptMibMin, isLeader = false }) => {
   const cluster = new MqttCluster(3, {
     groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
     databases: { messages: { shards: 1 }, state: { shards: 1 } },
@@ -104,8 +105,8 @@ test.each([
   for (const { parts } of machines) parts!.store.useConsumed(async () => new Map());
   const leads = ({ parts }: MqttMachine) =>
     parts!.member!.host.group(parts!.store.logShards[0]!)!.role === "leader";
-  const { store } = machines.find(leads)!.parts!;
-  const { disk } = machines.find((machine) => !leads(machine))!;
+  const { store } = machines.find((machine) => leads(machine) !== isLeader)!.parts!;
+  const { disk } = machines.find((machine) => leads(machine) === isLeader)!;
   for (let n = 0; n < 450; n++) {
     if (n === 220 && !hasRoom) {
       disk.inject({ on: "write", path: /messages/, fails: "ENOSPC", times: Infinity });

@@ -422,6 +422,17 @@ describe("replacement", () => {
   });
 });
 
+test("who keeps the log is known behind a segment that was free when it ended", async () => {
+  const harness = new LogHarness();
+  const log = await harness.open();
+  await harness.appendAll(log, recordsOf(1, 1, 2));
+  log.release(1, 2);
+  await harness.appendAll(log, [
+    { ...makeRecord(2, 1), payload: Buffer.alloc(log.payloadBytesMax) },
+  ]);
+  expect(log.pinnedBy()).toMatchObject({ shard: 2 });
+});
+
 describe("backlog copy", () => {
   test("the unreleased records move to a file and no longer pin the log", async () => {
     const harness = new LogHarness();

@@ -1,9 +1,12 @@
 // Client ids and claims of sessions at several nodes (docs/decisions/093).
 
-import { beforeEach, describe, expect, test } from "vitest";
+import { beforeEach, describe, expect, test, vi } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
+import { Presence, type PresenceParts } from "../../../src/session/across/presence.ts";
+import { encodeArrivals } from "../../../src/session/core/node-words.ts";
 import { decodeClaim } from "../../../src/session/core/records.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { SessionNodesWorld } from "../../support/session-nodes.ts";
 import { will } from "../../support/session-world.ts";
 
@@ -177,6 +180,27 @@ describe("sessions in memory", () => {
     expect(one.take()).toEqual(["end 0x8e"]);
     await clock.advance(100);
     expect(world.wills).toEqual(["s w bye"]);
+  });
+
+  test("a will without a row is tried again, also where marks cannot be listed", async () => {
+    world.keepsWills = false;
+    const client = world.node(1).client("s");
+    await client.connect({ ...memory, will: will("w", "bye") });
+    const fault = storeErrors.fateUnknown({ shard: 0 });
+    const published = vi.spyOn(world.wills, "push").mockThrowOnce(fault);
+    await client.drop();
+    vi.spyOn(world.store.state("s"), "list").mockRejectedValue(fault);
+    await clock.advance(10_000);
+    expect(published.mock.results.map(({ type }) => type)).toEqual(["throw", "return"]);
+  });
+
+  test("one that has just been attached is compared by the time at which it came", () => {
+    const [handle, displaced] = [vi.fn(), vi.fn()];
+    const parts = { context: { clock }, nodes: { handle }, arrivedUs: () => 0, displaced };
+    new Presence(parts as unknown as PresenceParts).comes("s");
+    const [, compare] = handle.mock.calls.find(([kind]) => kind === "session.mine")!;
+    compare(2, encodeArrivals([{ clientId: "s", arrivedUs: clock.wallUs() - 1 }]));
+    expect(displaced).not.toHaveBeenCalled();
   });
 
   test("of two that come at once one stays", async () => {
