@@ -50,10 +50,12 @@ export class Copies {
   readonly #asked = new Map<RemoteCopy, number>();
   /** By shard and node. */
   readonly #held = new Map<string, Held>();
-  #lastId = 0;
+  #lastId: number;
 
   constructor(parts: CopiesParts) {
     this.#parts = parts;
+    // What others answer to an earlier start of this node, or hold for it, is not for this one.
+    this.#lastId = Math.floor(parts.clock.wallUs());
   }
 
   /** The replica of `shard` at `node`. One copy of a shard at a time. */

@@ -17,21 +17,21 @@ function pairOf({ readMs, wayMs }: { readMs: number; wayMs: number }) {
     await sleep(clock, readMs);
     return Array.from({ length: 20 }, () => [key, page]);
   };
-  const nodes: Copies[] = [0, 1].map(
-    (node) =>
-      new Copies({
-        ...{ clock, logger: silentLogger, counters: createClusterCounters() },
-        send: (shard, to, bytes) => {
-          clock.schedule(wayMs, () => void nodes[to]?.receive(shard, node, bytes));
-        },
-        supplyOf: () => ({ facts }) as CopySource,
-      }),
-  );
+  const start = (node: number): Copies =>
+    new Copies({
+      ...{ clock, logger: silentLogger, counters: createClusterCounters() },
+      send: (shard, to, bytes) => {
+        clock.schedule(wayMs, () => void nodes[to]?.receive(shard, node, bytes));
+      },
+      supplyOf: () => ({ facts }) as CopySource,
+    });
+  const nodes = [0, 1].map(start);
   const copy = async (): Promise<Array<number | undefined>> => {
     const rows = await clock.complete(nodes[0]!.from(1, 1).facts(), 600_000);
     return rows.map(([key]) => key[0]);
   };
-  return { copy };
+  const restartTaker = () => void nodes.splice(0, 1, start(0));
+  return { copy, restartTaker };
 }
 
 test("all pages of a shard store are of one reading, also where that takes over a second", async () => {
@@ -40,4 +40,11 @@ test("all pages of a shard store are of one reading, also where that takes over 
 
 test("the rows of a shard store are held for as long as pages of them are asked for", async () => {
   expect(await pairOf({ readMs: 1, wayMs: 2_000 }).copy()).toEqual(Array(20).fill(1));
+});
+
+test("a node that has started again is not given the rows held for its earlier start", async () => {
+  const { copy, restartTaker } = pairOf({ readMs: 1, wayMs: 1 });
+  await copy();
+  restartTaker();
+  expect(await copy()).toEqual(Array(20).fill(2));
 });
