@@ -38,10 +38,12 @@ export class ShardCalls {
   readonly #open = new Map<number, Open>();
   /** By whom and what, the oldest first. */
   readonly #outcomes = new Map<string, Promise<number>>();
-  #lastId = 0;
+  #lastId: number;
 
   constructor(parts: ShardCallsParts) {
     this.#parts = parts;
+    // Answers to an earlier start of this node are not taken for those to this one.
+    this.#lastId = Math.floor(parts.clock.wallUs());
   }
 
   /** @throws STORE_FATE_UNKNOWN after the longest wait. */
