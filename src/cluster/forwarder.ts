@@ -137,13 +137,14 @@ export class Forwarder implements ShardFronts {
 
   #enter(replica: ShardReplica, calls: ShardCalls | undefined): Ask {
     const shard = replica.number;
-    const { name, peers } = this.#parts;
+    const { name, peers, clock } = this.#parts;
     const send = (to: number, message: ForwardMessage): void => this.#send(shard, to, message);
     const place = {
       appliedUs: () => replica.appliedUs,
       awaits: (timeUs: number) => replica.whenApplied(timeUs, () => queue.land()),
     };
-    const queue = new ForwardQueue({ shard, name }, send, place, this.#settings);
+    const lastToken = Math.floor(clock.wallUs());
+    const queue = new ForwardQueue({ shard, name, lastToken }, send, place, this.#settings);
     queue.setLeader(peers.leaderOf(shard), this.#nowMs());
     this.#places.set(shard, { replica, queue, calls });
     return (request, done) => {

@@ -38,6 +38,13 @@ export const defaultForwardSettings: ForwardSettings = {
   waitMs: 15_000,
 };
 
+type ForwardWriter = {
+  readonly shard: number;
+  readonly name: string;
+  /** Beyond those of earlier starts of this node: the answer to an opening names no writer. */
+  readonly lastToken: number;
+};
+
 type Asked = {
   readonly sinceMs: number;
   /** Undefined once its owner has been told. */
@@ -88,7 +95,7 @@ export class ForwardQueue {
   /** When the batch that is under way went to this leader first. */
   #firstSentMs = 0;
   #patience = patience.usual;
-  #token = 0;
+  #token: number;
   #isOpening = false;
   /** The first asking of this leader for the opening that is under way. */
   #firstAsking = { token: 0, sentMs: 0 };
@@ -97,13 +104,14 @@ export class ForwardQueue {
   #crowded: CodedError | undefined;
 
   constructor(
-    { shard, name }: { readonly shard: number; readonly name: string },
+    { shard, name, lastToken }: ForwardWriter,
     send: SendForward,
     place: LandingPlace,
     settings = defaultForwardSettings,
   ) {
     this.#shard = shard;
     this.#name = name;
+    this.#token = lastToken;
     this.#send = send;
     this.#place = place;
     this.#settings = settings;

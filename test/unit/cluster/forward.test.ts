@@ -29,7 +29,7 @@ function queueOf(settings = {}) {
     },
   };
   const all = { ...defaultForwardSettings, ...settings };
-  const queue = new ForwardQueue({ shard: 3, name: "w" }, send, place, all);
+  const queue = new ForwardQueue({ shard: 3, name: "w", lastToken: 0 }, send, place, all);
   const append = (value: string, nowMs = 0): ShardRequest & { kind: "append" } => {
     const asked = request(value);
     queue.ask(asked, nowMs, (error, timeUs, refusal) => {
