@@ -6,7 +6,7 @@
 // shard, the earliest expiry: a shard is gone through once after a start, and then only when that time
 // has passed.
 
-import { type Cancel, isCodedError, sleep } from "../base/index.ts";
+import { type Cancel, isCodedError, settlesWithin, sleep } from "../base/index.ts";
 import type { MapEntry, MapShard } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeMessageExpiryUs } from "./core/records.ts";
@@ -25,6 +25,7 @@ export class RetainedSweep {
   readonly #leads: (shard: MapShard) => boolean;
   /** No row of the shard expires earlier; 0 where its rows are not known. */
   readonly #duesUs = new Map<MapShard, number>();
+  readonly #sweeping = new Set<MapShard>();
   readonly #watches: Cancel[] = [];
   /** Set from when a round is planned until it has ended. */
   #timer: Cancel | undefined;
@@ -63,22 +64,30 @@ export class RetainedSweep {
     this.#timer ??= this.#parts.clock.schedule(restMs, () => void this.#round());
   }
 
-  /** Never rejects: a shard that fails is due in the next round. */
+  /** A shard that takes longer than a rest goes on beside the others. */
   async #round(): Promise<void> {
-    const { clock, logger } = this.#parts;
+    const { clock } = this.#parts;
     for (const [shard, dueUs] of [...this.#duesUs]) {
-      if (dueUs > clock.wallUs() || !this.#leads(shard)) continue;
-      // Before the reading: what is put meanwhile is noted anew.
-      this.#duesUs.delete(shard);
-      try {
-        await this.#sweep(shard);
-      } catch (error) {
-        this.#note(shard, 0);
-        if (!this.#isStopped) logger.warn("session.timers_failed", { shard: shard.number, error });
-      }
+      if (dueUs > clock.wallUs() || !this.#leads(shard) || this.#sweeping.has(shard)) continue;
+      await settlesWithin(clock, restMs, this.#attempt(shard));
     }
     this.#timer = undefined;
     this.#plan();
+  }
+
+  /** Never rejects: a shard that fails is due in the next round. */
+  async #attempt(shard: MapShard): Promise<void> {
+    const { logger } = this.#parts;
+    this.#sweeping.add(shard);
+    // Before the reading: what is put meanwhile is noted anew.
+    this.#duesUs.delete(shard);
+    try {
+      await this.#sweep(shard);
+    } catch (error) {
+      this.#note(shard, 0);
+      if (!this.#isStopped) logger.warn("session.timers_failed", { shard: shard.number, error });
+    }
+    this.#sweeping.delete(shard);
   }
 
   async #sweep(shard: MapShard): Promise<void> {

@@ -57,3 +57,14 @@ test("retained messages are not read again while none has expired", async () => 
   await world.advance(3 * roundMs);
   expect(list).not.toHaveBeenCalled();
 });
+
+test("a shard that hangs does not end the sweeps of the others", async () => {
+  const world = await World.start();
+  const other = world.store.stateShards.find((shard) => shard !== world.store.state("t"))!;
+  const list = vi.spyOn(other, "list").mockReturnValue(new Promise(() => undefined));
+  await world.advance(roundMs);
+  await retain(world, "t", 5);
+  await world.advance(3 * roundMs);
+  expect(topicsOf(world)).toEqual([]);
+  expect(list.mock.calls.filter(([prefix]) => prefix === "retained/")).toHaveLength(1);
+});
