@@ -1,5 +1,11 @@
 // Tasks side by side, a bounded number at a time.
 
+/** Rejects only when all have ended, so that another try overlaps with none. */
+export async function allEnded(tasks: ReadonlyArray<Promise<void>>): Promise<void> {
+  await Promise.allSettled(tasks);
+  await Promise.all(tasks);
+}
+
 export class Lanes {
   readonly #max: number;
   readonly #running = new Set<Promise<void>>();

@@ -8,6 +8,7 @@ import { settlesWithin } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import type { KeptWills } from "./kept-wills.ts";
+import { allEnded } from "./lanes.ts";
 import type { Turnstile } from "./turnstile.ts";
 import type { WillFirer } from "./wills.ts";
 
@@ -59,9 +60,9 @@ export class LeftWills {
   async fireAll(): Promise<void> {
     if (this.#clientIds.size === 0) return;
     const { context, kept } = this.#parts;
-    for (const shard of context.store.stateShards) {
-      await kept.sweep(shard, ({ start }) => start !== kept.owner.start);
-    }
+    const sweep = (shard: MapShard): Promise<void> =>
+      kept.sweep(shard, ({ start }) => start !== kept.owner.start);
+    await allEnded(context.store.stateShards.map(sweep));
     this.#clientIds.clear();
   }
 }

@@ -15,7 +15,7 @@ import type { Closing } from "./closing.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeDue, decodeLive, type LiveRecord, neverUs } from "./core/records.ts";
 import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
-import { Lanes } from "./lanes.ts";
+import { allEnded, Lanes } from "./lanes.ts";
 import type { LeftWills } from "./left-wills.ts";
 import { eachEntry } from "./listing.ts";
 import type { SessionLookUp } from "./look-up.ts";
@@ -259,9 +259,8 @@ export class SessionTimers {
   async #settleLeft(): Promise<void> {
     const { context, timeline } = this.#options;
     const { startedUs } = timeline;
-    for (const shard of context.store.stateShards) {
-      await this.settleLost(shard, ({ bootUs }) => (bootUs === startedUs ? undefined : startedUs));
-    }
+    const lostSince: LostSince = ({ bootUs }) => (bootUs === startedUs ? undefined : startedUs);
+    await allEnded(context.store.stateShards.map((shard) => this.settleLost(shard, lostSince)));
   }
 
   /** Closes the sessions whose connections are gone. Rejects when one could not be closed. */

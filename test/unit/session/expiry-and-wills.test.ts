@@ -142,6 +142,29 @@ describe("timers", () => {
     expect(world.sessions.counts().durable).toBe(10);
   });
 
+  test.each([
+    [0, "fails"],
+    [0, "hangs"],
+    [60, "fails"],
+    [60, "hangs"],
+  ])(
+    "expiry %i: a shard that %s keeps no will of another behind the grace",
+    async (expiryS, how) => {
+      const world = await World.start();
+      const first = world.store.stateShards[0]!;
+      const clientId = [..."abcdefgh"].find((id) => world.store.state(id) !== first)!;
+      await world.client(clientId).connect({ expiryS, will: will("w", "bye") });
+      await world.advance(5000);
+      await world.crash();
+      world.store.stateShards[0]!.list = () =>
+        how === "hangs"
+          ? new Promise(() => undefined)
+          : Promise.reject(storeError("STORE_RETRY", "retry"));
+      await world.advance(120_000);
+      expect(world.wills).toEqual([`${clientId} w bye`]);
+    },
+  );
+
   test("a grace that ends badly is tried again, by one timer", async () => {
     const world = await World.start();
     await world.client("s").connect({ expiryS: 1000 });
@@ -151,7 +174,7 @@ describe("timers", () => {
       const list = shard.list.bind(shard);
       shard.list = (prefix, options) => {
         if (prefix !== "live/") return list(prefix, options);
-        listings++;
+        if (shard === world.store.stateShards[0]) listings++;
         return Promise.reject(storeError("STORE_RETRY", "retry"));
       };
     }
