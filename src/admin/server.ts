@@ -1,7 +1,8 @@
 // The HTTP server: a socket, the application, and their end. It opens before the node is ready, so that
 // orchestrators can watch a start, and closes last, so that they see it drain.
 
-import type { IncomingMessage, Server } from "node:http";
+import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import type { Socket } from "node:net";
 import { createAdaptorServer } from "@hono/node-server";
 import {
   type Clock,
@@ -73,6 +74,7 @@ export async function openAdmin(
   }) as Server;
   server.maxConnections = connectionsMax;
   limitPerAddress(server, connectionsOfAddressMax);
+  closeQueuedAnswers(server);
   const port = await listen(server, settings);
   const { logger } = components;
   server.on("error", (error) => logger.warn("admin.server_error", { error: toError(error) }));
@@ -138,6 +140,26 @@ async function openRooms(
     helpOf,
   });
   return { app, audit, tasks, traces, keys };
+}
+
+/**
+ * Node tells only the answer whose turn it is that its connection has closed. A stream behind it would
+ * keep its place and its file for ever.
+ */
+function closeQueuedAnswers(server: Server): void {
+  const queues = new WeakMap<Socket, Set<ServerResponse>>();
+  server.on("connection", (socket: Socket) => {
+    const queued = new Set<ServerResponse>();
+    queues.set(socket, queued);
+    socket.once("close", () => {
+      for (const response of queued) response.destroy().emit("close");
+    });
+  });
+  server.on("request", ({ socket }, response) => {
+    if (response.socket !== null) return;
+    const queued = queues.get(socket)?.add(response);
+    response.once("socket", () => queued?.delete(response));
+  });
 }
 
 /** In the moment between the socket and the keys. */
