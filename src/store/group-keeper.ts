@@ -82,6 +82,8 @@ const spareQuotaShare = 1 / 4;
 const floorPause = 4;
 /** A shard whose volume takes nothing must not end the looks, which alone open a full group. */
 const shardWaitMsMax = 10_000;
+/** A shard whose leader was asked in vain is passed over so long: it may have no majority. */
+const passOverMs = 60_000;
 
 export class GroupKeeper {
   readonly #parts: GroupKeeperParts;
@@ -90,6 +92,7 @@ export class GroupKeeper {
   readonly #reclaimers = new Map<Group, MapReclaimer>();
   /** Those that have not done yet what a look has asked of them. */
   readonly #working = new Set<Shard>();
+  readonly #passedOverUntilMs = new WeakMap<Shard, number>();
   #floors: ConsumedFloors | undefined;
   #floorsAtMs = Number.NEGATIVE_INFINITY;
   #floorsTookMs = 0;
@@ -289,8 +292,11 @@ export class GroupKeeper {
 
   /** The oldest generation, whoever leads its shard. True: something has changed here. */
   async #sacrifice(group: Group, led: readonly LogShard[], mayGo: () => boolean): Promise<boolean> {
+    const nowMs = this.#parts.clock.elapsedMs();
     const followed = this.#logsOf(group).filter(
-      ({ shard }) => shard.refusal?.code === "STORE_NOT_LEADER",
+      ({ shard }) =>
+        shard.refusal?.code === "STORE_NOT_LEADER" &&
+        nowMs >= (this.#passedOverUntilMs.get(shard) ?? 0),
     );
     const oldest = oldestOf([...led, ...followed], mayGo);
     if (oldest === undefined) return (await this.#endConsumed(led, mayGo)) > 0;
@@ -319,7 +325,9 @@ export class GroupKeeper {
   async #dropAtLeader(group: Group, { log, generation }: Oldest): Promise<void> {
     const { number, toUs = 0 } = generation;
     await this.#ask(log.shard, async () => {
+      this.#passedOverUntilMs.set(log.shard, this.#parts.clock.elapsedMs() + passOverMs);
       const count = (await this.#parts.frontOf(log)?.dropUntil(toUs - 1)) ?? 0;
+      this.#passedOverUntilMs.delete(log.shard);
       if (count === 0) return;
       group.counters.generationsSacrificed += count;
       const fields = { group: group.name, shard: log.number, number, ...totalOf(generation) };

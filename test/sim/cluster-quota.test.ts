@@ -1,7 +1,8 @@
 // The log that all Raft groups of a node share goes from its oldest end: a group at rest, such as the
 // roster, must not keep it.
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import type { Group } from "../../src/raft/host/group.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
 
@@ -117,5 +118,38 @@ test.each([
     await clock.advance(20);
     const { physicalBytes, logBytes } = store.operator.groups()[0]!;
     if (n > 220) expect((physicalBytes - logBytes) / mib).toBeGreaterThan(keptMibMin);
+  }
+});
+
+test("drop_oldest goes on beside a shard that has no majority", async () => {
+  const cluster = new MqttCluster(3, {
+    groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
+    databases: { messages: { shards: 2 }, state: { shards: 1 } },
+  });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(20_000);
+  const nodes = machines.map(({ parts }) => parts!);
+  for (const { store } of nodes) store.useConsumed(async () => new Map());
+  const request = appendRequest("a", "x".repeat(250_000), { publisher: "p" });
+  const first = nodes[0]!.store;
+  for (const publisher of "abcdefgh") {
+    await clock.complete(append(first, appendRequest("a", "x", { publisher })));
+  }
+  await clock.complete(first.rotate());
+  await clock.advance(1_000);
+  await clock.complete(append(first, request));
+  const [lost, used] = [...first.tail()].sort((a, b) => a[1] - b[1]).map(([shard]) => shard);
+  const leader = nodes.find(({ member }) => member!.host.group(used!)!.role === "leader")!;
+  for (const { member } of nodes.filter((node) => node !== leader)) {
+    vi.spyOn(member!.host.group(lost!) as Group, "turn").mockReturnValue();
+  }
+  await clock.advance(10_000);
+  for (let n = 0; n < 200; n++) {
+    for (let s = 0; s < 120 && leader.store.refusal !== undefined; s++) await clock.advance(1_000);
+    expect(leader.store.refusal).toBeUndefined();
+    await clock.complete(append(leader.store, request));
+    await clock.advance(100);
   }
 });
