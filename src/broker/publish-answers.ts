@@ -84,14 +84,8 @@ export class PublishAnswers implements PublishOwner {
   }
 
   refuse(token: AckToken, topic: string, error: CodedError): void {
-    const { log, core } = this.#parts;
-    // Its session is at another node: neither taken nor refused, it is to be said again there.
-    if (isTakenOver(error)) return core.disconnect(reason.sessionTakenOver);
-    const fields = { ...this.#names(), topic, reason: reasonName(publishReason(error)), error };
-    log.warn("broker.publish_refused", fields);
-    const isLeftOpen = token === 0 || this.#mayBeOvertaken(error);
-    this.#notTaken(isLeftOpen ? 0 : token, topic, publishReason(error));
-    if (isLeftOpen) core.disconnect(publishReason(error));
+    if (isTakenOver(error) || this.#mayBeOvertaken(error)) this.leaveOpen(topic, error);
+    else this.#refused(token, topic, error);
   }
 
   /**
@@ -103,8 +97,18 @@ export class PublishAnswers implements PublishOwner {
   }
 
   leaveOpen(topic: string, error: CodedError): void {
+    const { core } = this.#parts;
+    // Its session is at another node: neither taken nor refused, it is to be said again there.
+    if (isTakenOver(error)) return core.disconnect(reason.sessionTakenOver);
     // Without a token nothing is answered: the client says it again when it is back.
-    this.refuse(0, topic, error);
+    this.#refused(0, topic, error);
+    core.disconnect(publishReason(error));
+  }
+
+  #refused(token: AckToken, topic: string, error: CodedError): void {
+    const fields = { ...this.#names(), topic, reason: reasonName(publishReason(error)), error };
+    this.#parts.log.warn("broker.publish_refused", fields);
+    this.#notTaken(token, topic, publishReason(error));
   }
 
   releaseFailed(error: CodedError): void {

@@ -4,7 +4,8 @@
 // oldest first; the log, by checkpoints of the shards that pin it; with `onFull: drop_oldest` the
 // oldest sealed generation, whoever needs it. Generations that hold little and are needed by nobody
 // are ended, so that the next look can drop them. Holds are kept by all of it. Beside that the maps of
-// a full group are compacted.
+// a full group are compacted. A follower asks the leader to sacrifice, and nobody does while the log
+// is long (docs/decisions/156-who-drops-the-oldest.md).
 //
 // One look at a time. A look that fails is logged and tried again. Nothing is concluded from a look
 // at a group during which a database has moved in or out: the next one follows at once.
@@ -279,7 +280,9 @@ export class GroupKeeper {
     if (logs.some(({ shard }) => this.#working.has(shard))) return;
     const shrunk = [...counted].find(([log, number]) => log.generations.oldest.number !== number);
     if (shrunk !== undefined) return this.#finishDrop(group, shrunk[0]);
-    const hasMoved = !this.#isLogLong(group) && (await this.#sacrifice(group, logs, isAsFound));
+    const isLogLong = this.#isLogLong(group);
+    if (isLogLong) group.counters.sacrificesPutOff++;
+    const hasMoved = !isLogLong && (await this.#sacrifice(group, logs, isAsFound));
     if (!hasMoved) await sleep(this.#parts.clock, stuckPauseMs);
     this.measureSoon(group);
   }
@@ -323,14 +326,14 @@ export class GroupKeeper {
 
   /** A leader that is a little less full never gets full by the messages that are refused here. */
   async #dropAtLeader(group: Group, { log, generation }: Oldest): Promise<void> {
-    const { number, toUs = 0 } = generation;
+    const { toUs = 0 } = generation;
+    const fields = fieldsOf(group, { log, generation });
     await this.#ask(log.shard, async () => {
       this.#passedOverUntilMs.set(log.shard, this.#parts.clock.elapsedMs() + passOverMs);
       const count = (await this.#parts.frontOf(log)?.dropUntil(toUs - 1)) ?? 0;
       this.#passedOverUntilMs.delete(log.shard);
       if (count === 0) return;
       group.counters.generationsSacrificed += count;
-      const fields = { group: group.name, shard: log.number, number, ...totalOf(generation) };
       this.#parts.logger.info("store.generation_sacrificed", fields);
     });
   }
@@ -377,7 +380,9 @@ export class GroupKeeper {
     if (this.#working.has(shard)) return;
     this.#working.add(shard);
     const done = work().finally(() => this.#working.delete(shard));
-    await settlesWithin(this.#parts.clock, shardWaitMsMax, done);
+    if (await settlesWithin(this.#parts.clock, shardWaitMsMax, done)) return;
+    this.#failed(`shard ${shard.number} has not answered within ${shardWaitMsMax} ms`);
+    done.catch((error: unknown) => this.#failed(error));
   }
 
   /** Oldest first over all shards; resolves with the bytes that went. */
@@ -394,13 +399,11 @@ export class GroupKeeper {
       if (oldest === undefined) break;
       const { log, generation } = oldest;
       if (this.#working.has(log.shard)) break;
-      const { ttvs } = totalOf(generation);
-      const sizeBytes = log.generations.physicalOf(generation.number);
-      const fields = { group: group.name, shard: log.number, number: generation.number, ttvs };
-      this.#parts.logger.info(`store.generation_${why}`, { ...fields, sizeBytes });
+      const fields = fieldsOf(group, oldest);
+      this.#parts.logger.info(`store.generation_${why}`, fields);
       await this.#ask(log.shard, () => log.drop([generation.number]));
       group.counters[why === "consumed" ? "generationsConsumed" : "generationsSacrificed"]++;
-      freed += Math.max(1, sizeBytes);
+      freed += Math.max(1, fields.sizeBytes);
     }
     return freed;
   }
@@ -430,6 +433,18 @@ export class GroupKeeper {
     this.#floorsTookMs = this.#floorsAtMs - startMs;
     return this.#floors;
   }
+}
+
+function fieldsOf(group: Group, { log, generation }: Oldest) {
+  const { number } = generation;
+  const sizeBytes = log.generations.physicalOf(number);
+  return {
+    group: group.name,
+    shard: log.number,
+    number,
+    ttvs: totalOf(generation).ttvs,
+    sizeBytes,
+  };
 }
 
 function oldestOf(

@@ -55,6 +55,7 @@ export const groupCounterHelp = {
   quotaFullTimes: "times a group reached its quota",
   generationsConsumed: "generations dropped near the quota because nobody needed them any more",
   generationsSacrificed: "generations dropped by `onFull: drop_oldest`, whoever needed them",
+  sacrificesPutOff: "times that `drop_oldest` dropped nothing, since the log was too long",
   mapsCompacted: "map shards compacted because their group was at its quota",
 };
 

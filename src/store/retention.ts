@@ -42,6 +42,8 @@ export class RetentionKeeper {
   readonly #parts: RetentionParts;
   /** Shards with a step under way. */
   readonly #busy = new Set<LogShard>();
+  /** The generation that such a step drops: nothing else shall go for its bytes. */
+  readonly #dropping = new Map<LogShard, number>();
   /** Monotonic time of the last drop by age; at first of the start. */
   readonly #droppedAtMs = new Map<LogShard, number>();
   /** Databases whose shards at other nodes are being asked for their sizes. */
@@ -133,7 +135,10 @@ export class RetentionKeeper {
     let oldest: { log: LogShard; generation: Generation } | undefined;
     for (const [at, log] of logs.entries()) {
       if (uncounted.some((each) => each.log === log)) continue;
-      sizeBytes += (placed?.[at]?.summary ?? amountOfShard(log.generations.readable)).sizeBytes;
+      const kept = log.generations.readable.filter(
+        ({ number }) => number !== this.#dropping.get(log),
+      );
+      sizeBytes += (placed?.[at]?.summary ?? amountOfShard(kept)).sizeBytes;
       const generation = this.#isResting(log) ? undefined : droppable(log);
       if (generation === undefined) continue;
       const endUs = generation.toUs as number;
@@ -149,7 +154,8 @@ export class RetentionKeeper {
     this.#parts.counters.generationsExpired++;
     const { ttvs } = totalOf(generation);
     this.#parts.logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });
-    this.#step(log, () => log.drop([number]));
+    this.#dropping.set(log, number);
+    this.#step(log, () => log.drop([number]).finally(() => this.#dropping.delete(log)));
   }
 
   #isResting(log: LogShard): boolean {

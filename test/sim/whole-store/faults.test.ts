@@ -383,3 +383,19 @@ describe("checkpoints", () => {
     await m.clock.complete(Promise.all(all));
   });
 });
+
+test("retention by bytes drops no more because a drop is slow", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 4 } });
+  const { store } = await m.boot();
+  for (let n = 0; n < 40; n++) {
+    const request = appendRequest("t", "x".repeat(1_000), { publisher: `p${n}` });
+    await m.clock.complete(append(store, request));
+  }
+  await m.clock.complete(store.rotate());
+  await m.clock.complete(
+    store.operator.alterDatabase("messages", { retention: { bytes: 39_000 } }),
+  );
+  m.disk.inject({ on: "write", path: /wal|log/, delayMs: 5_000, times: 2 });
+  await m.clock.advance(30_000);
+  expect(store.counters.generationsExpired).toBe(1);
+});
