@@ -151,8 +151,8 @@ test("no object is made for a plain message", { timeout: 300_000 }, async () => 
 });
 
 test("what is made for a message at QoS 2 dies young", { timeout: 300_000 }, async () => {
-  const only = ["--only", "qos2,qos2-both"];
-  const { code, lines } = await bench("allocations", ["--messages", "400000", ...only]);
+  // In full: of the first 100,000 in a process three times as much survives.
+  const { code, lines } = await bench("allocations", ["--only", "qos2,qos2-both"]);
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 2]);
 });
 
