@@ -6,9 +6,10 @@
 // comes before the first is durable, by its step: so all that is the same both times.
 
 import fc from "fast-check";
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { PublishPath } from "../../src/broker/publish-path.ts";
 import { PublishQueue } from "../../src/broker/publish-queue.ts";
+import { Reading } from "../../src/broker/reading.ts";
 import { framePayload, type Packet, type Qos } from "../../src/mqtt/index.ts";
 import { type AppendRequest, storeErrors } from "../../src/store/index.ts";
 import { LogShard } from "../../src/store/log-shard.ts";
@@ -246,6 +247,10 @@ async function compare(
   storeQos0 = false,
 ): Promise<void> {
   let batches = 0;
+  // Sixteen more are read of a blocked client, and a batch blocks it later: ended then, it would leave
+  // less unread.
+  const spending = vi.spyOn(Reading.prototype, "spendPublish").mockReturnValue();
+  onTestFinished(() => spending.mockRestore());
   await fc.assert(
     fc.asyncProperty(fc.array(one, { minLength: 1, maxLength: 6 }), async (steps) => {
       const writing = vi.spyOn(PublishPath.prototype, "recordBatch");
