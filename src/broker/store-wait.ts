@@ -2,7 +2,8 @@
 // and what it waits for.
 //
 // Keeps: the time counts from when the store began to refuse, and begins anew when it has taken
-// something: a client whose messages come one by one must not wait anew for each.
+// something: a client whose messages come one by one must not wait anew for each. A write that
+// fails more than two waits behind the last fault begins it anew too.
 
 import type { Cancel } from "../base/index.ts";
 import type { PublishQueueParts } from "./publish-parts.ts";

@@ -65,10 +65,11 @@ test("a message larger than the queue of the log is stored while others keep wri
   expect(await clock.complete(stored)).toMatchObject({ kind: "stored" });
 });
 
-test("drop_oldest makes room at a member that is full before the leader is", async () => {
+/** Nothing counts as consumed: whatever goes is sacrificed. */
+async function startDroppingOldest(shards: number) {
   const cluster = new MqttCluster(3, {
     groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
-    databases: { messages: { shards: 1 }, state: { shards: 1 } },
+    databases: { messages: { shards }, state: { shards: 1 } },
   });
   onTestFinished(() => cluster.end());
   await cluster.start();
@@ -76,6 +77,11 @@ test("drop_oldest makes room at a member that is full before the leader is", asy
   await clock.advance(20_000);
   const nodes = machines.map(({ parts }) => parts!);
   for (const { store } of nodes) store.useConsumed(async () => new Map());
+  return { clock, machines, nodes };
+}
+
+test("drop_oldest makes room at a member that is full before the leader is", async () => {
+  const { clock, nodes } = await startDroppingOldest(1);
   const { store } = nodes.find(
     ({ member, store }) => member!.host.group(store.logShards[0]!)!.role !== "leader",
   )!;
@@ -95,15 +101,7 @@ test.each([
   { why: "a log that it cannot shorten", hasRoom: false, keptMibMin: 12 },
   { why: "such a log while it leads", hasRoom: false, keptMibMin: 12, isLeader: true },
 ])("a member has nothing dropped for $why", async ({ hasRoom, keptMibMin, isLeader = false }) => {
-  const cluster = new MqttCluster(3, {
-    groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
-    databases: { messages: { shards: 1 }, state: { shards: 1 } },
-  });
-  onTestFinished(() => cluster.end());
-  await cluster.start();
-  const { clock, machines } = cluster;
-  await clock.advance(20_000);
-  for (const { parts } of machines) parts!.store.useConsumed(async () => new Map());
+  const { clock, machines } = await startDroppingOldest(1);
   const leads = ({ parts }: MqttMachine) =>
     parts!.member!.host.group(parts!.store.logShards[0]!)!.role === "leader";
   const { store } = machines.find((machine) => leads(machine) !== isLeader)!.parts!;
@@ -122,16 +120,7 @@ test.each([
 });
 
 test("drop_oldest goes on beside a shard that has no majority", async () => {
-  const cluster = new MqttCluster(3, {
-    groups: { default: { quota: "32MiB", onFull: "drop_oldest" } },
-    databases: { messages: { shards: 2 }, state: { shards: 1 } },
-  });
-  onTestFinished(() => cluster.end());
-  await cluster.start();
-  const { clock, machines } = cluster;
-  await clock.advance(20_000);
-  const nodes = machines.map(({ parts }) => parts!);
-  for (const { store } of nodes) store.useConsumed(async () => new Map());
+  const { clock, nodes } = await startDroppingOldest(2);
   const request = appendRequest("a", "x".repeat(250_000), { publisher: "p" });
   const first = nodes[0]!.store;
   for (const publisher of "abcdefgh") {
