@@ -5,7 +5,7 @@
 // each with a masked CRC-32C of type and bytes, a length and a type. LevelDB itself gives up the
 // rest of a block at a bad checksum; here the next good fragment is looked for. A record with a bad
 // fragment is kept where its place and size can be told from its neighbours: its bytes are marked
-// as suspect, and the reader of the record decides.
+// as suspect, and the reader of the record decides. Else the record ends before the hole.
 
 import { crc32c, masked } from "./crc32c.ts";
 
@@ -97,6 +97,7 @@ function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fr
       const next = nextGood(file, at + 1, end);
       // A bad fragment that ends where a good one or the next block begins is in its place.
       if (fragment !== undefined && fragment.endOffset === (next ?? end)) yield fragment;
+      else yield { type: typeLast, bytes: file.subarray(at, at), isGood: false, endOffset: at };
       if (next === undefined) break;
       at = next;
     }

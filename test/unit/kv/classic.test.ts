@@ -380,3 +380,30 @@ test("a write-back syncs the logs; without descriptors it does nothing, and the 
     await kv.close();
   });
 });
+
+/** Of a store with these batches, whose write log has zeros at `offset`: what its mending leaves. */
+async function mendedRows(path: string, batches: readonly Buffer[][], offset: number) {
+  const driver = createClassicDriver({ disk: nodeDisk });
+  const kv = await driver.open(path);
+  const keyOf = (value: Buffer): Buffer => value.subarray(0, 8);
+  for (const values of batches) {
+    await values.reduce((batch, value) => batch.put(keyOf(value), value), kv.batch()).write();
+  }
+  await kv.close();
+  const log = join(path, fs.readdirSync(path).find((name) => name.endsWith(".log"))!);
+  fs.writeFileSync(log, fs.readFileSync(log).fill(0, offset, offset + 512));
+  const { isWhole } = await driver.salvage(path, `${path}-aside`);
+  const mended = await driver.open(path);
+  const found = await mended.getMany(batches.flat().map(keyOf));
+  await mended.close();
+  return { isWhole, areRight: batches.flat().map((value, at) => found[at]?.equals(value)) };
+}
+
+test("a mending makes no row of what lies before and behind a hole in a write log", async () => {
+  await inFolder(async (path) => {
+    const batch = Array.from({ length: 5 }, () => randomBytes(20_000));
+    const { areRight } = await mendedRows(path, [batch], 32 * 1024);
+    expect(areRight).not.toContain(false);
+    expect(areRight[0]).toBe(true);
+  });
+});
