@@ -91,10 +91,10 @@ function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fr
         at = fragment.endOffset;
         continue;
       }
-      // Zeros are space that was never written; what the end of the file cuts was never finished.
-      if (isLast && fragment === undefined && isTorn(file, at, end)) break;
-      bad(at);
       const next = nextGood(file, at + 1, end);
+      // Zeros are space that was never written; what the end of the file cuts was never finished.
+      if (isLast && next === undefined && isTorn(file, at, end)) break;
+      bad(at);
       // A bad fragment that ends where a good one or the next block begins is in its place.
       if (fragment !== undefined && fragment.endOffset === (next ?? end)) yield fragment;
       else yield { type: typeLast, bytes: file.subarray(at, at), isGood: false, endOffset: at };

@@ -407,3 +407,11 @@ test("a mending makes no row of what lies before and behind a hole in a write lo
     expect(areRight[0]).toBe(true);
   });
 });
+
+test("a mending does not take a hole in the last block of a write log for its end", async () => {
+  await inFolder(async (path) => {
+    const batches = Array.from({ length: 3 }, () => [randomBytes(1_000)]);
+    const areRight = [undefined, true, true];
+    expect(await mendedRows(path, batches, 0)).toEqual({ isWhole: false, areRight });
+  });
+});
