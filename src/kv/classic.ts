@@ -228,10 +228,10 @@ const takenFolders = new Set<string>();
 
 async function moveLevel(path: string, to: string, disk: Disk): Promise<void> {
   if (openPaths.has(path)) throw kvErrors.locked({ path });
-  await disk.remove(path + condemnedSuffix);
-  if (!(await disk.exists(path))) return;
+  if (!(await disk.exists(path))) return disk.remove(path + condemnedSuffix);
   await disk.rename(path, to);
   await disk.syncDir(parentDir(to));
+  await disk.remove(path + condemnedSuffix);
   await disk.syncDir(parentDir(path));
 }
 

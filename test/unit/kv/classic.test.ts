@@ -415,3 +415,14 @@ test("a mending does not take a hole in the last block of a write log for its en
     expect(await mendedRows(path, batches, 0)).toEqual({ isWhole: false, areRight });
   });
 });
+
+test("a store stays condemned when its mending cannot set it aside", async () => {
+  await inFolder(async (path) => {
+    const driver = createClassicDriver({ disk: nodeDisk });
+    await (await driver.open(path)).close();
+    await driver.condemn(path);
+    await expect(driver.salvage(path, `${path}-nowhere/aside`)).rejects.toThrow();
+    const opened = driver.open(path).then((kv) => kv.close());
+    await expect(opened).rejects.toMatchObject({ code: "KV_CORRUPT" });
+  });
+});
