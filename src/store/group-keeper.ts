@@ -269,7 +269,7 @@ export class GroupKeeper {
     const floors = await this.#lookUpFloors();
     if (floors !== undefined) {
       const isConsumed = (log: LogShard, untilUs: number): boolean =>
-        isAsFound() && untilUs <= (floors.get(log.number) ?? 0);
+        isAsFound() && !this.#working.has(log.shard) && untilUs <= (floors.get(log.number) ?? 0);
       const freed = await this.#drop(group, logs, excess, isConsumed, "consumed");
       if (freed > 0) return this.measureSoon(group);
       await this.#endConsumed(logs, isConsumed);

@@ -407,6 +407,7 @@ describe("a group at its quota", () => {
 describe("a group does not stay full", () => {
   const segmentBytes = quotaBytes / 32;
   const large = appendRequest("a", "x".repeat(250_000));
+  const hang = (): Promise<never> => new Promise(() => undefined);
 
   test("behind the checkpoint of a shard whose volume takes nothing", async () => {
     const groups = [{ ...groupSettingsDefault, name: "own", databases: ["messages"], quotaBytes }];
@@ -468,5 +469,16 @@ describe("a group does not stay full", () => {
       expect(await m.clock.complete(written)).toBeUndefined();
       await m.clock.advance(2_000);
     }
+  });
+
+  test("behind one of its shards that does not get a consumed generation dropped", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await fillUp(m, store);
+    const drop = vi.spyOn(LogShard.prototype, "drop").mockImplementationOnce(hang);
+    onTestFinished(() => drop.mockRestore());
+    store.useConsumed(async () => store.tail());
+    await m.clock.advance(30_000);
+    expect(store.refusal).toBeUndefined();
   });
 });
