@@ -7,8 +7,8 @@
 // a full group are compacted. A follower asks the leader to sacrifice, and nobody does while the log
 // is long (docs/decisions/156-who-drops-the-oldest.md).
 //
-// One look at a time. A look that fails is logged and tried again. Nothing is concluded from a look
-// at a group during which a database has moved in or out: the next one follows at once.
+// One look at a group at a time. One that fails is logged and tried again. Nothing is concluded from
+// a look during which a database has moved in or out: the next one follows at once.
 
 import {
   type Cancel,
@@ -85,6 +85,8 @@ const floorPause = 4;
 const shardWaitMsMax = 10_000;
 /** A shard whose leader was asked in vain is passed over so long: it may have no majority. */
 const passOverMs = 60_000;
+const floorsName = "the look-up of floors";
+const logName = "the log";
 
 export class GroupKeeper {
   readonly #parts: GroupKeeperParts;
@@ -92,7 +94,7 @@ export class GroupKeeper {
   readonly #told = new Map<Group, Group["state"]>();
   readonly #reclaimers = new Map<Group, MapReclaimer>();
   /** Those that have not done yet what a look has asked of them. */
-  readonly #working = new Set<Shard>();
+  readonly #working = new Set<Shard | string>();
   readonly #passedOverUntilMs = new WeakMap<Shard, number>();
   #floors: ConsumedFloors | undefined;
   #floorsAtMs = Number.NEGATIVE_INFINITY;
@@ -115,7 +117,7 @@ export class GroupKeeper {
   async measureFirst(): Promise<void> {
     this.#cancel?.();
     this.#looking = true;
-    const measured = this.#measureAll().finally(() => {
+    const measured = this.#look((group) => this.#measure(group)).finally(() => {
       this.#looking = false;
       this.#arm(0);
     });
@@ -174,48 +176,37 @@ export class GroupKeeper {
     this.#cancel = this.#parts.clock.schedule(delayMs, () => {
       this.#kicked = false;
       this.#looking = true;
-      void this.#look().finally(() => {
+      void this.#look((group) => this.#lookAt(group)).finally(() => {
         this.#looking = false;
         this.#arm(this.#kicked ? 1 : lookIntervalMs);
       });
     });
   }
 
-  async #measureAll(): Promise<void> {
+  async #look(at: (group: Group) => Promise<void>): Promise<void> {
     try {
       await this.#lookAtVolume();
-      for (const group of this.#parts.groups) await this.#measure(group);
-    } catch (error) {
-      this.#failed(error);
-    }
-  }
-
-  async #look(): Promise<void> {
-    try {
-      await this.#lookAtVolume();
-      for (const group of this.#parts.groups) await this.#lookAt(group);
+      for (const group of this.#parts.groups) {
+        await this.#ask(`group ${group.name}`, () => at(group).catch(this.#failed));
+      }
     } catch (error) {
       this.#failed(error);
     }
   }
 
   async #lookAt(group: Group): Promise<void> {
-    try {
-      const { moves } = group;
-      const counted = this.#oldestOnDisk(group);
-      await this.#measure(group);
-      if (group.moves !== moves) return;
-      if (group.state !== "open") await this.#free(group, counted);
-      if (group.state === "full") this.#reclaim(group);
-    } catch (error) {
-      this.#failed(error);
-    }
+    const { moves } = group;
+    const counted = this.#oldestOnDisk(group);
+    await this.#measure(group);
+    if (group.moves !== moves) return;
+    if (group.state !== "open") await this.#free(group, counted);
+    if (group.state === "full") this.#reclaim(group);
   }
 
-  #failed(error: unknown): void {
+  readonly #failed = (error: unknown): void => {
     if (this.#closed) return;
     this.#parts.logger.warn("store.quota_look_failed", { reason: toError(error).message });
-  }
+  };
 
   async #lookAtVolume(): Promise<void> {
     const { disk, dir, watermarks, clock, logger } = this.#parts;
@@ -262,11 +253,13 @@ export class GroupKeeper {
     const shards = this.#parts.shardsOf(group);
     const { moves } = group;
     const isAsFound = (): boolean => group.moves === moves;
-    await this.#shortenLog(group);
+    const isShortened = await this.#shortenLog(group).then(() => true, this.#failed);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return;
     const logs = this.#logsOf(group).filter(({ shard }) => shard.refusal === undefined);
-    const floors = await this.#lookUpFloors();
+    await this.#ask(floorsName, () => this.#lookUpFloors());
+    if (this.#working.has(floorsName)) return;
+    const floors = this.#floors;
     if (floors !== undefined) {
       const isConsumed = (log: LogShard, untilUs: number): boolean =>
         isAsFound() && !this.#working.has(log.shard) && untilUs <= (floors.get(log.number) ?? 0);
@@ -276,7 +269,8 @@ export class GroupKeeper {
     }
     if (group.onFull !== "drop_oldest" || group.state !== "full") return;
     if (!group.isSurelyFull) return this.#copyRows(group, shards);
-    // What a slow shard is about to free may be enough.
+    // What the log or a slow shard is about to free may be enough.
+    if (!isShortened || this.#working.has(logName)) return;
     if (logs.some(({ shard }) => this.#working.has(shard))) return;
     const shrunk = [...counted].find(([log, number]) => log.generations.oldest.number !== number);
     if (shrunk !== undefined) return this.#finishDrop(group, shrunk[0]);
@@ -355,10 +349,7 @@ export class GroupKeeper {
       .shardsOf(group)
       .flatMap(({ map, sizeBytes }) => (map === undefined ? [] : { map, sizeBytes: sizeBytes() }));
     const pass = this.#reclaimers.get(group)?.begin(maps, this.#freeBytes);
-    pass?.then(
-      () => this.measureSoon(group),
-      (error: unknown) => this.#failed(error),
-    );
+    pass?.then(() => this.measureSoon(group), this.#failed);
   }
 
   /** All groups share the log: a quiet shard of another may keep all that this one has written. */
@@ -368,7 +359,7 @@ export class GroupKeeper {
     const pin = log.pinnedBy();
     // Spare segments count too, and only writes would use them up.
     const spareBytes = group.logBytes - (pin?.bytes ?? 0);
-    if (spareBytes > group.quotaBytes * spareQuotaShare) await log.trim();
+    if (spareBytes > group.quotaBytes * spareQuotaShare) await this.#ask(logName, () => log.trim());
     const shards = groups.flatMap((each) => shardsOf(each));
     const pinning = shards.find(({ shard }) => shard.number === pin?.shard)?.shard;
     if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;
@@ -376,13 +367,14 @@ export class GroupKeeper {
   }
 
   /** Waits for a while; who takes longer is asked nothing more until it is done. */
-  async #ask(shard: Shard, work: () => Promise<unknown>): Promise<void> {
-    if (this.#working.has(shard)) return;
-    this.#working.add(shard);
-    const done = work().finally(() => this.#working.delete(shard));
+  async #ask(who: Shard | string, work: () => Promise<unknown>): Promise<void> {
+    if (this.#working.has(who)) return;
+    this.#working.add(who);
+    const done = work().finally(() => this.#working.delete(who));
     if (await settlesWithin(this.#parts.clock, shardWaitMsMax, done)) return;
-    this.#failed(`shard ${shard.number} has not answered within ${shardWaitMsMax} ms`);
-    done.catch((error: unknown) => this.#failed(error));
+    const name = typeof who === "string" ? who : `shard ${who.number}`;
+    this.#failed(`${name} has not answered within ${shardWaitMsMax} ms`);
+    done.catch(this.#failed);
   }
 
   /** Oldest first over all shards; resolves with the bytes that went. */
@@ -422,16 +414,15 @@ export class GroupKeeper {
     return idle.length;
   }
 
-  async #lookUpFloors(): Promise<ConsumedFloors | undefined> {
+  async #lookUpFloors(): Promise<void> {
     const look = this.#parts.consumed();
-    if (look === undefined) return undefined;
+    if (look === undefined) return;
     const { clock } = this.#parts;
     const startMs = clock.elapsedMs();
-    if (startMs - this.#floorsAtMs < this.#floorsTookMs * floorPause) return this.#floors;
+    if (startMs - this.#floorsAtMs < this.#floorsTookMs * floorPause) return;
     this.#floors = await look();
     this.#floorsAtMs = clock.elapsedMs();
     this.#floorsTookMs = this.#floorsAtMs - startMs;
-    return this.#floors;
   }
 }
 

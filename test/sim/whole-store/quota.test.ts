@@ -1,4 +1,5 @@
 import { describe, expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
 import { excessBytes, nextQuotaState } from "../../../src/store/core/quota.ts";
 import { nextSpaceState, watermarksDefault } from "../../../src/store/core/watermarks.ts";
 import {
@@ -480,5 +481,61 @@ describe("a group does not stay full", () => {
     store.useConsumed(async () => store.tail());
     await m.clock.advance(30_000);
     expect(store.refusal).toBeUndefined();
+  });
+
+  test("behind a look-up of floors that hangs, once an operator has made room", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.complete(write(store.state("owner"), "large", Buffer.alloc(quotaBytes / 8)));
+    await fillUp(m, store);
+    const look = vi.fn(hang);
+    store.useConsumed(look);
+    await m.clock.advance(30_000);
+    expect(store.refusal?.code).toBe("STORE_QUOTA_EXCEEDED");
+    await m.clock.complete(write(store.state("owner"), "large", undefined));
+    await m.clock.advance(30_000);
+    expect(store.refusal).toBeUndefined();
+    expect(look).toHaveBeenCalledOnce();
+  });
+
+  test("nor sacrifices, while floors take long to say that all is consumed", async () => {
+    const m = machine({ onFull: "drop_oldest" });
+    const { store } = await m.boot();
+    store.useConsumed(() => sleep(m.clock, 120_000).then(() => store.tail()));
+    await fillUp(m, store);
+    await m.clock.advance(130_000);
+    expect(store.refusal).toBeUndefined();
+    expect(store.counters.generationsSacrificed).toBe(0);
+  });
+
+  test.each([
+    ["hangs", hang],
+    ["fails", () => Promise.reject(new Error("no"))],
+  ])("of what is consumed, nor sacrifices, behind a trim of the log that %s", async (_, trim) => {
+    const m = machine({ onFull: "drop_oldest" });
+    const { store, log } = await m.boot();
+    vi.spyOn(log, "sizeBytes", "get").mockReturnValue(quotaBytes / 2);
+    vi.spyOn(log, "trim").mockImplementation(trim);
+    await fillUp(m, store);
+    await m.clock.advance(30_000);
+    store.useConsumed(async () => store.tail());
+    await m.clock.advance(30_000);
+    expect(store.refusal).toBeUndefined();
+    expect(store.counters.generationsSacrificed).toBe(0);
+  });
+
+  test.each([0, 5_000])("behind another group that is not measured from %i ms on", async (ms) => {
+    const m = machine({ name: "rows", databases: ["state"], quotaBytes: quotaBytes / 16 });
+    const sizeBytes = m.kv.sizeBytes.bind(m.kv);
+    vi.spyOn(m.kv, "sizeBytes").mockImplementation((path) =>
+      path.includes("messages") && m.clock.elapsedMs() >= ms ? hang() : sizeBytes(path),
+    );
+    const { store } = await m.boot();
+    await m.clock.advance(60_000);
+    for (let n = 0; n < 300; n++) {
+      const written = write(store.state("owner"), "row", Buffer.alloc(8_000));
+      expect(await m.clock.complete(written)).toBeUndefined();
+      await m.clock.advance(100);
+    }
   });
 });
