@@ -54,13 +54,17 @@ export class MapReclaimer {
 
   async #pass(maps: readonly MeasuredMap[]): Promise<void> {
     const startMs = this.#clock.elapsedMs();
+    const failures: unknown[] = [];
     try {
       for (const { map } of maps) {
         if (map.failure !== undefined) continue;
-        await map.compact();
-        this.#group.counters.mapsCompacted++;
+        await map.compact().then(
+          () => this.#group.counters.mapsCompacted++,
+          (error: unknown) => failures.push(error),
+        );
       }
       await this.#log.trim();
+      if (failures.length > 0) throw failures[0];
     } finally {
       this.#running = false;
       this.#endedMs = this.#clock.elapsedMs();

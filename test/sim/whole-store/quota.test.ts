@@ -9,6 +9,7 @@ import {
   type MapShard,
 } from "../../../src/store/index.ts";
 import { LogShard } from "../../../src/store/log-shard.ts";
+import type { MapShard as LocalMap } from "../../../src/store/map/map-shard.ts";
 import { amount } from "../../support/amount.ts";
 import { ReplicaThree } from "../../support/replica-three.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -204,6 +205,20 @@ describe("rows of maps", () => {
     await m.clock.advance(3_000);
     expect(store.counters.mapsCompacted - mapsCompacted).toBe(1);
     expect(store.refusal).toBeUndefined();
+  });
+
+  test("are compacted beside a map that cannot be", async () => {
+    const m = machine({ quotaBytes: smallBytes });
+    const { store } = await m.boot();
+    const [broken, sound] = store.stateShards as LocalMap[];
+    vi.spyOn(broken!, "compact").mockRejectedValue(new Error("no"));
+    const compact = vi.spyOn(sound!, "compact");
+    for (const shard of [broken!, sound!]) {
+      await m.clock.complete(write(shard, "large", Buffer.alloc(smallBytes), "admitted"));
+    }
+    await m.clock.advance(120_000);
+    expect(compact).toHaveBeenCalled();
+    expect(m.events.map(({ event }) => event)).toContain("store.quota_look_failed");
   });
 
   test("leave the last room of the volume to deletes and progress", async () => {
