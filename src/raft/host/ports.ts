@@ -129,7 +129,7 @@ export type HostSettings = {
   readonly snapshotChunkBytes: number;
   /** Chunks under way to one receiver. */
   readonly snapshotCredits: number;
-  /** Transfers at a time, each way; more wait for their core to ask again. */
+  /** Transfers at a time, each way; more wait for a place, or for their core to ask again. */
   readonly snapshotTransfersMax: number;
   /** Bytes of log after which a snapshot is taken. */
   readonly snapshotLogBytes: number;

@@ -2,8 +2,8 @@
 //
 // Keeps: a chunk is sent only on the receiver's credit and taken only as the next one with the right
 // checksum, so a transfer goes on after a broken connection or a restart where it ended; the core
-// hears of a snapshot when all of it is here; transfers are few at a time, the others are asked for
-// again by their cores. A chunk shows the sender's core that the peer makes progress.
+// hears of a snapshot when all of it is here; transfers are few at a time, the others wait or are
+// asked for again. A chunk shows the sender's core that the peer makes progress.
 
 import { isCodedError, type Logger, toError } from "../../base/index.ts";
 import { decodeMessage, encodeMessage } from "../codec.ts";
@@ -63,6 +63,8 @@ export class SnapshotTransfers {
   readonly #preparing = new Set<number>();
   /** All is here, and their machines get ready for it. */
   readonly #handing = new Set<number>();
+  /** Offers without a place, one a group and way: tried at the next tick, long before a core would. */
+  #waiting = new Map<string | number, () => void>();
 
   constructor(host: TransferHost) {
     this.#host = host;
@@ -81,10 +83,16 @@ export class SnapshotTransfers {
       return;
     }
     if (this.#opening.has(key)) return;
-    if (this.#sending.size >= this.#host.settings.snapshotTransfersMax && known === undefined) {
-      this.#host.counters.snapshotsFailed++;
+    const taken = this.#sending.size + this.#opening.size;
+    if (taken >= this.#host.settings.snapshotTransfersMax && known === undefined) {
+      // Its core has given up on the one before.
+      if (this.#waiting.has(key)) this.#host.counters.snapshotsFailed++;
+      this.#waiting.set(key, () => {
+        if (group.isUp && group.role === "leader") this.offer(group, message);
+      });
       return;
     }
+    this.#waiting.delete(key);
     this.#opening.add(key);
     this.#guard(this.#open(group, message, key), () => this.#opening.delete(key));
   }
@@ -135,12 +143,17 @@ export class SnapshotTransfers {
     if (!group.wantsSnapshot(message.snapshot.index)) return;
     if (this.#preparing.has(group.id) || this.#handing.has(group.id)) return;
     if (known?.isBusy) return;
-    const isFull = this.#receiving.size >= this.#host.settings.snapshotTransfersMax;
-    if (isFull && known === undefined) {
+    const places = this.#host.settings.snapshotTransfersMax - this.#receiving.size;
+    if (places <= 0 && known === undefined) {
       this.#host.counters.snapshotsFailed++;
       this.#sendWant(group, message.from, { manifest, next: 0, until: 0 });
       return;
     }
+    if (places <= this.#preparing.size && known === undefined) {
+      this.#waiting.set(group.id, () => this.onOffer(group, offer, owns));
+      return;
+    }
+    this.#waiting.delete(group.id);
     this.#preparing.add(group.id);
     this.#guard(this.#prepare(group, message, manifest), () => this.#preparing.delete(group.id));
   }
@@ -181,6 +194,9 @@ export class SnapshotTransfers {
       this.#receiving.delete(receiving.group.id);
       this.#guard(receiving.receiver.close());
     }
+    const waiting = this.#waiting;
+    this.#waiting = new Map();
+    for (const again of waiting.values()) again();
   }
 
   async close(): Promise<void> {

@@ -1,7 +1,8 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { SeededRandom, SimClock, SimDisk } from "../../../../src/base/index.ts";
 import { encodeMessage } from "../../../../src/raft/codec.ts";
 import { encodeFrame, encodeLetters, frameKinds } from "../../../../src/raft/host/frames.ts";
+import { SnapshotTransfers } from "../../../../src/raft/host/transfers.ts";
 import {
   createDiskSnapshots,
   createMemorySnapshots,
@@ -415,5 +416,30 @@ test("a group at rest releases what it had cut before its own record was durable
   for (let count = 0; count < 100; count++) await cluster.propose(busy, "x".repeat(8_000));
   await cluster.clock.advance(10_000);
   expect(log!.pinnedBy()?.bytes ?? 0).toBeLessThanOrEqual(128 * 1024);
+  await cluster.close();
+});
+
+test("snapshots that are asked for at once keep to the limit of transfers, each way", async () => {
+  const groups = [1, 2, 3, 4, 5, 6, 7, 8];
+  const cluster = new RaftCluster({ settings: { snapshotTransfersMax: 1 } });
+  await cluster.form(3, groups);
+  const behind = cluster.station(3);
+  cluster.stop(behind, "kill");
+  for (const group of groups) {
+    const leader = await cluster.leader(group);
+    for (let count = 0; count < 20; count++) await cluster.propose(leader, "x".repeat(40));
+    await cluster.clock.advance(2_000);
+    await cluster.complete(leader.checkpoint());
+  }
+  const tick = vi.spyOn(SnapshotTransfers.prototype, "tick");
+  let most = 0;
+  cluster.network.tap = () => {
+    most = Math.max(most, ...(tick.mock.contexts as SnapshotTransfers[]).map(({ count }) => count));
+  };
+  await cluster.restart(behind);
+  // Sooner than their cores would ask again, one after the other.
+  await cluster.until(() => hostOf(behind).counters.snapshotsInstalled === groups.length, 4_000);
+  tick.mockRestore();
+  expect(most).toBe(1);
   await cluster.close();
 });
