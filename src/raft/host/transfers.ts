@@ -132,7 +132,9 @@ export class SnapshotTransfers {
     }
     if (!group.isOfThisLife(message.from, offer.incarnation)) return;
     const known = this.#receiving.get(group.id);
-    if (known !== undefined && isOf(known.receiver.manifest, positionOf(manifest))) {
+    // A later leader takes the transfer over, also of the same snapshot.
+    const goesOn = known !== undefined && message.term <= known.message.term;
+    if (goesOn && isOf(known.receiver.manifest, positionOf(manifest))) {
       this.#ask(known);
       return;
     }

@@ -443,3 +443,21 @@ test("snapshots that are asked for at once keep to the limit of transfers, each 
   expect(most).toBe(1);
   await cluster.close();
 });
+
+test("the same snapshot is asked of a new leader that offers it, not of the old one", async () => {
+  const { cluster, behind } = await withLaggard(3);
+  const old = await cluster.leader();
+  const next = cluster.stations.find(({ node }) => node !== old.node && node !== behind.node)!;
+  await cluster.complete(cluster.group(next.node).checkpoint());
+  expect(cluster.group(next.node).snapshotIndex).toBe(old.snapshotIndex);
+  await cluster.restart(behind);
+  let [wants, offers] = [0, 0];
+  cluster.network.tap = (from, _to, frame) => {
+    if (frame[7] === frameKinds.want && ++wants === 1)
+      cluster.stop(cluster.station(old.node), "kill");
+    if (frame[7] === frameKinds.offer && from === next.siteId) offers++;
+  };
+  await cluster.until(() => cluster.texts(behind.node).length === 41);
+  expect(offers).toBe(1);
+  await cluster.close();
+});
