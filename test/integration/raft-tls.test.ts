@@ -109,3 +109,14 @@ test("a name that is both the common name and a DNS name is told once", async ()
   await two.transport.close();
   expect(connection).toMatchObject({ peerNames: ["node2"] });
 });
+
+test("a connection tells what its network has taken", async () => {
+  const two = await site(2, ofNode2);
+  const handlers = { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
+  const connection = await createTlsNetwork(ofNode1).connect(two.member.address, () => handlers);
+  const before = connection.takenBytes!;
+  connection.write(Buffer.alloc(1));
+  expect(await until(() => connection.takenBytes! > before, 2_000)).toBe(true);
+  connection.destroy();
+  await two.transport.close();
+});

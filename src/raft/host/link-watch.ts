@@ -5,12 +5,15 @@
 // Keeps: only speech without a pause wants an answer; a peer of which any byte arrives is not silent,
 // however slow. Leaves to the transport what is done about it.
 
+import type { ByteConnection } from "../../base/index.ts";
+
 /** Frames without a pause between them. */
 type Speech = { readonly fromMs: number; toMs: number };
 
 export class LinkWatch {
   readonly #stuckMs: number;
   #stuckSinceMs: number | undefined;
+  #takenBytes = 0;
   /** On this connection. */
   #spoken: Speech | undefined;
   /** The part of it behind the last frame of the peer. */
@@ -42,9 +45,9 @@ export class LinkWatch {
   }
 
   /** A frame was handed over, or refused at the brim. The result is why to give the connection up. */
-  noteSend(nowMs: number, unsentBytes: number): string | undefined {
-    if (unsentBytes === 0) this.#stuckSinceMs = undefined;
-    else this.#stuckSinceMs ??= nowMs;
+  noteSend(nowMs: number, connection: ByteConnection): string | undefined {
+    if (connection.unsentBytes === 0) this.#stuckSinceMs = undefined;
+    else this.#noteQueue(nowMs, connection);
     this.#spoken = this.#continued(this.#spoken, nowMs);
     this.#unanswered = this.#continued(this.#unanswered, nowMs);
     if (nowMs - (this.#stuckSinceMs ?? nowMs) > this.#stuckMs) return "what is sent does not leave";
@@ -61,6 +64,15 @@ export class LinkWatch {
     const spoken = this.#spoken;
     if (spoken === undefined || this.#isOver(spoken, nowMs)) return false;
     return nowMs - spoken.fromMs > this.#stuckMs / 2;
+  }
+
+  #noteQueue(nowMs: number, connection: ByteConnection): void {
+    this.#stuckSinceMs ??= nowMs;
+    // To ask is not cheap: only of a queue that lasts.
+    if (nowMs - this.#stuckSinceMs < this.#stuckMs / 10) return;
+    const { takenBytes = 0 } = connection;
+    if (takenBytes !== this.#takenBytes) this.#stuckSinceMs = nowMs;
+    this.#takenBytes = takenBytes;
   }
 
   #continued(speech: Speech | undefined, nowMs: number): Speech {

@@ -273,8 +273,8 @@ export class StreamTransport implements Transport {
     }
   }
 
-  #checkStuck(dial: Dial, { unsentBytes }: ByteConnection): void {
-    const fault = dial.watch.noteSend(this.#components.clock.elapsedMs(), unsentBytes);
+  #checkStuck(dial: Dial, connection: ByteConnection): void {
+    const fault = dial.watch.noteSend(this.#components.clock.elapsedMs(), connection);
     if (fault !== undefined) this.#giveUp(dial, fault);
   }
 

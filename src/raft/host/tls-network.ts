@@ -12,6 +12,7 @@ import {
   type Listener,
   type Network,
   networkErrors,
+  takenBy,
   toError,
 } from "../../base/index.ts";
 import type { NamedConnection } from "./stream-transport.ts";
@@ -120,6 +121,9 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
     peerNames: certificateNames(socket.getPeerCertificate()),
     get unsentBytes() {
       return socket.writableLength;
+    },
+    get takenBytes() {
+      return takenBy(socket);
     },
     write: (bytes) => {
       if (!isClosing && socket.writable && bytes.length > 0) socket.write(bytes, flushed);

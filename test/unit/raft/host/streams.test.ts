@@ -489,3 +489,27 @@ test("a refused stranger that keeps its side open is not read any more, and is c
   for (const spy of [halfOpen, kept]) spy.mockRestore();
   expect([keptBytes, closed()]).toEqual([0, true]);
 });
+
+test("a queue that is never empty is kept while it moves, and given up when it stands", async () => {
+  const streams = new Streams();
+  const [one, two] = [await streams.site(1), await streams.site(2)];
+  one.transport.setPeers([two.member]);
+  two.transport.setPeers([one.member]);
+  await streams.clock.advance(1_000);
+  for (let second = 0; second < 30; second++) {
+    const speak = streams.network.silence("node1", "node2");
+    send(one, two, "x".repeat(500_000));
+    send(two, one, "here");
+    await streams.clock.advance(997);
+    speak();
+    await streams.clock.advance(3);
+  }
+  expect(one.transport.counters.stuck).toBe(0);
+  expect(two.frames.length).toBeLessThan(20);
+  streams.network.silence("node1", "node2");
+  for (let second = 0; second < 15; second++) {
+    send(one, two, "x");
+    await streams.clock.advance(1_000);
+  }
+  expect(one.transport.counters.stuck).toBe(1);
+});
