@@ -1,5 +1,6 @@
 // Mutual TLS between two Raft transports over real sockets.
 
+import net from "node:net";
 import { expect, test } from "vitest";
 import { nodeNetwork, silentLogger, systemClock } from "../../src/base/index.ts";
 import { encodeFrame } from "../../src/raft/host/frames.ts";
@@ -118,5 +119,25 @@ test("a connection tells what its network has taken", async () => {
   connection.write(Buffer.alloc(1));
   expect(await until(() => connection.takenBytes! > before, 2_000)).toBe(true);
   connection.destroy();
+  await two.transport.close();
+});
+
+test("handshakes that hang are bounded, give way to a member, and do not cut it off", async () => {
+  const [one, two] = [await site(1, ofNode1), await site(2, ofNode2)];
+  const strangers: net.Socket[] = [];
+  const crowd = (): Promise<boolean> => {
+    for (let count = 0; count < 300; count++) {
+      strangers.push(net.connect(two.member.address).on("error", () => undefined));
+    }
+    // Sooner than a handshake times out.
+    return until(() => strangers.filter(({ destroyed }) => !destroyed).length <= 256, 4_000);
+  };
+  expect(await crowd()).toBe(true);
+  await meet(one, two);
+  expect(await until(() => one.send(two))).toBe(true);
+  expect(await crowd()).toBe(true);
+  expect([one.send(two), one.transport.counters.dialled]).toEqual([true, 1]);
+  for (const socket of strangers) socket.destroy();
+  await one.transport.close();
   await two.transport.close();
 });

@@ -4,6 +4,7 @@
 // Keeps: no byte passes before both certificates are verified; an error of a socket reaches its
 // owner through `onClose` only, once; handshakes that fail are counted by the listener.
 
+import type net from "node:net";
 import tls from "node:tls";
 import {
   type ConnectionHandlers,
@@ -38,6 +39,8 @@ export function createTlsNetwork({ certificate, key, authority }: PeerCertificat
 type Pair = Pick<tls.SecureContextOptions, "cert" | "key" | "ca" | "minVersion">;
 
 const handshakeTimeoutMs = 5_000;
+/** Each takes a descriptor. At the brim the oldest fails: whoever came last may be a member. */
+const handshakesMax = 256;
 
 function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Listener> {
   const rules = {
@@ -48,6 +51,7 @@ function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Liste
   const server = tls.createServer({ ...pair, ...rules, noDelay: true }, (socket) => {
     attach(socket, accept);
   });
+  boundHandshakes(server);
   let failedAccepts = 0;
   server.on("tlsClientError", (_error, socket) => {
     failedAccepts++;
@@ -78,6 +82,26 @@ function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Liste
       });
     });
   });
+}
+
+function boundHandshakes(server: tls.Server): void {
+  const waiting = new Map<string, net.Socket>();
+  server.on("secureConnection", (socket) => waiting.delete(endsOf(socket)));
+  server.on("connection", (socket: net.Socket) => {
+    const ends = endsOf(socket);
+    waiting.set(ends, socket);
+    socket.once("close", () => waiting.get(ends) === socket && waiting.delete(ends));
+    for (const [key, oldest] of waiting) {
+      if (waiting.size <= handshakesMax) break;
+      waiting.delete(key);
+      oldest.destroy();
+    }
+  });
+}
+
+/** Node does not say which socket lies below a secure one. */
+function endsOf({ remoteAddress, remotePort, localAddress }: net.Socket): string {
+  return `${remoteAddress}|${remotePort}|${localAddress}`;
 }
 
 function connect(pair: Pair, address: ListenAddress, open: Open): Promise<NamedConnection> {
