@@ -29,7 +29,7 @@ const broadcastMin = 256;
 /** Below it a write costs far more than its bytes do. */
 const burstBytesMin = 1024;
 /** Enough to keep a fast network busy from turn to turn. */
-const backedUpBytesMin = 256 * 1024;
+export const backedUpBytesMin = 256 * 1024;
 /** Of large writes that repeat. The system takes a millisecond or two for so much. */
 export const largeTurnBytesMax = 4 * 1024 * 1024;
 /** What differs between receivers (lengths, id, properties) mostly lies within so many bytes. */

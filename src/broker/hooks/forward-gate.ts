@@ -17,6 +17,7 @@ import {
   type SessionLink,
 } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
+import { backedUpBytesMin } from "../write-path.ts";
 import { hookPublishOf } from "./content.ts";
 import type { Decided, Forwarded, HookRunner } from "./runner.ts";
 import type { HookClient, HookPublish } from "./types.ts";
@@ -78,7 +79,9 @@ export class ForwardGate implements SessionLink {
   }
 
   isBackedUp(): boolean {
-    return this.#parts.link.isBackedUp?.() === true;
+    if (this.#bytes < backedUpBytesMin) return this.#parts.link.isBackedUp?.() === true;
+    this.#roomAtBytes ??= backedUpBytesMin / 2;
+    return true;
   }
 
   /** Hooks are asked when it is sent. */

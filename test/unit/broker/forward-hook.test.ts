@@ -173,3 +173,20 @@ test("QoS 1 that has found no room before a slow hook is not starved by QoS 0", 
   }
   expect(s.take()).toContain("publish a (500) q1 #1");
 });
+
+test("stored QoS 0 waits in the store, not before a slow hook: a cut loses little", async () => {
+  const hooks = [{ authorizeForward: () => sleep(world.clock, 100).then(() => true) }];
+  const world: BrokerWorld = await BrokerWorld.start({ hooks, settings: { storeQos0: true } });
+  const durable = { properties: { sessionExpiryS: 600 }, cleanStart: false };
+  const first = await world.connect("s", durable);
+  first.subscribe("a", { qos: 1 });
+  await world.advance();
+  const p = await world.connect("p");
+  for (let n = 0; n < 200; n++) p.publish("a", "x".repeat(10_000), { qos: 0 });
+  await world.advance(1_000);
+  first.drop();
+  const second = await world.connect("s", durable);
+  await world.advance(30_000);
+  const got = [...first.take(), ...second.take()].filter((line) => line.startsWith("publish"));
+  expect(got.length).toBeGreaterThan(170);
+});
