@@ -92,16 +92,21 @@ export class Presence {
 
   /** A peer that was not reached may have let the same client ids in. */
   settle(node: number): void {
-    this.#tell(node, [...this.#parts.inMemory()]);
+    void this.#tell(node, [...this.#parts.inMemory()]);
   }
 
   // -------------------------------------------------------------- telling
 
-  #tell(node: number, all: readonly Arrival[]): void {
-    this.#tellPages(node, all).catch((error: unknown) => {
+  async #tell(node: number, all: readonly Arrival[]): Promise<void> {
+    let at = 0;
+    try {
+      for (; at < all.length; at += arrivalsMax) {
+        await this.#tellPage(node, all.slice(at, at + arrivalsMax));
+      }
+    } catch (error) {
       this.#parts.context.logger.warn("session.presence_failed", { node, error });
-      for (const { clientId } of all) this.#tellLater(node, clientId);
-    });
+      for (const { clientId } of all.slice(at)) this.#tellLater(node, clientId);
+    }
   }
 
   #tellLater(node: number, clientId: string): void {
@@ -119,20 +124,17 @@ export class Presence {
         const arrivedUs = this.#coming.has(id) ? undefined : this.#parts.arrivedUs(id);
         return arrivedUs === undefined ? [] : [{ clientId: id, arrivedUs }];
       });
-      this.#tell(node, arrivals);
+      void this.#tell(node, arrivals);
     });
   }
 
-  async #tellPages(node: number, all: readonly Arrival[]): Promise<void> {
+  async #tellPage(node: number, page: readonly Arrival[]): Promise<void> {
     const { nodes, displaced, context } = this.#parts;
-    for (let at = 0; at < all.length; at += arrivalsMax) {
-      const page = all.slice(at, at + arrivalsMax);
-      const timeoutMs = context.settings.takeoverWaitMs;
-      const answer = await nodes.ask(node, mineKind, encodeArrivals(page), timeoutMs);
-      for (const [index, { clientId, arrivedUs }] of page.entries()) {
-        const isSame = this.#parts.arrivedUs(clientId) === arrivedUs;
-        if (answer[index] === presence.later && isSame) displaced(clientId);
-      }
+    const timeoutMs = context.settings.takeoverWaitMs;
+    const answer = await nodes.ask(node, mineKind, encodeArrivals(page), timeoutMs);
+    for (const [index, { clientId, arrivedUs }] of page.entries()) {
+      const isSame = this.#parts.arrivedUs(clientId) === arrivedUs;
+      if (answer[index] === presence.later && isSame) displaced(clientId);
     }
   }
 

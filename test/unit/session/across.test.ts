@@ -1,7 +1,7 @@
 // Client ids and claims of sessions at several nodes (docs/decisions/093).
 
 import { beforeEach, describe, expect, test, vi } from "vitest";
-import { SimClock } from "../../../src/base/index.ts";
+import { SimClock, silentLogger } from "../../../src/base/index.ts";
 import { Presence, type PresenceParts } from "../../../src/session/across/presence.ts";
 import { encodeArrivals } from "../../../src/session/core/node-words.ts";
 import { decodeClaim } from "../../../src/session/core/records.ts";
@@ -201,6 +201,18 @@ describe("sessions in memory", () => {
     const [, compare] = handle.mock.calls.find(([kind]) => kind === "session.mine")!;
     compare(2, encodeArrivals([{ clientId: "s", arrivedUs: clock.wallUs() - 1 }]));
     expect(displaced).not.toHaveBeenCalled();
+  });
+
+  test("a busy node is told again only what it has not answered, so the telling ends", async () => {
+    const all = Array.from({ length: 3_000 }, (_, n) => ({ clientId: `c${n}`, arrivedUs: 1 }));
+    let asked = 0;
+    const ask = async () => (++asked % 2 === 0 ? Promise.reject(new Error("busy")) : []);
+    const context = { clock, logger: silentLogger, settings: {} };
+    const nodes = { handle: vi.fn(), startOf: () => "start", ask };
+    const parts = { context, nodes, arrivedUs: () => 1, inMemory: () => all };
+    new Presence(parts as unknown as PresenceParts).settle(2);
+    await clock.advance(10_000);
+    expect(asked).toBe(5);
   });
 
   test("of two that come at once one stays", async () => {
