@@ -112,11 +112,14 @@ function certificateOf(socket: tls.TLSSocket): PeerCertificate | undefined {
   };
 }
 
-/** `DNS:a.example, IP Address:10.0.0.1`: names with a quote or comma inside are left out. */
+/**
+ * `DNS:a.example, IP Address:10.0.0.1`. Left out: names with a quote or comma inside, and what Node
+ * says in the place of one that it cannot read (`othername:<unsupported>`).
+ */
 function alternativeNames(text: string): string[] {
   return text.split(", ").flatMap((item) => {
     const value = item.slice(item.indexOf(":") + 1);
-    return value === "" || value.includes('"') ? [] : [value];
+    return /^$|^<|"/.test(value) ? [] : [value];
   });
 }
 

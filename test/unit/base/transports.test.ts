@@ -227,6 +227,14 @@ describe("TLS", () => {
       },
     );
 
+    test("an alternative name that Node cannot read is nobody's name", async () => {
+      const subjectaltname = "othername:<unsupported>, DNS:a.example, IP Address:127.0.0.1";
+      const shown = { subject: {}, subjectaltname } as tls.PeerCertificate;
+      vi.spyOn(tls.TLSSocket.prototype, "getPeerCertificate").mockReturnValue(shown);
+      const { certificate } = await said(rules("required"), alice);
+      expect(certificate?.alternativeNames).toEqual(["a.example", "127.0.0.1"]);
+    });
+
     test("none: a certificate that nobody asked for tells nothing", async () => {
       expect((await said(rules("none"), alice)).certificate).toBeUndefined();
     });
