@@ -177,10 +177,13 @@ export class Board {
       const { group, epoch, term } = standing;
       const known = this.#words.get(group);
       if (host.group(group) === undefined && known === undefined) continue;
-      if (known !== undefined && (known.epoch - epoch || known.term - term) > 0) continue;
-      if (known?.epoch !== epoch && this.#disputes(standing, from)) continue;
       const atMs = clock.elapsedMs();
-      if (epoch === host.group(group)?.epoch) this.#ledAtMs.set(group, atMs);
+      const isOwnEpoch = epoch === host.group(group)?.epoch;
+      if (known?.epoch === epoch && known.term > term) continue;
+      // A later epoch that has fallen silent gives way to the one here, which goes on.
+      if (known && known.epoch > epoch && (!isOwnEpoch || atMs - known.atMs < holdsMs)) continue;
+      if (known?.epoch !== epoch && this.#disputes(standing, from)) continue;
+      if (isOwnEpoch) this.#ledAtMs.set(group, atMs);
       const goesOn = known?.epoch === epoch && atMs - known.atMs < holdsMs;
       const sinceMs = goesOn ? known.sinceMs : atMs;
       this.#words.set(group, { ...standing, leader: from, atMs, sinceMs });
