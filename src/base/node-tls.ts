@@ -12,6 +12,9 @@ export type Handshake = {
   failed(reason: string): void;
 };
 
+/** `_parent`, the socket below, is not promised: only a report depends on it. */
+type Secure = tls.TLSSocket & { readonly _parent?: object };
+
 /** The broker cuts whoever has not logged in; this bound is only for what it does not know of. */
 const handshakeTimeoutMs = 120_000;
 
@@ -19,6 +22,7 @@ export class TlsDoor {
   readonly #server: tls.Server;
   readonly #rules: TlsRules;
   readonly #waiting = new Map<string, Handshake>();
+  readonly #bySocket = new WeakMap<object, Handshake>();
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -42,7 +46,10 @@ export class TlsDoor {
       }
     });
     this.#server.on("tlsClientError", (error, socket) => {
-      this.#take(socket)?.failed(reasonOf(error));
+      // Node has closed one whose certificate it refuses: that has no key any more.
+      const { authorizationError: fault, _parent = {} } = socket as Secure;
+      if (fault) this.#bySocket.get(_parent)?.failed(String(fault));
+      else this.#take(socket)?.failed(reasonOf(error));
       socket.destroy();
     });
   }
@@ -50,6 +57,7 @@ export class TlsDoor {
   handle(socket: net.Socket, handshake: Handshake): void {
     const key = keyOf(socket);
     this.#waiting.set(key, handshake);
+    this.#bySocket.set(socket, handshake);
     socket.once("close", () => {
       if (this.#waiting.get(key) === handshake) this.#waiting.delete(key);
     });

@@ -235,6 +235,12 @@ describe("TLS", () => {
       expect(certificate?.alternativeNames).toEqual(["a.example", "127.0.0.1"]);
     });
 
+    test("required: the refusal of one of strangers is told, with its reason", async () => {
+      const { port, refused } = await echo({ tls: rules("required") });
+      secure(port, mallory);
+      await until(() => /SIGN/.test(refused.join()));
+    });
+
     test("none: a certificate that nobody asked for tells nothing", async () => {
       expect((await said(rules("none"), alice)).certificate).toBeUndefined();
     });
