@@ -366,6 +366,12 @@ export class SessionRegistry implements Sessions {
       cleared.throwIfGivenUp();
       return this.#attach(request, link, before);
     }
+    if (!active.durable && request.expiryS > 0) {
+      // Who is refused for a limit takes nothing over.
+      const { growthRefusal } = this.#context.store;
+      if (growthRefusal !== undefined) throw growthRefusal;
+      this.#userLimit.check(request.user);
+    }
     try {
       return await this.#takeOver(request, link, active);
     } catch (error) {
@@ -437,18 +443,12 @@ export class SessionRegistry implements Sessions {
     const fate =
       willBefore === undefined
         ? "cancel"
-        : willAtConnect({
-            takenOver,
-            sessionContinues: present,
-            delayS: willBefore.delayS,
-          });
+        : willAtConnect({ takenOver, sessionContinues: present, delayS: willBefore.delayS });
     let marked: MarkedWill | undefined;
     let session: Attached;
     if (present) {
       const fire = fate === "publish" && willBefore !== undefined ? willBefore : undefined;
-      const resumed = await this.#claiming.resume(request, link, stored, fire);
-      session = resumed.session;
-      marked = resumed.marked;
+      ({ session, marked } = await this.#claiming.resume(request, link, stored, fire));
     } else {
       const { growthRefusal } = this.#context.store;
       if (stored !== undefined) await this.#closing.remove(stored, true);

@@ -17,14 +17,17 @@ export class UserLimit {
     this.#counters = counters;
   }
 
+  /** @throws SESSION_USER_FULL unless there is room for one more. */
+  check(user: string | undefined): void {
+    if (this.#table.countOf(user) + (this.#making.get(user) ?? 0) < this.#max) return;
+    this.#counters.sessionsOfUserFull++;
+    throw sessionErrors.userFull({ user: JSON.stringify(user ?? ""), max: this.#max });
+  }
+
   /** `make` has entered the session into the table when it resolves. @throws SESSION_USER_FULL. */
   async within<T>(user: string | undefined, make: () => Promise<T>): Promise<T> {
-    const making = this.#making.get(user) ?? 0;
-    if (this.#table.countOf(user) + making >= this.#max) {
-      this.#counters.sessionsOfUserFull++;
-      throw sessionErrors.userFull({ user: JSON.stringify(user ?? ""), max: this.#max });
-    }
-    this.#making.set(user, making + 1);
+    this.check(user);
+    this.#making.set(user, (this.#making.get(user) ?? 0) + 1);
     try {
       return await make();
     } finally {

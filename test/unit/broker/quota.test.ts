@@ -147,3 +147,19 @@ test("a publish is not tried again without end where a shard has failed and the 
   expect(waits.mock.calls.length).toBe(1);
   expect(p.take()).toEqual(["puback #1 0x83"]);
 });
+
+test.each(["the quota", "its user's limit"])(
+  "a CONNECT that is refused for %s leaves the connection before it",
+  async (limit) => {
+    const sessionsPerUserMax = limit === "the quota" ? 2 : 1;
+    const world = await BrokerWorld.start({ sessions: { sessionsPerUserMax } });
+    await world.connect("other", durable);
+    const first = await world.connect("c");
+    if (limit === "the quota") world.store.refusesGrowth = usedUp;
+    expect((await world.connect("c", durable)).take()).toEqual(["connack 0x97"]);
+    first.subscribe("t");
+    await world.advance();
+    expect(first.take()).toEqual(["suback #1 0x01"]);
+    expect((await world.connect("c")).isClosed).toBe(false);
+  },
+);
