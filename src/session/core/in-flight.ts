@@ -16,10 +16,9 @@ import type { InFlightRecord, InFlightSource } from "./records.ts";
 /**
  * - `waiting`: not sent on this connection;
  * - `sent`: waits for PUBACK or PUBREC;
- * - `released`: PUBREC came, waits for PUBCOMP;
- * - `orphaned`: a QoS 2 message that was sent once and whose body is gone: only its id is held.
+ * - `released`: PUBREC came, or it cannot be sent again; waits for PUBCOMP.
  */
-export type Stage = "waiting" | "sent" | "released" | "orphaned";
+export type Stage = "waiting" | "sent" | "released";
 
 export type InFlight = {
   readonly sendNumber: number;

@@ -146,18 +146,13 @@ export class Outbound {
 
   /** The body of an entry, or word that it is gone. */
   provide(entry: InFlight, message: Ttv | undefined): void {
-    if (!entry.isCurrent) return;
+    if (!entry.isCurrent || entry.stage !== "waiting") return;
     if (message !== undefined) {
       entry.message = message;
       return;
     }
     this.#outlet.count("bodyGone");
-    if (entry.qos === 2 && entry.dup) {
-      // The client may hold it and complete it: the id stays taken, without a slot.
-      entry.stage = "orphaned";
-    } else {
-      this.#finish(entry);
-    }
+    this.#giveUp(entry);
   }
 
   /** Sends or queues a new message. "wait": no room now; nothing was changed. */
@@ -504,13 +499,17 @@ export class Outbound {
     entry.message = undefined;
     if (result === "too_large") {
       this.#outlet.count("tooLargeDropped");
-      // The client may hold the id since an earlier connection, and take its next use for a repeat.
-      if (entry.isCurrent && qos === 2 && dup) this.pubrec(packetId, 0);
-      else if (entry.isCurrent) this.#finish(entry);
+      if (entry.isCurrent) this.#giveUp(entry);
     } else {
       this.#outlet.count(dup ? "resent" : "delivered");
     }
     return result;
+  }
+
+  #giveUp(entry: InFlight): void {
+    // The client may hold the id since an earlier connection, and take its next use for a repeat.
+    if (entry.qos === 2 && entry.dup) this.pubrec(entry.packetId, 0);
+    else this.#finish(entry);
   }
 
   #mayLeave(entry: InFlight): boolean {

@@ -277,7 +277,7 @@ describe("resuming", () => {
     expect(s.take()).toEqual(["publish 5 q1 t new"]);
   });
 
-  test("a body that is gone ends QoS 1; QoS 2 keeps its id and may still be completed", async () => {
+  test("a body that is gone ends QoS 1; QoS 2 is released, and leaves no row", async () => {
     const world = await World.start();
     const s = await world.client("s").connect();
     await s.subscribe("t", { qos: 2 });
@@ -290,15 +290,36 @@ describe("resuming", () => {
     await s.connect();
     await world.publish("p", "t", "new");
     await world.advance(100);
-    expect(s.take()).toEqual(["publish 3 q1 t new"]);
+    expect(s.take()).toEqual(["publish 3 q1 t new", "pubrel 2"]);
     expect(world.sessions.counters.bodyGone).toBe(2);
-    expect(s.pubrec(2)).toBeUndefined();
-    await world.advance(100);
-    expect(s.take()).toEqual(["pubrel 2"]);
     expect(s.pubcomp(2)).toBeUndefined();
     s.puback(3);
     await world.advance(100);
     expect(allKeys(world).filter((key) => key.includes("/out/"))).toEqual([]);
+  });
+
+  test("QoS 2 without bodies is released within the window, and counted once", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t", { qos: 2 });
+    for (const body of ["a", "b"]) await world.publish("p", "t", body, { qos: 2 });
+    await world.advance(100);
+    await s.drop();
+    await world.store.dropUntil(world.clock.wallUs());
+    await s.connect({ receiveMaximum: 1 });
+    await world.advance(100);
+    await world.crash();
+    s.take();
+    await s.connect({ receiveMaximum: 1 });
+    for (const id of [1, 2]) {
+      await world.advance(100);
+      expect(s.take()).toEqual([`pubrel ${id}`]);
+      s.pubcomp(id);
+    }
+    await world.publish("p", "t", "new");
+    await world.advance(100);
+    expect(s.take()).toEqual([expect.stringContaining("t new")]);
+    expect(world.sessions.counters.bodyGone).toBe(1);
   });
 
   test("QoS 2 that cannot be sent again is released: the client may hold its id", async () => {

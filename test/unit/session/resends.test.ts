@@ -27,7 +27,7 @@ test("a body that is gone is asked for once, though its message waits behind ano
   await world.advance(500);
   expect(reads).toBe(1);
   s.drain();
-  expect(s.take()).toEqual(["publish 1 q1 dup retain a kept"]);
+  expect(s.take()).toEqual(["pubrel 2", "publish 1 q1 dup retain a kept"]);
 });
 
 test("PUBREC for a retained message that is not sent again yet costs no other its body", async () => {
