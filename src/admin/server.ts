@@ -51,6 +51,8 @@ const requestMs = 60_000;
 /** Open connections, strangers' too: beyond they are closed, and the broker keeps its descriptors. */
 const connectionsMax = 512;
 const connectionsOfAddressMax = 256;
+/** Answers behind the one that a connection is at; each is whole in memory. Beyond it is closed. */
+const queuedMax = 4;
 /** Cursors may hold a client id of 64 KiB. */
 const headerBytesMax = 128 * 1024;
 
@@ -63,7 +65,11 @@ export async function openAdmin(
 ): Promise<AdminServer> {
   let rooms: Rooms | undefined;
   const server = createAdaptorServer({
-    fetch: (request, env) => rooms?.app.fetch(request, environmentOf(env)) ?? notYet(),
+    fetch: (request, env) => {
+      // Node goes through all that it has read of a connection, also of a closed one.
+      if (env.incoming.socket.destroyed) return new Response();
+      return rooms?.app.fetch(request, environmentOf(env)) ?? notYet();
+    },
     serverOptions: {
       headersTimeout: headersMs,
       requestTimeout: requestMs,
@@ -159,6 +165,7 @@ function closeQueuedAnswers(server: Server): void {
     if (response.socket !== null) return;
     const queued = queues.get(socket)?.add(response);
     response.once("socket", () => queued?.delete(response));
+    if ((queued?.size ?? 0) > queuedMax) socket.destroy();
   });
 }
 

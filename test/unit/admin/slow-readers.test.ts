@@ -1,0 +1,44 @@
+// Clients that ask and do not read, over a socket.
+
+import { once } from "node:events";
+import { connect, Socket } from "node:net";
+import { afterEach, expect, onTestFinished, test, vi } from "vitest";
+import { openAdmin } from "../../../src/admin/server.ts";
+import { SeededRandom, SimDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
+import { adminSettings, paperNode } from "../../support/admin-world.ts";
+
+afterEach(() => void vi.restoreAllMocks());
+
+/** A key has one place. */
+async function open() {
+  const [clock, random] = [systemClock, new SeededRandom(1)];
+  const disk = new SimDisk({ clock, random });
+  const components = { disk, clock, random, logger: silentLogger, version: "1", helpOf: String };
+  const settings = { ...adminSettings, requestsMax: 2 };
+  const server = await openAdmin(settings, "data", paperNode().host, components);
+  onTestFinished(() => server.close());
+  const head = `host: 127.0.0.1\r\nauthorization: Bearer ${await server.createFirstKey()}\r\n`;
+  const ask = (path: string, times = 1) => {
+    const socket = connect(server.port, "127.0.0.1").on("error", () => undefined);
+    onTestFinished(() => void socket.destroy());
+    socket.write(`GET /api/v1/${path} HTTP/1.1\r\n${head}\r\n`.repeat(times));
+    return socket;
+  };
+  const statusOf = async (socket: Socket) => {
+    await once(socket, "readable");
+    return Number(String(socket.read(12)).slice(9));
+  };
+  const file = { read: async (chunk: Buffer) => chunk.length, close: vi.fn() };
+  vi.spyOn(server.tasks, "exported").mockReturnValue({ path: "export", bytes: 2 ** 30 });
+  vi.spyOn(disk, "open").mockResolvedValue(file as never);
+  return { tasks: server.tasks, file, ask, statusOf };
+}
+
+test("of many requests sent at once on one connection few are worked on, and it is closed", async () => {
+  const { ask } = await open();
+  const texts = vi.spyOn(JSON, "stringify");
+  const socket = ask("openapi.json", 300);
+  await new Promise((resolve) => socket.once("data", resolve).once("close", resolve));
+  expect(texts.mock.calls.filter(([value]) => value?.openapi).length).toBeLessThan(10);
+  await expect.poll(() => socket.destroyed).toBe(true);
+});
