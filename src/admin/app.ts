@@ -70,10 +70,12 @@ export type RequestEnvironment = {
   readonly socket?: { readonly destroyed: boolean } | undefined;
   /** Not the request's own, for which Node loads and compiles streams within the first one. */
   readonly body?: () => AsyncIterable<Uint8Array>;
+  /** Calls back when the answer has left the process, or never will. */
+  readonly whenSent?: (done: () => void) => void;
 };
 
-/** What a request holds until it is answered: the place of its key. */
-type RequestState = { giveBack?: () => void };
+/** What a request holds until its answer is sent: the place of its key. A stream has its own. */
+type RequestState = { giveBack?: () => void; isStream?: true };
 
 type Environment = { readonly Bindings: RequestEnvironment; readonly Variables: RequestState };
 
@@ -188,7 +190,10 @@ class Api {
     try {
       await next();
     } finally {
-      context.get("giveBack")?.();
+      const giveBack = context.get("giveBack");
+      const whenSent = context.get("isStream") ? undefined : context.env.whenSent;
+      if (giveBack !== undefined && whenSent !== undefined) whenSent(giveBack);
+      else giveBack?.();
     }
     // Not by `context.header`, which makes the answer anew for each.
     const { headers } = context.res;
@@ -268,6 +273,7 @@ class Api {
     const { keys } = this.#parts;
     const headers = { "content-type": "text/event-stream" };
     if (isHead(context)) return context.body(null, 200, headers);
+    context.set("isStream", true);
     return context.body(
       this.#events.open({ keyId: caller.keyId, mayRead: () => keys.has(caller.keyId) }),
       200,
@@ -285,6 +291,7 @@ class Api {
       "content-disposition": "attachment",
     };
     if (isHead(context)) return context.body(null, 200, headers);
+    context.set("isStream", true);
     return context.body(await this.#downloads.open(path, bytes, caller.keyId), 200, headers);
   }
 

@@ -1,9 +1,9 @@
 // The HTTP server: a socket, the application, and their end. It opens before the node is ready, so that
 // orchestrators can watch a start, and closes last, so that they see it drain.
 
-import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import type { Server, ServerResponse } from "node:http";
 import type { Socket } from "node:net";
-import { createAdaptorServer } from "@hono/node-server";
+import { createAdaptorServer, type HttpBindings } from "@hono/node-server";
 import {
   type Clock,
   type Disk,
@@ -175,11 +175,12 @@ function notYet(): Response {
 }
 
 function environmentOf(environment: unknown): RequestEnvironment {
-  const { incoming } = environment as { incoming: IncomingMessage };
+  const { incoming, outgoing } = environment as HttpBindings;
   const { socket } = incoming;
   // The server reads away the rest of one that is refused.
   const body = () => incoming.iterator({ destroyOnReturn: false });
-  return { remote: socket.remoteAddress ?? "unknown", socket, body };
+  const whenSent = (done: () => void) => (socket.destroyed ? done() : outgoing.once("close", done));
+  return { remote: socket.remoteAddress ?? "unknown", socket, body, whenSent };
 }
 
 function listen(server: Server, { host, port }: AdminSettings): Promise<number> {

@@ -42,3 +42,17 @@ test("of many requests sent at once on one connection few are worked on, and it 
   expect(texts.mock.calls.filter(([value]) => value?.openapi).length).toBeLessThan(10);
   await expect.poll(() => socket.destroyed).toBe(true);
 });
+
+test("an answer keeps the place of its request until it is read or given up; a stream does not", async () => {
+  const { tasks, ask, statusOf } = await open();
+  vi.spyOn(tasks, "get").mockReturnValue({ id: "x".repeat(2 ** 24) } as never);
+  expect(await statusOf(ask("tasks/1/export"))).toBe(200);
+  expect(await statusOf(ask("events"))).toBe(200);
+  for (const end of ["resume", "destroy"] as const) {
+    const stalled = ask("tasks/1");
+    expect(await statusOf(stalled)).toBe(200);
+    expect(await statusOf(ask("tasks"))).toBe(429);
+    stalled[end]();
+    await expect.poll(() => statusOf(ask("tasks")), { timeout: 4000 }).toBe(200);
+  }
+});
