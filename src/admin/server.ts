@@ -48,6 +48,8 @@ export type AdminServer = {
 const folderName = "admin";
 const headersMs = 10_000;
 const requestMs = 60_000;
+/** Who takes nothing of an answer for so long is let go; Node may see it only at its second look. */
+const stallMs = 60_000;
 /** Open connections, strangers' too: beyond they are closed, and the broker keeps its descriptors. */
 const connectionsMax = 512;
 const connectionsOfAddressMax = 256;
@@ -81,6 +83,7 @@ export async function openAdmin(
   server.maxConnections = connectionsMax;
   limitPerAddress(server, connectionsOfAddressMax);
   closeQueuedAnswers(server);
+  closeStalled(server);
   const port = await listen(server, settings);
   const { logger } = components;
   server.on("error", (error) => logger.warn("admin.server_error", { error: toError(error) }));
@@ -166,6 +169,16 @@ function closeQueuedAnswers(server: Server): void {
     const queued = queues.get(socket)?.add(response);
     response.once("socket", () => queued?.delete(response));
     if ((queued?.size ?? 0) > queuedMax) socket.destroy();
+  });
+}
+
+function closeStalled(server: Server): void {
+  server.timeout = stallMs;
+  server.on("request", ({ socket }, response) => {
+    // With a listener Node spares the connection: an answer may take long to make.
+    response.on("timeout", () => {
+      if (socket.writableLength > 0) socket.destroy();
+    });
   });
 }
 

@@ -56,3 +56,15 @@ test("an answer keeps the place of its request until it is read or given up; a s
     await expect.poll(() => statusOf(ask("tasks")), { timeout: 4000 }).toBe(200);
   }
 });
+
+test("who reads nothing for long is let go, but not who waits as long for an answer", async () => {
+  const { tasks, file, ask, statusOf } = await open();
+  const { setTimeout } = Socket.prototype;
+  vi.spyOn(Socket.prototype, "setTimeout").mockImplementation(function (this: Socket, ms) {
+    return setTimeout.call(this, ms / 200);
+  });
+  expect(await statusOf(ask("tasks/1/export"))).toBe(200);
+  const letGo = vi.waitFor(() => expect(file.close).toHaveBeenCalled(), 4000);
+  vi.spyOn(tasks, "get").mockReturnValue(letGo.then(() => ({})) as never);
+  expect(await statusOf(ask("tasks/1"))).toBe(200);
+});
