@@ -22,7 +22,7 @@ export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards">;
 export type HistoryPosition = {
   readonly timeUs: number;
   readonly shard: ShardNumber;
-  /** Gaps that were told and go on behind it, by their ends: one of a shard at most. */
+  /** Gaps that were told and go on behind it, by their ends, the latest first. */
   readonly told?: ReadonlyArray<readonly [shard: ShardNumber, toUs: number]>;
 };
 
@@ -61,6 +61,8 @@ type Share<T> = {
 
 const waitMsMax = 10_000;
 const lookMs = 5;
+/** Ends in a cursor besides one for each shard: some 6 KB of a URL. Others are told again. */
+const toldMax = 200;
 
 /** @throws ADMIN_INPUT_INVALID for a range that ends before it begins. */
 export function checkRange(range: Partial<Record<"fromUs" | "toUs", number | undefined>>): void {
@@ -86,7 +88,12 @@ export async function readHistory<T>(
   const last = page.at(-1);
   const isCut = all.length > page.length || throughUs < query.toUs;
   const messages = page.map(({ message }) => message);
-  const gaps = shares.flatMap((share) => share.gaps).filter(({ fromUs }) => fromUs < query.toUs);
+  const before = query.after?.told ?? [];
+  const isTold = (gap: MissedReport): boolean =>
+    before.some(([shard, toUs]) => shard === gap.shard && toUs === gap.toUs);
+  const gaps = shares
+    .flatMap((share) => share.gaps)
+    .filter((gap) => gap.fromUs < query.toUs && !isTold(gap));
   if (!isCut) return { messages, next: undefined, missed: missedOf(gaps, query) };
   const next =
     last === undefined || all.length === page.length
@@ -94,9 +101,10 @@ export async function readHistory<T>(
       : { timeUs: last.timeUs, shard: last.shard };
   const endOf = (shard: ShardNumber): number => startOf({ after: next, fromUs: 0 }, shard);
   const met = gaps.filter(({ shard, fromUs }) => fromUs < endOf(shard));
-  const ends = new Map(query.after?.told);
-  for (const { shard, toUs } of met) ends.set(shard, toUs);
-  const told = [...ends].filter(([shard, toUs]) => toUs > endOf(shard));
+  const told = [...before, ...met.map(({ shard, toUs }) => [shard, toUs] as const)]
+    .filter(([shard, toUs]) => toUs > endOf(shard))
+    .sort((a, b) => b[1] - a[1])
+    .slice(0, toldMax + shares.length);
   return {
     messages,
     next: told.length === 0 ? next : { ...next, told },
@@ -106,11 +114,10 @@ export async function readHistory<T>(
 
 /** One that has grown since it was told is told again: a part of it may count twice. */
 function missedOf(
-  gaps: readonly MissedReport[],
+  news: readonly MissedReport[],
   query: Pick<HistoryQuery<unknown>, "after" | "toUs">,
 ): Missed | undefined {
-  const ends = new Map(query.after?.told);
-  const news = gaps.filter(({ shard, toUs }) => toUs !== ends.get(shard));
+  const ends = new Map(query.after?.told?.toReversed());
   if (news.length === 0) return undefined;
   const isInexact = ({ shard, fromUs, toUs, estimated }: MissedReport): boolean =>
     estimated || toUs > query.toUs || fromUs < (ends.get(shard) ?? 0);

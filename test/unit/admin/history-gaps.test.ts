@@ -134,3 +134,30 @@ test("a program's history counts what was dropped while it read", async () => {
   const empty = inside.history("a/#", { fromUs: 2, untilUs: 2 });
   expect([await clock.complete(countOf(empty)), empty.lostCount]).toEqual([0, 0]);
 });
+
+test("what has expired in several streams at once is told once by the pages across it", async () => {
+  const { world, clock, store, ask, rest } = await stored(0);
+  const s = await world.connect("all", { properties: { sessionExpiryS: 36_000 } });
+  s.subscribe("#", { qos: 1 });
+  await world.advance(200);
+  s.drop();
+  const p = await world.connect("q");
+  const properties = { messageExpiryS: 1 };
+  let id = 0;
+  for (let round = 0; round < 10; round++) {
+    for (const topic of ["x", "y", "z"]) {
+      p.say(publishing(topic, "m", { id: ++id, properties }));
+      if (round === 9) p.say(publishing("kept", "m", { id: ++id }));
+    }
+    p.say(publishing("b/1", "m", { id: ++id }));
+    await world.advance(50);
+  }
+  await clock.complete(store.operator.rotate("messages"));
+  await world.advance(5000);
+  await clock.complete(store.operator.repack());
+  expect((await ask({})).missed?.count).toBe(30);
+  for (const limit of [1, 2, 3]) {
+    const { count, missed } = await rest(await ask({ limit }), { limit });
+    expect([count, missed.reduce((sum, gap) => sum + gap.count!, 0)]).toEqual([13, 30]);
+  }
+});
