@@ -18,7 +18,12 @@ type Users = {
 /** Fields that a packet and its deliveries share; a copy, since Aedes changes its packets. */
 type Shared = Pick<AedesPacket, "topic" | "qos" | "retain" | "properties" | "messageExpiry">;
 
-type Known = { readonly number: number; readonly shared: Shared };
+type Known = {
+  readonly number: number;
+  readonly shared: Shared;
+  /** Of Aedes, if it had counted the packet: a program may fill one buffer anew for each. */
+  readonly counter: number | undefined;
+};
 
 /** Counts kept beyond those with writes under way; more are looked up again. */
 const countsMax = 10_000;
@@ -45,7 +50,11 @@ export class Bodies {
     const number = this.#state.takeNumber(writes);
     const { payload } = packet;
     if (payload instanceof Uint8Array) {
-      this.#byPayload.set(payload, { number, shared: sharedOf(packet) });
+      this.#byPayload.set(payload, {
+        number,
+        shared: sharedOf(packet),
+        counter: packet.brokerCounter,
+      });
     }
     writes.push({ key: this.#state.keys.body(number), value: encodePacket(bodyOf(packet)) });
     const made: Users = { count: 0, underWay: 0 };
@@ -118,9 +127,10 @@ export class Bodies {
     const { payload } = packet;
     const known = payload instanceof Uint8Array ? this.#byPayload.get(payload) : undefined;
     if (known === undefined) return undefined;
-    const { shared } = known;
+    const { shared, counter = packet.brokerCounter } = known;
     const other = sharedOf(packet);
     const isSame =
+      counter === packet.brokerCounter &&
       shared.topic === other.topic &&
       shared.qos === other.qos &&
       shared.retain === other.retain &&

@@ -424,3 +424,23 @@ test("a will reaches who is connected before what its client publishes next", as
   publish("plain", { cmd: "publish", messageId: 2 });
   expect(await received).toEqual(["will", "retained", "plain"]);
 });
+
+test("a program that fills one buffer anew for each publish has each message queued", async () => {
+  const { aedes, persistence } = await createMachine().start();
+  await persistence.addSubscriptions({ id: "away" }, [{ topic: "t", qos: 1 }]);
+  const payload = Buffer.alloc(1);
+  const packet = {
+    cmd: "publish",
+    topic: "t",
+    payload,
+    qos: 1,
+    retain: false,
+    dup: false,
+  } as const;
+  for (const text of "abc") {
+    payload.write(text);
+    await new Promise((resolve) => aedes.publish(packet, resolve));
+  }
+  const queued = await persistence.outgoingStream({ id: "away" }).toArray();
+  expect(queued.map((each) => String(each.payload))).toEqual(["a", "b", "c"]);
+});
