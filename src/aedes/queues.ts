@@ -243,8 +243,9 @@ export class Queues {
       if (entry === undefined) return undefined;
       const cleared = await this.#packetOf(entry);
       const writes: MapWrite[] = [{ key: this.#entryKey(client, order), value: undefined }];
-      if (entry.kind === "publish") await this.#bodies.release(entry.body, writes);
       await this.#ids.move(client, { before: entry.messageId, after: undefined }, order, writes);
+      // Behind all reads: counts are written in the order in which they were made.
+      if (entry.kind === "publish") await this.#bodies.release(entry.body, writes);
       await this.#write(writes, entry.kind === "publish" ? entry.body : undefined);
       this.#sent.get(connection)?.delete(order);
       // `emptyOutgoingQueue` of Aedes puts the result into a stream that nobody reads.

@@ -444,3 +444,16 @@ test("a program that fills one buffer anew for each publish has each message que
   const queued = await persistence.outgoingStream({ id: "away" }).toArray();
   expect(queued.map((each) => String(each.payload))).toEqual(["a", "b", "c"]);
 });
+
+test("a body goes with its last user though the look-ups of their acks end in any order", async () => {
+  const machine = createMachine();
+  const { persistence } = await machine.start({}, new SeededRandom(1));
+  const clients = [..."abcdef"].map((id) => ({ id, clientId: id }));
+  for (let messageId = 1; messageId <= 10; messageId++) {
+    const packet = { topic: "t", payload: "x", brokerId: "other", brokerCounter: messageId };
+    await persistence.outgoingEnqueueCombi(clients, packet);
+    for (const each of clients) await persistence.outgoingUpdate(each, { ...packet, messageId });
+    await Promise.all(clients.map((to) => persistence.outgoingClearMessageId(to, { messageId })));
+  }
+  expect(await keysOf(machine)).toEqual([]);
+});
