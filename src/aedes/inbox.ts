@@ -1,11 +1,12 @@
 // Packets that came at QoS 2 and are not released: what tells a repeat from a new one. Their bodies
 // are those of the deliveries, kept once.
 
+import { isCodedError, type Logger } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
 import type { Bodies } from "./bodies.ts";
 import { aedesErrors } from "./errors.ts";
 import { KeyedLock, type Turn } from "./lock.ts";
-import { queuedPacket } from "./queues.ts";
+import { queuedPacket, releaseEntry } from "./queues.ts";
 import { decodeEntry, encodeEntry, type QueueEntry } from "./records.ts";
 import type { AedesState } from "./state.ts";
 import type { AedesPacket } from "./types.ts";
@@ -13,11 +14,13 @@ import type { AedesPacket } from "./types.ts";
 export class Inbox {
   readonly #state: AedesState;
   readonly #bodies: Bodies;
+  readonly #logger: Logger;
   readonly #lock = new KeyedLock();
 
-  constructor(state: AedesState, bodies: Bodies) {
+  constructor(state: AedesState, bodies: Bodies, logger: Logger) {
     this.#state = state;
     this.#bodies = bodies;
+    this.#logger = logger;
   }
 
   /** Replaces what came before under the same id. */
@@ -103,9 +106,16 @@ export class Inbox {
     });
   }
 
+  /** A damaged one has no body, and can be replaced or removed. */
   async #entry(key: string): Promise<QueueEntry | undefined> {
     const found = await this.#state.get(key);
-    return found === undefined ? undefined : decodeEntry(key, found.value);
+    try {
+      return found === undefined ? undefined : decodeEntry(key, found.value);
+    } catch (error) {
+      if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+      this.#logger.error("aedes.record_skipped", { key, error });
+      return releaseEntry(undefined);
+    }
   }
 
   async #settle<T>(bodies: readonly number[], write: () => Promise<T>): Promise<T> {

@@ -95,7 +95,7 @@ export class StorePersistence {
     const bodies = new Bodies(this.#state);
     this.#subscriptions = new SubscriptionTable(this.#state, logger);
     this.#queues = new Queues(this.#state, bodies, logger);
-    this.#inbox = new Inbox(this.#state, bodies);
+    this.#inbox = new Inbox(this.#state, bodies, logger);
   }
 
   /** The broker that `setup` was given. */

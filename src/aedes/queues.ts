@@ -381,7 +381,7 @@ export function queuedPacket(
   };
 }
 
-function releaseEntry(messageId: number | undefined): QueueEntry {
+export function releaseEntry(messageId: number | undefined): QueueEntry {
   return { kind: "release", messageId, brokerId: undefined, brokerCounter: 0, body: 0 };
 }
 

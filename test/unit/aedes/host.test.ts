@@ -457,3 +457,14 @@ test("a body goes with its last user though the look-ups of their acks end in an
   }
   expect(await keysOf(machine)).toEqual([]);
 });
+
+test("a damaged record in its inbox does not keep a client from a clean start", async () => {
+  const machine = createMachine();
+  const { persistence, store } = await machine.start();
+  const key = "aedes/default/in/c/00001";
+  await new Promise<void>((resolve) => {
+    store.state("aedes/default").write([{ key, value: Buffer.from([1]) }], [], () => resolve());
+  });
+  await persistence.cleanIncoming({ id: "c" });
+  expect(await keysOf(machine)).toEqual([]);
+});
