@@ -89,14 +89,22 @@ export class EarlyStores {
         return;
       }
       this.#storeEarly(client, packet).then(
-        // In a turn of its own, which Aedes takes by itself for a PUBACK: of two that it counts in one
-        // turn the second may be delivered first, and the first then not at all.
-        () =>
-          packet.qos === 1 && isAnswered(packet) ? done(null) : systemClock.soon(() => done(null)),
+        () => this.#handOn(client, packet, done),
         (failure: Error) => done(failure),
       );
     });
   };
+
+  /**
+   * In a turn of its own, which Aedes takes by itself for a PUBACK: of two that it counts in one turn
+   * the second may be delivered first, and the first then not at all.
+   */
+  #handOn(client: AedesClient, packet: AedesPacket, done: (error?: Error | null) => void): void {
+    if (packet.qos !== 1 || !isAnswered(packet)) systemClock.soon(() => done(null));
+    else if (client.connected !== false || client.connecting) done(null);
+    // It has left while this was stored, and Aedes does not publish what it cannot acknowledge.
+    else systemClock.soon(() => this.#broker.publish?.(packet, client, done));
+  }
 
   /**
    * Aedes bounds unreleased QoS 2 publishes only behind this store. One that it refused there would be

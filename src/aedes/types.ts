@@ -29,6 +29,9 @@ export type AedesClient = {
   readonly conn?: unknown;
   /** Of a connection. Aedes reads the queue in the turn in which this becomes true. */
   readonly connackSent?: boolean;
+  /** Of a connection. With neither, Aedes writes nothing to it. */
+  readonly connected?: boolean;
+  readonly connecting?: boolean;
   /** Of a connection. */
   readonly broker?: { readonly id: string };
 };
@@ -66,4 +69,6 @@ export type AedesBroker = {
   /** QoS 2 publishes of a client that are not released; 0: any number. */
   maxInflightInbound?: number;
   authorizePublish?: AuthorizePublish;
+  /** With a packet, its client and a callback; the types of Aedes leave the client out. */
+  publish?(...values: unknown[]): void;
 };

@@ -468,3 +468,22 @@ test("a damaged record in its inbox does not keep a client from a clean start", 
   await persistence.cleanIncoming({ id: "c" });
   expect(await keysOf(machine)).toEqual([]);
 });
+
+test("a publisher that leaves before its PUBACKs is heard by who is connected", async () => {
+  const machine = createMachine();
+  await machine.start();
+  const heard: string[][] = [];
+  for (const options of [away, { clientId: "clean" }]) {
+    const subscriber = await machine.connect(options);
+    await subscriber.subscribeAsync("t", { qos: 1 });
+    const texts: string[] = [];
+    subscriber.on("message", (_topic, payload) => texts.push(String(payload)));
+    heard.push(texts);
+  }
+  const { stream } = await machine.connect({ clientId: "p" });
+  const publishes = [1, 2, 3].map((id) => `3206 000174 000${id} 3${id}`);
+  const disconnect = "e000";
+  stream.write([...publishes, disconnect].join("").replaceAll(" ", ""), "hex");
+  await expect.poll(() => heard.map(String), { timeout: 4000 }).toEqual(["1,2,3", "1,2,3"]);
+  await expect.poll(() => keysOf(machine)).toEqual(["aedes/default/sub/away/t"]);
+});
