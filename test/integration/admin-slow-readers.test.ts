@@ -3,9 +3,9 @@
 import { once } from "node:events";
 import { connect, Socket } from "node:net";
 import { afterEach, expect, onTestFinished, test, vi } from "vitest";
-import { openAdmin } from "../../../src/admin/server.ts";
-import { SeededRandom, SimDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
-import { adminSettings, paperNode } from "../../support/admin-world.ts";
+import { openAdmin } from "../../src/admin/server.ts";
+import { SeededRandom, SimDisk, silentLogger, systemClock } from "../../src/base/index.ts";
+import { adminSettings, paperNode } from "../support/admin-world.ts";
 
 afterEach(() => void vi.restoreAllMocks());
 
