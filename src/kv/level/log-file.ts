@@ -91,10 +91,9 @@ function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fr
         at = fragment.endOffset;
         continue;
       }
-      const next = nextGood(file, at + 1, end);
-      // Zeros are space that was never written; what the end of the file cuts was never finished.
-      if (isLast && next === undefined && isTorn(file, at, end)) break;
+      if (isLast && isTorn(file, at, end)) break;
       bad(at);
+      const next = nextGood(file, at + 1, end);
       // A bad fragment that ends where a good one or the next block begins is in its place.
       if (fragment !== undefined && fragment.endOffset === (next ?? end)) yield fragment;
       else yield { type: typeLast, bytes: file.subarray(at, at), isGood: false, endOffset: at };
@@ -113,10 +112,11 @@ function fragmentAt(file: Buffer, at: number, end: number): Fragment | undefined
   return { type, bytes: file.subarray(at + headerBytes, endOffset), isGood, endOffset };
 }
 
+/** Zeros with nothing behind them were never written; what the end cuts was never finished. */
 function isTorn(file: Buffer, at: number, end: number): boolean {
   const type = file[at + 6] as number;
   const size = file.readUInt16LE(at + 4);
-  if (type === 0 && size === 0) return true;
+  if (type === 0 && size === 0) return nextGood(file, at + 1, end) === undefined;
   return type >= typeFull && type <= typeLast && at + headerBytes + size > end;
 }
 

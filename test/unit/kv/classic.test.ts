@@ -14,6 +14,7 @@ import {
 } from "../../../src/base/index.ts";
 import { kvContract } from "../../../src/contracts/index.ts";
 import { batchGate, createClassicDriver, createGate, type Gate } from "../../../src/kv/index.ts";
+import { readLevelLog } from "../../../src/kv/level/log-file.ts";
 import { testContract } from "../../support/contract-tests.ts";
 
 testContract(
@@ -424,5 +425,20 @@ test("a store stays condemned when its mending cannot set it aside", async () =>
     await expect(driver.salvage(path, `${path}-nowhere/aside`)).rejects.toThrow();
     const opened = driver.open(path).then((kv) => kv.close());
     await expect(opened).rejects.toMatchObject({ code: "KV_CORRUPT" });
+  });
+});
+
+test("a torn end of a write log is no damage, though a value in it looks like a write log", async () => {
+  await inFolder(async (path) => {
+    const kv = await createClassicDriver({ disk: nodeDisk }).open(path);
+    const log = join(path, fs.readdirSync(path).find((name) => name.endsWith(".log"))!);
+    await kv.batch().put(Buffer.from("a"), Buffer.from("v")).write();
+    const before = fs.readFileSync(log);
+    await kv
+      .batch()
+      .put(Buffer.from("b"), Buffer.concat([before, before]))
+      .write();
+    await kv.close();
+    expect(readLevelLog(fs.readFileSync(log).subarray(0, -1))).toEqual(readLevelLog(before));
   });
 });
