@@ -10,7 +10,8 @@ import type { OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import type { ShardFronts } from "./fronts.ts";
 import { Group, type groupCounterHelp, groupSettingsDefault } from "./group.ts";
-import { type ConsumedFloors, GroupKeeper, type GroupShard } from "./group-keeper.ts";
+import type { ConsumedFloors, GroupShard } from "./group-freeing.ts";
+import { GroupKeeper } from "./group-keeper.ts";
 import type { Retention } from "./operator-api.ts";
 import type { StoreSettings } from "./settings.ts";
 

@@ -22,7 +22,7 @@ import type { LtsSettings } from "./core/lts.ts";
 import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceTable } from "./evidence.ts";
-import type { GroupShard } from "./group-keeper.ts";
+import type { GroupShard } from "./group-freeing.ts";
 import { HoldTable } from "./holds.ts";
 import { LogShard } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";

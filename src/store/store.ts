@@ -49,7 +49,7 @@ import type { PlacedLog } from "./far/placed-log.ts";
 import { createPlacing } from "./far/placing.ts";
 import type { LogFront } from "./fronts.ts";
 import { type Group, groupCounterHelp } from "./group.ts";
-import type { ConsumedFloors } from "./group-keeper.ts";
+import type { ConsumedFloors } from "./group-freeing.ts";
 import { Groups } from "./groups.ts";
 import { StoreIdentity } from "./identity.ts";
 import type { LogShard } from "./log-shard.ts";
