@@ -14,6 +14,7 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
@@ -132,6 +133,7 @@ async function measure(series, dir) {
       brokers.push(await startBroker(brokerOf("flagstone"), place));
       points.push(await pointAt(brokers.at(-1), series, n));
     }
+    if (!isSmoke) await sleep(series.restMs ?? 0);
     for (let left = runs; left > 0; left--)
       for (const point of points) await takeTurn(series, point, left);
   } finally {

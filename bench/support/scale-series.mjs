@@ -75,7 +75,9 @@ export const scaleSeries = [
     perUnitRss: true,
     settings: () => ["sessions.perUserMax=0"],
     prepare: sessionBatches,
-    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "100000"] }],
+    // Their rows are copied by checkpoints up to a minute later, which no message has caused.
+    restMs: 75_000,
+    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "400000"] }],
   },
   {
     name: "topics",
