@@ -82,10 +82,15 @@ export async function openAdmin(
   }) as Server;
   server.maxConnections = connectionsMax;
   limitPerAddress(server, connectionsOfAddressMax);
-  closeQueuedAnswers(server);
-  closeStalled(server);
-  const port = await listen(server, settings);
   const { logger } = components;
+  const cut: Cut = (socket, reason) => {
+    if (socket.destroyed) return;
+    logger.warn("admin.connection_cut", { remote: socket.remoteAddress, reason });
+    socket.destroy();
+  };
+  closeQueuedAnswers(server, cut);
+  closeStalled(server, cut);
+  const port = await listen(server, settings);
   server.on("error", (error) => logger.warn("admin.server_error", { error: toError(error) }));
   try {
     rooms = await openRooms(settings, dataDir, host, components);
@@ -113,6 +118,8 @@ export async function openAdmin(
     },
   };
 }
+
+type Cut = (socket: Socket, reason: string) => void;
 
 type Rooms = {
   readonly app: AdminApp;
@@ -155,7 +162,7 @@ async function openRooms(
  * Node tells only the answer whose turn it is that its connection has closed. A stream behind it would
  * keep its place and its file for ever.
  */
-function closeQueuedAnswers(server: Server): void {
+function closeQueuedAnswers(server: Server, cut: Cut): void {
   const queues = new WeakMap<Socket, Set<ServerResponse>>();
   server.on("connection", (socket: Socket) => {
     const queued = new Set<ServerResponse>();
@@ -168,16 +175,16 @@ function closeQueuedAnswers(server: Server): void {
     if (response.socket !== null) return;
     const queued = queues.get(socket)?.add(response);
     response.once("socket", () => queued?.delete(response));
-    if ((queued?.size ?? 0) > queuedMax) socket.destroy();
+    if ((queued?.size ?? 0) > queuedMax) cut(socket, "too many unanswered requests");
   });
 }
 
-function closeStalled(server: Server): void {
+function closeStalled(server: Server, cut: Cut): void {
   server.timeout = stallMs;
   server.on("request", ({ socket }, response) => {
     // With a listener Node spares the connection: an answer may take long to make.
     response.on("timeout", () => {
-      if (socket.writableLength > 0) socket.destroy();
+      if (socket.writableLength > 0) cut(socket, "it reads nothing");
     });
   });
 }

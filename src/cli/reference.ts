@@ -81,7 +81,7 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
   ([errors](errors.md)): 400 what was asked is wrong, 401 and 403 the key, 404 there is no such thing, 409
   in conflict, 413 too large, 429 a limit, 501 not here, 503 not now, 507 no room.
 - **A connection** with more than five unanswered requests is closed.
-  So is one that takes nothing of an answer or a stream for one to two minutes.
+  So is one that takes nothing of an answer or a stream for one to two minutes. The log has \`admin.connection_cut\`.
 - **Other pages** of the web cannot reach it: requests with a foreign \`Origin\`, or by a host name that is
   not in \`admin.hosts\`, are refused.
 - **Without a key**: \`/livez\`, \`/readyz\` (\`?verbose\` names the checks), \`/startupz\` and, unless

@@ -37,10 +37,12 @@ async function open() {
 test("of many requests sent at once on one connection few are worked on, and it is closed", async () => {
   const { ask } = await open();
   const texts = vi.spyOn(JSON, "stringify");
+  const warn = vi.spyOn(silentLogger, "warn");
   const socket = ask("openapi.json", 300);
   await new Promise((resolve) => socket.once("data", resolve).once("close", resolve));
   expect(texts.mock.calls.filter(([value]) => value?.openapi).length).toBeLessThan(10);
   await expect.poll(() => socket.destroyed).toBe(true);
+  expect(warn.mock.calls.map(([event]) => event)).toEqual(["admin.connection_cut"]);
 });
 
 test("an answer keeps the place of its request until it is read or given up; a stream does not", async () => {
