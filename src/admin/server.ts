@@ -12,6 +12,7 @@ import {
   type Random,
   toError,
 } from "../base/index.ts";
+import { LimitedLog } from "../broker/index.ts";
 import { limitPerAddress } from "./address-limit.ts";
 import { type AdminApp, createAdminApp, type RequestEnvironment } from "./app.ts";
 import { AuditLog } from "./audit.ts";
@@ -82,10 +83,11 @@ export async function openAdmin(
   }) as Server;
   server.maxConnections = connectionsMax;
   limitPerAddress(server, connectionsOfAddressMax);
-  const { logger } = components;
+  const { logger, clock } = components;
+  const limited = new LimitedLog(logger, clock, 1);
   const cut: Cut = (socket, reason) => {
     if (socket.destroyed) return;
-    logger.warn("admin.connection_cut", { remote: socket.remoteAddress, reason });
+    limited.warn("admin.connection_cut", { remote: socket.remoteAddress, reason });
     socket.destroy();
   };
   closeQueuedAnswers(server, cut);

@@ -42,6 +42,7 @@ export { type BrokerCounters, createBrokerCounters } from "./counters.ts";
 export { brokerErrors } from "./errors.ts";
 export type * from "./hooks/types.ts";
 export type { HttpAsk } from "./http-service.ts";
+export { LimitedLog } from "./limited-log.ts";
 export type { DeviceProfile } from "./limits/devices.ts";
 export {
   type ListenerLimits,
