@@ -23,6 +23,7 @@ export * from "./proxy-header.ts";
 export { Queue } from "./queue.ts";
 export * from "./random.ts";
 export * from "./resolver.ts";
+export * from "./serial-map.ts";
 export * from "./sim-calls.ts";
 export * from "./sim-clock.ts";
 export { SimDisk, type SimDiskOptions } from "./sim-disk.ts";

@@ -5,7 +5,7 @@
 // beside the messages; what is kept here is a view of it that knows at once whether the other
 // effects of a publish (a retained write) have been had before.
 
-import { type CodedError, SlimSet } from "../base/index.ts";
+import { type CodedError, SerialMap } from "../base/index.ts";
 import {
   type AckToken,
   InboundQos2,
@@ -94,19 +94,19 @@ class DurableInbox implements Qos2Inbox {
   readonly claim: PublisherClaim;
   readonly #evidence: Store["evidence"];
   readonly #publisher: string;
-  readonly #taken = new SlimSet<number>();
+  readonly #taken = new SerialMap<true>();
 
   /** REQUIRES: the evidence is open. */
   constructor(evidence: Store["evidence"], publisher: string, claim: PublisherClaim) {
     this.#evidence = evidence;
     this.#publisher = publisher;
     this.claim = claim;
-    for (const packetId of evidence.list(publisher, claim)) this.#taken.add(packetId);
+    for (const packetId of evidence.list(publisher, claim)) this.#taken.set(packetId, true);
   }
 
   take(packetId: number): "new" | "repeat" {
     if (this.#taken.has(packetId)) return "repeat";
-    this.#taken.add(packetId);
+    this.#taken.set(packetId, true);
     return "new";
   }
 

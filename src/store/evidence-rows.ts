@@ -7,7 +7,7 @@
 // The leader of a replicated shard looks up an owner for each batch that names it. Most have a claim
 // and no id: that is remembered until their rows change.
 
-import { assertPresent, ByteWriter, createLru, hash32, SlimMap } from "../base/index.ts";
+import { assertPresent, ByteWriter, createLru, hash32, SerialMap } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import { rowPrefix, type ShardStore } from "./shard-store.ts";
 
@@ -21,7 +21,7 @@ type Mark = "taken" | "routed" | number;
 export type OwnerRows = { readonly ids: Map<number, boolean>; claimUs: number };
 
 /** Of one owner, by packet id. An id that is in both is put. */
-type Changes = { readonly deletes: Set<number>; readonly puts: SlimMap<number, Mark> };
+type Changes = { readonly deletes: Set<number>; readonly puts: SerialMap<Mark> };
 
 /** By the name of their owner. */
 type DirtyRows = Map<string, Changes>;
@@ -190,7 +190,7 @@ export class EvidenceRows {
     this.#bareClaims.delete(name);
     let changes = this.#dirty.get(name);
     if (changes === undefined) {
-      changes = { deletes: new Set(), puts: new SlimMap() };
+      changes = { deletes: new Set(), puts: new SerialMap() };
       this.#dirty.set(name, changes);
     }
     return changes;

@@ -13,6 +13,7 @@ import {
   type ByteReader,
   type ByteWriter,
   CodedError,
+  SerialMap,
   SlimMap,
 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
@@ -39,7 +40,7 @@ type Taking = { applied: boolean; readonly routed: boolean; waiters: Waiter[] };
 type Owner = {
   readonly incarnation: number;
   ownerEpoch: number;
-  readonly ids: SlimMap<number, Taking>;
+  readonly ids: SerialMap<Taking>;
   /** A claim of this incarnation stands in the log, or is proposed. */
   claimed: boolean;
   /** Connections that opened it and have not closed it. */
@@ -57,14 +58,20 @@ export type ReleaseDecision = "new" | "pending" | "unknown";
  * looked for is nearly always the first, since a shard applies in the order in which it proposes.
  */
 class OnTheWay<T> {
-  #byOwner = new SlimMap<string, { readonly ids: number[]; readonly all: T[] }>();
+  #byOwner = new SlimMap<string, { ids: number[]; all: T[]; from: number }>();
 
   add(id: TakenId, one: T): void {
     const name = ownerName(id);
     const line = this.#byOwner.get(name);
     if (line === undefined) {
-      this.#byOwner.set(name, { ids: [id.packetId], all: [one] });
+      this.#byOwner.set(name, { ids: [id.packetId], all: [one], from: 0 });
       return;
+    }
+    // Those before `from` are taken, and go together: `shift` would move the others each time.
+    if (line.from * 2 > line.ids.length) {
+      line.ids = line.ids.slice(line.from);
+      line.all = line.all.slice(line.from);
+      line.from = 0;
     }
     line.ids.push(id.packetId);
     line.all.push(one);
@@ -72,30 +79,31 @@ class OnTheWay<T> {
 
   newest(id: TakenId): T | undefined {
     const line = this.#byOwner.get(ownerName(id));
-    return line?.all[line.ids.lastIndexOf(id.packetId)];
+    const at = line?.ids.lastIndexOf(id.packetId) ?? -1;
+    return line === undefined || at < line.from ? undefined : line.all[at];
   }
 
   /** Undefined for what is replayed. */
   takeOldest(id: TakenId): T | undefined {
     const name = ownerName(id);
     const line = this.#byOwner.get(name);
-    const at = line?.ids.indexOf(id.packetId) ?? -1;
-    if (line === undefined || at < 0) return undefined;
-    if (line.ids.length === 1) this.#byOwner.delete(name);
-    removeAt(line.ids, at);
-    return removeAt(line.all, at);
+    if (line === undefined) return undefined;
+    const { ids, all, from } = line;
+    if (ids[from] === id.packetId) {
+      if (++line.from === ids.length) this.#byOwner.delete(name);
+      return all[from];
+    }
+    const at = ids.indexOf(id.packetId, from);
+    if (at < 0) return undefined;
+    ids.splice(at, 1);
+    return all.splice(at, 1)[0];
   }
 
   takeAll(): T[] {
-    const all = [...this.#byOwner.values()].flatMap((line) => line.all);
+    const all = [...this.#byOwner.values()].flatMap((line) => line.all.slice(line.from));
     this.#byOwner = new SlimMap();
     return all;
   }
-}
-
-/** `splice` makes an array. */
-function removeAt<T>(list: T[], at: number): T | undefined {
-  return at === 0 ? list.shift() : list.splice(at, 1)[0];
 }
 
 export class EvidenceTable {
@@ -132,7 +140,7 @@ export class EvidenceTable {
     const owner: Owner = {
       incarnation,
       ownerEpoch,
-      ids: new SlimMap(),
+      ids: new SerialMap(),
       claimed,
       opens: 1,
       proposed: 0,

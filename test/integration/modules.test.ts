@@ -12,8 +12,8 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 542 and 2.99 million: a room or a package that a start does not need would show. */
-const modulesMax = 543;
+/** Now 545 and 2.99 million: a room or a package that a start does not need would show. */
+const modulesMax = 546;
 const bytesMax = 3_000_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];

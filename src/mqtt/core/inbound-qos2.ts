@@ -1,12 +1,13 @@
 // QoS 2 ids of messages received and not yet released, for sessions that live in memory. (Durable
 // sessions keep theirs as evidence beside the messages.)
 
+import { SerialMap } from "../../base/index.ts";
 import type { ReasonCode } from "../codec/reasons.ts";
 import { reason } from "../codec/reasons.ts";
 
 export class InboundQos2 {
   readonly #idsMax: number;
-  readonly #ids = new Set<number>();
+  #ids = new SerialMap<true>();
 
   /** Bounded although Receive Maximum bounds it too: a 3.1.1 client has none. */
   constructor(idsMax = 0xffff) {
@@ -25,13 +26,13 @@ export class InboundQos2 {
   receive(packetId: number): "new" | "repeat" | "full" {
     if (this.#ids.has(packetId)) return "repeat";
     if (this.#ids.size >= this.#idsMax) return "full";
-    this.#ids.add(packetId);
+    this.#ids.set(packetId, true);
     return "new";
   }
 
   /** The session is gone. */
   clear(): void {
-    this.#ids.clear();
+    this.#ids = new SerialMap();
   }
 
   /** PUBREL came, or the message was refused: the reason for PUBCOMP. */

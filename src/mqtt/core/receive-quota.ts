@@ -2,12 +2,13 @@
 // bounds (3.3.4-7, 4.9). QoS 1 counts until PUBACK, QoS 2 until PUBCOMP or a PUBREC that refuses.
 // A QoS 2 message sent again under its id is the same message.
 
+import { SerialMap } from "../../base/index.ts";
 import type { PublishRun } from "../codec/publish-run.ts";
 
 export class ReceiveQuota {
   readonly #receiveMaximum: number;
   #qos1Count = 0;
-  #qos2Ids: Set<number> | undefined;
+  #qos2Ids: SerialMap<true> | undefined;
   /** Released by the client, PUBCOMP not sent yet. Its id may come again, against the rules. */
   #releasingCount = 0;
 
@@ -33,7 +34,7 @@ export class ReceiveQuota {
     if (qos === 2 && this.#qos2Ids?.has(packetId)) return true;
     if (this.used >= this.#receiveMaximum) return false;
     if (qos === 1) this.#qos1Count++;
-    else this.#qos2Ids = (this.#qos2Ids ?? new Set<number>()).add(packetId);
+    else this.#takeQos2(packetId);
     return true;
   }
 
@@ -44,9 +45,13 @@ export class ReceiveQuota {
       this.#qos1Count += count;
       return true;
     }
-    this.#qos2Ids ??= new Set();
-    for (let index = 0; index < count; index++) this.#qos2Ids.add(packetIds[index] as number);
+    for (let index = 0; index < count; index++) this.#takeQos2(packetIds[index] as number);
     return true;
+  }
+
+  #takeQos2(packetId: number): void {
+    this.#qos2Ids ??= new SerialMap();
+    this.#qos2Ids.set(packetId, true);
   }
 
   /** Nothing where nothing counts: before MQTT 5. */

@@ -7,7 +7,7 @@
 // Records that are first written together, and follow each other, share a row. It never grows, is
 // written anew when one of them changes or ends, and goes with the last (decision 150).
 
-import { SlimMap, SlimSet } from "../../base/index.ts";
+import { SerialMap, SlimSet } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { Dealt } from "./dealt.ts";
 import type { NumberedRecord, StoredInFlight } from "./in-flight-rows.ts";
@@ -31,6 +31,8 @@ export type InFlight = {
   stage: Stage;
   /** The table has it under its packet id. */
   isCurrent: boolean;
+  /** Its record waits to be written. */
+  isDirty: boolean;
   /** It may have been sent on an earlier connection. */
   dup: boolean;
   /** It was sent on this connection or is new on it: it holds a slot of the window. */
@@ -89,8 +91,10 @@ export const bundleRecordsMax = 32;
 const bundledIdentifiersMax = 8;
 
 export class InFlightTable {
-  readonly #byId = new SlimMap<number, InFlight>();
-  readonly #dirty = new SlimSet<InFlight>();
+  readonly #byId = new SerialMap<InFlight>();
+  /** In the order of their changes; with some that have finished since. */
+  #dirty: InFlight[] = [];
+  #dirtyCount = 0;
   #deletes: InFlight[] = [];
   /** Finished; their records stay while they are held. */
   readonly #awaiting = new SlimSet<InFlight>();
@@ -111,12 +115,12 @@ export class InFlightTable {
   }
 
   get hasChanges(): boolean {
-    return this.#dirty.size > 0 || this.#deletes.length > 0;
+    return this.#dirtyCount > 0 || this.#deletes.length > 0;
   }
 
   /** Records wait to be written, not only to be deleted. */
   get hasPuts(): boolean {
-    return this.#dirty.size > 0;
+    return this.#dirtyCount > 0;
   }
 
   get nextSendNumber(): number {
@@ -164,16 +168,25 @@ export class InFlightTable {
   }
 
   changed(entry: InFlight): void {
-    if (entry.kept) this.#dirty.add(entry);
+    if (!entry.kept || entry.isDirty) return;
+    entry.isDirty = true;
+    this.#dirtyCount++;
+    this.#dirty.push(entry);
   }
 
   remove(entry: InFlight): void {
     this.#byId.delete(entry.packetId);
     entry.isCurrent = false;
-    this.#dirty.delete(entry);
+    if (entry.isDirty) this.#clean(entry);
     if (entry.row === undefined) return;
     if (entry.isHeld) this.#awaiting.add(entry);
     else this.#deletes.push(entry);
+  }
+
+  #clean(entry: InFlight): void {
+    entry.isDirty = false;
+    this.#dirtyCount--;
+    if (this.#dirty.length > 2 * this.#dirtyCount) this.#dirty = this.#dirty.filter(isDirty);
   }
 
   /** It is held no more. True: the record of a finished entry may go now. */
@@ -188,10 +201,14 @@ export class InFlightTable {
     const deletes = this.#deletes;
     this.#deletes = [];
     const rows: InFlightRow[] = [];
-    for (const entry of this.#dirty.takeAll()) {
+    for (const entry of this.#dirty) {
+      if (!entry.isDirty) continue;
+      entry.isDirty = false;
       entry.row ??= this.#place(entry, rows.at(-1));
       countChange(entry.row, rows);
     }
+    this.#dirty = [];
+    this.#dirtyCount = 0;
     for (const { row } of deletes) countChange(row as InFlightRow, rows);
     const changed: RowChange[] = [];
     for (const row of rows) changed.push(collectRow(row));
@@ -227,7 +244,7 @@ export class InFlightTable {
 
   failed(changes: CollectedChanges): void {
     for (const { puts } of changes.rows) {
-      for (const { entry } of puts) if (entry.isCurrent) this.#dirty.add(entry);
+      for (const { entry } of puts) if (entry.isCurrent) this.changed(entry);
     }
     for (const entry of changes.deletes) this.#deletes.push(entry);
   }
@@ -237,6 +254,10 @@ export class InFlightTable {
 function mayShareRow({ source, identifiers }: InFlight): boolean {
   if (identifiers.length > bundledIdentifiersMax) return false;
   return source.kind === "log" && source.group === undefined;
+}
+
+function isDirty(entry: InFlight): boolean {
+  return entry.isDirty;
 }
 
 function needsRecord(entry: InFlight): boolean {
@@ -301,6 +322,7 @@ function entryOf(
     source,
     stage: record.released ? "released" : "waiting",
     isCurrent: false,
+    isDirty: false,
     dup: record.sent || !exact,
     inWindow: false,
     message: source.kind === "retained" ? source.message : undefined,

@@ -439,6 +439,7 @@ export class Outbound {
       sizeBytes: outgoing.message.frame.length,
       stage: "waiting",
       isCurrent: false,
+      isDirty: false,
       dup: outgoing.dup,
       inWindow: false,
       message: undefined,

@@ -263,6 +263,7 @@ export function sentEntry(owed: OwedMessage): InFlight {
     sizeBytes,
     stage: "sent",
     isCurrent: false,
+    isDirty: false,
     dup: false,
     inWindow: true,
     message: undefined,
