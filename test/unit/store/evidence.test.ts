@@ -358,3 +358,35 @@ describe("an owner that claimed in the log", () => {
     expect((await kv.run(store.listRows())).length).toBe(1);
   });
 });
+
+test("a repeated release is told once, with the last release of its id before it", async () => {
+  const { table, open } = await bench();
+  const step = fc.tuple(fc.constantFrom("release", "repeat", "apply"), fc.constantFrom(1, 2, 3));
+  const property = fc.asyncProperty(fc.array(step, { minLength: 60 }), async (steps) => {
+    await open();
+    const onTheWay: Array<{ id: number; repeats: number[] }> = [];
+    const told: number[] = [];
+    try {
+      for (const [n, [verb, id]] of steps.entries()) {
+        if (verb === "release") {
+          table.decide(item(id), never);
+          table.decideRelease(item(id), never);
+          onTheWay.push({ id, repeats: [] });
+        } else if (verb === "repeat") {
+          const last = onTheWay.findLast((one) => one.id === id);
+          last?.repeats.push(n);
+          const decision = table.decideRelease(item(id), () => told.push(n));
+          expect(decision).toBe(last === undefined ? "unknown" : "pending");
+        } else {
+          table.applyReleased(item(id));
+          const at = onTheWay.findIndex((one) => one.id === id);
+          expect(told.splice(0)).toEqual(at < 0 ? [] : onTheWay.splice(at, 1)[0]!.repeats);
+        }
+      }
+    } finally {
+      table.depose(storeErrors.closed());
+    }
+    expect(told).toEqual(onTheWay.flatMap(({ repeats }) => repeats));
+  });
+  await fc.assert(property);
+});
