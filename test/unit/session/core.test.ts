@@ -190,6 +190,25 @@ describe("in-flight records", () => {
     expect(table.collect().deletes).toEqual([entry]);
   });
 
+  test("records wait to be written just while one has changed and is not finished", () => {
+    const table = new InFlightTable(1);
+    const add = (packetId: number) => {
+      const entry = { ...entryOf(packetId, record, true), packetId, row: undefined };
+      table.add(entry);
+      return entry;
+    };
+    const [first, second, third] = [add(1), add(2), add(3)];
+    table.remove(second);
+    const changes = table.collect();
+    expect([changes.rows.map(({ row }) => row.number), table.hasPuts]).toEqual([[1, 3], false]);
+    table.changed(third);
+    table.remove(first);
+    expect(table.hasPuts).toBe(true);
+    table.failed(changes);
+    table.remove(third);
+    expect(table.hasPuts).toBe(false);
+  });
+
   test("a record is new to its first write alone, whatever became of that", () => {
     const table = new InFlightTable(1);
     table.add({ ...entryOf(1, record, true), row: undefined, bound: false });
