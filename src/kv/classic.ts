@@ -82,7 +82,7 @@ export function createClassicDriver(components: ClassicComponents): KvDriver {
   return {
     open: (path, options = {}) => openLevel(path, options, { disk, gate }),
     destroy: (path) => destroyLevel(path, disk),
-    setAside: (path, to) => moveLevel(path, to, disk),
+    setAside: (path, to) => dropMended(path, disk).then(() => moveLevel(path, to, disk)),
     sizeBytes: (path) => disk.usedBytes(path),
     salvage: (path, to) => mendLevel(path, to, { disk, gate }),
     condemn: (path) => replaceFile(disk, path + condemnedSuffix, Buffer.from("condemned\n")),
@@ -168,11 +168,22 @@ async function mendLevel(path: string, to: string, parts: Parts): Promise<KvSalv
   if (openPaths.has(path)) throw kvErrors.locked({ path });
   const mended = path + mendedSuffix;
   await disk.removeDir(mended);
-  const kv = await openLevel(mended, {}, parts);
-  let found: KvSalvage;
+  const found = await writeMended(path, parts).catch(async (error: unknown) => {
+    await disk.removeDir(mended);
+    throw error;
+  });
+  if (await disk.exists(path)) await moveLevel(path, to, disk);
+  await moveLevel(mended, path, disk);
+  await disk.remove(path + condemnedSuffix);
+  await disk.syncDir(parentDir(path));
+  return found;
+}
+
+async function writeMended(path: string, parts: Parts): Promise<KvSalvage> {
+  const kv = await openLevel(path + mendedSuffix, {}, parts);
   try {
     let batch = kv.batch();
-    found = await salvageLevel(disk, path, ({ key, value }) => {
+    const found = await salvageLevel(parts.disk, path, ({ key, value }) => {
       batch.put(key, value ?? emptyKey);
       if (batch.sizeBytes < mendBatchBytes) return undefined;
       const full = batch;
@@ -181,14 +192,15 @@ async function mendLevel(path: string, to: string, parts: Parts): Promise<KvSalv
     });
     await batch.write();
     await kv.sync();
+    return found;
   } finally {
     await kv.close();
   }
-  if (await disk.exists(path)) await moveLevel(path, to, disk);
-  await moveLevel(mended, path, disk);
-  await disk.remove(path + condemnedSuffix);
-  await disk.syncDir(parentDir(path));
-  return found;
+}
+
+/** Left by a mending that was cut off, it would take the place of a store that goes. */
+async function dropMended(path: string, disk: Disk): Promise<void> {
+  if (await disk.exists(path + mendedSuffix)) await disk.removeDir(path + mendedSuffix);
 }
 
 async function syncLogs(disk: Disk, folder: string, logs: readonly OpenLog[]): Promise<Buffer> {
@@ -206,6 +218,7 @@ async function syncLogs(disk: Disk, folder: string, logs: readonly OpenLog[]): P
 }
 
 async function destroyLevel(path: string, disk: Disk): Promise<void> {
+  await dropMended(path, disk);
   await disk.remove(path + condemnedSuffix);
   if (!(await disk.exists(path))) return;
   try {

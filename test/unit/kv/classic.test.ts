@@ -442,3 +442,26 @@ test("a torn end of a write log is no damage, though a value in it looks like a 
     expect(readLevelLog(fs.readFileSync(log).subarray(0, -1))).toEqual(readLevelLog(before));
   });
 });
+
+test("a mending that finds no room gives back what it took", async () => {
+  await inFolder(async (path) => {
+    const disk = { ...nodeDisk };
+    const driver = createClassicDriver({ disk });
+    await (await driver.open(path)).close();
+    disk.open = (file, mode) =>
+      /mended.*log$/.test(file)
+        ? Promise.reject(diskErrors.full({ path }))
+        : nodeDisk.open(file, mode);
+    await expect(driver.salvage(path, `${path}-aside`)).rejects.toThrow("no space");
+    expect(fs.readdirSync(join(path, ".."))).toEqual(["store"]);
+  });
+});
+
+test.each(["destroy", "setAside"] as const)("no half-mended store outlives %s", async (call) => {
+  await inFolder(async (path) => {
+    const driver = createClassicDriver({ disk: nodeDisk });
+    for (const each of [path, `${path}.mended`]) await (await driver.open(each)).close();
+    await driver[call](path, `${path}-aside`);
+    expect(fs.existsSync(`${path}.mended`)).toBe(false);
+  });
+});
