@@ -224,7 +224,11 @@ export class DurableKv {
   async compact(): Promise<void> {
     await this.#usable();
     if (this.#closing !== undefined) throw storeErrors.closed();
-    await this.#kv.compact();
+    await this.#kv.compact().catch((error: unknown) => {
+      // It writes too, and the next sync would fail for good. Not so without room: reads go on.
+      if (isCodedError(error, "KV_FAILED")) this.#failed(error, retryDelayMsMin);
+      throw error;
+    });
   }
 
   close(): Promise<void> {

@@ -1,7 +1,7 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { nodeDisk, silentLogger, systemClock } from "../../../src/base/index.ts";
 import { diskError } from "../../../src/base/node-disk.ts";
-import { createClassicDriver } from "../../../src/kv/index.ts";
+import { createClassicDriver, createGate, kvErrors } from "../../../src/kv/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import { KvBench } from "../../support/store-parts.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -155,3 +155,17 @@ test.each([
     await kv.close();
   }),
 );
+
+test("a write that fails in a compaction does not make the next sync final", () =>
+  withTemporaryFolder(async (dir) => {
+    const gate = createGate(1);
+    const driver = createClassicDriver({ disk: nodeDisk, gate });
+    const parts = { driver, clock: systemClock, logger: silentLogger };
+    const kv = await DurableKv.open(`${dir}/kv`, {}, parts);
+    await kv.write((batch) => batch.put(key, value));
+    vi.spyOn(gate, "run").mockRejectedValueOnce(kvErrors.failed({ path: dir, reason: "EIO" }));
+    await expect(kv.compact()).rejects.toMatchObject({ code: "KV_FAILED" });
+    await kv.sync();
+    expect(await kv.get(key)).toEqual(value);
+    await kv.close();
+  }));
