@@ -65,6 +65,10 @@ export async function writeBacklog(
     );
     await writeFully(file, header, 0);
     await syncFully(file);
+  } catch (error) {
+    // It may have taken the last room, which the checkpoint needs.
+    await disk.remove(temporary);
+    throw error;
   } finally {
     await file.close();
   }

@@ -210,6 +210,18 @@ describe("no space", () => {
     await harness.close(log);
   });
 
+  test("for a backlog file gives back the room that its beginning took", async () => {
+    const harness = new LogHarness();
+    const log = await harness.open();
+    await harness.appendAll(log, recordsOf(1, 1, 400));
+    await harness.clock.advance(5_000);
+    harness.disk.setCapacity(2 ** 40 - harness.disk.freeBytes + 8192);
+    const copying = harness.clock.complete(log.copyBacklog(1, "data/backlog"));
+    await expect(copying).rejects.toMatchObject({ code: "DISK_FULL" });
+    expect(harness.disk.freeBytes).toBe(8192);
+    await harness.close(log);
+  });
+
   test("does not keep the log from opening, reading and closing", async () => {
     const harness = new LogHarness();
     let log = await harness.open();
