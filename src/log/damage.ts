@@ -187,6 +187,10 @@ export class DamageReport {
           await writeFully(file, Uint8Array.from(bytes), at - place.from);
         }
         await syncFully(file);
+      } catch (error) {
+        // It may have taken the last room, which the start needs.
+        await this.#disk.remove(temporary);
+        throw error;
       } finally {
         await file.close();
       }
