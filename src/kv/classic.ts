@@ -39,6 +39,7 @@ import {
   kvErrors,
 } from "./kv.ts";
 import { decodeProof, levelFault, takeProof } from "./level/check.ts";
+import type { LevelEntry } from "./level/entries.ts";
 import { closeLogs, type OpenLog, openLogs, syncFiles } from "./level/folder.ts";
 import { salvageLevel } from "./level/salvage.ts";
 import { boundsOf, type KvBounds } from "./range.ts";
@@ -84,7 +85,7 @@ export function createClassicDriver(components: ClassicComponents): KvDriver {
     destroy: (path) => destroyLevel(path, disk),
     setAside: (path, to) => dropMended(path, disk).then(() => moveLevel(path, to, disk)),
     sizeBytes: (path) => disk.usedBytes(path),
-    salvage: (path, to) => mendLevel(path, to, { disk, gate }),
+    salvage: (path, to, proof) => mendLevel(path, to, { disk, gate }, proof),
     condemn: (path) => replaceFile(disk, path + condemnedSuffix, Buffer.from("condemned\n")),
   };
 }
@@ -163,12 +164,17 @@ async function checkLevel(path: string, options: KvOptions, disk: Disk): Promise
 /** Bytes of the batches in which a mended store is written. */
 const mendBatchBytes = 1024 * 1024;
 
-async function mendLevel(path: string, to: string, parts: Parts): Promise<KvSalvage> {
+async function mendLevel(
+  path: string,
+  to: string,
+  parts: Parts,
+  proof?: Uint8Array,
+): Promise<KvSalvage> {
   const { disk } = parts;
   if (openPaths.has(path)) throw kvErrors.locked({ path });
   const mended = path + mendedSuffix;
   await disk.removeDir(mended);
-  const found = await writeMended(path, parts).catch(async (error: unknown) => {
+  const found = await writeMended(path, parts, proof).catch(async (error: unknown) => {
     await disk.removeDir(mended);
     throw error;
   });
@@ -179,17 +185,18 @@ async function mendLevel(path: string, to: string, parts: Parts): Promise<KvSalv
   return found;
 }
 
-async function writeMended(path: string, parts: Parts): Promise<KvSalvage> {
+async function writeMended(path: string, parts: Parts, proof?: Uint8Array): Promise<KvSalvage> {
   const kv = await openLevel(path + mendedSuffix, {}, parts);
   try {
     let batch = kv.batch();
-    const found = await salvageLevel(parts.disk, path, ({ key, value }) => {
+    const take = ({ key, value }: LevelEntry): Promise<void> | undefined => {
       batch.put(key, value ?? emptyKey);
       if (batch.sizeBytes < mendBatchBytes) return undefined;
       const full = batch;
       batch = kv.batch();
       return full.write();
-    });
+    };
+    const found = await salvageLevel(parts.disk, path, take, proof && decodeProof(proof));
     await batch.write();
     await kv.sync();
     return found;

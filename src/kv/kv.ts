@@ -181,9 +181,9 @@ export interface KvDriver {
   /**
    * Puts a new store with every intact entry of the damaged one in its place, and sets that aside
    * to `to`, where nothing is. A crash on the way leaves the one or the other. Takes room and time
-   * for all entries. The same parents and errors as `setAside`.
+   * for all entries. The same parents and errors as `setAside`. Only `proof` shows a lost end.
    */
-  salvage(path: string, to: string): Promise<KvSalvage>;
+  salvage(path: string, to: string, proof?: Uint8Array): Promise<KvSalvage>;
   /** From now on, also after a restart, `open` finds it damaged: until it is mended or gone. */
   condemn(path: string): Promise<void>;
 }

@@ -28,8 +28,8 @@ export class ProcessDriver implements KvDriver {
     return this.#call((driver) => driver.sizeBytes(path));
   }
 
-  salvage(path: string, to: string): Promise<KvSalvage> {
-    return this.#call((driver) => driver.salvage(path, to));
+  salvage(path: string, to: string, proof?: Uint8Array): Promise<KvSalvage> {
+    return this.#call((driver) => driver.salvage(path, to, proof));
   }
 
   condemn(path: string): Promise<void> {

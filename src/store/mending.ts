@@ -53,7 +53,7 @@ export async function openMended(
     if (!isCodedError(error, "KV_CORRUPT")) throw error;
     await beforeMending?.();
     const quarantinePath = await freePath(path, parts);
-    const { faults, isWhole } = await parts.driver.salvage(path, quarantinePath);
+    const { faults, isWhole } = await parts.driver.salvage(path, quarantinePath, options.proof);
     const fields = { path, reason: error.message, faults: faults.join("; "), quarantinePath };
     parts.logger.error("store.kv_mended", fields);
     const kv = await DurableKv.open(path, { ...options, proof: undefined }, parts);

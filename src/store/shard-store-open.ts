@@ -100,6 +100,8 @@ export async function openShardStore(
         isEvidenceLost,
         ...(isEvidenceLost && { advice: evidenceAdvice }),
       });
+      // Held to the proof of the damaged one, it would not pass for whole again.
+      if (!isEvidenceLost) await store.writeCopy();
     } else if (!store.isCopied) {
       if (found === "missing") parts.logger.warn("store.copy_missing", { shard, path: dir });
       await store.writeCopy();

@@ -104,8 +104,22 @@ async function proofFault(
   if (state.manifest < proof.manifest) return `${manifestName(state.manifest)} is an older one`;
   const oldest = proof.logs[0]?.[0] ?? 0;
   if (state.logNumber < oldest) return `${manifestName(state.manifest)} has lost its end`;
-  for (const [number, sizeBytes] of proof.logs) {
-    if (number < state.logNumber) continue;
+  return logsFault(
+    disk,
+    path,
+    files,
+    proof.logs.filter(([number]) => number >= state.logNumber),
+  );
+}
+
+/** The first of these write logs that is not whole up to its size. */
+export async function logsFault(
+  disk: Disk,
+  path: string,
+  files: LevelFiles,
+  logs: LevelProof["logs"],
+): Promise<string | undefined> {
+  for (const [number, sizeBytes] of logs) {
     const name = logName(number);
     if (!files.logs.includes(number)) return `${name} is missing`;
     const log = readLevelLog(await readLevelFile(disk, path, name));

@@ -7,7 +7,7 @@
 // removed just before the end may then come back, as with LevelDB's own repair.
 
 import type { Disk } from "../../base/index.ts";
-import { readState } from "./check.ts";
+import { type LevelProof, logsFault, readState } from "./check.ts";
 import { entriesOfBatch, type LevelEntry } from "./entries.ts";
 import { type LevelFiles, listLevel, logName, readLevelFile } from "./folder.ts";
 import { readLevelLog } from "./log-file.ts";
@@ -26,8 +26,9 @@ export async function salvageLevel(
   disk: Disk,
   path: string,
   take: (entry: LevelEntry) => Promise<void> | undefined,
+  proof?: LevelProof,
 ): Promise<Salvage> {
-  const sources = await sourcesOf(disk, path);
+  const sources = await sourcesOf(disk, path, proof);
   const newest = new Map<string, number>();
   const faults = [...sources.faults];
   let isWhole = !sources.isMissingOne;
@@ -65,7 +66,7 @@ type Sources = {
   readonly isMissingOne: boolean;
 };
 
-async function sourcesOf(disk: Disk, path: string): Promise<Sources> {
+async function sourcesOf(disk: Disk, path: string, proof?: LevelProof): Promise<Sources> {
   const files = await listLevel(disk, path);
   const state = files.hasCurrent ? await readState(disk, path, files) : "CURRENT is missing";
   const faults = typeof state === "string" ? [state] : [];
@@ -75,6 +76,11 @@ async function sourcesOf(disk: Disk, path: string): Promise<Sources> {
       ? []
       : [...state.tables.keys()].filter((number) => !files.tables.has(number));
   faults.push(...missing.map((number) => `table ${number} is missing`));
+  // Without a manifest, logs before the oldest one are taken to have become tables.
+  const oldest = known?.logNumber ?? files.logs[0] ?? 0;
+  const proved = proof?.logs.filter(([number]) => number >= oldest) ?? [];
+  const short = await logsFault(disk, path, files, proved);
+  if (short !== undefined) faults.push(short);
   const tables = [...files.tables].filter(([number]) => known?.tables.has(number) ?? true);
   const logs = files.logs.filter((number) => number >= (known?.logNumber ?? 0)).map(logName);
   return {
@@ -87,7 +93,7 @@ async function sourcesOf(disk: Disk, path: string): Promise<Sources> {
       ),
     ],
     faults,
-    isMissingOne: missing.length > 0,
+    isMissingOne: missing.length > 0 || short !== undefined,
   };
 }
 
