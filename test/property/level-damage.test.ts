@@ -7,7 +7,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { isCodedError, nodeDisk, SeededRandom } from "../../src/base/index.ts";
+import { type Disk, isCodedError, nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { createClassicDriver, type Kv } from "../../src/kv/index.ts";
 import { salvageLevel } from "../../src/kv/level/salvage.ts";
 import { amount } from "../support/amount.ts";
@@ -173,4 +173,16 @@ test("a batch with more entries than fit on the stack is salvaged", async () => 
     return undefined;
   });
   expect(count).toBe(150_000);
+});
+
+test("a file that is whole at a salvage's first reading only is told", async () => {
+  const { path } = await make("failing", 4, 0);
+  const seen = new Set<string>();
+  const open: Disk["open"] = (file, mode) => {
+    if (file.endsWith(".ldb") && seen.has(file)) fs.truncateSync(file, 100);
+    seen.add(file);
+    return nodeDisk.open(file, mode);
+  };
+  const { isWhole } = await salvageLevel({ ...nodeDisk, open }, path, () => undefined);
+  expect(isWhole).toBe(false);
 });

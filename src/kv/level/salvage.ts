@@ -29,30 +29,34 @@ export async function salvageLevel(
   proof?: LevelProof,
 ): Promise<Salvage> {
   const sources = await sourcesOf(disk, path, proof);
-  const newest = new Map<string, number>();
-  const faults = [...sources.faults];
+  const faults = new Set(sources.faults);
   let isWhole = !sources.isMissingOne;
-  for (const source of sources.list) {
+  // A medium that is failing may give a file only once.
+  const read = async (source: Source): Promise<readonly LevelEntry[]> => {
     const { entries, fault } = await source();
     if (fault !== undefined) {
-      faults.push(fault);
+      faults.add(fault);
       isWhole = false;
     }
-    for (const { key, sequence } of entries) {
+    return entries;
+  };
+  const newest = new Map<string, number>();
+  for (const source of sources.list) {
+    for (const { key, sequence } of await read(source)) {
       const name = key.toString("latin1");
       if (sequence >= (newest.get(name) ?? -1)) newest.set(name, sequence);
     }
   }
   // Read twice, so that only keys have to be held in memory.
   for (const source of sources.list) {
-    for (const entry of (await source()).entries) {
+    for (const entry of await read(source)) {
       const name = entry.key.toString("latin1");
       if (newest.get(name) !== entry.sequence) continue;
       newest.set(name, Number.POSITIVE_INFINITY);
       if (entry.value !== undefined) await take(entry);
     }
   }
-  return { faults, isWhole };
+  return { faults: [...faults], isWhole };
 }
 
 type Source = () => Promise<{
