@@ -6,7 +6,7 @@ import fs from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { type Disk, isCodedError, nodeDisk, SeededRandom } from "../../src/base/index.ts";
 import { createClassicDriver, type Kv } from "../../src/kv/index.ts";
 import { salvageLevel } from "../../src/kv/level/salvage.ts";
@@ -185,4 +185,25 @@ test("a file that is whole at a salvage's first reading only is told", async () 
   };
   const { isWhole } = await salvageLevel({ ...nodeDisk, open }, path, () => undefined);
   expect(isWhole).toBe(false);
+});
+
+test("a salvage holds a bounded number of keys, and takes each once", async () => {
+  const { path, entries } = await make("many-keys", 5, 100);
+  const keysMax = Math.ceil(entries.size / 8);
+  class SmallMap<K, V> extends Map<K, V> {
+    override set(key: K, value: V): this {
+      if (this.size > 2 * keysMax) throw new RangeError("Map maximum size exceeded");
+      return super.set(key, value);
+    }
+  }
+  const taken: string[][] = [];
+  vi.stubGlobal("Map", SmallMap);
+  await salvageLevel(
+    nodeDisk,
+    path,
+    ({ key, value }) => void taken.push([`${key}`, `${value}`]),
+    undefined,
+    keysMax,
+  ).finally(() => vi.unstubAllGlobals());
+  expect(taken.sort()).toEqual([...entries].sort());
 });

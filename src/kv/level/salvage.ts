@@ -8,6 +8,7 @@
 
 import type { Disk } from "../../base/index.ts";
 import { type LevelProof, logsFault, readState } from "./check.ts";
+import { crc32c } from "./crc32c.ts";
 import { entriesOfBatch, type LevelEntry } from "./entries.ts";
 import { type LevelFiles, listLevel, logName, readLevelFile } from "./folder.ts";
 import { readLevelLog } from "./log-file.ts";
@@ -21,12 +22,16 @@ export type Salvage = {
   readonly isWhole: boolean;
 };
 
+/** Some 400 MB; a Map ends at 2^24. More are taken in shares, each of which reads all files. */
+const heldKeysMax = 4_000_000;
+
 /** `take` gets the newest entry of each key, in no order, and is awaited. */
 export async function salvageLevel(
   disk: Disk,
   path: string,
   take: (entry: LevelEntry) => Promise<void> | undefined,
   proof?: LevelProof,
+  keysMax = heldKeysMax,
 ): Promise<Salvage> {
   const sources = await sourcesOf(disk, path, proof);
   const faults = new Set(sources.faults);
@@ -40,21 +45,31 @@ export async function salvageLevel(
     }
     return entries;
   };
-  const newest = new Map<string, number>();
-  for (const source of sources.list) {
-    for (const { key, sequence } of await read(source)) {
-      const name = key.toString("latin1");
-      if (sequence >= (newest.get(name) ?? -1)) newest.set(name, sequence);
+  for (let share = 0, shares = 1; share < shares; ) {
+    const newest = new Map<string, number>();
+    let beyondCount = 0;
+    for (const source of sources.list) {
+      for (const { key, sequence } of await read(source)) {
+        if (shares > 1 && crc32c(key) % shares !== share) continue;
+        const name = key.toString("latin1");
+        if (shares === 1 && newest.size >= keysMax) beyondCount++;
+        else if (sequence >= (newest.get(name) ?? -1)) newest.set(name, sequence);
+      }
     }
-  }
-  // Read twice, so that only keys have to be held in memory.
-  for (const source of sources.list) {
-    for (const entry of await read(source)) {
-      const name = entry.key.toString("latin1");
-      if (newest.get(name) !== entry.sequence) continue;
-      newest.set(name, Number.POSITIVE_INFINITY);
-      if (entry.value !== undefined) await take(entry);
+    if (beyondCount > 0) {
+      shares += Math.ceil(beyondCount / keysMax);
+      continue;
     }
+    // Read twice, so that only keys have to be held in memory.
+    for (const source of sources.list) {
+      for (const entry of await read(source)) {
+        const name = entry.key.toString("latin1");
+        if (newest.get(name) !== entry.sequence) continue;
+        newest.set(name, Number.POSITIVE_INFINITY);
+        if (entry.value !== undefined) await take(entry);
+      }
+    }
+    share++;
   }
   return { faults: [...faults], isWhole };
 }
