@@ -17,9 +17,9 @@ export type Progress = {
   match: number;
   /** First index of the next append. */
   next: number;
-  /** In probe: an append is out and neither answer nor heartbeat answer came back. */
+  /** In probe: an append is out and not answered. */
   probeSent: boolean;
-  /** In replicate: send an append even if there is nothing new or the window is full. */
+  /** Send an append even if there is nothing new, the window is full or a probe is out. */
   nudge: boolean;
   /** Heard from since the last check of the quorum. */
   active: boolean;
@@ -82,11 +82,11 @@ export function becomeSnapshot(progress: Progress, snapshotIndex: number): void 
 
 /** Notes an append that left. Empty ones do not occupy the window. */
 export function noteSent(progress: Progress, lastIndex: number, bytes: number): void {
+  progress.nudge = false;
   if (progress.state === "probe") {
     progress.probeSent = true;
     return;
   }
-  progress.nudge = false;
   if (lastIndex < progress.next) return;
   progress.next = lastIndex + 1;
   progress.flights.push({ lastIndex, bytes });

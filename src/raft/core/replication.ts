@@ -2,8 +2,8 @@
 //
 // Appends are not sent by whatever makes them necessary but once per `ready`, so that many
 // proposals share one message. Keeps: nothing is counted twice, or from a node outside the
-// configuration; only entries of the own term commit by counting; a full window passes nothing but
-// an empty append after a heartbeat answer.
+// configuration; only entries of the own term commit by counting; a full window, or a probe that is
+// out, passes nothing but an empty append after a heartbeat answer.
 
 import { entryBytes } from "./log.ts";
 import {
@@ -23,8 +23,8 @@ import type { AppendResponse, Entry, HeartbeatResponse } from "./types.ts";
 export function sendAppends(state: RaftState): void {
   for (const peer of state.peers.values()) {
     if (peer.state === "replicate") pipeline(state, peer);
-    else if (peer.state === "probe" && !peer.probeSent)
-      sendAppend(state, peer, nextEntries(state, peer));
+    else if (peer.state === "probe" && (!peer.probeSent || peer.nudge))
+      sendAppend(state, peer, peer.probeSent ? [] : nextEntries(state, peer));
   }
 }
 
@@ -61,11 +61,10 @@ export function onHeartbeatResponse(state: RaftState, message: HeartbeatResponse
   const peer = state.peers.get(message.from);
   if (peer === undefined) return;
   peer.active = true;
-  peer.probeSent = false;
   peer.readRound = Math.max(peer.readRound, Math.min(message.round, state.readRound));
   // An append or its answer may have been lost: ask with the next one.
   const lagging = peer.match < state.log.lastIndex || peer.commitAcked < state.log.commit;
-  if (peer.state === "replicate" && lagging) peer.nudge = true;
+  if (peer.state === "probe" || lagging) peer.nudge = true;
 }
 
 /** Commits what a majority holds durably, if it is of this term. */

@@ -1,0 +1,30 @@
+// What a leader sends while it looks for the place where the logs agree.
+
+import { expect, test } from "vitest";
+import type { Raft } from "../../../src/raft/core/raft.ts";
+import type { Message } from "../../../src/raft/core/types.ts";
+import { accept, command, finish, leaderOf } from "../../support/raft-nodes.ts";
+
+function sentTo3(raft: Raft): Message[] {
+  return finish(raft).flatMap(({ messages }) => messages.filter(({ to }) => to === 3));
+}
+
+function behindHeartbeat(raft: Raft): Message[] {
+  raft.step({ type: "heartbeat-resp", from: 3, to: 1, term: raft.term, round: 0 });
+  return sentTo3(raft);
+}
+
+test("a peer that answers heartbeats while it syncs a probe is not sent its entries again", () => {
+  const raft = leaderOf([1, 2, 3]);
+  accept(raft, 3, 1);
+  raft.propose([command(1000)]);
+  raft.noteUnreachable(3);
+  const whole = [{ prevIndex: 1, entries: [{ index: 2 }] }];
+  expect(sentTo3(raft)).toMatchObject(whole);
+  for (let count = 0; count < 3; count++) {
+    expect(behindHeartbeat(raft)).toMatchObject([{ prevIndex: 1, entries: [] }]);
+  }
+  // The first was lost after all.
+  accept(raft, 3, 1);
+  expect(sentTo3(raft)).toMatchObject(whole);
+});
