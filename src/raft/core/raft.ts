@@ -202,7 +202,8 @@ export class Raft {
   /** A snapshot did not arrive, or a connection broke: looks anew where the logs agree. */
   noteUnreachable(node: NodeId): void {
     const peer = this.#state.peers.get(node);
-    if (peer) becomeProbe(peer, peer.match + 1);
+    // A probe keeps its place: `match` is 0 until one is accepted.
+    if (peer) becomeProbe(peer, peer.state === "probe" ? peer.next : peer.match + 1);
   }
 
   get role(): Role {

@@ -28,3 +28,18 @@ test("a peer that answers heartbeats while it syncs a probe is not sent its entr
   accept(raft, 3, 1);
   expect(sentTo3(raft)).toMatchObject(whole);
 });
+
+test("a connection that breaks before a new leader's first answer costs no snapshot", () => {
+  const raft = leaderOf([1, 2, 3]);
+  raft.propose([command(1), command(1)]);
+  accept(raft, 2, 3);
+  finish(raft);
+  raft.takeSnapshot(3);
+  raft.compact(2);
+  raft.stepDown();
+  raft.campaign();
+  raft.step({ type: "vote-resp", from: 2, to: 1, term: 2, granted: true });
+  finish(raft);
+  raft.noteUnreachable(3);
+  expect(behindHeartbeat(raft)).toMatchObject([{ type: "append", prevIndex: 3 }]);
+});
