@@ -89,6 +89,7 @@ export function tickLeader(state: RaftState): void {
       return;
     }
     for (const peer of state.peers.values()) {
+      peer.wasActive = peer.active;
       peer.active = false;
       peer.joining = false;
     }

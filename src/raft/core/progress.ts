@@ -25,6 +25,8 @@ export type Progress = {
   active: boolean;
   /** Joined since then: its silence does not count yet. */
   joining: boolean;
+  /** `active` as the last check found it. */
+  wasActive: boolean;
   snapshotElapsed: number;
   flights: Flight[];
   flightBytes: number;
@@ -47,6 +49,7 @@ export function createProgress(node: NodeId, next: number): Progress {
     nudge: false,
     active: false,
     joining: false,
+    wasActive: false,
     snapshotElapsed: 0,
     flights: [],
     flightBytes: 0,

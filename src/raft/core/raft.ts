@@ -364,7 +364,7 @@ export class Raft {
 }
 
 function peerStatus(peer: Progress): PeerStatus {
-  const { node, state, match, next, active } = peer;
+  const { node, state, match, next, active, wasActive, flightBytes: inflightBytes } = peer;
   const { length: inflightMessages } = peer.flights;
-  return { node, state, match, next, active, inflightMessages, inflightBytes: peer.flightBytes };
+  return { node, state, match, next, active, wasActive, inflightMessages, inflightBytes };
 }

@@ -267,6 +267,8 @@ export type PeerStatus = {
   readonly next: number;
   /** Heard from since the last check of the quorum. */
   readonly active: boolean;
+  /** `active` as the last check found it: right behind one nobody is active. */
+  readonly wasActive: boolean;
   readonly inflightMessages: number;
   readonly inflightBytes: number;
 };

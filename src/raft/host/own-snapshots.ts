@@ -132,7 +132,7 @@ export class OwnSnapshots {
 
   /** No further than followers that answer have come. */
   #sparing(cut: number): number {
-    const needed = this.#raft.status().peers.filter(({ active }) => active);
+    const needed = this.#raft.status().peers.filter(({ active, wasActive }) => active || wasActive);
     return Math.min(cut, ...needed.map(({ match }) => match));
   }
 }

@@ -461,3 +461,21 @@ test("the same snapshot is asked of a new leader that offers it, not of the old 
   expect(offers).toBe(1);
   await cluster.close();
 });
+
+test("a follower that lags and answers keeps its entries over checks of the quorum", async () => {
+  const logBytesMax = 512 * 1024;
+  const cluster = new RaftCluster({ settings: { keptEntries: 0, logBytesMax } });
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  await cluster.clock.advance(1_000);
+  const slow = cluster.station((leader.node % 3) + 1);
+  slow.disk.inject({ on: "fdatasync", path: logDir, delayMs: 20_000, times: 1 });
+  for (let count = 0; count < 80; count++) await cluster.propose(leader, "x".repeat(8_000));
+  await cluster.clock.advance(3_000);
+  expect(leader.snapshotIndex).toBeGreaterThan(1);
+  expect(leader.status().startIndex).toBeLessThanOrEqual(1);
+  cluster.stop(slow, "kill");
+  await cluster.clock.advance(1_500);
+  expect(leader.status().startIndex).toBe(leader.snapshotIndex);
+  await cluster.close();
+});
