@@ -30,6 +30,8 @@ type Word = GroupView & { readonly atMs: number; readonly sinceMs: number };
 const sayMs = 250;
 /** Outlasts a connection that is made anew. */
 const holdsMs = 3_000;
+/** A learner that falls back into repair just says no more. */
+const readyMs = 3 * sayMs;
 /** An epoch without a leader for so long may have ended. Outlasts elections, and a start. */
 const leaderlessMs = 10_000;
 
@@ -38,7 +40,7 @@ export class Board {
   onTick: (() => void) | undefined;
   readonly #parts: BoardParts;
   readonly #words = new Map<number, Word>();
-  readonly #ready = new Map<NodeId, ReadonlyMap<number, number>>();
+  readonly #ready = new Map<NodeId, { atMs: number; indexes: Map<number, number> }>();
   /** By group: when the epoch of the replica here was last known to have a leader. */
   readonly #ledAtMs = new Map<number, number>();
   readonly #disputed = new Set<number>();
@@ -112,7 +114,10 @@ export class Board {
 
   /** A learner whose replica was cleared gives no vote before its repair has ended. */
   isReady(node: NodeId, { group, configurationIndex }: GroupStatus): boolean {
-    return !this.isInUse || this.#ready.get(node)?.get(group) === configurationIndex;
+    if (!this.isInUse) return true;
+    const said = this.#ready.get(node);
+    if (said?.indexes.get(group) !== configurationIndex) return false;
+    return this.#parts.clock.elapsedMs() - said.atMs < readyMs;
   }
 
   /** Its database was dropped. */
@@ -172,12 +177,12 @@ export class Board {
     const note = decodeBoardNote(bytes);
     if (note === undefined) return;
     const { host, clock } = this.#parts;
-    this.#ready.set(from, new Map(note.ready));
+    const atMs = clock.elapsedMs();
+    this.#ready.set(from, { atMs, indexes: new Map(note.ready) });
     for (const standing of note.led) {
       const { group, epoch, term } = standing;
       const known = this.#words.get(group);
       if (host.group(group) === undefined && known === undefined) continue;
-      const atMs = clock.elapsedMs();
       const isOwnEpoch = epoch === host.group(group)?.epoch;
       if (known?.epoch === epoch && known.term > term) continue;
       // A later epoch that has fallen silent gives way to the one here, which goes on.
