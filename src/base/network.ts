@@ -161,8 +161,6 @@ export type ListenOptions = {
 export interface Listener {
   /** The bound address; a port of 0 is replaced by the one that was given. */
   readonly address: ListenAddress;
-  /** Connections the system could not hand over, for want of descriptors for example. */
-  readonly failedAccepts: number;
   /**
    * New handshakes use this certificate; connections live on with theirs.
    * @throws NETWORK_TLS_INVALID, and the old one stays.

@@ -95,14 +95,14 @@ async function openDoor(accept: Accept, options: ListenOptions): Promise<Door> {
 /** The way of a socket from its accept to its connection. */
 class Door {
   readonly accept: Accept;
-  readonly #refused: (remote: string, reason: string) => void;
+  readonly refused: (remote: string, reason: string) => void;
   readonly #proxy: ProxyDoor | undefined;
   readonly #tls: TlsDoor | undefined;
   readonly #webSocket: WebSocketDoor | undefined;
 
   constructor(accept: Accept, { proxy, refused = () => undefined }: ListenOptions, inner: Inner) {
     this.accept = accept;
-    this.#refused = refused;
+    this.refused = refused;
     this.#proxy =
       proxy && new ProxyDoor(proxy, (socket, reason) => refused(remoteOf(socket), reason));
     this.#tls = inner.tls;
@@ -170,13 +170,13 @@ class Door {
     const { remote } = staged;
     const upgrade = {
       done: (connection: Parameters<StagedConnection["become"]>[0]) => staged.become(connection),
-      failed: (reason: string) => this.#refused(remote, `WebSocket: ${reason}`),
+      failed: (reason: string) => this.refused(remote, `WebSocket: ${reason}`),
     };
     this.#webSocket?.handle(socket, { upgrade, remote, certificate });
   }
 
   #fail(staged: StagedConnection, reason: string): void {
-    this.#refused(staged.remote, reason);
+    this.refused(staged.remote, reason);
     staged.fail(reason);
   }
 }
@@ -189,7 +189,6 @@ class NodeListener implements Listener {
   readonly address: ListenAddress;
   readonly #server: net.Server;
   readonly #door: Door;
-  failedAccepts = 0;
 
   constructor(server: net.Server, door: Door) {
     this.#server = server;
@@ -197,9 +196,7 @@ class NodeListener implements Listener {
     const bound = server.address();
     if (bound === null || typeof bound === "string") this.address = { path: bound ?? "" };
     else this.address = { host: bound.address, port: bound.port };
-    server.on("error", () => {
-      this.failedAccepts++;
-    });
+    server.on("error", (error) => door.refused("", error.message));
   }
 
   setTls(material: TlsMaterial): void {

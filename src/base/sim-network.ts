@@ -145,7 +145,6 @@ export class SimNetwork {
     this.#listeners.set(key, listener);
     return {
       address: bound,
-      failedAccepts: 0,
       close: async () => {
         if (this.#listeners.get(key) === listener) this.#listeners.delete(key);
       },

@@ -9,7 +9,7 @@ export function createBrokerCounters() {
     connectionsPerAddress: "connections closed at once because their address has too many",
     connectionsTooFast: "connections closed at once because new ones came too fast",
     connectionsShed: "connections closed at once because the broker was overloaded",
-    connectionsNoHandshake: "connections whose TLS, WebSocket or PROXY header was refused",
+    connectionsNoHandshake: "connections whose accept, TLS, WebSocket or PROXY header failed",
     clientsConnected: "CONNECTs accepted",
     clientsRefused: "CONNECTs refused, for whatever reason",
     clientsBadCredentials: "CONNECTs refused because of their user name or password",

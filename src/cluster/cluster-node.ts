@@ -133,6 +133,7 @@ export type ClusterNode = {
   readonly host: RaftHost;
   readonly log: WriteAheadLog;
   readonly logs: RaftLogs;
+  readonly linkCounters: StreamTransport["counters"];
   /** Sites of the cluster, and changes of them. */
   readonly roster: RosterClient;
   readonly controller: Controller;
@@ -318,6 +319,7 @@ async function openInto(
     host,
     log,
     logs,
+    linkCounters: transport.counters,
     roster,
     controller,
     board,

@@ -104,6 +104,7 @@ export type StoreMember = {
   /** Databases whose `replicationFactor` is above what the cluster keeps. */
   underReplicated(): readonly string[];
   readonly counters: object;
+  readonly linkCounters: object;
 };
 
 /** What a node is assembled of, for those who look at it. */

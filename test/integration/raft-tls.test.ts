@@ -97,6 +97,7 @@ test("a certificate of another authority, of another member, or none at all is r
     const got = await until(() => one.send(two) || two.send(one), 1_000);
     expect([what, got]).toEqual([what, false]);
     expect([one.frames, two.frames]).toEqual([[], []]);
+    if (certificates !== ofNode1) expect(one.transport.counters.acceptsFailed).toBeGreaterThan(0);
     await one.transport.close();
     await two.transport.close();
   }
@@ -133,6 +134,7 @@ test("handshakes that hang are bounded, give way to a member, and do not cut it 
     return until(() => strangers.filter(({ destroyed }) => !destroyed).length <= 256, 4_000);
   };
   expect(await crowd()).toBe(true);
+  expect(await until(() => two.transport.counters.acceptsFailed === 300 - 256, 500)).toBe(true);
   await meet(one, two);
   expect(await until(() => one.send(two))).toBe(true);
   expect(await crowd()).toBe(true);

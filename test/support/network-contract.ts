@@ -220,7 +220,6 @@ export function networkContract(name: string, openRig: () => Promise<NetworkRig>
       await server.until(() => server.received.length === 5);
       client.connection.destroy();
       await Promise.all([client.closed, server.closed]);
-      expect(listener.failedAccepts).toBe(0);
     });
 
     raw("many connections do not mix", async ({ network, address }) => {

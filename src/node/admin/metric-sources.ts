@@ -60,6 +60,7 @@ function readySources(view: Viewed, ready: ReadyParts): MetricSource[] {
   return [
     ...(broker === undefined ? [] : brokerSources(broker)),
     ...optionalCounters("cluster", ready.member?.counters),
+    ...optionalCounters("cluster_link", ready.member?.linkCounters),
     { kind: "counters", room: "log", counters: log.counters },
     { kind: "counters", room: "store", counters: store.counters },
     ...Object.values(store.reading).flatMap((counters) => optionalCounters("store", counters)),

@@ -170,5 +170,6 @@ function memberOf(
         .filter(([, { replicationFactor }]) => replicationFactor > roster.roster.replicas)
         .map(([database]) => database),
     counters: logs.counters,
+    linkCounters: member.linkCounters,
   };
 }

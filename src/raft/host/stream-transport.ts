@@ -101,6 +101,7 @@ export type NamedConnection = ByteConnection & { readonly peerNames?: readonly s
 export const streamCounterHelp = {
   dialled: "Connections made",
   accepted: "Connections taken",
+  acceptsFailed: "Connections not taken: the accept or the TLS handshake failed, or gave way",
   dialsFailed: "Attempts to connect that failed",
   refused: "Connections refused: not a member, a wrong name, version or cluster",
   malformed: "Connections cut off over a frame that cannot be",
@@ -169,9 +170,9 @@ export class StreamTransport implements Transport {
   async start(events: TransportEvents): Promise<void> {
     this.#events = events;
     const { network } = this.#components;
-    this.#listener = await network.listen(this.#settings.listen, (accepted) =>
-      this.#accept(accepted),
-    );
+    this.#listener = await network.listen(this.#settings.listen, (taken) => this.#accept(taken), {
+      refused: () => this.counters.acceptsFailed++,
+    });
     this.#planRenewal();
   }
 

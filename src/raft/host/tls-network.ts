@@ -2,7 +2,7 @@
 // cluster's authority; whom it must name is judged by the transport, which knows the members.
 //
 // Keeps: no byte passes before both certificates are verified; an error of a socket reaches its
-// owner through `onClose` only, once; handshakes that fail are counted by the listener.
+// owner through `onClose` only, once; handshakes that fail are told to `refused`.
 
 import type net from "node:net";
 import tls from "node:tls";
@@ -11,6 +11,7 @@ import {
   formatAddress,
   type ListenAddress,
   type Listener,
+  type ListenOptions,
   type Network,
   networkErrors,
   takenBy,
@@ -31,7 +32,7 @@ type Open = (connection: NamedConnection) => ConnectionHandlers;
 export function createTlsNetwork({ certificate, key, authority }: PeerCertificates): Network {
   const pair = { cert: certificate, key, ca: authority, minVersion: "TLSv1.3" as const };
   return {
-    listen: (address, accept) => listen(pair, address, accept),
+    listen: (address, accept, options = {}) => listen(pair, address, accept, options),
     connect: (address, open) => connect(pair, address, open),
   };
 }
@@ -42,7 +43,12 @@ const handshakeTimeoutMs = 5_000;
 /** Each takes a descriptor. At the brim the oldest fails: whoever came last may be a member. */
 const handshakesMax = 256;
 
-function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Listener> {
+function listen(
+  pair: Pair,
+  address: ListenAddress,
+  accept: Open,
+  { refused }: ListenOptions,
+): Promise<Listener> {
   const rules = {
     requestCert: true,
     rejectUnauthorized: true,
@@ -52,9 +58,8 @@ function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Liste
     attach(socket, accept);
   });
   boundHandshakes(server);
-  let failedAccepts = 0;
-  server.on("tlsClientError", (_error, socket) => {
-    failedAccepts++;
+  server.on("tlsClientError", (error, socket) => {
+    refused?.(socket.remoteAddress ?? "", error.message);
     socket.destroy();
   });
   return new Promise((resolve, reject) => {
@@ -66,16 +71,11 @@ function listen(pair: Pair, address: ListenAddress, accept: Open): Promise<Liste
     });
     server.listen({ ...address }, () => {
       server.removeAllListeners("error");
-      server.on("error", () => {
-        failedAccepts++;
-      });
+      server.on("error", (error) => refused?.("", error.message));
       const bound = server.address();
       const isPath = bound === null || typeof bound === "string";
       resolve({
         address: isPath ? { path: bound ?? "" } : { host: bound.address, port: bound.port },
-        get failedAccepts() {
-          return failedAccepts;
-        },
         close: async () => {
           server.close();
         },

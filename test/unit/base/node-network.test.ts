@@ -2,7 +2,7 @@ import fs from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { nodeNetwork } from "../../../src/base/index.ts";
 import { networkContract } from "../../support/network-contract.ts";
 
@@ -105,3 +105,13 @@ function deferred<T>(): { promise: Promise<T>; resolve: (value: T) => void } {
 function ignore(): undefined {
   return undefined;
 }
+
+test("an accept that fails is told to whoever listens", async () => {
+  const [create, refused] = [vi.spyOn(net, "createServer"), vi.fn()];
+  const address = { host: "127.0.0.1", port: 0 };
+  const listener = await nodeNetwork.listen(address, () => idle, { refused });
+  create.mock.results[0]!.value.emit("error", new Error("accept EMFILE"));
+  create.mockRestore();
+  await listener.close();
+  expect(refused.mock.calls).toEqual([["", "accept EMFILE"]]);
+});

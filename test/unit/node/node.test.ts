@@ -50,7 +50,7 @@ function fakeNetwork(taken: readonly number[] = []): Network & { readonly open: 
       const close = async (): Promise<void> => {
         open.delete(port);
       };
-      return { address: { host: "127.0.0.1", port }, failedAccepts: 0, close };
+      return { address: { host: "127.0.0.1", port }, close };
     },
     connect: () => Promise.reject(new Error("not here")),
   };
