@@ -299,7 +299,8 @@ class Log implements WriteAheadLog {
     while (oldest !== undefined && oldest !== this.#commit.current) {
       if (oldest.pins.size > 0 || oldest.readers > 0) break;
       this.#segments.shift();
-      this.#pool.retire(oldest);
+      const isSoundEnd = this.#segments.length === 0 && this.damage.length === 0;
+      this.#pool.retire(oldest, isSoundEnd ? () => this.#newest.withdraw() : undefined);
       oldest = this.#segments[0];
     }
     if (oldest !== undefined && oldest.order < this.#firstOwnOrder) return;

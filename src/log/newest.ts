@@ -50,6 +50,15 @@ export class NewestMark {
     });
   }
 
+  /** Before the last segment goes, of a log that had no room to begin one: it will not be missed. */
+  async withdraw(): Promise<void> {
+    if (this.#order > 0) return;
+    await this.#disk.remove(joinPath(this.#dir, fileName));
+    // One has begun meanwhile, and that may have been its mark.
+    await this.#writing;
+    if (this.#order > 0) this.begun(this.#order);
+  }
+
   async settled(): Promise<void> {
     await this.#writing;
   }

@@ -231,10 +231,10 @@ export class SegmentPool {
     this.#pace?.noteFlush(endOffset / sizeBytes);
   }
 
-  /** Gives a segment back that nobody needs. Call oldest first. */
-  retire(segment: FreeFile): void {
+  /** Gives a segment back that nobody needs. Call oldest first. `before` changes the folder. */
+  retire(segment: FreeFile, before?: () => Promise<void>): void {
     this.#retiring = this.#retiring
-      .then(() => this.#retireOne(segment))
+      .then(() => this.#retireOne(segment, before))
       .catch((error: unknown) => {
         if (!this.#stopped) this.#hooks.onError(toError(error));
       });
@@ -468,8 +468,9 @@ export class SegmentPool {
     await this.#components.disk.remove(spare.path);
   }
 
-  async #retireOne(segment: FreeFile): Promise<void> {
+  async #retireOne(segment: FreeFile, before?: () => Promise<void>): Promise<void> {
     if (this.#stopped) return;
+    if (before !== undefined) await before().then(() => this.#syncDir());
     const count = this.#free.length + (this.#ready === undefined ? 0 : 1);
     const isWanted =
       segment.sizeBytes === this.#settings.segmentBytes &&

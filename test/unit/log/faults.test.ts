@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import { diskError } from "../../../src/base/index.ts";
+import { diskError, diskErrors } from "../../../src/base/index.ts";
 import { openLog } from "../../../src/log/index.ts";
 import {
   appendAll,
@@ -208,6 +208,31 @@ describe("no space", () => {
     await harness.clock.complete(log.trim());
     expect(await freeNames()).toHaveLength(1);
     await harness.close(log);
+  });
+
+  test.each([
+    ["is no loss", 0],
+    ["hides no loss", 1],
+  ])("at a start, which gives up the last segment, %s", async (_, lostCount) => {
+    const harness = new LogHarness();
+    const { disk, clock } = harness;
+    for (let index = 1; index <= 2; index++) {
+      const log = await harness.open();
+      await harness.appendAll(log, [makeRecord(1, index)]);
+      await harness.close(log);
+    }
+    const segments = async () => (await harness.names()).filter((name) => name.endsWith(".wal"));
+    for (const name of (await segments()).sort().slice(2 - lostCount)) {
+      await clock.complete(disk.remove(`${logDir}/${name}`));
+    }
+    const own = disk.attach();
+    vi.spyOn(own, "rename").mockRejectedValue(diskErrors.full({ path: logDir }));
+    const full = await clock.complete(openLog(harness.settings, harness.components(own), logDir));
+    full.release(1, 2);
+    await clock.complete(full.trim());
+    await harness.close(full);
+    expect(await segments()).toEqual([]);
+    expect((await harness.open()).gapsOf(1)).toHaveLength(lostCount);
   });
 
   test("for a backlog file gives back the room that its beginning took", async () => {
