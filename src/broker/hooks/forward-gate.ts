@@ -48,6 +48,8 @@ export class ForwardGate implements SessionLink {
   #isAsking = false;
   /** Nothing more is taken until no more than this waits. */
   #roomAtBytes: number | undefined;
+  /** The session has heard so, and waits for room. */
+  #wasBackedUp = false;
   #hasFailed = false;
   /** The first one as it may go, while the connection has no room for it. */
   #stuck: Ttv | undefined;
@@ -80,7 +82,7 @@ export class ForwardGate implements SessionLink {
 
   isBackedUp(): boolean {
     if (this.#bytes < backedUpBytesMin) return this.#parts.link.isBackedUp?.() === true;
-    this.#roomAtBytes ??= backedUpBytesMin / 2;
+    this.#wasBackedUp = true;
     return true;
   }
 
@@ -140,8 +142,10 @@ export class ForwardGate implements SessionLink {
       if (decided instanceof Promise) this.#await(decided);
       else this.#decided(decided);
     }
-    if (this.#roomAtBytes === undefined || this.#bytes > this.#roomAtBytes) return;
+    if (this.#roomAtBytes === undefined && !this.#wasBackedUp) return;
+    if (this.#bytes > (this.#roomAtBytes ?? backedUpBytesMin / 2)) return;
     this.#roomAtBytes = undefined;
+    this.#wasBackedUp = false;
     this.#parts.room();
   }
 

@@ -190,3 +190,18 @@ test("stored QoS 0 waits in the store, not before a slow hook: a cut loses littl
   const got = [...first.take(), ...second.take()].filter((line) => line.startsWith("publish"));
   expect(got.length).toBeGreaterThan(170);
 });
+
+test("stored QoS 0 that waits for a slow hook leaves room for what cannot wait", async () => {
+  const hooks = [{ authorizeForward: () => sleep(world.clock, 100).then(() => true) }];
+  const world: BrokerWorld = await BrokerWorld.start({ hooks, settings: { storeQos0: true } });
+  const s = await world.connect("s", { properties: { sessionExpiryS: 600 }, cleanStart: false });
+  s.subscribe("a", { qos: 1 });
+  s.subscribe("b", { qos: 0 });
+  await world.advance();
+  const p = await world.connect("p");
+  for (let n = 0; n < 40; n++) p.publish("a", "x".repeat(10_000), { qos: 0 });
+  await world.advance(300);
+  for (const id of "tuvw") (await world.connect(id)).publish("b", id, { qos: 0 });
+  await world.advance(30_000);
+  expect(s.take().filter((line) => line.startsWith("publish b"))).toHaveLength(4);
+});
