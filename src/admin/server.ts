@@ -50,7 +50,7 @@ const folderName = "admin";
 const headersMs = 10_000;
 const requestMs = 60_000;
 /** Who takes nothing of an answer for so long is let go; Node may see it only at its second look. */
-const stallMs = 60_000;
+const stallMsMax = 60_000;
 /** Open connections, strangers' too: beyond they are closed, and the broker keeps its descriptors. */
 const connectionsMax = 512;
 const connectionsOfAddressMax = 256;
@@ -182,7 +182,7 @@ function closeQueuedAnswers(server: Server, cut: Cut): void {
 }
 
 function closeStalled(server: Server, cut: Cut): void {
-  server.timeout = stallMs;
+  server.timeout = stallMsMax;
   server.on("request", ({ socket }, response) => {
     // With a listener Node spares the connection: an answer may take long to make.
     response.on("timeout", () => {

@@ -7,6 +7,7 @@ import type { Shard } from "./shard.ts";
 /** A shard, or the name of something else. */
 type Worker = Shard | string;
 
+/** Beyond any drop or checkpoint on a volume that works. */
 const waitMsMax = 10_000;
 
 export class Errands {

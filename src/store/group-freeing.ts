@@ -94,10 +94,12 @@ export class GroupFreeing {
   async free(look: Look): Promise<boolean> {
     const { group } = look;
     const errands = this.#errands;
-    const isShortened = await this.#shortenLog(group).then(() => true, errands.report);
+    const isLogSound = await this.#shortenLog(group).then(() => true, errands.report);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return false;
-    const led = [...look.counted.keys()].filter(({ shard }) => shard.refusal === undefined);
+    const led = logsOf(this.#parts.shardsOf(group)).filter(
+      ({ shard }) => shard.refusal === undefined,
+    );
     if (!(await errands.run("the look-up of floors", () => this.#lookUpFloors()))) return false;
     if (await this.#dropConsumed(look, led, excess)) return true;
     if (group.onFull !== "drop_oldest" || group.state !== "full") return false;
@@ -105,7 +107,7 @@ export class GroupFreeing {
     // Nothing acked goes for a guess,
     if (!group.isSurelyFull) return this.#writeRows(group);
     // for what the log or a slow shard is about to free,
-    if (!isShortened || errands.isBusy(trimming)) return false;
+    if (!isLogSound || errands.isBusy(trimming)) return false;
     if (led.some(({ shard }) => errands.isBusy(shard))) return false;
     // for what another member has dropped, which takes room until a checkpoint here,
     for (const [log, number] of look.counted) {
@@ -183,9 +185,9 @@ export class GroupFreeing {
   }
 
   /** True: something has changed here. */
-  async #sacrifice({ group, counted, isValid }: Look, led: readonly LogShard[]): Promise<boolean> {
+  async #sacrifice({ group, isValid }: Look, led: readonly LogShard[]): Promise<boolean> {
     const nowMs = this.#parts.clock.elapsedMs();
-    const followed = [...counted.keys()].filter(
+    const followed = logsOf(this.#parts.shardsOf(group)).filter(
       ({ shard }) =>
         shard.refusal?.code === "STORE_NOT_LEADER" &&
         nowMs >= (this.#passedOverUntilMs.get(shard) ?? 0),
@@ -231,6 +233,10 @@ export class GroupFreeing {
   #checkpoint(shard: Shard): Promise<boolean> {
     return this.#errands.run(shard, () => shard.checkpoint());
   }
+}
+
+export function logsOf(shards: readonly GroupShard[]): LogShard[] {
+  return shards.flatMap(({ log }) => log ?? []);
 }
 
 function fieldsOf(group: Group, { log, generation }: Oldest) {

@@ -10,7 +10,7 @@ import { nextSpaceState, type SpaceState, type Watermarks } from "./core/waterma
 import { Errands } from "./errands.ts";
 import { storeErrors } from "./errors.ts";
 import type { Group } from "./group.ts";
-import { type FreeingParts, GroupFreeing } from "./group-freeing.ts";
+import { type FreeingParts, GroupFreeing, logsOf } from "./group-freeing.ts";
 import { MapReclaimer } from "./map/map-reclaimer.ts";
 
 export type GroupKeeperParts = FreeingParts & {
@@ -133,7 +133,7 @@ export class GroupKeeper {
   async #lookAt(group: Group): Promise<void> {
     const { moves } = group;
     const isValid = (): boolean => group.moves === moves && !this.#closed;
-    const logs = this.#parts.shardsOf(group).flatMap(({ log }) => log ?? []);
+    const logs = logsOf(this.#parts.shardsOf(group));
     const counted = new Map(logs.map((log) => [log, log.generations.list[0]?.number ?? 0]));
     await this.#measure(group);
     if (!isValid() || group.state === "open") return;
