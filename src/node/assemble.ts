@@ -92,7 +92,7 @@ export type StoreMember = {
   /** Follows no jump that a majority has not made. */
   readonly clock: ClusterNode["clock"];
   /** Its members of the Raft groups. */
-  readonly host: Pick<ClusterNode["host"], "group">;
+  readonly host: Pick<ClusterNode["host"], "group" | "counters">;
   /** Resolves when a majority has the message. */
   append(request: AppendRequest): Promise<void>;
   /** Groups that nobody leads, as far as this node knows. */

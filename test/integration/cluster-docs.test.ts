@@ -95,6 +95,10 @@ test("two members form a cluster over TLS, and what one is told the other has", 
       const altered = await second.call("PATCH", "/databases/more", { topics: ["m/#"] });
       expect(altered).toMatchObject({ name: "more", topics: ["m/#"] });
       expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 7 });
+      const headers = { authorization: `Bearer ${first.key}` };
+      const metrics = await (await fetch(`${first.url}/metrics`, { headers })).text();
+      expect(metrics).toMatch(/^flagstone_cluster_link_dialled_total [1-9]/m);
+      expect(metrics).toMatch(/^flagstone_cluster_raft_frames_sent_total [1-9]/m);
     } finally {
       for (const node of nodes) await node.kill();
     }

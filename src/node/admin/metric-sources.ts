@@ -61,6 +61,7 @@ function readySources(view: Viewed, ready: ReadyParts): MetricSource[] {
     ...(broker === undefined ? [] : brokerSources(broker)),
     ...optionalCounters("cluster", ready.member?.counters),
     ...optionalCounters("cluster_link", ready.member?.linkCounters),
+    ...optionalCounters("cluster_raft", ready.member?.host.counters),
     { kind: "counters", room: "log", counters: log.counters },
     { kind: "counters", room: "store", counters: store.counters },
     ...Object.values(store.reading).flatMap((counters) => optionalCounters("store", counters)),
