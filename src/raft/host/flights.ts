@@ -13,6 +13,9 @@ export type Flight = {
   waits: number;
 };
 
+/** Four windows of appends. Behind a flush that hangs each heartbeat would add one, for ever. */
+const flightsMax = 1024;
+
 export class Flights {
   #underWay: Flight[] = [];
 
@@ -21,6 +24,13 @@ export class Flights {
     const flight = { number, messages, sinceMs, waits: 1 };
     this.#underWay.push(flight);
     return flight;
+  }
+
+  /** At the brim, forgets the newest if it writes nothing: its answers are asked for again. */
+  shed(): boolean {
+    if (this.#underWay.length <= flightsMax || this.#underWay.at(-1)?.waits !== 1) return false;
+    this.#underWay.pop();
+    return true;
   }
 
   /** A write ended. Returns whatever waited for it and is next in order. */

@@ -472,7 +472,8 @@ export class Group {
       flight.waits++;
       this.#disk.append(entries, landed);
     }
-    this.#land(flight);
+    if (this.#flights.shed()) this.#host.counters.readiesShed++;
+    else this.#land(flight);
     if (ready.committed.length > 0) this.#run.apply(ready.committed);
     for (const { context, index } of ready.readStates) this.#confirmed(context, index);
     for (const context of ready.readsLost) this.#waiters.readLost(context, this.#raft.leader);

@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { hostOf, RaftCluster, raftDir, type Station } from "../../../support/raft-cluster.ts";
 
 const otherThan = (cluster: RaftCluster, node: number): Station[] =>
@@ -204,5 +204,22 @@ test("identity, members and snapshots survive the loss of one copy, and no loss 
   cluster.stop(station, "power");
   for (const name of ["identity.a", "identity.b"]) station.disk.garble(`${raftDir}/${name}`, 20, 8);
   await expect(cluster.boot(station)).rejects.toMatchObject({ code: "RAFT_DIR_DAMAGED" });
+  await cluster.close();
+});
+
+test("a follower whose flush hangs does not keep an answer for every read of its leader", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  await cluster.clock.advance(1_000);
+  const { disk } = otherThan(cluster, leader.node)[0]!;
+  disk.inject({ on: "fdatasync", path: "log/", times: Infinity, hangs: true });
+  await cluster.propose(leader, "x");
+  for (let count = 0; count < 3_000; count++) await cluster.complete(leader.read());
+  const received = vi.spyOn(leader, "receive");
+  disk.heal();
+  await cluster.clock.advance(500);
+  expect(received.mock.calls.length).toBeLessThan(1_100);
+  for (const { match } of leader.status().peers) expect(match).toBe(leader.lastIndex);
   await cluster.close();
 });
