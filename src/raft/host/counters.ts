@@ -21,6 +21,7 @@ export const hostCounterHelp = {
   lettersMisaddressed: "Messages whose node number is not the sender's or not ours",
   proposalsRefused: "Proposals refused at a limit or for want of space",
   acksDelayed: "Answers held until the next tick, above the soft mark",
+  acksWithheld: "Appends not acknowledged because the machine is far behind; Raft asks again",
   readiesShed: "Readies without a write that were not kept behind a long flush; Raft asks again",
   stalls: "Ticks that came late",
   flushesHung: "Leaders that stepped down over a flush that did not end",

@@ -496,7 +496,14 @@ export class Group {
     // Heartbeats of a leader that cannot write would keep the others from electing one that can.
     if (message.type === "heartbeat" && this.#watch.hangsFor(1)) return;
     if (message.type === "snapshot") this.#host.offer(this, message);
+    else if (this.#withholds(message)) this.#host.counters.acksWithheld++;
     else this.#host.send(this, message);
+  }
+
+  /** The leader's window fills, and it asks again with each heartbeat. */
+  #withholds(message: Message): boolean {
+    const isBehind = this.#run.waitingBytes > this.#host.settings.unappliedBytesMax;
+    return isBehind && message.type === "append-resp" && !message.rejected;
   }
 
   #onApplied(): void {

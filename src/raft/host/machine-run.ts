@@ -4,6 +4,7 @@
 // `base` is the position and configuration of what is in the machine. The first fault ends it.
 
 import { toError } from "../../base/index.ts";
+import { entryBytes } from "../core/log.ts";
 import type { CommandEntry, Entry, SnapshotMeta } from "../core/types.ts";
 import type { StateMachine } from "./ports.ts";
 
@@ -23,6 +24,8 @@ export class MachineRun {
   #isBusy = false;
   #isEnded = false;
   base: SnapshotMeta;
+  /** Of entries that wait behind the task under way. */
+  waitingBytes = 0;
 
   constructor(machine: StateMachine, base: SnapshotMeta, applied: Applied) {
     this.#machine = machine;
@@ -52,7 +55,12 @@ export class MachineRun {
   }
 
   apply(entries: readonly Entry[]): void {
-    this.run(() => this.#apply(entries));
+    const bytes = this.#isBusy ? entries.reduce((sum, entry) => sum + entryBytes(entry), 0) : 0;
+    this.waitingBytes += bytes;
+    this.run(() => {
+      this.waitingBytes -= bytes;
+      return this.#apply(entries);
+    });
   }
 
   /** Runs at once when nothing is under way, else behind all that is. */

@@ -122,6 +122,8 @@ export type HostSettings = {
   readonly proposedBytesMax: number;
   /** From here on answers are held until the next tick, so that writers slow down. */
   readonly proposedBytesSoft: number;
+  /** Committed and waiting for the machine of one group; at the brim no append is acknowledged. */
+  readonly unappliedBytesMax: number;
   /** Waiting proposals and reads of one group; refused at the brim. */
   readonly waitersMax: number;
   /** Then the fate of a proposal is unknown, and a read failed. */
@@ -153,6 +155,7 @@ export const defaultHostSettings: HostSettings = {
   groupsMax: 4096,
   proposedBytesMax: 256 * 1024 * 1024,
   proposedBytesSoft: 128 * 1024 * 1024,
+  unappliedBytesMax: 32 * 1024 * 1024,
   waitersMax: 100_000,
   waitTicksMax: 150,
   snapshotChunkBytes: 256 * 1024,
