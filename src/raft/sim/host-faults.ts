@@ -388,6 +388,8 @@ export class HostFaults {
       return true;
     }
     const stray = source.bytes.subarray(at, at + sectorBytes);
+    // An error that waits for the node's next write would meet this one.
+    disk.heal();
     const file = await disk.open(path, "write");
     await writeFully(file, stray, at);
     await syncFully(file);

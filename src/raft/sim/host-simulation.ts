@@ -118,10 +118,7 @@ class HostSimulation {
         const name = this.#random.pick(this.#enabled);
         await this.#clock.complete(this.#faults.strike(name), healMs);
       } else this.#operate();
-      for (const node of this.#nodes) {
-        if (node.hasFailed) node.stop("power");
-        if (!node.isUp) this.#faults.restartLater(node);
-      }
+      this.#restartAll();
     }
     await this.#heal();
     await this.#converge();
@@ -283,6 +280,13 @@ class HostSimulation {
     });
   }
 
+  #restartAll(): void {
+    for (const node of this.#nodes) {
+      if (node.hasFailed) node.stop("power");
+      if (!node.isUp) this.#faults.restartLater(node);
+    }
+  }
+
   async #heal(): Promise<void> {
     this.#note("all is healed");
     const { network } = this.#world;
@@ -291,10 +295,10 @@ class HostSimulation {
     for (const node of this.#nodes) {
       node.disk.heal();
       node.disk.setCapacity(2 ** 40);
-      if (node.hasFailed) node.stop("power");
     }
     await this.#clock.runUntil(() => {
-      for (const node of this.#nodes) if (!node.isUp) this.#faults.restartLater(node);
+      // A call that a fault has hit may end only now.
+      this.#restartAll();
       return this.#nodes.every((node) => node.isGone || (node.isUp && !node.isBusy));
     }, healMs);
   }
