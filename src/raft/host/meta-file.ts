@@ -162,11 +162,15 @@ export class MetaFile {
       const place = this.#placeOf(meta.group);
       const sequence = (this.#sequences.get(meta.group) ?? 0) + 1;
       this.#sequences.set(meta.group, sequence);
-      return { meta, sequence, offset: place * placeBytes };
+      return { meta, sequence, firstAt: place * placeBytes };
     });
-    for (const second of [0, slotBytes]) {
-      for (const { meta, sequence, offset } of slots) {
-        const at = offset + second;
+    await this.#writeTwice(slots);
+  }
+
+  async #writeTwice(slots: readonly Placed[]): Promise<void> {
+    for (const twin of [0, slotBytes]) {
+      for (const { meta, sequence, firstAt } of slots) {
+        const at = firstAt ^ twin;
         await writeFully(this.#file, encodeSlot(meta, sequence, at), at);
       }
       await syncFully(this.#file);
@@ -187,11 +191,20 @@ export class MetaFile {
   async #load(path: string): Promise<void> {
     const sizeBytes = await this.#file.sizeBytes();
     this.#placeCount = Math.ceil(sizeBytes / placeBytes);
-    for (let place = 0; place < this.#placeCount; place++) await this.#loadPlace(path, place);
-    if (this.mendedSlots > 0) await syncFully(this.#file);
+    const slots: Placed[] = [];
+    for (let place = 0; place < this.#placeCount; place++) {
+      const slot = await this.#loadPlace(path, place);
+      if (slot !== undefined) slots.push(slot);
+    }
+    if (slots.length === 0) return;
+    // Behind a sync that has failed, what was read may be in the system's cache alone.
+    await this.#writeTwice(slots).catch((error: unknown) => {
+      // A full volume that copies on write: a start is what makes room.
+      if (this.mendedSlots > 0 || !isCodedError(error, "DISK_FULL")) throw error;
+    });
   }
 
-  async #loadPlace(path: string, place: number): Promise<void> {
+  async #loadPlace(path: string, place: number): Promise<Placed | undefined> {
     const offset = place * placeBytes;
     const found = [];
     for (const at of [offset, offset + slotBytes]) {
@@ -214,12 +227,9 @@ export class MetaFile {
     this.#metas.set(meta.group, meta);
     this.#places.set(meta.group, place);
     this.#sequences.set(meta.group, sequence);
-    for (const [which, other] of found.entries()) {
-      if (other?.slot?.sequence === sequence) continue;
-      const at = offset + which * slotBytes;
-      await writeFully(this.#file, encodeSlot(meta, sequence, at), at);
-      this.mendedSlots++;
-    }
+    if (first?.slot?.sequence !== second?.slot?.sequence) this.mendedSlots++;
+    // A damaged one goes first.
+    return { meta, sequence, firstAt: second?.slot === undefined ? offset + slotBytes : offset };
   }
 
   async #readSlot(at: number): Promise<Buffer | undefined> {
@@ -236,6 +246,8 @@ export class MetaFile {
 }
 
 type Slot = { readonly meta: GroupMeta; readonly sequence: number };
+/** With the offset of that of its two slots which is written first. */
+type Placed = Slot & { readonly firstAt: number };
 type FoundSlot = {
   readonly isBlank: boolean;
   readonly version?: number;

@@ -296,8 +296,9 @@ class HostSimulation {
       node.disk.heal();
       node.disk.setCapacity(2 ** 40);
     }
+    // A call that a fault has hit may end only now.
+    await this.#clock.advance(100);
     await this.#clock.runUntil(() => {
-      // A call that a fault has hit may end only now.
       this.#restartAll();
       return this.#nodes.every((node) => node.isGone || (node.isUp && !node.isBusy));
     }, healMs);

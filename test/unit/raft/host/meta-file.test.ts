@@ -198,3 +198,23 @@ test("a file that is gone is a lost one, and a newer format is refused, each wit
       "directory, or a later one",
   });
 });
+
+test("a vote that a start finds is durable in both slots, though its syncs have failed", async () => {
+  for (let seed = 0; seed < 40; seed++) {
+    const place = machine(seed);
+    const { clock, disk } = place;
+    const start = () => {
+      disk.kill();
+      return clock.complete(MetaFile.open(disk.attach(), path));
+    };
+    const metas = await create(place);
+    await clock.complete(metas.saved(meta(1, 1)));
+    disk.inject({ on: "fdatasync", path, fails: "EIO", times: 2 });
+    await expect(clock.complete(metas.saved(meta(1, 2)))).rejects.toThrow("EIO");
+    await expect(start()).rejects.toThrow("EIO");
+    expect((await start()).get(1)).toEqual(meta(1, 2));
+    disk.crash();
+    disk.garble(path, (seed % 2) * 512, 4);
+    expect((await start()).get(1)).toEqual(meta(1, 2));
+  }
+});
