@@ -57,6 +57,9 @@ async function openLatest(
   folder: string,
   group: number,
 ): Promise<SnapshotReader | undefined> {
+  if (!(await disk.exists(folder))) return undefined;
+  // Its rename may have been the last act of a process, and the log is let go for it.
+  await disk.syncDir(folder);
   const path = joinPath(folder, "manifest");
   const manifest = await readManifest(disk, path);
   if (manifest === "missing") return undefined;

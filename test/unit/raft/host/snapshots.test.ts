@@ -479,3 +479,29 @@ test("a follower that lags and answers keeps its entries over checks of the quor
   expect(leader.status().startIndex).toBe(leader.snapshotIndex);
   await cluster.close();
 });
+
+/** `start` kills the process before. */
+function restarting(seed: number) {
+  const clock = new SimClock();
+  const disk = new SimDisk({ clock, random: new SeededRandom(seed) });
+  const start = (): SnapshotStore => {
+    disk.kill();
+    return createDiskSnapshots(disk.attach(), "snapshots", { chunkBytes: 4 });
+  };
+  const found = async (): Promise<string> =>
+    clock.complete(contents((await clock.complete(start().latest(1))) as SnapshotReader));
+  return { clock, disk, start, found };
+}
+
+test("a snapshot that a start has found outlasts a power cut", async () => {
+  for (let seed = 0; seed < 20; seed++) {
+    const { clock, disk, start, found } = restarting(seed);
+    await clock.complete(start().write(head(5), [Buffer.from("old")]));
+    disk.inject({ on: "syncDir", skip: 1, hangs: true });
+    void start().write(head(9), [Buffer.from("new")]);
+    await clock.advance(100);
+    expect(await found()).toBe("new");
+    disk.crash();
+    expect(await found()).toBe("new");
+  }
+});
