@@ -217,7 +217,12 @@ class FileReceiver implements SnapshotReceiver {
     const isThere = await disk.exists(path);
     const file = await disk.open(path, isThere ? "write" : "create");
     const receiver = new FileReceiver(disk, folder, manifest, file);
-    if (isThere) await receiver.#resume();
+    try {
+      if (isThere) await receiver.#resume();
+    } catch (error) {
+      await file.close();
+      throw error;
+    }
     return receiver;
   }
 
@@ -265,9 +270,10 @@ class FileReceiver implements SnapshotReceiver {
   // Only what is as the manifest says counts: unsynced chunks may be anything after a power cut.
   async #resume(): Promise<void> {
     for (const chunk of this.manifest.chunks) {
-      if ((await readChunk(this.#file, chunk, this.#offset)) === undefined) return;
-      this.#next++;
-      this.#offset += chunk.sizeBytes;
+      const bytes = await readChunk(this.#file, chunk, this.#offset);
+      if (bytes === undefined) return;
+      // Behind a sync that has failed, it may be in the system's cache alone.
+      await this.add(this.#next, bytes);
     }
   }
 }

@@ -505,3 +505,18 @@ test("a snapshot that a start has found outlasts a power cut", async () => {
     expect(await found()).toBe("new");
   }
 });
+
+test("a transfer that is resumed behind a failed sync outlasts a power cut", async () => {
+  for (let seed = 0; seed < 20; seed++) {
+    const { clock, disk, start, found } = restarting(seed);
+    const manifest = await clock.complete(start().write(head(5), [Buffer.from("abcd")]));
+    const receive = () => clock.complete(start().receive({ ...manifest, ...head(9) }));
+    const first = await receive();
+    await clock.complete(first.add(0, Buffer.from("abcd")));
+    disk.inject({ on: "fdatasync", fails: "EIO" });
+    await expect(clock.complete(first.commit())).rejects.toThrow("EIO");
+    await clock.complete((await receive()).commit());
+    disk.crash();
+    expect(await found()).toBe("abcd");
+  }
+});
