@@ -224,12 +224,17 @@ async function withStarts<T>(
 
 // One after the other, and the only whole one last: one is always whole, whatever a power cut tears.
 async function writeSlots(file: DiskFile, path: string, life: OwnLife): Promise<void> {
-  const isWhole = async (at: number) => (await readSlot(file, at, path)) !== undefined;
-  const isFirstAlone = !(await isWhole(slotBytes)) && (await isWhole(0));
-  for (const at of isFirstAlone ? [slotBytes, 0] : [0, slotBytes]) {
-    await writeFully(file, encodeStart(life, at), at);
+  const write = async (what: OwnLife, at: number): Promise<void> => {
+    await writeFully(file, encodeStart(what, at), at);
     await syncFully(file);
-  }
+  };
+  const second = await readSlot(file, slotBytes, path);
+  const kept = second ?? (await readSlot(file, 0, path));
+  const lastAt = kept === second ? slotBytes : 0;
+  // What another start wrote may be in the system's cache alone.
+  if (kept !== undefined && kept.mark !== life.mark) await write(kept, lastAt);
+  await write(life, slotBytes - lastAt);
+  await write(life, lastAt);
 }
 
 /** The later that either slot holds; undefined when neither is whole. */

@@ -224,3 +224,24 @@ test.each([
   births.mockResolvedValue(after);
   expect((await begin()).start).toBe(2);
 });
+
+test.each([
+  ["first", 0, { hangs: true }],
+  ["first", 0, { fails: "EIO" }],
+  ["second", 1, { hangs: true }],
+] as const)("a power cut behind an unsynced %s slot loses no count (%#)", async (_, skip, how) => {
+  for (let seed = 0; seed < 600; seed++) {
+    const { clock, disk, begin } = await machine(seed);
+    for (const fault of [
+      { skip, ...how },
+      { skip: seed % 2, hangs: true },
+    ]) {
+      disk.kill();
+      disk.inject({ on: "fdatasync", ...fault });
+      beginLife(disk.attach(), "raft", new SeededRandom(clock.elapsedMs())).catch(() => undefined);
+      await clock.advance(100);
+    }
+    disk.crash();
+    expect(await begin()).toBeDefined();
+  }
+});
