@@ -228,8 +228,8 @@ export class MetaFile {
     this.#places.set(meta.group, place);
     this.#sequences.set(meta.group, sequence);
     if (first?.slot?.sequence !== second?.slot?.sequence) this.mendedSlots++;
-    // A damaged one goes first.
-    return { meta, sequence, firstAt: second?.slot === undefined ? offset + slotBytes : offset };
+    // A damaged one goes first. A blank one stays so until its twin is durable.
+    return { meta, sequence, firstAt: second === undefined ? offset + slotBytes : offset };
   }
 
   async #readSlot(at: number): Promise<Buffer | undefined> {

@@ -218,3 +218,19 @@ test("a vote that a start finds is durable in both slots, though its syncs have 
     expect((await start()).get(1)).toEqual(meta(1, 2));
   }
 });
+
+test("a new group that a kill and then a power cut have cut off is no lost vote", async () => {
+  for (let seed = 0; seed < 100; seed++) {
+    const clock = new SimClock();
+    const disk = new SimDisk({ clock, random: new SeededRandom(seed), tornChance: 1 });
+    const metas = await create({ clock, disk });
+    disk.inject({ on: "fdatasync", hangs: true, times: 2 });
+    void metas.saved(meta(1, 0));
+    await clock.advance(100);
+    disk.kill();
+    void MetaFile.open(disk.attach(), path);
+    await clock.advance(100);
+    disk.crash();
+    expect((await clock.complete(MetaFile.open(disk.attach(), path))).damagedPlaces).toBe(0);
+  }
+});
