@@ -167,6 +167,8 @@ export class SegmentPool {
   async adopt(free: readonly FreeFile[], liveBytes: number, fileNumber: number): Promise<void> {
     this.#fileNumber = fileNumber;
     this.#fileBytes = liveBytes;
+    // A rename may have been its last act: a free file must not come back as a segment.
+    if (fileNumber > 0) await this.#syncFinally(() => this.#syncDir());
     const { segmentBytes, spareSegmentsMax } = this.#settings;
     const { freeBytes } = await this.#components.disk.space(this.#dir);
     const isScarce = freeBytes < 2 * segmentBytes;

@@ -426,3 +426,27 @@ describe("segments", () => {
     await harness.close(log);
   });
 });
+
+test("a segment that was given up just before a kill does not come back as damage", async () => {
+  for (let seed = 0; seed < 100; seed++) {
+    const harness = new LogHarness({ seed });
+    const { disk, clock } = harness;
+    const log = await harness.open();
+    for (let index = 1; index <= 12; index++) {
+      await harness.appendAll(log, [makeRecord(1, index, "x".repeat(800))]);
+    }
+    await clock.advance(1_000);
+    disk.inject({ on: "syncDir", hangs: true });
+    log.release(1, 8);
+    await clock.advance(100);
+    disk.kill();
+    // The next start has only that file to begin its segment in.
+    const free = (await harness.names()).filter((name) => name.endsWith(".free"));
+    for (const name of free.slice(1)) await clock.complete(disk.remove(`${logDir}/${name}`));
+    disk.inject({ on: "fdatasync", path: ".free", hangs: true });
+    void openLog(harness.settings, harness.components(), logDir);
+    await clock.advance(100);
+    disk.crash();
+    expect((await harness.open()).damage).toEqual([]);
+  }
+});
