@@ -175,8 +175,14 @@ class Trail {
     const { disk } = this.#components;
     const isThere = await disk.exists(this.#path);
     const file = await disk.open(this.#path, isThere ? "write" : "create");
-    if (!isThere) await disk.syncDir(this.#settings.dir);
-    this.#sizeBytes = await file.sizeBytes();
+    try {
+      // Whoever made it may have been cut off before this.
+      await disk.syncDir(this.#settings.dir);
+      this.#sizeBytes = await file.sizeBytes();
+    } catch (error) {
+      await file.close();
+      throw error;
+    }
     return file;
   }
 
