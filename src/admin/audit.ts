@@ -179,6 +179,10 @@ class Trail {
       // Whoever made it may have been cut off before this.
       await disk.syncDir(this.#settings.dir);
       this.#sizeBytes = await file.sizeBytes();
+      const last = Buffer.from("\n");
+      if (this.#sizeBytes > 0) await file.read(last, this.#sizeBytes - 1);
+      // A torn line would take the next one with it.
+      if (last.toString() !== "\n") await writeFully(file, Buffer.from("\n"), this.#sizeBytes++);
     } catch (error) {
       await file.close();
       throw error;

@@ -5,6 +5,7 @@ import { SeededRandom, SimClock, SimDisk, silentLogger } from "../../../src/base
 
 test.each([
   ["a kill before the name of its file was synced", "syncDir", "kill"],
+  ["a line that a power cut tore", "fdatasync", "crash"],
 ] as const)("an entry is kept that follows %s", async (_, on, end) => {
   for (let seed = 0; seed < 40; seed++) {
     const clock = new SimClock();
