@@ -43,3 +43,21 @@ test("a connection that breaks before a new leader's first answer costs no snaps
   raft.noteUnreachable(3);
   expect(behindHeartbeat(raft)).toMatchObject([{ type: "append", prevIndex: 3 }]);
 });
+
+test("a heartbeat names no commit beyond what its peer has acknowledged", () => {
+  const raft = leaderOf([1, 2, 3]);
+  accept(raft, 3, 1);
+  raft.propose([command(1)]);
+  accept(raft, 2, 2);
+  finish(raft);
+  raft.tick();
+  expect(raft.commit).toBe(2);
+  expect(sentTo3(raft)).toMatchObject([{ type: "heartbeat", commit: 1 }]);
+});
+
+test("a check of the quorum leaves a note of who had answered", () => {
+  const raft = leaderOf([1, 2, 3]);
+  accept(raft, 2, 1);
+  while (raft.status().peers.some(({ active }) => active)) raft.tick();
+  expect(raft.status().peers.map(({ wasActive }) => wasActive)).toEqual([true, false]);
+});

@@ -2,8 +2,12 @@
 // nobody, and rot in synced records neither votes nor leads before it is repaired.
 
 import { expect, test } from "vitest";
+import { SeededRandom, silentLogger } from "../../../../src/base/index.ts";
+import { openLog } from "../../../../src/log/index.ts";
+import { encodeMessage } from "../../../../src/raft/codec.ts";
 import type { Message } from "../../../../src/raft/core/types.ts";
 import { formatRaftDir, openRaftHost } from "../../../../src/raft/index.ts";
+import { tinySettings } from "../../../support/log-harness.ts";
 import {
   clusterId,
   hostOf,
@@ -320,11 +324,30 @@ test("a log that ends below what was committed here is damage, whatever came bet
   cluster.stop(follower, "power");
   await removeLog(cluster, follower);
   // A start that ends before it could tell of the loss.
-  await cluster.boot(follower);
-  cluster.stop(follower, "kill");
+  const { clock } = cluster;
+  const parts = {
+    disk: follower.disk.attach(),
+    clock,
+    random: new SeededRandom(1),
+    logger: silentLogger,
+  };
+  await clock.complete(openLog(tinySettings, parts, logDir).then((log) => log.close()));
   await cluster.restart(follower);
   expect(cluster.group(follower.node).status().state).toBe("repairing");
   await cluster.until(() => cluster.group(follower.node).status().state === "up");
   expect(cluster.texts(follower.node)).toEqual(acked);
+  await cluster.close();
+});
+
+test("a leader forgets what a log has acknowledged in its former incarnation", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  await cluster.clock.advance(500);
+  const { peers, term } = leader.status();
+  const { node: from, match } = peers[0]!;
+  const answer = encodeMessage({ type: "heartbeat-resp", from, to: leader.node, term, round: 0 });
+  leader.receive(answer, { incarnation: 2, owns: () => true });
+  expect([match, leader.status().peers[0]?.match]).toEqual([1, 0]);
   await cluster.close();
 });
