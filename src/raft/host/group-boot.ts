@@ -67,7 +67,7 @@ export async function bootGroup(
   if (damage === undefined) {
     log.release(group, base.index);
     const read = await readEntries(log, group, base);
-    entries = read.entries;
+    entries = mayBeSpliced(log, group, base.index, read.entries.length) ? [] : read.entries;
     damage =
       read.damage ??
       gapAbove(log.gapsOf(group), base.index) ??
@@ -178,6 +178,18 @@ async function readEntries(
     damage = error.message;
   }
   return { entries, damage };
+}
+
+/**
+ * Lost records may have replaced some before them. Where later ones follow on those without a hole, the
+ * log would agree with the leader's at its end, and not before it.
+ */
+function mayBeSpliced(log: WriteAheadLog, group: number, baseIndex: number, readCount: number) {
+  const lastIndex = log.range(group)?.lastIndex ?? 0;
+  return log.gapsOf(group).some(({ fromIndex, toIndex = 0 }) => {
+    const isStillHole = fromIndex > baseIndex + readCount && fromIndex <= lastIndex;
+    return toIndex > baseIndex && !isStillHole;
+  });
 }
 
 function gapAbove(gaps: readonly LogGap[], index: number): string | undefined {

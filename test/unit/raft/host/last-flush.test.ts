@@ -1,9 +1,11 @@
 // Damage to the last flush of a log, which may be a tear or the loss of something acknowledged.
 
 import { expect, test } from "vitest";
+import { encodeEntryPayload } from "../../../../src/raft/codec.ts";
 import { doubtElectionsMax } from "../../../../src/raft/host/doubt.ts";
 import { metaPath } from "../../../../src/raft/host/identity.ts";
 import { MetaFile } from "../../../../src/raft/host/meta-file.ts";
+import { appendAll } from "../../../support/log-harness.ts";
 import { layoutOf, type PlacedFlush } from "../../../support/log-layout.ts";
 import { MemoryDisk } from "../../../support/memory-disk.ts";
 import {
@@ -26,13 +28,23 @@ const spots = {
   counts: ({ from }) => from + 28,
 } satisfies Record<string, Spot>;
 
-async function rot(cluster: RaftCluster, spoilt: Station, spot: Spot): Promise<void> {
+async function rot(
+  cluster: RaftCluster,
+  spoilt: Station,
+  spot: Spot,
+  holding?: string,
+): Promise<void> {
   cluster.stop(spoilt, "power");
   const paths = (await cluster.complete(spoilt.disk.list(logDir))).map(
     ({ name }) => `${logDir}/${name}`,
   );
   const files = new Map(paths.map((path) => [path, Buffer.from(spoilt.disk.peek(path))]));
-  const last = (await layoutOf(new MemoryDisk(files))).at(-1) as PlacedFlush;
+  const last = (await layoutOf(new MemoryDisk(files))).findLast(({ path, from, to }) =>
+    files
+      .get(path)
+      ?.subarray(from, to)
+      .includes(holding ?? ""),
+  ) as PlacedFlush;
   spoilt.disk.flipBit(last.path, 8 * spot(last));
 }
 
@@ -121,4 +133,30 @@ test("an entry that a lost flush had replaced is not applied by the commit index
   await cluster.restart(spoilt);
   await cluster.clock.advance(1_000);
   expect(cluster.texts(spoilt.node)).toEqual([]);
+});
+
+// Flushes, each of index/term, behind the leader's first entry; the second is lost.
+test.each([
+  ["the next record follows on", "2/1 3/1, 2/2, 3/2", 0],
+  ["a later one has covered the hole", "2/1 3/1, 2/2 3/2 4/2, 5/2, 3/3", 0],
+  ["but all before a hole that shows", "2/1 3/1, 2/2 3/2 4/2, 5/2", 3],
+])("no entry is kept that a lost flush may have replaced: %s", async (_, flushes, lastIndex) => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const spoilt = cluster.station((await cluster.leader()).node);
+  await cluster.clock.advance(500);
+  for (const each of cluster.stations) cluster.stop(each, "kill");
+  await cluster.boot(spoilt);
+  for (const [at, flush] of flushes.split(", ").entries()) {
+    const records = flush.split(" ").map((text) => {
+      const [index = 0, term = 0] = text.split("/").map(Number);
+      const data = Buffer.from(`flush ${at}`);
+      const payload = encodeEntryPayload({ kind: "command", index, term, version: 1, data });
+      return { shard: 1, epoch: 1, index, term, ...payload };
+    });
+    await cluster.complete(appendAll(spoilt.log!, records));
+  }
+  await rot(cluster, spoilt, spots.magic, "flush 1");
+  await cluster.restart(spoilt);
+  expect(cluster.group(spoilt.node).status()).toMatchObject({ state: "repairing", lastIndex });
 });
