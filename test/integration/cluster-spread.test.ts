@@ -13,7 +13,7 @@ import { withTemporaryFolder } from "../support/temporary-folder.ts";
 const names = ["n1", "n2", "n3", "n4"];
 const base = 30_100 + (process.pid % 600) * 4;
 
-type Group = { database?: string; state: string; leader: number };
+type Group = { database?: string; state: string; leader: number; placed?: number[] };
 
 /** A node may be removing it meanwhile. */
 function bytesIn(path: string): number {
@@ -64,6 +64,8 @@ async function play(folder: string, nodes: readonly LaunchedMember[]): Promise<v
     const argv = [launcherPath(), ...args, "--url", first.url, "--key", first.key];
     return (await promisify(execFile)(process.execPath, argv, { cwd: folder })).stdout;
   };
+  // A first placement is no move.
+  await first.until(async () => (await shardAt(first)).placed !== undefined);
   await flagstone("cluster", "replicas", "3", "--placement", "spread");
   expect(await flagstone("cluster", "status", "--wait", "100")).toMatch(/replicas +3, spread/);
   expect(await flagstone("tasks")).toMatch(/move-1 +done +replicas: done +1\/1 shards/);

@@ -70,6 +70,10 @@ test("a leader that is cut off amid the dead does not go on to the living", asyn
   await SimClient.connect(other, dead!);
   other.die("power");
   await cluster.start();
+  // Who is cut off must not be the node of the living.
+  cluster.moveLeader("one", leader);
+  await clock.runUntil(() => cluster.leaderOf("one") === leader);
+  vi.spyOn(leader.stateGroup("one")!, "transfer").mockReturnValue();
   const client = await mortal(other, clean);
   let mend: (() => void) | undefined;
   const { settle } = Closing.prototype;

@@ -67,14 +67,13 @@ test.each(["dies", "gives it up"])(
     // Its own replica is the last to have it.
     const recover = a.crawl(0, fault === "dies" ? 1_000 : 0);
     const mend = fault === "dies" ? undefined : cluster.cut(a);
-    const stored = b.parts!.store;
-    const shard = stored.shardOf("t", "meter");
-    const indexAtB = () =>
-      stored.operator.shards().find((one) => one.number === shard)!.appliedIndex;
-    const before = indexAtB();
+    const shard = b.parts!.store.shardOf("t", "meter");
+    const indexElsewhere = () =>
+      Math.max(...[b, c].map(({ parts }) => parts!.member!.host.group(shard)!.appliedIndex));
+    const before = indexElsewhere();
     writer.say(publishPacket("t", "once", 2));
     if (mend === undefined) {
-      await cluster.clock.runUntil(() => indexAtB() > before);
+      await cluster.clock.runUntil(() => indexElsewhere() > before);
       a.die("kill");
     } else {
       await cluster.clock.advance(16_000);

@@ -32,6 +32,8 @@ async function elsewhereRig(): Promise<BackendRig> {
       const { store, board } = nodeOf(five.strangers()[0]!);
       await until(() => board.isElsewhere(five.shard));
       for (const { number } of store.operator.shards()) await store.barrier(number);
+      // It asks for holds and sizes every five seconds.
+      await sleep(clock, 6_000);
       return store;
     },
     end,

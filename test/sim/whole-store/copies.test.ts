@@ -107,6 +107,8 @@ class Rig {
 
   /** Everything is checkpointed and cut on those that are open. */
   async cut(): Promise<void> {
+    // Who is away is spared for up to two elections.
+    if (this.machines.some(({ process }) => !process?.store)) await this.world.clock.advance(4_000);
     for (const { process } of this.machines) {
       if (process?.store !== undefined) await this.run(process.store.checkpoint());
     }
@@ -340,6 +342,7 @@ test("readers of a replica go on through a copy: each TTV once, in order", async
     network.cut(siteId, third.siteId);
     network.cut(third.siteId, siteId);
   }
+  await rig.world.clock.advance(4_000);
   await goOn(rig);
   network.mend();
   await rig.settle();
