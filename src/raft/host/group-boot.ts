@@ -24,6 +24,8 @@ export type GroupStores = {
   readonly metas: MetaFile;
   readonly metaPath: string;
   readonly snapshots: SnapshotStore;
+  /** Of a stopped node: a damaged replica shows all that can be read, and so is not taken for blank. */
+  readonly isSurvey?: true;
 };
 
 export type GroupBoot = {
@@ -67,7 +69,8 @@ export async function bootGroup(
   if (damage === undefined) {
     log.release(group, base.index);
     const read = await readEntries(log, group, base);
-    entries = mayBeSpliced(log, group, base.index, read.entries.length) ? [] : read.entries;
+    const isSuspect = !stores.isSurvey && mayBeSpliced(log, group, base.index, read.entries.length);
+    if (!isSuspect) entries = read.entries;
     damage =
       read.damage ??
       gapAbove(log.gapsOf(group), base.index) ??

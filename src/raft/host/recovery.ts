@@ -270,7 +270,7 @@ async function withStores<T>(
   const snapshots = createDiskSnapshots(disk, joinPath(dir, "snapshots"), { chunkBytes });
   try {
     if (log.isNew) await markLogGone(metas);
-    return await run({ log, metas, snapshots, metaPath: metaPath(dir) });
+    return await run({ log, metas, snapshots, metaPath: metaPath(dir), isSurvey: true });
   } finally {
     await metas.close();
   }

@@ -126,7 +126,8 @@ export class RepairRun {
       return;
     }
     this.#repair = undefined;
-    disk.mark(raft.term, (error) => {
+    // With a later term it would hide that a flush lost behind it had replaced entries before it.
+    disk.mark(raft.status().lastTerm, (error) => {
       if (error !== undefined) this.#host.failHost(error);
       else this.#unmark();
     });

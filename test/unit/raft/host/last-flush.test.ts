@@ -5,6 +5,7 @@ import { encodeEntryPayload } from "../../../../src/raft/codec.ts";
 import { doubtElectionsMax } from "../../../../src/raft/host/doubt.ts";
 import { metaPath } from "../../../../src/raft/host/identity.ts";
 import { MetaFile } from "../../../../src/raft/host/meta-file.ts";
+import { surveyReplicas } from "../../../../src/raft/index.ts";
 import { appendAll } from "../../../support/log-harness.ts";
 import { layoutOf, type PlacedFlush } from "../../../support/log-layout.ts";
 import { MemoryDisk } from "../../../support/memory-disk.ts";
@@ -157,6 +158,12 @@ test.each([
     await cluster.complete(appendAll(spoilt.log!, records));
   }
   await rot(cluster, spoilt, spots.magic, "flush 1");
+  await cluster.boot(spoilt);
+  const [survey] = await cluster.complete(
+    surveyReplicas({ disk: spoilt.disk.attach(), dir: raftDir, log: spoilt.log! }),
+  );
+  expect(survey).toMatchObject({ lastIndex: 3, damage: expect.any(String) });
+  cluster.stop(spoilt, "kill");
   await cluster.restart(spoilt);
   expect(cluster.group(spoilt.node).status()).toMatchObject({ state: "repairing", lastIndex });
 });
