@@ -12,7 +12,7 @@ export * from "./lifecycle.ts";
 export * from "./log-port.ts";
 export * from "./lru.ts";
 export * from "./network.ts";
-export { takenBy } from "./node-connection.ts";
+export { endsOf, takenBy } from "./node-connection.ts";
 export * from "./node-disk.ts";
 export * from "./node-network.ts";
 export { ListColumn } from "./packed/list-column.ts";

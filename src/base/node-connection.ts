@@ -255,3 +255,8 @@ export function remoteOf(socket: net.Socket): string {
 export function errnoOf(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : toError(error).message;
 }
+
+/** The same for a secure socket and the one below it, which Node does not name. */
+export function endsOf(socket: net.Socket): string {
+  return `${socket.remoteAddress}|${socket.remotePort}|${socket.localAddress}|${socket.localPort}`;
+}

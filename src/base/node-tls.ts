@@ -6,6 +6,7 @@ import tls from "node:tls";
 import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
+import { endsOf } from "./node-connection.ts";
 
 export type Handshake = {
   done(socket: tls.TLSSocket, certificate: PeerCertificate | undefined): void;
@@ -55,7 +56,7 @@ export class TlsDoor {
   }
 
   handle(socket: net.Socket, handshake: Handshake): void {
-    const key = keyOf(socket);
+    const key = endsOf(socket);
     this.#waiting.set(key, handshake);
     this.#bySocket.set(socket, handshake);
     socket.once("close", () => {
@@ -71,16 +72,12 @@ export class TlsDoor {
   }
 
   #take(socket: net.Socket): Handshake | undefined {
-    const key = keyOf(socket);
+    const key = endsOf(socket);
     const handshake = this.#waiting.get(key);
     this.#waiting.delete(key);
     if (handshake === undefined) socket.destroy();
     return handshake;
   }
-}
-
-function keyOf(socket: net.Socket): string {
-  return `${socket.remoteAddress}|${socket.remotePort}|${socket.localAddress}|${socket.localPort}`;
 }
 
 function contextOf({ versionMin }: TlsRules, { cert, key, ca }: TlsMaterial) {

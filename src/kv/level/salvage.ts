@@ -45,7 +45,7 @@ export async function salvageLevel(
     }
     return entries;
   };
-  for (let share = 0, shares = 1; share < shares; ) {
+  const survey = async (share: number, shares: number) => {
     const newest = new Map<string, number>();
     let beyondCount = 0;
     for (const source of sources.list) {
@@ -56,10 +56,12 @@ export async function salvageLevel(
         else if (sequence >= (newest.get(name) ?? -1)) newest.set(name, sequence);
       }
     }
-    if (beyondCount > 0) {
-      shares += Math.ceil(beyondCount / keysMax);
-      continue;
-    }
+    return { newest: beyondCount === 0 ? newest : new Map<string, number>(), beyondCount };
+  };
+  const whole = await survey(0, 1);
+  const shares = 1 + Math.ceil(whole.beyondCount / keysMax);
+  for (let share = 0; share < shares; share++) {
+    const { newest } = shares === 1 ? whole : await survey(share, shares);
     // Read twice, so that only keys have to be held in memory.
     for (const source of sources.list) {
       for (const entry of await read(source)) {
@@ -69,7 +71,6 @@ export async function salvageLevel(
         if (entry.value !== undefined) await take(entry);
       }
     }
-    share++;
   }
   return { faults: [...faults], isWhole };
 }

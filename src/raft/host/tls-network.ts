@@ -8,6 +8,7 @@ import type net from "node:net";
 import tls from "node:tls";
 import {
   type ConnectionHandlers,
+  endsOf,
   formatAddress,
   type ListenAddress,
   type Listener,
@@ -97,11 +98,6 @@ function boundHandshakes(server: tls.Server): void {
       oldest.destroy();
     }
   });
-}
-
-/** Node does not say which socket lies below a secure one. */
-function endsOf({ remoteAddress, remotePort, localAddress }: net.Socket): string {
-  return `${remoteAddress}|${remotePort}|${localAddress}`;
 }
 
 function connect(pair: Pair, address: ListenAddress, open: Open): Promise<NamedConnection> {
