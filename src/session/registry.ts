@@ -216,8 +216,7 @@ export class SessionRegistry implements Sessions {
       leads: (shard) => nodes?.leads(shard.number) ?? true,
       isConnected: (clientId) => this.#active.has(clientId),
     });
-    const { createAcross } = components;
-    this.#across = nodes && createAcross?.(this.#acrossParts(nodes, inspector));
+    this.#across = nodes && components.createAcross?.(this.#acrossParts(nodes, inspector));
   }
 
   #acrossParts(nodes: SessionNodes, inspector: Inspector): AcrossParts {
@@ -231,6 +230,7 @@ export class SessionRegistry implements Sessions {
       timers: this.#timers,
       wills: this.#wills,
       keptWills: this.#keptWills,
+      userLimit: this.#userLimit,
       attached: this.#active,
       dropped: (session) => this.#dropped(session),
       operated: (operation) => inspector.operateHere(operation),

@@ -17,9 +17,13 @@ export class UserLimit {
     this.#counters = counters;
   }
 
+  hasRoom(user: string | undefined): boolean {
+    return this.#table.countOf(user) + (this.#making.get(user) ?? 0) < this.#max;
+  }
+
   /** @throws SESSION_USER_FULL unless there is room for one more. */
   check(user: string | undefined): void {
-    if (this.#table.countOf(user) + (this.#making.get(user) ?? 0) < this.#max) return;
+    if (this.hasRoom(user)) return;
     this.#counters.sessionsOfUserFull++;
     throw sessionErrors.userFull({ user: JSON.stringify(user ?? ""), max: this.#max });
   }

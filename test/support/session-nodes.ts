@@ -95,6 +95,8 @@ export class SessionNode implements SessionNodes {
   sessions!: SessionRegistry;
   isAlive = false;
   isCut = false;
+  /** Its barriers fail, though it reaches the others. */
+  lacksQuorum = false;
   /** The fate of its next writes stays unknown to it: whether they happen. */
   fates: Array<"happens" | "lost"> = [];
   readonly logged: string[] = [];
@@ -337,7 +339,7 @@ export class SessionNode implements SessionNodes {
           replaced: () => watcher.replaced(),
         }),
       barrier: () =>
-        this.isCut
+        this.isCut || this.lacksQuorum
           ? Promise.reject(coded("RAFT_READ_TIMEOUT"))
           : new Promise((resolve) => this.clock.schedule(wordMs, () => resolve())),
       write: (writes, guards, done) => this.#write(shard, { writes, guards, done }, isNow),

@@ -38,6 +38,7 @@ import { readSessionOf, readStoredSession, type StoredSession } from "../stored-
 import type { Timeline } from "../timeline.ts";
 import type { SessionTimers } from "../timers.ts";
 import type { Turnstile } from "../turnstile.ts";
+import type { UserLimit } from "../user-limit.ts";
 import type { WillFirer } from "../wills.ts";
 import { KnownSessions } from "./known-sessions.ts";
 import { OthersWills } from "./others-wills.ts";
@@ -56,6 +57,7 @@ export type AcrossParts = {
   readonly timers: SessionTimers;
   readonly wills: WillFirer;
   readonly keptWills: KeptWills;
+  readonly userLimit: UserLimit;
   readonly attached: ReadonlyMap<string, AttachedSession>;
   /** It is stopped, and attached no more; its will goes its way if it has no record. */
   readonly dropped: (session: AttachedSession) => Promise<void>;
@@ -292,6 +294,9 @@ export class Across {
     let failure = await known;
     let releasedBy: number[] = [];
     if (users.length > 0) {
+      // Who is refused takes nothing over.
+      if (failure !== undefined && !(await this.#isInMemory(request))) throw failure;
+      if (this.#lacksRoom(request)) await this.#refuseIfNew(request);
       const { arrivedUs } = coming;
       const release = { clientId, arrivedUs, user };
       const asking = Promise.all(users.map((node) => this.#ask(node, release)));
@@ -310,6 +315,20 @@ export class Across {
     // Without a quorum a session in memory is let in where nothing is known of another one.
     if (failure !== undefined && !(await this.#isInMemory(request))) throw failure;
     return { releasedBy, hasQuorum: failure === undefined, throwIfGivenUp };
+  }
+
+  #lacksRoom({ user, expiryS }: ConnectRequest): boolean {
+    const { context, userLimit } = this.#parts;
+    return expiryS > 0 && (context.store.growthRefusal !== undefined || !userLimit.hasRoom(user));
+  }
+
+  /** @throws what a new durable session is refused with. REQUIRES: a barrier has passed. */
+  async #refuseIfNew({ clientId, user }: ConnectRequest): Promise<void> {
+    const { store } = this.#parts.context;
+    if ((await store.state(clientId).get(sessionKeys(clientId).claim)) !== undefined) return;
+    const { growthRefusal } = store;
+    if (growthRefusal !== undefined) throw growthRefusal;
+    this.#parts.userLimit.check(user);
   }
 
   async #isInMemory({ clientId, expiryS }: ConnectRequest): Promise<boolean> {

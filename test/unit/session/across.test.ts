@@ -437,3 +437,34 @@ test("sessions of a user are counted over all nodes", async () => {
   await world.node(1).client("c").connect({ user: "bob" });
   expect((await world.node(1).client("b").connect({ user: "ann" })).sessionPresent).toBe(true);
 });
+
+describe("a CONNECT that is refused ends no connection at another node", () => {
+  test.each(["SESSION_USER_FULL", "STORE_DISK_FULL"])("for a limit: %s", async (code) => {
+    const isUserFull = code === "SESSION_USER_FULL";
+    world = await SessionNodesWorld.start(clock, 2, { sessionsPerUserMax: isUserFull ? 1 : 9 });
+    await world.node(1).client("stored").connect();
+    const passing = { expiryS: 0, will: will("w", "bye") };
+    const one = await world.node(1).client("s").connect(passing);
+    if (!isUserFull) Object.assign(world.store, { growthRefusal: storeErrors.full() });
+    await expect(world.node(2).client("s").connect()).rejects.toMatchObject({ code });
+    await clock.advance(30_000);
+    expect([...one.take(), ...world.wills]).toEqual([]);
+    // These need no room.
+    expect((await world.node(2).client("stored").connect()).sessionPresent).toBe(true);
+    await world.node(2).client("s").connect({ expiryS: 0 });
+    expect(one.take()).toEqual(["end 0x8e"]);
+  });
+
+  test.each([
+    { heldS: 3600, expiryS: 3600 },
+    { heldS: 3600, expiryS: 0 },
+    { heldS: 0, expiryS: 3600 },
+  ])("for want of a quorum: %o", async ({ heldS, expiryS }) => {
+    const one = await world.node(1).client("s").connect({ expiryS: heldS });
+    world.node(2).lacksQuorum = true;
+    const refused = world.node(2).client("s").connect({ expiryS });
+    await expect(refused).rejects.toMatchObject({ kind: "retry" });
+    await clock.advance(30_000);
+    expect(one.take()).toEqual([]);
+  });
+});
