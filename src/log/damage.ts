@@ -99,12 +99,24 @@ export class DamageReport {
   addGap(gap: LogGap): void {
     const list = this.#gaps.get(gap.shard) ?? [];
     const last = list.at(-1);
-    if (last?.toIndex !== undefined && last.toIndex + 1 === gap.fromIndex) {
+    if (last?.toIndex === gap.fromIndex - 1 && last.replacedFromIndex === undefined) {
       list[list.length - 1] = { ...last, toIndex: gap.toIndex };
     } else {
       list.push(gap);
     }
     this.#gaps.set(gap.shard, list);
+  }
+
+  /** The next flush is whole: it may discard what was lost before it. Before `passSpan`. */
+  passWhole(spans: readonly ShardSpan[]): void {
+    for (const { shard, firstIndex } of spans) {
+      const gaps = this.#gaps.get(shard);
+      if (gaps === undefined || firstIndex > (this.#seen.get(shard)?.lastIndex ?? 0)) continue;
+      for (const [at, gap] of gaps.entries()) {
+        if (firstIndex > (gap.replacedFromIndex ?? gap.toIndex ?? 0)) continue;
+        gaps[at] = { ...gap, replacedFromIndex: firstIndex };
+      }
+    }
   }
 
   /** The next flush in the log holds these; a damaged one with a readable header as well. */

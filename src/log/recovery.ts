@@ -304,7 +304,10 @@ class Walk {
       const flush = { position, header };
       const badBlocks = await findBadBlocks(reader, flush, segment.seed);
       if (badBlocks.length > 0) held = { flush, badBlocks };
-      else this.#take(opened, flush);
+      else {
+        this.#report.passWhole(header.spans);
+        this.#take(opened, flush);
+      }
       position += header.sizeBytes;
       segment.endOffset = position;
       this.#due = header.number + 1;

@@ -30,6 +30,8 @@ export type LogGap = {
   /** First and last lost index; `to` is undefined when it is not known. */
   readonly fromIndex: number;
   readonly toIndex: number | undefined;
+  /** A later flush, which is whole, has discarded all from this index on; at most `toIndex`. */
+  readonly replacedFromIndex?: number;
   /** Copy of the damaged bytes; undefined when nothing was left, or no room, to copy. */
   readonly quarantinePath: string | undefined;
 };

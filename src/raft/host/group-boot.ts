@@ -73,7 +73,7 @@ export async function bootGroup(
     if (!isSuspect) entries = read.entries;
     damage =
       read.damage ??
-      gapAbove(log.gapsOf(group), base.index) ??
+      gapAbove(openGaps(log, group, base.index), base.index) ??
       lossWithoutTrace(found, entries.at(-1)?.index ?? base.index);
   }
   // Cleared: the record that made its log void would keep the shared one for ever.
@@ -189,10 +189,17 @@ async function readEntries(
  */
 function mayBeSpliced(log: WriteAheadLog, group: number, baseIndex: number, readCount: number) {
   const lastIndex = log.range(group)?.lastIndex ?? 0;
-  return log.gapsOf(group).some(({ fromIndex, toIndex = 0 }) => {
+  return openGaps(log, group, baseIndex).some(({ fromIndex, toIndex = 0 }) => {
     const isStillHole = fromIndex > baseIndex + readCount && fromIndex <= lastIndex;
     return toIndex > baseIndex && !isStillHole;
   });
+}
+
+/** Not those behind which all above the snapshot was written anew, as a repair does. */
+function openGaps(log: WriteAheadLog, group: number, baseIndex: number): LogGap[] {
+  return log
+    .gapsOf(group)
+    .filter(({ replacedFromIndex: from }) => from === undefined || from > baseIndex + 1);
 }
 
 function gapAbove(gaps: readonly LogGap[], index: number): string | undefined {

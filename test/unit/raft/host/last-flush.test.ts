@@ -167,3 +167,40 @@ test.each([
   await cluster.restart(spoilt);
   expect(cluster.group(spoilt.node).status()).toMatchObject({ state: "repairing", lastIndex });
 });
+
+test.each(["magic", "records"] as const)(
+  "a repair is not repeated for lost records beyond the leader's log: rot in the %s",
+  async (spot) => {
+    const cluster = new RaftCluster();
+    // The second group keeps the damaged segment.
+    await cluster.form(3, [1, 2]);
+    await cluster.leader(2);
+    const leader = await cluster.leader();
+    const spoilt = cluster.station(leader.node);
+    await cluster.clock.advance(500);
+    const others = cluster.stations.filter((each) => each !== spoilt);
+    for (const each of others) cluster.stop(each, "kill");
+    for (const text of ["rotten", "behind"]) {
+      const commands = Array.from({ length: 6 }, () => ({ version: 1, data: Buffer.from(text) }));
+      leader.propose(commands).catch(() => undefined); // no majority has them
+      await cluster.clock.advance(20);
+    }
+    await rot(cluster, spoilt, spots[spot], "rotten");
+    for (const each of [...others, spoilt]) await cluster.restart(each);
+    const state = () => cluster.group(spoilt.node).status().state;
+    expect(state()).toBe("repairing");
+    await cluster.until(() => state() === "up");
+    await cluster.propose(await cluster.leader(), "later");
+    await cluster.clock.advance(3_000);
+    cluster.stop(spoilt, "kill");
+    await cluster.restart(spoilt);
+    expect(spoilt.log!.gapsOf(1)).not.toEqual([]);
+    expect(state()).toBe("up");
+    await cluster.until(() => cluster.texts(spoilt.node).join() === "later");
+
+    // What has taken their place is missed like any other record.
+    await rot(cluster, spoilt, spots[spot], "later");
+    await cluster.restart(spoilt);
+    expect(state()).toBe("repairing");
+  },
+);
