@@ -2,7 +2,7 @@
 // one may be stopped: a node serves before, and meanwhile its shards need both others.
 
 import { type Clock, isCodedError, sleep } from "../base/index.ts";
-import { type Group, type RaftHost, raftErrors } from "../raft/index.ts";
+import { type Group, notLeaderError, type RaftHost } from "../raft/index.ts";
 import { ReadRounds } from "./read-rounds.ts";
 
 /** Less than an operator's command waits between two looks. */
@@ -25,8 +25,7 @@ async function isLevel(group: Group | undefined, clock: Clock): Promise<boolean>
   const { state, configuration } = group.status();
   if (state === "repairing" || state === "failed") return false;
   if (state === "removed" || !configuration.voters.includes(group.node)) return true;
-  const late = () =>
-    raftErrors.notLeader({ group: group.id, leader: group.leader, reason: "no answer" });
+  const late = () => notLeaderError({ group: group.id, leader: group.leader, reason: "no answer" });
   try {
     await new ReadRounds({ clock, read: async () => group.read(), late }).join();
     return true;

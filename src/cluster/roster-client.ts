@@ -4,7 +4,7 @@
 // Keeps: an answer counts whichever sending it is to, so a slow disk or link only makes it late.
 
 import { type Clock, isCodedError, type Logger, sleep, toError } from "../base/index.ts";
-import { type Group, type RaftHost, raftErrors } from "../raft/index.ts";
+import { type Group, notLeaderError, type RaftHost } from "../raft/index.ts";
 import type { Roster, RosterAnswer, RosterCommand } from "./core/roster.ts";
 import {
   decodeRosterNote,
@@ -130,7 +130,7 @@ export class RosterClient {
   async decree(command: RosterCommand): Promise<void> {
     const answer = await this.#propose(command);
     const { id: group, leader } = this.group;
-    if (answer === undefined) throw raftErrors.notLeader({ group, leader, reason: "not taken" });
+    if (answer === undefined) throw notLeaderError({ group, leader, reason: "not taken" });
     if (!answer.ok) throw clusterErrors.refused({ reason: answer.reason });
   }
 

@@ -1,7 +1,7 @@
 // The codes of the Raft room. Whoever cannot use its directory reads the message and nothing else:
 // those of directories say what to do in it.
 
-import { defineErrors } from "../base/index.ts";
+import { type CodedError, defineErrors } from "../base/index.ts";
 
 export const raftErrors = defineErrors({
   messageCorrupt: {
@@ -174,8 +174,8 @@ export const raftErrors = defineErrors({
   notLeader: {
     code: "RAFT_NOT_LEADER",
     kind: "retry",
-    message: "group {group} is led by {leader}, not by this node ({reason})",
-    help: "Ask the leader named; 0 means that none is known: wait for the election.",
+    message: "group {group} is not led by this node ({reason}): {whoLeads}",
+    help: "Ask the leader named; where none is known, wait for the election.",
   },
   declined: {
     code: "RAFT_REQUEST_DECLINED",
@@ -236,3 +236,9 @@ export const raftErrors = defineErrors({
       "directory and a new number.",
   },
 });
+
+/** RAFT_NOT_LEADER. `leader` is 0 where none is known, also in its details. */
+export function notLeaderError(of: { group: number; leader: number; reason: string }): CodedError {
+  const whoLeads = of.leader === 0 ? "no leader is known" : `node ${of.leader} leads`;
+  return raftErrors.notLeader({ ...of, whoLeads });
+}

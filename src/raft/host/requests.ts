@@ -6,7 +6,7 @@
 import type { WriteAheadLog } from "../../log/index.ts";
 import type { Raft } from "../core/raft.ts";
 import type { Command, MembershipChange, NodeId, Refused } from "../core/types.ts";
-import { raftErrors } from "../errors.ts";
+import { notLeaderError, raftErrors } from "../errors.ts";
 import type { HostCounters } from "./counters.ts";
 import type { HostSettings } from "./ports.ts";
 import type { Entered, Waiters } from "./waiters.ts";
@@ -95,7 +95,7 @@ export class Requests {
   /** What those are told who ask a node that does not lead. */
   notLeader(reason: string): Error {
     const { group, raft } = this.#parts;
-    return raftErrors.notLeader({ group, leader: raft.leader, reason });
+    return notLeaderError({ group, leader: raft.leader, reason });
   }
 
   #admit(commands: readonly Command[]): void {

@@ -4,7 +4,7 @@
 // there), or as unknown: time is up, it was cut off here, or a snapshot passed over it. Bounded;
 // refused at the brim.
 
-import { raftErrors } from "../errors.ts";
+import { notLeaderError, raftErrors } from "../errors.ts";
 
 type Proposal = {
   readonly term: number;
@@ -102,7 +102,7 @@ export class Waiters {
     const read = this.#reads.get(context);
     this.#reads.delete(context);
     const reason = "leadership was lost";
-    read?.reject(raftErrors.notLeader({ group: this.#group, leader, reason }));
+    read?.reject(notLeaderError({ group: this.#group, leader, reason }));
   }
 
   /** Serves the reads whose index is applied. */

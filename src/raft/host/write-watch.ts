@@ -77,7 +77,8 @@ export class WriteWatch {
     if (!this.hangsFor(2)) return;
     const { counters, logger } = this.#host;
     counters.flushesHung++;
-    logger.warn("raft.flush_hangs", { group: this.#place.group, hangsMs: this.#hangsMs() });
+    const hangsMs = Math.round(this.#hangsMs());
+    logger.warn("raft.flush_hangs", { group: this.#place.group, hangsMs });
     this.#raft.stepDown();
   }
 

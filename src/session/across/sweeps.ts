@@ -7,7 +7,7 @@
 // to whichever node. Judged by the clock of whoever leads. No guard holds that verdict back, and a
 // write may wait out a cut: so it counts only where a majority has followed this leader since.
 
-import { type Cancel, sleep, toError } from "../../base/index.ts";
+import { type Cancel, sleep } from "../../base/index.ts";
 import type { MapShard } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import { Absence } from "../core/absence.ts";
@@ -135,7 +135,7 @@ export class Sweeps {
       if (isDue && !this.#isStopped) await this.#settleLost(shard, led, nowMs);
     } catch (error) {
       if (!this.#isStopped) {
-        context.logger.warn("session.timers_failed", { error: toError(error).message });
+        context.logger.warn("session.timers_failed", { shard: shard.number, error });
       }
       led.duesMs.push(nowMs + context.settings.retryDelayMsMax);
     } finally {

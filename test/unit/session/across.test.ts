@@ -468,3 +468,12 @@ describe("a CONNECT that is refused ends no connection at another node", () => {
     expect(one.take()).toEqual([]);
   });
 });
+
+test("a sweep that fails logs its shard, and its error with the code", async () => {
+  using warn = vi.spyOn(silentLogger, "warn");
+  world = await SessionNodesWorld.start(clock, 1);
+  const [shard, error] = [world.store.stateShards[0]!, storeErrors.full()];
+  vi.spyOn(shard, "list").mockRejectedValue(error);
+  await clock.advance(1_500);
+  expect(warn).toHaveBeenCalledWith("session.timers_failed", { shard: shard.number, error });
+});

@@ -380,3 +380,14 @@ test("a group whose making was cut off anywhere is made to its end, and no repli
   }
   expect(unfinished).toBeGreaterThan(5);
 });
+
+test("a member that knows no leader says so, and names no node 0", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  for (const station of otherThan(cluster, 1)) cluster.stop(station, "kill");
+  await cluster.until(() => cluster.group(1).leader === 0);
+  await expect(cluster.propose(cluster.group(1), "x")).rejects.toMatchObject({
+    message: "group 1 is not led by this node (not_leader): no leader is known",
+    details: { leader: 0 },
+  });
+});
