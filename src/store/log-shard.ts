@@ -101,6 +101,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #state: LogState;
   /** Another one once this process was deposed: what an earlier reign decided is forgotten. */
   #reign: CookingReign;
+  /** The slab of an own rotation is being opened: the next leader's would open it once more. */
+  #preparing: Promise<void> | undefined;
   readonly #phase: (name: string) => void;
   #shard: Shard | undefined;
   readonly live: LiveOffers;
@@ -353,7 +355,11 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   async #rotate(): Promise<void> {
     const reign = this.#reign;
-    const next = await this.generations.prepareNext();
+    const preparing = this.generations.prepareNext();
+    this.#preparing = Promise.allSettled([preparing]).then(() => {
+      this.#preparing = undefined;
+    });
+    const next = await preparing;
     if (reign !== this.#reign) {
       const reason = "leaders changed while the next generation was made ready";
       throw storeErrors.proposalRefused({ shard: this.number, reason });
@@ -455,7 +461,10 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   beforeReplay(kind: number, body: ByteReader): Promise<void> | undefined {
     if (kind === logItemKind.rotate) {
       const number = body.u32();
-      return this.#parts.withRoom(async () => void (await this.generations.prepareNext(number)));
+      return this.#parts.withRoom(async () => {
+        if (this.#preparing !== undefined) await this.#preparing;
+        await this.generations.prepareNext(number);
+      });
     }
     if (this.generations.memoryBytes < replayMemoryBytesMax) return undefined;
     return this.generations.current.flush();
