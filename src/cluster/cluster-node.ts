@@ -264,7 +264,8 @@ async function openInto(
   const spread = new Spread({ node, host, board, logs, machine, clock, logger });
   let isOpen = false;
   const isLog = (shard: number): boolean => spread.isLog(shard);
-  const shards = { isGone, isLog, isOpen: () => isOpen, board };
+  const isHung = (): boolean => isOpen && store.operator.isHung();
+  const shards = { isGone, isLog, isHung, isOpen: () => isOpen, board };
   const controller = new Controller({ host, roster, clock, logger, founding, ...shards });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");

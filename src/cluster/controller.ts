@@ -65,6 +65,8 @@ export type ControllerParts = {
   readonly isLog: (shard: number) => boolean;
   /** The store is: before, `isLog` knows of no shard. */
   readonly isOpen: () => boolean;
+  /** Slabs here hang: meanwhile this node leads nothing that another can. */
+  readonly isHung?: () => boolean;
   readonly board: Board;
   readonly settings?: ControllerSettings;
 };
@@ -134,10 +136,14 @@ export class Controller {
     return !staying.some((node) => host.group(group)?.isAnswering(node));
   }
 
+  #shunsLead(): boolean {
+    return this.#isDraining || this.#parts.isHung?.() === true;
+  }
+
   #plan(): void {
     if (this.#isClosed) return;
     this.#cancel = this.#parts.clock.schedule(this.#settings.tickMs, () => {
-      if (this.#isDraining) this.#parts.roster.sayDraining();
+      if (this.#shunsLead()) this.#parts.roster.sayDraining();
       void this.#turn("move", () => this.#move());
       void this.#turn("lead", async () => {
         if (this.#parts.roster.group.role === "leader") await this.#govern();
@@ -291,7 +297,7 @@ export class Controller {
   #handOver(): void {
     const { host, roster, clock, board } = this.#parts;
     const own = roster.group.node;
-    const drains = this.#isDraining || this.#isEvacuating(own);
+    const drains = this.#shunsLead() || this.#isEvacuating(own);
     // Counts do not show it yet: on slow disks all groups would go, and come back, for ever.
     if (!drains && this.#awaitsHeir(own)) return;
     const counts = new Map<NodeId, number>();

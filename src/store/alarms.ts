@@ -4,10 +4,23 @@
 import { describeSize } from "../base/index.ts";
 import type { Databases } from "./databases.ts";
 import type { Groups } from "./groups.ts";
+import type { Hang } from "./hang-watch.ts";
 import type { Alarm } from "./operator-api.ts";
 
-export function alarmsOf(groups: Groups, databases: Databases): Alarm[] {
-  return [...groupAlarms(groups), ...volumeAlarms(groups), ...shardAlarms(databases)];
+export function alarmsOf(groups: Groups, databases: Databases, hang: Hang | undefined): Alarm[] {
+  const hung = hang === undefined ? [] : [hangAlarm(hang)];
+  return [...hung, ...groupAlarms(groups), ...volumeAlarms(groups), ...shardAlarms(databases)];
+}
+
+function hangAlarm({ what, path, sinceMs }: Hang): Alarm {
+  return {
+    name: "slab_hangs",
+    subject: "volume",
+    severity: "critical",
+    sinceMs,
+    message: `a call to ${what} ${path} does not end: clients of this node may wait or be refused`,
+    help: "Look at the volume of the data directory. On a cluster, stop this node if it lasts.",
+  };
 }
 
 function groupAlarms(groups: Groups): Alarm[] {

@@ -22,6 +22,7 @@ import type {
   KvTextVisit,
 } from "../kv/index.ts";
 import { storeErrors } from "./errors.ts";
+import type { HangWatch } from "./hang-watch.ts";
 import { isStoreShortage } from "./room-wait.ts";
 import { WriteBack } from "./write-back.ts";
 
@@ -33,13 +34,15 @@ const pageRows = 250;
 
 export const kvCounterHelp = {
   skimsGivenUp: "reads of LevelDB's tables that met one gone or damaged, and went on another way",
+  hangs: "times a call of a slab was found to last for more than 10 s",
 };
 
 export type DurableKvParts = {
   readonly driver: KvDriver;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly counters?: Record<keyof typeof kvCounterHelp, number>;
+  readonly counters?: { skimsGivenUp: number };
+  readonly hangs?: HangWatch;
 };
 
 export class DurableKv {
@@ -71,7 +74,12 @@ export class DurableKv {
   }
 
   static async open(path: string, options: KvOptions, parts: DurableKvParts): Promise<DurableKv> {
-    return new DurableKv(path, await parts.driver.open(path, options), options, parts);
+    const ended = parts.hangs?.begin("open", path);
+    try {
+      return new DurableKv(path, await parts.driver.open(path, options), options, parts);
+    } finally {
+      ended?.();
+    }
   }
 
   /** What the last sync proved; undefined when there was none since it was made. */
@@ -86,7 +94,7 @@ export class DurableKv {
 
   get(key: Uint8Array): Promise<Buffer | undefined> {
     if (this.isEmpty) return Promise.resolve(undefined);
-    return this.steady(() => this.#kv.get(key));
+    return this.steady(() => this.#kv.get(key), this.#parts.hangs);
   }
 
   cursor(range: KvTextRange): Promise<KvCursor<KvTextKey>>;
@@ -98,16 +106,19 @@ export class DurableKv {
 
   /**
    * `read` begins anew when the store was opened again under it: a write that fails closes it for
-   * everybody, and whoever reads knows nothing of that.
+   * everybody, and whoever reads knows nothing of that. `hangs`: for a read that is always short.
    */
-  async steady<T>(read: () => Promise<T>): Promise<T> {
+  async steady<T>(read: () => Promise<T>, hangs?: HangWatch): Promise<T> {
     for (;;) {
       await this.#usable();
       const kv = this.#kv;
+      const ended = hangs?.begin("read", this.path);
       try {
         return await read();
       } catch (error) {
         if (!this.#isOpenedAnew(kv, error)) throw error;
+      } finally {
+        ended?.();
       }
     }
   }
@@ -160,6 +171,7 @@ export class DurableKv {
     for (let delayMs = retryDelayMsMin; ; delayMs = Math.min(delayMs * 2, retryDelayMsMax)) {
       await this.#usable();
       if (this.#closing !== undefined) throw storeErrors.closed();
+      const ended = this.#parts.hangs?.begin("write", this.path);
       try {
         // Another write may have failed since.
         if (this.#reopening !== undefined) continue;
@@ -175,6 +187,8 @@ export class DurableKv {
         if (!isCodedError(error) || !error.code.startsWith("KV_")) throw error;
         if (isCodedError(error, "KV_CORRUPT")) throw await this.condemn(error);
         this.#failed(error, delayMs);
+      } finally {
+        ended?.();
       }
     }
   }
@@ -186,16 +200,19 @@ export class DurableKv {
   async sync(): Promise<Uint8Array> {
     this.#writeBack.reset();
     this.#syncsUnderWay++;
+    let ended: (() => void) | undefined;
     try {
       if (this.#writingBack !== undefined) await this.#writingBack;
       if (this.#writeBackFailure !== undefined) throw this.#writeBackFailure;
       await this.#usable();
       if (this.#closing !== undefined) throw storeErrors.closed();
+      ended = this.#parts.hangs?.begin("sync", this.path);
       this.#proof = await this.#kv.sync().catch((error: unknown) => {
         throw this.#closing === undefined ? this.#syncFailed(error) : storeErrors.closed();
       });
       return this.#proof;
     } finally {
+      ended?.();
       this.#syncsUnderWay--;
     }
   }
@@ -203,13 +220,16 @@ export class DurableKv {
   /** Never beside a sync: of two only one may hear of a failure. */
   #beginWriteBack(): void {
     if (this.#syncsUnderWay > 0 || (this.#writingBack ?? this.#reopening) !== undefined) return;
+    if (this.#kv.writeBack === undefined) return;
+    const ended = this.#parts.hangs?.begin("sync", this.path);
     this.#writingBack = this.#kv
-      .writeBack?.()
+      .writeBack()
       .catch((error: unknown) => {
         const failure = this.#syncFailed(error);
         if (failure.code !== "KV_DISK_FULL") this.#writeBackFailure ??= failure;
       })
       .finally(() => {
+        ended?.();
         this.#writingBack = undefined;
       });
   }

@@ -17,6 +17,7 @@ import { storeErrors } from "./errors.ts";
 import { explainFilter } from "./explain.ts";
 import type { Group } from "./group.ts";
 import type { Groups } from "./groups.ts";
+import type { HangWatch } from "./hang-watch.ts";
 import type { LogShard } from "./log-shard.ts";
 import { hashLogShard, hashMapShard } from "./logical-hash.ts";
 import { compactStores, measureStores, repackSlabs, verifySlabs } from "./long-work.ts";
@@ -55,6 +56,7 @@ import { waitingStreams } from "./waiting.ts";
 export type OperatorParts = DropParts & {
   readonly changes: Pick<Databases, "create" | "alter" | "drop">;
   readonly groups: Groups;
+  readonly hangs: HangWatch;
   readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
@@ -70,6 +72,7 @@ export class Operator implements StoreOperator {
   readonly #changes: OperatorParts["changes"];
   readonly #dropParts: DropParts;
   readonly #groups: Groups;
+  readonly #hangs: HangWatch;
   readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
@@ -79,6 +82,7 @@ export class Operator implements StoreOperator {
     this.#changes = parts.changes;
     this.#dropParts = parts;
     this.#groups = parts.groups;
+    this.#hangs = parts.hangs;
     this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
@@ -133,7 +137,12 @@ export class Operator implements StoreOperator {
   }
 
   alarms(): Alarm[] {
-    return alarmsOf(this.#groups, this.#databases);
+    return alarmsOf(this.#groups, this.#databases, this.#hangs.look());
+  }
+
+  /** A call of a slab does not end. */
+  isHung(): boolean {
+    return this.#hangs.look() !== undefined;
   }
 
   // -------------------------------------------------------------- generations

@@ -23,6 +23,7 @@ import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
 import { EvidenceTable } from "./evidence.ts";
 import type { GroupShard } from "./group-freeing.ts";
+import { HangWatch } from "./hang-watch.ts";
 import { HoldTable } from "./holds.ts";
 import { LogShard } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";
@@ -88,12 +89,14 @@ export type OpenLogShard = OpenShard & { readonly log: LogShard };
 
 export class ShardOpener {
   readonly time: StoreTime;
+  readonly hangs: HangWatch;
   readonly #parts: ShardOpenerParts;
   readonly #sender: LogSender;
 
   constructor(parts: ShardOpenerParts) {
     this.#parts = parts;
     this.#sender = new LogSender(parts.clock);
+    this.hangs = new HangWatch(parts, parts.slabCounters);
     this.time = new StoreTime(parts.clock, parts.logger);
   }
 
@@ -348,7 +351,8 @@ export class ShardOpener {
 
   #mendParts(): MendParts {
     const { kv, clock, logger, disk, quarantineDir, slabCounters } = this.#parts;
-    return { driver: kv, clock, logger, disk, quarantineDir, counters: slabCounters };
+    const { hangs } = this;
+    return { driver: kv, clock, logger, disk, quarantineDir, hangs, counters: slabCounters };
   }
 
   #sizeOf(dir: string, name: string): Promise<number> {

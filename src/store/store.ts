@@ -217,6 +217,7 @@ export class LocalStore implements Store {
     this.operator = new Operator({
       databases,
       changes: shared ?? databases,
+      hangs: opener.hangs,
       groups,
       log,
       clock,
