@@ -108,7 +108,8 @@ export interface Disk {
   exists(path: string): Promise<boolean>;
   /**
    * Creates the folder and its parents (mode 0700); no error when it exists. Unlike files, folders
-   * are durable when this resolves: only the call knows which parents it had to make.
+   * are durable when this resolves: only the call knows which parents it had to make. Call it for
+   * one that exists too: a kill may have come between its making and its sync.
    */
   makeDir(path: string): Promise<void>;
   /** Atomic within a volume; replaces `to`. */

@@ -4,7 +4,7 @@
 // end only, when no shard has unreleased records in them and no read is under way. How bytes lie is
 // left to format.ts, damage to recovery.ts, the disk's pace to group-commit.ts.
 
-import { assert, type Counters, parentDir } from "../base/index.ts";
+import { assert, type Counters } from "../base/index.ts";
 import { writeBacklog } from "./backlog.ts";
 import { createLogCounters, type LogCounterHelp } from "./counters.ts";
 import type { DamageReport } from "./damage.ts";
@@ -39,11 +39,7 @@ export async function openLog(
   dir: string,
 ): Promise<WriteAheadLog> {
   checkSettings(settings);
-  const { disk } = components;
-  if (!(await disk.exists(dir))) {
-    await disk.makeDir(dir);
-    await disk.syncDir(parentDir(dir));
-  }
+  await components.disk.makeDir(dir);
   const counters = createLogCounters();
   const index = new ShardIndex();
   const place = { dir, settings, components, counters, index };

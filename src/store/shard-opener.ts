@@ -322,12 +322,8 @@ export class ShardOpener {
   }
 
   async #makeDir(database: string, number: ShardNumber): Promise<string> {
-    const { disk, dir: root } = this.#parts;
     const dir = this.#dirOf(database, number);
-    if (await disk.exists(dir)) return dir;
-    await disk.makeDir(dir);
-    await disk.syncDir(joinPath(root, database));
-    await disk.syncDir(root);
+    await this.#parts.disk.makeDir(dir);
     return dir;
   }
 

@@ -43,9 +43,9 @@ test("a start in memory makes few calls of its machine, and waits for few turns 
   const operations = await operationsOf(() => open({ clock: "manual" }));
   const turnCount = turns.mock.calls.length;
   turns.mockRestore();
-  // Now 126 and 73.
-  expect(operations.length).toBeGreaterThan(100);
-  expect(operations.length).toBeLessThan(180);
+  // Now 97 and 54.
+  expect(operations.length).toBeGreaterThan(70);
+  expect(operations.length).toBeLessThan(150);
   expect(turnCount).toBeLessThan(90);
 });
 
