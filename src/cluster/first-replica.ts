@@ -107,7 +107,8 @@ async function settleShards(
   };
   try {
     const parts = { disk, clock, random, logger, onFailure };
-    const log = closer.own(await openLog(logSettings, parts, joinPath(dir, "log")));
+    const keeping = { ...logSettings, keepsLoss: true };
+    const log = closer.own(await openLog(keeping, parts, joinPath(dir, "log")));
     const store = closer.own(
       await openStore(
         {

@@ -48,6 +48,9 @@ export class DamageReport {
   readonly #holes: Array<string | undefined> = [];
   /** A whole segment of unknown place is lost: it may have been the first or the last. */
   #unplaced: { readonly quarantinePath: string | undefined } | undefined;
+  /** Holes that a readable flush follows. */
+  #passedHoleCount = 0;
+  #lostBefore: number | undefined;
 
   constructor(
     components: { readonly disk: Disk; readonly logger: Logger },
@@ -136,8 +139,24 @@ export class DamageReport {
     seen.lastTerm = span.lastTerm;
   }
 
+  /** Flushes were lost since the last readable one. */
+  get isInHole(): boolean {
+    return this.#holes.length > this.#passedHoleCount;
+  }
+
+  /** The flush behind the last loss that does not tell whose it is. */
+  get lostBefore(): number | undefined {
+    return this.#lostBefore;
+  }
+
+  passFlush(number: number): void {
+    if (this.isInHole) this.#lostBefore = number;
+    this.#passedHoleCount = this.#holes.length;
+  }
+
   /** The whole log has been read. */
-  finish(): void {
+  finish(nextFlush: number): void {
+    if (this.isInHole || this.#unplaced !== undefined) this.#lostBefore = nextFlush;
     for (const [shard, seen] of this.#seen) {
       if (seen.holeCount < this.#holes.length) {
         this.#addLost(shard, seen.lastIndex + 1, undefined, this.#holes[seen.holeCount]);

@@ -11,6 +11,7 @@ import type { DamageReport } from "./damage.ts";
 import { logErrors } from "./errors.ts";
 import { recordBytes, recordHeaderBytes, segmentHeaderBytes } from "./format.ts";
 import { type AppendDone, GroupCommit } from "./group-commit.ts";
+import { LossNote } from "./loss-note.ts";
 import { NewestMark } from "./newest.ts";
 import { readRecords } from "./record-reader.ts";
 import { type Recovered, recover } from "./recovery.ts";
@@ -87,6 +88,7 @@ class Log implements WriteAheadLog {
   readonly #report: DamageReport;
   readonly #pool: SegmentPool;
   readonly #newest: NewestMark;
+  readonly #lossNote: LossNote;
   readonly #commit: GroupCommit;
   /** In log order; the last one is written to, unless the log is full. */
   readonly #segments: Segment[];
@@ -106,6 +108,7 @@ class Log implements WriteAheadLog {
     this.#lostFiles = recovered.lostFiles;
     this.#firstOwnOrder = recovered.nextOrder;
     this.#newest = new NewestMark(place.components, place.dir);
+    this.#lossNote = new LossNote(place.components, place.dir, recovered.notedFlush);
     this.#pool = new SegmentPool(place, place.counters, {
       onReady: () => this.#commit.retry(),
       onFull: (full) => place.components.onFull?.(full),
@@ -127,8 +130,10 @@ class Log implements WriteAheadLog {
   async start(recovered: Recovered): Promise<void> {
     const { freeFiles, liveBytes, fileNumber } = recovered;
     const isPutOff = this.isNew && this.#place.settings.firstSegmentAt === "append";
+    const lostBefore = this.#place.settings.keepsLoss ? this.#report.lostBefore : undefined;
     try {
       await this.#pool.adopt(freeFiles, liveBytes, fileNumber);
+      if (lostBefore !== undefined) await this.#lossNote.write(lostBefore);
       if (!isPutOff) await this.#commit.openFirst();
     } catch (error) {
       await this.#pool.close();
@@ -199,6 +204,10 @@ class Log implements WriteAheadLog {
 
   gapsOf(shard: number): readonly LogGap[] {
     return this.#report.gapsOf(shard);
+  }
+
+  gapsRecorded(): Promise<void> {
+    return this.#lossNote.remove();
   }
 
   range(shard: number): LogRange | undefined {

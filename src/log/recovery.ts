@@ -22,6 +22,7 @@ import {
   type SegmentHeader,
   segmentHeaderBytes,
 } from "./format.ts";
+import { parseLossNote } from "./loss-note.ts";
 import { readNewest } from "./newest.ts";
 import {
   endOfContent,
@@ -52,6 +53,8 @@ export type Recovered = {
   readonly nextOrder: number;
   readonly fileNumber: number;
   readonly liveBytes: number;
+  /** What the note of a loss says, where one was found. */
+  readonly notedFlush: number | undefined;
   readonly report: DamageReport;
   readonly cut: CutFlush | undefined;
 };
@@ -67,7 +70,7 @@ export type RecoveryPlace = {
 export async function recover(place: RecoveryPlace): Promise<Recovered> {
   const report = new DamageReport(place.components, place.dir, place.settings.onDamage);
   const listing = await listFiles(place);
-  const walk = new Walk(place, report);
+  const walk = new Walk(place, report, listing.notedFlush);
   try {
     for (const path of listing.walPaths) await walk.openFile(path);
     await walk.walkAll(await readNewest(place.components.disk, place.dir));
@@ -84,6 +87,7 @@ type Listing = {
   readonly walPaths: string[];
   readonly freeFiles: FreeFile[];
   readonly fileNumber: number;
+  readonly notedFlush: number | undefined;
 };
 
 async function listFiles(place: RecoveryPlace): Promise<Listing> {
@@ -91,7 +95,9 @@ async function listFiles(place: RecoveryPlace): Promise<Listing> {
   const walPaths: string[] = [];
   const freeFiles: FreeFile[] = [];
   let fileNumber = 0;
+  let notedFlush: number | undefined;
   for (const entry of await disk.list(place.dir)) {
+    notedFlush ??= parseLossNote(entry.name);
     const isWal = entry.name.endsWith(walSuffix);
     if (entry.isDirectory || !(isWal || entry.name.endsWith(freeSuffix))) continue;
     const number = Number.parseInt(entry.name, 10);
@@ -108,7 +114,7 @@ async function listFiles(place: RecoveryPlace): Promise<Listing> {
       await file.close();
     }
   }
-  return { walPaths, freeFiles, fileNumber };
+  return { walPaths, freeFiles, fileNumber, notedFlush };
 }
 
 /** A segment being read, with the header it was found by. */
@@ -140,8 +146,11 @@ class Walk {
   #provedThrough = 0;
   #cut: CutFlush | undefined;
   #last: (FoundFlush & { readonly opened: Opened }) | undefined;
+  /** Until the walk has come to it. */
+  #notedFlush: number | undefined;
 
-  constructor(place: RecoveryPlace, report: DamageReport) {
+  constructor(place: RecoveryPlace, report: DamageReport, notedFlush: number | undefined) {
+    this.#notedFlush = notedFlush;
     this.#place = place;
     this.#report = report;
   }
@@ -177,7 +186,8 @@ class Walk {
     }
     await this.#noteLostFiles();
     this.#noteLostEnd(newestOrder);
-    this.#report.finish();
+    this.#recallLoss(Number.POSITIVE_INFINITY);
+    this.#report.finish(this.#due);
   }
 
   result() {
@@ -319,6 +329,8 @@ class Walk {
     const { header, position } = flush;
     this.#provedThrough = Math.max(this.#provedThrough, header.syncedThrough);
     this.#last = { ...flush, opened };
+    this.#recallLoss(header.number);
+    this.#report.passFlush(header.number);
     for (const span of header.spans) {
       this.#report.passSpan(span);
       this.#place.index.addSpan(opened.segment, position, span);
@@ -391,6 +403,14 @@ class Walk {
       this.#place.dir,
       `segment ${nextOrder - 1} is missing since an earlier start`,
     );
+  }
+
+  /** What an earlier start has noted before flush `number`, unless this one has found it too. */
+  #recallLoss(number: number): void {
+    if (this.#notedFlush === undefined || number < this.#notedFlush) return;
+    const reason = `flushes before number ${this.#notedFlush} are missing since an earlier start`;
+    this.#notedFlush = undefined;
+    if (!this.#report.isInHole) this.#report.noteGone(this.#place.dir, reason);
   }
 
   /** A newer segment was there, and none of the files without a header can be it. */

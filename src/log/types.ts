@@ -71,6 +71,8 @@ export type LogSettings = {
   readonly direct: boolean;
   /** When a new log makes its first segment. `append`: for a disk that cannot be full at the start. */
   readonly firstSegmentAt: "open" | "append";
+  /** Lost flushes are reported at every open until the owner calls `gapsRecorded`. Default false. */
+  readonly keepsLoss?: boolean;
 };
 
 export const defaultLogSettings: LogSettings = {
@@ -175,6 +177,8 @@ export interface WriteAheadLog {
    * have been in a damaged flush that no longer tells what it held.
    */
   gapsOf(shard: number): readonly LogGap[];
+  /** Every shard has durably recorded its gaps: see `keepsLoss`. @throws what the disk says. */
+  gapsRecorded(): Promise<void>;
   /** The damaged places themselves, for `doctor`. */
   readonly damage: readonly LogDamage[];
   /**

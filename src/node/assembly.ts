@@ -49,7 +49,7 @@ async function assembleRooms(context: AssembleContext, closer: Closer): Promise<
   const firstSegmentAt = catalogue === undefined ? "open" : "append";
   const log = closer.own(
     await openLog(
-      { ...logSettings(settings, dataDir.space), firstSegmentAt },
+      { ...logSettings(settings, dataDir.space), firstSegmentAt, keepsLoss: true },
       {
         disk,
         clock,

@@ -109,7 +109,7 @@ async function openInto(
   const isReplica = (await disk.exists(raft)) && (await disk.list(raft)).length > 0;
   if (isReplica) throw storeErrors.replicated({ dir });
   const segments = options.memory === undefined ? {} : memoryLog;
-  const logSettings = { ...defaultLogSettings, ...segments, ...options.log };
+  const logSettings = { ...defaultLogSettings, ...segments, ...options.log, keepsLoss: true };
   const parts = { ...components, onFailure };
   const log = closer.own(await openLog(logSettings, parts, joinPath(dir, "log")));
   const store = closer.own(

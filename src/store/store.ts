@@ -300,6 +300,7 @@ export class LocalStore implements Store {
       this.#databases.activate(each.value);
       for (const log of each.value.sources) this.#sources[log.ordinal] = log;
     }
+    await this.#components.log.gapsRecorded();
     // A replica that was away may know a shorter retention than holds now.
     if (this.#shared === undefined) this.#retain();
     else this.#shared.follow(() => this.#retain());

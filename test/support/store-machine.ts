@@ -86,6 +86,7 @@ export class StoreMachine {
         ...this.#options.log,
         segmentBytes: this.#options.segmentBytes ?? 64 * 1024,
         zeroFillBytes: 16 * 1024,
+        keepsLoss: true,
       },
       // Drawn anew for each process: segment ids never repeat on a real machine.
       { disk, clock, random: this.random.split(`log ${++this.#boots}`), logger },

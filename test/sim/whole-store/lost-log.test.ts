@@ -1,0 +1,104 @@
+import { expect, test } from "vitest";
+import { syncFully } from "../../../src/base/index.ts";
+import { segmentHeaderBytes } from "../../../src/log/format.ts";
+import type { LocalStore } from "../../../src/store/index.ts";
+import { LogHarness, makeRecord } from "../../support/log-harness.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+const segment = "data/log/00000001.wal";
+
+const harms = {
+  removed: ({ disk }: StoreMachine) => disk.remove(segment).then(() => disk.syncDir("data/log")),
+  garbled: async ({ disk }: StoreMachine) => disk.garble(segment, 0, 64 * 1024),
+  shortened: async ({ disk }: StoreMachine) => {
+    const file = await disk.open(segment, "write");
+    await file.truncate(disk.peek(segment).indexOf("kept") + 300);
+    await syncFully(file);
+  },
+};
+
+async function put(m: StoreMachine, store: LocalStore, value: string): Promise<void> {
+  await m.clock.complete(append(store, appendRequest("t", value)));
+}
+
+async function harmed(harm: keyof typeof harms, seed = 1): Promise<StoreMachine> {
+  const m = new StoreMachine({ seed, store: { shards: 1 } });
+  const { store } = await m.boot();
+  await put(m, store, "kept");
+  await m.clock.complete(store.checkpoint());
+  await put(m, store, "lost".repeat(200));
+  await m.clock.advance(100);
+  m.kill();
+  await m.clock.complete(harms[harm](m));
+  return m;
+}
+
+async function bootAndRead(m: StoreMachine): Promise<Reader> {
+  const reader = new Reader((await m.boot()).store, ["#"], new Map());
+  await m.clock.advance(100);
+  return reader;
+}
+
+test.each(["removed", "garbled", "shortened"] as const)(
+  "readers hear of an only segment that was %s, wherever the start that found it was cut off",
+  async (harm) => {
+    for (let ms = 0, isStarted = false; !isStarted; ms++) {
+      const m = await harmed(harm, ms);
+      void m.open().then(async ({ store }) => {
+        await store.start();
+        isStarted = true;
+      });
+      await m.clock.advance(ms);
+      m[ms % 2 === 0 ? "kill" : "crash"]();
+      const reader = await bootAndRead(m);
+      expect(reader.values).toEqual(["kept"]);
+      expect(reader.missedReports, `after ${ms} ms`).toMatchObject([{ reason: "damaged" }]);
+    }
+  },
+);
+
+test("a loss is remembered through several starts that are cut off", async () => {
+  const m = await harmed("removed");
+  for (let start = 0; start < 3; start++) {
+    await m.clock.complete(m.open());
+    await m.clock.advance(100);
+    m.crash();
+  }
+  expect((await bootAndRead(m)).missedReports).toMatchObject([{ reason: "damaged" }]);
+});
+
+test("a loss that all shards have recorded is no damage to the next start", async () => {
+  const m = await harmed("removed");
+  await m.boot();
+  m.crash();
+  expect((await m.boot()).log.damage).toEqual([]);
+});
+
+test("a start that has no room to note the loss goes on, and tells of it", async () => {
+  const m = await harmed("removed");
+  m.disk.inject({ on: "open", path: "log/lost-", fails: "ENOSPC" });
+  expect((await bootAndRead(m)).missedReports).toMatchObject([{ reason: "damaged" }]);
+  expect(m.events.map(({ event }) => event)).toContain("log.loss_note_failed");
+});
+
+test("a shard with records behind a lost flush is clear at the next start too", async () => {
+  const harness = new LogHarness({ settings: { keepsLoss: true } });
+  const log = await harness.open();
+  const ends: number[] = [];
+  for (const shard of [1, 2]) {
+    await harness.appendAll(log, [makeRecord(shard, 1)]);
+    ends.push(segmentHeaderBytes + log.counters.bytes);
+  }
+  await harness.appendAll(log, [makeRecord(1, 2)]);
+  await harness.close(log);
+  harness.disk.garble(segment, ends[0]!, 8);
+  for (let start = 0; start < 2; start++) {
+    const again = await harness.open();
+    expect([again.gapsOf(1).length, again.gapsOf(2).length, again.damage.length]).toEqual([
+      0, 1, 1,
+    ]);
+    expect(await harness.names()).toContain("lost-3");
+    await harness.close(again);
+  }
+});
