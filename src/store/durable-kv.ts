@@ -244,9 +244,13 @@ export class DurableKv {
   async compact(): Promise<void> {
     await this.#usable();
     if (this.#closing !== undefined) throw storeErrors.closed();
-    await this.#kv.compact().catch((error: unknown) => {
+    await this.#kv.compact().catch(async (error: unknown) => {
       // It writes too, and the next sync would fail for good. Not so without room: reads go on.
       if (isCodedError(error, "KV_FAILED")) this.#failed(error, retryDelayMsMin);
+      // Not ended: readers would pass its sound blocks as lost.
+      if (isCodedError(error, "KV_CORRUPT")) {
+        await this.suspect().catch((fault: unknown) => this.#notMarked(fault));
+      }
       throw error;
     });
   }
@@ -287,11 +291,14 @@ export class DurableKv {
     this.#damage = error;
     const { driver, logger } = this.#parts;
     logger.error("store.kv_condemned", { path: this.path, reason: error.message });
-    await driver.condemn(this.path).catch((fault: unknown) => {
-      // On a full volume maybe. The next start may find the damage by itself.
-      logger.error("store.condemn_failed", { path: this.path, reason: toError(fault).message });
-    });
+    await driver.condemn(this.path).catch((fault: unknown) => this.#notMarked(fault));
     return error;
+  }
+
+  /** On a full volume maybe. The next start may find the damage by itself. */
+  #notMarked(fault: unknown): void {
+    const fields = { path: this.path, reason: toError(fault).message };
+    this.#parts.logger.error("store.condemn_failed", fields);
   }
 
   /** Opens the store again, once for all who met the failure. */

@@ -169,3 +169,15 @@ test("a write that fails in a compaction does not make the next sync final", () 
     expect(await kv.get(key)).toEqual(value);
     await kv.close();
   }));
+
+test("damage that a compaction meets is mended at the next opening; reads go on", async () => {
+  const bench = new KvBench(8);
+  const kv = await bench.openKv();
+  await bench.run(kv.write((batch) => batch.put(key, value)));
+  bench.driver.inject({ on: "read", fails: "EBADMSG" });
+  await expect(bench.run(kv.compact())).rejects.toMatchObject({ code: "KV_CORRUPT" });
+  expect(await bench.run(kv.get(key))).toEqual(value);
+  await bench.run(kv.close());
+  const opened = bench.openKv().then(() => "opened");
+  await expect(opened).rejects.toMatchObject({ code: "KV_CORRUPT" });
+});
