@@ -419,7 +419,7 @@ export class Databases {
     this.#change(async () => {
       for (const { database, number } of await opener.listFolders()) {
         if (isGone(number))
-          await groups.of(database).slots.run(() => opener.remove(database, number));
+          await groups.of(database).removalSlots.run(() => opener.remove(database, number));
       }
     }).catch((error: unknown) => {
       // The next change of the catalogue, or the next start, goes on.
@@ -463,7 +463,7 @@ export class Databases {
 
   #remove(record: DatabaseRecord): Promise<void> {
     const { opener, groups } = this.#parts;
-    return groups.of(record.name, record.group).slots.run(async () => {
+    return groups.of(record.name, record.group).removalSlots.run(async () => {
       for (const number of record.shards) {
         this.#parts.log.forget(number);
         await opener.remove(record.name, number);

@@ -90,6 +90,8 @@ export class Group {
   readonly onFull: OnFull;
   readonly gate: WriteGate;
   readonly slots: WorkSlots;
+  /** Apart from `slots`: work there may be waiting for the room that a removal gives. */
+  readonly removalSlots: WorkSlots;
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly writeBufferBytesMax: number;
   readonly fsync: Fsync;
@@ -125,6 +127,7 @@ export class Group {
       Math.max(this.quotaBytes * bufferQuotaShare, 1024 * 1024),
     );
     this.slots = new WorkSlots(settings.workSlots);
+    this.removalSlots = new WorkSlots(settings.workSlots);
     const buffers = { writeBufferBytesMax: this.writeBufferBytesMax, pendingBytesMax };
     const more = (): CodedError | undefined =>
       parts.refusal() ?? this.quotaRefusal ?? this.ofMajority?.appends;

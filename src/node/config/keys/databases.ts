@@ -184,7 +184,7 @@ export const groups = named(
       max: 64 * gib,
     }),
     workSlots: count({
-      doc: "Background work at once: re-packing, verifying, removing.",
+      doc: "Background work at once: re-packing, verifying; and as many removals.",
       reload: "restart",
       fallback: "2",
       min: 1,
