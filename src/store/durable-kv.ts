@@ -204,7 +204,9 @@ export class DurableKv {
     try {
       if (this.#writingBack !== undefined) await this.#writingBack;
       if (this.#writeBackFailure !== undefined) throw this.#writeBackFailure;
-      await this.#usable();
+      // A write may fail, and close the store, before this goes on.
+      do await this.#usable();
+      while (this.#reopening !== undefined);
       if (this.#closing !== undefined) throw storeErrors.closed();
       ended = this.#parts.hangs?.begin("sync", this.path);
       this.#proof = await this.#kv.sync().catch((error: unknown) => {

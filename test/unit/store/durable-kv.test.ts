@@ -181,3 +181,27 @@ test("damage that a compaction meets is mended at the next opening; reads go on"
   const opened = bench.openKv().then(() => "opened");
   await expect(opened).rejects.toMatchObject({ code: "KV_CORRUPT" });
 });
+
+test("a sync behind a write without room is not final, at whichever step it comes", () =>
+  withTemporaryFolder(async (dir) => {
+    const gate = createGate(1);
+    const driver = createClassicDriver({ disk: nodeDisk, gate });
+    const clock = Object.create(systemClock) as typeof systemClock;
+    clock.schedule = (_, run) => systemClock.schedule(0, run);
+    const kv = await DurableKv.open(`${dir}/kv`, {}, { driver, clock, logger: silentLogger });
+    const outcomes = new Set<string>();
+    for (let steps = 0; steps < 16; steps++) {
+      vi.spyOn(gate, "run").mockRejectedValueOnce(kvErrors.full({ path: dir }));
+      const write = kv.write((batch) => batch.put(key, value));
+      for (let step = 0; step < steps; step++) await undefined;
+      outcomes.add(
+        await kv.sync().then(
+          () => "synced",
+          (error) => error.code,
+        ),
+      );
+      await write;
+    }
+    await kv.close();
+    expect([...outcomes]).toEqual(["KV_DISK_FULL", "synced"]);
+  }));
