@@ -187,12 +187,18 @@ export async function replaceFile(disk: Disk, path: string, bytes: Uint8Array): 
   await disk.remove(temporary);
   const file = await disk.open(temporary, "create");
   try {
-    await writeFully(file, bytes, 0);
-    await syncFully(file);
-  } finally {
-    await file.close();
+    try {
+      await writeFully(file, bytes, 0);
+      await syncFully(file);
+    } finally {
+      await file.close();
+    }
+    await disk.rename(temporary, path);
+  } catch (error) {
+    // It may have taken the last room.
+    await disk.remove(temporary).catch(() => undefined); // else the next attempt removes it
+    throw error;
   }
-  await disk.rename(temporary, path);
   await disk.syncDir(parentDir(path));
 }
 

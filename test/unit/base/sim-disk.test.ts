@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import {
   type Disk,
+  diskErrors,
   readFile,
   replaceFile,
   SeededRandom,
@@ -391,3 +392,17 @@ async function created(disk: Disk, path: string) {
   await disk.syncDir("/");
   return file;
 }
+
+test.each(["write", "fdatasync", "rename"] as const)(
+  "replaceFile leaves only the old file when its %s fails",
+  async (on) => {
+    const { clock, disk } = machine(1);
+    await clock.complete(replaceFile(disk, "a", Buffer.from("old")));
+    if (on === "rename") disk.rename = (path) => Promise.reject(diskErrors.full({ path }));
+    else disk.inject({ on, fails: "ENOSPC" });
+    const replacing = clock.complete(replaceFile(disk, "a", Buffer.alloc(9_000)));
+    await expect(replacing).rejects.toMatchObject({ code: "DISK_FULL" });
+    expect(await clock.complete(disk.exists("a.new"))).toBe(false);
+    expect(disk.peek("a").toString()).toBe("old");
+  },
+);
