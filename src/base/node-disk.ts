@@ -262,10 +262,14 @@ async function exists(path: string): Promise<boolean> {
 }
 
 // Each folder is synced into its parent before the next is made below it, so that a kill leaves at
-// most the deepest one unsynced; hence the parent of a folder that exists is synced as well.
+// most the deepest one unsynced; hence the parent of a folder that exists is synced as well, also
+// where one is to be made below it.
 async function makeDir(path: string): Promise<void> {
-  if (await makeOneDir(path)) return;
   const parent = parentDir(path);
+  // What cannot be looked at is left to `mkdir`, which says why.
+  const isThere = (each: string) => exists(each).catch(() => false);
+  if (!(await isThere(path)) && (await isThere(parent))) await syncParentOfExisting(parent);
+  if (await makeOneDir(path)) return;
   if (parent === path) throw diskErrors.missing({ path });
   await makeDir(parent);
   if (!(await makeOneDir(path))) throw diskErrors.missing({ path });
@@ -309,12 +313,14 @@ async function kindOf(path: string): Promise<Kind> {
   }
 }
 
-// A folder in a place we may not read was made by somebody else and is theirs to sync.
+// A folder in a place we may not read was made by somebody else and is theirs to sync. So is one
+// on a read-only image, which knows no sync: volumes are mounted there.
 async function syncParentOfExisting(path: string): Promise<void> {
   try {
     await syncDir(parentDir(path));
   } catch (error) {
-    if (!isCodedError(error, "DISK_ACCESS_DENIED")) throw error;
+    const isImage = errnoOf(toError(error).cause) === "EINVAL";
+    if (!isImage && !isCodedError(error, "DISK_ACCESS_DENIED")) throw error;
   }
 }
 
