@@ -206,8 +206,12 @@ class Log implements WriteAheadLog {
     return this.#report.gapsOf(shard);
   }
 
-  gapsRecorded(): Promise<void> {
-    return this.#lossNote.remove();
+  async gapsRecorded(): Promise<void> {
+    if (this.damage.length === 0) return;
+    // Until then the next open would find the same damage.
+    await this.#pool.retired();
+    await this.#newest.settled();
+    await this.#lossNote.remove();
   }
 
   range(shard: number): LogRange | undefined {

@@ -242,6 +242,11 @@ export class SegmentPool {
       });
   }
 
+  /** What was retired before the call is durably out of the log, unless that failed. */
+  retired(): Promise<void> {
+    return this.#retiring;
+  }
+
   /** Removes free files: what was retired before the call, but for the one that is ready. */
   async trim(): Promise<void> {
     const trimming = this.#retiring.then(() => this.#removeFree());

@@ -86,6 +86,19 @@ export class Checkpointer {
     if (failures.length > 0) throw failures[0];
   }
 
+  /**
+   * Has all shards let go of a damaged log, which the next start would tell of again. Waits for one
+   * turn at most: what hangs or fails is left to the looks.
+   */
+  async leaveLog(): Promise<void> {
+    const attempts = async (): Promise<void> => {
+      for (const shard of this.#shards) {
+        if (shard.isDirty && !this.#closed) await this.#attempt(shard);
+      }
+    };
+    await this.#turn(attempts());
+  }
+
   /** No checkpoint begins after this; those under way end with their shards. */
   close(): void {
     this.#closed = true;

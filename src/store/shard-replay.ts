@@ -23,6 +23,8 @@ export type Replayed = {
   /** Index of the next entry. */
   readonly nextIndex: number;
   readonly lost: Array<Omit<RecoveryPoint, "epoch">>;
+  /** Also right behind a recorded loss: all that was written since may be what is lost now. */
+  readonly isTailLost: boolean;
 };
 
 export async function replayEntries(
@@ -53,7 +55,10 @@ export async function replayEntries(
     lastUs = await replayEntry(payload, parts.machine);
     parts.applied(entry.index, lastUs);
   });
-  return { nextIndex, lost };
+  const ends = parts.log.gaps.filter((gap) => (gap.toIndex ?? nextIndex) >= nextIndex);
+  // Indexes known to be lost are passed: they keep their segment until a checkpoint has them.
+  for (const { toIndex = 0 } of ends) nextIndex = Math.max(nextIndex, toIndex + 1);
+  return { nextIndex, lost, isTailLost: ends.length > 0 };
 }
 
 /**

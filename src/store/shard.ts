@@ -157,7 +157,7 @@ export class Shard {
     const { log, machine, time } = this.#parts;
     // A log that ends below the checkpoint has lost nothing that is needed: it goes on above it.
     log.release(this.#parts.store.releasableIndex);
-    const { nextIndex, lost } = await replayEntries(this.#appliedIndex, this.#appliedUs, {
+    const replayed = await replayEntries(this.#appliedIndex, this.#appliedUs, {
       shard: this.number,
       log,
       machine,
@@ -168,6 +168,7 @@ export class Shard {
         this.counters.entriesApplied++;
       },
     });
+    const { nextIndex, lost, isTailLost } = replayed;
     time.claim();
     log.start(nextIndex, {
       onCommitted: (entry) => this.#commit(entry),
@@ -186,11 +187,10 @@ export class Shard {
       onAdopt: (source, exclusively) => this.adopt(source, exclusively),
       onWantCheckpoint: () => void this.checkpoint().catch(() => undefined), // it logged why
     });
-    const isTailLost = log.gaps.some((gap) => (gap.toIndex ?? nextIndex) >= nextIndex);
-    // A start that found the same lost tail, and nothing behind it, has told of it already.
-    if (isTailLost && this.#recoveries.at(-1)?.toUs !== this.#appliedUs) {
+    if (isTailLost) {
       const toUs = time.next();
       lost.push({ fromUs: this.#appliedUs, toUs, countMax: toUs - this.#appliedUs });
+      this.#appliedIndex = nextIndex - 1;
       this.#appliedUs = toUs;
     }
     if (lost.length > 0) await this.#beginEpoch(lost);

@@ -300,7 +300,9 @@ export class LocalStore implements Store {
       this.#databases.activate(each.value);
       for (const log of each.value.sources) this.#sources[log.ordinal] = log;
     }
-    await this.#components.log.gapsRecorded();
+    const { log } = this.#components;
+    if (log.damage.length > 0 && this.#shared === undefined) await this.#checkpointer.leaveLog();
+    await log.gapsRecorded();
     // A replica that was away may know a shorter retention than holds now.
     if (this.#shared === undefined) this.#retain();
     else this.#shared.follow(() => this.#retain());

@@ -1,7 +1,9 @@
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { syncFully } from "../../../src/base/index.ts";
 import { segmentHeaderBytes } from "../../../src/log/format.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { MapShard } from "../../../src/store/map/map-shard.ts";
+import { FirstReplicaRun } from "../../support/first-replica-run.ts";
 import { LogHarness, makeRecord } from "../../support/log-harness.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -101,4 +103,107 @@ test("a shard with records behind a lost flush is clear at the next start too", 
     expect(await harness.names()).toContain("lost-3");
     await harness.close(again);
   }
+});
+
+test("a start that has no room to take the note away goes on", async () => {
+  const m = await harmed("removed");
+  const { store } = await m.clock.complete(m.open());
+  m.disk.inject({ on: "names", path: "log/lost-", fails: "ENOSPC" });
+  await m.clock.complete(store.start());
+  expect(m.events.map(({ event }) => event)).toContain("log.loss_note_failed");
+});
+
+async function segments({ clock, disk }: StoreMachine): Promise<string[]> {
+  const entries = await clock.complete(disk.list("data/log"));
+  return entries.map(({ name }) => `data/log/${name}`).filter((path) => path.endsWith(".wal"));
+}
+
+function lossCount(m: StoreMachine): number {
+  return m.events.filter(({ event }) => event === "store.entries_lost").length;
+}
+
+test.each(["removed", "garbled", "shortened"] as const)(
+  "a reader that has passed a segment that was %s hears of the loss of all that came behind",
+  async (harm) => {
+    const m = await harmed(harm);
+    const { store } = await m.boot();
+    const before = new Reader(store, ["#"], new Map());
+    await m.clock.advance(100);
+    const positions = new Map(before.subscriber.positions());
+    await put(m, store, "lost too");
+    await m.clock.advance(100);
+    m.kill();
+    for (const path of await segments(m)) await m.clock.complete(m.disk.remove(path));
+    const reader = new Reader((await m.boot()).store, ["#"], positions);
+    await m.clock.advance(100);
+    expect(reader.values).toEqual([]);
+    expect(reader.missedReports).toMatchObject([{ reason: "damaged" }]);
+  },
+);
+
+/** The last entry of the messages has rotted, in a segment that a sound shard needs. */
+async function rottedBesideOther(seed: number): Promise<StoreMachine> {
+  const m = new StoreMachine({ seed, store: { shards: 1 } });
+  const { store } = await m.boot();
+  await put(m, store, "rotted");
+  const writes = [{ key: "k", value: Buffer.from("v") }];
+  await m.clock.complete(new Promise((done) => store.state("x").write(writes, [], done)));
+  m.kill();
+  m.disk.garble(segment, m.disk.peek(segment).indexOf("rotted"), 6);
+  return m;
+}
+
+test.each(["removed", "garbled", "shortened", "rotted"] as const)(
+  "what was %s is not told again behind a start that came to its end",
+  async (harm) => {
+    for (let seed = 0; seed < 8; seed++) {
+      const m = await (harm === "rotted" ? rottedBesideOther(seed) : harmed(harm, seed));
+      await m.boot();
+      const count = lossCount(m);
+      expect(count).toBeGreaterThan(0);
+      m.crash();
+      await m.boot();
+      expect(lossCount(m), `seed ${seed}`).toBe(count);
+    }
+  },
+);
+
+test("a checkpoint of a sound shard that hangs does not hold up a start behind a loss", async () => {
+  const m = await rottedBesideOther(1);
+  const { store } = await m.clock.complete(m.open());
+  const hung = vi.spyOn(MapShard.prototype, "capture").mockReturnValue({
+    prepare: () => new Promise(() => undefined),
+    addRows: () => undefined,
+    finish: () => undefined,
+  });
+  onTestFinished(() => hung.mockRestore());
+  await m.clock.complete(store.start(), 11_000);
+  expect(hung).toHaveBeenCalled();
+});
+
+test("a quiet shard whose last entry has rotted does not keep the log, and goes on", async () => {
+  const m = await rottedBesideOther(1);
+  const { store, log } = await m.boot();
+  await m.clock.complete(store.checkpoint());
+  expect(log.pinnedBy()).toBeUndefined();
+  await put(m, store, "next");
+  m.crash();
+  expect((await bootAndRead(m)).values).toEqual(["next"]);
+  expect(lossCount(m)).toBe(1);
+});
+
+test("a directory with the note of a loss becomes a first replica, and has recorded it", async () => {
+  const run = new FirstReplicaRun(1);
+  const m = run.machine;
+  await run.fill();
+  await m.clock.complete(harms.removed(m));
+  await m.clock.complete(m.open());
+  m.kill();
+  const hasNote = () => m.clock.complete(m.disk.exists("data/log/lost-1"));
+  expect(await hasNote()).toBe(true);
+  const count = lossCount(m);
+  await run.become();
+  expect(lossCount(m)).toBeGreaterThan(count);
+  expect(await hasNote()).toBe(false);
+  await run.heldByMember();
 });
