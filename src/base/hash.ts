@@ -4,9 +4,9 @@
 export { crc32 } from "node:zlib";
 
 /** FNV-1a, 32 bits, over UTF-16 code units split in bytes; spread by a final avalanche. */
-export function hash32(text: string, seed = 0): number {
+export function hash32(text: string, seed = 0, from = 0, to = text.length): number {
   let hash = (0x811c9dc5 ^ seed) >>> 0;
-  for (let index = 0; index < text.length; index++) {
+  for (let index = from; index < to; index++) {
     const unit = text.charCodeAt(index);
     hash = Math.imul(hash ^ (unit & 0xff), 0x01000193);
     hash = Math.imul(hash ^ (unit >>> 8), 0x01000193);

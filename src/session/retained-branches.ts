@@ -50,22 +50,13 @@ export class RetainedBranches {
       });
     }
     if (this.#listing?.isWhole !== true) return true;
-    const bits = this.#bits;
-    if (bits === undefined) return false;
-    const words = filter.split("/", levelsMax);
-    const hashes = [...branchHashes(words).slice(-1), ...wordHashes(words)];
-    return hashes.every((hash) => bitsOf(hash).every((bit) => isSet(bits, bit)));
+    return this.#bits !== undefined && everyBit(this.#bits, filter, 0, isSet);
   }
 
   /** A row is there, or on its way. */
   note(key: string): void {
     this.#bits ??= new Uint8Array(bitCount / 8);
-    const bits = this.#bits;
-    const words = key.slice(retainedPrefix.length).split("/", levelsMax);
-    for (const hash of [...branchHashes(words), ...wordHashes(words)]) {
-      for (const bit of bitsOf(hash))
-        bits[bit >>> 3] = (bits[bit >>> 3] as number) | (1 << (bit & 7));
-    }
+    everyBit(this.#bits, key, retainedPrefix.length, set);
   }
 
   async #list(): Promise<void> {
@@ -85,30 +76,42 @@ export class RetainedBranches {
   }
 }
 
-/** Of the first level, the first two and so on, of a topic or filter, up to a wildcard. */
-function branchHashes(words: readonly string[]): number[] {
-  const hashes: number[] = [];
-  for (const word of words) {
-    if (word === "+" || word === "#") break;
-    hashes.push(hash32(word, hashes.at(-1)));
+/**
+ * Whether `holds` says so of each bit of a topic or filter that begins at `from`: two for each of its
+ * beginnings up to a wildcard, and two for each later word with its level. Every put asks twice, so no
+ * text is made.
+ */
+function everyBit(
+  bits: Uint8Array,
+  text: string,
+  from: number,
+  holds: (bits: Uint8Array, bit: number) => boolean,
+): boolean {
+  let [branch, isBranch] = [0, true];
+  for (let level = 0, at = from; level < levelsMax && at <= text.length; level++) {
+    const slash = text.indexOf("/", at);
+    const end = slash < 0 ? text.length : slash;
+    if (end === at + 1 && (text[at] === "+" || text[at] === "#")) isBranch = false;
+    else {
+      const word = hash32(text, hash32("", level), at, end);
+      branch = hash32("", branch ^ word);
+      if (isBranch && !(holds(bits, firstBit(branch)) && holds(bits, secondBit(branch))))
+        return false;
+      if (level > 0 && !(holds(bits, firstBit(word)) && holds(bits, secondBit(word)))) return false;
+    }
+    at = end + 1;
   }
-  return hashes;
+  return true;
 }
 
-/** Of each word with its level. That of the first level is a branch. */
-function wordHashes(words: readonly string[]): number[] {
-  const hashes: number[] = [];
-  for (let level = 1; level < words.length; level++) {
-    const word = words[level] as string;
-    if (word !== "+" && word !== "#") hashes.push(hash32(word, hash32("", level)));
-  }
-  return hashes;
-}
-
-function bitsOf(hash: number): readonly number[] {
-  return [hash % bitCount, hash32("", hash) % bitCount];
-}
+const firstBit = (hash: number): number => hash & (bitCount - 1);
+const secondBit = (hash: number): number => firstBit(Math.imul(hash, 0x9e3779b1) >>> 11);
 
 function isSet(bits: Uint8Array, bit: number): boolean {
   return ((bits[bit >>> 3] as number) & (1 << (bit & 7))) !== 0;
+}
+
+function set(bits: Uint8Array, bit: number): true {
+  bits[bit >>> 3] = (bits[bit >>> 3] as number) | (1 << (bit & 7));
+  return true;
 }

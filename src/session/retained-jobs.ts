@@ -239,14 +239,7 @@ export class RetainedJobs {
     const { retained, settings } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
     retained.readPage(job.filter, job.after, countMax).then(
-      (page) => {
-        if (this.#stopped || this.#jobs.get(job.filter) !== job) return;
-        job.page = [...page.entries];
-        job.read = page;
-        job.next = page.next;
-        job.pageCount = pageCountAfter(job);
-        this.#pageRead(job);
-      },
+      (page) => retained.ahead.whenLevel(page.entries, () => this.#pageRead(job, page)),
       (error: unknown) => this.#readFailed(job, error),
     );
   }
@@ -338,7 +331,12 @@ export class RetainedJobs {
     return undefined;
   }
 
-  #pageRead(job: Job): void {
+  #pageRead(job: Job, page: RetainedPage): void {
+    if (this.#stopped || this.#jobs.get(job.filter) !== job) return;
+    job.page = [...page.entries];
+    job.read = page;
+    job.next = page.next;
+    job.pageCount = pageCountAfter(job);
     if (job.page.length === 0) {
       this.#pageDone(job);
       return;

@@ -29,6 +29,7 @@ import { sessionErrors } from "./errors.ts";
 import { HeldPages } from "./held-pages.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
+import { PutsAhead } from "./puts-ahead.ts";
 import { RetainedBranches } from "./retained-branches.ts";
 import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
 import type { SessionSettings } from "./settings.ts";
@@ -53,7 +54,7 @@ export type RetainedOptions = PutOwners & {
   /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
   readonly onUnlisted?: (shard: number, reason: string) => void;
   readonly settings: Pick<SessionSettings, "retainedCacheBytesMax" | "retainedHeldBytesMax">;
-  readonly counters: RevisionCounters & { retainedPagesDropped: number };
+  readonly counters: RevisionCounters & { retainedPagesDropped: number; retainedWaitsOver: number };
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
@@ -117,11 +118,13 @@ export class RetainedStore implements Retained {
   readonly #branches = new Map<number, RetainedBranches>();
   readonly owned: OwnedPuts;
   readonly held: HeldPages;
+  readonly ahead: PutsAhead;
 
   constructor(store: Store, options: RetainedOptions) {
     this.#store = store;
     this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
+    this.ahead = new PutsAhead(store, options);
     this.owned = new OwnedPuts(options);
     this.held = new HeldPages(options.settings.retainedHeldBytesMax, options.counters);
     this.#pages = createLru(options.settings.retainedCacheBytesMax, pageBytes);
@@ -142,7 +145,11 @@ export class RetainedStore implements Retained {
   put(message: Ttv, isEmpty: boolean, done: Done): void {
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
-    this.#store.state(message.topic).write([write], [], (error) => done(error), "admitted");
+    const told = (error: CodedError | undefined): void => {
+      if (error === undefined) this.ahead.note();
+      done(error);
+    };
+    this.#store.state(message.topic).write([write], [], told, "admitted");
   }
 
   putOwned(message: Ttv, isEmpty: boolean, done: Done, isWanted?: () => boolean): void {
@@ -177,7 +184,8 @@ export class RetainedStore implements Retained {
     }
     const key = retainedPrefix + message.topic;
     if (!isEmpty) this.#branches.get(this.#store.state(message.topic).number)?.note(key);
-    return { key, value: isEmpty ? undefined : encodeMessage(message) };
+    const value = isEmpty ? undefined : encodeMessage(message);
+    return { key, value, isGiven: true, sharesEntry: true };
   }
 
   async get(topic: string): Promise<Ttv | undefined> {

@@ -137,6 +137,7 @@ export function createSessionCounters() {
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedExpired: "retained messages deleted because their expiry had passed",
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
+    retainedWaitsOver: "times that new retained messages waited 3 s for older ones, and no longer",
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",

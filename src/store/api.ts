@@ -209,6 +209,11 @@ export type MapWrite = {
   readonly isNew?: boolean;
   /** The value belongs to the store from now on: it is not copied, and nobody changes it. */
   readonly isGiven?: boolean;
+  /**
+   * It may share its entry of the log, which is cheaper: such writes of one turn to different shards
+   * are applied in any order. All else that follows stays behind them.
+   */
+  readonly sharesEntry?: boolean;
 };
 
 /** Must hold when the writes are decided; `timeUs` undefined = the key is absent. */
@@ -509,6 +514,11 @@ export interface Store {
    * cancelled before.
    */
   onceWritable(listener: () => void, topic?: string): Cancel;
+  /**
+   * Resolves when all that its shards have taken by now is applied and told of. Undefined where it is
+   * applied, and on a cluster.
+   */
+  allApplied?(): Promise<unknown> | undefined;
   /** Applied commit time of every log shard: where a new filter starts. */
   tail(): Map<ShardNumber, number>;
   /** Other nodes write as well: what is not applied here may have been acked there. */

@@ -21,3 +21,10 @@ export class AppliedWaits {
     return due.map(({ then }) => then);
   }
 }
+
+type Cooking = { readonly cookedUs: number; whenApplied(timeUs: number, then: () => void): void };
+
+/** Resolves when what this process has cooked by now is applied, or the shard has ended. */
+export function cookedApplied({ shard }: { readonly shard: Cooking }): Promise<void> {
+  return new Promise((resolve) => shard.whenApplied(shard.cookedUs, resolve));
+}

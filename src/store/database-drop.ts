@@ -6,6 +6,7 @@
 // Other nodes write on until they hear of the drop.
 
 import { type Logger, toError } from "../base/index.ts";
+import { cookedApplied } from "./applied-waits.ts";
 import { builtInDatabases } from "./catalog.ts";
 import { type Databases, holdsByShard, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
@@ -100,9 +101,7 @@ async function dropByForce(parts: DropParts, name: string, options: DatabaseDrop
 /** What was asked of it at this node, or acked by another, is applied here behind it. */
 async function catchUp({ evidence }: DropParts, { logs, placed }: OpenDatabase): Promise<void> {
   await evidence.handedOn();
-  const applied = ({ shard }: LogShard) =>
-    shard.barrier() ?? new Promise<void>((done) => shard.whenApplied(shard.cookedUs, done));
-  await Promise.all(logs.map(applied));
+  await Promise.all(logs.map((log) => log.shard.barrier() ?? cookedApplied(log)));
   await Promise.all(placed.map((each) => each.refresh()));
 }
 

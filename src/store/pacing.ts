@@ -1,8 +1,9 @@
-// When the open entry of a log shard goes to the log, for a group that trades time for fewer syncs
-// (docs/decisions/026-one-place-a-setting.md).
+// When the open entry of a shard goes to the log: at the end of the turn, or later for a group that
+// trades time for fewer syncs (docs/decisions/026-one-place-a-setting.md).
 //
-// Nothing of an open entry is acked or seen by readers: waiting loses nothing. Map shards never wait,
-// so what an append relies on is in the log before it.
+// Nothing of an open entry is acked or seen by readers: waiting loses nothing. No entry passes the open
+// one of a map shard into a node's own log, so what an append relies on is there before it
+// (docs/decisions/160-shared-entries.md).
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { Shard } from "./shard.ts";
@@ -15,6 +16,43 @@ export type FlushSettings = {
   /** Appends at which it goes at once; a run is not cut. 2 to 1,000, the default. */
   readonly maxItems?: number;
 };
+
+/** The shards of a store that have opened an entry in this turn of the event loop. */
+export class OpenEntries {
+  readonly #clock: Clock;
+  #shards = new Set<Shard>();
+  #maps: Shard[] = [];
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** It is proposed at the end of the turn. */
+  readonly add = (shard: Shard): void => {
+    if (this.#shards.size === 0) this.#clock.soon(() => this.#flushAll());
+    this.#shards.add(shard);
+  };
+
+  /** The same, or by `flushMaps`. */
+  readonly addMap = (shard: Shard): void => {
+    this.add(shard);
+    this.#maps.push(shard);
+  };
+
+  readonly flushMaps = (): void => {
+    const maps = this.#maps;
+    if (maps.length === 0) return;
+    this.#maps = [];
+    for (const shard of maps) shard.flush();
+  };
+
+  #flushAll(): void {
+    const shards = this.#shards;
+    this.#shards = new Set();
+    this.flushMaps();
+    for (const shard of shards) shard.flush();
+  }
+}
 
 type OnOpened = (shard: Shard) => void;
 

@@ -126,14 +126,18 @@ type Waiting = {
  */
 export class LogSender {
   readonly #clock: Clock;
+  readonly #sendEarlier: (() => void) | undefined;
   #waiting: Waiting[] = [];
   #retrying = false;
 
-  constructor(clock: Clock) {
+  /** `sendEarlier` sends what no proposal may pass. */
+  constructor(clock: Clock, sendEarlier?: () => void) {
     this.#clock = clock;
+    this.#sendEarlier = sendEarlier;
   }
 
   send(proposal: Waiting): void {
+    this.#sendEarlier?.();
     this.#waiting.push(proposal);
     this.#drain();
   }

@@ -37,7 +37,7 @@ import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
 import type { Membership } from "./membership.ts";
 import { endMending, type MendParts, markDamaged } from "./mending.ts";
-import { createPacer } from "./pacing.ts";
+import { createPacer, OpenEntries } from "./pacing.ts";
 import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
 import { createRoomWait, isStoreShortage } from "./room-wait.ts";
@@ -67,7 +67,6 @@ export type ShardOpenerParts = {
   readonly slabCounters: SlabCounters;
   readonly mapCopySizes: MapCopySizes;
   readonly phase: (name: string) => void;
-  readonly endTurn: (dirty: Shard) => void;
   readonly onFailure: (error: CodedError) => void;
 };
 
@@ -91,11 +90,13 @@ export class ShardOpener {
   readonly time: StoreTime;
   readonly hangs: HangWatch;
   readonly #parts: ShardOpenerParts;
+  readonly #entries: OpenEntries;
   readonly #sender: LogSender;
 
   constructor(parts: ShardOpenerParts) {
     this.#parts = parts;
-    this.#sender = new LogSender(parts.clock);
+    this.#entries = new OpenEntries(parts.clock);
+    this.#sender = new LogSender(parts.clock, this.#entries.flushMaps);
     this.hangs = new HangWatch(parts, parts.slabCounters);
     this.time = new StoreTime(parts.clock, parts.logger);
   }
@@ -377,7 +378,8 @@ export class ShardOpener {
 
   /** `member`: of a log shard, whose appends go by the settings of its group. */
   #makeShard(dir: string, store: ShardStore, machine: ShardMachine, member?: Membership): Shard {
-    const { clock, logger, endTurn, phase, onFailure } = this.#parts;
+    const { clock, logger, phase, onFailure } = this.#parts;
+    const { add, addMap } = this.#entries;
     const number = store.shard;
     const shard: Shard = new Shard({
       log: this.#makeLog(dir, number, () => shard.epoch),
@@ -385,7 +387,7 @@ export class ShardOpener {
       machine,
       member,
       logger,
-      endTurn: member ? createPacer(() => member.group.flush, clock, endTurn) : endTurn,
+      endTurn: member ? createPacer(() => member.group.flush, clock, add) : addMap,
       phase,
       onFailure,
       time: new CommitClock(this.time),

@@ -29,6 +29,7 @@ import {
   EntryMemory,
   entryBytesMax,
   itemOverheadBytes,
+  mapItemsMax,
   neverProposed,
   type OpenEntry,
   shardCounters,
@@ -233,7 +234,7 @@ export class Shard {
     entry.ends.push(writer.length);
     entry.count += count;
     this.counters.itemsCooked += count;
-    const itemsMax = member?.itemsMax ?? entryItemsMax;
+    const itemsMax = member?.itemsMax ?? mapItemsMax;
     if (writer.length >= entryBytesMax || entry.count >= itemsMax) this.flush();
     return timeUs;
   }
@@ -409,18 +410,13 @@ export class Shard {
   async #takeCheckpoint(): Promise<void> {
     const { store, machine, log, phase } = this.#parts;
     while (this.#foreign !== undefined) await this.#foreign;
-    const record = {
-      index: this.#appliedIndex,
-      timeUs: this.#appliedUs,
-      epoch: this.#epoch,
-      recoveries: this.#recoveries,
-    };
+    const { appliedIndex: index, appliedUs: timeUs, epoch, recoveries } = this;
     const image = machine.capture();
     phase("checkpoint.captured");
     try {
       await image.prepare();
       phase("checkpoint.prepared");
-      await store.commit(record, image);
+      await store.commit({ index, timeUs, epoch, recoveries }, image);
     } catch (error) {
       image.finish(false);
       this.#checkpointFailed(toError(error));
@@ -431,7 +427,6 @@ export class Shard {
     this.counters.checkpoints++;
     log.release(store.releasableIndex);
     phase("checkpoint.released");
-    const { index, timeUs } = record;
     tellStore({ event: "checkpoint", shard: this.number, index, timeUs });
   }
 

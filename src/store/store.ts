@@ -29,6 +29,7 @@ import type {
   TtvRef,
   WriterStamp,
 } from "./api.ts";
+import { cookedApplied } from "./applied-waits.ts";
 import { appendError, runError } from "./arguments.ts";
 import {
   type DatabaseRecord,
@@ -72,7 +73,6 @@ import { CatchUpTurns } from "./pools/turns.ts";
 import { type RetainedDatabase, RetentionKeeper, retentionCounterHelp } from "./retention.ts";
 import { defaultDatabase } from "./routes.ts";
 import type { StoreSettings } from "./settings.ts";
-import type { Shard } from "./shard.ts";
 import { ShardOpener } from "./shard-opener.ts";
 import { type CatalogueReplicas, SharedCatalogue } from "./shared-catalog.ts";
 import { BlockReader } from "./slab/block-reader.ts";
@@ -123,7 +123,6 @@ export class LocalStore implements Store {
   readonly #interest: InterestTable<FilterUse>;
   readonly #databases: Databases;
   readonly #groups: Groups;
-  #turn = new Set<Shard>();
   readonly #subscribers = new Set<SubscriberState>();
   /** By ordinal. */
   readonly #sources: ShardSource[] = [];
@@ -176,7 +175,6 @@ export class LocalStore implements Store {
       slabCounters: this.slabCounters,
       mapCopySizes: settings.mapCopySizes,
       phase: (name) => components.phase?.(name),
-      endTurn: (shard) => this.#endTurn(shard),
       onFailure: (error) => this.#fail(error),
     });
     const onMoved = ({ ordinal, appliedUs }: ShardSource, tailUs: number): void => {
@@ -459,6 +457,14 @@ export class LocalStore implements Store {
     this.#consumed = look;
   }
 
+  allApplied(): Promise<unknown> | undefined {
+    if (this.isShared) return undefined;
+    const busy = this.#databases.list
+      .flatMap(({ shards }) => shards)
+      .filter(({ shard }) => shard.cookedUs > shard.appliedUs);
+    return busy.length === 0 ? undefined : Promise.all(busy.map(cookedApplied));
+  }
+
   tail(): Map<ShardNumber, number> {
     const tail = new Map<ShardNumber, number>();
     for (const log of this.#databases.sources) tail.set(log.number, log.appliedUs);
@@ -580,17 +586,6 @@ export class LocalStore implements Store {
     for (const log of logs) {
       for (const subscriber of this.#subscribers) subscriber.removeSource(log);
     }
-  }
-
-  /** Entries opened in this turn of the event loop are proposed at its end. */
-  #endTurn(shard: Shard): void {
-    this.#turn.add(shard);
-    if (this.#turn.size > 1) return;
-    this.#components.clock.soon(() => {
-      const shards = this.#turn;
-      this.#turn = new Set();
-      for (const each of shards) each.flush();
-    });
   }
 
   #fail(error: CodedError): void {

@@ -50,6 +50,7 @@ export type BrokerWorldOptions = {
   readonly shards?: number;
   /** Of the real store. */
   readonly quotaBytes?: number;
+  readonly group?: Partial<typeof groupSettingsDefault>;
   /** What each sync of the real store takes; default: drawn. */
   readonly syncMs?: number;
   readonly access?: AccessPort;
@@ -83,7 +84,8 @@ export class BrokerWorld {
   private constructor(options: BrokerWorldOptions) {
     this.#options = options;
     const { seed = 1, store, shards = 2, isWhole = false, quotaBytes = 0, syncMs } = options;
-    const limited = quotaBytes > 0 && { groups: [{ ...groupSettingsDefault, quotaBytes }] };
+    const groups = [{ ...groupSettingsDefault, quotaBytes, ...options.group }];
+    const limited = (quotaBytes > 0 || options.group) && { groups };
     this.lives =
       store === undefined
         ? new MachineLives({ seed, syncMs, store: { shards, ...limited } })

@@ -187,6 +187,10 @@ export class ControlledStore implements Store {
     for (const listener of [...this.listeners]) if (this.listeners.delete(listener)) listener();
   }
 
+  allApplied(): Promise<unknown> | undefined {
+    return this.inner.allApplied?.();
+  }
+
   tail(): Map<ShardNumber, number> {
     return this.inner.tail();
   }

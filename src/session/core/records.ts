@@ -365,8 +365,14 @@ export function readRef(input: ByteReader): TtvRef {
 }
 
 /** A retained message, as kept under its topic. */
+/** Version, flags, three lengths, two times and an offset. */
+const messageNumbersBytesMax = 40;
+
+/** In memory of about its size: the store keeps it as it is. */
 export function encodeMessage(message: Ttv): Buffer {
-  const out = begin();
+  const { topic, publisher, frame } = message;
+  const textBytes = Buffer.byteLength(topic) + Buffer.byteLength(publisher);
+  const out = new ByteWriter(messageNumbersBytesMax + textBytes + frame.length).u8(version);
   writeMessage(out, message);
   return out.finish();
 }

@@ -397,10 +397,13 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
       decision.done(refusal, 0);
       return;
     }
-    if (decision.writes.length === 0) this.#answer(decision);
-    else this.#propose(decision);
+    if (decision.writes.length === 0) return this.#answer(decision);
+    const sharesEntry = decision.writes.every((write) => write.sharesEntry === true);
+    this.#propose(decision);
+    if (!sharesEntry) this.shard.flush();
   }
 
+  /** These always share entries: the shards of a cluster keep no order among them. */
   #decideAsked(asked: Asked, { decide, writes }: Decision, newest: Newest): void {
     const { stamp, request, decided } = asked;
     if (this.shard.refusal !== undefined) return decided(this.shard.refusal, 0, 0);
@@ -430,7 +433,6 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     if (refusal === refusals.none) return this.#propose({ writes, done: () => undefined });
     const left = assertPresent(this.#stamping.end(), "what was begun");
     this.shard.cook(this.#stamping.item(left, undefined, refusal));
-    this.shard.flush();
   }
 
   /** Writes nothing. What it was decided on may not be durable yet: then neither is the answer. */
@@ -450,13 +452,11 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     });
     const timeUs = this.shard.cook(this.#stamping.wrap(item));
     // Deposed within it, by an entry that was refused: it never happens.
-    if (reign !== this.#reign) return;
+    if (reign !== this.#reign) return this.shard.flush();
     this.#proposedUs = timeUs;
     this.#proposed.add(timeUs, item.rows);
     for (const { key } of item.rows) this.#recent?.record(putRecord(key, timeUs));
     this.room.proposed(item.rows);
-    // Proposed at once: a store append of the same turn must come behind it in the log.
-    this.shard.flush();
   }
 
   /** The newest version as far as it is in memory. */
