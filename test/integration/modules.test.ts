@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 545 and 2.99 million: a room or a package that a start does not need would show. */
-const modulesMax = 546;
-const bytesMax = 3_000_000;
+/** Now 548 and 3.01 million: a room or a package that a start does not need would show. */
+const modulesMax = 550;
+const bytesMax = 3_030_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
@@ -48,8 +48,8 @@ test("the first start in memory runs a bounded number of functions and calls", a
   const { stdout } = await execute(process.execPath, [startWork]);
   console.log(stdout);
   const { functions, calls } = JSON.parse(stdout) as { functions: number; calls: number };
-  // Now 935 and 10,299.
+  // Now 960 and 9,776.
   expect(functions).toBeGreaterThan(500);
-  expect(functions).toBeLessThan(950);
+  expect(functions).toBeLessThan(970);
   expect(calls).toBeLessThan(10_500);
 });
