@@ -43,7 +43,8 @@ function sessionBatches(n) {
     const count = Math.min(left, sessionsEach);
     batches.push(["connect", "-c", "0", "-f", "%RUN/%i", "-j", "50", "-S", String(count)]);
   }
-  return batches;
+  // A shard writes a row for each new filter, once, with the checkpoint behind its next message.
+  return [...batches, [...storeArgs, "-P", "64", "-n", "64"]];
 }
 
 function ruleSettings(n, dir) {
