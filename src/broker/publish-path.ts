@@ -210,8 +210,11 @@ export class PublishPath implements WillPublisher {
     };
   }
 
+  readonly #putOwned: Retained["put"] = (message, isEmpty, done) =>
+    this.#parts.retained().putOwned(message, isEmpty, done);
+
   /** Writes what the plan says. `done` when all of it is durable, or with the first error. */
-  record(message: Message, plan: PublishPlan, done: RecordDone): void {
+  record(message: Message, plan: PublishPlan, done: RecordDone, put = this.#putOwned): void {
     const { retained, append } = plan;
     this.fanOut.flushOf(message.publisher);
     if (retained === undefined && append !== undefined) {
@@ -220,9 +223,7 @@ export class PublishPath implements WillPublisher {
     }
     const parts = new Parts((retained ? 1 : 0) + (append ? 1 : 0), done);
     if (retained !== undefined) {
-      this.#parts
-        .retained()
-        .putOwned(message, retained === "clear", (error) => parts.finish(error));
+      put(message, retained === "clear", (error) => parts.finish(error));
       // Refused before it was written: then the message is not stored either.
       if (parts.error !== undefined && append !== undefined) {
         parts.finish(undefined);
@@ -452,7 +453,9 @@ export class PublishPath implements WillPublisher {
     // Where other nodes put too, also at QoS 0.
     const isGuarded = this.isShared && plan.retained !== undefined;
     if (!isGuarded && !this.mustDecide(message, plan)) {
-      this.record(message, plan, (error) => done(error, plan));
+      // No queue keeps its order, so its put shares no entry.
+      const putAlone: Retained["put"] = (...all) => this.#parts.retained().put(...all);
+      this.record(message, plan, (error) => done(error, plan), putAlone);
       return;
     }
     const decided = (error: CodedError | undefined, rest: PublishPlan): void => {

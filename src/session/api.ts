@@ -298,7 +298,8 @@ export interface Retained {
   /**
    * The same, for a client of this node: SESSION_PUT_FENCED when its session has gone on at another
    * node, whatever happened to this put on its way. `isWanted` is asked before it leaves this node:
-   * one that its publisher has given up meanwhile would come behind its will.
+   * one that its publisher has given up meanwhile would come behind its will. Those of one turn to
+   * different topics are done in any order.
    */
   putOwned(
     message: Ttv,

@@ -59,6 +59,8 @@ export type RetainedOptions = PutOwners & {
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
 
+type Put = MapWrite & { sharesEntry: boolean };
+
 type Done = (error: CodedError | undefined) => void;
 
 /** What an entry takes beside its frame and topic, about. */
@@ -144,18 +146,23 @@ export class RetainedStore implements Retained {
 
   put(message: Ttv, isEmpty: boolean, done: Done): void {
     const write = this.#writeOf(message, isEmpty, done);
-    if (write === undefined) return;
+    if (write !== undefined) this.#write(message.topic, write, done);
+  }
+
+  #write(topic: string, write: MapWrite, done: Done): void {
     const told = (error: CodedError | undefined): void => {
       if (error === undefined) this.ahead.note();
       done(error);
     };
-    this.#store.state(message.topic).write([write], [], told, "admitted");
+    this.#store.state(topic).write([write], [], told, "admitted");
   }
 
   putOwned(message: Ttv, isEmpty: boolean, done: Done, isWanted?: () => boolean): void {
-    if (!this.#store.isShared) return this.put(message, isEmpty, done);
     const write = this.#writeOf(message, isEmpty, done);
     if (write === undefined) return;
+    // The queue of its client keeps the order, and a stop waits for it.
+    write.sharesEntry = true;
+    if (!this.#store.isShared) return this.#write(message.topic, write, done);
     this.owned.put(this.#store.state(message.topic), message.publisher, { write, done, isWanted });
   }
 
@@ -170,7 +177,7 @@ export class RetainedStore implements Retained {
     });
   }
 
-  #writeOf(message: Ttv, isEmpty: boolean, done: Done): MapWrite | undefined {
+  #writeOf(message: Ttv, isEmpty: boolean, done: Done): Put | undefined {
     const size = Buffer.byteLength(message.topic);
     if (size > retainedTopicBytesMax) {
       done(sessionErrors.retainedTopicTooLong({ max: retainedTopicBytesMax, size }));
@@ -185,7 +192,7 @@ export class RetainedStore implements Retained {
     const key = retainedPrefix + message.topic;
     if (!isEmpty) this.#branches.get(this.#store.state(message.topic).number)?.note(key);
     const value = isEmpty ? undefined : encodeMessage(message);
-    return { key, value, isGiven: true, sharesEntry: true };
+    return { key, value, isGiven: true, sharesEntry: false };
   }
 
   async get(topic: string): Promise<Ttv | undefined> {

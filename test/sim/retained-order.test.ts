@@ -96,3 +96,32 @@ test("so it does on a cluster", async () => {
   (await SimClient.connect(cluster.machines[0]!, "writer")).say(...burst);
   expect(await itemsEach(() => cluster.clock.advance(2000))).toBeGreaterThan(5);
 });
+
+function publishOwn(world: BrokerWorld, topic: string, payload: string): Promise<void> {
+  const body = Buffer.concat([Buffer.of(0, topic.length), Buffer.from(topic + payload)]);
+  const frame = Buffer.concat([Buffer.of(0x31, body.length), body]);
+  const lasting = { delayS: 0, messageExpiryS: undefined, expiryOffset: 0 };
+  return world.broker.publish({ topic, qos: 0, retain: true, version: 4, frame, ...lasting });
+}
+
+test("retained messages of the program around go out in the order of its calls", async () => {
+  const world = await BrokerWorld.start();
+  const reader = await world.connect("reader");
+  reader.subscribe("#");
+  await world.advance();
+  const payloads = Array.from({ length: 10 }, (_, at) => `m${at}`);
+  await world.clock.complete(Promise.all(payloads.map((m, at) => publishOwn(world, `t/${at}`, m))));
+  await world.advance();
+  expect(reader.take().join().match(/m\d/g)).toEqual(payloads);
+});
+
+test("what it retains just before a stop is there at the next start", async () => {
+  const world = await BrokerWorld.start();
+  const published = publishOwn(world, "t", "m1").catch(() => undefined); // it may hear of the stop
+  await world.restart();
+  await published;
+  const reader = await world.connect("reader");
+  reader.subscribe("t");
+  await world.advance();
+  expect(reader.take().join()).toContain("m1");
+});

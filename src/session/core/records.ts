@@ -364,11 +364,10 @@ export function readRef(input: ByteReader): TtvRef {
   return { shard, generation, stream, timeUs: input.varint() };
 }
 
-/** A retained message, as kept under its topic. */
 /** Version, flags, three lengths, two times and an offset. */
 const messageNumbersBytesMax = 40;
 
-/** In memory of about its size: the store keeps it as it is. */
+/** A retained message, as kept under its topic. In memory of about its size: nobody copies it. */
 export function encodeMessage(message: Ttv): Buffer {
   const { topic, publisher, frame } = message;
   const textBytes = Buffer.byteLength(topic) + Buffer.byteLength(publisher);
