@@ -51,6 +51,7 @@ export class DamageReport {
   /** Holes that a readable flush follows. */
   #passedHoleCount = 0;
   #lostBefore: number | undefined;
+  #haveAllAsked = false;
 
   constructor(
     components: { readonly disk: Disk; readonly logger: Logger },
@@ -173,9 +174,14 @@ export class DamageReport {
     return [...this.#gaps.values()].flat();
   }
 
+  /** Every shard has asked for its gaps: one without a record that asks from now on is new. */
+  allAsked(): void {
+    this.#haveAllAsked = true;
+  }
+
   gapsOf(shard: number): readonly LogGap[] {
     const known = this.#gaps.get(shard);
-    if (known !== undefined || this.#seen.has(shard)) return known ?? [];
+    if (known !== undefined || this.#seen.has(shard) || this.#haveAllAsked) return known ?? [];
     if (this.#holes.length === 0 && this.#unplaced === undefined) return [];
     const quarantinePath = this.#holes[0] ?? this.#unplaced?.quarantinePath;
     return [{ shard, fromIndex: 1, toIndex: undefined, quarantinePath }];

@@ -208,6 +208,8 @@ class Log implements WriteAheadLog {
 
   async gapsRecorded(): Promise<void> {
     if (this.damage.length === 0) return;
+    // A member of a cluster may open one of its old groups later.
+    if (this.#place.settings.keepsLoss) this.#report.allAsked();
     // Until then the next open would find the same damage.
     await this.#pool.retired();
     await this.#newest.settled();

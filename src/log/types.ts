@@ -174,7 +174,8 @@ export interface WriteAheadLog {
   readonly gaps: readonly LogGap[];
   /**
    * The gaps of one shard. Also answers for a shard without any readable record, whose records may
-   * have been in a damaged flush that no longer tells what it held.
+   * have been in a damaged flush that no longer tells what it held; under `keepsLoss` only until
+   * `gapsRecorded`.
    */
   gapsOf(shard: number): readonly LogGap[];
   /** Every shard has durably recorded its gaps: see `keepsLoss`. @throws what the disk says. */

@@ -207,3 +207,18 @@ test("a directory with the note of a loss becomes a first replica, and has recor
   expect(await hasNote()).toBe(false);
   await run.heldByMember();
 });
+
+test.each(["removed", "garbled", "shortened"] as const)(
+  "a database that is made behind a start that found a segment %s has lost nothing",
+  async (harm) => {
+    const m = await harmed(harm);
+    const { store } = await m.boot();
+    const count = lossCount(m);
+    const spec = { name: "later", shards: 1, topics: ["later/#"] };
+    await m.clock.complete(store.operator.createDatabase(spec));
+    expect(lossCount(m)).toBe(count);
+    m.crash();
+    await m.boot();
+    expect(lossCount(m)).toBe(count);
+  },
+);
