@@ -71,9 +71,11 @@ export async function bootGroup(
     const read = await readEntries(log, group, base);
     const isSuspect = !stores.isSurvey && mayBeSpliced(log, group, base.index, read.entries.length);
     if (!isSuspect) entries = read.entries;
+    // One that never had a term had nothing in a lost flush.
+    const gaps = isPristine(found, log) ? [] : openGaps(log, group, base.index);
     damage =
       read.damage ??
-      gapAbove(openGaps(log, group, base.index), base.index) ??
+      gapAbove(gaps, base.index) ??
       lossWithoutTrace(found, entries.at(-1)?.index ?? base.index);
   }
   // Cleared: the record that made its log void would keep the shared one for ever.

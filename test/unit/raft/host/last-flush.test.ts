@@ -204,3 +204,20 @@ test.each(["magic", "records"] as const)(
     expect(state()).toBe("repairing");
   },
 );
+
+test("a group that is made behind a start that found a hole needs no repair", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  for (const text of ["rotten", "behind"]) await cluster.propose(leader, text);
+  await cluster.clock.advance(500);
+  const spoilt = cluster.station(leader.node);
+  await rot(cluster, spoilt, spots.magic, "rotten");
+  await cluster.restart(spoilt);
+  const { node } = spoilt;
+  const configuration = { voters: [node], learners: [] };
+  const made = hostOf(spoilt).createGroup({ group: 2, node, configuration });
+  const group = await cluster.complete(made);
+  expect(group.status().state).toBe("up");
+  await cluster.until(() => group.role === "leader");
+});
