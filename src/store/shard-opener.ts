@@ -300,6 +300,7 @@ export class ShardOpener {
         },
         whenCopied: (run) => store.whenCopied(run),
         staged: () => stagedFolders({ dir, ...this.#mendParts() }, store.checkpoint.index),
+        recoveries: () => store.checkpoint.recoveries,
         logged: async (visit) => {
           // Entries of a replicated log are judged by their fences, which are not known here.
           if (shardLogs === undefined) await visitLogged(wal, store.shard, logger, visit);

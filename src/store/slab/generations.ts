@@ -19,7 +19,7 @@ import type { MissingReason, MissingSpan } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
 import { storeErrors } from "../errors.ts";
 import type { MendParts } from "../mending.ts";
-import type { ShardStore } from "../shard-store.ts";
+import type { RecoveryPoint, ShardStore } from "../shard-store.ts";
 import type { Ttv } from "../types.ts";
 import type { BlockReader } from "./block-reader.ts";
 import { CheckpointWaits } from "./checkpoint-waits.ts";
@@ -69,6 +69,7 @@ export type GenerationsParts = {
   readonly onLost: (lost: readonly LostStream[]) => void;
   /** A slab takes nothing more: the shard cannot go on. */
   readonly onFailure: (error: Error) => void;
+  readonly recoveries: () => readonly RecoveryPoint[];
   /** The TTVs that the log still has, for a slab that has lost some. */
   readonly logged: (visit: VisitLogged) => Promise<void>;
 };
@@ -452,13 +453,11 @@ export class Generations {
   #expected(number: number): SlabExpected | undefined {
     const generation = this.#table.find(number);
     if (generation === undefined) return undefined;
-    return {
-      generation,
-      proofs: this.#trust.proofOf(number),
-      untilUs: generation.toUs === undefined ? this.#startUs : generation.toUs - 1,
-      logged: this.#parts.logged,
-      onMended: (lost) => this.#noteMended(generation, lost),
-    };
+    const { recoveries, logged } = this.#parts;
+    const proofs = this.#trust.proofOf(number);
+    const untilUs = generation.toUs === undefined ? this.#startUs : generation.toUs - 1;
+    const onMended = (lost: readonly LostStream[]) => this.#noteMended(generation, lost);
+    return { generation, proofs, untilUs, recoveries: recoveries(), logged, onMended };
   }
 
   /**

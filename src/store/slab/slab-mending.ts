@@ -31,13 +31,10 @@ import { plainRow, windowsOf } from "../layout/window.ts";
 import type { Ttv } from "../types.ts";
 import { hasWindows } from "./layouts.ts";
 import { blockRowKey, topicRow } from "./rows.ts";
-import { type LostStream, readTopics, type SlabPair, type VisitLogged } from "./slab-parts.ts";
+import { type LostStream, readTopics, type SlabExpected, type SlabPair } from "./slab-parts.ts";
 import { replaceWindows, scanBlockRows, writeBlockRows } from "./slab-stores.ts";
 
-export type MendTask = {
-  readonly generation: Generation;
-  readonly untilUs: number;
-  readonly logged?: ((visit: VisitLogged) => Promise<void>) | undefined;
+export type MendTask = Pick<SlabExpected, "generation" | "untilUs" | "recoveries" | "logged"> & {
   /** Its topics may have holes. */
   readonly isIndexDamaged: boolean;
   /** Before rows are written for what is newly lost; a rejection leaves them unwritten. */
@@ -361,13 +358,17 @@ function lostStreams(
  */
 function freePlace(
   rows: readonly BlockRow[],
-  { untilUs, generation }: MendTask,
+  { untilUs, generation, recoveries = [] }: MendTask,
 ): { firstTimeUs: number; lastTimeUs: number } {
-  let lastTimeUs = untilUs;
+  const readable = (timeUs: number): number => {
+    const lost = recoveries.find(({ fromUs, toUs }) => fromUs < timeUs && timeUs <= toUs);
+    return lost === undefined ? timeUs : readable(lost.fromUs);
+  };
+  let lastTimeUs = readable(untilUs);
   for (let at = rows.length - 1; at >= 0; at--) {
     const row = rows[at] as BlockRow;
     if (row.lastTimeUs < lastTimeUs) break;
-    lastTimeUs = metAtUs(row) - 1;
+    lastTimeUs = readable(Math.min(lastTimeUs, metAtUs(row) - 1));
   }
   return { firstTimeUs: Math.min(generation.fromUs, lastTimeUs), lastTimeUs };
 }

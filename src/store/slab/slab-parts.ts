@@ -4,6 +4,7 @@ import type { Generation } from "../core/generations.ts";
 import type { LtsRecord } from "../core/lts-trie.ts";
 import type { Structure } from "../core/structure.ts";
 import type { DurableKv } from "../durable-kv.ts";
+import type { RecoveryPoint } from "../shard-store.ts";
 import { prefixEnd } from "../shard-store.ts";
 import type { Ttv } from "../types.ts";
 import { parseTopicRow, slabPrefix } from "./rows.ts";
@@ -28,6 +29,8 @@ export type SlabExpected = {
   readonly generation: Generation;
   /** Everything up to here is in the slab. */
   readonly untilUs: number;
+  /** What the log has lost: readers pass these times in one step, and meet no row there. */
+  readonly recoveries?: readonly RecoveryPoint[];
   /** TTVs up to there that the log still has, in order. */
   readonly logged?: ((visit: VisitLogged) => Promise<void>) | undefined;
   /**

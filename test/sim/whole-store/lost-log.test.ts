@@ -222,3 +222,12 @@ test.each(["removed", "garbled", "shortened"] as const)(
     expect(lossCount(m)).toBe(count);
   },
 );
+
+test("what a slab loses right before what the log has lost is told too", async () => {
+  const m = await harmed("removed");
+  await m.stop(await m.boot());
+  for (const path of m.kv.paths) if (/\/(blocks|index)$/.test(path)) m.kv.hollow(path, () => false);
+  const reader = await bootAndRead(m);
+  expect(reader.values).toEqual([]);
+  expect(reader.missedReports).toMatchObject([{ count: 1 }, { estimated: true }]);
+});
