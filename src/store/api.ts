@@ -275,7 +275,7 @@ export interface MapShard {
     options: { afterKey?: string; countMax: number },
   ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }>;
   /**
-   * Blind writes with guards, decided in call order and applied as one entry. `done` gets the
+   * Blind writes with guards, decided in call order and applied as one item. `done` gets the
    * commit time, or STORE_GUARD_FAILED when a guard does not hold. Those that put are refused as
    * transactions are, unless they are `admitted`: progress, or what has asked `growthRefusal`.
    * Values are read at the call; the guards belong to the store until `done`.

@@ -39,7 +39,7 @@ export const neverProposed = ({ writer, items, ends }: OpenEntry): WaitingEntry 
 
 /** An entry is proposed early at this size: readers of the log hold one entry in memory. */
 export const entryBytesMax = 256 * 1024;
-/** Of a map shard: an entry is applied in one turn, and a write there costs ten appends. */
+/** Of a map shard: an entry is applied in one turn, and a write there costs several appends. */
 export const mapItemsMax = 64;
 /** The first item's time, its kind and its distance stand before its body. */
 export const itemOverheadBytes = 8 + 1 + 8;
