@@ -156,6 +156,7 @@ export class Broker implements ConnectionOwner {
       log,
       isClosed: (topic) => rights.isClosed(topic),
       onRoom: () => path.roomAgain(),
+      retainedOver: (): Promise<void> => path.steps.retainedOver(),
     });
     this.#peers = peers;
     const path = new PublishPath({

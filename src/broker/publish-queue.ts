@@ -306,6 +306,7 @@ export class PublishQueue implements StoreWaitOwner {
   #add(step: Publish): void {
     this.#steps.add(step);
     if (this.#parts.path.mayStore(step.message.qos)) this.#steps.noteTopic(step);
+    if (step.message.retain && this.#parts.path.isShared) this.#steps.noteRetained(step);
     if (step.plan !== undefined) {
       if (this.#mayWrite(step)) {
         this.#write(step);

@@ -24,6 +24,9 @@ export const stepLimits = { totalMax: 50_000, ownMax: 8 };
 export class StepTotal {
   readonly #counters: BrokerCounters;
   #count = 0;
+  /** The last retained message of each line, until it is over. */
+  readonly #retained = new Map<StepLine, Publish>();
+  readonly #waits = new Set<{ readonly steps: Publish[]; readonly resolve: () => void }>();
 
   constructor(counters: BrokerCounters) {
     this.#counters = counters;
@@ -38,12 +41,30 @@ export class StepTotal {
     this.#count += count;
     if (this.isOver && !wasOver) this.#counters.publishesTotalFull++;
   }
+
+  /** Resolves when the retained messages that are here now are over, and so all before them. */
+  async retainedOver(): Promise<void> {
+    const steps = [...this.#retained.values()];
+    if (steps.length > 0) await new Promise<void>((resolve) => this.#waits.add({ steps, resolve }));
+  }
+
+  /** Steps have come into a line or left it. */
+  noteRetained(line: StepLine, last: Publish): void {
+    if (last.isOver) this.#retained.delete(line);
+    else this.#retained.set(line, last);
+    for (const wait of this.#waits) {
+      while (wait.steps.at(-1)?.isOver) wait.steps.pop();
+      if (wait.steps.length === 0 && this.#waits.delete(wait)) wait.resolve();
+    }
+  }
 }
 
 export class StepLine {
   /** Of its steps, in the total. */
   #counted = 0;
   #steps: Step[] = [];
+  /** Until it is over and the total knows that. */
+  #lastRetained: Publish | undefined;
   #messages = 0;
   #bytes = 0;
   #held = 0;
@@ -106,6 +127,8 @@ export class StepLine {
   countIn(total: StepTotal): boolean {
     total.add(this.length - this.#counted);
     this.#counted = this.length;
+    if (this.#lastRetained !== undefined) total.noteRetained(this, this.#lastRetained);
+    if (this.#lastRetained?.isOver) this.#lastRetained = undefined;
     return total.isOver && this.length > stepLimits.ownMax;
   }
 
@@ -117,6 +140,11 @@ export class StepLine {
     this.#steps.push(step);
     this.#count(step.state, 1);
     this.grown(step.count, step.sizeBytes);
+  }
+
+  /** Of the one that was added last, in a line that is counted in a total. */
+  noteRetained(step: Publish): void {
+    this.#lastRetained = step;
   }
 
   /** Of the one that was added last, at a QoS that may be stored. */

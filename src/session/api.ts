@@ -91,6 +91,11 @@ export interface LiveSubscriptions {
   removeAll(target: LiveTarget): void;
   /** On a cluster: resolves when every node that is reached knows what was set so far. */
   settled?(): Promise<void> | undefined;
+  /**
+   * On a cluster: resolves when the retained messages that clients have under way now, at any node that
+   * is reached and answers in time, were fanned out here or have come to nothing.
+   */
+  retainedArrived?(timeoutMs: number): Promise<unknown>;
 }
 
 /** A session as the fan-out sees it. It may be handed what matched just before it left. */
@@ -291,8 +296,8 @@ export type SubscribeResult = {
 export interface Retained {
   /**
    * Sets (frame with payload) or clears (empty payload) the retained message of a topic. Decided
-   * in call order; `done` when durable. On one node a store append made right after joins the same
-   * flush.
+   * in call order; `done` when durable. On one node a store append made right after is behind it
+   * in the log.
    */
   put(message: Ttv, isEmpty: boolean, done: (error: CodedError | undefined) => void): void;
   /**

@@ -88,7 +88,7 @@ const sessionTakenOver = 0x8e;
 
 export class SessionRegistry implements Sessions {
   readonly retained: Retained;
-  readonly counters: SessionCounters;
+  readonly counters: SessionCounters = createSessionCounters();
   readonly totals: Sessions["totals"];
   readonly #context: SessionContext;
   readonly #timeline: Timeline;
@@ -116,7 +116,6 @@ export class SessionRegistry implements Sessions {
 
   constructor(settings: SessionSettings, components: SessionComponents) {
     const { store, clock, logger, live, wills, nodes } = components;
-    this.counters = createSessionCounters();
     this.#table = new SessionTable(store.interest);
     this.#phase = components.phase ?? (() => undefined);
     this.#userLimit = new UserLimit(settings.sessionsPerUserMax, this.#table, this.counters);
@@ -129,6 +128,7 @@ export class SessionRegistry implements Sessions {
       },
       onUnlisted: (shard, reason) => logger.info("session.retained_unlisted", { shard, reason }),
       settings,
+      live,
       counters: this.counters,
       owns: (clientId) => this.#owns(clientId),
       afterWills: (clientId) => this.#across?.afterWills(clientId),

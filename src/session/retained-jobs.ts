@@ -53,6 +53,8 @@ type Job = {
   /** What is left of it, and the page as it was read. */
   page: RetainedEntry[];
   read: RetainedPage | undefined;
+  /** Of this page, for older messages of its publishers. */
+  wait: Promise<void> | undefined;
   /** Ends its count among the held pages. */
   release: (() => void) | undefined;
   /** Small once a page was dropped. */
@@ -239,7 +241,7 @@ export class RetainedJobs {
     const { retained, settings } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
     retained.readPage(job.filter, job.after, countMax).then(
-      (page) => retained.ahead.whenLevel(page.entries, () => this.#pageRead(job, page)),
+      (page) => this.#pageRead(job, page),
       (error: unknown) => this.#readFailed(job, error),
     );
   }
@@ -293,7 +295,7 @@ export class RetainedJobs {
   committed(collected: CollectedJobs): void {
     for (const { filter, pageTopic } of collected) {
       const job = this.#jobs.get(filter);
-      if (job === undefined || job.pageBound || job.pageTopic !== pageTopic) continue;
+      if (job?.state !== "sending" || job.pageBound || job.pageTopic !== pageTopic) continue;
       job.pageBound = true;
       this.#offerPage(job);
     }
@@ -341,6 +343,27 @@ export class RetainedJobs {
       this.#pageDone(job);
       return;
     }
+    const subscription = this.#host.subscription(job.filter);
+    const owed = job.page.filter((entry) => subscription && !comesLive(job, entry, subscription));
+    const level = this.#context.retained.ahead.level(owed);
+    if (level === undefined) return this.#bindPage(job);
+    this.#holdPage(job);
+    job.wait = this.#awaitLevel(job.filter, level);
+  }
+
+  /** Knows neither job nor page: they may be given up long before. */
+  #awaitLevel(filter: string, level: Promise<void>): Promise<void> {
+    const wait = level.then(() => {
+      const job = this.#jobs.get(filter);
+      if (this.#stopped || job === undefined) return;
+      if (job.wait === wait) this.#bindPage(job);
+      else if (job.state === "dropped") this.#host.pump();
+    });
+    return wait;
+  }
+
+  #bindPage(job: Job): void {
+    job.release?.();
     job.state = "sending";
     job.hasRow = this.#host.durable;
     job.pageTopic = job.page.at(-1)?.message.topic;
@@ -358,6 +381,10 @@ export class RetainedJobs {
   /** It is held only behind its first chance: a job with room always gets on. */
   #offerPage(job: Job): void {
     this.#host.pump();
+    this.#holdPage(job);
+  }
+
+  #holdPage(job: Job): void {
     const { read } = job;
     if (this.#stopped || read === undefined || this.#jobs.get(job.filter) !== job) return;
     const sizeBytes = entriesBytes(read);
@@ -392,23 +419,33 @@ export class RetainedJobs {
   }
 
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
-    const { message, shard } = entry;
+    const { message } = entry;
     if (isExpired(message, this.#context.clock.wallUs())) return true;
     if (job.isRestored && this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
-    const sentLive = job.sentLive.get(message.topic);
-    if (sentLive === "newer") return true;
-    // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
-    // and stored after a message that it brought.
-    const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
-    const isSure = message.qos > 0 && subscription.qos > 0;
-    return isSure && (isNewer || sentLive === "unknown");
+    return comesLive(job, entry, subscription);
   }
+}
+
+/** It, or a newer one of its topic, has come that way or will. */
+function comesLive(
+  job: Job,
+  { message, shard }: RetainedEntry,
+  subscription: Subscription,
+): boolean {
+  const sentLive = job.sentLive.get(message.topic);
+  if (sentLive === "newer") return true;
+  // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
+  // and stored after a message that it brought.
+  const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
+  const isSure = message.qos > 0 && subscription.qos > 0;
+  return isSure && (isNewer || sentLive === "unknown");
 }
 
 function clearPage(job: Job): void {
   job.release?.();
   job.release = undefined;
   job.read = undefined;
+  job.wait = undefined;
   job.page.length = 0;
   job.pageTopic = undefined;
   job.pageBound = false;
@@ -443,6 +480,7 @@ function newJob(filter: string, start: Positions): Job {
     pageTopic: undefined,
     page: [],
     read: undefined,
+    wait: undefined,
     release: undefined,
     pageBytesMax: usualPageBytesMax,
     pageBound: false,

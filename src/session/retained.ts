@@ -29,7 +29,7 @@ import { sessionErrors } from "./errors.ts";
 import { HeldPages } from "./held-pages.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
-import { PutsAhead } from "./puts-ahead.ts";
+import { PutsAhead, type PutsAheadParts } from "./puts-ahead.ts";
 import { RetainedBranches } from "./retained-branches.ts";
 import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
 import type { SessionSettings } from "./settings.ts";
@@ -53,6 +53,7 @@ export type RetainedOptions = PutOwners & {
   readonly onCorrupt: (key: string, error: CodedError) => void;
   /** Hears of a state shard that is read for every SUBSCRIBE from now on. */
   readonly onUnlisted?: (shard: number, reason: string) => void;
+  readonly live?: PutsAheadParts["live"];
   readonly settings: Pick<SessionSettings, "retainedCacheBytesMax" | "retainedHeldBytesMax">;
   readonly counters: RevisionCounters & { retainedPagesDropped: number; retainedWaitsOver: number };
 };

@@ -2,20 +2,21 @@
 // (docs/decisions/024-retained-beside-live.md, 160-shared-entries.md).
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import { RetainedStore } from "../../src/session/retained.ts";
 import type { LocalStore } from "../../src/store/index.ts";
 import { Shard } from "../../src/store/shard.ts";
 import { BrokerWorld } from "../support/broker-world.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
-import { publishPacket, SimClient } from "../support/sim-client.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 import { appendRequest } from "../support/store-calls.ts";
 import { StoreMachine } from "../support/store-machine.ts";
 
 const retain = (packetId: number) => ({ qos: 1, retain: true, packetId }) as const;
 
 /** Three puts of `t` are applied; their appends wait for the group's interval. */
-async function putsAhead(idleFlushIntervalMs: number) {
+async function putsAhead(idleFlushIntervalMs: number, sessions = {}) {
   const flush = { idleFlushIntervalMs };
-  const world = await BrokerWorld.start({ isWhole: true, group: flush });
+  const world = await BrokerWorld.start({ isWhole: true, group: flush, sessions });
   const durable = await world.connect("durable", { level: 4, cleanStart: false });
   durable.subscribe("t", { qos: 1 });
   const [writer, reader] = [await world.connect("writer"), await world.connect("reader")];
@@ -48,6 +49,62 @@ test("entries that hang keep a retained message from its reader for 6 s at most"
   expect(payloads()).toEqual(["m3"]);
   expect(world.broker.sessions.counters).toHaveProperty("retainedWaitsOver", 2);
 });
+
+test("pages that wait for them count as held, and one that is dropped is read again", async () => {
+  const { world } = await putsAhead(1000, { retainedHeldBytesMax: 1 });
+  const writer = await world.connect("large");
+  writer.publish("large", "x".repeat(17_000), retain(1));
+  const readers = [await world.connect("one"), await world.connect("two")];
+  for (const reader of readers) reader.subscribe("large");
+  await world.advance();
+  expect(world.broker.sessions.counters).toHaveProperty("retainedPagesDropped", 1);
+
+  await world.advance(2000);
+  for (const reader of readers) expect(reader.take().join()).toContain("publish large");
+});
+
+test.each([
+  { qos: 0, sessionExpiryS: 0 },
+  { qos: 1, sessionExpiryS: 0 },
+  { qos: 0, sessionExpiryS: 60 },
+  { qos: 1, sessionExpiryS: 60 },
+] as const)(
+  "who subscribes amid a stream gets each value in order, at any node: %j",
+  async (how) => {
+    const { qos, sessionExpiryS } = how;
+    const cluster = new MqttCluster("puts ahead");
+    onTestFinished(() => cluster.end());
+    await cluster.start();
+    const { machines, clock } = cluster;
+    const writer = await SimClient.connect(machines[0]!, "writer");
+    const readers: SimClient[] = [];
+    for (let at = 0; at < 12; at++) {
+      const properties = { sessionExpiryS };
+      readers.push(await SimClient.connect(machines[at % 3]!, `r${at}`, { properties }));
+    }
+    // One put is slow, and all that was put behind it waits for its turn.
+    const { putOwned } = RetainedStore.prototype;
+    const slow = vi.spyOn(RetainedStore.prototype, "putOwned");
+    onTestFinished(() => slow.mockRestore());
+    slow.mockImplementationOnce(function (this: RetainedStore, ...all) {
+      clock.schedule(250, () => putOwned.apply(this, all));
+    });
+    writer.say(publishPacket("slow", "m", 1, retain(1000)));
+
+    for (let id = 1; id <= 130; id++) {
+      writer.say(publishPacket("t", `${id}`, 1, retain(id)));
+      readers[id / 10 - 1]?.say(subscribePacket("t", qos));
+      await clock.advance(4);
+    }
+    await clock.advance(1000);
+
+    for (const reader of readers) {
+      const values = reader.payloads("t").map(Number);
+      expect(values).toEqual(values.toSorted((a, b) => a - b));
+      expect(values.at(-1)).toBe(130);
+    }
+  },
+);
 
 function put(store: LocalStore, at: number, told: () => void, sharesEntry = true): void {
   store.stateShards[at]!.write([{ key: "k", value: Buffer.of(1), sharesEntry }], [], told);

@@ -61,6 +61,7 @@ export class RoutesWorld extends ChannelWorld {
       ...{ trie, clock, counters, settings: outbox },
       log: new LimitedLog(logger, clock, 10),
       isClosed: (topic) => topic.startsWith("$SYS"),
+      retainedOver: async () => undefined,
       onRoom: () => {
         made.roomCount++;
       },

@@ -35,6 +35,8 @@ export type LiveRoutesParts = LivePeersParts & {
 };
 
 export const messagesWord = "live.messages";
+/** Answered behind the retained messages that were under way when it came. */
+const retainedWord = "live.retained";
 /** Longer than a stall that clients sit out; those of a dead node have gone elsewhere by then. */
 const awayMsMax = 5 * 60_000;
 const heard = Buffer.alloc(0);
@@ -55,6 +57,7 @@ export class LiveRoutes implements LivePeers {
     remove: (target, filter) => this.#remove(target, filter),
     removeAll: (target) => this.#removeAll(target),
     settled: () => this.settled(),
+    retainedArrived: (timeoutMs) => this.#retainedArrived(timeoutMs),
   };
   readonly #parts: LiveRoutesParts;
   readonly #words: PeerWords;
@@ -78,6 +81,11 @@ export class LiveRoutes implements LivePeers {
     words.handle(messagesWord, (_from, bytes) => {
       readMessages(bytes, visitor);
       return undefined;
+    });
+    words.handle(retainedWord, async (from) => {
+      await parts.retainedOver();
+      await this.#peers.get(from)?.outbox.sent();
+      return heard;
     });
     this.#forget = words.onPeersChanged((node, isReached) => {
       // What is missed of that node, or subscribed there from now on, nobody here can count.
@@ -157,6 +165,13 @@ export class LiveRoutes implements LivePeers {
   }
 
   // -------------------------------------------------------------- other nodes
+
+  /** A node that is lost sends nothing more, and one of an older release refuses the question. */
+  #retainedArrived(timeoutMs: number): Promise<unknown> {
+    const words = this.#words;
+    const answers = words.peers().map((node) => words.ask(node, retainedWord, heard, timeoutMs));
+    return Promise.allSettled([this.#parts.retainedOver(), ...answers]);
+  }
 
   #hear(from: number, bytes: Uint8Array): Uint8Array {
     const { isFirst, isComplete, filters } = decodeInterest(bytes);

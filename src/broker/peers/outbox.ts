@@ -4,7 +4,7 @@
 // what waits is bounded: above the soft mark QoS 0 is dropped and publishers are not read, at the brim
 // everything is dropped, and all that is dropped is counted.
 
-import { ByteWriter, type Cancel, type Clock } from "../../base/index.ts";
+import { ByteWriter, type Cancel, type Clock, sleep } from "../../base/index.ts";
 import type { PublishRun } from "../../mqtt/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { BrokerCounters } from "../counters.ts";
@@ -102,8 +102,7 @@ export class Outbox {
   /** Sends all that is taken. */
   flush(): void {
     if (this.#retry !== undefined) return;
-    this.#finishLast();
-    if (this.#count > 0) this.#closeBatch();
+    this.#closeBatch();
     const { send, isReached, counters, clock, settings, changed } = this.#parts;
     const wasCrowded = this.isCrowded;
     let sent = 0;
@@ -122,6 +121,15 @@ export class Outbox {
       });
     }
     if (wasCrowded !== this.isCrowded) changed();
+  }
+
+  /** Resolves when what is taken now has left, or is lost. */
+  async sent(): Promise<void> {
+    const { clock, settings } = this.#parts;
+    this.#closeBatch();
+    this.flush();
+    const last = this.#batches.at(-1);
+    while (last !== undefined && this.#batches.includes(last)) await sleep(clock, settings.retryMs);
   }
 
   /** The node is not reached any more. */
@@ -145,6 +153,8 @@ export class Outbox {
   }
 
   #closeBatch(): void {
+    if (this.#count === 0) return;
+    this.#finishLast();
     const wasCrowded = this.isCrowded;
     const bytes = this.#writer.finish();
     this.#batches.push({ bytes, count: this.#count });

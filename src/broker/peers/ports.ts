@@ -6,6 +6,8 @@ import type { BrokerCounters } from "../counters.ts";
 import type { LimitedLog } from "../limited-log.ts";
 import type { LiveTrie } from "../live-subscriptions.ts";
 
+type Answer = Uint8Array | Promise<Uint8Array> | undefined;
+
 /** Words between nodes: in order and without a gap while a peer is reached, else any may be lost. */
 export interface PeerWords {
   /** Numbers of the nodes that are reached. */
@@ -16,7 +18,7 @@ export interface PeerWords {
   tell(node: number, kind: string, bytes: Uint8Array, onDoubt?: () => void): boolean;
   /** Rejects where there is no answer. */
   ask(node: number, kind: string, bytes: Uint8Array, timeoutMs: number): Promise<Uint8Array>;
-  handle(kind: string, handler: (from: number, bytes: Uint8Array) => Uint8Array | undefined): void;
+  handle(kind: string, handler: (from: number, bytes: Uint8Array) => Answer): void;
 }
 
 /** What of the broker they stand on. */
@@ -29,6 +31,8 @@ export type LivePeersParts = {
   readonly isClosed: (topic: string) => boolean;
   /** `isCrowded` is over. */
   readonly onRoom: () => void;
+  /** Resolves when the retained messages that clients have under way here now are over. */
+  readonly retainedOver: () => Promise<void>;
 };
 
 /** Messages to subscribers at other nodes, beside what comes by cursors. */

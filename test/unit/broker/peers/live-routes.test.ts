@@ -211,3 +211,17 @@ describe("live routes", () => {
     expect(one.counters.routedLost).toBe(100);
   });
 });
+
+test("retained messages have not arrived while they wait for room on the way", async () => {
+  const world = new RoutesWorld();
+  const tight = { batchBytes: 100, channel: { windowBytesMax: 500 } };
+  const [from, to] = [world.broker(1, tight), world.broker(2, tight)];
+  const reader = to.client("reader");
+  to.routes.live.set(reader, wanted("t"));
+  await world.clock.advance(1000);
+
+  for (let at = 0; at < 20; at++) from.publish("t", "x".repeat(200));
+  const arrived = to.routes.live.retainedArrived!(60_000).then(() => reader.got.length);
+
+  expect(await world.clock.complete(arrived)).toBe(20);
+});
