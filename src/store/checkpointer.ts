@@ -87,16 +87,24 @@ export class Checkpointer {
   }
 
   /**
-   * Has all shards let go of a damaged log, which the next start would tell of again. Waits for one
-   * turn at most: what hangs or fails is left to the looks.
+   * Has all shards let go of a damaged log, which the next start would tell of again. One turn for
+   * checkpoints, one for copying out those that got none; the rest is left to the looks.
+   * REQUIRES: each has its loss in a checkpoint.
    */
   async leaveLog(): Promise<void> {
+    const left = new Set(this.#shards);
     const attempts = async (): Promise<void> => {
-      for (const shard of this.#shards) {
-        if (shard.isDirty && !this.#closed) await this.#attempt(shard);
+      for (const shard of left) {
+        if (!shard.isDirty || this.#closed || (await this.#attempt(shard))) left.delete(shard);
+      }
+    };
+    const copies = async (): Promise<void> => {
+      for (const shard of left) {
+        if (shard.isDirty && !this.#closed && !this.#copying) await this.#copy(shard);
       }
     };
     await this.#turn(attempts());
+    if (left.size > 0) await this.#turn(copies());
   }
 
   /** No checkpoint begins after this; those under way end with their shards. */
@@ -130,14 +138,17 @@ export class Checkpointer {
     }
   }
 
-  async #attempt(shard: Shard): Promise<void> {
+  /** Whether it came about. */
+  async #attempt(shard: Shard): Promise<boolean> {
     try {
       await shard.checkpoint();
       this.#dirtySince.delete(shard);
       this.#dueSinceMs.delete(shard);
+      return true;
     } catch (error) {
       // The shard logged what failed; the next look tries again.
       this.#logger.debug("store.checkpoint_put_off", { reason: toError(error).message });
+      return false;
     }
   }
 
@@ -149,9 +160,13 @@ export class Checkpointer {
       shard.bytesSinceCheckpoint >= stuckBytesMax ||
       (nowMs - sinceMs >= stuckMsMax && shard.pinsLog);
     if (!isStuck || this.#copying) return;
-    this.#copying = true;
     this.#dueSinceMs.set(shard, nowMs);
-    void shard
+    void this.#copy(shard);
+  }
+
+  #copy(shard: Shard): Promise<void> {
+    this.#copying = true;
+    return shard
       .copyBacklog()
       .catch((error: unknown) => {
         const fields = { shard: shard.number, reason: toError(error).message };
@@ -162,7 +177,7 @@ export class Checkpointer {
       });
   }
 
-  #turn(attempt: Promise<void>): Promise<void> {
+  #turn(attempt: Promise<unknown>): Promise<void> {
     return new Promise((resolve) => {
       const cancel = this.#clock.schedule(turnMsMax, resolve);
       this.#endTurn = () => {

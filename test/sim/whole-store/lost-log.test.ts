@@ -231,3 +231,75 @@ test("what a slab loses right before what the log has lost is told too", async (
   expect(reader.values).toEqual([]);
   expect(reader.missedReports).toMatchObject([{ count: 1 }, { estimated: true }]);
 });
+
+/** The same, but nothing says whose flush it was; the sound shard takes no checkpoint. */
+async function holeBesideStuck(how: "hangs" | "fails") {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store, log } = await m.boot();
+  await m.clock.advance(100);
+  const offset = segmentHeaderBytes + log.counters.bytes;
+  await put(m, store, "rotted");
+  const writes = [{ key: "k", value: Buffer.from("v") }];
+  await m.clock.complete(new Promise((done) => store.state("x").write(writes, [], done)));
+  m.kill();
+  m.disk.garble(segment, offset, 8);
+  const next = await m.clock.complete(m.open());
+  const stuck = vi.spyOn(MapShard.prototype, "capture").mockReturnValue({
+    prepare: () => new Promise((_, reject) => how === "fails" && reject(new Error("no"))),
+    addRows: () => undefined,
+    finish: () => undefined,
+  });
+  onTestFinished(() => stuck.mockRestore());
+  const startAndCrash = async () => {
+    await m.clock.complete(next.store.start(), 21_000);
+    m.crash();
+    stuck.mockRestore();
+  };
+  return { m, startAndCrash };
+}
+
+test.each(["hangs", "fails"] as const)(
+  "a loss is not told again because the checkpoint of a sound shard %s",
+  async (how) => {
+    const { m, startAndCrash } = await holeBesideStuck(how);
+    await startAndCrash();
+    const count = lossCount(m);
+    const { store } = await m.boot();
+    expect(lossCount(m)).toBe(count);
+    expect(String((await m.clock.complete(store.state("x").get("k")))?.value)).toBe("v");
+    m.crash();
+    expect((await bootAndRead(m)).missedReports).toMatchObject([{ reason: "damaged" }]);
+  },
+);
+
+test.each([{ hangs: true }, { fails: "ENOSPC" }] as const)(
+  "a start behind a loss goes on where a sound shard cannot be copied out either: %o",
+  async (fault) => {
+    const { m, startAndCrash } = await holeBesideStuck("hangs");
+    m.disk.inject({ on: "write", path: "backlog-", ...fault });
+    await startAndCrash();
+    const { store } = await m.boot();
+    expect(String((await m.clock.complete(store.state("x").get("k")))?.value)).toBe("v");
+  },
+);
+
+test("a configured database that was lost with its record and its folder is told of it", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  await m.clock.complete((await m.boot()).store.checkpoint());
+  const restart = async () => {
+    const databases = [{ name: "later", shards: 1, topics: ["t"] }];
+    const { store } = await m.clock.complete(m.open({ databases }));
+    await m.clock.complete(store.start());
+    return store;
+  };
+  m.kill();
+  await put(m, await restart(), "lost");
+  m.crash();
+  for (const path of await segments(m)) await m.clock.complete(m.disk.remove(path));
+  for (const path of m.kv.paths.filter((each) => each.includes("/later/"))) {
+    await m.clock.complete(m.kv.attach().destroy(path));
+  }
+  await m.clock.complete(m.disk.removeDir("data/db/later"));
+  const fields = expect.objectContaining({ shard: (await restart()).shardOf("t", "p") });
+  expect(m.events).toContainEqual({ event: "store.entries_lost", fields });
+});
