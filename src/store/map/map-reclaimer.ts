@@ -1,8 +1,8 @@
 // Gives a full group the room of rows that were deleted or replaced, by compacting its maps
 // (docs/decisions/027-rows-under-a-quota.md).
 //
-// One shard at a time, in a work slot of the group, for a tenth of the time at most. A shard that has
-// not changed since it was compacted is left alone.
+// One shard at a time, for a tenth of the time at most. It takes no work slot: work that hangs may
+// have them all. A shard that has not changed since it was compacted is left alone.
 
 import type { Clock } from "../../base/index.ts";
 import type { WriteAheadLog } from "../../log/index.ts";
@@ -49,7 +49,7 @@ export class MapReclaimer {
     });
     if (due.length === 0) return undefined;
     this.#running = true;
-    return this.#group.slots.run(() => this.#pass(due));
+    return this.#pass(due);
   }
 
   async #pass(maps: readonly MeasuredMap[]): Promise<void> {
