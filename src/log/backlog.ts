@@ -72,9 +72,19 @@ export async function writeBacklog(
   } finally {
     await file.close();
   }
-  await disk.rename(temporary, path);
-  await disk.syncDir(parentDir(path));
+  await moveIntoPlace(disk, temporary, path);
   return range;
+}
+
+/** Gives a synced file its name, durably. One that cannot have it is removed. */
+export async function moveIntoPlace(disk: Disk, temporary: string, path: string): Promise<void> {
+  try {
+    await disk.rename(temporary, path);
+  } catch (error) {
+    await disk.remove(temporary);
+    throw error;
+  }
+  await disk.syncDir(parentDir(path));
 }
 
 /**

@@ -15,6 +15,7 @@ import {
   toError,
   writeFully,
 } from "../base/index.ts";
+import { moveIntoPlace } from "./backlog.ts";
 import { logErrors } from "./errors.ts";
 import type { ShardSpan } from "./format.ts";
 import type { SegmentReader } from "./reader.ts";
@@ -231,8 +232,7 @@ export class DamageReport {
       } finally {
         await file.close();
       }
-      await this.#disk.rename(temporary, path);
-      await this.#disk.syncDir(this.#dir);
+      await moveIntoPlace(this.#disk, temporary, path);
       return path;
     } catch (error) {
       this.#logger.warn("log.quarantine_failed", { path, reason: toError(error).message });

@@ -43,6 +43,7 @@ type BacklogFile = {
 const endName = "backlog-end";
 const endBytes = 12;
 const filePattern = /^backlog-(\d{8})$/;
+const unfinishedPattern = /^backlog-(\d{8}|end)\.new$/;
 
 export class Backlogs {
   readonly #parts: BacklogsParts;
@@ -149,7 +150,7 @@ export class Backlogs {
     const { dir, disk } = this.#parts;
     const end = joinPath(dir, endName);
     // The end goes first: it must not speak of entries whose file has gone.
-    for (const { path, isDamaged } of isLast ? [endFile(end), ...files] : files) {
+    for (const { path, isDamaged } of isLast ? [withoutEntries(end), ...files] : files) {
       try {
         if (isDamaged) await this.#setAside(path);
         else await disk.remove(path);
@@ -187,19 +188,21 @@ export class Backlogs {
     return isWhole ? new ByteReader(bytes).u64() : 0;
   }
 
+  /** Removes on its way what a process left that ended while it copied. */
   async #list(): Promise<BacklogFile[]> {
     const { dir, disk } = this.#parts;
     const files: BacklogFile[] = [];
     for (const { name, isDirectory } of await disk.list(dir)) {
       const digits = filePattern.exec(name)?.[1];
-      if (isDirectory || digits === undefined) continue;
       const path = joinPath(dir, name);
+      if (unfinishedPattern.test(name)) await this.#remove([withoutEntries(path)], false);
+      if (isDirectory || digits === undefined) continue;
       files.push({ path, number: Number(digits), lastIndex: 0, isDamaged: false });
     }
     return files.sort((a, b) => a.number - b.number);
   }
 }
 
-function endFile(path: string): BacklogFile {
+function withoutEntries(path: string): BacklogFile {
   return { path, number: 0, lastIndex: 0, isDamaged: false };
 }

@@ -122,3 +122,30 @@ test.each(damages)("a backlog file that is %s: what is lost is told, once", asyn
     }
   }
 });
+
+test.each(["backlog-00000001.new", "backlog-end.new"])(
+  "a start removes %s, which a process left that ended while it copied",
+  async (name) => {
+    const m = oneShard(1);
+    const { store } = await m.boot();
+    m.kv.inject({ on: "write", path: "/blocks", hangs: true });
+    m.disk.inject({ on: "fdatasync", path: name, hangs: true });
+    await put(m, store, 0, 60);
+    await m.clock.advance(10 * 60_000);
+    m.kill();
+    expect(await backlogFiles(m)).toContain(name);
+    const next = await m.boot();
+    expect(await backlogFiles(m)).not.toContain(name);
+    expect((await numbers(m, next.store))[0]).toEqual(upTo(60));
+  },
+);
+
+test("a copy that cannot be given its name leaves nothing", async () => {
+  const m = oneShard(1);
+  const { store, log } = await m.boot();
+  await put(m, store, 0, 1);
+  m.disk.inject({ on: "names", path: "backlog-", skip: 1, fails: "ENOSPC" });
+  const copying = m.clock.complete(log.copyBacklog(3, `${dir}/backlog-00000001`));
+  await expect(copying).rejects.toThrow();
+  expect(await backlogFiles(m)).toEqual([]);
+});

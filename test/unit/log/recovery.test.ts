@@ -412,6 +412,14 @@ describe("damage in the synced part", () => {
     await harness.close(log);
   });
 
+  test("leaves no part of a copy that cannot be given its name", async () => {
+    const harness = new LogHarness();
+    harness.disk.inject({ on: "names", path: "quarantine/log", skip: 1, fails: "ENOSPC" });
+    const log = await openDamaged(harness, [[makeRecord(1, 1)], [makeRecord(1, 2)]], 0);
+    expect(await harness.clock.complete(harness.disk.list("data/quarantine"))).toEqual([]);
+    await harness.close(log);
+  });
+
   test("that the device cannot read is the same as damaged bytes", async () => {
     const harness = new LogHarness({ settings: { segmentBytes: 65536, flushBytesMax: 32768 } });
     const big = (index: number) => [makeRecord(1, index, Buffer.alloc(6000, index))];
