@@ -144,9 +144,7 @@ export class Presence {
     const questions = this.#questions.splice(0);
     for (let at = 0; at < questions.length; at += arrivalsMax) {
       this.#ask(questions.slice(at, at + arrivalsMax)).catch((error: unknown) => {
-        this.#parts.context.logger.error("session.presence_failed", {
-          error: toError(error).message,
-        });
+        this.#parts.context.logger.error("session.presence_failed", { error: toError(error) });
       });
     }
   }

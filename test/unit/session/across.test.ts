@@ -85,6 +85,16 @@ describe("a takeover between nodes", () => {
     expect(one.take()).toEqual(["end 0x8e"]);
   });
 
+  test("a fault in asking who has a client id is logged as the error that it is", async () => {
+    const [error, logger] = [new Error("fault"), { error: vi.fn() }];
+    const nodes = { handle: vi.fn(), peers: () => [2], ask: () => Promise.reject(error) };
+    const parts = { context: { clock, logger, settings: {} }, nodes };
+    const presence = new Presence(parts as unknown as PresenceParts);
+    void presence.users(presence.comes("s"));
+    await clock.advance(10);
+    expect(logger.error).toHaveBeenCalledWith("session.presence_failed", { error });
+  });
+
   test("of two that come at once one is served, and the other is told so", async () => {
     for (const round of [0, 1, 2, 3]) {
       const one = world.node(1).client("s");
