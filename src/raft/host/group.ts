@@ -39,6 +39,7 @@ import { type WatchHost, WriteWatch } from "./write-watch.ts";
 export type GroupHost = GroupStores &
   RequestHost &
   WatchHost & {
+    readonly nowMs: () => number;
     readonly send: (group: Group, message: Message) => void;
     readonly offer: (group: Group, message: SnapshotMessage) => void;
     /** The group has work: it is asked for it at the end of this turn. */
@@ -450,9 +451,9 @@ export class Group {
   #take(ready: Ready): void {
     for (const message of ready.messages) this.#send(message);
     const { number, hardState, snapshot, entries, messagesAfterSync } = ready;
-    const flight = this.#flights.begin(number, messagesAfterSync, this.#host.nowMs());
+    const flight = this.#flights.begin(number, messagesAfterSync, this.#host.awakeMs());
     const landed = (error: Error | undefined): void => {
-      this.#host.writePace.ended(flight.sinceMs, this.#host.nowMs());
+      this.#host.writePace.ended(flight.sinceMs, this.#host.awakeMs());
       if (error === undefined) this.#land(flight);
       else if (isIoError(error)) this.#host.failHost(error);
       else this.fail(error);

@@ -125,6 +125,8 @@ export class RaftHost {
   #isTurning = false;
   #cancelTick: Cancel | undefined;
   #lastTickMs = 0;
+  /** By how much ticks came later than `stallMs`, in all. */
+  #stoodMs = 0;
   /** Ticks for which followers listen after a stall. */
   #graceTicks = 0;
   /** Ticks until another stall counts as one to listen after. */
@@ -412,6 +414,7 @@ export class RaftHost {
       snapshots: this.#snapshots,
       writePace: new WritePace(),
       nowMs: () => clock.elapsedMs(),
+      awakeMs: () => this.#awakeMs(clock.elapsedMs()),
       send: (group, message) => this.#send(group, message),
       offer: (group, message) => this.#transfers.offer(group, message),
       wake: (group) => this.#wake(group),
@@ -461,11 +464,17 @@ export class RaftHost {
     this.#cancelTick = clock.schedule(this.#settings.tickMs, () => this.#tick());
   }
 
+  #awakeMs(nowMs: number): number {
+    const { tickMs, stallMs } = this.#settings;
+    return Math.min(nowMs, this.#lastTickMs + tickMs + stallMs) - this.#stoodMs;
+  }
+
   #tick(): void {
     if (this.#failure !== undefined || this.#closing !== undefined) return;
     const nowMs = this.#components.clock.elapsedMs();
     const { tickMs, stallMs, raft } = this.#settings;
     const isLate = nowMs - this.#lastTickMs > tickMs + stallMs;
+    if (isLate) this.#stoodMs = nowMs - this.#awakeMs(nowMs);
     this.#lastTickMs = nowMs;
     if (isLate) this.counters.stalls++;
     if (this.#noGraceTicks > 0) {

@@ -21,7 +21,8 @@ export type WatchHost = {
   readonly counters: HostCounters;
   readonly logger: Logger;
   readonly writePace: WritePace;
-  readonly nowMs: () => number;
+  /** Time that passes only while the process runs: writes are timed by it. */
+  readonly awakeMs: () => number;
 };
 
 /** The longest wait for the votes of others, in elections: four syncs that just do not hang. */
@@ -108,6 +109,6 @@ export class WriteWatch {
   }
 
   #hangsMs(): number {
-    return this.#flights.hangsMs(this.#host.nowMs());
+    return this.#flights.hangsMs(this.#host.awakeMs());
   }
 }

@@ -147,6 +147,38 @@ test("after a stall a follower listens for its leader before it stands", async (
   await cluster.close();
 });
 
+test("a leader that stood still during a flush does not take that for a hang", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  const { term } = leader.status();
+  const station = cluster.station(leader.node);
+  station.disk.inject({ on: "fdatasync", path: "log/", delayMs: 200 });
+  const fate = leader.propose([{ version: 1, data: Buffer.from("slow") }]);
+  await cluster.clock.advance(10);
+  station.clock!.elapsedMs = () => cluster.clock.elapsedMs() + 60_000;
+  await cluster.clock.advance(5_000);
+  expect(hostOf(station).counters).toMatchObject({ stalls: 1, flushesHung: 0 });
+  expect(leader.status()).toMatchObject({ role: "leader", term });
+  await cluster.complete(fate);
+  await cluster.close();
+});
+
+test("a leader whose every tick is late still finds that its flush hangs", async () => {
+  const cluster = new RaftCluster();
+  await cluster.form(1);
+  const leader = await cluster.leader();
+  const station = cluster.station(1);
+  station.clock!.elapsedMs = () => cluster.clock.elapsedMs() * 20;
+  station.disk.inject({ on: "fdatasync", path: "log/", hangs: true });
+  const fate = leader.propose([{ version: 1, data: Buffer.from("slow") }]);
+  await cluster.clock.advance(600);
+  expect(hostOf(station).counters.flushesHung).toBe(1);
+  station.disk.heal();
+  await cluster.complete(fate);
+  await cluster.close();
+});
+
 test("nodes that stall again and again still elect a leader", async () => {
   const cluster = new RaftCluster();
   await cluster.form(3);
