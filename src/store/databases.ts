@@ -430,6 +430,7 @@ export class Databases {
   async close(): Promise<void> {
     await Promise.allSettled([this.#changing, ...this.#removals.values()]);
     for (const { closer } of [...this.#open.values()].reverse()) await closer.close();
+    this.#parts.opener.hangs.close();
   }
 
   #meta(): CatalogueRows {
