@@ -2,8 +2,8 @@
 
 import type { Server, Socket } from "node:net";
 
-/** Closes what comes from an address beyond its part. */
-export function limitPerAddress(server: Server, ofAddressMax: number): void {
+/** Closes what comes from an address beyond its part, and tells `onCut`. */
+export function limitPerAddress(server: Server, ofAddressMax: number, onCut?: () => void): void {
   const open = new Map<string, number>();
   server.on("connection", (socket: Socket) => {
     // Undefined: it is gone already.
@@ -16,6 +16,8 @@ export function limitPerAddress(server: Server, ofAddressMax: number): void {
       if (left === 0) open.delete(address);
       else open.set(address, left);
     });
-    if (count > ofAddressMax) socket.destroy();
+    if (count <= ofAddressMax) return;
+    onCut?.();
+    socket.destroy();
   });
 }

@@ -38,7 +38,7 @@ import { storageHandlers } from "./handlers/storage.ts";
 import { userHandlers } from "./handlers/users.ts";
 import { checkInput } from "./input.ts";
 import { type ApiKeys, withoutKeys } from "./keys.ts";
-import { familiesOf, metricsContentType, metricsText } from "./metrics.ts";
+import { familiesOf, type MetricSource, metricsContentType, metricsText } from "./metrics.ts";
 import { openApiDocument } from "./openapi.ts";
 import { parseSegments, type Role } from "./operations.ts";
 import { Places } from "./places.ts";
@@ -61,6 +61,8 @@ export type AppParts = {
   readonly version: string;
   /** The help sentence of an error code of any room. */
   readonly helpOf: (code: string) => string;
+  /** Those of the socket side. */
+  readonly metrics?: readonly MetricSource[];
 };
 
 /** What the socket side tells about a request. */
@@ -264,7 +266,8 @@ class Api {
 
   async metrics(context: Ask): Promise<Response> {
     if (!this.#settings.openMetrics) this.#callerOfAll(context, "viewer", "/metrics");
-    const text = await metricsText(familiesOf(this.#parts.host.metrics()));
+    const sources = [...this.#parts.host.metrics(), ...(this.#parts.metrics ?? [])];
+    const text = await metricsText(familiesOf(sources));
     return context.body(text, 200, { "content-type": metricsContentType });
   }
 

@@ -48,6 +48,7 @@ const sent = (qos: string) => row("deliveries", "qos", qos);
 const unsent = (reason: string) => row("deliveries_dropped", "reason", reason);
 const refused = (reason: string) => row("connections_refused", "reason", reason);
 const ended = (reason: string) => row("connections_ended", "reason", reason);
+const cut = (reason: string) => row("connections_cut", "reason", reason);
 
 /** Counters of the broker that tell apart what is one thing to an operator. */
 const brokerLabels: Labels = {
@@ -86,6 +87,15 @@ const brokerLabels: Labels = {
   clientsLoginEnded: ended("login_ended"),
 };
 
+const adminLabels: Labels = {
+  full: cut("connections_max"),
+  perAddress: cut("address_max"),
+  unanswered: cut("unanswered_max"),
+  stalled: cut("not_reading"),
+  timedOut: cut("request_timeout"),
+  headTooLarge: cut("head_too_large"),
+};
+
 const familyHelp: Readonly<Record<string, string>> = {
   publishes_received: "PUBLISH packets received, by QoS",
   publishes_dropped: "messages that clients sent and that were not taken, by reason",
@@ -93,9 +103,10 @@ const familyHelp: Readonly<Record<string, string>> = {
   deliveries_dropped: "messages not sent to a client, by reason",
   connections_refused: "connections and CONNECTs refused, by reason",
   connections_ended: "connections ended, by who or what ended them",
+  connections_cut: "connections to the admin port that a bound has closed, by reason",
 };
 
-const labelsOf: Readonly<Record<string, Labels>> = { broker: brokerLabels };
+const labelsOf: Readonly<Record<string, Labels>> = { broker: brokerLabels, admin: adminLabels };
 
 /** Families in a fixed order. */
 export function familiesOf(sources: readonly MetricSource[]): Family[] {

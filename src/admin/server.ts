@@ -6,6 +6,8 @@ import type { Socket } from "node:net";
 import { createAdaptorServer, type HttpBindings } from "@hono/node-server";
 import {
   type Clock,
+  type Counters,
+  createCounters,
   type Disk,
   joinPath,
   type Logger,
@@ -59,6 +61,17 @@ const queuedMax = 4;
 /** Cursors may hold a client id of 64 KiB. */
 const headerBytesMax = 128 * 1024;
 
+const cutHelp = {
+  full: "too many connections",
+  perAddress: "too many connections of its address",
+  unanswered: "too many unanswered requests",
+  stalled: "it reads nothing",
+  timedOut: "its request takes too long",
+  headTooLarge: "the head of its request is too large",
+} as const;
+
+type Cuts = Counters<typeof cutHelp>;
+
 /** @throws what the socket says when the address cannot be had (EADDRINUSE, EACCES). */
 export async function openAdmin(
   settings: AdminSettings,
@@ -82,12 +95,15 @@ export async function openAdmin(
     overrideGlobalObjects: false,
   }) as Server;
   server.maxConnections = connectionsMax;
-  limitPerAddress(server, connectionsOfAddressMax);
+  const cuts = createCounters(cutHelp);
+  countCutsOfNode(server, cuts);
+  limitPerAddress(server, connectionsOfAddressMax, () => cuts.perAddress++);
   const { logger, clock } = components;
   const limited = new LimitedLog(logger, clock, 1);
-  const cut: Cut = (socket, reason) => {
+  const cut: Cut = (socket, bound) => {
     if (socket.destroyed) return;
-    limited.warn("admin.connection_cut", { remote: socket.remoteAddress, reason });
+    cuts[bound]++;
+    limited.warn("admin.connection_cut", { remote: socket.remoteAddress, reason: cutHelp[bound] });
     socket.destroy();
   };
   closeQueuedAnswers(server, cut);
@@ -95,7 +111,7 @@ export async function openAdmin(
   const port = await listen(server, settings);
   server.on("error", (error) => logger.warn("admin.server_error", { error: toError(error) }));
   try {
-    rooms = await openRooms(settings, dataDir, host, components);
+    rooms = await openRooms(settings, dataDir, host, components, cuts);
   } catch (error) {
     await closeServer(server);
     throw error;
@@ -121,7 +137,7 @@ export async function openAdmin(
   };
 }
 
-type Cut = (socket: Socket, reason: string) => void;
+type Cut = (socket: Socket, bound: keyof typeof cutHelp) => void;
 
 type Rooms = {
   readonly app: AdminApp;
@@ -136,6 +152,7 @@ async function openRooms(
   dataDir: string,
   host: AdminHost,
   components: AdminComponents,
+  cuts: Cuts,
 ): Promise<Rooms> {
   const { disk, clock, random, logger, version, helpOf } = components;
   const dir = joinPath(dataDir, folderName);
@@ -156,8 +173,20 @@ async function openRooms(
     logger,
     version,
     helpOf,
+    metrics: [{ kind: "counters", room: "admin", counters: cuts }],
   });
   return { app, audit, tasks, traces, keys };
+}
+
+/** Not at `clientError`: with a listener there, Node leaves the answer to it. */
+function countCutsOfNode(server: Server, cuts: Cuts): void {
+  server.on("drop", () => cuts.full++);
+  server.on("connection", (socket: Socket) => {
+    socket.on("error", ({ code }: NodeJS.ErrnoException) => {
+      if (code === "ERR_HTTP_REQUEST_TIMEOUT") cuts.timedOut++;
+      if (code === "HPE_HEADER_OVERFLOW") cuts.headTooLarge++;
+    });
+  });
 }
 
 /**
@@ -177,7 +206,7 @@ function closeQueuedAnswers(server: Server, cut: Cut): void {
     if (response.socket !== null) return;
     const queued = queues.get(socket)?.add(response);
     response.once("socket", () => queued?.delete(response));
-    if ((queued?.size ?? 0) > queuedMax) cut(socket, "too many unanswered requests");
+    if ((queued?.size ?? 0) > queuedMax) cut(socket, "unanswered");
   });
 }
 
@@ -186,7 +215,7 @@ function closeStalled(server: Server, cut: Cut): void {
   server.on("request", ({ socket }, response) => {
     // With a listener Node spares the connection: an answer may take long to make.
     response.on("timeout", () => {
-      if (socket.writableLength > 0) cut(socket, "it reads nothing");
+      if (socket.writableLength > 0) cut(socket, "stalled");
     });
   });
 }
