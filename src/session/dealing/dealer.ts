@@ -108,8 +108,6 @@ export class Dealer implements GroupHost {
     this.#store = new GroupStore({ context, name, filter, host: this }, stored);
     for (const { assignment, record } of this.#store.restored.splice(0)) {
       const { clientId, qos } = record;
-      // Below QoS 2 a deal leaves before its record says so.
-      assignment.sent = true;
       this.#inDoubt.add(assignment);
       if (qos === 1 || clientId === "") {
         this.#returned.add(assignment);

@@ -135,7 +135,8 @@ export class Assignments {
   restore(number: number, record: AssignedRecord, host: AssignmentHost): Assignment {
     const assignment = new Assignment(number, record.ref, host);
     assignment.qos = record.qos;
-    assignment.sent = record.sent;
+    // Below QoS 2 a deal leaves before its record says so.
+    assignment.sent = true;
     assignment.stored = true;
     this.#open.set(number, assignment);
     this.#nextNumber = Math.max(this.#nextNumber, number + 1);

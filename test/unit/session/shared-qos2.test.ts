@@ -158,3 +158,22 @@ test("what a member could not write before it left comes once when it is back", 
     expect([afterMs, payloads(a)]).toEqual([afterMs, ["m1"]]);
   }
 });
+
+test("what another member got in its place right before a crash comes again with DUP", async () => {
+  const again: boolean[] = [];
+  for (let afterMs = 0; afterMs < 20; afterMs++) {
+    const world = await World.start({ store: { commitMs: 5 } });
+    const a = await member(world, "a", { qos: 2 });
+    const b = await member(world, "b", { qos: 1 });
+    b.autoAck = false;
+    await world.publish("p", "t/x", "m1", { qos: 2 });
+    await world.advance(afterMs);
+    await a.drop();
+    if (payloads(b).length === 0) continue;
+    await world.crash();
+    b.onPublish = (_, { dup }) => again.push(dup);
+    await b.connect();
+    await world.advance(1000);
+  }
+  expect(new Set(again)).toEqual(new Set([true]));
+});
