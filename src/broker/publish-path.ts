@@ -169,7 +169,7 @@ export class PublishPath implements WillPublisher {
   /**
    * Makes the retained put durable, then asks whether a message that nobody wants here is wanted. The
    * plan that comes back has `append` left to be recorded. In this order: a subscription that is made
-   * meanwhile gets either the retained message or the stored one.
+   * meanwhile gets either the retained message or the stored one. REQUIRES: `isShared`.
    */
   decide(
     message: Message,
@@ -178,8 +178,8 @@ export class PublishPath implements WillPublisher {
     put: Retained["put"],
   ): void {
     const ask = (): void => {
-      if (plan.append?.keep === true || this.#unwanted === undefined) return done(undefined, plan);
-      this.#unwanted.ask((error) => done(error, this.decided(message, plan)));
+      if (plan.append?.keep === true || !this.mayStore(message.qos)) return done(undefined, plan);
+      this.#unwanted?.ask((error) => done(error, this.decided(message, plan)));
     };
     if (plan.retained === undefined) return ask();
     const onPut = (error: CodedError | undefined): void => {

@@ -336,9 +336,12 @@ export class PublishQueue implements StoreWaitOwner {
   #write(step: Publish): void {
     const { path } = this.#parts;
     const plan = step.plan as PublishPlan;
-    if (!step.isDecided && path.mustDecide(step.message, plan)) {
+    const mustWait = this.#steps.isUnsettled || wouldOvertake(step);
+    // A put does not wait where later ones are made at once.
+    const isPutDue = mustWait && path.isShared && plan.retained !== undefined;
+    if (!step.isDecided && (isPutDue || path.mustDecide(step.message, plan))) {
       this.#decide(step, plan);
-    } else if (this.#steps.isUnsettled || wouldOvertake(step)) {
+    } else if (mustWait) {
       this.#steps.move(step, "behind");
     } else {
       this.#record(step, plan);

@@ -106,6 +106,28 @@ test.each([
   },
 );
 
+test("the last of a client's retained messages stays on a cluster, whatever their QoS", async () => {
+  const cluster = new MqttCluster("mixed puts");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const writer = await SimClient.connect(cluster.machines[0]!, "writer");
+  const reader = await SimClient.connect(cluster.machines[1]!, "reader");
+  const mixes = Array.from({ length: 27 }, (_, at) => at.toString(3).padStart(3, "0"));
+  let id = 0;
+  for (const mix of mixes) {
+    const packets = [...mix].map((digit, at) => {
+      const qos = Number(digit) as 0 | 1 | 2;
+      return publishPacket(mix, `m${at}`, qos, { retain: true, packetId: qos === 0 ? 0 : ++id });
+    });
+    writer.say(...packets);
+    await cluster.clock.advance(100);
+  }
+
+  reader.say(subscribePacket("#", 0));
+  await cluster.clock.advance(1000);
+  expect(mixes.filter((mix) => reader.payloads(mix).join() !== "m2")).toEqual([]);
+});
+
 function put(store: LocalStore, at: number, told: () => void, sharesEntry = true): void {
   store.stateShards[at]!.write([{ key: "k", value: Buffer.of(1), sharesEntry }], [], told);
 }
