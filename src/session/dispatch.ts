@@ -281,6 +281,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const { host, outbound } = this.#parts;
     if (subscription.noLocal && message.publisher === host.clientId) return "taken";
     const choice = chooseRetained(message, subscription);
+    // In the queue it would end with the connection.
+    if (choice.qos === 0 && outbound.blocked) return "wait";
     const source = { kind: "retained", message } as const;
     const outcome = outbound.dispatch({ message, choice, source, dup });
     this.renewIfWanted();
@@ -443,7 +445,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.#liveWaits = true;
     }
     this.#unstored?.sendFree((shard, one) => this.#waitingUntilUs(shard, one.subscriptions) === 0);
-    if (outbound.blocked) return;
+    // Retained messages at QoS 2 share the flush that binds them.
+    if (outbound.blocked && !(outbound.awaitsBinding && jobs.ready)) return;
     if (jobs.ready && (this.#turn === "retained" || !this.#liveWaits)) {
       if (jobs.sendOne()) {
         this.#turn = "live";

@@ -1,0 +1,37 @@
+// Retained messages for a durable session at QoS 2, each of which is bound before it is sent.
+
+import { expect, test } from "vitest";
+import { World } from "../../support/session-world.ts";
+
+const commitMs = 5;
+
+async function subscribed(count: number, qosOf: (at: number) => 0 | 1 | 2) {
+  const world = await World.start({ store: { commitMs } });
+  const names = Array.from({ length: count }, (_, at) => `m${100 + at}`);
+  for (const [at, name] of names.entries()) {
+    await world.publish("p", `t/${name}`, name, { qos: qosOf(at), retain: true });
+  }
+  const reader = await world.client("reader").connect();
+  const got: string[] = [];
+  reader.autoAck = true;
+  reader.onPublish = ({ frame }) => got.push(`${frame}`);
+  await reader.subscribe("t/#", { qos: 2 });
+  return { world, reader, names, got };
+}
+
+test("a window of them shares its flushes", async () => {
+  const { world, names, got } = await subscribed(300, () => 2);
+  await world.advance(40 * commitMs);
+  expect(got.sort()).toEqual(names);
+});
+
+test("none of any QoS is lost where the connection ends while they wait for a flush", async () => {
+  for (let afterMs = 0; afterMs < 8 * commitMs; afterMs += 2) {
+    const { world, reader, names, got } = await subscribed(12, (at) => (at % 3) as 0 | 1 | 2);
+    await world.advance(afterMs);
+    await reader.drop();
+    await reader.connect();
+    await world.advance(1000);
+    expect([afterMs, ...new Set(got.sort())]).toEqual([afterMs, ...names]);
+  }
+});
