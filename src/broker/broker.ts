@@ -159,7 +159,9 @@ export class Broker implements ConnectionOwner {
       retainedOver: (): Promise<void> => path.steps.retainedOver(),
     });
     this.#peers = peers;
+    const hearings = new Hearings({ clock, counters });
     const path = new PublishPath({
+      hearings,
       store,
       retained,
       live,
@@ -215,7 +217,7 @@ export class Broker implements ConnectionOwner {
       intake: new Intake({ clock, store, portions, path, counters }),
       inbound: new InboundTotal(settings.inboundTotalBytesMax, { clock, counters, log }),
       disconnects: new DisconnectLine(clock),
-      hearings: new Hearings({ clock, counters }),
+      hearings,
       runs,
       path,
       sessions,

@@ -246,7 +246,7 @@ export class ClientConnection
   }
 
   onClose(_error: Error | undefined): void {
-    // Its next CONNECT may come to another node, which hears nobody out.
+    // Its next CONNECT may come to another node, which does not wait long.
     if (this.#parts.peers !== undefined) this.readLast();
     this.#reading.closeBehindUnread(() => {
       this.#core.transportClosed();

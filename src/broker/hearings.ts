@@ -3,7 +3,7 @@
 //
 // Keeps: the wait ends. Limits and rates hold meanwhile; only the lines are passed. Another user's
 // CONNECT gets no hearing: it will be refused, and the owner's would wait behind it.
-// Leaves to `Openings` that a client id has one hearing at a time.
+// A connection has one hearing at a time: who comes meanwhile waits for that.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { ConnectRequest } from "../session/index.ts";
@@ -24,6 +24,8 @@ export interface Heard {
   onReadable: ((isFlowing?: boolean) => void) | undefined;
 }
 
+type Comer = Pick<ConnectRequest, "clientId" | "user" | "isGivenUp">;
+
 type HearingParts = {
   readonly clock: Clock;
   readonly counters: Pick<BrokerCounters, "takeoversUnread">;
@@ -32,6 +34,7 @@ type HearingParts = {
 export class Hearings {
   readonly #parts: HearingParts;
   readonly #connected = new Map<string, Heard>();
+  readonly #hearings = new Map<Heard, Promise<void>>();
 
   constructor(parts: HearingParts) {
     this.#parts = parts;
@@ -45,18 +48,28 @@ export class Hearings {
     if (this.#connected.get(clientId) === client) this.#connected.delete(clientId);
   }
 
+  /** For a CONNECT at another node, whose way here has taken the turns of a calm connection. */
+  hearRest(comer: Comer, msMax: number): Promise<void> | undefined {
+    if (!this.#connected.get(comer.clientId)?.isBehind) return undefined;
+    return this.hearOut(comer, Math.min(msMax, hearingMsMax));
+  }
+
   /** Undefined: this CONNECT takes no connection over. */
-  hearOut({ clientId, user, isGivenUp }: ConnectRequest): Promise<void> | undefined {
+  hearOut({ clientId, user, isGivenUp }: Comer, msMax = hearingMsMax): Promise<void> | undefined {
     const client = this.#connected.get(clientId);
     if (client === undefined || client.user !== user || isGivenUp?.()) return undefined;
     const { clock, counters } = this.#parts;
-    return new Promise((resolve) => {
+    if (this.#hearings.has(client)) return this.#hearings.get(client);
+    const hearing = new Promise<void>((resolve) => {
       const done = (isFlowing: boolean): void => {
         if ((isFlowing || client.isBehind) && !isGivenUp?.()) counters.takeoversUnread++;
+        this.#hearings.delete(client);
         resolve();
       };
-      new Hearing(clock, client, done).plan();
+      new Hearing(clock, client, msMax, done).plan();
     });
+    this.#hearings.set(client, hearing);
+    return hearing;
   }
 }
 
@@ -70,11 +83,11 @@ class Hearing {
   #hasFlowed = false;
   #isOver = false;
 
-  constructor(clock: Clock, client: Heard, done: (isFlowing: boolean) => void) {
+  constructor(clock: Clock, client: Heard, msMax: number, done: (isFlowing: boolean) => void) {
     this.#clock = clock;
     this.#client = client;
     this.#done = done;
-    this.#cancel = clock.schedule(hearingMsMax, () => this.#end());
+    this.#cancel = clock.schedule(msMax, () => this.#end());
     client.onReadable = (isFlowing) => this.plan(isFlowing);
   }
 

@@ -31,6 +31,7 @@ import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { brokerErrors } from "./errors.ts";
 import { FanOut } from "./fan-out.ts";
+import type { Hearings } from "./hearings.ts";
 import { hookPublishOf } from "./hooks/content.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { HookClient } from "./hooks/types.ts";
@@ -62,6 +63,7 @@ export type PublishPathParts = {
   readonly log: LimitedLog;
   readonly storeQos0: boolean;
   readonly peers?: LivePeers | undefined;
+  readonly hearings?: Hearings;
   readonly publishWaitMs: number;
 };
 
@@ -332,6 +334,10 @@ export class PublishPath implements WillPublisher {
     const queues = this.#queues.get(clientId);
     queues?.delete(queue);
     if (queues?.size === 0) this.#queues.delete(clientId);
+  }
+
+  hearOut(clientId: string, user: string | undefined, msMax: number): Promise<void> | undefined {
+    return this.#parts.hearings?.hearRest({ clientId, user }, msMax);
   }
 
   /** What earlier connections of this client have published is finished. */

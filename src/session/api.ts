@@ -139,6 +139,8 @@ export interface WillPublisher {
   ): Promise<void>;
   /** Resolves when what earlier connections of this client have published is finished. */
   idleOf?(clientId: string): Promise<void>;
+  /** Resolves when what its connection has written is read, or `msMax` are over. Undefined: it is. */
+  hearOut?(clientId: string, user: string | undefined, msMax: number): Promise<void> | undefined;
 }
 
 // ---------------------------------------------------------------- values

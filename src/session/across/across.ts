@@ -376,6 +376,10 @@ export class Across {
     if (release === undefined) return Uint8Array.of(releasedAs.none);
     const { clientId, user } = release;
     const isClaimable = this.#presence.claimable(release, from);
+    const { wills, retained, settings } = this.#parts.context;
+    // The rest of the other node's patience is for the last writes.
+    const hearing = wills.hearOut?.(clientId, user, settings.takeoverWaitMs / 4);
+    if (hearing !== undefined) await hearing;
     const answer = await this.#parts.turnstile.run(clientId, async () => {
       const session = this.#parts.attached.get(clientId);
       if (session === undefined || this.#isStopped) return releasedAs.none;
@@ -384,7 +388,6 @@ export class Across {
       await this.#leave(session);
       return releasedAs.released;
     });
-    const { wills, retained } = this.#parts.context;
     // Nothing of it may come behind what it publishes at the other node.
     await wills.idleOf?.(clientId);
     // Who is not told of a release leaves fences.
