@@ -5,7 +5,14 @@
 // they come near it, in the same entry as what they are used for.
 
 import type { Clock } from "../base/index.ts";
-import type { MapEntry, MapShard, MapWrite, Store } from "../store/index.ts";
+import {
+  isFullPage,
+  type MapEntry,
+  type MapShard,
+  type MapWrite,
+  mapPageBytesMax,
+  type Store,
+} from "../store/index.ts";
 import { aedesErrors } from "./errors.ts";
 import { type AedesKeys, aedesKeys } from "./keys.ts";
 import { decodeNumber, encodeNumber } from "./records.ts";
@@ -14,7 +21,7 @@ import { decodeNumber, encodeNumber } from "./records.ts";
 const reservedAhead = 100_000;
 
 /** A page in memory may hold as many of the largest packets. */
-const pageMax = 16;
+const pageBounds = { countMax: 16, bytesMax: mapPageBytesMax };
 
 /** On a full volume writes wait for room; closing the store ends that. */
 const closeWaitMsMax = 10_000;
@@ -63,10 +70,10 @@ export class AedesState {
     let from: { afterKey?: string } = {};
     for (;;) {
       if (this.#isClosed) throw aedesErrors.closed();
-      const page = await this.#shard.list(prefix, { countMax: pageMax, ...from });
+      const page = await this.#shard.list(prefix, { ...pageBounds, ...from });
       yield* page;
       const last = page.at(-1);
-      if (page.length < pageMax || last === undefined) return;
+      if (!isFullPage(page, pageBounds) || last === undefined) return;
       from = { afterKey: last.key };
     }
   }
@@ -76,7 +83,7 @@ export class AedesState {
     let from: { afterKey?: string } = {};
     for (;;) {
       if (this.#isClosed) throw aedesErrors.closed();
-      const page = await this.#shard.match(prefix, filter, { countMax: pageMax, ...from });
+      const page = await this.#shard.match(prefix, filter, { ...pageBounds, ...from });
       yield* page.entries;
       if (page.nextAfterKey === undefined) return;
       from = { afterKey: page.nextAfterKey };

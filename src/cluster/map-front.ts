@@ -9,6 +9,7 @@ import type {
   Decided,
   MapEntry,
   MapGuard,
+  MapPage,
   MapReplica,
   MapShard,
   MapTransaction,
@@ -60,7 +61,7 @@ export class MapFront implements MapShard {
     return this.#replica.get(key);
   }
 
-  list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]> {
+  list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     return this.#replica.list(prefix, options);
   }
 
@@ -68,11 +69,7 @@ export class MapFront implements MapShard {
     return this.#replica.scan(prefix, visit);
   }
 
-  match(
-    prefix: string,
-    filter: string,
-    options: { afterKey?: string; countMax: number },
-  ): ReturnType<MapShard["match"]> {
+  match(prefix: string, filter: string, options: MapPage): ReturnType<MapShard["match"]> {
     return this.#replica.match(prefix, filter, options);
   }
 

@@ -217,6 +217,9 @@ function addMapRules(add: Add): void {
         matched.entries.map(({ key }) => key),
         ["k/0", "k/1", "k/2"],
       );
+      const short = { countMax: 100, bytesMax: 7 };
+      equal((await map.list("k/", short)).length, 2);
+      equal((await map.match("k/", "+", short)).nextAfterKey, "k/1");
     },
   );
 

@@ -9,7 +9,15 @@
 // What cannot be read counts as owed everything.
 // Reads the sessions that memory cannot rule out; where these are many, all of them in pages.
 
-import type { MapEntry, MapShard, OwedReaders, ShardNumber, Store } from "../store/index.ts";
+import {
+  isFullPage,
+  type MapEntry,
+  type MapShard,
+  mapPageBytesMax,
+  type OwedReaders,
+  type ShardNumber,
+  type Store,
+} from "../store/index.ts";
 import type { Sessions } from "./api.ts";
 import {
   decodeAssigned,
@@ -24,7 +32,7 @@ import { inFlightOf, listRows } from "./stored-session.ts";
 import type { HasUnread, Want } from "./unread.ts";
 
 /** Rows of one turn: clients are served between them. */
-const pageMax = 256;
+const pageBounds = { countMax: 256, bytesMax: mapPageBytesMax };
 const namesMax = 3;
 
 type OwingStore = Pick<Store, "state" | "stateShards" | "interest" | "tail">;
@@ -238,9 +246,9 @@ class Clients implements AsyncIterable<ClientEntries> {
   async #peek(): Promise<MapEntry | undefined> {
     if (this.#page.length === 0 && !this.#isEnd) {
       const from = this.#afterKey === undefined ? {} : { afterKey: this.#afterKey };
-      this.#page = await this.#shard.list(this.#prefix, { countMax: pageMax, ...from });
+      this.#page = await this.#shard.list(this.#prefix, { ...pageBounds, ...from });
       this.#afterKey = this.#page.at(-1)?.key ?? this.#afterKey;
-      this.#isEnd = this.#page.length < pageMax;
+      this.#isEnd = !isFullPage(this.#page, pageBounds);
     }
     return this.#page[0];
   }

@@ -1,12 +1,11 @@
 // All rows under a prefix of a state shard, page by page. A listing is no snapshot: it has each row
 // that is there from its begin to its end, and may have those that come or go meanwhile.
 
-import type { MapEntry, MapShard } from "../store/index.ts";
+import { isFullPage, type MapEntry, type MapShard, mapPageBytesMax } from "../store/index.ts";
 
 /** So few that the rows of a page are collected young, also while all shards are listed at once. */
-const pageMax = 250;
+const pageBounds = { countMax: 250, bytesMax: mapPageBytesMax };
 /** Of rows whose sizes are not known before. */
-const pageBytes = 1024 * 1024;
 const pageCountFirst = 4;
 const pageCountMax = 256;
 
@@ -15,9 +14,9 @@ export async function listAll(shard: MapShard, prefix: string): Promise<MapEntry
   let afterKey: string | undefined;
   for (;;) {
     const from = afterKey === undefined ? {} : { afterKey };
-    const page = await shard.list(prefix, { countMax: pageMax, ...from });
+    const page = await shard.list(prefix, { ...pageBounds, ...from });
     for (const entry of page) all.push(entry);
-    if (page.length < pageMax) return all;
+    if (!isFullPage(page, pageBounds)) return all;
     afterKey = (page[page.length - 1] as MapEntry).key;
   }
 }
@@ -30,29 +29,30 @@ export async function eachEntry(
 ): Promise<void> {
   let from: { afterKey?: string } = {};
   for (;;) {
-    const page = await shard.list(prefix, { countMax: pageMax, ...from });
+    const page = await shard.list(prefix, { ...pageBounds, ...from });
     for (const entry of page) {
       const waiting = visit(entry);
       if (waiting !== undefined) await waiting;
     }
     const last = page.at(-1);
-    if (last === undefined || page.length < pageMax) return;
+    if (last === undefined || !isFullPage(page, pageBounds)) return;
     from = { afterKey: last.key };
   }
 }
 
-/** For rows that may hold messages: pages of about `pageBytes`, by the sizes of those before. */
+/** For rows that may hold messages: pages of about a MiB, by the sizes of those before. */
 export async function* pagesOf(
   shard: Pick<MapShard, "list">,
   prefix: string,
 ): AsyncGenerator<{ entries: MapEntry[]; sizeBytes: number; isLast: boolean }> {
   for (let next: { afterKey?: string; countMax: number } = { countMax: pageCountFirst }; ; ) {
-    const entries = await shard.list(prefix, next);
-    const last = entries[next.countMax - 1];
+    const page = { ...pageBounds, ...next };
+    const entries = await shard.list(prefix, page);
+    const last = isFullPage(entries, page) ? entries.at(-1) : undefined;
     const sizeBytes = entries.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
     yield { entries, sizeBytes, isLast: last === undefined };
     if (last === undefined) return;
-    const count = Math.ceil((pageBytes * entries.length) / sizeBytes);
+    const count = Math.ceil((mapPageBytesMax * entries.length) / sizeBytes);
     next = { afterKey: last.key, countMax: Math.min(count, 2 * entries.length, pageCountMax) };
   }
 }

@@ -7,7 +7,7 @@
 // has passed.
 
 import { type Cancel, isCodedError, settlesWithin, sleep } from "../base/index.ts";
-import type { MapEntry, MapShard } from "../store/index.ts";
+import { isFullPage, type MapEntry, type MapShard, mapPageBytesMax } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeMessageExpiryUs } from "./core/records.ts";
 import { retainedPrefix } from "./keys.ts";
@@ -92,10 +92,10 @@ export class RetainedSweep {
 
   async #sweep(shard: MapShard): Promise<void> {
     const { clock, settings } = this.#parts;
-    const countMax = settings.retainedPageMax;
+    const bounds = { countMax: settings.retainedPageMax, bytesMax: mapPageBytesMax };
     let from: { afterKey?: string } = {};
     while (!this.#isStopped) {
-      const page = await shard.list(retainedPrefix, { countMax, ...from });
+      const page = await shard.list(retainedPrefix, { ...bounds, ...from });
       const nowUs = clock.wallUs();
       const expired: MapEntry[] = [];
       for (const entry of page) {
@@ -105,7 +105,7 @@ export class RetainedSweep {
       }
       if (expired.length > 0 && !this.#isStopped) await this.#delete(shard, expired);
       const last = page.at(-1);
-      if (last === undefined || page.length < countMax) return;
+      if (last === undefined || !isFullPage(page, bounds)) return;
       from = { afterKey: last.key };
       await sleep(clock, pagePauseMs);
     }

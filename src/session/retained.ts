@@ -2,7 +2,7 @@
 // order of puts to one topic is the order of the calls.
 //
 // Reading with a filter goes shard by shard in key order; a position is "<shard index>:<topic>", so
-// a job can go on after a restart. Pages are as large as the store makes them, never unbounded.
+// a job can go on after a restart. A page ends with the message that brings it to a MiB.
 //
 // On a cluster a put that lands late shall not replace a later one: for sessions see owned-puts.ts,
 // for wills `putIf`.
@@ -20,7 +20,14 @@ import {
   type Lru,
   toError,
 } from "../base/index.ts";
-import type { MapEntry, MapShard, MapWrite, Store, Ttv } from "../store/index.ts";
+import {
+  type MapEntry,
+  type MapShard,
+  type MapWrite,
+  mapPageBytesMax,
+  type Store,
+  type Ttv,
+} from "../store/index.ts";
 import { hasWildcard } from "../topic/index.ts";
 import type { Retained } from "./api.ts";
 import { isExpired } from "./core/choose.ts";
@@ -271,7 +278,8 @@ export class RetainedStore implements Retained {
     const shards = this.#store.stateShards;
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
-    const found = await shard.match(retainedPrefix, filter, { countMax, ...afterKey });
+    const page = { countMax, bytesMax: mapPageBytesMax, ...afterKey };
+    const found = await shard.match(retainedPrefix, filter, page);
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);

@@ -246,6 +246,13 @@ export interface MapTransaction {
   assertAbsent(key: string): void;
 }
 
+export type MapPage = {
+  readonly afterKey?: string;
+  readonly countMax: number;
+  /** The page ends with the entry that brings the lengths of keys and values to so much. */
+  readonly bytesMax?: number;
+};
+
 /**
  * One shard of a map database. Keys are strings of levels joined by "/" (at most 64 KiB as UTF-8,
  * no U+0000); they sort level by level. Escape foreign text with `escapeLevel`.
@@ -258,7 +265,7 @@ export interface MapShard {
   /** Those of these keys that are there, where memory knows of all; else undefined. */
   peek?(keys: readonly string[]): MapEntry[] | undefined;
   /** Entries in key order whose key begins with `prefix`, after `afterKey` when given. */
-  list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]>;
+  list(prefix: string, options: MapPage): Promise<MapEntry[]>;
   /**
    * Visits all of them in one walk, which leaves far less garbage than a `list` for each page. Those
    * that change meanwhile may be seen as they were. It may begin anew when the rows are exchanged for
@@ -272,7 +279,7 @@ export interface MapShard {
   match(
     prefix: string,
     filter: string,
-    options: { afterKey?: string; countMax: number },
+    options: MapPage,
   ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }>;
   /**
    * Blind writes with guards, decided in call order and applied as one item. `done` gets the

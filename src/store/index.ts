@@ -34,6 +34,7 @@ export { escapeLevel, mapKeyError, unescapeLevel } from "./map/keys.ts";
 export { countedBytes } from "./map/map-writes.ts";
 export { followRows, type RowFollower } from "./map/row-follow.ts";
 export { type Commit, TransactionRunner } from "./map/transaction.ts";
+export { isFullPage, mapPageBytesMax } from "./map/value.ts";
 export { MemoryMachine, memorySegmentBytes } from "./memory-machine.ts";
 export * from "./operator-api.ts";
 export { type StoreSettings, storeSettingsDefault } from "./settings.ts";

@@ -8,9 +8,10 @@
 import { createHash, type Hash } from "node:crypto";
 import type { LogShard } from "./log-shard.ts";
 import type { MapShard } from "./map/map-shard.ts";
+import { isFullPage, mapPageBytesMax } from "./map/value.ts";
 import { walkSlab } from "./walk.ts";
 
-const pageEntries = 1_000;
+const pageBounds = { countMax: 1_000, bytesMax: mapPageBytesMax };
 
 /** `isMoot` is asked between reads, and ends the work with an empty text. */
 export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promise<string> {
@@ -50,14 +51,14 @@ export async function hashMapShard(map: MapShard, isMoot?: () => boolean): Promi
   const hash = createHash("sha256");
   for (let afterKey: string | undefined; ; ) {
     const from = afterKey === undefined ? {} : { afterKey };
-    const page = await map.list("", { countMax: pageEntries, ...from });
+    const page = await map.list("", { ...pageBounds, ...from });
     if (isMoot?.()) return "";
     for (const { key, timeUs, value } of page) {
       add(hash, key, timeUs, value.length);
       hash.update(value);
     }
     afterKey = page.at(-1)?.key;
-    if (page.length < pageEntries) break;
+    if (!isFullPage(page, pageBounds)) break;
   }
   for (const writer of map.writerStates()) add(hash, writer);
   return hash.digest("hex");

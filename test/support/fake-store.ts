@@ -11,6 +11,7 @@ import type {
   InterestFace,
   MapEntry,
   MapGuard,
+  MapPage,
   MapShard,
   MapTransaction,
   MapWatcher,
@@ -434,8 +435,8 @@ export class FakeMapShard implements MapShard {
     return this.#read(() => this.#map.get(key));
   }
 
-  list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]> {
-    return this.#read(() => this.#listNow(prefix, options).slice(0, options.countMax));
+  list(prefix: string, options: MapPage): Promise<MapEntry[]> {
+    return this.#read(() => pageOf(this.#listNow(prefix, options), options));
   }
 
   async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
@@ -443,12 +444,12 @@ export class FakeMapShard implements MapShard {
     for (const { key, value } of entries) visit(key, value);
   }
 
-  match(prefix: string, filter: string, options: { afterKey?: string; countMax: number }) {
+  match(prefix: string, filter: string, options: MapPage) {
     return this.#read(() => {
       const found = this.#listNow(prefix, options).filter((entry) =>
         topicMatches(filter, entry.key.slice(prefix.length)),
       );
-      const entries = found.slice(0, options.countMax);
+      const entries = pageOf(found, options);
       const more = found.length > entries.length;
       return { entries, nextAfterKey: more ? entries.at(-1)!.key : undefined, keysRead: 0 };
     });
@@ -564,4 +565,13 @@ function rowOf(request: AppendRequest, shard: ShardNumber, timeUs: number): Row 
 /** Sorts level by level: the separator counts as lower than every character. */
 function sortKey(key: string): string {
   return key.replaceAll("/", "\u0000");
+}
+
+function pageOf(found: readonly MapEntry[], page: MapPage): MapEntry[] {
+  let freeBytes = page.bytesMax ?? Number.POSITIVE_INFINITY;
+  return found.slice(0, page.countMax).filter(({ key, value }) => {
+    const hasRoom = freeBytes > 0;
+    freeBytes -= key.length + value.length;
+    return hasRoom;
+  });
 }

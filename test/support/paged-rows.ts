@@ -1,7 +1,7 @@
 // The rows of a map shard as those see them who follow them: pages are handed out when the test says so,
 // and rows are exchanged for others as when a replica copies another one.
 
-import type { MapEntry, MapWatcher } from "../../src/store/index.ts";
+import type { MapEntry, MapPage, MapWatcher } from "../../src/store/index.ts";
 
 const pageRows = 2;
 
@@ -22,10 +22,7 @@ export class PagedRows {
   }
 
   /** Read now, handed out later: what is written meanwhile is not in it. */
-  async list(
-    under: string,
-    { afterKey = "", countMax }: { afterKey?: string; countMax: number },
-  ): Promise<MapEntry[]> {
+  async list(under: string, { afterKey = "", countMax }: MapPage): Promise<MapEntry[]> {
     const keys = [...this.rows.keys()].filter((key) => key.startsWith(under) && key > afterKey);
     const page = keys
       .sort()

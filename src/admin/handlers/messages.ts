@@ -140,11 +140,15 @@ async function retainedPage(
 ): Promise<{ messages: Ttv[]; next: string | undefined }> {
   const messages: Ttv[] = [];
   let next = after;
+  let sizeBytes = 0;
   do {
     const page = await retained.page(filter, next, countMax - messages.length);
-    messages.push(...page.messages.filter(({ topic }) => isShown(topic)));
+    for (const message of page.messages.filter(({ topic }) => isShown(topic))) {
+      messages.push(message);
+      sizeBytes += message.frame.length;
+    }
     next = page.next;
-  } while (next !== undefined && messages.length < countMax);
+  } while (next !== undefined && messages.length < countMax && sizeBytes < pageBytesMax);
   return { messages, next };
 }
 

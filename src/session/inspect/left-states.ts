@@ -6,7 +6,13 @@
 // unknown: whoever needs it reads it by itself.
 
 import { isCodedError } from "../../base/index.ts";
-import type { MapEntry, MapShard, Store } from "../../store/index.ts";
+import {
+  isFullPage,
+  type MapEntry,
+  type MapShard,
+  mapPageBytesMax,
+  type Store,
+} from "../../store/index.ts";
 import { countInFlight } from "../core/in-flight-rows.ts";
 import { decodeCursor } from "../core/records.ts";
 import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
@@ -14,7 +20,7 @@ import type { ClosedState } from "./closed-state.ts";
 import type { TableEntry } from "./entry.ts";
 
 /** Some thirty sessions at rest; little beside the cost of a call where only one is wanted. */
-const pageKeysMax = 128;
+const pageBounds = { countMax: 128, bytesMax: mapPageBytesMax };
 
 /** Fewer are not worth a lane: its last page is read in part for nothing. */
 const laneSessionsMin = 64;
@@ -71,7 +77,7 @@ async function readPage(
 ): Promise<Map<string, ClosedState>> {
   const states = new Map<string, ClosedState>();
   try {
-    const page = await shard.list(sessionPrefix, { afterKey: prefix, countMax: pageKeysMax });
+    const page = await shard.list(sessionPrefix, { afterKey: prefix, ...pageBounds });
     for (const [found, records] of bySession(page)) {
       const state = wanted.has(found) ? stateIn(found, records) : undefined;
       if (state !== undefined) states.set(found, state);
@@ -96,7 +102,7 @@ function* bySession(page: readonly MapEntry[]): Iterable<[prefix: string, record
     }
     records.push(record);
   }
-  if (page.length < pageKeysMax) yield [prefix, records];
+  if (!isFullPage(page, pageBounds)) yield [prefix, records];
 }
 
 function stateIn(prefix: string, records: readonly MapEntry[]): ClosedState | undefined {

@@ -20,6 +20,7 @@ import type { KvEntry } from "../../kv/index.ts";
 import type {
   MapEntry,
   MapGuard,
+  MapPage,
   MapShard as MapShardFace,
   MapTransaction,
   MapWatcher,
@@ -52,7 +53,7 @@ import {
   touches,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
-import type { MapMatch, MapPage, MapSlab } from "./map-slab.ts";
+import type { MapMatch, MapSlab } from "./map-slab.ts";
 import {
   CookedWrites,
   decodeRows,
@@ -190,7 +191,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return this.#slab.peekAll(keys);
   }
 
-  list(prefix: string, options: { afterKey?: string; countMax: number }): Promise<MapEntry[]> {
+  list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     return this.#read((slab) => slab.list(prefix, options));
   }
 

@@ -16,7 +16,7 @@ import {
   toError,
 } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
-import type { MapEntry } from "../api.ts";
+import type { MapEntry, MapPage } from "../api.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
@@ -29,6 +29,8 @@ import { RowCache, type RowCacheCounters } from "./row-cache.ts";
 import {
   decodeMapValue,
   encodeMapValue,
+  entryBytes,
+  isFullPage,
   lendMapValue,
   type Row,
   type Version,
@@ -52,7 +54,6 @@ const listPageCount = 512;
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
 
-export type MapPage = { afterKey?: string; countMax: number };
 export type MapMatch = { entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number };
 
 export class MapSlab {
@@ -147,11 +148,12 @@ export class MapSlab {
     const range = start.length === 0 ? from : { lt: prefixEnd(start), ...from };
     const cursor = await this.#kv.cursor({ ...range, keys: "text" });
     const entries: MapEntry[] = [];
+    const add = fillerOf(entries, options);
     try {
       while (entries.length < countMax) {
         const page = await cursor.next(Math.min(listPageCount, countMax - entries.length));
         if (page.length === 0) break;
-        for (const [key, value] of page) entries.push(toEntry(decodeMapKey(key), value));
+        for (const [key, value] of page) if (!add(decodeMapKey(key), value)) return entries;
       }
     } finally {
       await cursor.close();
@@ -175,7 +177,7 @@ export class MapSlab {
   }
 
   async #match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
-    const { afterKey, countMax } = options;
+    const { afterKey } = options;
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const words = filter.split("/");
@@ -183,12 +185,10 @@ export class MapSlab {
     const range = afterKey === undefined ? { gte, lt } : { gt: encodeMapKey(afterKey), lt };
     const cursor = await this.#kv.cursor(range);
     const entries: MapEntry[] = [];
+    const add = fillerOf(entries, options);
     try {
-      const keysRead = await scanMatching(cursor, level, words, (key, value) => {
-        entries.push(toEntry(key, value));
-        return entries.length < countMax;
-      });
-      const last = entries.length < countMax ? undefined : entries.at(-1)?.key;
+      const keysRead = await scanMatching(cursor, level, words, add);
+      const last = isFullPage(entries, options) ? entries.at(-1)?.key : undefined;
       return { entries, nextAfterKey: last, keysRead };
     } finally {
       await cursor.close();
@@ -347,6 +347,16 @@ export class MapSlab {
 }
 
 const absent: Version = { timeUs: 0, value: undefined };
+
+/** What it returns adds a row, and says whether there is room for another. */
+function fillerOf(entries: MapEntry[], page: MapPage): (key: string, row: Buffer) => boolean {
+  let freeBytes = page.bytesMax ?? Number.POSITIVE_INFINITY;
+  return (key, row) => {
+    const entry = toEntry(key, row);
+    freeBytes -= entryBytes(entry);
+    return entries.push(entry) < page.countMax && freeBytes > 0;
+  };
+}
 
 function toEntry(key: string, row: Buffer): MapEntry {
   const { timeUs, value } = decodeMapValue(row);

@@ -1,6 +1,7 @@
 // Value of a key in a `map` slab: format version u8 | commit time u64 | bytes.
 
 import { type Allocate, ByteReader, lentPart } from "../../base/index.ts";
+import type { MapEntry, MapPage } from "../api.ts";
 import { storeErrors } from "../errors.ts";
 
 const formatVersion = 1;
@@ -16,6 +17,20 @@ export type Row = Version & { readonly key: string; readonly isNew: boolean };
 /** What it takes in memory, about. */
 export function versionBytes(version: Version, key: string): number {
   return versionOverheadBytes + key.length + (version.value?.length ?? 0);
+}
+
+/** Of a page of rows whose sizes clients choose: what one trip to the store brings. */
+export const mapPageBytesMax = 1024 * 1024;
+
+export function entryBytes({ key, value }: MapEntry): number {
+  return key.length + value.length;
+}
+
+/** What `list` gave has reached a bound of its page: more may follow. */
+export function isFullPage(entries: readonly MapEntry[], page: MapPage): boolean {
+  const { countMax, bytesMax = Number.POSITIVE_INFINITY } = page;
+  if (entries.length >= countMax) return true;
+  return entries.reduce((sum, entry) => sum + entryBytes(entry), 0) >= bytesMax;
 }
 
 export function encodeMapValue(

@@ -241,3 +241,14 @@ describe("of a broker", () => {
     expect([Math.max(...steps), looked]).toEqual([countStepTtvsMax, 3 * each]);
   });
 });
+
+test("a page of retained messages ends at 8 MiB, and says where to go on", async () => {
+  const { node, ask } = await adminWorld();
+  const messages = [paperTtv("x", "m".repeat(3_000_000))];
+  node.parts.retained.page = async (_filter, after = "") => ({
+    messages,
+    next: after.length < 20 ? `${after}1` : undefined,
+  });
+  const { items, next } = JSON.parse((await ask("/api/v1/retained")).text);
+  expect([items.length, typeof next]).toEqual([3, "string"]);
+});
