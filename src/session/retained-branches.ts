@@ -6,7 +6,7 @@
 // "perhaps" of an empty branch, never "no" of one with a row. Rows are noted when put or applied;
 // those from before are listed when it is first asked, and until that is done everything may be there.
 // Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
-// of most.
+// of most. A second filter is of large rows alone: it tells what a read may bring.
 
 import { hash32, isCodedError, toError } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
@@ -21,10 +21,15 @@ const levelsMax = 8;
 const listedRowsMax = 250_000;
 const listedBytesMax = 128 * 1024 * 1024;
 
+/** Key and value of a row that is not large. */
+export const smallRowBytesMax = 16 * 1024;
+
 export class RetainedBranches {
   readonly #shard: Pick<MapShard, "list">;
   readonly #onGivenUp: (reason: string) => void;
   #bits: Uint8Array | undefined;
+  #largeBits: Uint8Array | undefined;
+  #largestBytes = 0;
   /** Of the rows that the shard has now; undefined before somebody has asked. */
   #listing: { isWhole: boolean } | undefined;
 
@@ -33,7 +38,7 @@ export class RetainedBranches {
     this.#onGivenUp = onGivenUp;
     shard.watch(retainedPrefix, {
       applied: (key, value) => {
-        if (value !== undefined) this.note(key);
+        if (value !== undefined) this.#noteRow(key, value);
       },
       replaced: (): undefined => {
         this.#listing = undefined;
@@ -49,7 +54,7 @@ export class RetainedBranches {
         this.#onGivenUp(toError(error).message);
       });
     }
-    if (this.#listing?.isWhole !== true) return true;
+    if (!this.isListed) return true;
     return this.#bits !== undefined && everyBit(this.#bits, filter, 0, isSet);
   }
 
@@ -59,13 +64,40 @@ export class RetainedBranches {
     everyBit(this.#bits, key, retainedPrefix.length, set);
   }
 
+  /** Else there may be large rows that it has not heard of. */
+  get isListed(): boolean {
+    return this.#listing?.isWhole === true;
+  }
+
+  /** Of the rows that a read meets: all before the first wildcard, also those that it passes. */
+  rowBytesMax(filter: string): number {
+    if (this.#largeBits === undefined) return smallRowBytesMax;
+    const plus = filter.indexOf("+");
+    const branch = plus < 0 ? filter : filter.slice(0, plus + 1);
+    return everyBit(this.#largeBits, branch, 0, isSet) ? this.#largestBytes : smallRowBytesMax;
+  }
+
+  /** Nothing for a small row. */
+  noteSize(key: string, value: Uint8Array): void {
+    const sizeBytes = key.length + value.length;
+    if (sizeBytes <= smallRowBytesMax) return;
+    this.#largestBytes = Math.max(this.#largestBytes, sizeBytes);
+    this.#largeBits ??= new Uint8Array(bitCount / 8);
+    everyBit(this.#largeBits, key, retainedPrefix.length, set);
+  }
+
+  #noteRow(key: string, value: Uint8Array): void {
+    this.note(key);
+    this.noteSize(key, value);
+  }
+
   async #list(): Promise<void> {
     const listing = { isWhole: false };
     this.#listing = listing;
     let [rows, bytes] = [0, 0];
     for await (const { entries, sizeBytes, isLast } of pagesOf(this.#shard, retainedPrefix)) {
       if (this.#listing !== listing) return;
-      for (const { key } of entries) this.note(key);
+      for (const { key, value } of entries) this.#noteRow(key, value);
       listing.isWhole = isLast;
       if (isLast) return;
       rows += entries.length;

@@ -55,7 +55,7 @@ type Job = {
   read: RetainedPage | undefined;
   /** Of this page, for older messages of its publishers. */
   wait: Promise<void> | undefined;
-  /** Ends its count among the held pages. */
+  /** Ends its wait for a read, or its count among the held pages. */
   release: (() => void) | undefined;
   /** Small once a page was dropped. */
   pageBytesMax: number;
@@ -173,7 +173,8 @@ export class RetainedJobs {
     for (const { sentLive } of this.#jobs.values()) {
       for (const [topic, how] of sentLive) if (how === "unknown") sentLive.delete(topic);
     }
-    this.advance();
+    // The same UNSUBSCRIBE may end the next one too.
+    if (this.#current()?.state === "start") this.#context.clock.soon(() => this.advance());
     return existed;
   }
 
@@ -240,7 +241,7 @@ export class RetainedJobs {
     job.state = "reading";
     const { retained, settings } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
-    retained.readPage(job.filter, job.after, countMax).then(
+    retained.readPage(job.filter, job.after, countMax, job).then(
       (page) => this.#pageRead(job, page),
       (error: unknown) => this.#readFailed(job, error),
     );

@@ -10,7 +10,8 @@
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
 // comes back at once: pages are kept under a byte budget until something that their filter matches
 // is put or cleared in their shard, by whichever node (retained-revisions.ts). A shard that has
-// nothing in the branch of a filter is not read (retained-branches.ts).
+// nothing in the branch of a filter is not read (retained-branches.ts). Reads wait in two lines a
+// shard, for small rows and for large ones (retained-reads.ts).
 
 import {
   assertPresent,
@@ -37,7 +38,8 @@ import { HeldPages } from "./held-pages.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { PutsAhead, type PutsAheadParts } from "./puts-ahead.ts";
-import { RetainedBranches } from "./retained-branches.ts";
+import { RetainedBranches, smallRowBytesMax } from "./retained-branches.ts";
+import { type Asker, type Read, ReadLine } from "./retained-reads.ts";
 import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
 import type { SessionSettings } from "./settings.ts";
 
@@ -62,10 +64,24 @@ export type RetainedOptions = PutOwners & {
   readonly onUnlisted?: (shard: number, reason: string) => void;
   readonly live?: PutsAheadParts["live"];
   readonly settings: Pick<SessionSettings, "retainedCacheBytesMax" | "retainedHeldBytesMax">;
-  readonly counters: RevisionCounters & { retainedPagesDropped: number; retainedWaitsOver: number };
+  readonly counters: RevisionCounters & {
+    retainedPagesDropped: number;
+    retainedWaitsOver: number;
+    retainedReadsHeld: number;
+  };
 };
 
 type KeptPage = { readonly revision: number; readonly page: RetainedPage };
+
+type Line = ReadLine<RetainedPage>;
+
+type Reading = Read<RetainedPage> & { readonly revision: number; readonly line: Line };
+
+type Asked = {
+  readonly filter: string;
+  readonly after: string | undefined;
+  readonly countMax: number;
+};
 
 type Put = MapWrite & { sharesEntry: boolean };
 
@@ -78,6 +94,9 @@ const pageOverheadBytes = 350;
 
 /** Of Node's buffer pool. The frames of a page lie side by side, and share one at each end. */
 const slabBytes = 8 * 1024;
+
+/** Names some 3,000 large messages. Of one that it has forgotten a second copy is made. */
+const largeNamesBytesMax = 1024 * 1024;
 
 /** An empty page counts too, and its name: a filter may be as long as a message. */
 function pageBytes({ page }: KeptPage, name: string): number {
@@ -122,7 +141,13 @@ export class RetainedStore implements Retained {
   readonly #onCorrupt: (key: string, error: CodedError) => void;
   readonly #pages: Lru<KeptPage>;
   /** Pages that are being read. */
-  readonly #reading = new Map<string, { revision: number; page: Promise<RetainedPage> }>();
+  readonly #reading = new Map<string, Reading>();
+  readonly #lines = new Map<number, { readonly small: Line; readonly large: Line }>();
+  /** By key: all pages and windows have the same copy, for as long as any has it. */
+  readonly #large = createLru<WeakRef<Ttv>>(
+    largeNamesBytesMax,
+    (_, key) => entryOverheadBytes + 2 * key.length,
+  );
   /** By state shard: a page is of one revision of its filter. */
   readonly #revisions = new Map<number, RetainedRevisions>();
   readonly #branches = new Map<number, RetainedBranches>();
@@ -139,6 +164,10 @@ export class RetainedStore implements Retained {
     this.held = new HeldPages(options.settings.retainedHeldBytesMax, options.counters);
     this.#pages = createLru(options.settings.retainedCacheBytesMax, pageBytes);
     for (const shard of store.stateShards) {
+      this.#lines.set(shard.number, {
+        small: new ReadLine(options.counters),
+        large: new ReadLine(options.counters),
+      });
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(
         shard.number,
@@ -222,8 +251,13 @@ export class RetainedStore implements Retained {
   }
 
   /** As `page`, with the position of each entry. What has expired since it was read may be in it. */
-  readPage(filter: string, after: string | undefined, countMax: number): Promise<RetainedPage> {
-    if (!hasWildcard(filter)) return this.#readOne(filter, after);
+  readPage(
+    filter: string,
+    after: string | undefined,
+    countMax: number,
+    asker?: Asker,
+  ): Promise<RetainedPage> {
+    if (!hasWildcard(filter)) return this.#readExact(filter, after, asker);
     const shards = this.#store.stateShards;
     const { index } = parsePosition(after);
     const first = shards.findIndex((one, at) => at >= index && this.#mayHave(one, filter));
@@ -231,7 +265,7 @@ export class RetainedStore implements Retained {
     if (shard === undefined) return Promise.resolve({ entries: [], next: undefined });
     // A page is of the shard that its position names: who fails to read it passes that one.
     if (first > index) return Promise.resolve({ entries: [], next: `${first}` });
-    return this.#readShared(shard, filter, after, countMax);
+    return this.#readShared(shard, { filter, after, countMax }, asker);
   }
 
   /** False only where nothing that matches is retained, or on its way there from any node. */
@@ -245,36 +279,44 @@ export class RetainedStore implements Retained {
     return this.#branches.get(shard.number)?.mayHave(filter) ?? true;
   }
 
-  #readShared(
-    shard: MapShard,
-    filter: string,
-    after: string | undefined,
-    countMax: number,
-  ): Promise<RetainedPage> {
+  /** Where a read waits, and what it may bring. */
+  #placeOf(shard: MapShard, { filter, countMax }: Asked) {
+    const lines = assertPresent(this.#lines.get(shard.number), "a state shard has lines");
+    const branches = assertPresent(this.#branches.get(shard.number), "a state shard is watched");
+    const rowBytes = branches.rowBytesMax(filter);
+    const knownBytes = Math.min(countMax * rowBytes, mapPageBytesMax + rowBytes);
+    const sizeBytes = branches.isListed ? knownBytes : Math.max(knownBytes, mapPageBytesMax);
+    const isLarge = rowBytes > smallRowBytesMax;
+    return { line: isLarge ? lines.large : lines.small, sizeBytes, isLarge };
+  }
+
+  #readShared(shard: MapShard, asked: Asked, asker?: Asker): Promise<RetainedPage> {
+    const { filter, after, countMax } = asked;
     const revisions = assertPresent(this.#revisions.get(shard.number), "a state shard is watched");
     const revision = revisions.of(filter);
     const name = `${countMax} ${filter} ${after ?? ""}`;
-    const kept = this.#reading.get(name) ?? this.#pages.get(name);
+    const kept = this.#pages.get(name);
     if (kept?.revision === revision) return Promise.resolve(kept.page);
-    const page = this.#readShard(shard, filter, after, countMax);
-    const reading = { revision, page };
-    this.#reading.set(name, reading);
+    const other = this.#reading.get(name);
+    if (other?.revision === revision) return other.line.join(other, asker);
+    const { line, sizeBytes } = this.#placeOf(shard, asked);
+    const run = async (): Promise<RetainedPage> => {
+      const read = hasWildcard(filter)
+        ? this.#readShard(shard, asked)
+        : this.#readOne(shard, filter);
+      const page = await read;
+      if (revisions.of(filter) === revision) this.#pages.set(name, { revision, page });
+      return page;
+    };
     const over = (): void => {
       if (this.#reading.get(name) === reading) this.#reading.delete(name);
     };
-    page.then((read) => {
-      over();
-      if (revisions.of(filter) === revision) this.#pages.set(name, { revision, page: read });
-    }, over);
-    return page;
+    const reading: Reading = { revision, line, sizeBytes, waiters: new Set(), run, over };
+    this.#reading.set(name, reading);
+    return line.add(reading, asker);
   }
 
-  async #readShard(
-    shard: MapShard,
-    filter: string,
-    after: string | undefined,
-    countMax: number,
-  ): Promise<RetainedPage> {
+  async #readShard(shard: MapShard, { filter, after, countMax }: Asked): Promise<RetainedPage> {
     const shards = this.#store.stateShards;
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
@@ -296,10 +338,19 @@ export class RetainedStore implements Retained {
     return next < this.#store.stateShards.length ? `${next}` : undefined;
   }
 
-  async #readOne(topic: string, after: string | undefined): Promise<RetainedPage> {
+  #readExact(topic: string, after: string | undefined, asker?: Asker): Promise<RetainedPage> {
     const shard = this.#store.state(topic);
     if (after !== undefined || !this.#mayHave(shard, topic))
-      return { entries: [], next: undefined };
+      return Promise.resolve({ entries: [], next: undefined });
+    const asked = { filter: topic, after, countMax: 1 };
+    const { line, sizeBytes, isLarge } = this.#placeOf(shard, asked);
+    if (isLarge) return this.#readShared(shard, asked, asker);
+    // Not kept: a fleet with a topic each would push out all other pages.
+    const run = () => this.#readOne(shard, topic);
+    return line.add({ sizeBytes, waiters: new Set(), run }, asker);
+  }
+
+  async #readOne(shard: MapShard, topic: string): Promise<RetainedPage> {
     const entry = await shard.get(retainedPrefix + topic);
     const found = entry === undefined ? [] : [entry];
     return { entries: this.#live(shard, found, 0), next: undefined };
@@ -309,12 +360,23 @@ export class RetainedStore implements Retained {
     const nowUs = this.#nowUs();
     const entries: RetainedEntry[] = [];
     for (const entry of found) {
-      const message = this.#readable(entry);
+      const isSmall = entry.key.length + entry.value.length <= smallRowBytesMax;
+      const message = isSmall ? this.#readable(entry) : this.#oneCopy(shard, entry);
       if (message === undefined || isExpired(message, nowUs)) continue;
       const position = formatPosition(index, message.topic);
       entries.push({ message, position, shard: shard.number });
     }
     return entries;
+  }
+
+  #oneCopy(shard: MapShard, entry: MapEntry): Ttv | undefined {
+    const known = this.#large.get(entry.key)?.deref();
+    if (known?.timeUs === entry.timeUs) return known;
+    // A listing may have given up before it.
+    this.#branches.get(shard.number)?.noteSize(entry.key, entry.value);
+    const message = this.#readable(entry);
+    if (message !== undefined) this.#large.set(entry.key, new WeakRef(message));
+    return message;
   }
 
   /** One damaged entry must not keep its readers from all the others. */

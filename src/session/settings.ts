@@ -139,6 +139,7 @@ export function createSessionCounters() {
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
     retainedWaitsOver: "times that new retained messages waited 3 s for older ones, and no longer",
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
+    retainedReadsHeld: "reads of retained messages that waited for others of their state shard",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
     retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",

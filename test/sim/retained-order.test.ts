@@ -55,7 +55,8 @@ test("pages that wait for them count as held, and one that is dropped is read ag
   const writer = await world.connect("large");
   writer.publish("large", "x".repeat(17_000), retain(1));
   const readers = [await world.connect("one"), await world.connect("two")];
-  for (const reader of readers) reader.subscribe("large");
+  readers[0]!.subscribe("large");
+  readers[1]!.subscribe("large/#");
   await world.advance();
   expect(world.broker.sessions.counters).toHaveProperty("retainedPagesDropped", 1);
 

@@ -1,0 +1,103 @@
+// What reads of retained messages take of memory (docs/decisions/161-retained-reads.md).
+
+import { expect, test, vi } from "vitest";
+import type { RetainedStore } from "../../../src/session/retained.ts";
+import { World } from "../../support/session-world.ts";
+
+const topic = "a/a/a/a/a/a/a/a";
+/** 128 filters that match it. */
+const filters = Array.from({ length: 128 }, (_, n) => {
+  const levels = [...n.toString(2).padStart(7, "0")].map((bit) => (bit === "1" ? "+" : "a"));
+  return `a/${levels.join("/")}/#`;
+});
+
+async function start() {
+  const world = await World.start({ settings: { retainedHeldBytesMax: 1 } });
+  const retain = (to: string, text: string) => world.publish("p", to, text, { retain: true });
+  await retain(topic, "m".repeat(1024 * 1024));
+  const frames: Buffer[] = [];
+  let count = 0;
+  const reader = async (filter: string, room = Number.POSITIVE_INFINITY, expiryS = 0) => {
+    const client = await world.client(`c${count++}`).connect({ expiryS });
+    client.room = room;
+    client.onPublish = ({ frame }) => void frames.push(frame);
+    await client.subscribe(filter);
+    await world.advance(100);
+    return client;
+  };
+  await reader("listed/#");
+  const shard = world.store.state(topic);
+  const read = shard.match.bind(shard);
+  const match = vi.spyOn(shard, "match");
+  /** Until what it returns is called. */
+  const hang = () => {
+    let end = (): void => undefined;
+    const over = new Promise<void>((resolve) => (end = resolve));
+    match.mockImplementation((...all) => over.then(() => read(...all)));
+    return end;
+  };
+  return { world, shard, retain, reader, frames, match, hang };
+}
+
+test("few large pages are read at a time, and none for those who have gone", async () => {
+  const { world, reader, frames, match, hang } = await start();
+  const goOn = hang();
+  const all = [];
+  for (const filter of filters.slice(0, 40)) all.push(await reader(filter));
+  expect(match).toHaveBeenCalledTimes(8);
+  expect(world.sessions.counters.retainedReadsHeld).toBe(32);
+  // One shares a read with who leaves, and one asks for a read that was given up.
+  await reader(filters[20]!);
+  for (const client of all.slice(10)) await client.drop();
+  await reader(filters[21]!);
+  goOn();
+  await world.advance(1000);
+  expect(frames).toHaveLength(12);
+  expect(match.mock.calls.filter(([, , { afterKey }]) => !afterKey)).toHaveLength(12);
+});
+
+test("large reads that hang hold up neither small ones nor other shards", async () => {
+  const { world, shard, retain, reader, frames, hang } = await start();
+  const topics = Array.from({ length: 20 }, (_, n) => `b/${n}`);
+  const near = topics.find((one) => world.store.state(one) === shard)!;
+  const far = topics.find((one) => world.store.state(one) !== shard)!;
+  await retain(near, "m");
+  await retain(far, "m".repeat(100_000));
+  hang();
+  for (const filter of [...filters.slice(0, 20), near, far]) await reader(filter);
+  expect(frames.map(({ length }) => length)).toEqual([1, 100_000]);
+});
+
+test("reads that fail give their room back", async () => {
+  const { world, reader, frames, match } = await start();
+  match.mockRejectedValue(new Error("no disk"));
+  for (const filter of filters.slice(0, 20)) await reader(filter);
+  match.mockRestore();
+  await world.advance(5000);
+  expect(frames).toHaveLength(20);
+});
+
+test("an UNSUBSCRIBE of many filters reads only for the one that is left", async () => {
+  const { world, reader } = await start();
+  const client = await reader(filters[0]!, 0);
+  for (const filter of filters.slice(1)) await client.subscribe(filter);
+  const read = vi.spyOn(world.sessions.retained as RetainedStore, "readPage");
+  await world.clock.complete(client.session!.unsubscribe(filters.slice(0, -1)));
+  await world.advance(100);
+  expect([...new Set(read.mock.calls.map(([filter]) => filter))]).toEqual(filters.slice(-1));
+});
+
+test("who wait for one large topic share its page, until it is retained anew", async () => {
+  const { world, retain, reader, frames } = await start();
+  for (let n = 0; n < 10; n++) await reader(topic, 0);
+  expect(world.sessions.counters.retainedPagesDropped).toBe(0);
+  await retain(topic, "n".repeat(20_000));
+  await reader(topic);
+  expect(frames.map(({ length }) => length)).toEqual([20_000]);
+});
+
+test("durable readers that do not ack hold one copy of a large message", async () => {
+  const { reader, frames } = await start();
+  for (const filter of [topic, topic, ...filters.slice(0, 3)]) await reader(filter, 10, 1000);
+  expect([frames.length, new Set(frames).size]).toEqual([5, 1]);
+});
