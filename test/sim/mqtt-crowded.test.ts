@@ -277,6 +277,7 @@ test.each([0, 3600])(
     slow.isMute = true;
     const filters = ["old/+", "t"].flatMap((filter) => subscribePacket(filter, 1).filters);
     await slow.ask({ ...subscribePacket("", 1), filters }, "suback");
+    await slow.has("publish");
     const goOn = await holdBehindPuts(writers[0]!);
     slow.isMute = false;
     const [first] = slow.received.filter((one) => one.type === "publish");
@@ -287,13 +288,15 @@ test.each([0, 3600])(
 );
 
 test.each([0, 3600])(
-  "what was put before it may be ahead of older ones, which follow in order (expiry %i)",
+  "what was put before it waits 3 s for older ones, which else follow in order (expiry %i)",
   async (sessionExpiryS) => {
     const { writers } = await start();
     const goOn = await holdBehindPuts(writers[0]!);
     const properties = { sessionExpiryS };
     const late = await SimClient.connect(cluster.machine("c"), "late", { properties });
     await late.ask(subscribePacket("t", 1), "suback");
+    await cluster.clock.advance(2900);
+    expect(late.payloads("t")).toEqual([]);
     await goOn();
     expect(late.payloads("t")).toEqual(["3", "1", "2", "3"]);
     const flags = late.received.flatMap((one) => (one.type === "publish" ? one.retain : []));
