@@ -339,13 +339,10 @@ export class PublishQueue implements StoreWaitOwner {
     const mustWait = this.#steps.isUnsettled || wouldOvertake(step);
     // A put does not wait where later ones are made at once.
     const isPutDue = mustWait && path.isShared && plan.retained !== undefined;
-    if (!step.isDecided && (isPutDue || path.mustDecide(step.message, plan))) {
-      this.#decide(step, plan);
-    } else if (mustWait) {
-      this.#steps.move(step, "behind");
-    } else {
-      this.#record(step, plan);
-    }
+    const mustDecide = !step.isDecided && (isPutDue || path.mustDecide(step.message, plan));
+    if (mustDecide) this.#decide(step, plan);
+    else if (mustWait) this.#steps.move(step, "behind");
+    else this.#record(step, plan);
   }
 
   #record(step: Publish, plan: PublishPlan): void {
