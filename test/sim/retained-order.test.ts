@@ -2,6 +2,7 @@
 // (docs/decisions/024-retained-beside-live.md, 160-shared-entries.md).
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import { RetainedStore } from "../../src/session/retained.ts";
 import type { LocalStore } from "../../src/store/index.ts";
 import { Shard } from "../../src/store/shard.ts";
@@ -106,6 +107,26 @@ test.each([
     }
   },
 );
+
+test("a retained message waits until the replicas of its reader's node have the older ones", async () => {
+  const cluster = new MqttCluster("replica behind");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { machines, clock } = cluster;
+  const client = await SimClient.connect(machines[0]!, "client", { properties: {} });
+  await client.ask(publishPacket("t", "m", 1, retain(1)), "puback");
+  const { store } = machines[0]!.parts!;
+  const barrier = store.barrier.bind(store);
+  vi.spyOn(store, "barrier").mockImplementation((shard) =>
+    store.logShards.includes(shard) ? sleep(clock, 1000) : barrier(shard),
+  );
+
+  await client.ask(subscribePacket("t", 1), "suback");
+  await clock.advance(900);
+  expect(client.payloads("t")).toEqual([]);
+  await clock.advance(200);
+  expect(client.payloads("t")).toEqual(["m"]);
+});
 
 test("the last of a client's retained messages stays on a cluster, whatever their QoS", async () => {
   const cluster = new MqttCluster("mixed puts");
