@@ -393,7 +393,8 @@ export class Outbound {
     }
     this.#enterWindow(entry);
     if (this.blocked || !this.#mayLeave(entry)) {
-      entry.message = keepMessage(outgoing.message);
+      const { source, message } = outgoing;
+      entry.message = source.kind === "retained" ? source.message : keepMessage(message);
       this.table.add(entry);
       this.#queue.push(entry);
       this.#outlet.changed(qos === 2 && entry.kept);

@@ -35,3 +35,30 @@ test("none of any QoS is lost where the connection ends while they wait for a fl
     expect([afterMs, ...new Set(got.sort())]).toEqual([afterMs, ...names]);
   }
 });
+
+/** More than one write takes, in one page. */
+async function large() {
+  const world = await World.start({ store: { commitMs } });
+  const topics = Array.from({ length: 99 }, (_, at) => `t/${100 + at}`)
+    .filter((topic) => world.store.state(topic) === world.store.stateShards[0])
+    .slice(0, 8);
+  for (const topic of topics) {
+    await world.publish("p", topic, "m".repeat(128_000), { qos: 2, retain: true });
+  }
+  return { world, topics };
+}
+
+test("readers without room hold one copy of those that wait", async () => {
+  const { world, topics } = await large();
+  const frames = new Set<Buffer>();
+  for (const name of ["a", "b", "c"]) {
+    const reader = await world.client(name).connect();
+    reader.room = 0;
+    reader.onPublish = ({ frame }) => void frames.add(frame);
+    await reader.subscribe("t/#", { qos: 2 });
+  }
+  await world.advance(1000);
+  for (const reader of world.clients) reader.drain();
+  await world.advance(1000);
+  expect(frames.size).toBe(topics.length);
+});
