@@ -70,6 +70,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   readonly #recovered = new SlimSet<string>();
   /** Their entries, until the cursor is written behind them: nothing else says that they were. */
   #held: Map<InFlight, TtvRef> | undefined;
+  /** The same for retained messages at QoS 2, until the position of their job is. */
+  #heldRetained: InFlight[] | undefined;
   #subscriber: Subscriber<Subscription> | undefined;
   #resends: Resends | undefined;
   /** From the first message on that had to wait. */
@@ -122,6 +124,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
   collected(): void {
     this.#cursorChanged = false;
     this.#passedForGood = false;
+    if (this.#heldRetained !== undefined && !this.#parts.jobs.isInDoubt) {
+      for (const entry of this.#heldRetained) this.#parts.outbound.table.forgotten(entry);
+      this.#heldRetained = undefined;
+    }
     if (this.#held === undefined) return;
     for (const [entry, { shard, timeUs }] of this.#held) {
       if (timeUs > (this.#cursor.get(shard) ?? 0)) continue;
@@ -140,6 +146,16 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#recovered.add(`${ref.shard}:${ref.timeUs}`);
     this.#held ??= new Map();
     this.#held.set(entry, ref);
+    entry.isHeld = true;
+  }
+
+  /** The same for a retained message. REQUIRES: the jobs are restored. */
+  restoredRetained(entry: InFlight, message: Ttv): void {
+    const { jobs } = this.#parts;
+    jobs.restoreInFlight(message);
+    if (entry.qos < 2 || !jobs.isInDoubt) return;
+    this.#heldRetained ??= [];
+    this.#heldRetained.push(entry);
     entry.isHeld = true;
   }
 

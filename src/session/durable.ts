@@ -479,7 +479,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       this.#outbound.restore(entry);
       const { source } = entry;
       if (source.kind === "retained") {
-        this.#jobs.restoreInFlight(source.message);
+        this.#dispatch.restoredRetained(entry, source.message);
       } else if (source.group !== undefined) {
         // Nothing of its own: the cursor of the group has passed it.
       } else {

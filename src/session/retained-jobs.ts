@@ -113,6 +113,12 @@ export class RetainedJobs {
     return this.#dirty.size > 0;
   }
 
+  /** A job has yet to pass what an owner that ended without notice may have recorded. */
+  get isInDoubt(): boolean {
+    for (const job of this.#jobs.values()) if (job.inheritedDoubt !== undefined) return true;
+    return false;
+  }
+
   /** A message is at hand that may be sent, or was until its page was dropped. */
   get ready(): boolean {
     const job = this.#current();

@@ -51,7 +51,7 @@ export type InFlight = {
   kept: boolean;
   /** Its shared group, as long as it is the group's. */
   dealt: Dealt | undefined;
-  /** Its record outlasts it: its shared group may still ask for that, or the cursor is behind it. */
+  /** Its record outlasts it: its shared group may ask for that, or cursor or job is behind it. */
   isHeld: boolean;
 };
 

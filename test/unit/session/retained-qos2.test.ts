@@ -1,6 +1,7 @@
 // Retained messages for a durable session at QoS 2, each of which is bound before it is sent.
 
 import { expect, test } from "vitest";
+import { sessionKeys } from "../../../src/session/keys.ts";
 import { World } from "../../support/session-world.ts";
 
 const commitMs = 5;
@@ -61,4 +62,30 @@ test("readers without room hold one copy of those that wait", async () => {
   for (const reader of world.clients) reader.drain();
   await world.advance(1000);
   expect(frames.size).toBe(topics.length);
+});
+
+test("none comes twice where their write is cut off, and the next connection too", async () => {
+  for (let afterMs = 0; afterMs < 6 * commitMs; afterMs += 2) {
+    const { world, topics } = await large();
+    const reader = await world.client("reader").connect();
+    const [got, unreleased] = [[] as string[], new Set<number>()];
+    reader.autoAck = true;
+    reader.onPubrel = (packetId) => void unreleased.delete(packetId);
+    reader.onPublish = ({ topic }, { packetId }) => {
+      if (!unreleased.has(packetId)) got.push(topic);
+      unreleased.add(packetId);
+    };
+    await reader.subscribe("t/#", { qos: 2 });
+    await world.advance(afterMs);
+    await world.crash();
+    for (const room of [2, 2, topics.length]) {
+      reader.room = room;
+      await reader.connect();
+      await world.advance(1000);
+      await reader.drop();
+    }
+    expect([afterMs, ...got]).toEqual([afterMs, ...topics]);
+    const rows = world.store.state("reader").list(sessionKeys("reader").outPrefix, { countMax: 1 });
+    expect(await world.clock.complete(rows)).toEqual([]);
+  }
 });
