@@ -372,6 +372,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** A message that goes at QoS 0. False: it would overtake nothing, and is the caller's to send. */
   takeUnstored(message: Ttv, subscriptions: readonly Subscription[]): boolean {
     if (this.#overtakesNothing(message.qos, subscriptions)) return false;
+    if (this.#isNeverStored(message.qos)) {
+      this.#sendUnstored({ message, subscriptions, afterUs: 0 });
+      return true;
+    }
     const { store } = this.#context;
     const shard = store.shardOf(message.topic, message.publisher);
     const afterUs = this.#waitingUntilUs(shard, subscriptions);
@@ -395,8 +399,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return outbound.plain.sendLive(run, choice);
   }
 
+  #isNeverStored(qos: number): boolean {
+    return qos === 0 && !this.#context.settings.storeQos0;
+  }
+
   #overtakesNothing(qos: number, subscriptions: readonly Subscription[]): boolean {
-    if (qos === 0 && !this.#context.settings.storeQos0) return true;
+    // An older value of its topic would be the last word.
+    if (this.#isNeverStored(qos)) return !this.#parts.outbound.hasQueuedRetained;
     const subscriber = this.#subscriber;
     if (subscriber === undefined || this.#parts.outbound.blocked) return false;
     for (const { filter } of subscriptions) if (subscriber.waitingOf(filter)) return false;

@@ -32,7 +32,6 @@ import {
   decodeClaim,
   encodeCursor,
   encodeIds,
-  encodeJob,
   type IdsRecord,
   type SubscriptionRecord,
 } from "./core/records.ts";
@@ -380,11 +379,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const jobs = this.#jobs.collect();
     const { cursor } = this.#dispatch;
     const ids = this.#reservation.exact(cursor.positions);
-    const over = jobs.filter(({ record }) => record === undefined);
-    const writes = changeWrites(keys, { changes, jobs: over, ids, cursor });
-    for (const record of this.#jobs.exact()) {
-      writes.push({ key: keys.job(record.filter), value: encodeJob(record) });
-    }
+    const all = jobs.filter(({ record }) => record === undefined).concat(this.#jobs.exact());
+    const writes = changeWrites(keys, { changes, jobs: all, ids, cursor });
     const settle: Settle = (error) => {
       if (error === undefined) {
         this.#outbound.tellGroups(changes);

@@ -313,10 +313,11 @@ export class RetainedJobs {
   }
 
   /** The exact state of every unfinished job, for an orderly end. */
-  exact(): JobRecord[] {
+  exact(): CollectedJobs {
     return [...this.#jobs.values()].map((job) => ({
-      ...recordOf(job),
-      doubtTopic: job.inheritedDoubt,
+      filter: job.filter,
+      record: { ...recordOf(job), doubtTopic: job.inheritedDoubt },
+      pageTopic: undefined,
     }));
   }
 
@@ -501,6 +502,9 @@ function newJob(filter: string, start: Positions): Job {
 }
 
 function recordOf(job: Job): JobRecord {
-  const doubtTopic = job.pageTopic ?? job.inheritedDoubt;
+  const { inheritedDoubt, pageTopic } = job;
+  // The further of the two: an earlier owner's page may have been longer.
+  const isInPage = job.page.some(({ message }) => message.topic === inheritedDoubt);
+  const doubtTopic = isInPage ? (pageTopic ?? inheritedDoubt) : (inheritedDoubt ?? pageTopic);
   return { filter: job.filter, after: job.after, doubtTopic, start: job.start };
 }

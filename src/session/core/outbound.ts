@@ -59,6 +59,7 @@ export class Outbound {
   #share: Share | undefined;
   #queue: Queued[] = [];
   #queuedQos0Bytes = 0;
+  #hasQueuedRetained = false;
   #resendsLeft = 0;
   /** Messages whose groups have not said yet that they may be bound. */
   #unassigned: SlimMap<Dealt, InFlight> | undefined;
@@ -80,6 +81,11 @@ export class Outbound {
   /** Messages wait to be sent: nothing new may overtake them. */
   get blocked(): boolean {
     return this.#queue.length > 0;
+  }
+
+  /** From when a retained message waits until nothing does. */
+  get hasQueuedRetained(): boolean {
+    return this.#hasQueuedRetained;
   }
 
   /** What holds the others up is a flush, not the client. */
@@ -116,7 +122,7 @@ export class Outbound {
         this.#enterWindow(entry);
         this.#outlet.pubrel(entry.packetId, 0);
       } else {
-        this.#queue.push(entry);
+        this.#enqueue(entry);
         this.#resendsLeft++;
       }
     }
@@ -192,6 +198,7 @@ export class Outbound {
     }
     if (done === 0) return;
     this.#queue.splice(0, done);
+    this.#hasQueuedRetained &&= this.blocked;
     this.#resendsLeft = Math.max(0, this.#resendsLeft - done);
   }
 
@@ -396,7 +403,7 @@ export class Outbound {
       const { source, message } = outgoing;
       entry.message = source.kind === "retained" ? source.message : keepMessage(message);
       this.table.add(entry);
-      this.#queue.push(entry);
+      this.#enqueue(entry);
       this.#outlet.changed(qos === 2 && entry.kept);
       return "taken";
     }
@@ -411,6 +418,11 @@ export class Outbound {
     }
     this.#outlet.changed(false);
     return "taken";
+  }
+
+  #enqueue(entry: InFlight): void {
+    this.#queue.push(entry);
+    this.#hasQueuedRetained ||= entry.source.kind === "retained";
   }
 
   /** How many of so many more are admitted. */

@@ -89,3 +89,32 @@ test("none comes twice where their write is cut off, and the next connection too
     expect(await world.clock.complete(rows)).toEqual([]);
   }
 });
+
+test("a newer value at QoS 0 does not pass the one that waits for a flush", async () => {
+  for (let afterMs = 0; afterMs < 6 * commitMs; afterMs++) {
+    const { world, got } = await subscribed(1, () => 2);
+    await world.advance(afterMs);
+    await world.publish("p", "t/m100", "newer", { qos: 0, retain: true });
+    await world.publish("p", "t/m100", "last", { qos: 0 });
+    await world.advance(1000);
+    expect([afterMs, ...got.slice(-2)]).toEqual([afterMs, "newer", "last"]);
+  }
+});
+
+test("a page that was in doubt stays so where a second crash meets a shorter one", async () => {
+  const { world, reader } = await subscribed(300, () => 1);
+  const [seen, unflagged] = [new Set<string>(), [] as string[]];
+  reader.onPublish = ({ topic }, { dup }) => {
+    if (seen.has(topic) && !dup) unflagged.push(topic);
+    seen.add(topic);
+  };
+  reader.room = 40;
+  await world.clock.runUntil(() => seen.size >= 40);
+  for (const room of [0, 1000]) {
+    await world.crash();
+    reader.room = room;
+    await reader.connect();
+    await world.advance(1000);
+  }
+  expect([seen.size, unflagged]).toEqual([300, []]);
+});
