@@ -126,6 +126,7 @@ export function createSessionCounters() {
     groupsClaimed: "times that this node of a cluster began to deal for a shared group",
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",
+    groupBodiesDropped: "bodies of messages to be dealt again that were let go before their turn",
     groupMessagesDropped:
       "messages of shared groups that nobody was left to take, or no queue had room for",
     memoryQueuesBegun: "times that messages began to wait in memory for a session or group",

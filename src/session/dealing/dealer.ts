@@ -157,6 +157,7 @@ export class Dealer implements GroupHost {
   /** Deals and writes nothing more. */
   close(): void {
     this.isClosed = true;
+    this.#returned.close();
     this.#store.close();
     for (const { line } of this.#places.values()) line.close();
   }

@@ -32,6 +32,8 @@ export class Assignment implements Dealt {
   /** Undefined: nobody holds it. */
   member: Taker | undefined;
   qos: 1 | 2 = 1;
+  /** Of its body. Its record does not say. */
+  sizeBytes: number | undefined;
   /** Somebody may have seen it. */
   sent = false;
   /** Its record may exist. */

@@ -298,6 +298,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     }
     if (!this.#reservation.allows(shard, ttv.timeUs)) return false;
     const assignment = this.assignments.create({ ...ttv.ref }, this);
+    assignment.sizeBytes = ttv.frame.length;
     const inDoubt = this.#reservation.inDoubt(shard, ttv.timeUs);
     const outcome = this.#host.deal(ttv, assignment, inDoubt);
     if (outcome === "wait") return false;

@@ -227,6 +227,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     if (this.#connected.length > 0) return this.freed();
     this.#context.live.removeAll(this);
     this.#returned.dropLive();
+    this.#returned.dropBodies();
     this.#endIfOver();
   }
 
@@ -468,6 +469,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   async close(): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
+    this.#returned.close();
     const store = this.#stored;
     store?.close();
     await this.#ending;

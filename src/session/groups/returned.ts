@@ -1,17 +1,21 @@
 // Messages of a shared group that came back from members, or found none with room: they are dealt
-// again before anything new. Bodies of stored ones are read when their turn comes.
+// again before anything new. Bodies of stored ones are read when their turn comes, and kept only
+// while they are asked for (docs/decisions/152-stalled-readers.md).
 //
 // What is stored waits in the order in which it was first dealt, and as long as it has to. What is
 // not stored waits in memory, bounded: at the brim the oldest is dropped and counted.
 
-import { Queue } from "../../base/index.ts";
+import { type Cancel, Queue } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { SessionContext } from "../context.ts";
 import { QueueAccount } from "../core/memory-queues.ts";
 import type { Assignment } from "./assignments.ts";
 
-/** Bodies read at a time. */
+/** Bodies read and kept at a time: about a window. One is, whatever its size. */
 const bodiesMax = 64;
+const bodiesBytesMax = 1024 * 1024;
+/** Not asked for between two looks, they go: beside such a wait another read costs little. */
+const lookMs = 1000;
 
 export type NextReturned = {
   readonly message: Ttv;
@@ -32,6 +36,11 @@ export class Returned {
   readonly #liveUnsent = new Queue<Ttv>();
   readonly #live: QueueAccount;
   #reading = false;
+  /** Stands for sizes that are not known: halves with each read, down to its largest body. */
+  #guessBytes = bodiesBytesMax;
+  #wasAsked = false;
+  #cancelLook: Cancel | undefined;
+  #closed = false;
 
   /** `ready`: bodies have come, or may be asked for again. */
   constructor(context: SessionContext, group: string, ready: () => void) {
@@ -75,15 +84,16 @@ export class Returned {
 
   /** Takes the next to be dealt; undefined while its body is being read, and when there is none. */
   take(): NextReturned | undefined {
-    this.#sorted ??= [...this.#stored].sort((one, other) => other.number - one.number);
-    const assignment = this.#sorted.at(-1);
+    this.#wasAsked = true;
+    const sorted = this.#inOrder();
+    const assignment = sorted.at(-1);
     if (assignment === undefined) return this.#takeLive();
     const message = this.#bodies.get(assignment);
     if (message === undefined) {
-      this.#read(this.#sorted.slice(-bodiesMax).reverse());
+      this.#read();
       return undefined;
     }
-    this.#sorted.pop();
+    sorted.pop();
     this.#stored.delete(assignment);
     this.#bodies.delete(assignment);
     return { message, assignment, sent: assignment.sent };
@@ -106,6 +116,18 @@ export class Returned {
     while (this.hasLive) this.#dropOldest();
   }
 
+  /** They are read again in their turn. */
+  dropBodies(): void {
+    this.#keepOnly([]);
+    this.#cancelLook?.();
+    this.#cancelLook = undefined;
+  }
+
+  close(): void {
+    this.#closed = true;
+    this.dropBodies();
+  }
+
   #dropOldest(): void {
     this.#takeLive();
     this.#context.counters.groupMessagesDropped++;
@@ -116,7 +138,7 @@ export class Returned {
     const count = this.#stored.size;
     this.#stored.clear();
     this.#sorted = undefined;
-    this.#bodies.clear();
+    this.dropBodies();
     return count;
   }
 
@@ -132,24 +154,67 @@ export class Returned {
     return { message, assignment: undefined, sent };
   }
 
-  #read(next: readonly Assignment[]): void {
+  #inOrder(): Assignment[] {
+    this.#sorted ??= [...this.#stored].sort((one, other) => other.number - one.number);
+    return this.#sorted;
+  }
+
+  /** Those whose bodies may be in memory. */
+  #next(): Assignment[] {
+    const next: Assignment[] = [];
+    let bytes = 0;
+    for (const assignment of this.#inOrder().slice(-bodiesMax).reverse()) {
+      bytes += assignment.sizeBytes ?? this.#guessBytes;
+      if (bytes > bodiesBytesMax && next.length > 0) break;
+      next.push(assignment);
+    }
+    return next;
+  }
+
+  #keepOnly(next: readonly Assignment[]): void {
+    for (const assignment of this.#bodies.keys()) {
+      if (next.includes(assignment)) continue;
+      this.#bodies.delete(assignment);
+      this.#context.counters.groupBodiesDropped++;
+    }
+  }
+
+  #planLook(): void {
+    if (this.#bodies.size === 0) return;
+    this.#cancelLook ??= this.#context.clock.schedule(lookMs, () => {
+      this.#cancelLook = undefined;
+      if (!this.#wasAsked) this.dropBodies();
+      this.#wasAsked = false;
+      this.#planLook();
+    });
+  }
+
+  #read(): void {
     if (this.#reading) return;
-    const wanted = next.filter((one) => !this.#bodies.has(one));
+    const wanted = this.#next().filter((one) => !this.#bodies.has(one));
     this.#reading = true;
     const { store, clock, logger, settings, counters } = this.#context;
     store.fetch(wanted.map(({ ref }) => ref)).then(
       (bodies) => {
         this.#reading = false;
+        if (this.#closed) return;
+        this.#guessBytes /= 2;
         wanted.forEach((assignment, index) => {
           const body = bodies[index];
           if (!this.#stored.has(assignment)) return;
           if (body !== undefined) {
+            assignment.sizeBytes = body.frame.length;
+            this.#guessBytes = Math.max(this.#guessBytes, body.frame.length);
             this.#bodies.set(assignment, body);
             return;
           }
           counters.bodyGone++;
           assignment.done();
         });
+        // A guess may have been too low, or older ones have come back.
+        this.#keepOnly(this.#next());
+        this.#wasAsked = true;
+        this.#planLook();
         this.#ready();
       },
       (error: unknown) => {
