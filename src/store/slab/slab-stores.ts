@@ -3,7 +3,7 @@
 // the order is always blocks first, so that an index row never points to nothing for long.
 // How they are opened, and mended when they are damaged, is in slab-pair.ts.
 
-import { type Counters, createCounters } from "../../base/index.ts";
+import { type Counters, createCounters, Queue } from "../../base/index.ts";
 import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "../../kv/index.ts";
 import { type CopyPage, readPage, type SlabStoreName } from "../copies/copy-source.ts";
 import { type DurableKv, kvCounterHelp } from "../durable-kv.ts";
@@ -32,7 +32,14 @@ import type { Rest } from "./slab-sizes.ts";
 /** Parts of windows read at once: few windows have more than one. */
 const windowPartsAhead = 2;
 
+/**
+ * With so much of its blocks being read, further reads wait in order. Four times what a cursor reads
+ * ahead; for each slab, so that one that hangs holds up no other.
+ */
+const readingBytesMax = 16 * 1024 * 1024;
+
 export const slabCounterHelp = {
+  blockReadWaits: "reads of blocks that waited, since much of their slab was being read",
   rowSeeks: "look-ups of a stream's next blocks in the index of a slab",
   windowSeeks: "look-ups of all blocks of a checkpoint window in the index of a slab",
   ...rowCacheCounterHelp,
@@ -54,6 +61,8 @@ export class SlabStores {
   #resting: Promise<unknown> | undefined;
   /** Calls under way: they keep the stores open. */
   #users = 0;
+  #readingBytes = 0;
+  readonly #waitingReads = new Queue<() => void>();
   #wantsRest = false;
   #closed = false;
 
@@ -177,6 +186,34 @@ export class SlabStores {
   }
 
   readBlock(row: BlockRow): Promise<Buffer | undefined> {
+    if (this.#readingBytes < readingBytesMax) return this.#readCounted(row);
+    this.counters.blockReadWaits++;
+    // Who waits keeps the stores open too.
+    this.#users++;
+    return new Promise((resolve) => {
+      this.#waitingReads.push(() => {
+        this.#users--;
+        resolve(this.#readCounted(row));
+      });
+    });
+  }
+
+  async #readCounted(row: BlockRow): Promise<Buffer | undefined> {
+    this.#readingBytes += row.sizeBytes;
+    try {
+      return await this.#readBlock(row);
+    } finally {
+      this.#readingBytes -= row.sizeBytes;
+      const wantedRest = this.#wantsRest;
+      while (this.#waitingReads.size > 0 && this.#readingBytes < readingBytesMax) {
+        this.#waitingReads.shift()?.();
+      }
+      // These had asked before.
+      if (wantedRest) this.rest();
+    }
+  }
+
+  #readBlock(row: BlockRow): Promise<Buffer | undefined> {
     const key = encodeBlockKey(row.lastTimeUs, row.stream);
     return this.#read(async ({ blocks }) => {
       const found = await blocks.get(key);
