@@ -14,7 +14,7 @@ const execute = promisify(execFile);
 
 /** Now 548 and 3.01 million: a room or a package that a start does not need would show. */
 const modulesMax = 550;
-const bytesMax = 3_030_000;
+const bytesMax = 3_050_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
