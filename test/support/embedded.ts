@@ -1,7 +1,7 @@
 // Brokers inside the test's own process, with MQTT.js clients; all of them gone after each test.
 
 import mqtt, { type IClientOptions, type MqttClient } from "mqtt";
-import { afterEach } from "vitest";
+import { onTestFinished } from "vitest";
 import {
   type BrokerOptions,
   createBroker,
@@ -12,14 +12,16 @@ import {
 const brokers: EmbeddedBroker[] = [];
 const clients: MqttClient[] = [];
 
-afterEach(async () => {
+/** No `afterEach` here: it would be of the first file alone that imports this in a thread. */
+async function endAll(): Promise<void> {
   for (const client of clients.splice(0)) client.end(true);
   await Promise.all(brokers.splice(0).map((broker) => broker.close()));
-});
+}
 
 export async function openBroker(options: Partial<BrokerOptions> = {}): Promise<EmbeddedBroker> {
   const broker = await createBroker({ memory: true, ...options });
   brokers.push(broker);
+  onTestFinished(endAll);
   return broker;
 }
 
@@ -30,6 +32,7 @@ export function beginConnect(broker: EmbeddedBroker, options: IClientOptions = {
   });
   client.on("error", () => undefined);
   clients.push(client);
+  onTestFinished(endAll);
   return client;
 }
 

@@ -1,7 +1,7 @@
 // `level.json`: keys and values (base64) of a database that aedes-persistence-level 9.2.0 wrote.
 
 import { readFileSync } from "node:fs";
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test } from "vitest";
 import {
   createPersistence,
   level,
@@ -26,8 +26,9 @@ const levelDatabase = {
 };
 
 async function openTarget(): Promise<StorePersistence> {
-  const { store } = await openLocalStore({ memory: new MemoryMachine(systemClock) });
-  const persistence = createPersistence(store);
+  const opened = await openLocalStore({ memory: new MemoryMachine(systemClock) });
+  onTestFinished(() => opened.close());
+  const persistence = createPersistence(opened.store);
   await persistence.setup({ id: "new-broker" });
   return persistence;
 }
