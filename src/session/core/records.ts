@@ -90,7 +90,7 @@ export type AssignedRecord = {
   readonly qos: 1 | 2;
   /** Who holds it; "" = nobody. At QoS 2 its session says whether it is bound. */
   readonly clientId: string;
-  /** Somebody may have seen it. */
+  /** Somebody may have seen it. Who restores it assumes so in any case. */
   readonly sent: boolean;
   /** At QoS 2 on a cluster. */
   readonly holder?: Holder;
