@@ -274,6 +274,10 @@ export class RaftLog implements ShardLog, StateMachine {
     });
   }
 
+  neededBytes(index: number): number | undefined {
+    return index <= this.#checkpointIndex ? batchOverheadBytes : undefined;
+  }
+
   led(term: number | undefined): void {
     // Whoever leads again has been deposed in between, seen or not.
     this.#depose();

@@ -25,7 +25,7 @@ import type {
   LogRange,
   LogRecord,
   LogSettings,
-  VisitRecord,
+  VisitSome,
   WriteAheadLog,
 } from "./types.ts";
 
@@ -224,7 +224,7 @@ class Log implements WriteAheadLog {
     return this.#index.shards();
   }
 
-  async read(shard: number, fromIndex: number, visit: VisitRecord): Promise<void> {
+  async read(shard: number, fromIndex: number, visit: VisitSome): Promise<void> {
     if (this.#closing !== undefined) throw logErrors.closed({ path: this.#place.dir });
     const state = this.#index.get(shard);
     if (state === undefined) return;

@@ -10,7 +10,7 @@ import { decodeBlock } from "./format.ts";
 import { type FoundFlush, readBlocks, readFlushHeader, SegmentReader } from "./reader.ts";
 import { dataEnd, type Segment } from "./segments.ts";
 import type { Extent, ShardState } from "./shard-index.ts";
-import type { VisitRecord } from "./types.ts";
+import type { VisitSome } from "./types.ts";
 
 /** What is asked of one segment. */
 type Part = {
@@ -26,13 +26,13 @@ export async function readRecords(
   disk: Disk,
   state: ShardState,
   fromIndex: number,
-  visit: VisitRecord,
+  visit: VisitSome,
 ): Promise<void> {
   const parts = partsOf(state, fromIndex);
   // Keeps the files of the whole read, also those that are released meanwhile.
   for (const { segment } of parts) segment.readers++;
   try {
-    for (const part of parts) await readPart(disk, part, visit);
+    for (const part of parts) if ((await readPart(disk, part, visit)) === "enough") return;
   } finally {
     for (const { segment } of parts) segment.readers--;
   }
@@ -60,7 +60,7 @@ function startOffset(extent: Extent, index: number): number {
   return offset;
 }
 
-async function readPart(disk: Disk, part: Part, visit: VisitRecord): Promise<void> {
+async function readPart(disk: Disk, part: Part, visit: VisitSome): Promise<"enough" | "more"> {
   const { segment } = part;
   const file = await disk.open(segment.path, "read");
   const reader = new SegmentReader(file, segment.sizeBytes);
@@ -81,9 +81,11 @@ async function readPart(disk: Disk, part: Part, visit: VisitRecord): Promise<voi
         span !== undefined &&
         span.lastIndex >= part.firstIndex &&
         span.firstIndex <= part.lastIndex;
-      if (isWanted) await readFlush(reader, { position, header }, part, visit);
+      const wants = isWanted ? await readFlush(reader, { position, header }, part, visit) : "more";
+      if (wants === "enough") return wants;
       position += header.sizeBytes;
     }
+    return "more";
   } finally {
     await reader.close();
   }
@@ -93,8 +95,8 @@ async function readFlush(
   reader: SegmentReader,
   flush: FoundFlush,
   part: Part,
-  visit: VisitRecord,
-): Promise<void> {
+  visit: VisitSome,
+): Promise<"enough" | "more"> {
   const { segment } = part;
   for await (const { bytes, offset } of readBlocks(reader, flush, segment.seed)) {
     if (segment.badBlocks.has(offset)) continue;
@@ -103,9 +105,11 @@ async function readFlush(
     for (const record of records) {
       if (record.index < part.firstIndex || record.index > part.lastIndex) continue;
       const visited = visit(record);
+      if (visited === "enough") return visited;
       if (visited !== undefined) await visited;
     }
   }
+  return "more";
 }
 
 function unreadable(segment: Segment, offset: number, reason: string): Error {

@@ -125,6 +125,8 @@ export type LogPin = {
 };
 
 export type VisitRecord = (record: LogRecord) => void | Promise<void>;
+/** A visit that says "enough" is the last. */
+export type VisitSome = (record: LogRecord) => ReturnType<VisitRecord> | "enough";
 
 /**
  * The face of the log (implemented by `log.ts`).
@@ -165,7 +167,7 @@ export interface WriteAheadLog {
    *
    * @throws LOG_RECORD_UNREADABLE when bytes went bad since open.
    */
-  read(shard: number, fromIndex: number, visit: VisitRecord): Promise<void>;
+  read(shard: number, fromIndex: number, visit: VisitSome): Promise<void>;
   /** No segment was there at open: whoever knows of records in this log has lost them. */
   readonly isNew: boolean;
   /** Number of the last flush that is synced; they are counted from 1, over all starts. */

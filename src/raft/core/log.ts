@@ -2,11 +2,12 @@
 //
 // Keeps: indexes without a gap; terms never fall; applied <= handedOut <= commit <= last; persisted
 // <= handedToDisk <= last; start <= commit (and start <= applied once a received snapshot is
-// installed); nothing at or below `commit` is ever replaced.
+// installed); nothing at or below `commit` is ever replaced; of entries that were unloaded the
+// terms stay.
 // Leaves to others: which entries belong here (follower, leader) and where they are stored (host).
 
 import { assert } from "../../base/index.ts";
-import type { Entry, EntryPosition } from "./types.ts";
+import type { Entry, EntryLimits, EntryPosition } from "./types.ts";
 
 /** What an entry costs beside its data; keeps windows honest about empty ones. */
 export const entryOverheadBytes = 32;
@@ -16,8 +17,15 @@ export function entryBytes(entry: Entry): number {
 }
 
 export class RaftLog {
+  /** Those above `#base`. */
   #entries: Entry[];
   #start: EntryPosition;
+  /** The last entry that was unloaded or cut. */
+  #base: EntryPosition;
+  /** Where each term begins between `#start` and `#base`. */
+  #terms: EntryPosition[] = [];
+  /** Up to here only the host's disk has whole entries. */
+  storedIndex: number;
   /** Highest index known to be committed. */
   commit: number;
   /** Highest committed index handed to the host. */
@@ -31,6 +39,8 @@ export class RaftLog {
 
   constructor(start: EntryPosition, entries: readonly Entry[]) {
     this.#start = { index: start.index, term: start.term };
+    this.#base = this.#start;
+    this.storedIndex = start.index;
     this.#entries = [...entries];
     let before: EntryPosition = start;
     for (const entry of entries) {
@@ -51,21 +61,22 @@ export class RaftLog {
   }
 
   get lastIndex(): number {
-    return this.#start.index + this.#entries.length;
+    return this.#base.index + this.#entries.length;
   }
 
   get lastTerm(): number {
-    return this.#entries.at(-1)?.term ?? this.#start.term;
+    return this.#entries.at(-1)?.term ?? this.#base.term;
   }
 
   /** Undefined below the cut and above the end. */
   termAt(index: number): number | undefined {
-    if (index === this.#start.index) return this.#start.term;
-    return this.#entries[index - this.#start.index - 1]?.term;
+    if (index > this.#base.index) return this.entryAt(index)?.term;
+    if (index < this.#start.index) return undefined;
+    return (this.#terms.findLast((first) => first.index <= index) ?? this.#start).term;
   }
 
   entryAt(index: number): Entry | undefined {
-    return this.#entries[index - this.#start.index - 1];
+    return this.#entries[index - this.#base.index - 1];
   }
 
   /** Whether a log that ends so may lead this one: later term, or same term and no shorter. */
@@ -75,8 +86,8 @@ export class RaftLog {
   }
 
   /** Entries from `from` up to `to`, at least one if there is one, within the caps. */
-  slice(from: number, to: number, limits: { entries: number; bytes: number }): Entry[] {
-    assert(from > this.#start.index, `entry ${from} was cut at ${this.#start.index}`);
+  slice(from: number, to: number, limits: EntryLimits): Entry[] {
+    assert(from > this.#base.index, `entry ${from} was cut at ${this.#base.index}`);
     const taken: Entry[] = [];
     let bytes = 0;
     for (let index = from; index <= Math.min(to, this.lastIndex); index++) {
@@ -88,9 +99,9 @@ export class RaftLog {
     return taken;
   }
 
-  /** All entries from `from` on. */
+  /** All entries in memory from `from` on. */
   tail(from: number): Entry[] {
-    return this.#entries.slice(Math.max(0, from - this.#start.index - 1));
+    return this.#entries.slice(Math.max(0, from - this.#base.index - 1));
   }
 
   append(entry: Entry): void {
@@ -101,7 +112,8 @@ export class RaftLog {
 
   truncateFrom(index: number): void {
     assert(index > this.commit, `truncation at ${index} would cut committed ${this.commit}`);
-    this.#entries.length = Math.min(this.#entries.length, index - this.#start.index - 1);
+    this.#entries.length = Math.min(this.#entries.length, index - this.#base.index - 1);
+    this.storedIndex = Math.min(this.storedIndex, index - 1);
     this.handedToDisk = Math.min(this.handedToDisk, index - 1);
     this.persisted = Math.min(this.persisted, index - 1);
   }
@@ -125,12 +137,35 @@ export class RaftLog {
     return { index: at, term: this.termAt(at) ?? 0 };
   }
 
+  /** Lets go of what is applied and durable, but for the newest above `neededAbove` within the caps. */
+  unload(neededAbove: number, limits: EntryLimits): void {
+    let index = Math.min(this.applied, this.persisted);
+    const lowest = Math.max(this.storedIndex, neededAbove, index - limits.entries);
+    for (let bytes = 0; index > lowest; index--) {
+      bytes += entryBytes(this.entryAt(index) as Entry);
+      if (bytes > limits.bytes) break;
+    }
+    this.#unloadTo(index);
+  }
+
+  #unloadTo(lastIndex: number): void {
+    if (lastIndex <= this.#base.index) return;
+    let { term } = this.#base;
+    for (const entry of this.#entries.splice(0, lastIndex - this.#base.index)) {
+      if (entry.term !== term) this.#terms.push({ index: entry.index, term: entry.term });
+      term = entry.term;
+    }
+    this.#base = { index: lastIndex, term };
+    this.storedIndex = Math.max(this.storedIndex, lastIndex);
+  }
+
   /** Cuts everything up to `index`, which must be applied. */
   compactTo(index: number): void {
     assert(index <= this.applied, `cut at ${index} above applied ${this.applied}`);
     const term = this.termAt(index);
     assert(term !== undefined && index > this.#start.index, `cut at ${index} is not in the log`);
-    this.#entries.splice(0, index - this.#start.index);
+    this.#unloadTo(index);
+    this.#terms = this.#terms.filter((first) => first.index > index);
     this.#start = { index, term };
   }
 
@@ -140,6 +175,9 @@ export class RaftLog {
     this.persisted = Math.min(this.persisted, this.commit);
     this.#entries = [];
     this.#start = { index: snapshot.index, term: snapshot.term };
+    this.#base = this.#start;
+    this.#terms = [];
+    this.storedIndex = snapshot.index;
     this.commit = snapshot.index;
     this.handedOut = snapshot.index;
     this.handedToDisk = snapshot.index;

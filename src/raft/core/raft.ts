@@ -20,7 +20,7 @@ import { propose, proposeMembership, tickLeader, transfer } from "./leader.ts";
 import { becomeProbe, createProgress, type Progress } from "./progress.ts";
 import { onReadRequest, onReadResponse, readIndex } from "./reads.ts";
 import { noteProgress, takeReady } from "./ready.ts";
-import { onAppendResponse, onHeartbeatResponse } from "./replication.ts";
+import { lacksOf, onAppendResponse, onHeartbeatResponse, sendStored } from "./replication.ts";
 import { becomeFollower } from "./roles.ts";
 import { createState, isPeer, mayCampaign, type RaftState, refused } from "./state.ts";
 import {
@@ -28,6 +28,8 @@ import {
   type Command,
   type Configuration,
   type Entry,
+  type EntryLimits,
+  type Lack,
   type MembershipChange,
   type Message,
   type NodeId,
@@ -190,10 +192,33 @@ export class Raft {
   }
 
   /**
-   * A snapshot on its way to a peer moves: waits for it anew. A host that still holds the entries
-   * on its disk may send those as appends of its own instead: once the peer has acknowledged what
-   * the log here was cut at, it goes on from the log.
+   * Entries that are applied and durable leave memory. A leader keeps the newest that a peer lacks,
+   * within `limits`. A host that calls this answers `lacks` with `sendStored`.
    */
+  unload(limits: EntryLimits): void {
+    const { log, peers } = this.#state;
+    let neededAbove = log.lastIndex;
+    for (const { match } of peers.values()) neededAbove = Math.min(neededAbove, match);
+    log.unload(neededAbove, limits);
+  }
+
+  /** What the host is to read from its disk. */
+  lacks(): Lack[] {
+    return lacksOf(this.#state);
+  }
+
+  /** Answers a `Lack`, or its beginning. REQUIRES: no gap, and the terms that `termAt` gives. */
+  sendStored(node: NodeId, entries: readonly Entry[]): void {
+    const peer = this.#state.peers.get(node);
+    if (peer) sendStored(this.#state, peer, entries);
+  }
+
+  /** Undefined below the cut and above the end. */
+  termAt(index: number): number | undefined {
+    return this.#state.log.termAt(index);
+  }
+
+  /** A snapshot on its way to a peer moves: waits for it anew. */
   noteSnapshotProgress(node: NodeId): void {
     const peer = this.#state.peers.get(node);
     if (peer) peer.snapshotElapsed = 0;
@@ -223,6 +248,11 @@ export class Raft {
     return this.#state.log.commit;
   }
 
+  /** Last index cut from the log. */
+  get startIndex(): number {
+    return this.#state.log.startIndex;
+  }
+
   get lastIndex(): number {
     return this.#state.log.lastIndex;
   }
@@ -247,7 +277,7 @@ export class Raft {
     return this.#state.configurations.newest;
   }
 
-  /** The log above the last cut, for tools and tests. */
+  /** The entries in memory, for tools and tests. */
   entries(): readonly Entry[] {
     return this.#state.log.tail(this.#state.log.startIndex + 1);
   }

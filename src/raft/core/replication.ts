@@ -5,7 +5,7 @@
 // configuration; only entries of the own term commit by counting; a full window, or a probe that is
 // out, passes nothing but an empty append after a heartbeat answer.
 
-import { entryBytes } from "./log.ts";
+import { entryBytes, RaftLog } from "./log.ts";
 import {
   becomeProbe,
   becomeSnapshot,
@@ -17,7 +17,7 @@ import {
 } from "./progress.ts";
 import { quorumValue } from "./quorum.ts";
 import { type RaftState, voters } from "./state.ts";
-import type { AppendResponse, Entry, HeartbeatResponse } from "./types.ts";
+import type { AppendResponse, Entry, EntryLimits, HeartbeatResponse, Lack } from "./types.ts";
 
 /** Puts what every peer can take now into the outbox. */
 export function sendAppends(state: RaftState): void {
@@ -89,10 +89,41 @@ export function tickSnapshots(state: RaftState): void {
   }
 }
 
-function pipeline(state: RaftState, peer: Progress): void {
-  const { settings, log } = state;
+export function lacksOf(state: RaftState): Lack[] {
+  const lacks: Lack[] = [];
+  for (const peer of state.peers.values()) {
+    if (!needsStored(state, peer) || !takesMore(state, peer)) continue;
+    const { node, next: fromIndex, flightBytes: inflightBytes } = peer;
+    lacks.push({ node, fromIndex, toIndex: state.log.storedIndex, inflightBytes });
+  }
+  return lacks;
+}
+
+/** As far as the window goes; nothing where the peer wants others by now. */
+export function sendStored(state: RaftState, peer: Progress, entries: readonly Entry[]): void {
+  if (entries[0]?.index !== peer.next) return;
+  const stored = new RaftLog({ index: peer.next - 1, term: 0 }, entries);
+  while (peer.next <= stored.lastIndex && takesMore(state, peer)) {
+    sendAppend(state, peer, stored.slice(peer.next, stored.lastIndex, appendLimits(state)));
+  }
+}
+
+function needsStored({ log }: RaftState, { next }: Progress): boolean {
+  return next > log.startIndex && next <= log.storedIndex;
+}
+
+function takesMore({ settings }: RaftState, peer: Progress): boolean {
   const window = { messages: settings.inflightMessagesMax, bytes: settings.inflightBytesMax };
-  while (peer.state === "replicate" && peer.next <= log.lastIndex && !isWindowFull(peer, window)) {
+  return peer.state === "replicate" && !isWindowFull(peer, window);
+}
+
+function appendLimits({ settings }: RaftState): EntryLimits {
+  return { entries: settings.appendEntriesMax, bytes: settings.appendBytesMax };
+}
+
+function pipeline(state: RaftState, peer: Progress): void {
+  const { log } = state;
+  while (peer.next <= log.lastIndex && takesMore(state, peer) && !needsStored(state, peer)) {
     sendAppend(state, peer, nextEntries(state, peer));
   }
   if (peer.state !== "replicate") return;
@@ -102,10 +133,11 @@ function pipeline(state: RaftState, peer: Progress): void {
 
 // Undefined when the entries were cut from the log.
 function nextEntries(state: RaftState, peer: Progress): Entry[] | undefined {
-  const { settings, log } = state;
+  const { log } = state;
   if (peer.next <= log.startIndex) return undefined;
-  const limits = { entries: settings.appendEntriesMax, bytes: settings.appendBytesMax };
-  return log.slice(peer.next, log.lastIndex, limits);
+  // A probe does as well without them.
+  if (needsStored(state, peer)) return [];
+  return log.slice(peer.next, log.lastIndex, appendLimits(state));
 }
 
 function sendAppend(state: RaftState, peer: Progress, entries: Entry[] | undefined): void {

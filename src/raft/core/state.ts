@@ -103,6 +103,7 @@ export function createState(
   log.commitTo(Math.max(boot.applied, Math.min(boot.hardState.commit, log.lastIndex)));
   log.handedOut = boot.applied;
   log.applied = boot.applied;
+  log.storedIndex = boot.abridgedIndex ?? log.storedIndex;
   const { configuration, configurationIndex } = boot.snapshot;
   const configurations = new ConfigurationHistory(configurationIndex, configuration);
   for (const entry of boot.entries) {

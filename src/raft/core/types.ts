@@ -169,6 +169,17 @@ export type Ready = {
   readonly readsLost: readonly string[];
 };
 
+export type EntryLimits = { readonly entries: number; readonly bytes: number };
+
+/** Entries that a peer could take now, and that only the host's disk has. */
+export type Lack = {
+  readonly node: NodeId;
+  readonly fromIndex: number;
+  readonly toIndex: number;
+  /** Of those before them, on their way to it. */
+  readonly inflightBytes: number;
+};
+
 /** What the host has done since. */
 export type Progressed = {
   /** Every ready up to this number is durable. */
@@ -252,6 +263,8 @@ export type RaftBoot = {
   readonly snapshot: SnapshotMeta;
   /** Durable entries, from `snapshot.index + 1` on without a gap. */
   readonly entries: readonly Entry[];
+  /** Up to here `entries` have only what this node's machine needs of them, and are sent to nobody. */
+  readonly abridgedIndex?: number;
   /** Highest index in the durable state machine, at least `snapshot.index`. */
   readonly applied: number;
   /** Synced parts of the log are lost: see `Raft.setRepairing`. Default false. */

@@ -23,6 +23,8 @@ export const hostCounterHelp = {
   acksDelayed: "Answers held until the next tick, above the soft mark",
   acksWithheld: "Appends not acknowledged because the machine is far behind; Raft asks again",
   readiesShed: "Readies without a write that were not kept behind a long flush; Raft asks again",
+  entriesReadBack: "Entries read from the log for followers that lag by more than memory keeps",
+  readBacksFailed: "Such reads that failed",
   stalls: "Ticks that came late",
   flushesHung: "Leaders that stepped down over a flush that did not end",
   fullLeadersYielded: "Leaders without space that handed over",

@@ -5,9 +5,9 @@
 // Keeps: a replica whose term and vote are lost does not start; one that lost entries or its
 // snapshot starts with a new incarnation, gives no vote, and fetches what is missing.
 
-import { type Disk, isCodedError } from "../../base/index.ts";
+import { type Disk, isCodedError, toError } from "../../base/index.ts";
 import type { LogComponents, LogGap, WriteAheadLog } from "../../log/index.ts";
-import { decodeEntryPayload } from "../codec.ts";
+import { entryKinds } from "../codec.ts";
 import { reaches } from "../core/doubt.ts";
 import type { Entry, EntryPosition, RaftBoot, SnapshotMeta } from "../core/types.ts";
 import { raftErrors } from "../errors.ts";
@@ -18,6 +18,7 @@ import { positionAfter } from "./machine-run.ts";
 import type { SnapshotHead } from "./manifest.ts";
 import { type GroupMeta, MetaFile } from "./meta-file.ts";
 import type { SnapshotReader, SnapshotStore, StateMachine } from "./ports.ts";
+import { entryOf, isDamage } from "./read-back.ts";
 
 export type GroupStores = {
   readonly log: WriteAheadLog;
@@ -66,11 +67,12 @@ export async function bootGroup(
   const { meta: base } = installed;
   let damage = installed.damage;
   let entries: Entry[] = [];
+  let abridgedIndex = base.index;
   if (damage === undefined) {
     log.release(group, base.index);
-    const read = await readEntries(log, group, base);
+    const read = await readEntries(log, group, base, machine);
     const isSuspect = !stores.isSurvey && mayBeSpliced(log, group, base.index, read.entries.length);
-    if (!isSuspect) entries = read.entries;
+    if (!isSuspect) ({ entries, abridgedIndex } = read);
     // One that never had a term had nothing in a lost flush.
     const gaps = isPristine(found, log) ? [] : openGaps(log, group, base.index);
     damage =
@@ -90,6 +92,7 @@ export async function bootGroup(
     hardState: meta.hardState,
     snapshot: base,
     entries,
+    abridgedIndex,
     applied,
     repairing: meta.repairing,
     lost: meta.lost,
@@ -153,16 +156,22 @@ export async function* readPieces(reader: SnapshotReader): AsyncGenerator<Buffer
   }
 }
 
-type ReadEntries = { readonly entries: Entry[]; readonly damage: string | undefined };
+type ReadEntries = {
+  readonly entries: Entry[];
+  readonly abridgedIndex: number;
+  readonly damage: string | undefined;
+};
 
 async function readEntries(
   log: WriteAheadLog,
   group: number,
   base: SnapshotMeta,
+  machine: StateMachine,
 ): Promise<ReadEntries> {
   const entries: Entry[] = [];
   let damage: string | undefined;
   let lastTerm = base.term;
+  let abridgedIndex = base.index;
   try {
     await log.read(group, base.index + 1, (record) => {
       if (record.kind === cutKind || damage !== undefined) return;
@@ -173,16 +182,15 @@ async function readEntries(
         return;
       }
       lastTerm = term;
-      const payload = Uint8Array.from(record.payload);
-      entries.push(decodeEntryPayload(index, term, { ...record, payload }));
+      const needed = record.kind === entryKinds.command ? machine.neededBytes?.(index) : undefined;
+      if (needed !== undefined) abridgedIndex = index;
+      entries.push(entryOf(record, needed));
     });
   } catch (error) {
-    const isDamage =
-      isCodedError(error, "LOG_RECORD_UNREADABLE") || isCodedError(error, "RAFT_ENTRY_CORRUPT");
-    if (!isDamage) throw error;
-    damage = error.message;
+    if (!isDamage(error)) throw error;
+    damage = toError(error).message;
   }
-  return { entries, damage };
+  return { entries, abridgedIndex, damage };
 }
 
 /**

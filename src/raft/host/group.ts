@@ -29,6 +29,7 @@ import { MachineRun } from "./machine-run.ts";
 import type { SnapshotHead } from "./manifest.ts";
 import { OwnSnapshots } from "./own-snapshots.ts";
 import type { SnapshotReceiver, StateMachine } from "./ports.ts";
+import { ReadBack, type ReadBackHost } from "./read-back.ts";
 import { RepairRun } from "./repair.ts";
 import { ReplicaRecord } from "./replica-record.ts";
 import { type RequestHost, Requests } from "./requests.ts";
@@ -37,6 +38,7 @@ import { type WatchHost, WriteWatch } from "./write-watch.ts";
 
 /** What a group needs of its host. */
 export type GroupHost = GroupStores &
+  ReadBackHost &
   RequestHost &
   WatchHost & {
     readonly nowMs: () => number;
@@ -75,6 +77,7 @@ export class Group {
   readonly #record: ReplicaRecord;
   readonly #flights = new Flights();
   readonly #snapshots: OwnSnapshots;
+  readonly #readBack: ReadBack;
   readonly #installing: Installing;
   readonly #repair: RepairRun;
   readonly #doubt: DoubtWatch;
@@ -106,6 +109,13 @@ export class Group {
     });
     const place = { group: this.id, index: boot.base.index, isUp: () => this.isUp };
     this.#snapshots = new OwnSnapshots(place, host, this.#raft);
+    this.#readBack = new ReadBack(host, {
+      group: this.id,
+      raft: this.#raft,
+      isUp: place.isUp,
+      wake: () => host.wake(this),
+      cutLog: () => this.giveWay(Number.POSITIVE_INFINITY),
+    });
     this.#installing = this.#createInstalling();
     this.#repair = this.#createRepair();
     this.#doubt = new DoubtWatch(host, this.id, this.#raft);
@@ -306,6 +316,7 @@ export class Group {
     if (leads) this.#watch.yieldWithoutSpace(this.machine);
     this.#repair.tick();
     this.#doubt.tick();
+    this.#readBack.tick();
     if (this.#snapshots.isDue) this.#autoSnapshot();
     this.#host.wake(this);
   }
@@ -375,6 +386,7 @@ export class Group {
         this.#take(ready);
       }
       this.#noteRole();
+      this.#readBack.turn();
     } catch (error) {
       this.fail(toError(error));
     }
@@ -398,6 +410,7 @@ export class Group {
     this.#run.end();
     this.#waiters.end(error);
     await this.#snapshots.rested();
+    await this.#readBack.rested();
   }
 
   /** The same for ever: the log may forget it. */

@@ -419,6 +419,7 @@ export class RaftHost {
       offer: (group, message) => this.#transfers.offer(group, message),
       wake: (group) => this.#wake(group),
       admit: (bytes) => this.#admit(bytes),
+      shareBytes: () => this.#settings.loadedBytesMax / this.#groups.size,
       noteBytes: (delta) => {
         this.#proposedBytes += delta;
       },

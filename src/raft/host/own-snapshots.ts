@@ -105,7 +105,7 @@ export class OwnSnapshots {
     const cut = Math.min(wanted, this.#raft.persisted);
     // What was cut before it was durable here is not released yet.
     const firstIndex = log.range(this.#group)?.firstIndex ?? Number.POSITIVE_INFINITY;
-    const isLeft = firstIndex <= cut && cut <= this.#raft.status().startIndex;
+    const isLeft = firstIndex <= cut && cut <= this.#raft.startIndex;
     if (!isLeft && !this.#raft.compact(cut).accepted) {
       return cut < this.index ? "held" : "needs_snapshot";
     }

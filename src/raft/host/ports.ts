@@ -32,6 +32,11 @@ export interface StateMachine {
   /** One result an entry, for whoever proposed it. Data are views valid until it resolves. */
   apply(entries: readonly CommandEntry[]): readonly unknown[] | Promise<readonly unknown[]>;
   /**
+   * Asked at a start, for each entry in the log: how many of its first bytes `apply` will need.
+   * Absent or undefined: all.
+   */
+  neededBytes?(index: number): number | undefined;
+  /**
    * The state after the last applied entry. Frozen by the call; read while later entries are
    * applied, in pieces of any size.
    */
@@ -137,6 +142,11 @@ export type HostSettings = {
   readonly snapshotLogBytes: number;
   /** Applied entries that stay in the log below a snapshot, for followers that lag a little. */
   readonly keptEntries: number;
+  /**
+   * Of applied entries that leaders keep in memory for followers that lack them: an equal share for
+   * each group, and at most `keptEntries`. Older ones are read from the log.
+   */
+  readonly loadedBytesMax: number;
   /** Up to this much of the log a follower that answers is not cut off from. */
   readonly keptLogBytes: number;
   /**
@@ -163,6 +173,7 @@ export const defaultHostSettings: HostSettings = {
   snapshotTransfersMax: 4,
   snapshotLogBytes: 64 * 1024 * 1024,
   keptEntries: 1024,
+  loadedBytesMax: 128 * 1024 * 1024,
   keptLogBytes: 512 * 1024 * 1024,
   logBytesMax: 4 * 1024 * 1024 * 1024,
 };

@@ -32,6 +32,7 @@ export const hostCoverageHelp = {
   framesRepeated: "a frame arrived twice",
   framesDamaged: "a frame arrived damaged and was refused",
   linksCut: "a link was cut",
+  entriesReadBack: "an entry was read from the log for a follower",
   snapshotsTaken: "a snapshot was taken",
   snapshotsInstalled: "a snapshot was received and installed",
   snapshotsResumed: "a transfer went on where an earlier one ended",

@@ -176,6 +176,7 @@ export class HostNode {
     coverage.snapshotsInstalled += counters.snapshotsInstalled;
     coverage.removalsTold += counters.removalsTold;
     coverage.snapshotsResumed += counters.snapshotsResumed;
+    coverage.entriesReadBack += counters.entriesReadBack;
     const damaged = ["refusedLength", "refusedMagic", "refusedVersion", "refusedCluster"] as const;
     for (const name of damaged) coverage.framesDamaged += counters[name];
     coverage.framesDamaged += counters.refusedCrc;

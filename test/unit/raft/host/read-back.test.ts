@@ -1,0 +1,69 @@
+import { expect, onTestFinished, test, vi } from "vitest";
+import { Raft } from "../../../../src/raft/core/raft.ts";
+import { hostOf, logDir, RaftCluster } from "../../../support/raft-cluster.ts";
+
+const texts = Array.from({ length: 100 }, (_, at) => `<${at}>`.padEnd(968, "x"));
+
+/** Node 3 has missed 100 entries of 1,000 bytes; the share of each of two groups is five. */
+async function withAbsent() {
+  const cluster = new RaftCluster({ settings: { keptEntries: 1024, loadedBytesMax: 10_000 } });
+  await cluster.form(3, [1, 2]);
+  onTestFinished(() => cluster.close());
+  await cluster.clock.advance(3_000);
+  cluster.stop(cluster.station(3), "kill");
+  const leader = await cluster.leader();
+  for (const text of texts) await cluster.propose(leader, text);
+  await cluster.clock.advance(1_000);
+  const station = cluster.station(leader.node);
+  const comeBack = async (): Promise<void> => {
+    await cluster.restart(cluster.station(3));
+    await cluster.until(() => cluster.texts(3).length === texts.length);
+    expect(cluster.texts(3)).toEqual(texts);
+  };
+  return { cluster, disk: station.disk, counters: hostOf(station).counters, comeBack };
+}
+
+function spyOnCores(method: "tick" | "sendStored") {
+  const spy = vi.spyOn(Raft.prototype, method);
+  onTestFinished(() => spy.mockRestore());
+  return spy.mock;
+}
+
+test("while a member is away, a leader holds its group's share in memory, a follower nothing", async () => {
+  const { cluster } = await withAbsent();
+  const ticks = spyOnCores("tick");
+  await cluster.clock.advance(200);
+  const cores = [...new Set(ticks.contexts as Raft[])].filter(({ lastIndex }) => lastIndex > 100);
+  const held = Object.fromEntries(cores.map((raft) => [raft.role, raft.entries().length]));
+  expect(held).toEqual({ leader: 5, follower: 0 });
+});
+
+test("a member that comes back gets the rest from the log, a share at a time, each once", async () => {
+  const { counters, comeBack } = await withAbsent();
+  const sent = spyOnCores("sendStored");
+  await comeBack();
+  expect(Math.max(...sent.calls.map(([, entries]) => entries?.length ?? 0))).toBeLessThanOrEqual(6);
+  expect(counters.entriesReadBack).toBeGreaterThanOrEqual(95);
+  expect(counters.entriesReadBack).toBeLessThan(100);
+  expect(counters).toMatchObject({ snapshotsTaken: 0, readBacksFailed: 0 });
+});
+
+test("who lacks an entry that has rotted at the leader gets a snapshot", async () => {
+  const { cluster, disk, counters, comeBack } = await withAbsent();
+  for (const { name } of await cluster.complete(disk.list(logDir))) {
+    const offset = disk.peek(`${logDir}/${name}`).indexOf("<50>");
+    if (offset >= 0) disk.flipBit(`${logDir}/${name}`, 8 * offset);
+  }
+  await comeBack();
+  expect(counters).toMatchObject({ snapshotsTaken: 1, readBacksFailed: 1 });
+});
+
+test("a file that cannot be opened for a while costs no snapshot, and is not tried at each turn", async () => {
+  const { cluster, disk, counters, comeBack } = await withAbsent();
+  const heal = disk.inject({ on: "open", path: logDir, fails: "EMFILE", times: 1_000 });
+  cluster.clock.schedule(2_000, heal);
+  await comeBack();
+  expect(counters.snapshotsTaken).toBe(0);
+  expect(counters.readBacksFailed).toBeGreaterThan(0);
+  expect(counters.readBacksFailed).toBeLessThan(6);
+});
