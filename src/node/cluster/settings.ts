@@ -46,7 +46,7 @@ export function memberSettings(
     quarantineDir: _quarantineDir,
     ...store
   } = storeSettings(settings, dataPaths(path));
-  // What is kept is held in memory too, beside caches and write buffers.
+  // A start has an object for each entry that is kept, and entries may be small.
   const keepBytes = Math.min(settings.log.keepBytes, Math.floor(memoryBytes / 8));
   // An eighth, as on a node by itself.
   const logBytesMax = Math.min(keepBytes, roomBytesOf(settings.groups, space) / 8);
