@@ -38,7 +38,8 @@ export class AcceptedClient {
   readonly #inbox: Qos2Inbox | undefined;
   #queue: PublishQueue | undefined;
   #publishGate: PublishGate | undefined;
-  #subscribes: Subscribes | undefined;
+  #subscribePath: SubscribePath | undefined;
+  #subscribeGate: Subscribes | undefined;
 
   constructor(shared: ConnectionParts, parts: AcceptedParts, { session, inbox }: Opened) {
     this.session = session;
@@ -47,10 +48,10 @@ export class AcceptedClient {
     this.#parts = parts;
     this.#inbox = inbox;
     if (parts.hooks === undefined) return;
-    const served = { session, queue: this.queue, subscribes: this.#createSubscribePath() };
+    const served = { session, queue: this.queue, subscribes: this.#pathOfSubscribes() };
     const gates = parts.hooks.accept(served);
     this.#publishGate = gates.publishes;
-    this.#subscribes = gates.subscribes;
+    this.#subscribeGate = gates.subscribes;
   }
 
   /** REQUIRES: its connection has not ended. */
@@ -65,8 +66,12 @@ export class AcceptedClient {
   }
 
   get subscribes(): Subscribes {
-    this.#subscribes ??= this.#createSubscribePath();
-    return this.#subscribes;
+    return this.#subscribeGate ?? this.#pathOfSubscribes();
+  }
+
+  /** See `Heard.holdNoMore`. */
+  holdNoMore(): boolean {
+    return this.#subscribePath?.holdNoMore() ?? false;
   }
 
   takesRuns(qos: Qos): boolean {
@@ -75,9 +80,8 @@ export class AcceptedClient {
 
   /** What it has sent is more than may be under way. */
   get isBlocked(): boolean {
-    return (
-      (this.#queue?.blocked || this.#publishGate?.blocked || this.#subscribes?.blocked) ?? false
-    );
+    const subscribes = this.#subscribeGate ?? this.#subscribePath;
+    return (this.#queue?.blocked || this.#publishGate?.blocked || subscribes?.blocked) ?? false;
   }
 
   /** Unlike `PublishPath.idleOf` it also waits for the writes of what hooks hand on meanwhile. */
@@ -104,6 +108,11 @@ export class AcceptedClient {
     const inbox = this.#inbox ?? createMemoryInbox();
     const parts = { path, clock, counters, settings, inbox, observer: hooks };
     return new PublishQueue(connection.answers, parts);
+  }
+
+  #pathOfSubscribes(): SubscribePath {
+    this.#subscribePath ??= this.#createSubscribePath();
+    return this.#subscribePath;
   }
 
   #createSubscribePath(): SubscribePath {

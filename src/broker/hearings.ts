@@ -13,6 +13,8 @@ import type { BrokerCounters } from "./counters.ts";
 const hearingMsMax = 1000;
 /** A transport that was paused hands on what it has within two. */
 const calmTurns = 3;
+/** Of its time, once more, for what was held until then: it needs turns, and no flush. */
+const heldShare = 1 / 4;
 
 export interface Heard {
   readonly user: string | undefined;
@@ -20,6 +22,8 @@ export interface Heard {
   readonly isBehind: boolean;
   /** Two portions, whoever stands in line for portions, rounds or DISCONNECTs. */
   readAhead(): void;
+  /** What waits only so as not to overtake a change of filters may be read. False: nothing does. */
+  holdNoMore(): boolean;
   /** Called where it may be read, or has ended. `isFlowing`: much has come, and more may follow. */
   onReadable: ((isFlowing?: boolean) => void) | undefined;
 }
@@ -77,7 +81,7 @@ class Hearing {
   readonly #clock: Clock;
   readonly #client: Heard;
   readonly #done: (isFlowing: boolean) => void;
-  readonly #cancel: Cancel;
+  #cancel: Cancel;
   #turnsLeft = calmTurns;
   #isPlanned = false;
   #hasFlowed = false;
@@ -87,7 +91,10 @@ class Hearing {
     this.#clock = clock;
     this.#client = client;
     this.#done = done;
-    this.#cancel = clock.schedule(msMax, () => this.#end());
+    this.#cancel = clock.schedule(msMax, () => {
+      if (client.holdNoMore()) this.#cancel = clock.schedule(msMax * heldShare, () => this.#end());
+      else this.#end();
+    });
     client.onReadable = (isFlowing) => this.plan(isFlowing);
   }
 

@@ -54,6 +54,7 @@ type Accepted = Pick<RoundClient, "idle"> & {
   readonly session: Session;
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
+  holdNoMore(): boolean;
 };
 
 export interface ReadingOwner {
@@ -490,6 +491,10 @@ export class Reading
     this.#isReadAhead = true;
     this.#readUnread(aheadBytesMax);
     this.#isReadAhead = false;
+  }
+
+  holdNoMore(): boolean {
+    return this.#owner.accepted?.holdNoMore() ?? false;
   }
 
   #readUnread(bytesMax: number): void {

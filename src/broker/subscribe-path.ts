@@ -70,6 +70,7 @@ export class SubscribePath {
   #underWay = 0;
   /** While what the client says next waits. */
   #cancelHold: Cancel | undefined;
+  #mayHold = true;
 
   constructor(parts: SubscribePathParts) {
     this.#parts = parts;
@@ -78,6 +79,15 @@ export class SubscribePath {
   /** Too many are under way, or one that nothing shall overtake: the client must not be read. */
   get blocked(): boolean {
     return this.#cancelHold !== undefined || this.#underWay >= this.#parts.settings.subscribesMax;
+  }
+
+  /** See `Heard.holdNoMore`. */
+  holdNoMore(): boolean {
+    if (this.#cancelHold === undefined) return false;
+    this.#mayHold = false;
+    this.#endHold();
+    this.#parts.blockedChanged();
+    return true;
   }
 
   /** `refused`: what was decided before, by filter. */
@@ -212,7 +222,7 @@ export class SubscribePath {
   #begin(): void {
     const { peers, session, clock, blockedChanged } = this.#parts;
     this.#underWay++;
-    if (peers !== undefined && session.durable) {
+    if (peers !== undefined && session.durable && this.#mayHold) {
       this.#cancelHold ??= clock.schedule(holdMsMax, () => {
         this.#endHold();
         blockedChanged();
