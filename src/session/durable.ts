@@ -219,7 +219,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#tellAnswered();
     for (const { subscription } of this.#subscriptions.current()) this.#listen(subscription);
     this.#outbound.open();
-    this.#jobs.advance();
+    this.#jobs.open();
     this.#dispatch.open();
   }
 

@@ -12,9 +12,11 @@
 import { type CodedError, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import type { Positions, Ttv, TtvRef } from "../store/index.ts";
 import type { Subscription } from "./api.ts";
+import { reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs } from "./core/records.ts";
+import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
 import { entriesBytes, type RetainedEntry, type RetainedPage } from "./retained.ts";
 
@@ -67,7 +69,7 @@ type Job = {
   pageCount: number;
   /** Damage lies ahead: entries are read one at a time up to it. */
   isCareful: boolean;
-  /** Where the shards of messages stood at the SUBSCRIBE; empty for a job of an earlier connection. */
+  /** Where the shards of messages stood at the SUBSCRIBE, or when the session was resumed. */
   tail: Positions;
   /** Topics of which a message with RETAIN was sent live, and how it stands to the retained one. */
   readonly sentLive: Map<string, "newer" | "unknown">;
@@ -166,6 +168,32 @@ export class RetainedJobs {
     job.after = record.after;
     job.inheritedDoubt = record.doubtTopic;
     this.#jobs.set(record.filter, job);
+  }
+
+  /** The session is served: what is stored from now on is newer than the SUBSCRIBEs before. */
+  open(): void {
+    if (this.isIdle) return;
+    const { store, clock, logger } = this.#context;
+    const noteTail = (): void => {
+      const tail = store.tail();
+      for (const job of this.#jobs.values()) {
+        if (!job.isRestored) continue;
+        job.tail = tail;
+        // A crash may have come before its start was written.
+        this.subscribed(job.filter, stateTail(store), tail);
+      }
+    };
+    const throwIfStopped = (): void => {
+      if (this.#stopped) throw sessionErrors.closed();
+    };
+    if (store.isShared) {
+      // What this replica lacks yet may be older. Nothing waits for it.
+      const parts = { store, clock, throwIfStopped };
+      Promise.all([reachLogs(parts), reachStates(parts)]).then(noteTail, (error: unknown) => {
+        if (!this.#stopped) logger.warn("session.retained_read_failed", { error });
+      });
+    } else noteTail();
+    this.advance();
   }
 
   restoreInFlight(message: Ttv): void {
