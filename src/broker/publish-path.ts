@@ -139,11 +139,16 @@ export class PublishPath implements WillPublisher {
     return { retained, append };
   }
 
-  /** Why the store would not take this now. What only deletes passes a quota: it makes room. */
+  /**
+   * Why the store would not take this now. What only deletes passes a quota: it makes room. So does the
+   * evidence of what is retained already.
+   */
   refusalOf(topic: string, plan: PublishPlan | undefined): CodedError | undefined {
-    const refusal = this.#parts.store.refusalOf(topic);
-    if (plan?.retained === "put") return refusal ?? this.#parts.store.growthRefusal;
-    if (plan?.retained !== "clear" || plan.append?.keep === true) return refusal;
+    const { store } = this.#parts;
+    const room = plan?.append?.room;
+    const refusal = store.refusalOf(topic, room);
+    if (plan?.retained === "put" && room === undefined) return refusal ?? store.growthRefusal;
+    if (plan?.retained === undefined || plan.append?.keep === true) return refusal;
     const passes = refusal?.code === "STORE_QUOTA_EXCEEDED" || refusal?.code === "STORE_VOLUME_LOW";
     return passes ? undefined : refusal;
   }
@@ -180,8 +185,10 @@ export class PublishPath implements WillPublisher {
     put: Retained["put"],
   ): void {
     const ask = (): void => {
-      if (plan.append?.keep === true || !this.mayStore(message.qos)) return done(undefined, plan);
-      this.#unwanted?.ask((error) => done(error, this.decided(message, plan)));
+      if (plan.append?.keep === true || !this.mayStore(message.qos)) {
+        return done(undefined, behindPut(plan));
+      }
+      this.#unwanted?.ask((error) => done(error, behindPut(this.decided(message, plan))));
     };
     if (plan.retained === undefined) return ask();
     const onPut = (error: CodedError | undefined): void => {
@@ -256,7 +263,7 @@ export class PublishPath implements WillPublisher {
       keep: append.keep,
       evidence: append.evidence,
     };
-    const isPlain = append.writer === undefined && append.isWantedLate === undefined;
+    const isPlain = (append.writer ?? append.isWantedLate ?? append.room) === undefined;
     this.#parts.store.append(isPlain ? request : { ...request, ...append }, (error, outcome) => {
       if (outcome?.kind === "stored") message.timeUs = outcome.timeUs;
       done(error, outcome);
@@ -498,6 +505,12 @@ export class PublishPath implements WillPublisher {
       ? 0
       : expiryTimeUs(messageExpiryS, this.#parts.clock.wallUs());
   }
+}
+
+/** A refusal from here on would leave the message retained. */
+function behindPut(plan: PublishPlan): PublishPlan {
+  const { retained, append } = plan;
+  return retained && append ? { retained, append: { ...append, room: "reserve" } } : plan;
 }
 
 function takesStored({ target, subscriptions }: LiveMatch): boolean {

@@ -8,7 +8,9 @@ export type Message = Omit<Ttv, "timeUs"> & { timeUs: number };
 /** What has to be written before a publish counts. */
 export type PublishPlan = {
   readonly retained: "put" | "clear" | undefined;
-  readonly append: Pick<AppendRequest, "keep" | "evidence" | "writer" | "isWantedLate"> | undefined;
+  readonly append:
+    | Pick<AppendRequest, "keep" | "evidence" | "writer" | "isWantedLate" | "room">
+    | undefined;
 };
 
 /** Nothing has to be written, as far as is known here. */

@@ -321,16 +321,16 @@ export class PublishQueue implements StoreWaitOwner {
   #mayWrite(step: Publish): boolean {
     if (this.#isStuck()) return false;
     if (!writes(step)) return true;
-    const plan = step.plan?.retained === "put" ? this.#putToWaitFor(step) : step.plan;
+    const plan = step.plan?.retained === "put" ? this.#planOfPut(step) : step.plan;
     return this.#parts.path.refusalOf(step.message.topic, plan) === undefined;
   }
 
   /**
-   * The plan, while its retained put has yet to be made and may wait for room. Once its time is over it
-   * fails by itself: those behind it may need no row.
+   * The plan, where its retained put is made or may still wait for room. Once its time is over it fails
+   * by itself: those behind it may need no row.
    */
-  #putToWaitFor({ plan, isDecided }: Publish): PublishPlan | undefined {
-    return plan?.retained === "put" && !isDecided && this.#wait.restMs > 0 ? plan : undefined;
+  #planOfPut({ plan, isDecided }: Publish): PublishPlan | undefined {
+    return isDecided || (plan?.retained === "put" && this.#wait.restMs > 0) ? plan : undefined;
   }
 
   #write(step: Publish): void {
@@ -548,7 +548,7 @@ export class PublishQueue implements StoreWaitOwner {
     for (const step of this.#steps.publishesIn("held")) {
       // It has gone with one before it, which was refused at once.
       if (step.state !== "held") continue;
-      if (this.#parts.path.refusalOf(step.message.topic, this.#putToWaitFor(step)) !== undefined) {
+      if (this.#parts.path.refusalOf(step.message.topic, this.#planOfPut(step)) !== undefined) {
         this.#wait.refused();
         this.#awaitStore();
       }
@@ -561,8 +561,8 @@ export class PublishQueue implements StoreWaitOwner {
   }
 
   waitEnded(): void {
-    const { store } = this.#parts.path;
-    const refusal = store.refusalOf(this.#steps.firstHeld()?.message.topic ?? "");
+    const { message, plan, isDecided } = this.#steps.firstHeld() ?? {};
+    const refusal = this.#parts.path.refusalOf(message?.topic ?? "", isDecided ? plan : undefined);
     if (refusal === undefined) return this.tryAgain();
     this.#givingUp.refuse(this.#steps.listFromHeld(), refusal);
     this.#drain();

@@ -85,6 +85,8 @@ export type AppendRequest = {
   readonly writer?: WriterStamp;
   /** Nobody wanted it when it came: a repeat at another node may have been acked unstored. */
   readonly isWantedLate?: boolean;
+  /** It is retained already: it may use the reserve of quota and volume. */
+  readonly room?: "reserve";
 };
 
 /**
@@ -515,7 +517,7 @@ export interface Store {
   /** Counts admitted rows of the state that wait for their turn, until that is cancelled, once. */
   expectGrowth?(writes: readonly MapWrite[]): Cancel;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */
-  refusalOf(topic: string): CodedError | undefined;
+  refusalOf(topic: string, room?: AppendRequest["room"]): CodedError | undefined;
   /**
    * Calls back once when `refusal`, or `refusalOf` the topic, has become undefined, unless it is
    * cancelled before.

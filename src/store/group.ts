@@ -249,6 +249,14 @@ export class Group {
     return this.#parts.lastRoomRefusal?.() ?? this.ofMajority?.growth;
   }
 
+  /** That of the gate, but for what may use the reserve while that lasts. */
+  appendRefusal(room: "reserve" | undefined): CodedError | undefined {
+    const { refusal } = this.gate;
+    if (refusal === undefined || room === undefined) return refusal;
+    const isShort = refusal.code === "STORE_QUOTA_EXCEEDED" || refusal.code === "STORE_VOLUME_LOW";
+    return isShort ? this.growthRefusal : refusal;
+  }
+
   /** Why maps take no puts but those of progress. */
   get putRefusal(): CodedError | undefined {
     return this.quotaRefusal ?? this.#parts.lastRoomRefusal?.() ?? this.ofMajority?.puts;

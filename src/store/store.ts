@@ -364,8 +364,8 @@ export class LocalStore implements Store {
     return expectRows(this.#groups.of("state"), writes);
   }
 
-  refusalOf(topic: string): CodedError | undefined {
-    return this.#failure ?? this.#databases.byTopic(topic).group.gate.refusal;
+  refusalOf(topic: string, room?: AppendRequest["room"]): CodedError | undefined {
+    return this.#failure ?? this.#databases.byTopic(topic).group.appendRefusal(room);
   }
 
   state(ownerKey: string): MapShardFace {
@@ -377,7 +377,7 @@ export class LocalStore implements Store {
     if (error !== undefined) return done(error, undefined);
     const { group, logFronts, record } = this.#databases.byTopic(request.topic);
     if (request.keep && group.isRefusing) {
-      const { refusal } = group.gate;
+      const refusal = group.appendRefusal(request.room);
       if (refusal !== undefined) {
         this.counters.quotaRefusals++;
         return done(refusal, undefined);
