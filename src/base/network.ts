@@ -95,6 +95,8 @@ export interface ByteConnection {
 
 export interface ConnectionHandlers {
   onData(bytes: Buffer): void;
+  /** About so much of a large message has come, and is kept for the next `onData`. */
+  onPart?(keptBytes: number): void;
   /** `unsentBytes` fell to zero after having been above it. */
   onDrain(): void;
   /**

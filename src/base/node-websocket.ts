@@ -32,6 +32,10 @@ const fragmentsMax = 16_384;
 const framingBytesMax = 512 * 1024;
 /** Reads that may be a ping alone: an idle peer sends those without end. `fragmentsMax` bounds them. */
 const idleReadBytesMax = 256;
+/** The read in which the last message has ended is not told as a part of the next. */
+const readBytesMax = 64 * 1024;
+/** Of a client's ping or pong, with its mask. */
+const controlHeadBytes = 6;
 /** Parts of the stream that make no whole frame yet. */
 const chunksMax = 65_536;
 /** Pings that came before their answers could leave; one more ends the connection. */
@@ -171,6 +175,8 @@ class WebSocketConnection implements Served {
   #error: Error | undefined;
   /** Read since the last message: a part of the next, however small, keeps all of its read alive. */
   #heldBytes = 0;
+  /** The small reads that this leaves out, less pings and pongs. */
+  #drippedBytes = 0;
   readonly #strangerBytesMax: number;
   readonly #admittedBytesMax: number;
   #isAdmitted = false;
@@ -191,6 +197,10 @@ class WebSocketConnection implements Served {
     const webSocket = this.#webSocket;
     webSocket.binaryType = "nodebuffer";
     webSocket.on("message", (data: Buffer, isBinary: boolean) => this.#onMessage(data, isBinary));
+    const onControl = ({ length }: Buffer): void => {
+      this.#drippedBytes -= controlHeadBytes + length;
+    };
+    webSocket.on("ping", onControl).on("pong", onControl);
     webSocket.on("error", (error) => {
       // ws keeps nothing from here on, and a reset would overtake the code that it sends.
       this.#socket.off("data", this.#count);
@@ -244,6 +254,7 @@ class WebSocketConnection implements Served {
 
   #onMessage(data: Buffer, isBinary: boolean): void {
     this.#heldBytes = 0;
+    this.#drippedBytes = 0;
     if (this.#isClosing) return;
     if (isBinary) {
       if (this.#messages.push(data) === 1) queueMicrotask(this.#handOn);
@@ -266,8 +277,10 @@ class WebSocketConnection implements Served {
   };
 
   readonly #count = (bytes: Buffer): void => {
-    if (this.#isAdmitted && bytes.length <= idleReadBytesMax) return;
-    this.#heldBytes += bytes.length;
+    if (this.#isAdmitted && bytes.length <= idleReadBytesMax) this.#drippedBytes += bytes.length;
+    else this.#heldBytes += bytes.length;
+    const keptBytes = this.#heldBytes + Math.max(0, this.#drippedBytes) - readBytesMax;
+    if (keptBytes > 0 && !this.#isClosing) this.#handlers?.onPart?.(keptBytes);
     const bytesMax = this.#isAdmitted ? this.#admittedBytesMax : this.#strangerBytesMax;
     if (this.#heldBytes <= bytesMax) return;
     const reason = `more than ${bytesMax} bytes without the end of a message`;

@@ -214,6 +214,10 @@ export class ClientConnection
     this.#reading.take(bytes);
   }
 
+  onPart(keptBytes: number): void {
+    this.#reading.takePart(keptBytes);
+  }
+
   #lineUp(): void {
     const { disconnects, peers } = this.#parts;
     if (!this.isAccepted || this.hasEnded()) return;

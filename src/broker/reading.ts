@@ -123,6 +123,8 @@ export class Reading
   #ackCredit = 0;
   /** Of the last reads, which have all ended within one packet. */
   #partBytes = 0;
+  /** In the inbound total. */
+  #isCounted = false;
   /** Of that packet, once it has had to wait. */
   #largeWait: { isOver: boolean } | undefined;
   #isTurnPlanned = false;
@@ -370,9 +372,17 @@ export class Reading
     });
   }
 
+  /** So much waits in the transport until its message is whole. */
+  takePart(keptBytes: number): void {
+    if (this.#owner.hasEnded()) return;
+    this.#isCounted = true;
+    this.#shared.inbound.count(this, this.#partBytes + keptBytes);
+  }
+
   #countPart(partBytes: number): void {
     if (partBytes >= largeBytesMin) this.#shared.inbound.count(this, partBytes);
-    else if (this.#partBytes >= largeBytesMin) this.#shared.inbound.forget(this);
+    else if (this.#isCounted) this.#shared.inbound.forget(this);
+    this.#isCounted = partBytes >= largeBytesMin;
     this.#partBytes = partBytes;
     if (partBytes === 0) this.#largeWait = undefined;
   }

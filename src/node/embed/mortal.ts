@@ -88,6 +88,9 @@ export class MortalProcess {
         onData: (bytes) => {
           if (!this.#isDead) handlers.onData(bytes);
         },
+        onPart: (keptBytes) => {
+          if (!this.#isDead) handlers.onPart?.(keptBytes);
+        },
         onDrain: () => {
           if (!this.#isDead) handlers.onDrain();
         },

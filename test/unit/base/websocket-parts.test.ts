@@ -13,6 +13,7 @@ const webSocket = {
 /** Its listener says goodbye when `wantedBytes` have come. `closed` is the code of the end. */
 async function admittedPeer(wantedBytes: number) {
   let receivedBytes = 0;
+  const parts: number[] = [];
   const listener = await nodeNetwork.listen(
     { host: "127.0.0.1", port: 0 },
     (connection) => {
@@ -22,6 +23,7 @@ async function admittedPeer(wantedBytes: number) {
           receivedBytes += bytes.length;
           if (receivedBytes >= wantedBytes) connection.end();
         },
+        onPart: (keptBytes) => void parts.push(keptBytes),
         onDrain: () => undefined,
         onClose: () => undefined,
       };
@@ -35,7 +37,7 @@ async function admittedPeer(wantedBytes: number) {
     await listener.close();
   });
   await once(socket, "open");
-  return { socket, closed: new Promise<number>((resolve) => socket.once("close", resolve)) };
+  return { socket, parts, closed: new Promise<number>((resolve) => socket.once("close", resolve)) };
 }
 
 test("small parts of a message, each among many pongs, do not keep reads without end", async () => {
@@ -46,6 +48,25 @@ test("small parts of a message, each among many pongs, do not keep reads without
   }
   socket.send(Buffer.from("end"));
   expect(await closed).toBe(1006);
+});
+
+test.each([200, 100_000])("a message in parts of %i is told before its end", async (sizeBytes) => {
+  const { socket, parts } = await admittedPeer(1);
+  for (let sent = 0; sent < 200_000; sent += sizeBytes) {
+    socket.send(Buffer.alloc(sizeBytes), { fin: false });
+    socket.ping();
+    await once(socket, "pong");
+  }
+  expect(parts.at(-1)).toBeGreaterThan(130_000);
+});
+
+test("pings of an idle peer are no part of a message", async () => {
+  const { socket, parts } = await admittedPeer(1);
+  for (let ping = 0; ping < 600; ping++) {
+    socket.ping(Buffer.alloc(125));
+    await once(socket, "pong");
+  }
+  expect(parts).toEqual([]);
 });
 
 test("the largest message may come in very small parts, again and again", async () => {
