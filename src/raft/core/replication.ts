@@ -94,7 +94,7 @@ export function lacksOf(state: RaftState): Lack[] {
   for (const peer of state.peers.values()) {
     if (!needsStored(state, peer) || !takesMore(state, peer)) continue;
     const { node, next: fromIndex, flightBytes: inflightBytes } = peer;
-    lacks.push({ node, fromIndex, toIndex: state.log.storedIndex, inflightBytes });
+    lacks.push({ node, fromIndex, toIndex: state.log.persisted, inflightBytes });
   }
   return lacks;
 }

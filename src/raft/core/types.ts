@@ -171,10 +171,11 @@ export type Ready = {
 
 export type EntryLimits = { readonly entries: number; readonly bytes: number };
 
-/** Entries that a peer could take now, and that only the host's disk has. */
+/** Entries that a peer could take now, the first of which only the host's disk has. */
 export type Lack = {
   readonly node: NodeId;
   readonly fromIndex: number;
+  /** The last on that disk: more leave memory during a read, and the peer would trail for ever. */
   readonly toIndex: number;
   /** Of those before them, on their way to it. */
   readonly inflightBytes: number;

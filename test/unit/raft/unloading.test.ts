@@ -85,7 +85,7 @@ test("a peer gets what was unloaded from the host, within its window, and then t
   expect(raft.lacks()).toEqual([]);
   accept(raft, 3, 1);
   expect(sentTo3(raft).flat()).toEqual([]);
-  expect(raft.lacks()).toEqual([{ node: 3, fromIndex: 2, toIndex: 4, inflightBytes: 0 }]);
+  expect(raft.lacks()).toEqual([{ node: 3, fromIndex: 2, toIndex: 6, inflightBytes: 0 }]);
   raft.sendStored(3, disk.slice(2, 4));
   raft.sendStored(9, disk.slice(1, 4));
   expect(sentTo3(raft)).toEqual([]);
@@ -119,7 +119,7 @@ test("abridged entries are sent to nobody", () => {
   raft.step({ type: "append-resp", rejected: true, index: 2, ...hint, ...envelope });
   expect(sentTo3(raft)).toEqual([[]]);
   accept(raft, 3, 0);
-  expect(raft.lacks()).toMatchObject([{ fromIndex: 1, toIndex: 2 }]);
+  expect(raft.lacks()).toMatchObject([{ fromIndex: 1, toIndex: 3 }]);
 });
 
 test("what replaces an abridged entry is whole", () => {

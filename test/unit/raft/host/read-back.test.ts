@@ -20,7 +20,8 @@ async function withAbsent() {
     await cluster.until(() => cluster.texts(3).length === texts.length);
     expect(cluster.texts(3)).toEqual(texts);
   };
-  return { cluster, disk: station.disk, counters: hostOf(station).counters, comeBack };
+  const { counters } = hostOf(station);
+  return { cluster, leader, station, disk: station.disk, counters, comeBack };
 }
 
 function spyOnCores(method: "tick" | "sendStored") {
@@ -66,4 +67,15 @@ test("a file that cannot be opened for a while costs no snapshot, and is not tri
   expect(counters.snapshotsTaken).toBe(0);
   expect(counters.readBacksFailed).toBeGreaterThan(0);
   expect(counters.readBacksFailed).toBeLessThan(6);
+});
+
+test("a follower catches up under writes though each read takes longer than a tick", async () => {
+  const { cluster, leader, disk } = await withAbsent();
+  disk.inject({ on: "open", path: logDir, delayMs: 210, times: 10_000 });
+  await cluster.restart(cluster.station(3));
+  for (let count = 0; count < 150; count++) {
+    await cluster.propose(leader, texts[0]!);
+    await cluster.clock.advance(100);
+  }
+  expect(cluster.group(3).lastIndex).toBe(leader.lastIndex);
 });
