@@ -5,7 +5,7 @@
 // Keeps: a replica whose term and vote are lost does not start; one that lost entries or its
 // snapshot starts with a new incarnation, gives no vote, and fetches what is missing.
 
-import { type Disk, isCodedError, toError } from "../../base/index.ts";
+import { type Disk, isCodedError } from "../../base/index.ts";
 import type { LogComponents, LogGap, WriteAheadLog } from "../../log/index.ts";
 import { entryKinds } from "../codec.ts";
 import { reaches } from "../core/doubt.ts";
@@ -18,7 +18,7 @@ import { positionAfter } from "./machine-run.ts";
 import type { SnapshotHead } from "./manifest.ts";
 import { type GroupMeta, MetaFile } from "./meta-file.ts";
 import type { SnapshotReader, SnapshotStore, StateMachine } from "./ports.ts";
-import { entryOf, isDamage } from "./read-back.ts";
+import { entryOf } from "./read-back.ts";
 
 export type GroupStores = {
   readonly log: WriteAheadLog;
@@ -187,8 +187,10 @@ async function readEntries(
       entries.push(entryOf(record, needed));
     });
   } catch (error) {
-    if (!isDamage(error)) throw error;
-    damage = toError(error).message;
+    const isDamage =
+      isCodedError(error, "LOG_RECORD_UNREADABLE") || isCodedError(error, "RAFT_ENTRY_CORRUPT");
+    if (!isDamage) throw error;
+    damage = error.message;
   }
   return { entries, abridgedIndex, damage };
 }

@@ -5,7 +5,7 @@
 // and the term that the core knows; entries that cannot be read are never passed over: the log is cut
 // above them, and who lacks them gets a snapshot.
 
-import { isCodedError, type Logger, toError } from "../../base/index.ts";
+import { isShortage, type Logger, toError } from "../../base/index.ts";
 import type { LogRecord, WriteAheadLog } from "../../log/index.ts";
 import { decodeEntryPayload } from "../codec.ts";
 import { entryBytes } from "../core/log.ts";
@@ -111,8 +111,9 @@ export class ReadBack {
     const { counters, logger, settings } = this.#host;
     counters.readBacksFailed++;
     this.#restTicks = settings.raft.electionTicks;
-    if (isDamage(error)) this.#damagedIndex = Math.max(this.#damagedIndex, index);
-    const next = isDamage(error) ? "who lacks it gets a snapshot; check this disk" : "tried again";
+    const mayPass = isShortage(error);
+    if (!mayPass) this.#damagedIndex = Math.max(this.#damagedIndex, index);
+    const next = mayPass ? "tried again" : "who lacks it gets a snapshot; check this disk";
     const { group } = this.#parts;
     logger.error("raft.entry_unreadable", { group, index, reason: error.message, next });
   }
@@ -123,9 +124,4 @@ export function entryOf(record: LogRecord, bytesMax?: number): Entry {
   const { index, term, kind, version } = record;
   const payload = new Uint8Array(record.payload.subarray(0, bytesMax));
   return decodeEntryPayload(index, term, { kind, version, payload });
-}
-
-/** Of what was read, as opposed to a read that may succeed later. */
-export function isDamage(error: unknown): boolean {
-  return isCodedError(error, "LOG_RECORD_UNREADABLE") || isCodedError(error, "RAFT_ENTRY_CORRUPT");
 }

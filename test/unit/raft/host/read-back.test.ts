@@ -79,3 +79,13 @@ test("a follower catches up under writes though each read takes longer than a ti
   }
   expect(cluster.group(3).lastIndex).toBe(leader.lastIndex);
 });
+
+test.each(["is gone", "fails"])("who lacks a file that %s gets a snapshot", async (how) => {
+  const { cluster, disk, counters, comeBack } = await withAbsent();
+  const paths = (await cluster.complete(disk.list(logDir))).map(({ name }) => `${logDir}/${name}`);
+  const path = paths.find((each) => disk.peek(each).includes("<0>"))!;
+  if (how === "is gone") await cluster.complete(disk.remove(path));
+  else disk.inject({ on: "open", path, fails: "EIO", times: 1_000 });
+  await comeBack();
+  expect(counters).toMatchObject({ snapshotsTaken: 1, readBacksFailed: 1 });
+});
