@@ -77,12 +77,13 @@ export class ReadBack {
   async #serve(lack: Lack, bytesMax: number): Promise<void> {
     const { raft, isUp, wake } = this.#parts;
     const { term } = raft;
+    const isWanted = (): boolean =>
+      isUp() && raft.term === term && lack.fromIndex > raft.startIndex;
     const entries: Entry[] = [];
-    const failure = await this.#read(lack, bytesMax, entries).catch(toError);
+    const failure = await this.#read(lack, bytesMax, entries, isWanted).catch(toError);
     this.#reads.delete(lack.node);
-    if (!isUp()) return;
-    wake();
-    if (raft.term !== term || lack.fromIndex <= raft.startIndex) return;
+    if (isUp()) wake();
+    if (!isWanted()) return;
     this.#host.counters.entriesReadBack += entries.length;
     raft.sendStored(lack.node, entries);
     if (failure !== undefined) this.#noteFailure(lack.fromIndex + entries.length, failure);
@@ -92,6 +93,7 @@ export class ReadBack {
     { fromIndex, toIndex }: Lack,
     bytesMax: number,
     entries: Entry[],
+    isWanted: () => boolean,
   ): Promise<undefined> {
     const { group, raft } = this.#parts;
     let bytes = 0;
@@ -102,7 +104,7 @@ export class ReadBack {
       const entry = entryOf(record);
       entries.push(entry);
       bytes += entryBytes(entry);
-      return isEnough() ? "enough" : undefined;
+      return isEnough() || !isWanted() ? "enough" : undefined;
     });
     if (!isEnough()) throw raftErrors.entryCorrupt({ reason: "it is not in the log" });
   }

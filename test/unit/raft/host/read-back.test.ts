@@ -1,4 +1,6 @@
 import { expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../../../src/base/index.ts";
+import type { LogRecord } from "../../../../src/log/index.ts";
 import { Raft } from "../../../../src/raft/core/raft.ts";
 import { hostOf, logDir, RaftCluster } from "../../../support/raft-cluster.ts";
 
@@ -88,4 +90,48 @@ test.each(["is gone", "fails"])("who lacks a file that %s gets a snapshot", asyn
   else disk.inject({ on: "open", path, fails: "EIO", times: 1_000 });
   await comeBack();
   expect(counters).toMatchObject({ snapshotsTaken: 1, readBacksFailed: 1 });
+});
+
+/** The leader's reads take a second for each record, which `change` may replace or leave out. */
+function slowReads(
+  { cluster, station }: Awaited<ReturnType<typeof withAbsent>>,
+  change = (record: LogRecord): LogRecord | undefined => record,
+) {
+  const read = station.log!.read.bind(station.log);
+  const seen = { records: 0, open: 0 };
+  vi.spyOn(station.log!, "read").mockImplementation(async (group, fromIndex, visit) => {
+    const records: LogRecord[] = [];
+    seen.open++;
+    await read(group, fromIndex, (record) => {
+      records.push({ ...record, payload: Buffer.from(record.payload) });
+    });
+    for (const record of records.flatMap((each) => change(each) ?? [])) {
+      await sleep(cluster.clock, 1_000);
+      seen.records++;
+      if (visit(record) === "enough") break;
+    }
+    seen.open--;
+  });
+  return seen;
+}
+
+test("a drop waits for a read, which ends at its next record", async () => {
+  const absent = await withAbsent();
+  const { cluster, station, counters } = absent;
+  const seen = slowReads(absent);
+  await cluster.restart(cluster.station(3));
+  await cluster.until(() => seen.records === 1);
+  await cluster.complete(hostOf(station).dropGroup(1));
+  expect([seen, counters.readBacksFailed]).toEqual([{ records: 2, open: 0 }, 0]);
+});
+
+test("a read ends at its next record where another leads by now", async () => {
+  const absent = await withAbsent();
+  const { cluster, leader, counters } = absent;
+  const seen = slowReads(absent);
+  await cluster.restart(cluster.station(3));
+  await cluster.until(() => seen.records === 1);
+  leader.transfer(3 - leader.node);
+  await cluster.clock.advance(10_000);
+  expect([seen, counters.readBacksFailed]).toEqual([{ records: 2, open: 0 }, 0]);
 });
