@@ -135,3 +135,34 @@ test("a read ends at its next record where another leads by now", async () => {
   await cluster.clock.advance(10_000);
   expect([seen, counters.readBacksFailed]).toEqual([{ records: 2, open: 0 }, 0]);
 });
+
+test("a log that is cut during a read is not taken for damaged", async () => {
+  const absent = await withAbsent();
+  const { cluster, leader, counters } = absent;
+  const seen = slowReads(absent);
+  await cluster.complete(leader.checkpoint());
+  await cluster.restart(cluster.station(3));
+  await cluster.until(() => seen.records === 1);
+  leader.giveWay(Number.POSITIVE_INFINITY);
+  await cluster.until(() => seen.open === 0 && cluster.texts(3).length === texts.length);
+  expect(counters.readBacksFailed).toBe(0);
+});
+
+test.each(["missing", "of another term"])("a record that is %s ends what is sent", async (how) => {
+  const absent = await withAbsent();
+  slowReads(absent, (record) => {
+    if (record.index !== 5) return record;
+    return how === "missing" ? undefined : { ...record, term: 0 };
+  });
+  await absent.comeBack();
+  expect(absent.counters).toMatchObject({ snapshotsTaken: 1, readBacksFailed: 1 });
+});
+
+test("no more is read for a follower that has not answered for a share", async () => {
+  const { cluster, counters } = await withAbsent();
+  await cluster.restart(cluster.station(3));
+  await cluster.until(() => counters.entriesReadBack > 0);
+  cluster.station(3).disk.inject({ on: "fdatasync", delayMs: 2_000, times: 1 });
+  await cluster.clock.advance(1_000);
+  expect(counters.entriesReadBack).toBeLessThanOrEqual(12);
+});
