@@ -71,3 +71,21 @@ test("behind a crash just after SUBACK, what is put once the reader is back come
   await world.advance(1000);
   expect(got).toEqual(topics);
 });
+
+test("what was stored before the resume hides no newer retained value at QoS 0", async () => {
+  const world = await World.start();
+  for (const each of topics) await world.publish("p", each, "first", { qos: 0, retain: true });
+  const reader = await world.client("reader").connect();
+  const got: string[] = [];
+  reader.autoAck = true;
+  reader.onPublish = ({ topic, frame }) => void (`${frame}` === "new" && got.push(topic));
+  reader.room = 0;
+  await reader.subscribe("t/#", { qos: 1 });
+  await reader.drop();
+  for (const each of topics) await world.publish("p", each, "old", { qos: 1, retain: true });
+  for (const each of topics) await world.publish("p", each, "new", { qos: 0, retain: true });
+  reader.room = 1000;
+  await reader.connect();
+  await world.advance(1000);
+  expect(got.sort()).toEqual(topics);
+});

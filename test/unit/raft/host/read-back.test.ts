@@ -2,7 +2,7 @@ import { expect, onTestFinished, test, vi } from "vitest";
 import { sleep } from "../../../../src/base/index.ts";
 import type { LogRecord } from "../../../../src/log/index.ts";
 import { Raft } from "../../../../src/raft/core/raft.ts";
-import { hostOf, logDir, RaftCluster } from "../../../support/raft-cluster.ts";
+import { hostOf, ListMachine, logDir, RaftCluster } from "../../../support/raft-cluster.ts";
 
 const texts = Array.from({ length: 100 }, (_, at) => `<${at}>`.padEnd(968, "x"));
 
@@ -59,6 +59,9 @@ test("who lacks an entry that has rotted at the leader gets a snapshot", async (
   }
   await comeBack();
   expect(counters).toMatchObject({ snapshotsTaken: 1, readBacksFailed: 1 });
+  await cluster.propose(await cluster.leader(), "later");
+  await cluster.clock.advance(1_000);
+  expect(counters.snapshotsTaken).toBe(1);
 });
 
 test("a file that cannot be opened for a while costs no snapshot, and is not tried at each turn", async () => {
@@ -165,4 +168,27 @@ test("no more is read for a follower that has not answered for a share", async (
   cluster.station(3).disk.inject({ on: "fdatasync", delayMs: 2_000, times: 1 });
   await cluster.clock.advance(1_000);
   expect(counters.entriesReadBack).toBeLessThanOrEqual(12);
+});
+
+test("what was read leaves without waiting for a tick", async () => {
+  const { cluster, counters } = await withAbsent();
+  await cluster.restart(cluster.station(3));
+  await cluster.until(() => counters.entriesReadBack > 0);
+  await cluster.clock.advance(600);
+  expect(cluster.texts(3).length).toBe(texts.length);
+});
+
+test("a start abridges commands only, holds no more of them, and sends them whole", async () => {
+  const { cluster, leader, station, comeBack } = await withAbsent();
+  await cluster.complete(leader.changeMembership({ op: "learner", node: 4 }));
+  for (const node of [1, 2]) cluster.stop(cluster.station(node), "kill");
+  Object.assign(ListMachine.prototype, { neededBytes: () => 1 });
+  await cluster.restart(station).finally(() => {
+    Reflect.deleteProperty(ListMachine.prototype, "neededBytes");
+  });
+  const apply = vi.spyOn(station.machines.get(1)!, "apply");
+  // Nothing is committed, and so unloaded, before node 3 has it.
+  await comeBack();
+  const held = apply.mock.calls.flat(2).map(({ data }) => data.buffer.byteLength);
+  expect(held).toEqual(texts.map(() => 1));
 });
