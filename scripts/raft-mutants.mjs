@@ -38,7 +38,16 @@ const seedsFirst = 60;
 /** Modules of mutants stay in memory: a checker makes place for a new one after so many. */
 const checksMax = 100;
 /** Those of the core, run on what conversations and a few seeds let pass. */
-const unitTests = ["raft", "log", "losses", "progress", "probes", "membership", "quorum"];
+const unitTests = [
+  "unloading",
+  "raft",
+  "log",
+  "losses",
+  "progress",
+  "probes",
+  "membership",
+  "quorum",
+];
 
 const turned = { "<": "<=", "<=": "<", ">": ">=", ">=": ">", "===": "!==", "!==": "===" };
 

@@ -224,12 +224,12 @@ class Log implements WriteAheadLog {
     return this.#index.shards();
   }
 
-  async read(shard: number, fromIndex: number, visit: VisitSome): Promise<void> {
+  async read(shard: number, fromIndex: number, visit: VisitSome, aheadBytes = 0): Promise<void> {
     if (this.#closing !== undefined) throw logErrors.closed({ path: this.#place.dir });
     const state = this.#index.get(shard);
     if (state === undefined) return;
     try {
-      await readRecords(this.#place.components.disk, state, fromIndex, visit);
+      await readRecords(this.#place.components.disk, state, { fromIndex, aheadBytes }, visit);
     } finally {
       this.#retireFree();
     }

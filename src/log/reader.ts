@@ -23,12 +23,15 @@ export class SegmentReader {
   readonly path: string;
   readonly sizeBytes: number;
   readonly #file: DiskFile;
+  readonly #loadBytes: number;
   #window: Buffer = emptyBytes;
   #start = 0;
   #end = 0;
   #unreadablePages = 0;
 
-  constructor(file: DiskFile, sizeBytes: number) {
+  /** Reads `aheadBytes` at a time, where that is more than its own window. */
+  constructor(file: DiskFile, sizeBytes: number, aheadBytes = 0) {
+    this.#loadBytes = Math.max(windowBytes, Math.floor(aheadBytes));
     this.#file = file;
     this.path = file.path;
     this.sizeBytes = sizeBytes;
@@ -77,10 +80,10 @@ export class SegmentReader {
   }
 
   async #load(position: number, need: number): Promise<void> {
-    const size = Math.min(Math.max(need, windowBytes), this.sizeBytes - position);
+    const size = Math.min(Math.max(need, this.#loadBytes), this.sizeBytes - position);
     if (this.#window.length < size) this.#window = Buffer.allocUnsafe(size);
     // A window made for one large flush is given back with the next ordinary one.
-    if (this.#window.length > windowBytes * 4 && size <= windowBytes) {
+    if (this.#window.length > this.#loadBytes * 4 && size <= this.#loadBytes) {
       this.#window = Buffer.allocUnsafe(size);
     }
     this.#start = position;

@@ -20,15 +20,18 @@ type Part = {
   readonly lastIndex: number;
   readonly fromOffset: number;
   readonly toOffset: number;
+  readonly aheadBytes: number;
 };
+
+type Wanted = { readonly fromIndex: number; readonly aheadBytes: number };
 
 export async function readRecords(
   disk: Disk,
   state: ShardState,
-  fromIndex: number,
+  wanted: Wanted,
   visit: VisitSome,
 ): Promise<void> {
-  const parts = partsOf(state, fromIndex);
+  const parts = partsOf(state, wanted);
   // Keeps the files of the whole read, also those that are released meanwhile.
   for (const { segment } of parts) segment.readers++;
   try {
@@ -38,15 +41,17 @@ export async function readRecords(
   }
 }
 
-function partsOf(state: ShardState, fromIndex: number): Part[] {
+function partsOf(state: ShardState, wanted: Wanted): Part[] {
+  const { shard } = state;
   const parts: Part[] = [];
-  const lowest = Math.max(fromIndex, state.releasedIndex + 1);
+  const lowest = Math.max(wanted.fromIndex, state.releasedIndex + 1);
   for (const extent of state.extents) {
     if (extent.lastIndex < lowest) continue;
     const { segment, lastIndex, toOffset } = extent;
     const firstIndex = Math.max(extent.firstIndex, lowest);
     const fromOffset = startOffset(extent, firstIndex);
-    parts.push({ shard: state.shard, segment, firstIndex, lastIndex, fromOffset, toOffset });
+    const aheadBytes = Math.min(wanted.aheadBytes, toOffset - fromOffset);
+    parts.push({ shard, segment, firstIndex, lastIndex, fromOffset, toOffset, aheadBytes });
   }
   return parts;
 }
@@ -63,7 +68,7 @@ function startOffset(extent: Extent, index: number): number {
 async function readPart(disk: Disk, part: Part, visit: VisitSome): Promise<"enough" | "more"> {
   const { segment } = part;
   const file = await disk.open(segment.path, "read");
-  const reader = new SegmentReader(file, segment.sizeBytes);
+  const reader = new SegmentReader(file, segment.sizeBytes, part.aheadBytes);
   try {
     let position = part.fromOffset;
     while (position <= part.toOffset) {

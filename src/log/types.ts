@@ -163,11 +163,12 @@ export interface WriteAheadLog {
   /**
    * Reads the records of one shard from `fromIndex` on, in order, and awaits `visit` for each.
    * Visits what is durable at the call; damage reported at open is passed over. Payloads are views
-   * valid during the visit.
+   * valid during the visit. The disk is asked for `aheadBytes` at a time, 256 KiB at least: each time
+   * takes a turn of the event loop, in which a whole flush may be written.
    *
    * @throws LOG_RECORD_UNREADABLE when bytes went bad since open.
    */
-  read(shard: number, fromIndex: number, visit: VisitSome): Promise<void>;
+  read(shard: number, fromIndex: number, visit: VisitSome, aheadBytes?: number): Promise<void>;
   /** No segment was there at open: whoever knows of records in this log has lost them. */
   readonly isNew: boolean;
   /** Number of the last flush that is synced; they are counted from 1, over all starts. */

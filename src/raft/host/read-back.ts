@@ -98,14 +98,15 @@ export class ReadBack {
     const { group, raft } = this.#parts;
     let bytes = 0;
     const isEnough = (): boolean => bytes > bytesMax || fromIndex + entries.length > toIndex;
-    await this.#host.log.read(group, fromIndex, (record) => {
+    const visit = (record: LogRecord): "enough" | undefined => {
       const index = fromIndex + entries.length;
       if (record.index !== index || record.term !== raft.termAt(index)) return "enough";
       const entry = entryOf(record);
       entries.push(entry);
       bytes += entryBytes(entry);
       return isEnough() || !isWanted() ? "enough" : undefined;
-    });
+    };
+    await this.#host.log.read(group, fromIndex, visit, bytesMax);
     if (!isEnough()) throw raftErrors.entryCorrupt({ reason: "it is not in the log" });
   }
 

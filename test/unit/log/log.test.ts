@@ -356,6 +356,21 @@ describe("reading", () => {
     await harness.close(log);
   });
 
+  test("a reader may have the disk asked for more at once", async () => {
+    const harness = new LogHarness({ settings: { ...defaultLogSettings, segmentBytes: 2 ** 22 } });
+    const log = await harness.open();
+    for (let index = 1; index <= 100; index++) {
+      await harness.appendAll(log, [makeRecord(1, index, "x".repeat(20_000))]);
+    }
+    const readsOf = async (aheadBytes: number): Promise<number> => {
+      const before = harness.disk.counters.reads;
+      await harness.clock.complete(log.read(1, 1, () => undefined, aheadBytes));
+      return harness.disk.counters.reads - before;
+    };
+    expect(await readsOf(0)).toBeGreaterThan(7);
+    expect(await readsOf(2 ** 22)).toBe(2);
+  });
+
   test("visit is awaited, and its error ends the read", async () => {
     const harness = new LogHarness();
     const log = await harness.open();
