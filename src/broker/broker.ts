@@ -28,6 +28,7 @@ import { ClientDirectory } from "./clients.ts";
 import { ClientConnection, type ConnectionOwner } from "./connection.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import { type BrokerCounters, createBrokerCounters } from "./counters.ts";
+import { DisconnectLine } from "./disconnect-line.ts";
 import { Hearings } from "./hearings.ts";
 import { HookedAuth } from "./hooks/auth.ts";
 import { HookRunner } from "./hooks/runner.ts";
@@ -46,12 +47,12 @@ import { OutboundTotal } from "./outbound-total.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { clusterTurnMessagesMax, Portions } from "./portions.ts";
 import { PublishPath } from "./publish-path.ts";
-import { DisconnectLine } from "./reading.ts";
 import { Rounds } from "./rounds.ts";
 import type { BrokerSettings } from "./settings.ts";
 import { type SysOfNodes, SysTopics } from "./sys-topics.ts";
 import type { SysFacts } from "./sys-values.ts";
 import { Tap } from "./tap.ts";
+import { Uploads } from "./uploads.ts";
 import { createChunkPool, WriteTurn } from "./write-path.ts";
 
 /** What sessions need of the broker. */
@@ -215,6 +216,7 @@ export class Broker implements ConnectionOwner {
       portions,
       rounds: new Rounds({ clock, live, store, portions, counters }),
       intake: new Intake({ clock, store, portions, path, counters }),
+      uploads: new Uploads(settings.inboundTotalBytesMax, { clock, store, counters }),
       inbound: new InboundTotal(settings.inboundTotalBytesMax, { clock, counters, log }),
       disconnects: new DisconnectLine(clock),
       hearings,
@@ -414,14 +416,14 @@ export class Broker implements ConnectionOwner {
 
   /** What stands in a line has come before the stop: bursts have their turns, within `lingerMs`. */
   async #takeLastPublishes(): Promise<void> {
-    const { clock, settings, intake, log } = this.#parts;
+    const { clock, settings, intake, uploads, log } = this.#parts;
     const untilMs = clock.elapsedMs() + settings.lingerMs;
     const left = new Set(this.#connections);
     intake.stop();
     for (;;) {
       for (const one of left) {
         const hasTime = clock.elapsedMs() < untilMs;
-        if (hasTime && one.admission.awaitsIntake) continue;
+        if (hasTime && one.admission.awaitsStore) continue;
         if (hasTime) one.readLast();
         one.takeNoPublishes();
         left.delete(one);
@@ -429,7 +431,7 @@ export class Broker implements ConnectionOwner {
       if (left.size === 0) break;
       await sleep(clock, deliveryLookMs);
     }
-    const clients = intake.waitingCount;
+    const clients = intake.waitingCount + uploads.waitingCount;
     if (clients > 0) log.warn("broker.bursts_unread_at_stop", { clients });
   }
 

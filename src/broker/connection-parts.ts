@@ -5,6 +5,7 @@ import type { RunReader } from "../mqtt/index.ts";
 import type { Sessions } from "../session/index.ts";
 import type { Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { DisconnectLine } from "./disconnect-line.ts";
 import type { Hearings } from "./hearings.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { InboundTotal } from "./inbound-total.ts";
@@ -18,11 +19,11 @@ import type { Moves } from "./moves.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { Portions } from "./portions.ts";
 import type { PublishPath } from "./publish-path.ts";
-import type { DisconnectLine } from "./reading.ts";
 import type { Rounds } from "./rounds.ts";
 import type { BrokerSettings } from "./settings.ts";
 import type { SysTopics } from "./sys-topics.ts";
 import type { Tap } from "./tap.ts";
+import type { Uploads } from "./uploads.ts";
 import type { WriteTurn } from "./write-path.ts";
 
 export type ConnectionParts = {
@@ -36,6 +37,7 @@ export type ConnectionParts = {
   readonly portions: Portions;
   readonly rounds: Rounds;
   readonly intake: Intake;
+  readonly uploads: Uploads;
   readonly inbound: InboundTotal;
   readonly disconnects: DisconnectLine;
   readonly hearings: Hearings;

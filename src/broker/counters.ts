@@ -62,6 +62,7 @@ export function createBrokerCounters() {
     outboundTotalFull: "times that a client got no more because all outbound buffers held too much",
     intakeWaits: "times that a burst for the store waited unread for a later turn",
     intakeHoldsOver: "times that waiting bursts were read though store or readers were still busy",
+    uploadWaits: "times that the rest of a large packet for the store waited unread for others",
     publishesTotalFull: "times that the unfinished messages of a member's clients became too many",
     inboundCuts: "connections cut within a large packet, for inboundTotalBytesMax",
     outboundCuts: "connections cut because they had stalled while all outbound buffers held much",

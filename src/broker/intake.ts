@@ -83,6 +83,10 @@ export class Intake {
     return this.#small.clients.size + this.#large.clients.size;
   }
 
+  get isStopping(): boolean {
+    return this.#isStopping;
+  }
+
   /** A burst that comes now has to wait. */
   get isShut(): boolean {
     if (this.#isStopping) return false;
@@ -121,9 +125,14 @@ export class Intake {
     if (!isBetweenPackets) return wasStored && ackCredit === 0 && !isLittle;
     const { publishes, acks } = takeCensus(bytes);
     if (ackCredit + acks >= publishes || (isLittle && publishes <= lightPublishesMax)) return false;
+    return this.beginsStored(bytes) ?? wasStored;
+  }
+
+  /** Of their first PUBLISH; undefined where it does not tell. */
+  beginsStored(bytes: Buffer): boolean | undefined {
     const first = peekPublish(bytes);
-    if (first === undefined) return wasStored;
-    if (topicNameFault(first.topic, topicLimitsWidest) !== undefined) return wasStored;
+    if (first === undefined) return undefined;
+    if (topicNameFault(first.topic, topicLimitsWidest) !== undefined) return undefined;
     return first.retain || this.isStored(first.topic, first.qos);
   }
 

@@ -2,8 +2,8 @@
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
 // broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts), a
-// burst for the store for its turn (intake.ts). The keep alive stands still while the broker is
-// the cause.
+// burst for the store for its turn (intake.ts), the rest of a large packet for room (uploads.ts).
+// The keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
 // packets cost beyond their bytes (docs/decisions/052-portions.md). What came with it waits here, in
@@ -15,6 +15,7 @@ import {
   type InboundPublish,
   type PublishAdmission,
   type PublishRun,
+  peekSize,
   reason,
   type ServerConnection,
   siftAcks,
@@ -30,6 +31,7 @@ import type { Intake, IntakeClient } from "./intake.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
+import type { Uploader, Uploads } from "./uploads.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -45,6 +47,7 @@ export type SharedReading = {
   readonly portions: Portions;
   readonly rounds: Rounds;
   readonly intake: Intake;
+  readonly uploads: Uploads;
   readonly inbound: InboundTotal;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
@@ -77,7 +80,7 @@ const stepsPerLook = 32;
 const retainedCost = 1024;
 /** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
 const heldCost = costMax / 16;
-/** In one turn of the intake, where more waits in its transport: a gateway has more than a device. */
+/** In one turn of the intake: a gateway has more than a device. A larger packet is an upload. */
 const burstBytesMax = 512 * 1024;
 /** Each is an object, however few bytes it has. */
 const unreadsMax = 256;
@@ -91,7 +94,7 @@ const largeBytesMin = 16 * 1024;
 export const largeWaitMsMax = 500;
 
 export class Reading
-  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Sender
+  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Uploader, Sender
 {
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
@@ -101,7 +104,7 @@ export class Reading
   /** It waits until `goOn`. */
   #isInLine = false;
   /** In whose line it stands. */
-  #awaited: Rounds | Intake | undefined;
+  #awaited: Rounds | Intake | Uploads | undefined;
   /** What it may still read of the burst whose turn has come. */
   #burstBytes = 0;
   /** Of its last PUBLISH in a turn that the intake has watched; assumed until there is one. */
@@ -127,6 +130,10 @@ export class Reading
   #isCounted = false;
   /** Of that packet, once it has had to wait. */
   #largeWait: { isOver: boolean } | undefined;
+  /** The size of that packet, if it is an upload. `free`: it has nothing to ask of the uploads. */
+  #upload: "unknown" | number | "free" = "unknown";
+  /** Of the uploads, until the store takes its last one. */
+  #takesRoom = false;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
   #close: (() => void) | undefined;
@@ -155,7 +162,7 @@ export class Reading
 
   /** The next byte of the transport begins a packet. */
   get isBetweenPackets(): boolean {
-    return this.#unread.length === 0 && this.#parts.core.isBetweenPackets;
+    return this.#unread.length === 0 && this.#parts.core.framing.isBetweenPackets;
   }
 
   /** Nothing more is to be read in this turn. */
@@ -245,20 +252,65 @@ export class Reading
     return this.#burstBytes;
   }
 
-  get awaitsIntake(): boolean {
-    return this.#awaited === this.#shared.intake;
+  /** It stands in line for the store, or an upload that was let in is being read. */
+  get awaitsStore(): boolean {
+    const { intake, uploads } = this.#shared;
+    if (this.#awaited === intake) return true;
+    return (
+      this.#takesRoom && this.#upload !== "unknown" && (this.isBehind || uploads.hasLease(this))
+    );
   }
 
-  /** Stands in its line, if these have to wait. A large packet that is begun does not. */
+  /** Stands in a line, if these have to wait. Within a large packet only in one of uploads. */
   #joinIntake(bytes: Buffer): boolean {
     const { intake } = this.#shared;
+    const isFirst = this.#findUpload(bytes);
+    if (this.#upload !== "unknown") return this.#joinUploads(bytes, isFirst);
     if (!intake.isShut || this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
-    if (this.#owner.accepted === undefined || this.#owner.hasEnded() || this.isUrgent) return false;
-    const { isBetweenPackets } = this.#parts.core;
+    if (!this.#mayWait()) return false;
+    const { isBetweenPackets } = this.#parts.core.framing;
     const before = { isBetweenPackets, ackCredit: this.#ackCredit, wasStored: this.#wasStored };
     if (!intake.isBurst(headOf(bytes, portionBytesMax), before)) return false;
     this.#awaitShare(intake);
     return true;
+  }
+
+  /** Whether these begin an upload, or go on with one that was not known as such. */
+  #findUpload(bytes: Buffer): boolean {
+    const { framing } = this.#parts.core;
+    if (this.#upload !== "unknown" || this.#partBytes + bytes.length <= portionBytesMin)
+      return false;
+    const sizeBytes = framing.isBetweenPackets ? peekSize(bytes) : framing.announcedBytes;
+    if (sizeBytes <= burstBytesMax) return false;
+    const isStored = this.#shared.intake.beginsStored(framing.pending ?? bytes) ?? this.#wasStored;
+    this.#upload = isStored ? sizeBytes : "free";
+    return isStored;
+  }
+
+  #joinUploads(bytes: Buffer, isFirst: boolean): boolean {
+    const { intake, uploads } = this.#shared;
+    const sizeBytes = this.#upload;
+    if (typeof sizeBytes !== "number") return false;
+    if (!isFirst) {
+      const lacking = sizeBytes - this.#parts.core.framing.pendingBytes;
+      if (lacking > Math.min(bytes.length, portionBytesMax)) return false;
+      this.#upload = "free";
+    }
+    if (intake.isStopping || !this.#mayWait()) return false;
+    this.#takesRoom = true;
+    if (isFirst ? uploads.begin(this, sizeBytes) : uploads.finish(this, sizeBytes)) return false;
+    this.#awaited = uploads;
+    this.#sifted = 0;
+    return true;
+  }
+
+  #mayWait(): boolean {
+    return this.#owner.accepted !== undefined && !this.#owner.hasEnded() && !this.isUrgent;
+  }
+
+  #endUpload(): void {
+    this.#takesRoom = false;
+    this.#shared.uploads.leave(this);
   }
 
   async idle(): Promise<void> {
@@ -293,7 +345,7 @@ export class Reading
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
     const unread = this.#unread;
-    if (!this.#parts.core.isBetweenPackets || this.#unreadBytes() > aheadBytesMax) {
+    if (!this.#parts.core.framing.isBetweenPackets || this.#unreadBytes() > aheadBytesMax) {
       this.#mayHideAcks = true;
       return;
     }
@@ -354,9 +406,12 @@ export class Reading
   charge(messages: number, sizeBytes: number): void {
     const { core, traffic, timers } = this.#parts;
     const { clock, counters, portions, intake } = this.#shared;
-    this.#countPart(messages > 0 || core.isBetweenPackets ? 0 : this.#partBytes + sizeBytes);
+    this.#countPart(
+      messages > 0 || core.framing.isBetweenPackets ? 0 : this.#partBytes + sizeBytes,
+    );
     // Reads of a burst end within packets, but for the last: nothing is saved for the next one.
-    const isOver = this.#burstBytes <= sizeBytes || (core.isBetweenPackets && !this.isBehind);
+    const isOver =
+      this.#burstBytes <= sizeBytes || (core.framing.isBetweenPackets && !this.isBehind);
     this.#burstBytes = isOver ? 0 : this.#burstBytes - sizeBytes;
     intake.spend(sizeBytes);
     portions.count(messages);
@@ -384,7 +439,9 @@ export class Reading
     else if (this.#isCounted) this.#shared.inbound.forget(this);
     this.#isCounted = partBytes >= largeBytesMin;
     this.#partBytes = partBytes;
-    if (partBytes === 0) this.#largeWait = undefined;
+    if (partBytes > 0) return;
+    this.#largeWait = undefined;
+    this.#upload = "unknown";
   }
 
   cut(): void {
@@ -396,8 +453,9 @@ export class Reading
     if (this.#owner.hasEnded()) return;
     const { core, transport, timers } = this.#parts;
     const { clock, counters, intake } = this.#shared;
-    if (this.awaitsIntake) intake.weigh(this, this.#unreadBytes());
+    if (this.#awaited === intake) intake.weigh(this, this.#unreadBytes());
     const isLimited = this.#isTooFast || this.#isBlocked();
+    if (this.#takesRoom && this.#upload === "unknown" && !isLimited) this.#endUpload();
     const mayRead = this.#mayRead();
     const hasUnread = this.#unread.length > 0;
     const isHeld = isLimited || this.#isInLine || (mayRead && hasUnread);
@@ -435,6 +493,7 @@ export class Reading
     this.#isPaused = false;
     this.#unread.length = 0;
     this.#countPart(0);
+    if (this.#takesRoom) this.#endUpload();
     this.#leaveLines();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
@@ -529,51 +588,4 @@ export class Reading
 
 function headOf(bytes: Buffer, bytesMax: number): Buffer {
   return bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
-}
-
-/** A few milliseconds, as for connections that are cut. */
-export const disconnectsPerTurnMax = 32;
-/** Fewer where their sessions have many filters to give up. */
-export const disconnectsMsMax = 5;
-
-/**
- * DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few
- * (docs/decisions/126-departures.md). It is no longer than the connections are many.
- */
-export class DisconnectLine {
-  readonly #clock: Clock;
-  readonly #waiting = new Map<string, () => void>();
-  #servedCount = 0;
-  #untilMs = 0;
-
-  constructor(clock: Clock) {
-    this.#clock = clock;
-  }
-
-  /** False: this turn has room for it. Else `read` is called in a later one. */
-  join(clientId: string, read: () => void): boolean {
-    if (this.#takeRoom()) return false;
-    this.#waiting.set(clientId, read);
-    return true;
-  }
-
-  #takeRoom(): boolean {
-    if (this.#servedCount === disconnectsPerTurnMax) return false;
-    const nowMs = this.#clock.elapsedMs();
-    if (this.#servedCount > 0 && nowMs >= this.#untilMs) return false;
-    if (this.#servedCount++ === 0) {
-      this.#untilMs = nowMs + disconnectsMsMax;
-      this.#clock.soon(this.#beginTurn);
-    }
-    return true;
-  }
-
-  readonly #beginTurn = (): void => {
-    this.#servedCount = 0;
-    for (const [clientId, read] of this.#waiting) {
-      if (!this.#takeRoom()) return;
-      this.#waiting.delete(clientId);
-      read();
-    }
-  };
 }

@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 548 and 3.01 million: a room or a package that a start does not need would show. */
-const modulesMax = 550;
-const bytesMax = 3_050_000;
+/** Now 551 and 3.05 million: a room or a package that a start does not need would show. */
+const modulesMax = 555;
+const bytesMax = 3_080_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

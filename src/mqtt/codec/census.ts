@@ -27,6 +27,11 @@ export function takeCensus(bytes: Uint8Array): Census {
   return census;
 }
 
+/** The bytes that the first packet announces, with its header. REQUIRES: as for `takeCensus`. */
+export function peekSize(bytes: Uint8Array): number {
+  return endOf(bytes, 0);
+}
+
 export type PeekedPublish = { readonly topic: string; readonly qos: Qos; readonly retain: boolean };
 
 /** The first PUBLISH; undefined where its topic is not there. REQUIRES: as for `takeCensus`. */

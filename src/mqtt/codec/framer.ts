@@ -8,6 +8,7 @@
 
 import type { CodedError } from "../../base/index.ts";
 import { malformed, mqttErrors } from "../errors.ts";
+import { peekSize } from "./census.ts";
 import { type ChunkPool, sharedChunkBytesMax } from "./output.ts";
 import { reason } from "./reasons.ts";
 
@@ -36,10 +37,17 @@ const pendingLead = 4;
  */
 const skewBytes = 2048;
 
+const headerBytesMax = 5;
 const headerIncomplete = -1;
 const publishType = 3;
 /** Enough to know a topic by; a log line stays a line. */
 const topicToldBytesMax = 200;
+
+/** What a framer says of the packet that has come in part. */
+export type Framing = Pick<
+  PacketFramer,
+  "isBetweenPackets" | "pendingBytes" | "pending" | "announcedBytes"
+>;
 
 export class PacketFramer {
   #sizeBytesMax: number;
@@ -77,6 +85,20 @@ export class PacketFramer {
   /** Bytes of an incomplete packet held back. */
   get pendingBytes(): number {
     return this.#pendingLength;
+  }
+
+  /** Those bytes, valid until the next chunk. */
+  get pending(): Buffer | undefined {
+    return this.#pending?.subarray(0, this.#pendingLength);
+  }
+
+  /** Of all of that packet; 0 while its header may be cut. */
+  get announcedBytes(): number {
+    return this.#pendingLength < headerBytesMax ? 0 : peekSize(this.#pending as Buffer);
+  }
+
+  get isBetweenPackets(): boolean {
+    return this.#pendingLength === 0;
   }
 
   /** Gives no more packets and forgets what it holds. */

@@ -12,7 +12,7 @@
 import { assert, type CodedError, isCodedError } from "../../base/index.ts";
 import { decodePacket, firstByteFault } from "../codec/decode.ts";
 import type { DecodeContext } from "../codec/decode-context.ts";
-import { type FrameSink, PacketFramer } from "../codec/framer.ts";
+import { type FrameSink, type Framing, PacketFramer } from "../codec/framer.ts";
 import type { OutputBuffer } from "../codec/output.ts";
 import {
   type AuthPacket,
@@ -159,8 +159,8 @@ export class ServerConnection implements FrameSink, PlainOwner {
     return !this.#held.isEmpty;
   }
 
-  get isBetweenPackets(): boolean {
-    return this.#framer.pendingBytes === 0;
+  get framing(): Framing {
+    return this.#framer;
   }
 
   /** When `tick` has something to do at the earliest; undefined: not before another input. */

@@ -6,7 +6,7 @@ import {
   DisconnectLine,
   disconnectsMsMax,
   disconnectsPerTurnMax,
-} from "../../../src/broker/reading.ts";
+} from "../../../src/broker/disconnect-line.ts";
 import { encodePacket, type Properties } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { connecting, publishing } from "../../support/raw-mqtt.ts";

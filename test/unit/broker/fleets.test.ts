@@ -1,4 +1,5 @@
-// Many clients that have much to say at once (docs/decisions/153-fleets-that-flush.md).
+// Many clients that have much to say at once (docs/decisions/153-fleets-that-flush.md,
+// 163-uploads.md).
 
 import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
@@ -14,6 +15,7 @@ import {
   stuckMs,
   watchedBytesMin,
 } from "../../../src/broker/intake.ts";
+import { busyBytesPerMs, leaseMs } from "../../../src/broker/uploads.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -249,10 +251,95 @@ test("above the total of packets that have come in part, the longest silent is c
 
 test("far above that total one is cut that has not been silent", async () => {
   const { world, fleet, ended } = await start(5);
-  const part = burst(1, mib).subarray(0, 900_000);
+  const part = burst(1, mib, "u").subarray(0, 900_000);
   for (const one of fleet) {
     one.onData(part);
     await world.advance();
   }
   expect(ended).toEqual([0]);
+});
+
+/** One takes all the room of these tests. */
+const upload = burst(1, 600_000);
+const busyMs = Math.ceil(upload.length / busyBytesPerMs);
+
+test.each([0, 1, 10, 3000])("uploads go one behind the other, cut at byte %i", async (cut) => {
+  const { world, fleet, counters } = await start(20);
+  if (cut > 0) for (const one of fleet) one.onData(upload.subarray(0, cut));
+  for (const one of fleet) one.onData(upload.subarray(cut));
+  await world.advance(leaseMs - 1);
+  expect(counters).toMatchObject({ publishesQos1: 20, uploadWaits: 19, inboundCuts: 0 });
+});
+
+test("an upload that stalls holds up the next for its lease, and nothing else", async () => {
+  const { world, fleet, counters } = await start(4);
+  fleet[0]!.onData(upload.subarray(0, 50_000));
+  fleet[1]!.onData(upload);
+  fleet[2]!.onData(burst(1, 600_000, "u"));
+  fleet[3]!.onData(burst(32));
+  await world.advance(leaseMs - 5);
+  expect(counters).toMatchObject({ publishesQos1: 33, uploadWaits: 1 });
+  await world.advance(10);
+  expect(counters.publishesQos1).toBe(34);
+});
+
+test("an upload whose connection has gone leaves its room at once", async () => {
+  const { world, fleet, counters } = await start(2);
+  fleet[0]!.onData(upload.subarray(0, 50_000));
+  fleet[1]!.onData(upload);
+  for (const one of fleet) one.onClose(undefined);
+  await world.advance(10);
+  expect(counters.publishesQos1).toBe(1);
+});
+
+test("uploads wait for a busy store, by their size", async () => {
+  const { world, fleet, counters } = await start(10);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet) one.onData(upload);
+  await world.advance(2.5 * busyMs);
+  expect(counters.publishesQos1).toBe(3);
+});
+
+test("slow uploads that end together wait for the store, and none begins before them", async () => {
+  const { world, fleet, counters } = await start(4);
+  for (const one of fleet.slice(1)) one.onData(upload.subarray(0, -10));
+  await world.advance(4 * leaseMs);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet.slice(1)) one.onData(upload.subarray(-10));
+  fleet[0]!.onData(encodePacket(publishing("t", "x".repeat(600_000), { id: 1, qos: 2 }), 5));
+  await world.advance(1.5 * busyMs);
+  expect(counters).toMatchObject({ publishesQos1: 2, publishesQos2: 0 });
+  await world.advance(2 * busyMs);
+  expect(counters.publishesQos2).toBe(1);
+});
+
+test("an upload that the store does not take keeps its lease", async () => {
+  const { world, fleet, counters } = await start(10);
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  for (const one of fleet) one.onData(upload);
+  await world.advance(1.5 * leaseMs);
+  expect(counters.publishesHeld).toBe(2);
+});
+
+test("each upload of a client stands in line", async () => {
+  const { world, fleet, counters } = await start(2);
+  for (const one of fleet) one.onData(burst(3, 600_000));
+  await world.advance(100);
+  expect(counters).toMatchObject({ publishesQos1: 6, uploadWaits: 5 });
+});
+
+test("an upload that waits is read before its session is taken over", async () => {
+  const { world, fleet, counters } = await start(10);
+  for (const one of fleet.slice(1)) one.onData(upload.subarray(0, 50_000));
+  fleet[0]!.onData(upload);
+  await world.connect("d0");
+  expect(counters.publishesQos1).toBe(1);
+});
+
+test("a stop stores the uploads that wait", async () => {
+  const { world, fleet, counters } = await start(10);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet) one.onData(upload);
+  await world.clock.complete(world.broker.close());
+  expect(counters.publishesStored).toBe(10);
 });

@@ -16,7 +16,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: 8 * mib,
   }),
   inboundTotalBytesMax: size({
-    doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the silent; at four times, for any.",
+    doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the silent; at four times, for any. Uploads for the store begin by a 32nd of it at a time.",
     reload: "restart",
     fallback: "512MiB",
     min: mib,

@@ -1,0 +1,145 @@
+// Large packets for the store go on a few at a time (docs/decisions/163-uploads.md). Read side by
+// side, hundreds would all be in memory, and be whole at the same moment.
+//
+// One waits at its first bytes for a lease of room, and where it has outlasted that, before its
+// last bytes for the store.
+//
+// Keeps: both lines are in order, and move whatever clients and store do. None begins while another
+// waits to end.
+
+import type { Clock } from "../base/index.ts";
+import type { Store } from "../store/index.ts";
+import type { BrokerCounters } from "./counters.ts";
+import { intakeBytesMax } from "./intake.ts";
+
+/** Of the inbound total, for all leases: 16 MiB by default. */
+const roomShare = 1 / 32;
+/** About what a store takes for that room. Who stalls is no longer in the way than who sends. */
+export const leaseMs = 250;
+/** One shard or group may be busy for good. */
+export const busyBytesPerMs = 16 * 1024;
+const lookMs = 1;
+/** That look goes through all who wait. */
+const urgentLookMs = 10;
+
+export interface Uploader {
+  /** As `RoundClient.isUrgent`: it passes the line. */
+  readonly isUrgent: boolean;
+  /** It has stood in line. */
+  takeShare(): void;
+}
+
+export type UploadParts = {
+  readonly clock: Clock;
+  readonly store: Pick<Store, "room">;
+  readonly counters: Pick<BrokerCounters, "uploadWaits">;
+};
+
+/** With the size of each one's packet. */
+type Line = Map<Uploader, number>;
+
+export class Uploads {
+  readonly #roomBytes: number;
+  readonly #parts: UploadParts;
+  readonly #beginning: Line = new Map();
+  readonly #ending: Line = new Map();
+  readonly #leases = new Map<Uploader, { readonly sizeBytes: number; readonly untilMs: number }>();
+  /** From then on the next does not wait for a busy store. */
+  #dueMs = 0;
+  #isLookPlanned = false;
+  #nextUrgentMs = 0;
+
+  constructor(inboundTotalBytesMax: number, parts: UploadParts) {
+    this.#roomBytes = inboundTotalBytesMax * roomShare;
+    this.#parts = parts;
+  }
+
+  get waitingCount(): number {
+    return this.#beginning.size + this.#ending.size;
+  }
+
+  hasLease(client: Uploader): boolean {
+    return this.#parts.clock.elapsedMs() < (this.#leases.get(client)?.untilMs ?? 0);
+  }
+
+  /** False: it stands in line. */
+  begin(client: Uploader, sizeBytes: number): boolean {
+    this.#leases.delete(client);
+    if (this.waitingCount === 0 && this.#lease(client, sizeBytes)) return true;
+    this.#wait(this.#beginning, client, sizeBytes);
+    return false;
+  }
+
+  /** Its last bytes have come. False: it stands in line. */
+  finish(client: Uploader, sizeBytes: number): boolean {
+    if (this.hasLease(client)) return true;
+    this.#wait(this.#ending, client, sizeBytes);
+    return false;
+  }
+
+  /** The store has its packet, or it needs no room any more. */
+  leave(client: Uploader): void {
+    this.#beginning.delete(client);
+    this.#ending.delete(client);
+    this.#leases.delete(client);
+  }
+
+  #wait(line: Line, client: Uploader, sizeBytes: number): void {
+    this.#parts.counters.uploadWaits++;
+    line.set(client, sizeBytes);
+    this.#planLook();
+  }
+
+  #lease(client: Uploader, sizeBytes: number): boolean {
+    const nowMs = this.#parts.clock.elapsedMs();
+    let leasedBytes = 0;
+    for (const [holder, lease] of this.#leases) {
+      if (nowMs < lease.untilMs) leasedBytes += lease.sizeBytes;
+      else this.#leases.delete(holder);
+    }
+    if (leasedBytes >= this.#roomBytes || !this.#takeStore(sizeBytes, nowMs)) return false;
+    this.#leases.set(client, { sizeBytes, untilMs: nowMs + leaseMs });
+    return true;
+  }
+
+  #takeStore(sizeBytes: number, nowMs: number): boolean {
+    if (nowMs < this.#dueMs && this.#parts.store.room?.isBusy) return false;
+    this.#dueMs = nowMs + sizeBytes / busyBytesPerMs;
+    return true;
+  }
+
+  #planLook(): void {
+    if (this.#isLookPlanned || this.waitingCount === 0) return;
+    this.#isLookPlanned = true;
+    this.#parts.clock.schedule(lookMs, () => this.#look());
+  }
+
+  #look(): void {
+    const nowMs = this.#parts.clock.elapsedMs();
+    this.#isLookPlanned = false;
+    let endedBytes = 0;
+    for (const [client, sizeBytes] of this.#ending) {
+      if (endedBytes >= intakeBytesMax || !this.#takeStore(sizeBytes, nowMs)) break;
+      endedBytes += sizeBytes;
+      serve(this.#ending, client);
+    }
+    for (const [client, sizeBytes] of this.#beginning) {
+      if (this.#ending.size > 0 || !this.#lease(client, sizeBytes)) break;
+      serve(this.#beginning, client);
+    }
+    if (nowMs >= this.#nextUrgentMs) this.#serveUrgent(nowMs);
+    this.#planLook();
+  }
+
+  #serveUrgent(nowMs: number): void {
+    this.#nextUrgentMs = nowMs + urgentLookMs;
+    for (const line of [this.#ending, this.#beginning]) {
+      for (const client of line.keys()) if (client.isUrgent) serve(line, client);
+    }
+  }
+}
+
+function serve(line: Line, client: Uploader): void {
+  line.delete(client);
+  client.takeShare();
+}
