@@ -223,7 +223,9 @@ export class SegmentPool {
     } catch (error) {
       // Nothing of the use has become durable in a way that counts: the same file may try again.
       if (isShortage(error)) await this.#putBack(spare);
-      throw error;
+      if (!isGone(error)) throw error;
+      await this.#discard(spare);
+      return this.take(order, firstFlush, flushBytes);
     }
   }
 
@@ -421,12 +423,11 @@ export class SegmentPool {
     return this.#components.disk.open(path, mode, this.#settings.direct ? "direct" : undefined);
   }
 
-  // Nothing is lost with a free file that somebody removed.
   async #openFree(path: string): Promise<DiskFile | undefined> {
     try {
       return await this.#open(path, "write");
     } catch (error) {
-      if (isCodedError(error, "DISK_NOT_FOUND")) return undefined;
+      if (isGone(error)) return undefined;
       throw error;
     }
   }
@@ -493,7 +494,7 @@ export class SegmentPool {
       await disk.rename(segment.path, path);
     } catch (error) {
       // A full directory may have no room for a new name; removing the file needs none.
-      if (isShortage(error)) return false;
+      if (isShortage(error) || isGone(error)) return false;
       throw error;
     }
     await this.#syncDir();
@@ -540,6 +541,11 @@ export class SegmentPool {
     this.#hooks.onFull(false);
     this.#hooks.onReady();
   }
+}
+
+/** Nothing is lost with a free or a released file that somebody removed. */
+function isGone(error: unknown): boolean {
+  return isCodedError(error, "DISK_NOT_FOUND");
 }
 
 /** Numbers only keep names apart; the header of a segment decides its place. */

@@ -349,6 +349,19 @@ describe("segments", () => {
     await harness.close(log);
   });
 
+  test.each([".wal", ".free"])("that nobody needs may be removed by hand: %s", async (suffix) => {
+    const harness = new LogHarness();
+    const log = await harness.open();
+    await harness.appendAll(log, recordsOf(1, 1, 400));
+    await harness.clock.advance(10_000);
+    const name = (await harness.names()).sort().find((one) => one.endsWith(suffix));
+    await harness.clock.complete(harness.disk.remove(`${logDir}/${name}`));
+    log.release(1, 400);
+    await harness.appendAll(log, recordsOf(1, 401, 800));
+    await harness.close(log);
+    expect(await harness.read(await harness.open(), 1, 401)).toHaveLength(400);
+  });
+
   test("are trimmed to the one that is next, and the log goes on from there", async () => {
     const harness = new LogHarness();
     const log = await harness.open();
