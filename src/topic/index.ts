@@ -25,6 +25,7 @@ export {
   hasWildcard,
   isDollarTopic,
   levelEnd,
+  ownWord,
   parseTopicName,
   rememberedTopicMax,
   splitTopic,

@@ -5,7 +5,7 @@
 // may or may not come, and one that was removed and set again may come a second time.
 
 import type { TopicFilter } from "./filter.ts";
-import { splitTopic } from "./words.ts";
+import { ownWord, splitTopic } from "./words.ts";
 
 type Leaf<V> = { readonly topic: string; readonly value: V };
 
@@ -37,7 +37,7 @@ export class TopicIndex<V> {
       let next = node.children.get(word);
       if (next === undefined) {
         next = { children: undefined, leaf: undefined };
-        node.children.set(word, next);
+        node.children.set(ownWord(word), next);
         this.#nodeCount++;
       }
       node = next;

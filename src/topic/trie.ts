@@ -7,7 +7,7 @@
 
 import { SlimMap } from "../base/index.ts";
 import type { TopicFilter } from "./filter.ts";
-import { firstLevelOf, isDollarTopic, levelEnd, splitTopic } from "./words.ts";
+import { firstLevelOf, isDollarTopic, levelEnd, ownWord, splitTopic } from "./words.ts";
 
 type Node<V> = {
   /** Below the name of a device there is mostly one. */
@@ -175,7 +175,7 @@ export class FilterTrie<V> {
           node.plus = next;
         } else {
           node.children ??= new SlimMap();
-          node.children.set(word, next);
+          node.children.set(ownWord(word), next);
         }
       }
       node = next;

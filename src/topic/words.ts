@@ -40,6 +40,7 @@ export type TopicFault =
   | "share_group_wildcard"
   | "share_filter_missing";
 
+const viewLengthMin = 13;
 const slash = 0x2f;
 const plus = 0x2b;
 const hash = 0x23;
@@ -55,6 +56,11 @@ export function splitTopic(topic: string): string[] {
   }
   words.push(topic.slice(from));
   return words;
+}
+
+/** For a word that outlives its topic: V8 makes a longer one a view, which keeps all of the text. */
+export function ownWord(word: string): string {
+  return word.length < viewLengthMin ? word : Buffer.from(word).toString();
 }
 
 export function firstLevelOf(topic: string): string {

@@ -11,6 +11,7 @@
 import { assert, assertPresent } from "../../base/index.ts";
 import {
   isDollarTopic,
+  ownWord,
   rememberedTopicMax,
   splitTopic,
   type TopicFilter,
@@ -255,7 +256,7 @@ export class Lts {
     const path = full ? undefined : this.#pathFor(words, dollar);
     let node = path?.from ?? this.#catchAll(dollar);
     for (const word of path?.words ?? []) {
-      node = this.#learnRecord(this.#trie.nextEdge(node, word), learned);
+      node = this.#learnRecord(this.#trie.nextEdge(node, ownWord(word)), learned);
     }
     return this.#learnRecord(this.#trie.nextStream(node), learned);
   }
