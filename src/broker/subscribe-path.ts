@@ -49,9 +49,12 @@ export type SubscribePathParts = {
 };
 
 const failureMin = 0x80;
+/** A request counts once more for so many of its filters. */
+const filtersPerWeight = 16;
 /** Many times what a change takes where all is well; no PINGREQ shall wait for an election. */
 const holdMsMax = 1_000;
 
+type Request = SubscribeRequest | UnsubscribeRequest;
 type RequestedFilter = SubscribeRequest["filters"][number];
 
 /** A SUBSCRIBE: `wanted` are those of its filters that have no refusal. */
@@ -67,7 +70,9 @@ export class SubscribePath {
   readonly #lastAsked = new SlimMap<string, object>();
   /** Subscribed by a request that was answered as a failure. */
   readonly #unwanted = new SlimSet<string>();
-  #underWay = 0;
+  #unanswered = 0;
+  /** Of those that the session has not finished, also where they were answered as late. */
+  #weight = 0;
   /** While what the client says next waits. */
   #cancelHold: Cancel | undefined;
   #mayHold = true;
@@ -78,7 +83,7 @@ export class SubscribePath {
 
   /** Too many are under way, or one that nothing shall overtake: the client must not be read. */
   get blocked(): boolean {
-    return this.#cancelHold !== undefined || this.#underWay >= this.#parts.settings.subscribesMax;
+    return this.#cancelHold !== undefined || this.#weight >= this.#parts.settings.subscribesMax;
   }
 
   /** See `Heard.holdNoMore`. */
@@ -99,13 +104,14 @@ export class SubscribePath {
       .map((filter) => subscriptionOf(filter, request.subscriptionId));
     const asked = { request, refusals, wanted };
     if (wanted.length === 0) return this.#answer(asked, []);
-    this.#begin();
+    this.#begin(request);
     for (const { filter } of wanted) this.#lastAsked.set(filter, request);
     waitFor(clock, settings.subscribeWaitMs, this.#subscribed(session.subscribe(wanted)), {
       value: this.#grant.bind(this, asked),
       error: (error) => {
         this.#forget(asked);
         this.#failed("subscribe", error, () => this.#answer(asked, []));
+        this.#finish(request);
       },
       late: () => {
         this.#late("subscribe");
@@ -114,6 +120,11 @@ export class SubscribePath {
       valueAfter: (results) => {
         this.#takeBack(request, results);
         this.#forget(asked);
+        this.#finish(request);
+      },
+      errorAfter: () => {
+        this.#forget(asked);
+        this.#finish(request);
       },
     });
   }
@@ -127,7 +138,8 @@ export class SubscribePath {
     session.sendRetained(granted);
     subscribed?.(granted);
     sys.greet(owner.client.clientId, granted);
-    this.#end();
+    this.#answered();
+    this.#finish(asked.request);
   }
 
   /** What was wanted and has no result has failed. */
@@ -146,13 +158,14 @@ export class SubscribePath {
     const { core, session } = this.#parts;
     // A filter that is not legal was never subscribed.
     const filters = request.filters.map((filter) => filter.text);
+    const finish = (): void => this.#finish(request);
     const fail = (): void => {
       const codes = filters.map(() => reason.implementationSpecificError);
       // UNSUBACK of MQTT 3.1.1 has no codes: it would say that the change is durable.
       if (core.version === 5) core.unsuback(request.packetId, codes);
       else core.disconnect(reason.implementationSpecificError);
     };
-    this.#begin();
+    this.#begin(request);
     const { clock, settings, counters } = this.#parts;
     waitFor(clock, settings.subscribeWaitMs, session.unsubscribe(filters), {
       value: (existed) => {
@@ -161,13 +174,19 @@ export class SubscribePath {
           request.packetId,
           existed.map((did) => (did ? reason.success : reason.noSubscriptionExisted)),
         );
-        this.#end();
+        this.#answered();
+        finish();
       },
-      error: (error) => this.#failed("unsubscribe", error, fail),
+      error: (error) => {
+        this.#failed("unsubscribe", error, fail);
+        finish();
+      },
       late: () => {
         this.#late("unsubscribe");
         fail();
       },
+      valueAfter: finish,
+      errorAfter: finish,
     });
   }
 
@@ -219,9 +238,10 @@ export class SubscribePath {
     }
   }
 
-  #begin(): void {
+  #begin(request: Request): void {
     const { peers, session, clock, blockedChanged } = this.#parts;
-    this.#underWay++;
+    this.#unanswered++;
+    this.#weight += weightOf(request);
     if (peers !== undefined && session.durable && this.#mayHold) {
       this.#cancelHold ??= clock.schedule(holdMsMax, () => {
         this.#endHold();
@@ -236,18 +256,24 @@ export class SubscribePath {
     this.#cancelHold = undefined;
   }
 
-  #end(): void {
+  #answered(): void {
+    if (--this.#unanswered > 0 || this.#cancelHold === undefined) return;
+    this.#endHold();
+    this.#parts.blockedChanged();
+  }
+
+  #finish(request: Request): void {
     const wasBlocked = this.blocked;
-    if (--this.#underWay === 0) this.#endHold();
+    this.#weight -= weightOf(request);
     if (wasBlocked) this.#parts.blockedChanged();
   }
 
   #failed(what: string, error: unknown, answer: () => void): void {
     // Its client has left, or is being taken over: the end of the connection is the answer.
-    if (isCodedError(error, "SESSION_STOPPED")) return this.#end();
+    if (isCodedError(error, "SESSION_STOPPED")) return this.#answered();
     const { owner, log } = this.#parts;
     log.warn("broker.subscribe_failed", { clientId: owner.client.clientId, what, error });
-    this.#end();
+    this.#answered();
     answer();
   }
 
@@ -256,7 +282,7 @@ export class SubscribePath {
     counters.subscribesLate++;
     const { subscribeWaitMs } = settings;
     log.warn("broker.subscribe_late", { clientId: owner.client.clientId, what, subscribeWaitMs });
-    this.#end();
+    this.#answered();
   }
 
   #count(codes: readonly ReasonCode[]): void {
@@ -266,6 +292,10 @@ export class SubscribePath {
       else counters.subscribesRefused++;
     }
   }
+}
+
+function weightOf({ filters }: Request): number {
+  return 1 + Math.floor(filters.length / filtersPerWeight);
 }
 
 /** What is wrong with the first filter that is not legal, for clients that want words. */

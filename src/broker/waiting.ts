@@ -10,6 +10,8 @@ export type Waiter<T> = {
   late(): void;
   /** The value came after `late`. */
   valueAfter?(value: T): void;
+  /** The promise has failed after `late`. */
+  errorAfter?(): void;
 };
 
 export function waitFor<T>(
@@ -42,9 +44,9 @@ class Wait<T> {
     else this.#waiter.value(value);
   }
 
-  /** After `late` the failure has been told already. */
   rejected(error: unknown): void {
     this.#cancel();
-    if (!this.#isLate) this.#waiter.error(error);
+    if (this.#isLate) this.#waiter.errorAfter?.();
+    else this.#waiter.error(error);
   }
 }

@@ -123,6 +123,22 @@ describe("SUBSCRIBE", () => {
     expect(world.broker.counters.readPauses).toBe(1);
   });
 
+  test("a SUBSCRIBE counts by its filters, and until its commit, however late", async () => {
+    const world = await BrokerWorld.start({
+      settings: { subscribesMax: 2, subscribeWaitMs: 100 },
+      store: { commitMs: 1000 },
+    });
+    const c = await world.dial();
+    c.connect("c", durable);
+    await world.advance(2100);
+    c.say(subscribing([..."abcdefghijklmnop"], {}, 1), { type: "pingreq" });
+    await world.advance(500);
+    expect(world.broker.counters.subscribesLate).toBe(1);
+    expect(c.take()).not.toContain("pingresp");
+    await world.advance(2500);
+    expect(c.take()).toEqual(["pingresp"]);
+  });
+
   test("UNSUBACK says per filter whether there was a subscription", async () => {
     const world = await BrokerWorld.start();
     for (const fields of [{}, durable]) {
