@@ -3,7 +3,8 @@
 //
 // Refused: other paths (404), pages of strange origins (403), peers that offer neither `mqtt` nor
 // `mqttv3.1` (400), what is no upgrade (426); then text messages (1003), too large ones (1009), those
-// in too many parts (1008), those that take far more of the stream than they hold, and floods of pings.
+// in too many parts (1008), those that take far more of the stream than they hold, and floods of
+// pings, pongs or empty frames.
 
 import http, { type IncomingMessage } from "node:http";
 import net from "node:net";
@@ -38,6 +39,12 @@ const readBytesMax = 64 * 1024;
 const controlHeadBytes = 6;
 /** Parts of the stream that make no whole frame yet. */
 const chunksMax = 65_536;
+/** What a fragment or a read counts as: its objects lie in the heap, of which there is less. */
+const pieceBytes = 512;
+/** Of the stream for a byte of a message. One that is a message by itself takes seven. */
+const streamPerByteMax = 16;
+/** Beyond that, in large reads: no rate counts what holds nothing, and each frame costs time. */
+const wastedBytesMax = 2 * readBytesMax;
 /** Pings that came before their answers could leave; one more ends the connection. */
 const pongsMax = 60;
 const unsupportedData = 1003;
@@ -157,6 +164,14 @@ function isName(hostname: string): boolean {
   return !hostname.startsWith("[") && !net.isIPv4(hostname);
 }
 
+type Receiver = Partial<Record<"_fragments" | "_buffers", readonly Buffer[]>>;
+
+/** Fragments and reads that ws keeps. It has no public word for them; a test holds it to these. */
+function piecesIn(webSocket: WebSocket): number {
+  const receiver = (webSocket as Partial<Record<"_receiver", Receiver>>)._receiver;
+  return (receiver?._fragments?.length ?? 0) + (receiver?._buffers?.length ?? 0);
+}
+
 type Names = {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
@@ -177,6 +192,8 @@ class WebSocketConnection implements Served {
   #heldBytes = 0;
   /** The small reads that this leaves out, less pings and pongs. */
   #drippedBytes = 0;
+  /** Large reads, less what their messages account for. */
+  #wastedBytes = 0;
   readonly #strangerBytesMax: number;
   readonly #admittedBytesMax: number;
   #isAdmitted = false;
@@ -245,6 +262,7 @@ class WebSocketConnection implements Served {
   end(): void {
     this.#isClosing = true;
     this.#webSocket.close(normalClosure);
+    this.#dropLargePart();
   }
 
   destroy(): void {
@@ -255,6 +273,8 @@ class WebSocketConnection implements Served {
   #onMessage(data: Buffer, isBinary: boolean): void {
     this.#heldBytes = 0;
     this.#drippedBytes = 0;
+    this.#wastedBytes = Math.max(0, this.#wastedBytes - streamPerByteMax * data.length);
+    if (this.#wastedBytes > wastedBytesMax) this.#refuse("frames that hold next to nothing");
     if (this.#isClosing) return;
     if (isBinary) {
       if (this.#messages.push(data) === 1) queueMicrotask(this.#handOn);
@@ -279,14 +299,30 @@ class WebSocketConnection implements Served {
   readonly #count = (bytes: Buffer): void => {
     if (this.#isAdmitted && bytes.length <= idleReadBytesMax) this.#drippedBytes += bytes.length;
     else this.#heldBytes += bytes.length;
-    const keptBytes = this.#heldBytes + Math.max(0, this.#drippedBytes) - readBytesMax;
-    if (keptBytes > 0 && !this.#isClosing) this.#handlers?.onPart?.(keptBytes);
+    if (bytes.length > idleReadBytesMax) this.#wastedBytes += bytes.length;
+    if (-this.#drippedBytes > wastedBytesMax) return this.#refuse("a flood of pings or pongs");
+    const keptBytes = this.#keptBytes();
+    if (this.#isClosing) this.#dropLargePart();
+    else if (keptBytes > 0) this.#handlers?.onPart?.(keptBytes);
     const bytesMax = this.#isAdmitted ? this.#admittedBytesMax : this.#strangerBytesMax;
     if (this.#heldBytes <= bytesMax) return;
-    const reason = `more than ${bytesMax} bytes without the end of a message`;
-    this.#error ??= networkErrors.refusedPeer({ address: this.remote, reason });
-    this.destroy();
+    this.#refuse(`more than ${bytesMax} bytes without the end of a message`);
   };
+
+  #keptBytes(): number {
+    const streamBytes = this.#heldBytes + Math.max(0, this.#drippedBytes);
+    return streamBytes + pieceBytes * piecesIn(this.#webSocket) - readBytesMax;
+  }
+
+  /** While it waits for the peer's goodbye ws goes on collecting, and nobody counts that. */
+  #dropLargePart(): void {
+    if (this.#keptBytes() > framingBytesMax) this.destroy();
+  }
+
+  #refuse(reason: string): void {
+    this.#error ??= networkErrors.refusedPeer({ address: this.remote, reason });
+    if (!this.#socket.destroyed) this.destroy();
+  }
 
   readonly #flushed = (): void => {
     if (!this.#awaitsDrain || this.unsentBytes > 0) return;

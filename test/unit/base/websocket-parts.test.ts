@@ -82,3 +82,37 @@ test("a message far beyond the largest is told 1009, and not cut while it is sen
   const error = await new Promise((sent) => socket.send(Buffer.alloc(30_000_000), sent));
   expect([error, await closed]).toEqual([null, 1009]);
 });
+
+test("fragments count as the objects that they are", async () => {
+  const { socket, parts } = await admittedPeer(1);
+  for (let part = 0; part < 2000; part++) socket.send(Buffer.alloc(1), { fin: false });
+  socket.ping();
+  await once(socket, "pong");
+  expect(parts.at(-1)).toBeGreaterThan(900_000);
+});
+
+test("a connection that was ended collects no large message", async () => {
+  const { socket, closed } = await admittedPeer(1);
+  socket.pause();
+  socket.send(Buffer.alloc(1));
+  socket.send(Buffer.alloc(900_000), { fin: false });
+  const send = () => new Promise((sent) => socket.pong(undefined, true, sent));
+  // Well within the wait for its goodbye.
+  await expect.poll(send, { timeout: 4000 }).toBeInstanceOf(Error);
+  socket.resume();
+  await closed;
+});
+
+const nothing = Buffer.alloc(0);
+
+test.each<[string, number, (socket: WebSocket, n: number) => void]>([
+  ["empty messages", 1006, (socket) => socket.send(nothing)],
+  ["empty fragments", 1006, (socket, n) => socket.send(nothing, { fin: n % 1000 === 0 })],
+  ["pongs", 1006, (socket) => socket.pong()],
+  ["messages of a byte or none", 1000, (socket, n) => socket.send(Buffer.alloc(n % 2))],
+])("a flood of %s ends with %i", async (_, code, send) => {
+  const { socket, closed } = await admittedPeer(100_000);
+  for (let n = 1; n <= 50_000; n++) send(socket, n);
+  socket.send(Buffer.alloc(100_000));
+  expect(await closed).toBe(code);
+});
