@@ -29,6 +29,8 @@ const headerBytesMax = 8 * 1024;
 const closeTimeoutMs = 5000;
 /** Parts of a message: more cost more memory than they bring bytes. */
 const fragmentsMax = 16_384;
+/** Of the stream for each of them, but for the first thousand. */
+const fragmentBytesMin = 64;
 /** Of the stream, beside the largest message: the heads of its parts, and the read before it. */
 const framingBytesMax = 512 * 1024;
 /** Reads that may be a ping alone: an idle peer sends those without end. `fragmentsMax` bounds them. */
@@ -81,7 +83,7 @@ export class WebSocketDoor {
       perMessageDeflate: false,
       maxPayload: rules.messageBytesMax,
       closeTimeout: closeTimeoutMs,
-      maxFragments: fragmentsMax,
+      maxFragments: fragmentsMaxBehind(0),
       maxBufferedChunks: chunksMax,
       maxPendingAutoPongs: pongsMax,
       handleProtocols: (offered: Set<string>) =>
@@ -164,13 +166,13 @@ function isName(hostname: string): boolean {
   return !hostname.startsWith("[") && !net.isIPv4(hostname);
 }
 
-type Receiver = Partial<Record<"_fragments" | "_buffers", readonly Buffer[]>>;
-
-/** Fragments and reads that ws keeps. It has no public word for them; a test holds it to these. */
-function piecesIn(webSocket: WebSocket): number {
-  const receiver = (webSocket as Partial<Record<"_receiver", Receiver>>)._receiver;
-  return (receiver?._fragments?.length ?? 0) + (receiver?._buffers?.length ?? 0);
+/** Until the end of the next read, of a message that has taken so much of the stream. */
+function fragmentsMaxBehind(streamBytes: number): number {
+  return Math.min(fragmentsMax, Math.floor((streamBytes + readBytesMax) / fragmentBytesMin));
 }
+
+/** What ws keeps of a message. It has no public word for that: tests hold its version to these. */
+type Receiver = Record<"_fragments" | "_buffers", Buffer[]> & Record<"_maxFragments", number>;
 
 type Names = {
   readonly remote: string;
@@ -183,6 +185,7 @@ class WebSocketConnection implements Served {
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
   readonly #webSocket: WebSocket;
+  readonly #receiver: Receiver;
   readonly #socket: Duplex;
   #handlers: ConnectionHandlers | undefined;
   #isClosing = false;
@@ -206,6 +209,7 @@ class WebSocketConnection implements Served {
     this.#strangerBytesMax = names.strangerBytesMax;
     this.#admittedBytesMax = names.messageBytesMax + framingBytesMax;
     this.#webSocket = webSocket;
+    this.#receiver = (webSocket as WebSocket & Record<"_receiver", Receiver>)._receiver;
     this.#socket = socket;
   }
 
@@ -226,6 +230,9 @@ class WebSocketConnection implements Served {
     webSocket.on("close", () => {
       this.#handOn();
       this.#isClosing = true;
+      // Its turn to depart may be far off.
+      this.#receiver._fragments = [];
+      this.#receiver._buffers = [];
       depart(() => handlers.onClose(this.#error));
     });
     this.#socket.on("data", this.#count);
@@ -301,6 +308,7 @@ class WebSocketConnection implements Served {
     else this.#heldBytes += bytes.length;
     if (bytes.length > idleReadBytesMax) this.#wastedBytes += bytes.length;
     if (-this.#drippedBytes > wastedBytesMax) return this.#refuse("a flood of pings or pongs");
+    this.#receiver._maxFragments = fragmentsMaxBehind(this.#streamBytes());
     const keptBytes = this.#keptBytes();
     if (this.#isClosing) this.#dropLargePart();
     else if (keptBytes > 0) this.#handlers?.onPart?.(keptBytes);
@@ -309,9 +317,13 @@ class WebSocketConnection implements Served {
     this.#refuse(`more than ${bytesMax} bytes without the end of a message`);
   };
 
+  #streamBytes(): number {
+    return this.#heldBytes + Math.max(0, this.#drippedBytes);
+  }
+
   #keptBytes(): number {
-    const streamBytes = this.#heldBytes + Math.max(0, this.#drippedBytes);
-    return streamBytes + pieceBytes * piecesIn(this.#webSocket) - readBytesMax;
+    const { _fragments, _buffers } = this.#receiver;
+    return this.#streamBytes() + pieceBytes * (_fragments.length + _buffers.length) - readBytesMax;
   }
 
   /** While it waits for the peer's goodbye ws goes on collecting, and nobody counts that. */

@@ -85,10 +85,10 @@ test("a message far beyond the largest is told 1009, and not cut while it is sen
 
 test("fragments count as the objects that they are", async () => {
   const { socket, parts } = await admittedPeer(1);
-  for (let part = 0; part < 2000; part++) socket.send(Buffer.alloc(1), { fin: false });
+  for (let part = 0; part < 1000; part++) socket.send(Buffer.alloc(1), { fin: false });
   socket.ping();
   await once(socket, "pong");
-  expect(parts.at(-1)).toBeGreaterThan(900_000);
+  expect(parts.at(-1)).toBeGreaterThan(400_000);
 });
 
 test("a connection that was ended collects no large message", async () => {
@@ -108,6 +108,7 @@ const nothing = Buffer.alloc(0);
 test.each<[string, number, (socket: WebSocket, n: number) => void]>([
   ["empty messages", 1006, (socket) => socket.send(nothing)],
   ["empty fragments", 1006, (socket, n) => socket.send(nothing, { fin: n % 1000 === 0 })],
+  ["tiny fragments", 1008, (socket, n) => socket.send(Buffer.alloc(1), { fin: n % 5000 === 0 })],
   ["pongs", 1006, (socket) => socket.pong()],
   ["messages of a byte or none", 1000, (socket, n) => socket.send(Buffer.alloc(n % 2))],
 ])("a flood of %s ends with %i", async (_, code, send) => {
