@@ -34,7 +34,7 @@ export type BrokerSettings = {
   readonly publishBytesMax: number;
   /** The same as a count: clients before MQTT 5 know no Receive Maximum. */
   readonly publishesMax: number;
-  /** SUBSCRIBEs and UNSUBSCRIBEs of one client under way, long ones as several; beyond it is not read. */
+  /** SUBSCRIBEs and UNSUBSCRIBEs of a client under way, long ones as several; then it is not read. */
   readonly subscribesMax: number;
   /** Connections at once, whatever their state; beyond they are closed at once. */
   readonly connectionsMax: number;

@@ -259,9 +259,10 @@ describe("keep alive", () => {
       const level = each as 4 | 5;
       const client = await broker().raw(level);
       const rest = [level === 5 ? "00" : "", field(`ka/${level}`), field("gone")];
+      // Not at CONNACK, which a busy process sees late.
+      const started = performance.now();
       client.send(connect({ level, clientId: `ka ${level}`, keepAliveS: 1, flags: 0x06, rest }));
       await client.expect("connack");
-      const started = performance.now();
       await client.expectRefused(0x8d);
       expect(performance.now() - started).toBeGreaterThan(1400);
     });
