@@ -420,6 +420,7 @@ export class Broker implements ConnectionOwner {
     const untilMs = clock.elapsedMs() + settings.lingerMs;
     const left = new Set(this.#connections);
     intake.stop();
+    uploads.stop();
     for (;;) {
       for (const one of left) {
         const hasTime = clock.elapsedMs() < untilMs;

@@ -83,10 +83,6 @@ export class Intake {
     return this.#small.clients.size + this.#large.clients.size;
   }
 
-  get isStopping(): boolean {
-    return this.#isStopping;
-  }
-
   /** A burst that comes now has to wait. */
   get isShut(): boolean {
     if (this.#isStopping) return false;

@@ -132,7 +132,7 @@ export class Reading
   #largeWait: { isOver: boolean } | undefined;
   /** The size of that packet, if it is an upload. `free`: it has nothing to ask of the uploads. */
   #upload: "unknown" | number | "free" = "unknown";
-  /** Of the uploads, until the store takes its last one. */
+  /** Of the uploads, until the store takes its last one; in a stop, for what stood behind it too. */
   #takesRoom = false;
   #isTurnPlanned = false;
   /** The transport has closed behind what is unread. */
@@ -252,20 +252,16 @@ export class Reading
     return this.#burstBytes;
   }
 
-  /** It stands in line for the store, or an upload that was let in is being read. */
+  /** Of a stop: it stands in line, or has had an upload under way and is not read to its end. */
   get awaitsStore(): boolean {
-    const { intake, uploads } = this.#shared;
-    if (this.#awaited === intake) return true;
-    return (
-      this.#takesRoom && this.#upload !== "unknown" && (this.isBehind || uploads.hasLease(this))
-    );
+    return this.#awaited === this.#shared.intake || (this.#takesRoom && !this.isBetweenPackets);
   }
 
   /** Stands in a line, if these have to wait. Within a large packet only in one of uploads. */
   #joinIntake(bytes: Buffer): boolean {
     const { intake } = this.#shared;
-    const isFirst = this.#findUpload(bytes);
-    if (this.#upload !== "unknown") return this.#joinUploads(bytes, isFirst);
+    if (this.#upload === "unknown" && this.#findUpload(bytes)) return this.#joinUploads("begin");
+    if (this.#upload !== "unknown") return this.#endsUpload(bytes) && this.#joinUploads("finish");
     if (!intake.isShut || this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
     if (!this.#mayWait()) return false;
     const { isBetweenPackets } = this.#parts.core.framing;
@@ -278,27 +274,27 @@ export class Reading
   /** Whether these begin an upload, or go on with one that was not known as such. */
   #findUpload(bytes: Buffer): boolean {
     const { framing } = this.#parts.core;
-    if (this.#upload !== "unknown" || this.#partBytes + bytes.length <= portionBytesMin)
-      return false;
+    if (this.#partBytes + bytes.length <= portionBytesMin) return false;
     const sizeBytes = framing.isBetweenPackets ? peekSize(bytes) : framing.announcedBytes;
-    if (sizeBytes <= burstBytesMax) return false;
+    if (sizeBytes <= burstBytesMax || sizeBytes > framing.sizeBytesMax) return false;
     const isStored = this.#shared.intake.beginsStored(framing.pending ?? bytes) ?? this.#wasStored;
     this.#upload = isStored ? sizeBytes : "free";
     return isStored;
   }
 
-  #joinUploads(bytes: Buffer, isFirst: boolean): boolean {
-    const { intake, uploads } = this.#shared;
-    const sizeBytes = this.#upload;
-    if (typeof sizeBytes !== "number") return false;
-    if (!isFirst) {
-      const lacking = sizeBytes - this.#parts.core.framing.pendingBytes;
-      if (lacking > Math.min(bytes.length, portionBytesMax)) return false;
-      this.#upload = "free";
-    }
-    if (intake.isStopping || !this.#mayWait()) return false;
+  #endsUpload({ length }: Buffer): boolean {
+    if (typeof this.#upload !== "number") return false;
+    const { pendingBytes } = this.#parts.core.framing;
+    return pendingBytes + Math.min(length, portionBytesMax) >= this.#upload;
+  }
+
+  #joinUploads(step: "begin" | "finish"): boolean {
+    const { uploads } = this.#shared;
+    const sizeBytes = this.#upload as number;
+    if (step === "finish") this.#upload = "free";
+    if (!this.#mayWait()) return false;
     this.#takesRoom = true;
-    if (isFirst ? uploads.begin(this, sizeBytes) : uploads.finish(this, sizeBytes)) return false;
+    if (uploads[step](this, sizeBytes)) return false;
     this.#awaited = uploads;
     this.#sifted = 0;
     return true;
@@ -309,8 +305,9 @@ export class Reading
   }
 
   #endUpload(): void {
-    this.#takesRoom = false;
-    this.#shared.uploads.leave(this);
+    const { uploads } = this.#shared;
+    this.#takesRoom = uploads.isStopping && !this.#owner.hasEnded();
+    uploads.leave(this);
   }
 
   async idle(): Promise<void> {

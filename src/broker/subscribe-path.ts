@@ -51,6 +51,8 @@ export type SubscribePathParts = {
 const failureMin = 0x80;
 /** A request counts once more for so many of its filters. */
 const filtersPerWeight = 16;
+/** So much more is read of who is being taken over: its DISCONNECT may stand behind it. */
+const heardTimes = 8;
 /** Many times what a change takes where all is well; no PINGREQ shall wait for an election. */
 const holdMsMax = 1_000;
 
@@ -83,12 +85,13 @@ export class SubscribePath {
 
   /** Too many are under way, or one that nothing shall overtake: the client must not be read. */
   get blocked(): boolean {
-    return this.#cancelHold !== undefined || this.#weight >= this.#parts.settings.subscribesMax;
+    const weightMax = this.#parts.settings.subscribesMax * (this.#mayHold ? 1 : heardTimes);
+    return this.#cancelHold !== undefined || this.#weight >= weightMax;
   }
 
   /** See `Heard.holdNoMore`. */
   holdNoMore(): boolean {
-    if (this.#cancelHold === undefined) return false;
+    if (!this.#mayHold || !this.blocked) return false;
     this.#mayHold = false;
     this.#endHold();
     this.#parts.blockedChanged();

@@ -18,6 +18,9 @@ const roomShare = 1 / 32;
 export const leaseMs = 250;
 /** One shard or group may be busy for good. */
 export const busyBytesPerMs = 16 * 1024;
+/** Where leases bring the store no work for so long, all who wait begin without. */
+export const patienceMs = 10_000;
+const stopPatienceMs = 1000;
 const lookMs = 1;
 /** That look goes through all who wait. */
 const urgentLookMs = 10;
@@ -46,6 +49,9 @@ export class Uploads {
   readonly #leases = new Map<Uploader, { readonly sizeBytes: number; readonly untilMs: number }>();
   /** From then on the next does not wait for a busy store. */
   #dueMs = 0;
+  /** Since then some wait to begin, and the store has not been busy. */
+  #calmSinceMs = 0;
+  #isStopping = false;
   #isLookPlanned = false;
   #nextUrgentMs = 0;
 
@@ -58,21 +64,27 @@ export class Uploads {
     return this.#beginning.size + this.#ending.size;
   }
 
-  hasLease(client: Uploader): boolean {
-    return this.#parts.clock.elapsedMs() < (this.#leases.get(client)?.untilMs ?? 0);
+  get isStopping(): boolean {
+    return this.#isStopping;
+  }
+
+  /** The lines have only seconds left. */
+  stop(): void {
+    this.#isStopping = true;
   }
 
   /** False: it stands in line. */
   begin(client: Uploader, sizeBytes: number): boolean {
     this.#leases.delete(client);
     if (this.waitingCount === 0 && this.#lease(client, sizeBytes)) return true;
+    if (this.#beginning.size === 0) this.#calmSinceMs = this.#parts.clock.elapsedMs();
     this.#wait(this.#beginning, client, sizeBytes);
     return false;
   }
 
   /** Its last bytes have come. False: it stands in line. */
   finish(client: Uploader, sizeBytes: number): boolean {
-    if (this.hasLease(client)) return true;
+    if (this.#parts.clock.elapsedMs() < (this.#leases.get(client)?.untilMs ?? 0)) return true;
     this.#wait(this.#ending, client, sizeBytes);
     return false;
   }
@@ -123,12 +135,18 @@ export class Uploads {
       endedBytes += sizeBytes;
       serve(this.#ending, client);
     }
-    for (const [client, sizeBytes] of this.#beginning) {
-      if (this.#ending.size > 0 || !this.#lease(client, sizeBytes)) break;
-      serve(this.#beginning, client);
-    }
+    if (this.#parts.store.room?.isBusy) this.#calmSinceMs = nowMs;
+    if (this.#ending.size === 0) this.#serveBeginning(nowMs);
     if (nowMs >= this.#nextUrgentMs) this.#serveUrgent(nowMs);
     this.#planLook();
+  }
+
+  #serveBeginning(nowMs: number): void {
+    const isOverdue = nowMs >= this.#calmSinceMs + (this.#isStopping ? stopPatienceMs : patienceMs);
+    for (const [client, sizeBytes] of this.#beginning) {
+      if (!isOverdue && !this.#lease(client, sizeBytes)) return;
+      serve(this.#beginning, client);
+    }
   }
 
   #serveUrgent(nowMs: number): void {

@@ -46,7 +46,7 @@ const topicToldBytesMax = 200;
 /** What a framer says of the packet that has come in part. */
 export type Framing = Pick<
   PacketFramer,
-  "isBetweenPackets" | "pendingBytes" | "pending" | "announcedBytes"
+  "isBetweenPackets" | "pendingBytes" | "pending" | "announcedBytes" | "sizeBytesMax"
 >;
 
 export class PacketFramer {

@@ -1,4 +1,6 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
+import { DurableSession } from "../../../src/session/durable.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing, subscribing } from "../../support/raw-mqtt.ts";
 
@@ -137,6 +139,30 @@ describe("SUBSCRIBE", () => {
     expect(c.take()).not.toContain("pingresp");
     await world.advance(2500);
     expect(c.take()).toEqual(["pingresp"]);
+  });
+
+  test.each([
+    ["succeeds", 10],
+    ["succeeds", 500],
+    ["fails", 10],
+    ["fails", 500],
+  ])("a request that %s after %i ms counts no more", async (how, delayMs) => {
+    const world = await BrokerWorld.start({ settings: { subscribesMax: 1, subscribeWaitMs: 100 } });
+    const c = await world.connect("c", durable);
+    for (const method of ["subscribe", "unsubscribe"] as const) {
+      const spy = vi.spyOn(DurableSession.prototype, method).mockImplementation(async () => {
+        await sleep(world.clock, delayMs);
+        if (how === "fails") throw new Error("no commit");
+        return (method === "subscribe" ? [] : [true]) as never;
+      });
+      onTestFinished(() => spy.mockRestore());
+    }
+    c.subscribe("a").say(
+      { type: "unsubscribe", packetId: 2, filters: ["a"], properties: {} },
+      { type: "pingreq" },
+    );
+    await world.advance(1500);
+    expect(c.take().at(-1)).toBe("pingresp");
   });
 
   test("UNSUBACK says per filter whether there was a subscription", async () => {
