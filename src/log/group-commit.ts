@@ -19,6 +19,7 @@ import {
 import { tellLog } from "./channel.ts";
 import type { LogCounterHelp } from "./counters.ts";
 import { logErrors } from "./errors.ts";
+import type { FlushLayout } from "./flush-layout.ts";
 import { recordBytes, type ShardSpan } from "./format.ts";
 import { dataEnd, type OpenSegment, type Segment, type SegmentPool } from "./segments.ts";
 import type { LogComponents, LogRecord, LogSettings } from "./types.ts";
@@ -48,7 +49,7 @@ const sliceMs = 1;
 
 export type CommitHooks = {
   readonly onSegment: (segment: Segment) => void;
-  readonly onSynced: (segment: Segment, offset: number, spans: Iterable<ShardSpan>) => void;
+  readonly onSynced: (segment: Segment, layout: FlushLayout, spans: Iterable<ShardSpan>) => void;
   readonly onRecordSettled: (record: LogRecord) => void;
 };
 
@@ -404,7 +405,7 @@ export class GroupCommit {
     // This flush proves those before it; an empty one has nothing of its own to prove.
     const formerCount = this.#syncedCount;
     this.#syncedCount += count;
-    this.#hooks.onSynced(segment, offset, this.#group.spans.values());
+    this.#hooks.onSynced(segment, this.#group.layoutAt(offset), this.#group.spans.values());
     const synced = this.#takeSynced(count);
     this.#noteProved(formerCount);
     // The disk gets its next flush before the callbacks take their time.

@@ -119,8 +119,8 @@ class Log implements WriteAheadLog {
         this.#segments.push(segment);
         this.#newest.begun(segment.order);
       },
-      onSynced: (segment, offset, spans) => {
-        for (const span of spans) this.#index.addSpan(segment, offset, span);
+      onSynced: (segment, layout, spans) => {
+        for (const span of spans) this.#index.addSpan(segment, layout, span);
       },
       onRecordSettled: (record) => this.#settle(record),
     });

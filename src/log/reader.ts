@@ -6,6 +6,7 @@
 // device is handled as damage of the bytes. What damage means is left to recovery.ts.
 
 import { crc32, type DiskFile } from "../base/index.ts";
+import type { Area } from "./flush-layout.ts";
 import {
   decodeFlushHeader,
   type FlushHeader,
@@ -18,19 +19,25 @@ const windowBytes = 256 * 1024;
 /** Step in which an unreadable area is narrowed down. */
 const pageBytes = 4096;
 const emptyBytes = Buffer.alloc(0);
+const wholeFile: Area = { from: 0, to: Number.POSITIVE_INFINITY };
 
 export class SegmentReader {
   readonly path: string;
   readonly sizeBytes: number;
   readonly #file: DiskFile;
   readonly #loadBytes: number;
+  readonly #areas: readonly Area[];
   #window: Buffer = emptyBytes;
   #start = 0;
   #end = 0;
   #unreadablePages = 0;
 
-  /** Reads `aheadBytes` at a time, where that is more than its own window. */
-  constructor(file: DiskFile, sizeBytes: number, aheadBytes = 0) {
+  /**
+   * Reads `aheadBytes` at a time, where that is more than its own window. Of these it loads only
+   * `areas`: a view of anything else holds arbitrary bytes.
+   */
+  constructor(file: DiskFile, sizeBytes: number, aheadBytes = 0, areas = [wholeFile]) {
+    this.#areas = areas;
     this.#loadBytes = Math.max(windowBytes, Math.floor(aheadBytes));
     this.#file = file;
     this.path = file.path;
@@ -88,8 +95,17 @@ export class SegmentReader {
     }
     this.#start = position;
     this.#end = position;
-    const target = this.#window.subarray(0, size);
-    this.#end = position + (await this.#fill(target, position));
+    let end = position + size;
+    const areas = this.#areas.filter(({ from, to }) => from < end && to > position);
+    // All at once: with a turn for each, a reader would fall behind the writer.
+    const fills = areas.map(async (area) => {
+      const from = Math.max(area.from, position);
+      const target = this.#window.subarray(from - position, Math.min(area.to - position, size));
+      const count = await this.#fill(target, from);
+      if (count < target.length) end = Math.min(end, from + count);
+    });
+    await Promise.all(fills);
+    this.#end = end;
   }
 
   async #fill(target: Buffer, position: number): Promise<number> {
@@ -194,17 +210,20 @@ export type BlockVisit = {
   readonly bytes: Buffer | undefined;
 };
 
-/** The blocks of a flush in order, each with its CRC checked. */
+/** The blocks of a flush that begin in `area`, in order, each with its CRC checked. */
 export async function* readBlocks(
   reader: SegmentReader,
   flush: FoundFlush,
   seed: number,
+  area = wholeFile,
 ): AsyncGenerator<BlockVisit, void, void> {
   let offset = flush.position + flush.header.headerBytes;
   for (const { sizeBytes, crc } of flush.header.blocks) {
-    const bytes = reader.cached(offset, sizeBytes) ?? (await reader.view(offset, sizeBytes));
-    const isGood = bytes.length === sizeBytes && crc32(bytes, seed) === crc;
-    yield { offset, sizeBytes, bytes: isGood ? bytes : undefined };
+    if (offset >= area.from && offset < area.to) {
+      const bytes = reader.cached(offset, sizeBytes) ?? (await reader.view(offset, sizeBytes));
+      const isGood = bytes.length === sizeBytes && crc32(bytes, seed) === crc;
+      yield { offset, sizeBytes, bytes: isGood ? bytes : undefined };
+    }
     offset += sizeBytes;
   }
 }

@@ -2,15 +2,20 @@
 //
 // Invariants: visits what the index of the shards says is durable and not replaced, in order, each
 // record once; memory is one window of the file; damage that was reported at open is passed over,
-// bytes that went bad since are an error, never a wrong record.
+// bytes that went bad since are an error, never a wrong record. What lies between the marks of the
+// shard is not looked at.
 
 import type { Disk } from "../base/index.ts";
 import { logErrors } from "./errors.ts";
+import type { Area } from "./flush-layout.ts";
 import { decodeBlock } from "./format.ts";
 import { type FoundFlush, readBlocks, readFlushHeader, SegmentReader } from "./reader.ts";
 import { dataEnd, type Segment } from "./segments.ts";
-import type { Extent, ShardState } from "./shard-index.ts";
+import type { Mark, ShardState } from "./shard-index.ts";
 import type { VisitSome } from "./types.ts";
+
+/** Areas nearer than a page are loaded as one: the disk reads it anyway. */
+const joinBytes = 4096;
 
 /** What is asked of one segment. */
 type Part = {
@@ -18,7 +23,7 @@ type Part = {
   readonly segment: Segment;
   readonly firstIndex: number;
   readonly lastIndex: number;
-  readonly fromOffset: number;
+  readonly marks: readonly Mark[];
   readonly toOffset: number;
   readonly aheadBytes: number;
 };
@@ -41,54 +46,49 @@ export async function readRecords(
   }
 }
 
-function partsOf(state: ShardState, wanted: Wanted): Part[] {
+function partsOf(state: ShardState, { fromIndex, aheadBytes }: Wanted): Part[] {
   const { shard } = state;
   const parts: Part[] = [];
-  const lowest = Math.max(wanted.fromIndex, state.releasedIndex + 1);
+  const lowest = Math.max(fromIndex, state.releasedIndex + 1);
   for (const extent of state.extents) {
     if (extent.lastIndex < lowest) continue;
-    const { segment, lastIndex, toOffset } = extent;
+    const { segment, lastIndex, marks, toOffset } = extent;
     const firstIndex = Math.max(extent.firstIndex, lowest);
-    const fromOffset = startOffset(extent, firstIndex);
-    const aheadBytes = Math.min(wanted.aheadBytes, toOffset - fromOffset);
-    parts.push({ shard, segment, firstIndex, lastIndex, fromOffset, toOffset, aheadBytes });
+    parts.push({ shard, segment, firstIndex, lastIndex, marks, toOffset, aheadBytes });
   }
   return parts;
 }
 
-function startOffset(extent: Extent, index: number): number {
-  let offset = 0;
-  for (const mark of extent.marks) {
-    if (offset !== 0 && mark.firstIndex > index) break;
-    offset = mark.offset;
+/** Copies: the last one grows while it is read. */
+function marksOf({ marks, firstIndex, lastIndex }: Part): Mark[] {
+  const first = marks.findLastIndex((mark) => mark.firstIndex <= firstIndex);
+  const last = marks.findLastIndex((mark) => mark.firstIndex <= lastIndex);
+  return marks.slice(first, last + 1).map((mark) => ({ ...mark }));
+}
+
+function areasOf(marks: readonly Mark[]): Area[] {
+  const areas: Area[] = [];
+  const add = (from: number, to: number): void => {
+    const last = areas.at(-1);
+    if (last !== undefined && from - last.to < joinBytes) last.to = to;
+    else areas.push({ from, to });
+  };
+  for (const { offset, bodyOffset, from, to } of marks) {
+    add(offset, bodyOffset);
+    add(from, to);
   }
-  return offset;
+  return areas;
 }
 
 async function readPart(disk: Disk, part: Part, visit: VisitSome): Promise<"enough" | "more"> {
   const { segment } = part;
+  const marks = marksOf(part);
+  const aheadBytes = Math.min(part.aheadBytes, part.toOffset - (marks[0]?.offset ?? 0));
   const file = await disk.open(segment.path, "read");
-  const reader = new SegmentReader(file, segment.sizeBytes, part.aheadBytes);
+  const reader = new SegmentReader(file, segment.sizeBytes, aheadBytes, areasOf(marks));
   try {
-    let position = part.fromOffset;
-    while (position <= part.toOffset) {
-      const hole = segment.holes.find(({ from, to }) => from <= position && position < to);
-      if (hole !== undefined) {
-        position = hole.to;
-        continue;
-      }
-      const header = await readFlushHeader(reader, position, dataEnd(segment), segment.seed);
-      if (header === undefined) {
-        throw unreadable(segment, position, "a flush header fails its checksum");
-      }
-      const span = header.spans.find(({ shard }) => shard === part.shard);
-      const isWanted =
-        span !== undefined &&
-        span.lastIndex >= part.firstIndex &&
-        span.firstIndex <= part.lastIndex;
-      const wants = isWanted ? await readFlush(reader, { position, header }, part, visit) : "more";
-      if (wants === "enough") return wants;
-      position += header.sizeBytes;
+    for (const mark of marks) {
+      if ((await readMark(reader, mark, part, visit)) === "enough") return "enough";
     }
     return "more";
   } finally {
@@ -96,14 +96,44 @@ async function readPart(disk: Disk, part: Part, visit: VisitSome): Promise<"enou
   }
 }
 
-async function readFlush(
+async function readMark(
   reader: SegmentReader,
-  flush: FoundFlush,
+  mark: Mark,
   part: Part,
   visit: VisitSome,
 ): Promise<"enough" | "more"> {
   const { segment } = part;
-  for await (const { bytes, offset } of readBlocks(reader, flush, segment.seed)) {
+  let position = mark.offset;
+  while (position < mark.to && position <= part.toOffset) {
+    const hole = segment.holes.find(({ from, to }) => from <= position && position < to);
+    if (hole !== undefined) {
+      position = hole.to;
+      continue;
+    }
+    const header = await readFlushHeader(reader, position, dataEnd(segment), segment.seed);
+    if (header === undefined) {
+      throw unreadable(segment, position, "a flush header fails its checksum");
+    }
+    const span = header.spans.find(({ shard }) => shard === part.shard);
+    const isWanted =
+      span !== undefined && span.lastIndex >= part.firstIndex && span.firstIndex <= part.lastIndex;
+    const flush = { position, header };
+    if (isWanted && (await readFlush(reader, flush, mark, part, visit)) === "enough")
+      return "enough";
+    position += header.sizeBytes;
+  }
+  return "more";
+}
+
+async function readFlush(
+  reader: SegmentReader,
+  flush: FoundFlush,
+  area: Area,
+  part: Part,
+  visit: VisitSome,
+): Promise<"enough" | "more"> {
+  const { segment } = part;
+  for await (const { bytes, offset } of readBlocks(reader, flush, segment.seed, area)) {
     if (segment.badBlocks.has(offset)) continue;
     const records = bytes === undefined ? undefined : decodeBlock(bytes, part.shard);
     if (records === undefined) throw unreadable(segment, offset, "a block fails its checksum");

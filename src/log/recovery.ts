@@ -12,6 +12,7 @@ import { type Counters, joinPath, syncFully, toError, writeFully } from "../base
 import type { LogCounterHelp } from "./counters.ts";
 import { DamageReport } from "./damage.ts";
 import { logErrors } from "./errors.ts";
+import { FlushLayout } from "./flush-layout.ts";
 import {
   decodeBlock,
   decodeSegmentHeader,
@@ -312,11 +313,11 @@ class Walk {
         held = undefined;
       }
       const flush = { position, header };
-      const badBlocks = await findBadBlocks(reader, flush, segment.seed);
+      const { badBlocks, layout } = await checkBlocks(reader, flush, segment.seed);
       if (badBlocks.length > 0) held = { flush, badBlocks };
       else {
         this.#report.passWhole(header.spans);
-        this.#take(opened, flush);
+        this.#take(opened, flush, layout);
       }
       position += header.sizeBytes;
       segment.endOffset = position;
@@ -325,15 +326,15 @@ class Walk {
     return held;
   }
 
-  #take(opened: Opened, flush: FoundFlush): void {
-    const { header, position } = flush;
+  #take(opened: Opened, flush: FoundFlush, layout = blankLayout(flush)): void {
+    const { header } = flush;
     this.#provedThrough = Math.max(this.#provedThrough, header.syncedThrough);
     this.#last = { ...flush, opened };
     this.#recallLoss(header.number);
     this.#report.passFlush(header.number);
     for (const span of header.spans) {
       this.#report.passSpan(span);
-      this.#place.index.addSpan(opened.segment, position, span);
+      this.#place.index.addSpan(opened.segment, layout, span);
     }
     this.#shareBytes(header);
   }
@@ -457,16 +458,23 @@ async function readSegmentHeader(
   return decoded.kind === "valid" ? decoded.header : undefined;
 }
 
-async function findBadBlocks(
-  reader: SegmentReader,
-  flush: FoundFlush,
-  seed: number,
-): Promise<BadBlock[]> {
-  const bad: BadBlock[] = [];
+/** Any shard may be in any block. */
+function blankLayout({ position, header }: FoundFlush): FlushLayout {
+  return new FlushLayout(position, header.headerBytes, header.sizeBytes);
+}
+
+/** With a layout when shards share the flush and every block shows whose it is. */
+async function checkBlocks(reader: SegmentReader, flush: FoundFlush, seed: number) {
+  const badBlocks: BadBlock[] = [];
+  let layout = flush.header.spans.length > 1 ? blankLayout(flush) : undefined;
   for await (const { bytes, offset, sizeBytes } of readBlocks(reader, flush, seed)) {
-    if (bytes === undefined) bad.push({ offset, sizeBytes });
+    if (bytes === undefined) badBlocks.push({ offset, sizeBytes });
+    if (layout === undefined) continue;
+    const records = bytes && decodeBlock(bytes);
+    if (records === undefined) layout = undefined;
+    else for (const { shard } of records) layout.note(shard, offset, offset + sizeBytes);
   }
-  return bad;
+  return { badBlocks, layout };
 }
 
 /** Bad blocks that lie side by side, as one area. */

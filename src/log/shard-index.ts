@@ -6,14 +6,26 @@
 // are in here. Reading them is left to record-reader.ts, freeing segments to log.ts.
 
 import { assert } from "../base/index.ts";
+import type { FlushLayout } from "./flush-layout.ts";
 import type { ShardSpan } from "./format.ts";
 import type { Segment } from "./segments.ts";
 import type { LogRange } from "./types.ts";
 
 /** A place to start reading from is remembered about every this many bytes of a segment. */
 const markDistanceBytes = 1024 * 1024;
+/** So many bytes of others end a mark: a shard has one for each, at most. Fewer are read along. */
+const skipBytesMin = 32 * 1024;
 
-export type Mark = { readonly firstIndex: number; readonly offset: number };
+/** A stretch with records of a shard. Between two of them it has none. */
+export type Mark = {
+  readonly firstIndex: number;
+  /** The header of the flush in which it begins is [offset, bodyOffset). */
+  readonly offset: number;
+  readonly bodyOffset: number;
+  /** From the start of a block of that flush to the end of one, there or in a later flush. */
+  readonly from: number;
+  to: number;
+};
 
 /** Consecutive records of one shard in one segment (with holes only where damage was found). */
 export type Extent = {
@@ -88,8 +100,8 @@ export class ShardIndex {
     return { firstIndex, lastIndex: last.lastIndex };
   }
 
-  /** The flush at `offset` of `segment` is durable and holds `span`. */
-  addSpan(segment: Segment, offset: number, span: ShardSpan): void {
+  /** The flush with `layout` in `segment` is durable and holds `span`. */
+  addSpan(segment: Segment, layout: FlushLayout, span: ShardSpan): void {
     const state = this.obtain(span.shard);
     if (state.forgotten) return;
     // A cut extent is never extended: its flushes hold the discarded records too.
@@ -100,15 +112,15 @@ export class ShardIndex {
     if (span.lastIndex <= state.releasedIndex) return;
     const last = state.extents.at(-1);
     if (!isReplacing && last?.segment === segment && span.firstIndex === last.lastIndex + 1) {
-      extend(last, offset, span);
+      extend(last, layout, span);
       return;
     }
     state.extents.push({
       segment,
       firstIndex: span.firstIndex,
       lastIndex: span.lastIndex,
-      toOffset: offset,
-      marks: [{ firstIndex: span.firstIndex, offset }],
+      toOffset: layout.offset,
+      marks: [markOf(layout, span)],
     });
     segment.pins.set(state.shard, (segment.pins.get(state.shard) ?? 0) + 1);
   }
@@ -162,13 +174,19 @@ export class ShardIndex {
   }
 }
 
-function extend(extent: Extent, offset: number, span: ShardSpan): void {
+function markOf(layout: FlushLayout, { shard, firstIndex }: ShardSpan): Mark {
+  const { from, to } = layout.areaOf(shard);
+  return { firstIndex, offset: layout.offset, bodyOffset: layout.body.from, from, to };
+}
+
+function extend(extent: Extent, layout: FlushLayout, span: ShardSpan): void {
   extent.lastIndex = span.lastIndex;
-  extent.toOffset = offset;
+  extent.toOffset = layout.offset;
+  const { from, to } = layout.areaOf(span.shard);
   const mark = extent.marks.at(-1);
-  if (mark === undefined || offset - mark.offset >= markDistanceBytes) {
-    extent.marks.push({ firstIndex: span.firstIndex, offset });
-  }
+  const isNear = mark !== undefined && from - mark.to < skipBytesMin;
+  if (isNear && layout.offset - mark.offset < markDistanceBytes) mark.to = to;
+  else extent.marks.push(markOf(layout, span));
 }
 
 function unpin(segment: Segment, shard: number): void {

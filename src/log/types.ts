@@ -163,8 +163,8 @@ export interface WriteAheadLog {
   /**
    * Reads the records of one shard from `fromIndex` on, in order, and awaits `visit` for each.
    * Visits what is durable at the call; damage reported at open is passed over. Payloads are views
-   * valid during the visit. The disk is asked for `aheadBytes` at a time, 256 KiB at least: each time
-   * takes a turn of the event loop, in which a whole flush may be written.
+   * valid during the visit. Its share of `aheadBytes` of the log, 256 KiB at least, is loaded at a
+   * time: each time takes a turn of the event loop, in which a whole flush may be written.
    *
    * @throws LOG_RECORD_UNREADABLE when bytes went bad since open.
    */

@@ -6,6 +6,7 @@
 // size. When a group is written, and where, is left to group-commit.ts.
 
 import { crc32 } from "../base/index.ts";
+import { FlushLayout } from "./flush-layout.ts";
 import {
   type Block,
   flushBlockBytes,
@@ -65,6 +66,24 @@ export class RecordGroup {
   /** Closes the last block; call before encoding. Adding may go on afterwards. */
   seal(): void {
     if (this.#openBlockBytes > 0) this.#closeBlock();
+  }
+
+  /** Of the sealed group, written at `offset`. */
+  layoutAt(offset: number): FlushLayout {
+    const { sizeBytes } = this;
+    const layout = new FlushLayout(offset, sizeBytes - this.#bodyBytes, sizeBytes);
+    if (this.spans.size === 1 || this.blockSizes.length === 1) return layout;
+    let at = layout.body.from;
+    let next = 0;
+    for (const size of this.blockSizes) {
+      const from = at;
+      while (at < from + size) {
+        const record = this.records[next++] as LogRecord;
+        layout.note(record.shard, from, from + size);
+        at += recordBytes(record);
+      }
+    }
+    return layout;
   }
 
   /** New ones cost less than emptied ones (docs/decisions/053-shapes.md). */
