@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 551 and 3.05 million: a room or a package that a start does not need would show. */
+/** Now 552 and 3.06 million: a room or a package that a start does not need would show. */
 const modulesMax = 555;
 const bytesMax = 3_080_000;
 
