@@ -78,6 +78,12 @@ async function start(count: number, options = {}) {
   await world.advance(50);
   return { world, fleet, counters: world.broker.counters };
 }
+
+function willsOf({ broker }: BrokerWorld): number | undefined {
+  const counters: Readonly<Record<string, number>> = broker.sessions.counters;
+  return counters.willsPublished;
+}
+
 async function msUntil(world: BrokerWorld, is: () => boolean) {
   let ms = 0;
   for (; ms < 30_000 && !is(); ms += 50) await world.advance(50);
@@ -145,7 +151,7 @@ test("long and slow SUBSCRIBEs hide no DISCONNECT from a takeover", async () => 
   await world.advance(10);
   second.send(hello(0, { ...durable, cleanStart: false }));
   await world.advance(15_000);
-  const { willsPublished } = world.broker.sessions.counters;
+  const willsPublished = willsOf(world);
   expect({ willsPublished, read: world.broker.counters.publishesQos0 }).toEqual({
     willsPublished: 0,
     read: 1,
@@ -203,7 +209,7 @@ test.each(Array.from({ length: 6 }, (_, n) => n + 1))(
     expect([
       counters.publishesQos0 + counters.publishesQos1,
       world.broker.counts().connections,
-      world.broker.sessions.counters.willsPublished,
+      willsOf(world),
     ]).toEqual([sent, before, 0]);
   },
 );
