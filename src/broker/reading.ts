@@ -2,7 +2,7 @@
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
 // broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts), a
-// burst for the store for its turn (intake.ts), the rest of a large packet for room (uploads.ts).
+// burst for the store for its turn (intake.ts), a large packet for room (uploads.ts).
 // The keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
@@ -31,7 +31,7 @@ import type { Intake, IntakeClient } from "./intake.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
-import type { Uploader, Uploads } from "./uploads.ts";
+import type { Uploads } from "./uploads.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
 export type ReadingParts = {
@@ -94,7 +94,7 @@ const largeBytesMin = 16 * 1024;
 export const largeWaitMsMax = 500;
 
 export class Reading
-  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Uploader, Sender
+  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Sender
 {
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
@@ -403,12 +403,10 @@ export class Reading
   charge(messages: number, sizeBytes: number): void {
     const { core, traffic, timers } = this.#parts;
     const { clock, counters, portions, intake } = this.#shared;
-    this.#countPart(
-      messages > 0 || core.framing.isBetweenPackets ? 0 : this.#partBytes + sizeBytes,
-    );
+    const { isBetweenPackets } = core.framing;
+    this.#countPart(messages > 0 || isBetweenPackets ? 0 : this.#partBytes + sizeBytes);
     // Reads of a burst end within packets, but for the last: nothing is saved for the next one.
-    const isOver =
-      this.#burstBytes <= sizeBytes || (core.framing.isBetweenPackets && !this.isBehind);
+    const isOver = this.#burstBytes <= sizeBytes || (isBetweenPackets && !this.isBehind);
     this.#burstBytes = isOver ? 0 : this.#burstBytes - sizeBytes;
     intake.spend(sizeBytes);
     portions.count(messages);

@@ -11,6 +11,7 @@ import type { Clock } from "../base/index.ts";
 import type { Store } from "../store/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { intakeBytesMax } from "./intake.ts";
+import type { RoundClient } from "./rounds.ts";
 
 /** Of the inbound total, for all leases: 16 MiB by default. */
 const roomShare = 1 / 32;
@@ -25,12 +26,7 @@ const lookMs = 1;
 /** That look goes through all who wait. */
 const urgentLookMs = 10;
 
-export interface Uploader {
-  /** As `RoundClient.isUrgent`: it passes the line. */
-  readonly isUrgent: boolean;
-  /** It has stood in line. */
-  takeShare(): void;
-}
+type Uploader = Pick<RoundClient, "isUrgent" | "takeShare">;
 
 export type UploadParts = {
   readonly clock: Clock;
