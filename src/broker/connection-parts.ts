@@ -6,6 +6,7 @@ import type { Sessions } from "../session/index.ts";
 import type { Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { DisconnectLine } from "./disconnect-line.ts";
+import type { Floods } from "./floods.ts";
 import type { Hearings } from "./hearings.ts";
 import type { HookRunner } from "./hooks/runner.ts";
 import type { InboundTotal } from "./inbound-total.ts";
@@ -38,6 +39,7 @@ export type ConnectionParts = {
   readonly rounds: Rounds;
   readonly intake: Intake;
   readonly uploads: Uploads;
+  readonly floods: Floods;
   readonly inbound: InboundTotal;
   readonly disconnects: DisconnectLine;
   readonly hearings: Hearings;

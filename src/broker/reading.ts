@@ -2,7 +2,8 @@
 // publishes or subscriptions are too many, while it sends faster than its rates, and while it does not
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
 // broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts), a
-// burst for the store for its turn (intake.ts), a large packet for room (uploads.ts).
+// burst for the store for its turn (intake.ts), a large packet for room (uploads.ts), a flood for its
+// share of the time (floods.ts).
 // The keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
@@ -25,11 +26,13 @@ import type { Session } from "../session/index.ts";
 import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { Floods } from "./floods.ts";
 import type { Heard } from "./hearings.ts";
 import type { InboundTotal, Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
 import type { Traffic } from "./limits/rate.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import { ReadTime } from "./read-time.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
 import type { Uploads } from "./uploads.ts";
 import type { ConnectionOutput } from "./write-path.ts";
@@ -48,6 +51,7 @@ export type SharedReading = {
   readonly rounds: Rounds;
   readonly intake: Intake;
   readonly uploads: Uploads;
+  readonly floods: Floods;
   readonly inbound: InboundTotal;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
@@ -72,10 +76,6 @@ export interface ReadingOwner {
 const costMax = 1024 * 1024;
 /** 256 filters between two breaks. */
 const filterCost = 4 * 1024;
-/** 16 ms between two breaks: filters, rules and subscribers make a publish dear, not its bytes. */
-const msCost = costMax / 16;
-/** Packets, and topics of runs, between two looks at the clock. */
-const stepsPerLook = 32;
 /** Each is an entry of the log by itself. */
 const retainedCost = 1024;
 /** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
@@ -100,11 +100,12 @@ export class Reading
   readonly #parts: ReadingParts;
   readonly #shared: SharedReading;
   readonly #owner: ReadingOwner;
+  readonly #time: ReadTime;
   #isTooFast = false;
   /** It waits until `goOn`. */
   #isInLine = false;
   /** In whose line it stands. */
-  #awaited: Rounds | Intake | Uploads | undefined;
+  #awaited: Rounds | Intake | Uploads | Floods | undefined;
   /** What it may still read of the burst whose turn has come. */
   #burstBytes = 0;
   /** Of its last PUBLISH in a turn that the intake has watched; assumed until there is one. */
@@ -120,8 +121,6 @@ export class Reading
   /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
   #sifted = 0;
   #cost = 0;
-  #steps = 0;
-  #lookedMs = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
   /** Of the last reads, which have all ended within one packet. */
@@ -142,6 +141,7 @@ export class Reading
     this.#parts = parts;
     this.#shared = shared;
     this.#owner = owner;
+    this.#time = new ReadTime(shared);
   }
 
   get user(): string | undefined {
@@ -167,7 +167,11 @@ export class Reading
 
   /** Nothing more is to be read in this turn. */
   #isSpent(): boolean {
-    return this.#cost >= costMax;
+    return this.#cost >= costMax || this.#isOverTime();
+  }
+
+  #isOverTime(): boolean {
+    return this.#time.isOver && !this.isUrgent;
   }
 
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
@@ -176,24 +180,15 @@ export class Reading
     if (this.#owner.accepted?.isBlocked) this.#cost += heldCost;
   }
 
-  /** The time, from which on it is charged: what has passed before was spent on others. */
+  /** The time, from which on it is charged. */
   markMs(): number {
-    const nowMs = this.#shared.clock.elapsedMs();
-    this.#lookedMs = nowMs;
-    return nowMs;
+    return this.#time.begin();
   }
 
   /** Asked behind a packet, a run, or a topic of a run. */
   wantsBreak(): boolean {
-    if (++this.#steps >= stepsPerLook) this.#spendTime();
+    this.#time.step();
     return this.#isSpent();
-  }
-
-  #spendTime(): void {
-    this.#steps = 0;
-    const beforeMs = this.#lookedMs;
-    const cost = Math.floor((this.markMs() - beforeMs) * msCost);
-    if (this.#cost + cost < costMax || !this.isUrgent) this.#cost += cost;
   }
 
   /** Where they have blocked the client, the portion ends with them. */
@@ -220,7 +215,7 @@ export class Reading
     const { rounds, intake } = this.#shared;
     if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
     const count = rounds.admitRun(this, run);
-    this.#steps += count;
+    this.#time.countPublishes(count);
     return count;
   }
 
@@ -240,7 +235,6 @@ export class Reading
   takeShare(): void {
     this.#awaited = undefined;
     this.#cost = 0;
-    this.#steps = 0;
     // Something in any case: between the two lines it would never be read.
     this.#readUnread(Math.max(portionBytesMin, this.#shared.portions.allow(this.#unreadBytes())));
   }
@@ -300,6 +294,12 @@ export class Reading
     return true;
   }
 
+  #joinFloods(): void {
+    if (this.#awaited !== undefined) return;
+    this.#awaited = this.#shared.floods;
+    this.#awaited.wait(this, this.#time.spentMs);
+  }
+
   #mayWait(): boolean {
     return this.#owner.accepted !== undefined && !this.#owner.hasEnded() && !this.isUrgent;
   }
@@ -320,11 +320,13 @@ export class Reading
   }
 
   creditAcks(count: number): void {
+    this.#time.countAcks(count);
     this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + count);
   }
 
   /** The next bytes of the transport, valid during the call. */
   take(bytes: Buffer): void {
+    this.#time.arrive();
     if (bytes.length >= portionBytesMin) this.onReadable?.(true);
     const waits = this.#unread.length > 0 || this.#isSpent() || this.#isInLine;
     this.#mayHideAcks &&= waits || this.#isFillingUp();
@@ -338,7 +340,7 @@ export class Reading
 
   /** Where all of a crowd publish, the queues of all would fill while they stand in line. */
   #readAcksAhead(): void {
-    if (this.#awaited === undefined || !this.#mayRead()) return;
+    if (this.#awaited === undefined || this.#isFlood() || !this.#mayRead()) return;
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
     const unread = this.#unread;
@@ -408,6 +410,7 @@ export class Reading
     // Reads of a burst end within packets, but for the last: nothing is saved for the next one.
     const isOver = this.#burstBytes <= sizeBytes || (isBetweenPackets && !this.isBehind);
     this.#burstBytes = isOver ? 0 : this.#burstBytes - sizeBytes;
+    this.#time.end();
     intake.spend(sizeBytes);
     portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
@@ -462,13 +465,13 @@ export class Reading
       timers.watch();
     }
     this.#isHeld = isHeld;
+    if (mayRead && hasUnread && this.#isOverTime()) this.#joinFloods();
     const mayGoOn = mayRead && hasUnread && this.#awaited === undefined;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
-    if (mayGoOn || mayClose || this.#isSpent()) this.#planTurn();
+    if (mayGoOn || mayClose || this.#cost >= costMax) this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
-    // What follows in the transport joins what stands in line: it may be DISCONNECT.
-    const isMuch = this.#unread.length > unreadsMax || this.#unreadBytes() >= portionBytesMax;
+    const isMuch = this.#isMuch();
     this.#mayHideAcks ||= isMuch;
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
@@ -492,6 +495,16 @@ export class Reading
     this.#leaveLines();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
+  }
+
+  /** Until then what follows in the transport joins what stands in line: it may be DISCONNECT. */
+  #isMuch(): boolean {
+    if (this.#isFlood() || this.#unread.length > unreadsMax) return true;
+    return this.#unreadBytes() >= portionBytesMax;
+  }
+
+  #isFlood(): boolean {
+    return this.#awaited === this.#shared.floods;
   }
 
   #unreadBytes(): number {

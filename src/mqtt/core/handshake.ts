@@ -29,6 +29,14 @@ import type {
 } from "./server-types.ts";
 
 const receiveMaximumDefault = 0xffff;
+const noPayload = Buffer.alloc(0);
+
+/** What a connection keeps of CONNECT: the will is its owner's, and may be large. */
+export function withBareWill(packet: ConnectPacket): ConnectPacket {
+  const { will } = packet;
+  if (will === undefined) return packet;
+  return { ...packet, will: { ...will, payload: noPayload, properties: noProperties } };
+}
 
 /** Receive Maximum of the client: how many of our messages it takes at once. */
 export function receiveMaximumOf(packet: ConnectPacket): number {

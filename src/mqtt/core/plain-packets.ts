@@ -73,7 +73,8 @@ export class PlainPackets {
     if (first === ackFirst.pubrec) this.#events.onPubrec(packetId, reason.success);
     else if (first === ackFirst.pubrel) this.#owner.onPubrel(packetId, reason.success);
     else this.#events.onPubcomp(packetId, reason.success);
-    return end;
+    // PUBREL is a part of publishing, and may be as dear.
+    return first === ackFirst.pubrel && this.#events.wantsBreak?.() === true ? -end : end;
   }
 
   #takeAcks(bytes: Buffer, offset: number): number {

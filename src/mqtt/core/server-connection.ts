@@ -48,6 +48,7 @@ import {
   offerFault,
   peerLimitsOf,
   receiveMaximumOf,
+  withBareWill,
 } from "./handshake.ts";
 import { HeldBytes } from "./held-bytes.ts";
 import { KeepAlive } from "./keep-alive.ts";
@@ -120,7 +121,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
     return this.#state;
   }
 
-  /** REQUIRES: CONNECT has come. */
+  /** REQUIRES: CONNECT has come. Once it is accepted, its will has no payload and no properties. */
   get connectPacket(): ConnectPacket {
     assert(this.#connect !== undefined, "no CONNECT yet");
     return this.#connect;
@@ -187,10 +188,8 @@ export class ServerConnection implements FrameSink, PlainOwner {
     const deadlineMs = this.deadlineMs;
     if (deadlineMs === undefined || nowMs < deadlineMs) return;
     if (this.#state !== "connected") {
-      const waitMs = this.#settings.connectTimeoutMs;
-      const error = mqttErrors.connectTimeout({ waitMs });
-      this.#end("connect_timeout", reason.unspecifiedError, error);
-      return;
+      const error = mqttErrors.connectTimeout({ waitMs: this.#settings.connectTimeoutMs });
+      return this.#end("connect_timeout", reason.unspecifiedError, error);
     }
     const { keepAliveS } = this.#keepAlive;
     const silentMs = this.#keepAlive.silentMs(nowMs);
@@ -228,6 +227,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
       return;
     }
     this.#state = "connected";
+    this.#connect = withBareWill(connect);
     this.#nowMs = nowMs;
     this.#handshakeDeadlineMs = undefined;
     this.#auth.end();

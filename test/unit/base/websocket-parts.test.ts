@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { expect, onTestFinished, test } from "vitest";
 import WebSocket from "ws";
-import { nodeNetwork } from "../../../src/base/index.ts";
+import { type ByteConnection, nodeNetwork } from "../../../src/base/index.ts";
 
 const webSocket = {
   ...{ path: "/mqtt", origins: [], isOpen: false },
@@ -14,10 +14,12 @@ const webSocket = {
 async function admittedPeer(wantedBytes: number) {
   let receivedBytes = 0;
   const parts: number[] = [];
+  const served: ByteConnection[] = [];
   const listener = await nodeNetwork.listen(
     { host: "127.0.0.1", port: 0 },
     (connection) => {
       connection.admitted?.();
+      served.push(connection);
       return {
         onData: (bytes) => {
           receivedBytes += bytes.length;
@@ -25,7 +27,7 @@ async function admittedPeer(wantedBytes: number) {
         },
         onPart: (keptBytes) => void parts.push(keptBytes),
         onDrain: () => undefined,
-        onClose: () => undefined,
+        onClose: () => void served.pop(),
       };
     },
     { webSocket },
@@ -37,7 +39,8 @@ async function admittedPeer(wantedBytes: number) {
     await listener.close();
   });
   await once(socket, "open");
-  return { socket, parts, closed: new Promise<number>((resolve) => socket.once("close", resolve)) };
+  const closed = new Promise<number>((resolve) => socket.once("close", resolve));
+  return { socket, parts, served, closed };
 }
 
 test("small parts of a message, each among many pongs, do not keep reads without end", async () => {
@@ -101,6 +104,16 @@ test("a connection that was ended collects no large message", async () => {
   await expect.poll(send, { timeout: 4000 }).toBeInstanceOf(Error);
   socket.resume();
   await closed;
+});
+
+test("nor does it keep one that it had, while its peer is silent", async () => {
+  const { socket, served } = await admittedPeer(1);
+  socket.send(Buffer.alloc(900_000), { fin: false });
+  socket.ping();
+  await once(socket, "pong");
+  socket.pause();
+  served[0]!.end();
+  await expect.poll(() => served.length, { timeout: 4000 }).toBe(0);
 });
 
 const nothing = Buffer.alloc(0);

@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
-import { diskError, diskErrors } from "../../../src/base/index.ts";
+import { diskError, diskErrors, readFile } from "../../../src/base/index.ts";
 import { openLog } from "../../../src/log/index.ts";
 import {
   appendAll,
@@ -358,6 +358,11 @@ describe("segments", () => {
     await harness.clock.complete(harness.disk.remove(`${logDir}/${name}`));
     log.release(1, 400);
     await harness.appendAll(log, recordsOf(1, 401, 800));
+    await harness.clock.advance(10_000);
+    const read = (file: string) => readFile(harness.disk, `${logDir}/${file}`);
+    const segments = (await harness.names()).filter((one) => /\.(wal|free)$/.test(one));
+    const files = await harness.clock.complete(Promise.all(segments.map(read)));
+    expect(log.sizeBytes).toBe(Buffer.concat(files).length);
     await harness.close(log);
     expect(await harness.read(await harness.open(), 1, 401)).toHaveLength(400);
   });

@@ -1,0 +1,74 @@
+// What a load costs a client beside it, in a new process for each scenario: the longest wait of that
+// bystander for its PINGRESP and the mean, the most that the event loop computed in one turn, how long
+// all of it took, and the highest RSS.
+
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { Worker } from "node:worker_threads";
+import { wantedBy, workDir } from "./arguments.mjs";
+import { brokerOf, freePort, startBroker } from "./brokers.mjs";
+import { conditions } from "./machine.mjs";
+import { pausesIn, probeArgs } from "./pause-report.mjs";
+
+export const besideOptions = {
+  only: { type: "string" },
+  dir: { type: "string", default: "bench-data" },
+  broker: { type: "string", default: "flagstone" },
+  save: { type: "string" },
+};
+
+/** Prints a line for each. `prepare(broker, scenario, sizes)` gives a load with `run` and `end`. */
+export async function measureBeside({ bench, scenarios, sizes, prepare }, values) {
+  const isWanted = wantedBy(values.only, scenarios);
+  const build = brokerOf(values.broker);
+  const dir = await workDir(values.dir);
+  const lines = [];
+  const say = (line) => {
+    lines.push(JSON.stringify(line));
+    console.log(lines.at(-1));
+  };
+  say({ bench, ...sizes, ...(await conditions(dir)) });
+  for (const scenario of scenarios.filter(({ name }) => isWanted(name))) {
+    const wsPort = scenario.isWebSocket && (await freePort());
+    const extra = wsPort ? ["listeners.ws.type=ws", `listeners.ws.port=${wsPort}`] : [];
+    const loadOf = (broker) => prepare({ ...broker, wsPort }, scenario, sizes);
+    const figures = await measure(build, { dir: join(dir, scenario.name), extra }, loadOf);
+    say({ scenario: scenario.name, ...figures });
+  }
+  if (values.save === undefined) return;
+  writeFileSync(
+    new URL(`../results/${values.save}.json`, import.meta.url),
+    `${lines.join("\n")}\n`,
+  );
+}
+
+async function measure(build, options, loadOf) {
+  let output = "";
+  const onOutput = (text) => {
+    output += text;
+  };
+  const broker = await startBroker(build, { ...options, onOutput, nodeArgs: probeArgs });
+  try {
+    const load = await loadOf(broker);
+    const bystander = new Worker(new URL("bystander.mjs", import.meta.url), {
+      workerData: broker.port,
+    });
+    await once(bystander, "message");
+    output = "";
+    const beganMs = performance.now();
+    await load.run();
+    const allMs = Math.round(performance.now() - beganMs);
+    bystander.postMessage("stop");
+    const [pings] = await once(bystander, "message");
+    const figures = { ...pings, ...pausesIn(output), allMs, rssMibMax: peakMib(broker.pid) };
+    load.end();
+    return figures;
+  } finally {
+    await broker.stop();
+  }
+}
+
+function peakMib(pid) {
+  return Math.round(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1] / 1024);
+}

@@ -1,0 +1,95 @@
+// Clients that send without end share the time of a turn (docs/decisions/164-floods.md). With a
+// break for each, a turn was still as long as they were many, and all others waited for it.
+//
+// Keeps: the line is in order, and moves in every turn. Nobody stands in it whose packets take less
+// than a slice in a turn.
+
+import type { Clock } from "../base/index.ts";
+import type { BrokerCounters } from "./counters.ts";
+import type { RoundClient } from "./rounds.ts";
+
+/** For the packets of all clients; one that is alone may have all of it. */
+export const turnMs = 16;
+/** For each, once that is used up or others wait. */
+export const sliceMs = 2;
+
+type Flooder = Pick<RoundClient, "isUrgent" | "takeShare">;
+
+export class Floods {
+  readonly #clock: Clock;
+  readonly #counters: Pick<BrokerCounters, "floodWaits">;
+  /** With what each took in its last turn. */
+  readonly #line = new Map<Flooder, number>();
+  #turn = 0;
+  #spentMs = 0;
+  #isTurnPlanned = false;
+  /** Whose bytes have come last, and whether it is known that they came in this turn. */
+  #last: object | undefined;
+  #isLastOfTurn = false;
+
+  constructor(clock: Clock, counters: Pick<BrokerCounters, "floodWaits">) {
+    this.#clock = clock;
+    this.#counters = counters;
+  }
+
+  /** The end of this turn will be seen. That of a quiet one is not. */
+  get isWatched(): boolean {
+    return this.#isTurnPlanned;
+  }
+
+  /** Changes behind each turn that was watched. */
+  get turn(): number {
+    return this.#turn;
+  }
+
+  /** What the packets of one client may take in this turn. */
+  get shareMs(): number {
+    return this.#spentMs >= turnMs || this.#line.size > 0 ? sliceMs : turnMs;
+  }
+
+  /** Bytes of a client have come. True: in this turn, and right behind its last ones. */
+  arrive(client: object): boolean {
+    const isSame = client === this.#last;
+    const follows = isSame && this.#isLastOfTurn;
+    if (isSame) this.#planTurn();
+    this.#last = client;
+    this.#isLastOfTurn = this.#isTurnPlanned;
+    return follows;
+  }
+
+  spend(ms: number): void {
+    this.#spentMs += ms;
+    if (ms > 0) this.#planTurn();
+  }
+
+  wait(client: Flooder, spentMs: number): void {
+    this.#counters.floodWaits++;
+    this.#line.set(client, spentMs);
+    this.#planTurn();
+  }
+
+  leave(client: Flooder): void {
+    this.#line.delete(client);
+  }
+
+  #planTurn(): void {
+    if (this.#isTurnPlanned) return;
+    this.#isTurnPlanned = true;
+    this.#clock.soon(this.#beginTurn);
+  }
+
+  readonly #beginTurn = (): void => {
+    this.#isTurnPlanned = false;
+    this.#turn++;
+    this.#spentMs = 0;
+    this.#last = undefined;
+    if (this.#line.size === 0) return;
+    this.#planTurn();
+    // By what they took before: most of a slice may be taken later, out of the transport.
+    let aheadMs = 0;
+    for (const [client, spentMs] of [...this.#line]) {
+      if ((aheadMs < turnMs || client.isUrgent) && this.#line.delete(client)) client.takeShare();
+      aheadMs += spentMs;
+    }
+  };
+}

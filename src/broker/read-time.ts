@@ -1,0 +1,85 @@
+// How long the packets of one client have taken in this turn: filters, rules and subscribers make
+// them dear, not their bytes. The clock is asked only now and then, so a quiet client is hardly timed.
+
+import type { Clock } from "../base/index.ts";
+import type { Floods } from "./floods.ts";
+
+/** Packets, and topics of runs, between two looks at the clock. */
+const stepsPerLook = 32;
+/** Two windows at QoS 2. Acks make room, and so many in a turn are not timed. */
+export const freeAcksMax = 4096;
+
+type ReadTimeParts = { readonly clock: Clock; readonly floods: Floods };
+
+export class ReadTime {
+  readonly #parts: ReadTimeParts;
+  #steps = 0;
+  #lookedMs = 0;
+  /** That of the fields below. */
+  #turn = 0;
+  #spentMs = 0;
+  #acks = 0;
+  #isOver = false;
+
+  constructor(parts: ReadTimeParts) {
+    this.#parts = parts;
+  }
+
+  /** It has had its share of this turn. */
+  get isOver(): boolean {
+    return this.#isOver && this.#turn === this.#parts.floods.turn;
+  }
+
+  get spentMs(): number {
+    return this.#spentMs;
+  }
+
+  /** Bytes have come. Right behind its last, the time between is its own: of TLS or WebSocket. */
+  arrive(): void {
+    const { floods } = this.#parts;
+    if (floods.arrive(this)) this.#look();
+    else if (floods.isWatched) this.begin();
+  }
+
+  /** A read begins: what has passed before was spent on others. Returns the time. */
+  begin(): number {
+    const { clock, floods } = this.#parts;
+    if (this.#turn !== floods.turn) {
+      this.#turn = floods.turn;
+      this.#spentMs = 0;
+      this.#acks = 0;
+      this.#isOver = false;
+    }
+    const nowMs = clock.elapsedMs();
+    this.#lookedMs = nowMs;
+    return nowMs;
+  }
+
+  /** They are timed with the next step. */
+  countPublishes(count: number): void {
+    this.#steps += count;
+  }
+
+  countAcks(count: number): void {
+    this.#acks += count;
+  }
+
+  step(): void {
+    if (++this.#steps >= stepsPerLook) this.#look();
+  }
+
+  /** A read has ended. */
+  end(): void {
+    if (this.#acks > freeAcksMax) this.#look();
+  }
+
+  #look(): void {
+    const { clock, floods } = this.#parts;
+    const ms = clock.elapsedMs() - this.#lookedMs;
+    this.#steps = 0;
+    this.#lookedMs += ms;
+    this.#spentMs += ms;
+    floods.spend(ms);
+    this.#isOver = this.#spentMs >= floods.shareMs;
+  }
+}

@@ -1,0 +1,144 @@
+// Clients that send without end. Time is that of the packets read, and each turn takes a millisecond.
+
+import { expect, onTestFinished, test, vi } from "vitest";
+import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
+import { Floods, sliceMs, turnMs } from "../../../src/broker/floods.ts";
+import { freeAcksMax } from "../../../src/broker/read-time.ts";
+import { encodePacket, type Packet, ServerConnection } from "../../../src/mqtt/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+
+const ping: Packet = { type: "pingreq" };
+const ack = (type: "puback" | "pubrec" | "pubrel" | "pubcomp"): Packet => {
+  return { type, packetId: 60_000, reasonCode: 0, properties: {} };
+};
+const times = (count: number, packet: Packet): Packet[] => Array(count).fill(packet);
+/** Each takes a sixteenth of a millisecond. */
+const pingsOf = (ms: number): Packet[] => times(16 * ms, ping);
+const message = (payload: string): Packet => publishing("t", payload, { qos: 0 });
+
+async function start(count: number) {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 160 } });
+  const reader = await world.connect("s");
+  reader.subscribe("t");
+  const clients = Array.from({ length: count }, (_, index) => attach(world, `c${index}`));
+  await world.advance();
+  vi.clearAllMocks();
+  const time = { ms: 0, packetMs: 1 / 16 };
+  vi.spyOn(ServerConnection.prototype, "heard").mockImplementation(() => {
+    time.ms += time.packetMs;
+  });
+  const clock = SimProcessClock.prototype;
+  vi.spyOn(clock, "elapsedMs").mockImplementation(() => time.ms);
+  vi.spyOn(clock, "soon").mockImplementation((task) => void world.clock.schedule(1, task));
+  onTestFinished(() => void vi.restoreAllMocks());
+  const received = () =>
+    reader.packets.flatMap((one) => (one.type === "publish" ? [`${one.payload}`] : []));
+  return { world, clients, first: clients[0]!, last: clients.at(-1)!, time, received };
+}
+
+function attach(world: BrokerWorld, clientId: string) {
+  const nothing = (): void => undefined;
+  const transport: ByteConnection = {
+    ...{ remote: "10.0.0.1:1", unsentBytes: 0, write: nothing },
+    ...{ pause: vi.fn(), resume: nothing, end: nothing, destroy: nothing },
+  };
+  const handlers = world.broker.accept(transport);
+  const say = (...packets: Packet[]): void =>
+    handlers.onData(Buffer.concat(packets.map((packet) => encodePacket(packet, 5))));
+  say(connecting(clientId, { cleanStart: true, properties: { receiveMaximum: 1 } }));
+  return { say, handlers, transport };
+}
+
+test.each([ping, ack("pubrel")])("floods of $type share a turn, however many", async (packet) => {
+  const { world, clients, time, received } = await start(40);
+  for (const { say } of clients) say(message("first"), ...times(400, packet), message("last"));
+  // A look at the clock may come a slice late.
+  expect(time.ms).toBeLessThan(turnMs + 40 * 2 * sliceMs);
+  for (let turns = 0; turns < 100; turns++) {
+    const beforeMs = time.ms;
+    await world.advance(1);
+    expect(time.ms - beforeMs).toBeLessThanOrEqual(2 * turnMs);
+  }
+  expect(received()).toEqual([...Array(40).fill("first"), ...Array(40).fill("last")]);
+});
+
+test("who takes less than a slice in each turn never stands in line", async () => {
+  const { world, first, last } = await start(2);
+  first.say(...pingsOf(1000));
+  for (let turns = 1; turns <= 20; turns++) {
+    last.say(...pingsOf(1), message(""));
+    expect(world.broker.counters.publishesQos0).toBe(turns);
+    await world.advance(1);
+  }
+  expect(first.transport.pause).toHaveBeenCalled();
+  expect(last.transport.pause).not.toHaveBeenCalled();
+});
+
+test.each(["puback", "pubrec", "pubcomp"] as const)(
+  "%s is timed beyond two windows",
+  async (type) => {
+    const { world, first, last, time } = await start(2);
+    time.packetMs = turnMs;
+    for (const count of [freeAcksMax, freeAcksMax, freeAcksMax + 1]) {
+      await world.advance();
+      expect(world.broker.counters.floodWaits).toBe(0);
+      first.say(...times(count, ack(type)));
+      last.say(...times(32, ping));
+      first.say(ping);
+    }
+    expect(world.broker.counters.floodWaits).toBe(1);
+  },
+);
+
+test("what its transport takes between two reads is a client's own time", async () => {
+  const { world, first, time } = await start(1);
+  for (let reads = 0; reads < 30; reads++, time.ms += turnMs) first.say(message(""));
+  expect(world.broker.counters.publishesQos0).toBe(2);
+});
+
+test("but not what passes between two turns, or while others are read", async () => {
+  const { world, clients, first, time } = await start(2);
+  for (let reads = 0; reads < 10; reads++, time.ms += 1000) {
+    await world.advance();
+    first.say(ping);
+  }
+  for (let reads = 0; reads < 10; reads++, time.ms += 1000) clients[(reads + 1) % 2]!.say(ping);
+  expect(world.broker.counters.floodWaits).toBe(0);
+});
+
+test("a client whose queue fills up passes the line: its acks may be behind its flood", async () => {
+  const { world, clients, first, last, received } = await start(100);
+  last.say(subscribing(["own"]));
+  await world.advance();
+  for (const { say } of clients.slice(1, -1)) say(...pingsOf(50));
+  last.say(...pingsOf(50), message("last"));
+  first.say(...Array.from({ length: 20 }, (_, n) => publishing("own", "", { id: n + 1 })));
+  await world.advance(5);
+  expect(received()).toEqual(["last"]);
+});
+
+test.each(["closed", "taken over"])("what stands in line is read when it is %s", async (end) => {
+  const { world, clients, last, received } = await start(20);
+  for (const { say } of clients) say(...pingsOf(20));
+  last.say(message("last"));
+  if (end === "closed") last.handlers.onClose(undefined);
+  else attach(world, "c19");
+  await world.advance(end === "closed" ? 100 : 8);
+  expect(received()).toEqual(["last"]);
+});
+
+test("the line moves by what each took before, and by one at least", () => {
+  const turns: Array<() => void> = [];
+  const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
+  const floods = new Floods(clock, { floodWaits: 0 });
+  const served: number[][] = [];
+  for (const ms of [100, 6, 7, 8, 2]) {
+    floods.wait({ isUrgent: false, takeShare: () => served.at(-1)?.push(ms) }, ms);
+  }
+  for (const turn of turns) {
+    served.push([]);
+    turn();
+  }
+  expect(served).toEqual([[100], [6, 7, 8], [2], []]);
+});
