@@ -107,6 +107,30 @@ test("but not what passes between two turns, or while others are read", async ()
   expect(world.broker.counters.floodWaits).toBe(0);
 });
 
+test("nor what has passed since its last read, where it stands in line", async () => {
+  const { world, clients, last, time } = await start(20);
+  for (const { say } of clients) say(...pingsOf(20));
+  last.say(ping);
+  await world.advance(1);
+  time.ms += 1000;
+  const spend = vi.spyOn(Floods.prototype, "spend");
+  last.say(ping);
+  last.say(ping);
+  expect(spend.mock.calls).toEqual([[0]]);
+});
+
+test("acks of a flood are not read ahead, also where a message is in flight", async () => {
+  const { world, first, last, time } = await start(2);
+  last.say(subscribing(["own"]));
+  await world.advance();
+  first.say(publishing("own", ""));
+  await world.advance();
+  last.say(...times(2 * freeAcksMax, ack("pubcomp")));
+  const beforeMs = time.ms;
+  for (let reads = 0; reads < 3; reads++) last.say(ack("pubcomp"));
+  expect(time.ms).toBe(beforeMs);
+});
+
 test("a client whose queue fills up passes the line: its acks may be behind its flood", async () => {
   const { world, clients, first, last, received } = await start(100);
   last.say(subscribing(["own"]));
@@ -136,9 +160,11 @@ test("the line moves by what each took before, and by one at least", () => {
   for (const ms of [100, 6, 7, 8, 2]) {
     floods.wait({ isUrgent: false, takeShare: () => served.at(-1)?.push(ms) }, ms);
   }
+  expect(floods.shareMs).toBe(sliceMs);
   for (const turn of turns) {
     served.push([]);
     turn();
   }
   expect(served).toEqual([[100], [6, 7, 8], [2], []]);
+  expect(floods.shareMs).toBe(turnMs);
 });
