@@ -181,6 +181,11 @@ test("bursts reach all their subscribers in order, on every way", async () => {
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 23]);
 });
 
+test("a bystander is answered beside every flood, and no client is ended", async () => {
+  const { code, lines } = await bench("floods", ["--flooders", "2", "--seconds", "0.2"]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 16]);
+});
+
 test("bench cluster measures three nodes, and one that comes back", async () => {
   const short = ["--seconds", "0.3", "--away", "0.5"];
   const { code, lines } = await bench("cluster", ["--parts", "store", "--nodes", "3", ...short]);
