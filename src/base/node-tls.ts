@@ -1,6 +1,7 @@
 // The server side of TLS. Sockets come from a listener that has accepted them; what becomes of each
 // is told by its key, since Node does not say which socket lies below a secure one.
 
+import { constants } from "node:crypto";
 import type net from "node:net";
 import tls from "node:tls";
 import { systemClock } from "./clock.ts";
@@ -18,6 +19,8 @@ type Secure = tls.TLSSocket & { readonly _parent?: object };
 
 /** The broker cuts whoever has not logged in; this bound is only for what it does not know of. */
 const handshakeTimeoutMs = 120_000;
+/** Of a connection in a second; a KeyUpdate of TLS 1.3 makes one or two. */
+const newKeysMax = 64;
 
 export class TlsDoor {
   readonly #server: tls.Server;
@@ -43,6 +46,7 @@ export class TlsDoor {
         socket.destroy();
         handshake?.failed("the client's certificate has expired");
       } else {
+        limitNewKeys(socket, handshake);
         handshake?.done(socket, certificateOf(socket));
       }
     });
@@ -80,8 +84,22 @@ export class TlsDoor {
   }
 }
 
+/** They bring no data, so no rate counts them. Only the log of keys tells; its lines are not read. */
+function limitNewKeys(socket: tls.TLSSocket, handshake: Handshake | undefined): void {
+  let [count, untilMs] = [0, 0];
+  socket.on("keylog", () => {
+    const nowMs = systemClock.elapsedMs();
+    if (nowMs >= untilMs) [count, untilMs] = [0, nowMs + 1000];
+    if (++count <= newKeysMax) return;
+    socket.removeAllListeners("keylog");
+    socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
+  });
+}
+
 function contextOf({ versionMin }: TlsRules, { cert, key, ca }: TlsMaterial) {
-  return { cert, key, ...(ca !== undefined && { ca }), minVersion: versionMin };
+  // Each would be a handshake that no rate counts.
+  const secureOptions = constants.SSL_OP_NO_RENEGOTIATION;
+  return { cert, key, ...(ca !== undefined && { ca }), minVersion: versionMin, secureOptions };
 }
 
 function checkMaterial({ cert, key, ca }: TlsMaterial): void {

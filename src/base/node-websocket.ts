@@ -26,6 +26,8 @@ export type Upgrade = {
 
 const subprotocols = ["mqtt", "mqttv3.1"];
 const headerBytesMax = 8 * 1024;
+/** A head, and as much of a peer that does not wait for its answer. */
+const httpBytesMax = 2 * headerBytesMax;
 const closeTimeoutMs = 5000;
 /** Parts of a message: more cost more memory than they bring bytes. */
 const fragmentsMax = 16_384;
@@ -96,9 +98,19 @@ export class WebSocketDoor {
     readBeforeReset(socket);
     this.#waiting.set(socket, waiting);
     this.#http.emit("connection", socket);
+    // Counted before Node's parser has them: it would answer thousands of requests in one read.
+    const parse = socket.listeners("data").at(-1) as (bytes: Buffer) => void;
+    let readBytes = 0;
+    socket.off("data", parse).on("data", (bytes: Buffer) => {
+      readBytes += bytes.length;
+      if (readBytes <= httpBytesMax) return parse(bytes);
+      waiting.upgrade.failed(`more than ${httpBytesMax} bytes before an upgrade`);
+      socket.destroy();
+    });
   }
 
   #onUpgrade(request: IncomingMessage, socket: Duplex, head: Buffer): void {
+    socket.removeAllListeners("data");
     const waiting = this.#waiting.get(socket);
     if (waiting === undefined) {
       socket.destroy();
@@ -282,7 +294,7 @@ class WebSocketConnection implements Served {
     this.#drippedBytes = 0;
     this.#wastedBytes = Math.max(0, this.#wastedBytes - streamPerByteMax * data.length);
     if (this.#wastedBytes > wastedBytesMax) this.#refuse("frames that hold next to nothing");
-    if (this.#isClosing) return;
+    if (this.#isClosing) return this.#discardRest();
     if (isBinary) {
       if (this.#messages.push(data) === 1) queueMicrotask(this.#handOn);
       return;
@@ -329,6 +341,11 @@ class WebSocketConnection implements Served {
   /** While it waits for the peer's goodbye ws goes on collecting, and nobody counts that. */
   #dropLargePart(): void {
     if (this.#keptBytes() > framingBytesMax) this.destroy();
+  }
+
+  /** The peer talks on behind our goodbye. Nobody times that, so its own is not looked for. */
+  #discardRest(): void {
+    if (this.#socket.writable) this.#socket.removeAllListeners("data").end().resume();
   }
 
   #refuse(reason: string): void {

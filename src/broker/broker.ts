@@ -421,20 +421,21 @@ export class Broker implements ConnectionOwner {
     const { clock, settings, intake, uploads, log } = this.#parts;
     const untilMs = clock.elapsedMs() + settings.lingerMs;
     const left = new Set(this.#connections);
+    let clients = 0;
     intake.stop();
     uploads.stop();
     for (;;) {
       for (const one of left) {
         const hasTime = clock.elapsedMs() < untilMs;
-        if (hasTime && one.admission.awaitsStore) continue;
+        if (hasTime && one.admission.holdsStop) continue;
         if (hasTime) one.readLast();
+        else if (one.admission.holdsStop) clients++;
         one.takeNoPublishes();
         left.delete(one);
       }
       if (left.size === 0) break;
       await sleep(clock, deliveryLookMs);
     }
-    const clients = intake.waitingCount + uploads.waitingCount;
     if (clients > 0) log.warn("broker.bursts_unread_at_stop", { clients });
   }
 

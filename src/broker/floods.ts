@@ -1,17 +1,17 @@
 // Clients that send without end share the time of a turn (docs/decisions/164-floods.md). With a
 // break for each, a turn was still as long as they were many, and all others waited for it.
 //
-// Keeps: the line is in order, and moves in every turn. Nobody stands in it whose packets take less
-// than a slice in a turn.
+// Keeps: the line is in order, and moves in every turn. Nobody stands in it who was timed at less
+// than the least share.
 
 import type { Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { RoundClient } from "./rounds.ts";
 
-/** For the packets of all clients; one that is alone may have all of it. */
-export const turnMs = 16;
-/** For each, once that is used up or others wait. */
-export const sliceMs = 2;
+/** For the packets of all clients; one that is alone may have all of it. A third of a long pause. */
+export const turnMsMax = 16;
+/** For each, once that is used up or others wait: a window of plain messages takes less. */
+export const shareMsMin = 2;
 
 type Flooder = Pick<RoundClient, "isUrgent" | "takeShare">;
 
@@ -44,7 +44,7 @@ export class Floods {
 
   /** What the packets of one client may take in this turn. */
   get shareMs(): number {
-    return this.#spentMs >= turnMs || this.#line.size > 0 ? sliceMs : turnMs;
+    return this.#spentMs >= turnMsMax || this.#line.size > 0 ? shareMsMin : turnMsMax;
   }
 
   /** Bytes of a client have come. True: in this turn, and right behind its last ones. */
@@ -55,6 +55,11 @@ export class Floods {
     this.#last = client;
     this.#isLastOfTurn = this.#isTurnPlanned;
     return follows;
+  }
+
+  /** A client is read, maybe out of a line: the time from here on is no other's. */
+  begin(client: object): void {
+    if (client !== this.#last) this.#last = undefined;
   }
 
   spend(ms: number): void {
@@ -85,10 +90,10 @@ export class Floods {
     this.#last = undefined;
     if (this.#line.size === 0) return;
     this.#planTurn();
-    // By what they took before: most of a slice may be taken later, out of the transport.
+    // By what they took before: most of a share may be taken later, out of the transport.
     let aheadMs = 0;
     for (const [client, spentMs] of [...this.#line]) {
-      if ((aheadMs < turnMs || client.isUrgent) && this.#line.delete(client)) client.takeShare();
+      if ((aheadMs < turnMsMax || client.isUrgent) && this.#line.delete(client)) client.takeShare();
       aheadMs += spentMs;
     }
   };

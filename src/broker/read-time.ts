@@ -2,7 +2,7 @@
 // them dear, not their bytes. The clock is asked only now and then, so a quiet client is hardly timed.
 
 import type { Clock } from "../base/index.ts";
-import type { Floods } from "./floods.ts";
+import { type Floods, shareMsMin } from "./floods.ts";
 
 /** Packets, and topics of runs, between two looks at the clock. */
 const stepsPerLook = 32;
@@ -12,6 +12,8 @@ export const freeAcksMax = 4096;
 type ReadTimeParts = { readonly clock: Clock; readonly floods: Floods };
 
 export class ReadTime {
+  /** In any turn so far. */
+  hasBeenOver = false;
   readonly #parts: ReadTimeParts;
   #steps = 0;
   #lookedMs = 0;
@@ -20,6 +22,7 @@ export class ReadTime {
   #spentMs = 0;
   #acks = 0;
   #isOver = false;
+  #isOverrun = false;
 
   constructor(parts: ReadTimeParts) {
     this.#parts = parts;
@@ -28,6 +31,11 @@ export class ReadTime {
   /** It has had its share of this turn. */
   get isOver(): boolean {
     return this.#isOver && this.#turn === this.#parts.floods.turn;
+  }
+
+  /** Behind that its transport has taken another for one read. */
+  get isOverrun(): boolean {
+    return this.#isOverrun;
   }
 
   get spentMs(): number {
@@ -49,7 +57,9 @@ export class ReadTime {
       this.#spentMs = 0;
       this.#acks = 0;
       this.#isOver = false;
+      this.#isOverrun = false;
     }
+    floods.begin(this);
     const nowMs = clock.elapsedMs();
     this.#lookedMs = nowMs;
     return nowMs;
@@ -80,6 +90,8 @@ export class ReadTime {
     this.#lookedMs += ms;
     this.#spentMs += ms;
     floods.spend(ms);
+    this.#isOverrun = this.#isOver && ms >= shareMsMin;
     this.#isOver = this.#spentMs >= floods.shareMs;
+    this.hasBeenOver ||= this.#isOver;
   }
 }

@@ -26,7 +26,7 @@ import type { Session } from "../session/index.ts";
 import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
-import type { Floods } from "./floods.ts";
+import { type Floods, turnMsMax } from "./floods.ts";
 import type { Heard } from "./hearings.ts";
 import type { InboundTotal, Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
@@ -116,7 +116,7 @@ export class Reading
   #isPaused = false;
   /** The broker is why nothing is heard of the client. */
   #isHeld = false;
-  /** The transport is paused while this is a portion or more, or may not be read. */
+  /** The transport is paused while this is much, or may not be read. */
   readonly #unread: Buffer[] = [];
   /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
   #sifted = 0;
@@ -171,7 +171,8 @@ export class Reading
   }
 
   #isOverTime(): boolean {
-    return this.#time.isOver && !this.isUrgent;
+    if (!this.#time.isOver || this.#isReadAhead || this.onReadable !== undefined) return false;
+    return !this.#hasAcksOverdue() || this.#time.spentMs >= turnMsMax;
   }
 
   spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
@@ -246,9 +247,10 @@ export class Reading
     return this.#burstBytes;
   }
 
-  /** Of a stop: it stands in line, or has had an upload under way and is not read to its end. */
-  get awaitsStore(): boolean {
-    return this.#awaited === this.#shared.intake || (this.#takesRoom && !this.isBetweenPackets);
+  /** Of a stop: it stands in line, or has had a flood or an upload and is not read to its end. */
+  get holdsStop(): boolean {
+    if (this.#awaited === this.#shared.intake) return true;
+    return (this.#time.hasBeenOver || this.#takesRoom) && !this.isBetweenPackets;
   }
 
   /** Stands in a line, if these have to wait. Within a large packet only in one of uploads. */
@@ -472,14 +474,13 @@ export class Reading
     if (mayGoOn || mayClose || this.#cost >= costMax) this.#planTurn();
     if (mayRead || this.#isInLine) this.onReadable?.();
     const isMuch = this.#isMuch();
-    this.#mayHideAcks ||= isMuch;
+    this.#mayHideAcks ||= isMuch || this.#isFlood();
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
     this.#isPaused = isPaused;
     if (isPaused) {
       if (isLimited) counters.readPauses++;
-      transport.pause();
-      return;
+      return transport.pause();
     }
     transport.resume();
     timers.watch();
@@ -499,8 +500,8 @@ export class Reading
 
   /** Until then what follows in the transport joins what stands in line: it may be DISCONNECT. */
   #isMuch(): boolean {
-    if (this.#isFlood() || this.#unread.length > unreadsMax) return true;
-    return this.#unreadBytes() >= portionBytesMax;
+    if (this.#isFlood() && (this.#isPaused || this.#time.isOverrun)) return true;
+    return this.#unread.length > unreadsMax || this.#unreadBytes() >= portionBytesMax;
   }
 
   #isFlood(): boolean {

@@ -4,10 +4,15 @@
 
 import { assert } from "../../base/index.ts";
 
-export class PlaceCache<P> {
+/** A topic counts once for so many varying words and for so many characters, and once at least. */
+const wordsPerWeight = 4;
+const charsPerWeight = 256;
+
+export class PlaceCache<P extends { readonly varying: readonly string[] }> {
   readonly #halfMax: number;
   #young = new Map<string, P>();
   #old = new Map<string, P>();
+  #youngWeight = 0;
 
   /** REQUIRES: `topicsMax` is 2 at least. */
   constructor(topicsMax: number) {
@@ -31,12 +36,16 @@ export class PlaceCache<P> {
 
   set(topic: string, place: P): void {
     this.#young.set(topic, place);
-    if (this.#young.size < this.#halfMax) return;
+    const weight = place.varying.length / wordsPerWeight + topic.length / charsPerWeight;
+    this.#youngWeight += Math.max(1, Math.floor(weight));
+    if (this.#youngWeight < this.#halfMax) return;
+    this.#youngWeight = 0;
     this.#old = this.#young;
     this.#young = new Map();
   }
 
   clear(): void {
+    this.#youngWeight = 0;
     this.#young = new Map();
     this.#old = new Map();
   }

@@ -1,7 +1,8 @@
 // What a peer that has logged in may make the port hold of a message that is not complete.
 
 import { once } from "node:events";
-import { expect, onTestFinished, test } from "vitest";
+import type { Socket } from "node:net";
+import { expect, onTestFinished, test, vi } from "vitest";
 import WebSocket from "ws";
 import { type ByteConnection, nodeNetwork } from "../../../src/base/index.ts";
 
@@ -114,6 +115,17 @@ test("nor does it keep one that it had, while its peer is silent", async () => {
   socket.pause();
   served[0]!.end();
   await expect.poll(() => served.length, { timeout: 4000 }).toBe(0);
+});
+
+test("who talks on behind the goodbye hears it, and is not parsed any more", async () => {
+  const { socket, served, closed } = await admittedPeer(1);
+  const stream = (socket as WebSocket & Record<"_socket", Socket>)._socket;
+  // It never says its own.
+  vi.spyOn(socket, "close").mockImplementation(() => undefined);
+  served[0]!.end();
+  socket.send(Buffer.alloc(1));
+  await expect.poll(() => stream.readableEnded, { timeout: 4000 }).toBe(true);
+  expect(await closed).toBe(1000);
 });
 
 const nothing = Buffer.alloc(0);

@@ -2,7 +2,7 @@
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
-import { Floods, sliceMs, turnMs } from "../../../src/broker/floods.ts";
+import { Floods, shareMsMin, turnMsMax } from "../../../src/broker/floods.ts";
 import { freeAcksMax } from "../../../src/broker/read-time.ts";
 import { encodePacket, type Packet, ServerConnection } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -53,17 +53,17 @@ function attach(world: BrokerWorld, clientId: string) {
 test.each([ping, ack("pubrel")])("floods of $type share a turn, however many", async (packet) => {
   const { world, clients, time, received } = await start(40);
   for (const { say } of clients) say(message("first"), ...times(400, packet), message("last"));
-  // A look at the clock may come a slice late.
-  expect(time.ms).toBeLessThan(turnMs + 40 * 2 * sliceMs);
+  // A look at the clock may come a share late.
+  expect(time.ms).toBeLessThan(turnMsMax + 40 * 2 * shareMsMin);
   for (let turns = 0; turns < 100; turns++) {
     const beforeMs = time.ms;
     await world.advance(1);
-    expect(time.ms - beforeMs).toBeLessThanOrEqual(2 * turnMs);
+    expect(time.ms - beforeMs).toBeLessThanOrEqual(2 * turnMsMax);
   }
   expect(received()).toEqual([...Array(40).fill("first"), ...Array(40).fill("last")]);
 });
 
-test("who takes less than a slice in each turn never stands in line", async () => {
+test("who takes less than its share in each turn never stands in line", async () => {
   const { world, first, last } = await start(2);
   first.say(...pingsOf(1000));
   for (let turns = 1; turns <= 20; turns++) {
@@ -71,15 +71,14 @@ test("who takes less than a slice in each turn never stands in line", async () =
     expect(world.broker.counters.publishesQos0).toBe(turns);
     await world.advance(1);
   }
-  expect(first.transport.pause).toHaveBeenCalled();
-  expect(last.transport.pause).not.toHaveBeenCalled();
+  expect(world.broker.counters.floodWaits).toBeGreaterThanOrEqual(20);
 });
 
 test.each(["puback", "pubrec", "pubcomp"] as const)(
   "%s is timed beyond two windows",
   async (type) => {
     const { world, first, last, time } = await start(2);
-    time.packetMs = turnMs;
+    time.packetMs = turnMsMax;
     for (const count of [freeAcksMax, freeAcksMax, freeAcksMax + 1]) {
       await world.advance();
       expect(world.broker.counters.floodWaits).toBe(0);
@@ -93,8 +92,9 @@ test.each(["puback", "pubrec", "pubcomp"] as const)(
 
 test("what its transport takes between two reads is a client's own time", async () => {
   const { world, first, time } = await start(1);
-  for (let reads = 0; reads < 30; reads++, time.ms += turnMs) first.say(message(""));
+  for (let reads = 0; reads < 30; reads++, time.ms += turnMsMax) first.say(message(""));
   expect(world.broker.counters.publishesQos0).toBe(2);
+  expect(first.transport.pause).toHaveBeenCalled();
 });
 
 test("but not what passes between two turns, or while others are read", async () => {
@@ -132,24 +132,45 @@ test("acks of a flood are not read ahead, also where a message is in flight", as
 });
 
 test("a client whose queue fills up passes the line: its acks may be behind its flood", async () => {
-  const { world, clients, first, last, received } = await start(100);
+  const { world, clients, first, last, time, received } = await start(100);
   last.say(subscribing(["own"]));
   await world.advance();
   for (const { say } of clients.slice(1, -1)) say(...pingsOf(50));
-  last.say(...pingsOf(50), message("last"));
+  last.say(...pingsOf(10), message("last"));
   first.say(...Array.from({ length: 20 }, (_, n) => publishing("own", "", { id: n + 1 })));
   await world.advance(5);
   expect(received()).toEqual(["last"]);
+  const beforeMs = time.ms;
+  last.say(...pingsOf(1000));
+  expect(Math.round((time.ms - beforeMs) / turnMsMax), "with the time of one turn").toBe(1);
 });
 
 test.each(["closed", "taken over"])("what stands in line is read when it is %s", async (end) => {
   const { world, clients, last, received } = await start(20);
   for (const { say } of clients) say(...pingsOf(20));
   last.say(message("last"));
+  expect(last.transport.pause).not.toHaveBeenCalled();
   if (end === "closed") last.handlers.onClose(undefined);
   else attach(world, "c19");
   await world.advance(end === "closed" ? 100 : 8);
   expect(received()).toEqual(["last"]);
+});
+
+test("a stop reads a flood to its end", async () => {
+  const { world, first, time } = await start(1);
+  time.packetMs = turnMsMax;
+  first.say(...times(4000, publishing("other", "x".repeat(100), { qos: 0 })));
+  vi.mocked(SimProcessClock.prototype.elapsedMs).mockRestore();
+  await world.clock.complete(world.broker.close());
+  expect(world.broker.counters.publishesQos0).toBe(4000);
+});
+
+test("a read out of another line comes between two of a client", () => {
+  const floods = new Floods(new SimClock(), { floodWaits: 0 });
+  const [one, other] = [{}, {}];
+  expect([one, one, one].map((client) => floods.arrive(client))).toEqual([false, false, true]);
+  floods.begin(other);
+  expect(floods.arrive(one)).toBe(false);
 });
 
 test("the line moves by what each took before, and by one at least", () => {
@@ -160,11 +181,11 @@ test("the line moves by what each took before, and by one at least", () => {
   for (const ms of [100, 6, 7, 8, 2]) {
     floods.wait({ isUrgent: false, takeShare: () => served.at(-1)?.push(ms) }, ms);
   }
-  expect(floods.shareMs).toBe(sliceMs);
+  expect(floods.shareMs).toBe(shareMsMin);
   for (const turn of turns) {
     served.push([]);
     turn();
   }
   expect(served).toEqual([[100], [6, 7, 8], [2], []]);
-  expect(floods.shareMs).toBe(turnMs);
+  expect(floods.shareMs).toBe(turnMsMax);
 });

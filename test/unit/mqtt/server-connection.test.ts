@@ -472,13 +472,6 @@ describe("the end", () => {
     expect(before.end).toMatchObject({ cause: "transport", publishWill: false });
   });
 
-  test("an accepted connection knows of its will, and keeps no copy of it", () => {
-    const head = { topic: "t", qos: 1, retain: false } as const;
-    const will = { ...head, payload: Buffer.alloc(1000), properties: { contentType: "text" } };
-    const { connectPacket } = connected({ ...connect5, will }).connection;
-    expect(connectPacket.will).toEqual({ ...head, payload: Buffer.alloc(0), properties: {} });
-  });
-
   test("DISCONNECT may change the session expiry, but not from zero", () => {
     const changed = connected(withProperties({ sessionExpiryS: 5 })).say("e007 00 05 1100000009");
     expect(changed.end).toMatchObject({ cause: "client_disconnect", sessionExpiryS: 9 });

@@ -306,3 +306,10 @@ describe("a broker that offers less", () => {
     expect(granted).toEqual([1, 0]);
   });
 });
+
+test("an accepted connection knows of its will, and keeps no copy of it", () => {
+  const head = { topic: "t", qos: 1, retain: false } as const;
+  const will = { ...head, payload: Buffer.alloc(1000), properties: { contentType: "text" } };
+  const { connectPacket } = new Conversation({}).say({ ...connect5, will }).connection;
+  expect(connectPacket.will).toEqual({ ...head, payload: Buffer.alloc(0), properties: {} });
+});

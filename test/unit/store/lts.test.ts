@@ -185,6 +185,15 @@ describe("limits", () => {
     expect(topics.map((topic) => trie.lookup(topic)?.stream)).toEqual(first);
   });
 
+  test.each([
+    ["deep", "/x".repeat(126)],
+    ["long", "x".repeat(1000)],
+  ])("fewer places are remembered of topics that are %s", (_, rest) => {
+    const trie = lts({ cacheTopicsMax: 100 });
+    for (let n = 0; n < 500; n++) trie.place(`${n}${rest}`, []);
+    expect(trie.cachedCount).toBeLessThan(35);
+  });
+
   test("of a topic of more than a kilobyte the place stays the same and is not remembered", () => {
     const trie = lts();
     const long = `a/${"x".repeat(1023)}`;

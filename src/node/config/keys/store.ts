@@ -26,7 +26,7 @@ export const store = group("Caches and checkpoints of the message store.", {
     max: 10_000,
   }),
   topicCacheMax: count({
-    doc: "Topics of one shard whose place is remembered.",
+    doc: "Topics of one shard whose place is remembered; deep or long ones count as several.",
     reload: "restart",
     fallback: "100000",
     min: 100,

@@ -1,0 +1,108 @@
+// Floods that never reach MQTT, and so need no login: of TLS itself, and of HTTP before an upgrade.
+
+import { createCipheriv, createHmac } from "node:crypto";
+import { once } from "node:events";
+import net from "node:net";
+import { Duplex } from "node:stream";
+import tls from "node:tls";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { type ListenOptions, nodeNetwork, systemClock } from "../../../src/base/index.ts";
+import { authority, server } from "../../support/certificates.ts";
+
+const nothing = (): void => undefined;
+const secure: ListenOptions = {
+  tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
+};
+
+async function dial(options: ListenOptions) {
+  const seen = { text: "", refused: [] as string[], closes: 0 };
+  const onData = (bytes: Buffer): void => {
+    seen.text += bytes;
+  };
+  const listener = await nodeNetwork.listen(
+    { host: "127.0.0.1", port: 0 },
+    () => ({ onData, onDrain: nothing, onClose: () => void seen.closes++ }),
+    { refused: (_, reason) => seen.refused.push(reason), ...options },
+  );
+  const socket = net.connect(listener.address as { port: number }).on("error", nothing);
+  onTestFinished(async () => {
+    vi.restoreAllMocks();
+    socket.destroy();
+    await listener.close();
+  });
+  return { socket, seen };
+}
+
+/** HKDF-Expand-Label of RFC 8446, 7.1, for one block. */
+function expand(secret: Buffer, label: string, length: number): Buffer {
+  const info = [0, length, 6 + label.length, ...Buffer.from(`tls13 ${label}`), 0, 1];
+  return createHmac("sha256", secret).update(Buffer.from(info)).digest().subarray(0, length);
+}
+
+/** A record of TLS 1.3; the last byte of `inner` is its type. */
+function seal(secret: Buffer, sequence: number, inner: number[]): Buffer {
+  const head = Buffer.from([23, 3, 3, 0, inner.length + 16]);
+  const nonce = expand(secret, "iv", 12);
+  nonce[11]! ^= sequence;
+  const cipher = createCipheriv("aes-128-gcm", expand(secret, "key", 16), nonce).setAAD(head);
+  const body = [cipher.update(Buffer.from(inner)), cipher.final(), cipher.getAuthTag()];
+  return Buffer.concat([head, ...body]);
+}
+
+/** Node makes the handshake, and cannot send KeyUpdate. Gives what sends so many, and an "x". */
+async function updatingPeer(socket: net.Socket): Promise<(count: number) => void> {
+  const stream = new Duplex({
+    read: nothing,
+    write: (bytes, _, done) => socket.write(bytes, done),
+  });
+  socket.on("data", (bytes) => stream.push(bytes));
+  const peer = tls.connect({ socket: stream, ca: authority, ciphers: "TLS_AES_128_GCM_SHA256" });
+  let secret: Buffer;
+  let sequence = 0;
+  peer.on("error", nothing).on("keylog", (line) => {
+    const [name, , hex] = `${line}`.trim().split(" ");
+    if (name === "CLIENT_TRAFFIC_SECRET_0") secret = Buffer.from(hex!, "hex");
+  });
+  await once(peer.resume(), "session");
+  const update = (): Buffer => {
+    const record = seal(secret, sequence, [24, 0, 0, 1, 0, 22]);
+    [secret, sequence] = [expand(secret, "traffic upd", 32), 0];
+    return record;
+  };
+  return (length) => {
+    const updates = Array.from({ length }, update);
+    socket.write(Buffer.concat([...updates, seal(secret, sequence++, [0x78, 23])]));
+  };
+}
+
+test("keys of TLS may be updated again and again, but not in a flood", async () => {
+  const { socket, seen } = await dial(secure);
+  const update = await updatingPeer(socket);
+  for (let second = 1; second <= 5; second++) {
+    vi.spyOn(systemClock, "elapsedMs").mockReturnValue(1e9 + 1000 * second);
+    update(20);
+    await expect.poll(() => seen.text, { timeout: 10_000 }).toHaveLength(second);
+  }
+  expect(seen.refused).toEqual([]);
+  update(1000);
+  const ended = { refused: ["TLS: a flood of key updates"], closes: 1 };
+  await expect.poll(() => seen, { timeout: 10_000 }).toMatchObject(ended);
+});
+
+test("TLS 1.2 is not negotiated a second time", async () => {
+  const { socket } = await dial(secure);
+  const peer = tls.connect({ socket, ca: authority, maxVersion: "TLSv1.2" }).resume();
+  await once(peer, "secureConnect");
+  const outcome = await new Promise((done) => peer.on("error", done).renegotiate({}, done));
+  expect(outcome).toMatchObject({ code: "ERR_SSL_NO_RENEGOTIATION" });
+});
+
+test("requests of HTTP without end are cut, and few of them answered", async () => {
+  const sizes = { messageBytesMax: 1000, strangerBytesMax: 1000 };
+  const webSocket = { path: "/mqtt", origins: [], isOpen: false, ...sizes };
+  const { socket, seen } = await dial({ webSocket });
+  socket.resume().write("GET / HTTP/1.1\r\nHost: x\r\nExpect: x\r\n\r\n".repeat(10_000));
+  await new Promise((closed) => socket.on("close", closed));
+  expect(seen.refused).toEqual(["WebSocket: more than 16384 bytes before an upgrade"]);
+  expect(socket.bytesRead).toBeLessThan(100_000);
+});
