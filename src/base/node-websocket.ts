@@ -110,6 +110,7 @@ export class WebSocketDoor {
   }
 
   #onUpgrade(request: IncomingMessage, socket: Duplex, head: Buffer): void {
+    // Node would take off its parser, but does not know the count that stands in its place.
     socket.removeAllListeners("data");
     const waiting = this.#waiting.get(socket);
     if (waiting === undefined) {

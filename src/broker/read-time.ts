@@ -33,7 +33,7 @@ export class ReadTime {
     return this.#isOver && this.#turn === this.#parts.floods.turn;
   }
 
-  /** Behind that its transport has taken another for one read. */
+  /** Beyond its share, one read of its transport has taken `shareMsMin`: only a pause stops that. */
   get isOverrun(): boolean {
     return this.#isOverrun;
   }
