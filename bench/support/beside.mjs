@@ -19,7 +19,7 @@ export const besideOptions = {
 };
 
 /** Prints a line for each. `prepare(broker, scenario, sizes)` gives a load with `run` and `end`. */
-export async function measureBeside({ bench, scenarios, sizes, prepare }, values) {
+export async function measureBeside({ bench, scenarios, sizes, settings = [], prepare }, values) {
   const isWanted = wantedBy(values.only, scenarios);
   const build = brokerOf(values.broker);
   const dir = await workDir(values.dir);
@@ -32,6 +32,7 @@ export async function measureBeside({ bench, scenarios, sizes, prepare }, values
   for (const scenario of scenarios.filter(({ name }) => isWanted(name))) {
     const wsPort = scenario.isWebSocket && (await freePort());
     const extra = wsPort ? ["listeners.ws.type=ws", `listeners.ws.port=${wsPort}`] : [];
+    extra.push(...settings);
     const loadOf = (broker) => prepare({ ...broker, wsPort }, scenario, sizes);
     const figures = await measure(build, { dir: join(dir, scenario.name), extra }, loadOf);
     say({ scenario: scenario.name, ...figures });

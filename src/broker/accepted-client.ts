@@ -84,6 +84,10 @@ export class AcceptedClient {
     return (this.#queue?.blocked || this.#publishGate?.blocked || subscribes?.blocked) ?? false;
   }
 
+  get filtersUnderWay(): number {
+    return this.#subscribePath?.filtersUnderWay ?? 0;
+  }
+
   /** Unlike `PublishPath.idleOf` it also waits for the writes of what hooks hand on meanwhile. */
   async idle(): Promise<void> {
     await this.#publishGate?.idle();
@@ -116,7 +120,7 @@ export class AcceptedClient {
   }
 
   #createSubscribePath(): SubscribePath {
-    const { rights, clock, counters, log, sys, settings, peers } = this.#shared;
+    const { rights, clock, counters, log, sys, settings, peers, filterLine } = this.#shared;
     const { connection, core, tap, hooks } = this.#parts;
     return new SubscribePath({
       rights,
@@ -126,6 +130,7 @@ export class AcceptedClient {
       sys,
       settings,
       peers,
+      filterLine,
       subscribed: hooks?.subscribed,
       core,
       session: this.session,

@@ -29,6 +29,7 @@ import { ClientConnection, type ConnectionOwner } from "./connection.ts";
 import type { ConnectionParts } from "./connection-parts.ts";
 import { type BrokerCounters, createBrokerCounters } from "./counters.ts";
 import { DisconnectLine } from "./disconnect-line.ts";
+import { FilterLine } from "./filter-line.ts";
 import { Floods } from "./floods.ts";
 import { Hearings } from "./hearings.ts";
 import { HookedAuth } from "./hooks/auth.ts";
@@ -218,6 +219,7 @@ export class Broker implements ConnectionOwner {
       rounds: new Rounds({ clock, live, store, portions, counters }),
       intake: new Intake({ clock, store, portions, path, counters }),
       uploads: new Uploads(settings.inboundTotalBytesMax, { clock, store, counters }),
+      filterLine: new FilterLine(clock, counters),
       floods: new Floods(clock, counters),
       inbound: new InboundTotal(settings.inboundTotalBytesMax, { clock, counters, log }),
       disconnects: new DisconnectLine(clock),

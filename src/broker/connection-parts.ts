@@ -6,6 +6,7 @@ import type { Sessions } from "../session/index.ts";
 import type { Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { DisconnectLine } from "./disconnect-line.ts";
+import type { FilterLine } from "./filter-line.ts";
 import type { Floods } from "./floods.ts";
 import type { Hearings } from "./hearings.ts";
 import type { HookRunner } from "./hooks/runner.ts";
@@ -40,6 +41,7 @@ export type ConnectionParts = {
   readonly intake: Intake;
   readonly uploads: Uploads;
   readonly floods: Floods;
+  readonly filterLine: FilterLine;
   readonly inbound: InboundTotal;
   readonly disconnects: DisconnectLine;
   readonly hearings: Hearings;

@@ -49,6 +49,7 @@ export function createBrokerCounters() {
     portionsCut:
       "reads of a client that were cut short or put off because readers were catching up",
     readPauses: "times that reading of a client was paused until the broker had caught up",
+    filterWaits: "times that a client stood in line to subscribe or unsubscribe many filters",
     floodWaits:
       "times that a client stood in line because its packets had taken its share of a turn",
     roundWaits: "times that a client was not read on until the next round of publishes for many",

@@ -3,7 +3,7 @@
 // read what it asked for, or says DISCONNECT in a crowd; and within a large packet while a large
 // broadcast is being written. A PUBLISH for a crowd may wait unread for its round (rounds.ts), a
 // burst for the store for its turn (intake.ts), a large packet for room (uploads.ts), a flood for its
-// share of the time (floods.ts).
+// share of the time (floods.ts), many filters for those of others (filter-line.ts).
 // The keep alive stands still while the broker is the cause.
 //
 // These limits are looked at between portions, so a portion is bounded: in bytes, and in what its
@@ -14,7 +14,7 @@
 import type { ByteConnection, Clock } from "../base/index.ts";
 import {
   type InboundPublish,
-  type PublishAdmission,
+  type PacketAdmission,
   type PublishRun,
   peekSize,
   reason,
@@ -26,11 +26,13 @@ import type { Session } from "../session/index.ts";
 import type { Client } from "./access.ts";
 import type { ConnectionTimers } from "./connection-timers.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { FilterLine } from "./filter-line.ts";
 import { type Floods, turnMsMax } from "./floods.ts";
 import type { Heard } from "./hearings.ts";
 import type { InboundTotal, Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
 import type { Traffic } from "./limits/rate.ts";
+import { PacketPart } from "./packet-part.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
@@ -52,6 +54,7 @@ export type SharedReading = {
   readonly intake: Intake;
   readonly uploads: Uploads;
   readonly floods: Floods;
+  readonly filterLine: FilterLine;
   readonly inbound: InboundTotal;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
@@ -61,6 +64,7 @@ type Accepted = Pick<RoundClient, "idle"> & {
   readonly session: Session;
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
+  readonly filtersUnderWay: number;
   holdNoMore(): boolean;
 };
 
@@ -88,13 +92,9 @@ const unreadsMax = 256;
 const aheadBytesMax = 2 * portionBytesMax;
 /** A window. */
 const ackCreditMax = 1000;
-/** Reads of so many bytes that end no packet are part of a large one. */
-const largeBytesMin = 16 * 1024;
-/** For one packet: more than a broadcast takes, less than a takeover waits. Floods have no end. */
-export const largeWaitMsMax = 500;
 
 export class Reading
-  implements PortionWaiter, Heard, PublishAdmission, RoundClient, IntakeClient, Sender
+  implements PortionWaiter, Heard, PacketAdmission, RoundClient, IntakeClient, Sender
 {
   onReadable: Heard["onReadable"];
   readonly #parts: ReadingParts;
@@ -105,7 +105,7 @@ export class Reading
   /** It waits until `goOn`. */
   #isInLine = false;
   /** In whose line it stands. */
-  #awaited: Rounds | Intake | Uploads | Floods | undefined;
+  #awaited: Rounds | Intake | Uploads | Floods | FilterLine | undefined;
   /** What it may still read of the burst whose turn has come. */
   #burstBytes = 0;
   /** Of its last PUBLISH in a turn that the intake has watched; assumed until there is one. */
@@ -123,12 +123,8 @@ export class Reading
   #cost = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
-  /** Of the last reads, which have all ended within one packet. */
-  #partBytes = 0;
-  /** In the inbound total. */
-  #isCounted = false;
-  /** Of that packet, once it has had to wait. */
-  #largeWait: { isOver: boolean } | undefined;
+  /** Of the last reads, where they have all ended within one packet. */
+  #part: PacketPart | undefined;
   /** The size of that packet, if it is an upload. `free`: it has nothing to ask of the uploads. */
   #upload: "unknown" | number | "free" = "unknown";
   /** Of the uploads, until the store takes its last one; in a stop, for what stood behind it too. */
@@ -206,7 +202,16 @@ export class Reading
     return false;
   }
 
-  #awaitShare(line: Rounds | Intake): void {
+  admitFilters(sizeBytes: number): boolean {
+    const { filterLine } = this.#shared;
+    if (filterLine.admit(this, sizeBytes, this.#owner.accepted?.filtersUnderWay ?? 0)) return true;
+    // A stop waits for what stands behind it, as behind a flood.
+    this.#time.hasBeenOver = true;
+    this.#awaitShare(filterLine);
+    return false;
+  }
+
+  #awaitShare(line: Rounds | Intake | FilterLine): void {
     this.#awaited = line;
     this.#sifted = 0;
     line.wait(this);
@@ -258,7 +263,7 @@ export class Reading
     const { intake } = this.#shared;
     if (this.#upload === "unknown" && this.#findUpload(bytes)) return this.#joinUploads("begin");
     if (this.#upload !== "unknown") return this.#endsUpload(bytes) && this.#joinUploads("finish");
-    if (!intake.isShut || this.#burstBytes > 0 || this.#partBytes >= largeBytesMin) return false;
+    if (!intake.isShut || this.#burstBytes > 0 || this.#part?.isLarge) return false;
     if (!this.#mayWait()) return false;
     const { isBetweenPackets } = this.#parts.core.framing;
     const before = { isBetweenPackets, ackCredit: this.#ackCredit, wasStored: this.#wasStored };
@@ -270,7 +275,7 @@ export class Reading
   /** Whether these begin an upload, or go on with one that was not known as such. */
   #findUpload(bytes: Buffer): boolean {
     const { framing } = this.#parts.core;
-    if (this.#partBytes + bytes.length <= portionBytesMin) return false;
+    if ((this.#part?.sizeBytes ?? 0) + bytes.length <= portionBytesMin) return false;
     const sizeBytes = framing.isBetweenPackets ? peekSize(bytes) : framing.announcedBytes;
     if (sizeBytes <= burstBytesMax || sizeBytes > framing.sizeBytesMax) return false;
     const isStored = this.#shared.intake.beginsStored(framing.pending ?? bytes) ?? this.#wasStored;
@@ -408,7 +413,8 @@ export class Reading
     const { core, traffic, timers } = this.#parts;
     const { clock, counters, portions, intake } = this.#shared;
     const { isBetweenPackets } = core.framing;
-    this.#countPart(messages > 0 || isBetweenPackets ? 0 : this.#partBytes + sizeBytes);
+    if (messages > 0 || isBetweenPackets) this.#endPart();
+    else this.#beginPart().add(sizeBytes);
     // Reads of a burst end within packets, but for the last: nothing is saved for the next one.
     const isOver = this.#burstBytes <= sizeBytes || (isBetweenPackets && !this.isBehind);
     this.#burstBytes = isOver ? 0 : this.#burstBytes - sizeBytes;
@@ -429,18 +435,17 @@ export class Reading
 
   /** So much waits in the transport until its message is whole. */
   takePart(keptBytes: number): void {
-    if (this.#owner.hasEnded()) return;
-    this.#isCounted = true;
-    this.#shared.inbound.count(this, this.#partBytes + keptBytes);
+    if (!this.#owner.hasEnded()) this.#beginPart().keep(keptBytes);
   }
 
-  #countPart(partBytes: number): void {
-    if (partBytes >= largeBytesMin) this.#shared.inbound.count(this, partBytes);
-    else if (this.#isCounted) this.#shared.inbound.forget(this);
-    this.#isCounted = partBytes >= largeBytesMin;
-    this.#partBytes = partBytes;
-    if (partBytes > 0) return;
-    this.#largeWait = undefined;
+  #beginPart(): PacketPart {
+    this.#part ??= new PacketPart(this, this.#shared.inbound);
+    return this.#part;
+  }
+
+  #endPart(): void {
+    this.#part?.forget();
+    this.#part = undefined;
     this.#upload = "unknown";
   }
 
@@ -491,7 +496,7 @@ export class Reading
     if (this.#isPaused) this.#parts.transport.resume();
     this.#isPaused = false;
     this.#unread.length = 0;
-    this.#countPart(0);
+    this.#endPart();
     if (this.#takesRoom) this.#endUpload();
     this.#leaveLines();
     if (this.#close !== undefined) this.#planTurn();
@@ -518,20 +523,7 @@ export class Reading
 
   #isBlocked(): boolean {
     if (this.#owner.accepted?.isBlocked) return true;
-    return this.#partBytes >= largeBytesMin && this.#awaitsLarge();
-  }
-
-  /** The next large broadcast would have the rest of this one written in one turn. */
-  #awaitsLarge(): boolean {
-    if (this.#largeWait?.isOver || !this.#parts.output.awaitsLarge()) return false;
-    if (this.#largeWait !== undefined) return true;
-    const wait = { isOver: false };
-    this.#largeWait = wait;
-    this.#parts.timers.after(largeWaitMsMax, () => {
-      wait.isOver = true;
-      this.update();
-    });
-    return true;
+    return this.#part?.awaitsBroadcast(this.#parts) === true;
   }
 
   #mayRead(): boolean {

@@ -18,6 +18,7 @@ import {
 import type { Session, SubscribeResult, Subscription } from "../session/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { FilterLine } from "./filter-line.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { BrokerSettings } from "./settings.ts";
@@ -32,6 +33,7 @@ export type SubscribePathParts = {
   readonly owner: { readonly client: Client };
   readonly tap: Pick<ConnectionTap, "suback">;
   readonly rights: Rights;
+  readonly filterLine: Pick<FilterLine, "begin" | "finish">;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
   readonly log: LimitedLog;
@@ -75,6 +77,7 @@ export class SubscribePath {
   #unanswered = 0;
   /** Of those that the session has not finished, also where they were answered as late. */
   #weight = 0;
+  #filterCount = 0;
   /** While what the client says next waits. */
   #cancelHold: Cancel | undefined;
   #mayHold = true;
@@ -87,6 +90,10 @@ export class SubscribePath {
   get blocked(): boolean {
     const weightMax = this.#parts.settings.subscribesMax * (this.#mayHold ? 1 : heardTimes);
     return this.#cancelHold !== undefined || this.#weight >= weightMax;
+  }
+
+  get filtersUnderWay(): number {
+    return this.#filterCount;
   }
 
   /** See `Heard.holdNoMore`. */
@@ -242,9 +249,11 @@ export class SubscribePath {
   }
 
   #begin(request: Request): void {
-    const { peers, session, clock, blockedChanged } = this.#parts;
+    const { peers, session, clock, filterLine, blockedChanged } = this.#parts;
     this.#unanswered++;
     this.#weight += weightOf(request);
+    this.#filterCount += request.filters.length;
+    filterLine.begin(request);
     if (peers !== undefined && session.durable && this.#mayHold) {
       this.#cancelHold ??= clock.schedule(holdMsMax, () => {
         this.#endHold();
@@ -268,6 +277,8 @@ export class SubscribePath {
   #finish(request: Request): void {
     const wasBlocked = this.blocked;
     this.#weight -= weightOf(request);
+    this.#filterCount -= request.filters.length;
+    this.#parts.filterLine.finish(request);
     if (wasBlocked) this.#parts.blockedChanged();
   }
 

@@ -19,7 +19,7 @@ import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers
 import type { SessionContext } from "./context.ts";
 import { encodeJob, encodeSubscription, type SubscriptionRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
-import { FilterBudget, filterLimits } from "./filter-budget.ts";
+import { FilterBudget } from "./filter-budget.ts";
 import { type Interest, interestOf } from "./groups/interest.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import type { SessionKeys } from "./keys.ts";
@@ -61,6 +61,7 @@ export class DurableSubscriptions {
   readonly #interest: Interest;
   /** As asked for: writes may be under way. */
   readonly #wanted = new SlimMap<string, SubscriptionRecord>();
+  #budget: FilterBudget | undefined;
   /** In effect. */
   readonly #current = new SlimMap<string, SubscriptionRecord>();
   /** What was asked for so far has been written, or not; where other nodes write too. */
@@ -146,12 +147,13 @@ export class DurableSubscriptions {
     const tail = this.#context.store.tail();
     const changes: Change[] = [];
     const jobs: MapWrite[] = [];
-    const budget = new FilterBudget(filterLimits(this.#context.settings), this.#wanted.keys());
+    this.#budget ??= new FilterBudget(this.#context.settings, this.#wanted.keys());
+    const budget = this.#budget;
     const mayGrow = this.#context.store.growthRefusal === undefined;
     const results = subscriptions.map((subscription) => {
       const { filter } = subscription;
       const before = this.#wanted.get(filter);
-      if (before === undefined && !(mayGrow && budget.take(filter))) {
+      if (before === undefined && !(mayGrow && budget.hasRoomFor(filter))) {
         this.#context.counters.subscriptionsRefused++;
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
@@ -213,13 +215,21 @@ export class DurableSubscriptions {
 
   #want(filter: string, after: SubscriptionRecord | undefined): Change {
     const before = this.#wanted.get(filter);
-    if (after === undefined) this.#wanted.delete(filter);
-    else this.#wanted.set(filter, after);
+    this.#setWanted(filter, after);
     if (isLasting(after)) {
       this.#interest.hold(filter, after.start);
       if (!isLasting(before)) this.#interest.join(filter, after.start);
     }
     return { filter, before, after };
+  }
+
+  #setWanted(filter: string, record: SubscriptionRecord | undefined): void {
+    if (record === undefined) {
+      if (this.#wanted.delete(filter)) this.#budget?.remove(filter);
+      return;
+    }
+    if (!this.#wanted.has(filter)) this.#budget?.add(filter);
+    this.#wanted.set(filter, record);
   }
 
   #submit(changes: readonly Change[], jobs: readonly MapWrite[], then: Then): void {
@@ -350,10 +360,8 @@ export class DurableSubscriptions {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
       if (isLasting(after) && !isLasting(before)) this.#interest.leave(filter);
-      if (before === undefined) {
-        this.#wanted.delete(filter);
-        this.#host.filterRemoved(filter);
-      } else this.#wanted.set(filter, before);
+      this.#setWanted(filter, before);
+      if (before === undefined) this.#host.filterRemoved(filter);
       if (after !== undefined) this.#undoJob({ filter, before, after });
     }
   }

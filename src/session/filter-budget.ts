@@ -1,5 +1,5 @@
 // What the filters of one client may come to, by number and bytes: each is kept for as long as its
-// session lives. For one SUBSCRIBE: made from what there is, asked for each new filter.
+// session lives. Made at the first SUBSCRIBE of a connection, and told of each change from then on.
 
 import { levelEnd } from "../topic/index.ts";
 import type { SessionSettings } from "./settings.ts";
@@ -8,13 +8,7 @@ import type { SessionSettings } from "./settings.ts";
 const usualLevelsMax = 16;
 const levelBytes = 128;
 
-export type FilterLimits = { readonly countMax: number; readonly bytesMax: number };
-
-export function filterLimits(
-  settings: Pick<SessionSettings, "subscriptionsMax" | "subscriptionBytesMax">,
-): FilterLimits {
-  return { countMax: settings.subscriptionsMax, bytesMax: settings.subscriptionBytesMax };
-}
+type FilterLimits = Pick<SessionSettings, "subscriptionsMax" | "subscriptionBytesMax">;
 
 export class FilterBudget {
   readonly #limits: FilterLimits;
@@ -23,20 +17,22 @@ export class FilterBudget {
 
   constructor(limits: FilterLimits, filters: Iterable<string>) {
     this.#limits = limits;
-    for (const filter of filters) {
-      this.#count++;
-      this.#bytes += sizeOf(filter);
-    }
+    for (const filter of filters) this.add(filter);
   }
 
-  /** Counts a new filter; false when it is one too many. */
-  take(filter: string): boolean {
-    const bytes = sizeOf(filter);
-    const { countMax, bytesMax } = this.#limits;
-    if (this.#count >= countMax || this.#bytes + bytes > bytesMax) return false;
+  hasRoomFor(filter: string): boolean {
+    const { subscriptionsMax, subscriptionBytesMax } = this.#limits;
+    return this.#count < subscriptionsMax && this.#bytes + sizeOf(filter) <= subscriptionBytesMax;
+  }
+
+  add(filter: string): void {
     this.#count++;
-    this.#bytes += bytes;
-    return true;
+    this.#bytes += sizeOf(filter);
+  }
+
+  remove(filter: string): void {
+    this.#count--;
+    this.#bytes -= sizeOf(filter);
   }
 }
 

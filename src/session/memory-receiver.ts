@@ -16,7 +16,7 @@ import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
 import { asksRetained } from "./durable-subscriptions.ts";
 import { sessionErrors } from "./errors.ts";
-import { FilterBudget, filterLimits } from "./filter-budget.ts";
+import { FilterBudget } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
@@ -36,6 +36,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   #shared: SharedMember | undefined;
   readonly #pumps: Pump;
   readonly #subscriptions = new SlimMap<string, Subscription>();
+  #budget: FilterBudget | undefined;
   readonly #waiting = new Queue<Waiting>();
   readonly #account: QueueAccount;
   #turn: "live" | "retained" = "live";
@@ -84,14 +85,16 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     const { settings, counters } = this.#context;
-    const budget = new FilterBudget(filterLimits(settings), this.#subscriptions.keys());
+    this.#budget ??= new FilterBudget(settings, this.#subscriptions.keys());
+    const budget = this.#budget;
     const results = subscriptions.map((subscription) => {
       const { filter } = subscription;
       const isNew = !this.#subscriptions.has(filter);
-      if (isNew && !budget.take(filter)) {
+      if (isNew && !budget.hasRoomFor(filter)) {
         counters.subscriptionsRefused++;
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
+      if (isNew) budget.add(filter);
       this.#subscriptions.set(filter, subscription);
       if (!this.#stopped) this.#listen(subscription);
       if (asksRetained(subscription, isNew)) this.#jobs.create(filter);
@@ -134,6 +137,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
     const existed = filters.map((filter) => {
       if (!this.#subscriptions.delete(filter)) return false;
+      this.#budget?.remove(filter);
       if (sharedTopicFilter(filter) === undefined) this.#context.live.remove(this, filter);
       else this.#shared?.leave(filter);
       this.#jobs.remove(filter);

@@ -100,6 +100,10 @@ export class RetainedJobs {
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
   readonly #recovered = new SlimSet<string>();
+  /** False: none is, and a request of many filters does not go through all jobs for each. */
+  #mayHaveActive = false;
+  /** The same of topics whose standing is unknown. */
+  #mayHaveUnknown = false;
   #stopped = false;
 
   constructor(context: SessionContext, host: JobHost) {
@@ -157,6 +161,7 @@ export class RetainedJobs {
     const job = this.#jobs.get(filter);
     if (job === undefined || job.active) return;
     job.active = true;
+    this.#mayHaveActive = true;
     this.advance();
   }
 
@@ -164,6 +169,7 @@ export class RetainedJobs {
   restore(record: JobRecord): void {
     const job = newJob(record.filter, record.start);
     job.active = true;
+    this.#mayHaveActive = true;
     job.isRestored = true;
     job.after = record.after;
     job.inheritedDoubt = record.doubtTopic;
@@ -203,13 +209,18 @@ export class RetainedJobs {
   /** The filter was unsubscribed: what is unsent is dropped. */
   remove(filter: string): boolean {
     const existed = this.#delete(filter);
-    // What the cursor would have brought for this filter it does not bring any more.
-    for (const { sentLive } of this.#jobs.values()) {
-      for (const [topic, how] of sentLive) if (how === "unknown") sentLive.delete(topic);
-    }
+    if (this.#mayHaveUnknown) this.#forgetUnknown();
     // The same UNSUBSCRIBE may end the next one too.
     if (this.#current()?.state === "start") this.#context.clock.soon(() => this.advance());
     return existed;
+  }
+
+  /** What the cursor would have brought for a filter it does not bring any more. */
+  #forgetUnknown(): void {
+    this.#mayHaveUnknown = false;
+    for (const { sentLive } of this.#jobs.values()) {
+      for (const [topic, how] of sentLive) if (how === "unknown") sentLive.delete(topic);
+    }
   }
 
   /** Whatever becomes of the last SUBSCRIBE: an earlier one has asked for it. */
@@ -241,6 +252,7 @@ export class RetainedJobs {
       const isKnown = sentLive.has(topic);
       const isNewer = place === undefined || place.timeUs > (tail.get(place.shard) ?? neverUs);
       if (!isNewer && (isKnown || !place.bringsNext)) continue;
+      this.#mayHaveUnknown ||= !isNewer;
       if (!isKnown && room-- <= 0) counters.liveTopicsFull++;
       else sentLive.set(topic, isNewer ? "newer" : "unknown");
     }
@@ -364,8 +376,9 @@ export class RetainedJobs {
   }
 
   #current(): Job | undefined {
-    if (this.isIdle) return undefined;
+    if (!this.#mayHaveActive) return undefined;
     for (const job of this.#jobs.values()) if (job.active) return job;
+    this.#mayHaveActive = false;
     return undefined;
   }
 

@@ -3,7 +3,7 @@
 // want as a run, and what is not plain, goes the way of every packet.
 
 import type { DecodeContext } from "../codec/decode-context.ts";
-import type { Qos } from "../codec/packets.ts";
+import { packetTypes, type Qos } from "../codec/packets.ts";
 import type { InboundPublish } from "../codec/publish-frame.ts";
 import {
   isPlainPublish,
@@ -60,6 +60,12 @@ export class PlainPackets {
   /** Of one that comes by itself: those of a run have been admitted together. */
   admit(publish: InboundPublish): boolean {
     return this.#isInRun || this.#events.admission?.admit(publish) !== false;
+  }
+
+  /** The same of a packet that is no PUBLISH. */
+  admitOther(type: number, sizeBytes: number): boolean {
+    if (type !== packetTypes.subscribe && type !== packetTypes.unsubscribe) return true;
+    return this.#events.admission?.admitFilters(sizeBytes) !== false;
   }
 
   /** One that says nothing but success is not decoded. */

@@ -388,6 +388,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
       this.heard();
       if (type === packetTypes.publish) this.#onPublish(bytes, start, bodyStart, end);
       else if (type === packetTypes.connect) this.#fail(protocolError("second CONNECT"));
+      else if (!this.#plain.admitOther(type, end - start)) this.#framer.leave();
       else this.#onPacket(bytes, start, bodyStart, end);
     } else if (this.#state === "opening" && type !== packetTypes.connect) {
       this.#fail(notConnect());
@@ -467,11 +468,9 @@ export class ServerConnection implements FrameSink, PlainOwner {
         this.#send({ type: "pingresp" });
         return;
       case "disconnect":
-        this.#onDisconnect(packet);
-        return;
+        return this.#onDisconnect(packet);
       case "auth":
-        this.#onAuth(packet);
-        return;
+        return this.#onAuth(packet);
       default:
         // The decoder lets no packet of a server through.
         this.#fail(protocolError(`${packet.type} on an open connection`));

@@ -103,13 +103,15 @@ export type ConnectionEnd = {
 };
 
 /**
- * Asked before PUBLISHes take effect or are owed anything. At one that is not admitted the call that
+ * Asked before packets take effect or are owed anything. At one that is not admitted the call that
  * brought it returns what it has not read, as after `wantsBreak`.
  */
-export interface PublishAdmission {
+export interface PacketAdmission {
   admit(publish: InboundPublish): boolean;
   /** How many, from the first on. `admit` is asked only where it is 0, of the first. */
   admitRun(run: PublishRun): number;
+  /** A SUBSCRIBE or UNSUBSCRIBE, before it is decoded. */
+  admitFilters(sizeBytes: number): boolean;
 }
 
 /**
@@ -118,7 +120,7 @@ export interface PublishAdmission {
  * what the output holds, then close the transport.
  */
 export interface ServerEvents extends RunWays {
-  readonly admission?: PublishAdmission;
+  readonly admission?: PacketAdmission;
   /** Answer with `acceptConnect`, `refuseConnect` or a challenge, now or later. */
   onConnect(packet: ConnectPacket): void;
   /** `token` is owed a `completeAck`; 0 for QoS 0, which is owed nothing. */

@@ -1,12 +1,13 @@
 // Clients that send without end. Time is that of the packets read, and each turn takes a millisecond.
 
 import { expect, onTestFinished, test, vi } from "vitest";
-import { type ByteConnection, SimClock, SimProcessClock } from "../../../src/base/index.ts";
+import { SimClock, SimProcessClock } from "../../../src/base/index.ts";
 import { Floods, shareMsMin, turnMsMax } from "../../../src/broker/floods.ts";
 import { freeAcksMax } from "../../../src/broker/read-time.ts";
-import { encodePacket, type Packet, ServerConnection } from "../../../src/mqtt/index.ts";
+import { type Packet, ServerConnection } from "../../../src/mqtt/index.ts";
+import { attach } from "../../support/attached-client.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+import { publishing, subscribing } from "../../support/raw-mqtt.ts";
 
 const ping: Packet = { type: "pingreq" };
 const ack = (type: "puback" | "pubrec" | "pubrel" | "pubcomp"): Packet => {
@@ -35,19 +36,6 @@ async function start(count: number) {
   const received = () =>
     reader.packets.flatMap((one) => (one.type === "publish" ? [`${one.payload}`] : []));
   return { world, clients, first: clients[0]!, last: clients.at(-1)!, time, received };
-}
-
-function attach(world: BrokerWorld, clientId: string) {
-  const nothing = (): void => undefined;
-  const transport: ByteConnection = {
-    ...{ remote: "10.0.0.1:1", unsentBytes: 0, write: nothing },
-    ...{ pause: vi.fn(), resume: nothing, end: nothing, destroy: nothing },
-  };
-  const handlers = world.broker.accept(transport);
-  const say = (...packets: Packet[]): void =>
-    handlers.onData(Buffer.concat(packets.map((packet) => encodePacket(packet, 5))));
-  say(connecting(clientId, { cleanStart: true, properties: { receiveMaximum: 1 } }));
-  return { say, handlers, transport };
 }
 
 test.each([ping, ack("pubrel")])("floods of $type share a turn, however many", async (packet) => {

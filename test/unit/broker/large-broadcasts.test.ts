@@ -1,7 +1,7 @@
 // A large message for many is written over several turns, and nobody can tell but by the time.
 
 import { expect, onTestFinished, test, vi } from "vitest";
-import { largeWaitMsMax } from "../../../src/broker/reading.ts";
+import { largeWaitMsMax } from "../../../src/broker/packet-part.ts";
 import { ConnectionOutput, largeTurnBytesMax } from "../../../src/broker/write-path.ts";
 import { ChunkPool, encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";

@@ -32,3 +32,14 @@ test("sessions that are listed one after the other do not go through each other'
   }
   expect(walks).toHaveBeenCalledTimes(1);
 });
+
+test("nor do those that have rows of their own", () => {
+  const overlay = new Overlay();
+  const walks = vi.spyOn(overlay.rows, "keys");
+  for (let n = 0; n < 100; n++) {
+    overlay.set({ key: `group/${n}/ids`, timeUs: 1, value, isNew: false });
+    expect(overlay.hasPrefix(`group/${n}/out/`)).toBe(false);
+    expect(overlay.hasPrefix(`group/${n}/`)).toBe(true);
+  }
+  expect(walks).toHaveBeenCalledTimes(1);
+});
