@@ -186,6 +186,11 @@ test("a bystander is answered beside every flood, and no client is ended", async
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 16]);
 });
 
+test("gateways get and give up all their filters, however they ask", async () => {
+  const { code, lines } = await bench("filters", ["--clients", "4", "--filters", "300"]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 7]);
+});
+
 test("bench cluster measures three nodes, and one that comes back", async () => {
   const short = ["--seconds", "0.3", "--away", "0.5"];
   const { code, lines } = await bench("cluster", ["--parts", "store", "--nodes", "3", ...short]);

@@ -76,7 +76,7 @@ test("who asks for little passes the line, again and again; many small requests 
   expect(counters).toMatchObject({ filterWaits: 1, subscribes: 3 * littleFiltersMax });
 });
 
-test("filters under way hold the line until the turn behind their end", async () => {
+test.each([0, 1])("filters under way hold the line until they end; %i come then", async (count) => {
   const { world, clients, first, last, counters } = await start(3);
   await world.advance(2 * heldMsMax);
   const finish = holdLine(first);
@@ -84,7 +84,7 @@ test("filters under way hold the line until the turn behind their end", async ()
   await world.advance(5);
   finish();
   await world.advance(0);
-  clients[1]!.say(turnful, message, message);
+  if (count > 0) clients[1]!.say(turnful, message, message);
   expect(counters.publishesQos0, "and nobody pushes in").toBe(0);
   await world.advance(1);
   expect(counters.publishesQos0).toBe(1);
