@@ -457,6 +457,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#shared ??= new SharedMember({
       clientId: this.clientId,
       durable: true,
+      clock: this.#context.clock,
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: this.epoch,

@@ -157,6 +157,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     this.#shared ??= new SharedMember({
       clientId: this.clientId,
       durable: false,
+      clock: this.#context.clock,
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: 0,

@@ -11,6 +11,7 @@
 
 import { type CodedError, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import type { Positions, Ttv, TtvRef } from "../store/index.ts";
+import { filterTextMatches, hasWildcard, splitTopic } from "../topic/index.ts";
 import type { Subscription } from "./api.ts";
 import { reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
@@ -19,11 +20,17 @@ import { type JobRecord, neverUs } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
 import { entriesBytes, type RetainedEntry, type RetainedPage } from "./retained.ts";
-
-/** Retained messages held in memory for one session, about; one is read whatever its size. */
-const usualPageBytesMax = 1024 * 1024;
-/** The first page is small: nothing is known of the sizes yet. */
-const firstPageCount = 10;
+import {
+  clearPage,
+  collectRecord,
+  comesLive,
+  dropPage,
+  type Job,
+  newJob,
+  noPositions,
+  pageCountAfter,
+  recordOf,
+} from "./retained-job.ts";
 
 /** The session, as its jobs see it. */
 export interface JobHost {
@@ -35,47 +42,6 @@ export interface JobHost {
   /** Records of jobs have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
 }
-
-type Job = {
-  readonly filter: string;
-  /** Empty until `subscribed`: nothing counts as newer. */
-  start: Positions;
-  /** Its record may be in the store: its changes and its end are written. */
-  hasRow: boolean;
-  active: boolean;
-  /** It has taken the place of one that was not through. */
-  replaces: boolean;
-  /** An earlier connection has begun it. */
-  isRestored: boolean;
-  after: string | undefined;
-  /** Up to this topic messages may have been sent by an owner that ended without notice. */
-  inheritedDoubt: string | undefined;
-  /** Last topic of the page being sent: the doubt this owner would leave. */
-  pageTopic: string | undefined;
-  /** What is left of it, and the page as it was read. */
-  page: RetainedEntry[];
-  read: RetainedPage | undefined;
-  /** Of this page, for older messages of its publishers. */
-  wait: Promise<void> | undefined;
-  /** Ends its wait for a read, or its count among the held pages. */
-  release: (() => void) | undefined;
-  /** Small once a page was dropped. */
-  pageBytesMax: number;
-  /** The doubt of this page is durable, or need not be. */
-  pageBound: boolean;
-  /** Position after the page; undefined = the end. */
-  next: string | undefined;
-  /** Entries to read at a time, by the size of those read before. */
-  pageCount: number;
-  /** Damage lies ahead: entries are read one at a time up to it. */
-  isCareful: boolean;
-  /** Where the shards of messages stood at the SUBSCRIBE, or when the session was resumed. */
-  tail: Positions;
-  /** Topics of which a message with RETAIN was sent live, and how it stands to the retained one. */
-  readonly sentLive: Map<string, "newer" | "unknown">;
-  /** `dropped`: its page is read again when its turn comes. */
-  state: "start" | "reading" | "sending" | "dropped" | "done";
-};
 
 export type LivePlace = Pick<TtvRef, "shard" | "timeUs"> & {
   /** What brought it brings the newer ones of its topic too, where they are stored. */
@@ -89,7 +55,6 @@ export type CollectedJobs = ReadonlyArray<{
   readonly pageTopic: string | undefined;
 }>;
 
-const noPositions: Positions = new Map();
 /** `liveTopicsMax` is of topics up to this length. */
 const usualTopicLength = 256;
 
@@ -97,6 +62,8 @@ export class RetainedJobs {
   readonly #context: SessionContext;
   readonly #host: JobHost;
   readonly #jobs = new SlimMap<string, Job>();
+  /** Those of filters with wildcards. */
+  readonly #wide = new SlimSet<Job>();
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
   readonly #recovered = new SlimSet<string>();
@@ -104,6 +71,8 @@ export class RetainedJobs {
   #mayHaveActive = false;
   /** The same of topics whose standing is unknown. */
   #mayHaveUnknown = false;
+  /** Of topics that were sent live, in all jobs. */
+  #noteCount = 0;
   #stopped = false;
 
   constructor(context: SessionContext, host: JobHost) {
@@ -138,7 +107,7 @@ export class RetainedJobs {
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
     job.replaces = this.#delete(filter);
-    this.#jobs.set(filter, job);
+    this.#add(job);
     job.hasRow = (job.replaces && this.#host.durable) || this.#needsRow(filter);
     return job.hasRow ? recordOf(job) : undefined;
   }
@@ -173,7 +142,7 @@ export class RetainedJobs {
     job.isRestored = true;
     job.after = record.after;
     job.inheritedDoubt = record.doubtTopic;
-    this.#jobs.set(record.filter, job);
+    this.#add(job);
   }
 
   /** The session is served: what is stored from now on is newer than the SUBSCRIBEs before. */
@@ -219,7 +188,9 @@ export class RetainedJobs {
   #forgetUnknown(): void {
     this.#mayHaveUnknown = false;
     for (const { sentLive } of this.#jobs.values()) {
-      for (const [topic, how] of sentLive) if (how === "unknown") sentLive.delete(topic);
+      for (const [topic, how] of sentLive) {
+        if (how === "unknown" && sentLive.delete(topic)) this.#noteCount--;
+      }
     }
   }
 
@@ -243,19 +214,30 @@ export class RetainedJobs {
    * where it is stored; one from before the SUBSCRIBE may itself be the older one.
    */
   noteLive({ topic, retain }: Pick<Ttv, "topic" | "retain">, place?: LivePlace): void {
-    if (!retain) return;
-    const { settings, counters } = this.#context;
-    // Fewer of long ones: clients would choose how much memory.
-    let room = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
-    for (const { sentLive } of this.#jobs.values()) room -= sentLive.size;
-    for (const { tail, sentLive } of this.#jobs.values()) {
-      const isKnown = sentLive.has(topic);
-      const isNewer = place === undefined || place.timeUs > (tail.get(place.shard) ?? neverUs);
-      if (!isNewer && (isKnown || !place.bringsNext)) continue;
-      this.#mayHaveUnknown ||= !isNewer;
-      if (!isKnown && room-- <= 0) counters.liveTopicsFull++;
-      else sentLive.set(topic, isNewer ? "newer" : "unknown");
+    if (!retain || this.isIdle) return;
+    const own = this.#jobs.get(topic);
+    if (own !== undefined) this.#note(own, topic, place);
+    if (this.#wide.size === 0) return;
+    const words = splitTopic(topic);
+    for (const job of this.#wide.values()) {
+      if (filterTextMatches(job.filter, words)) this.#note(job, topic, place);
     }
+  }
+
+  #note({ tail, sentLive }: Job, topic: string, place: LivePlace | undefined): void {
+    const { settings, counters } = this.#context;
+    const isKnown = sentLive.has(topic);
+    const isNewer = place === undefined || place.timeUs > (tail.get(place.shard) ?? neverUs);
+    if (!isNewer && (isKnown || !place.bringsNext)) return;
+    // Fewer of long ones: clients would choose how much memory.
+    const countMax = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
+    if (!isKnown && this.#noteCount >= countMax) {
+      counters.liveTopicsFull++;
+      return;
+    }
+    if (!isKnown) this.#noteCount++;
+    this.#mayHaveUnknown ||= !isNewer;
+    sentLive.set(topic, isNewer ? "newer" : "unknown");
   }
 
   /** Sends at most one message. False: nothing could be sent now. */
@@ -333,16 +315,16 @@ export class RetainedJobs {
   collect(): CollectedJobs {
     return this.#dirty.takeAll().map((filter) => {
       const job = this.#jobs.get(filter);
-      if (job !== undefined) job.hasRow = true;
-      const record = job === undefined ? undefined : recordOf(job);
-      return { filter, record, pageTopic: job?.pageTopic };
+      return { filter, record: job && collectRecord(job), pageTopic: job?.pageTopic };
     });
   }
 
   committed(collected: CollectedJobs): void {
-    for (const { filter, pageTopic } of collected) {
+    for (const { filter, record, pageTopic } of collected) {
       const job = this.#jobs.get(filter);
-      if (job?.state !== "sending" || job.pageBound || job.pageTopic !== pageTopic) continue;
+      if (job === undefined || record === undefined) continue;
+      job.isBoundAhead ||= job.recordAhead === record;
+      if (job.state !== "sending" || job.pageBound || job.pageTopic !== pageTopic) continue;
       job.pageBound = true;
       this.#offerPage(job);
     }
@@ -366,8 +348,17 @@ export class RetainedJobs {
     for (const job of this.#jobs.values()) job.release?.();
   }
 
+  #add(job: Job): void {
+    this.#jobs.set(job.filter, job);
+    if (hasWildcard(job.filter)) this.#wide.add(job);
+  }
+
   #delete(filter: string): boolean {
-    this.#jobs.get(filter)?.release?.();
+    const job = this.#jobs.get(filter);
+    if (job === undefined) return false;
+    job.release?.();
+    this.#wide.delete(job);
+    this.#noteCount -= job.sentLive.size;
     return this.#jobs.delete(filter);
   }
 
@@ -418,7 +409,7 @@ export class RetainedJobs {
     job.pageTopic = job.page.at(-1)?.message.topic;
     const granted = this.#host.subscription(job.filter)?.qos ?? 0;
     const acked = granted > 0 && job.page.some((entry) => entry.message.qos > 0);
-    job.pageBound = !(this.#host.durable && acked);
+    job.pageBound = job.isBoundAhead || !(this.#host.durable && acked);
     if (job.pageBound) {
       this.#offerPage(job);
       return;
@@ -455,7 +446,7 @@ export class RetainedJobs {
     job.state = "start";
     if (job.next === undefined) {
       job.state = "done";
-      this.#jobs.delete(job.filter);
+      this.#delete(job.filter);
       this.#changedLazily(job);
     }
     this.advance();
@@ -473,79 +464,4 @@ export class RetainedJobs {
     if (job.isRestored && this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
     return comesLive(job, entry, subscription);
   }
-}
-
-/** It, or a newer one of its topic, has come that way or will. */
-function comesLive(
-  job: Job,
-  { message, shard }: RetainedEntry,
-  subscription: Subscription,
-): boolean {
-  const sentLive = job.sentLive.get(message.topic);
-  if (sentLive === "newer") return true;
-  // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
-  // and stored after a message that it brought.
-  const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
-  const isSure = message.qos > 0 && subscription.qos > 0;
-  return isSure && (isNewer || sentLive === "unknown");
-}
-
-function clearPage(job: Job): void {
-  job.release?.();
-  job.release = undefined;
-  job.read = undefined;
-  job.wait = undefined;
-  job.page.length = 0;
-  job.pageTopic = undefined;
-  job.pageBound = false;
-}
-
-function dropPage(job: Job): void {
-  job.pageBytesMax = ownPageBytesMax;
-  job.pageCount = pageCountAfter(job);
-  job.state = "dropped";
-  clearPage(job);
-}
-
-/** How many entries of the size seen make a page. */
-function pageCountAfter(job: Job): number {
-  const { page } = job;
-  if (page.length === 0) return job.pageCount;
-  let bytes = 0;
-  for (const { message } of page) bytes += message.frame.length;
-  return Math.max(1, Math.floor((job.pageBytesMax * page.length) / Math.max(1, bytes)));
-}
-
-function newJob(filter: string, start: Positions): Job {
-  return {
-    filter,
-    start,
-    hasRow: true,
-    active: false,
-    replaces: false,
-    isRestored: false,
-    after: undefined,
-    inheritedDoubt: undefined,
-    pageTopic: undefined,
-    page: [],
-    read: undefined,
-    wait: undefined,
-    release: undefined,
-    pageBytesMax: usualPageBytesMax,
-    pageBound: false,
-    next: undefined,
-    pageCount: firstPageCount,
-    isCareful: false,
-    tail: noPositions,
-    sentLive: new Map(),
-    state: "start",
-  };
-}
-
-function recordOf(job: Job): JobRecord {
-  const { inheritedDoubt, pageTopic } = job;
-  // The further of the two: an earlier owner's page may have been longer.
-  const isInPage = job.page.some(({ message }) => message.topic === inheritedDoubt);
-  const doubtTopic = isInPage ? (pageTopic ?? inheritedDoubt) : (inheritedDoubt ?? pageTopic);
-  return { filter: job.filter, after: job.after, doubtTopic, start: job.start };
 }

@@ -51,6 +51,7 @@ export class Desk implements MemberGroup {
   figures: Figures | undefined;
   readonly #parts: DeskParts;
   readonly #seats = new Map<number, Seat>();
+  readonly #seatsByMember = new SlimMap<Member, Seat>();
   readonly #hands = new SlimMap<string, Hand>();
   #dealer: { readonly node: number; readonly epoch: number } | undefined;
   #fates = new Map<string, Fate>();
@@ -93,7 +94,7 @@ export class Desk implements MemberGroup {
   // -------------------------------------------------------------- members
 
   connect(member: Member, subscription: Subscription): void {
-    const known = this.#seatOf(member);
+    const known = this.#seatsByMember.get(member);
     if (known?.subscription.qos === subscription.qos) known.subscription = subscription;
     else {
       // What was dealt at another QoS is not for it any more.
@@ -101,6 +102,7 @@ export class Desk implements MemberGroup {
       const number = ++this.#lastSeat;
       const seat = { number, member, subscription, waiting: [], sinceMs: 0, isFull: false };
       this.#seats.set(number, seat);
+      this.#seatsByMember.set(member, seat);
       this.#changeSeats();
     }
     // One that makes the group durable takes no turns until it is: its first round will say so.
@@ -112,21 +114,20 @@ export class Desk implements MemberGroup {
 
   disconnect(member: Member): void {
     this.live.disconnect(member);
-    const seat = this.#seatOf(member);
+    const seat = this.#seatsByMember.get(member);
     if (seat !== undefined) this.#unseat(seat);
   }
 
-  freed(): void {
-    this.live.freed();
-    this.#plan();
-  }
-
-  #seatOf(member: Member): Seat | undefined {
-    return [...this.#seats.values()].find((seat) => seat.member === member);
+  freed(member: Member): boolean {
+    const seat = this.#seatsByMember.get(member);
+    const waits = seat !== undefined && (seat.isFull || seat.waiting.length > 0);
+    if (waits) this.#plan();
+    return this.live.freed() || waits;
   }
 
   #unseat(seat: Seat): void {
     this.#seats.delete(seat.number);
+    this.#seatsByMember.delete(seat.member);
     this.#giveBack(seat);
   }
 
@@ -260,7 +261,7 @@ export class Desk implements MemberGroup {
     const choice = { ...(chooseDelivery(message, [subscription], "") as Choice), qos };
     const dealt = this.#dealt(ticket, hand);
     const source = { kind: "log", ref, group: name } as const;
-    const outcome = member.deal({ message, choice, source, dup, dealt });
+    const outcome = member.deal({ message, choice, source, dup, dealt }, subscription.filter);
     if (outcome === "wait") this.#hands.delete(ticket);
     else if (outcome === "too_large") this.#tell(ticket, "refused");
     else if (qos === 0) this.#tell(ticket, "done");

@@ -8,7 +8,7 @@
 // A group whose last durable member has gone stays durable until its backlog is dealt, if somebody is
 // connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE.
 
-import type { CodedError } from "../../base/index.ts";
+import { type CodedError, SlimMap } from "../../base/index.ts";
 import type { DeliverableTtv, Positions, Ttv } from "../../store/index.ts";
 import type { GroupSummary, LiveTarget, Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
@@ -63,7 +63,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   readonly #choice: MemberChoice;
   readonly #events: GroupEvents | undefined;
   readonly #returned: Returned;
-  #connected: Connected[] = [];
+  readonly #connected = new SlimMap<Member, Connected>();
+  /** The same by place; made anew for the first message behind a departure. */
+  #places: Connected[] | undefined;
   /** Durable sessions with a subscription above QoS 0, by their level in keys. */
   readonly #durableMembers = new Set<string>();
   /** Client id -> what may or may not be bound in its session. */
@@ -117,7 +119,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     return {
       group: this.clientId,
       durable: store !== undefined,
-      connectedMembers: this.#connected.length,
+      connectedMembers: this.#connected.size,
       durableMembers: this.#durableMembers.size,
       inFlight: Math.max(0, (store?.assignments.size ?? 0) - returned),
       returned,
@@ -204,13 +206,15 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   // -------------------------------------------------------------- connected members
 
   connect(member: Member, subscription: Subscription): void {
-    const known = this.#connected.find((other) => other.member === member);
+    const known = this.#connected.get(member);
     if (known !== undefined) {
       known.subscriptions = [subscription];
       return;
     }
-    const isFirst = this.#connected.length === 0;
-    this.#connected.push(new Connected(member, subscription));
+    const isFirst = this.#connected.size === 0;
+    const connected = new Connected(member, subscription);
+    this.#connected.set(member, connected);
+    this.#places?.push(connected);
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -220,26 +224,27 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   }
 
   disconnect(member: Member): void {
-    const count = this.#connected.length;
-    this.#connected = this.#connected.filter((other) => other.member !== member);
-    if (this.#connected.length === count) return;
+    if (!this.#connected.delete(member)) return;
+    this.#places = undefined;
     // What waited for this one is for the others now, or for nobody.
-    if (this.#connected.length > 0) return this.freed();
+    if (this.#connected.size > 0) return void this.freed();
     this.#context.live.removeAll(this);
     this.#returned.dropLive();
     this.#returned.dropBodies();
     this.#endIfOver();
   }
 
-  freed(): void {
-    if (this.#returned.size > 0 || this.#stored?.waits === true) this.ready();
+  freed(): boolean {
+    const waits = this.#returned.size > 0 || this.#stored?.waits === true;
+    if (waits) this.ready();
+    return waits;
   }
 
   // -------------------------------------------------------------- messages come in
 
   deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
     if (stored && this.#comesByCursor(message)) return;
-    if (this.#connected.length === 0) {
+    if (this.#connected.size === 0) {
       this.#context.counters.groupMessagesDropped++;
       return;
     }
@@ -296,7 +301,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     outgoing: Omit<Outgoing, "choice"> & { readonly dealt: Dealt },
     before: (member: Member, choice: Choice) => "taken" | "skip" | "ask",
   ): DealOutcome | "acked" {
-    const members = this.#connected;
+    this.#places ??= [...this.#connected.values()];
+    const members = this.#places;
     if (members.length === 0) return "wait";
     const { message, source, dup, dealt } = outgoing;
     const first = this.#choice.first(members, message);
@@ -315,13 +321,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
         continue;
       }
       const isAcked = choice.qos > 0;
-      const outcome = member.deal({
-        message,
-        choice,
-        source,
-        dup,
-        dealt: isAcked ? dealt : undefined,
-      });
+      const offer = { message, choice, source, dup, dealt: isAcked ? dealt : undefined };
+      const outcome = member.deal(offer, subscriptions[0].filter);
       if (outcome === "too_large") refused++;
       if (outcome === "wait") passesFull = message.qos > 0;
       if (outcome !== "taken") continue;
@@ -374,7 +375,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   }
 
   liveReturned(message: Ttv, sent: boolean): void {
-    if (this.#connected.length === 0) {
+    if (this.#connected.size === 0) {
       this.#context.counters.groupMessagesDropped++;
       return;
     }
@@ -406,7 +407,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   }
 
   #pump(): void {
-    while (this.#connected.length > 0) {
+    while (this.#connected.size > 0) {
       const next = this.#returned.take();
       if (next === undefined) break;
       if (!this.#dealReturned(next)) return this.#returned.putBack(next);
@@ -436,11 +437,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const store = this.#stored;
     if (this.#closed || this.#durableMembers.size > 0) return;
     if (store !== undefined) {
-      const mayBeDealt = this.#connected.length > 0;
+      const mayBeDealt = this.#connected.size > 0;
       if (mayBeDealt && !(store.isDrained && this.#returned.size === 0)) return;
       this.#end(store);
     }
-    if (this.#connected.length === 0 && this.#endingCount === 0) this.#events?.emptied(this);
+    if (this.#connected.size === 0 && this.#endingCount === 0) this.#events?.emptied(this);
   }
 
   #end(store: GroupStore): void {

@@ -1,7 +1,11 @@
 // What a session is to the shared groups that it belongs to: somebody who takes messages while it is
 // connected, has room and is not busy with what it is owed from before. QoS 2 that waits for its
 // flushes does not make it busy: the next messages share them.
+//
+// Its groups take turns: room goes first to the one whose last message here is longest ago
+// (docs/decisions/166-turns-of-groups.md).
 
+import { type Clock, SlimMap } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
 import type { SessionLink, Subscription } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
@@ -18,8 +22,8 @@ export interface Member extends Candidate {
   readonly windowMax: number;
   /** A slot is free, and nothing else comes first. False: `deal` takes nothing above QoS 0. */
   readonly hasRoom: boolean;
-  /** "wait": no room now; `MemberGroup.freed` is called when there is. */
-  deal(outgoing: Outgoing): "taken" | "wait" | "too_large";
+  /** `filter`: the whole of its group. "wait": `MemberGroup.freed` is called when there is room. */
+  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large";
   /** The group has it durably that this member holds the message. */
   assigned(dealt: Dealt): void;
 }
@@ -30,8 +34,8 @@ export interface MemberGroup {
   readonly isFillingUp: boolean;
   connect(member: Member, subscription: Subscription): void;
   disconnect(member: Member): void;
-  /** A member has room that had none. */
-  freed(): void;
+  /** A member has room that had none. True: something waits, and is offered in this turn. */
+  freed(member: Member): boolean;
 }
 
 /** All shared groups, as sessions see them. Filters are whole: `$share/{name}/{filter}`. */
@@ -66,11 +70,14 @@ export function sharedTopicFilter(filter: string): string | undefined {
 }
 
 const sharePrefix = "$share/";
+/** Groups that are woken at first; twice as many in each turn behind which room is left. */
+const wokenGroupsMin = 4;
 
 export type MemberHost = {
   readonly clientId: string;
   readonly durable: boolean;
   readonly sessionEpoch: number;
+  readonly clock: Pick<Clock, "soon">;
   readonly link: SessionLink;
   readonly outbound: Outbound;
   /** Nothing that the session owes by itself comes first. */
@@ -84,7 +91,15 @@ export type MemberHost = {
 
 export class SharedMember implements Member {
   readonly #host: MemberHost;
-  readonly #groups = new Map<string, MemberGroup>();
+  /** In the order of their turns. */
+  readonly #groups = new SlimMap<string, MemberGroup>();
+  /** Of the last of them. */
+  #lastFilter = "";
+  /** Since it was last freed. */
+  #hasRefused = false;
+  /** That needs no slot, so no ack may come to wake its group. */
+  #hasRefusedQos0 = false;
+  #isWakePlanned = false;
 
   constructor(host: MemberHost) {
     this.#host = host;
@@ -129,7 +144,26 @@ export class SharedMember implements Member {
     return this.#host.outbound.inFlightCount;
   }
 
-  deal(outgoing: Outgoing): "taken" | "wait" | "too_large" {
+  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large" {
+    const outcome = this.#offer(outgoing);
+    if (outcome === "wait") {
+      this.#hasRefused = true;
+      this.#hasRefusedQos0 ||= outgoing.choice.qos === 0;
+    } else if (filter !== this.#lastFilter) {
+      // Sending may have ended it.
+      const group = this.#groups.get(filter);
+      if (group !== undefined) this.#putLast(filter, group);
+    }
+    return outcome;
+  }
+
+  #putLast(filter: string, group: MemberGroup): void {
+    this.#groups.delete(filter);
+    this.#groups.set(filter, group);
+    this.#lastFilter = filter;
+  }
+
+  #offer(outgoing: Outgoing): "taken" | "wait" | "too_large" {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
     if (this.#isBusy()) return "wait";
@@ -148,7 +182,7 @@ export class SharedMember implements Member {
 
   /** A shared subscription is in effect, or its options have changed. */
   join(group: MemberGroup, subscription: Subscription): void {
-    this.#groups.set(subscription.filter, group);
+    this.#putLast(subscription.filter, group);
     group.connect(this, subscription);
   }
 
@@ -161,13 +195,32 @@ export class SharedMember implements Member {
   /** There may be room. */
   freed(): void {
     if (this.#groups.size === 0 || this.#isBusy()) return;
-    for (const group of this.#groups.values()) group.freed();
+    this.#wake(this.#hasRefusedQos0 ? this.#groups.size : wokenGroupsMin);
+    this.#hasRefused = false;
+    this.#hasRefusedQos0 = false;
+  }
+
+  /** So many of those that wait; more, once they have taken what they can. */
+  #wake(count: number): void {
+    let left = count;
+    for (const group of this.#groups.values()) {
+      if (left === 0) return this.#planWake(2 * count);
+      if (group.freed(this)) left--;
+    }
+  }
+
+  #planWake(count: number): void {
+    if (this.#isWakePlanned) return;
+    this.#isWakePlanned = true;
+    this.#host.clock.soon(() => {
+      this.#isWakePlanned = false;
+      if (this.hasRoom && !this.#hasRefused) this.#wake(count);
+    });
   }
 
   /** The connection has ended: nothing more is taken, and what was not finished goes back. */
   stop(): void {
-    for (const group of this.#groups.values()) group.disconnect(this);
-    this.#groups.clear();
+    for (const filter of [...this.#groups.keys()]) this.leave(filter);
     this.#host.outbound.takeBack();
   }
 }
