@@ -443,3 +443,16 @@ test("a group does not end while its last member is at a node that is cut off fo
   await until(() => new Set(got(last)).size === 2);
   expect([...new Set(got(last))]).toEqual(published);
 });
+
+test("the groups of a member with one slot take turns, at the pace of its acks", async () => {
+  const topics = [..."abcdefgh"];
+  const away = await SimClient.connect(far, "one");
+  for (const topic of topics) await away.ask(subscribePacket(`$share/g/${topic}`, 1), "suback");
+  away.drop();
+  for (let n = 0; n < 160; n++) await writer.ask(publishPacket(topics[n % 8]!, "m", 1), "puback");
+  const properties = { sessionExpiryS: 3600, receiveMaximum: 1 };
+  const back = await SimClient.connect(far, "one", { properties });
+  const counts = () => topics.map((topic) => back.payloads(topic).length);
+  await cluster.clock.runUntil(() => counts().includes(20), 5_000);
+  expect(Math.min(...counts())).toBeGreaterThan(10);
+});
