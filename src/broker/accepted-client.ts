@@ -120,7 +120,7 @@ export class AcceptedClient {
   }
 
   #createSubscribePath(): SubscribePath {
-    const { rights, clock, counters, log, sys, settings, peers, filterLine } = this.#shared;
+    const { rights, clock, counters, log, sys, settings, peers } = this.#shared;
     const { connection, core, tap, hooks } = this.#parts;
     return new SubscribePath({
       rights,
@@ -130,7 +130,6 @@ export class AcceptedClient {
       sys,
       settings,
       peers,
-      filterLine,
       subscribed: hooks?.subscribed,
       core,
       session: this.session,

@@ -420,12 +420,13 @@ export class Broker implements ConnectionOwner {
 
   /** What stands in a line has come before the stop: bursts have their turns, within `lingerMs`. */
   async #takeLastPublishes(): Promise<void> {
-    const { clock, settings, intake, uploads, log } = this.#parts;
+    const { clock, settings, intake, uploads, filterLine, log } = this.#parts;
     const untilMs = clock.elapsedMs() + settings.lingerMs;
     const left = new Set(this.#connections);
     let clients = 0;
     intake.stop();
     uploads.stop();
+    filterLine.stop();
     for (;;) {
       for (const one of left) {
         const hasTime = clock.elapsedMs() < untilMs;

@@ -47,6 +47,7 @@ export class PacketPart {
     this.#inbound.forget(this.#owner);
   }
 
+  /** The first true begins the wait. */
   awaitsBroadcast({ output, timers }: WaitParts): boolean {
     if (!this.isLarge || this.#wait === "over" || !output.awaitsLarge()) return false;
     if (this.#wait === "begun") return true;

@@ -12,7 +12,7 @@ export const freeAcksMax = 4096;
 type ReadTimeParts = { readonly clock: Clock; readonly floods: Floods };
 
 export class ReadTime {
-  /** In any turn so far. */
+  /** Its share of any turn so far, by time or by filters. */
   hasBeenOver = false;
   readonly #parts: ReadTimeParts;
   #steps = 0;

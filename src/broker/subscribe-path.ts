@@ -18,7 +18,6 @@ import {
 import type { Session, SubscribeResult, Subscription } from "../session/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
-import type { FilterLine } from "./filter-line.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { BrokerSettings } from "./settings.ts";
@@ -33,7 +32,6 @@ export type SubscribePathParts = {
   readonly owner: { readonly client: Client };
   readonly tap: Pick<ConnectionTap, "suback">;
   readonly rights: Rights;
-  readonly filterLine: Pick<FilterLine, "begin" | "finish">;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
   readonly log: LimitedLog;
@@ -249,11 +247,10 @@ export class SubscribePath {
   }
 
   #begin(request: Request): void {
-    const { peers, session, clock, filterLine, blockedChanged } = this.#parts;
+    const { peers, session, clock, blockedChanged } = this.#parts;
     this.#unanswered++;
     this.#weight += weightOf(request);
     this.#filterCount += request.filters.length;
-    filterLine.begin(request);
     if (peers !== undefined && session.durable && this.#mayHold) {
       this.#cancelHold ??= clock.schedule(holdMsMax, () => {
         this.#endHold();
@@ -278,7 +275,6 @@ export class SubscribePath {
     const wasBlocked = this.blocked;
     this.#weight -= weightOf(request);
     this.#filterCount -= request.filters.length;
-    this.#parts.filterLine.finish(request);
     if (wasBlocked) this.#parts.blockedChanged();
   }
 

@@ -41,7 +41,7 @@ export type Job = {
   pageBytesMax: number;
   /** The doubt of this page is durable, or need not be. */
   pageBound: boolean;
-  /** The last that a checkpoint has taken of a filter without wildcards: it has the topic in doubt. */
+  /** Of a filter without wildcards: its last record in a checkpoint, with the topic in doubt. */
   recordAhead: JobRecord | undefined;
   /** Such a record is durable. */
   isBoundAhead: boolean;

@@ -69,7 +69,7 @@ export class RetainedJobs {
   readonly #recovered = new SlimSet<string>();
   /** False: none is, and a request of many filters does not go through all jobs for each. */
   #mayHaveActive = false;
-  /** The same of topics whose standing is unknown. */
+  /** False: no job has noted a topic as "unknown". */
   #mayHaveUnknown = false;
   /** Of topics that were sent live, in all jobs. */
   #noteCount = 0;

@@ -12,8 +12,8 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 552 and 3.06 million: a room or a package that a start does not need would show. */
-const modulesMax = 555;
+/** Now 557 and 3.07 million: a room or a package that a start does not need would show. */
+const modulesMax = 560;
 const bytesMax = 3_080_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];

@@ -93,11 +93,9 @@ export class SharedMember implements Member {
   readonly #host: MemberHost;
   /** In the order of their turns. */
   readonly #groups = new SlimMap<string, MemberGroup>();
-  /** Of the last of them. */
+  /** Of the group that stands last. */
   #lastFilter = "";
-  /** Since it was last freed. */
-  #hasRefused = false;
-  /** That needs no slot, so no ack may come to wake its group. */
+  /** Since it was last freed. QoS 0 needs no slot, so no ack may come to wake its group. */
   #hasRefusedQos0 = false;
   #isWakePlanned = false;
 
@@ -147,7 +145,6 @@ export class SharedMember implements Member {
   deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large" {
     const outcome = this.#offer(outgoing);
     if (outcome === "wait") {
-      this.#hasRefused = true;
       this.#hasRefusedQos0 ||= outgoing.choice.qos === 0;
     } else if (filter !== this.#lastFilter) {
       // Sending may have ended it.
@@ -196,7 +193,6 @@ export class SharedMember implements Member {
   freed(): void {
     if (this.#groups.size === 0 || this.#isBusy()) return;
     this.#wake(this.#hasRefusedQos0 ? this.#groups.size : wokenGroupsMin);
-    this.#hasRefused = false;
     this.#hasRefusedQos0 = false;
   }
 
@@ -214,7 +210,7 @@ export class SharedMember implements Member {
     this.#isWakePlanned = true;
     this.#host.clock.soon(() => {
       this.#isWakePlanned = false;
-      if (this.hasRoom && !this.#hasRefused) this.#wake(count);
+      if (this.hasRoom) this.#wake(count);
     });
   }
 

@@ -383,14 +383,15 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     let [slices, ttvs, hasRead] = [0, 0, false];
     for (let idle = 0; idle < this.#readers.length && !this.#closed; ) {
       const count = this.#readers.length;
-      const reader = this.#readers[this.#nextReader % count] as Reader;
+      const at = this.#nextReader % count;
+      const reader = this.#readers[at] as Reader;
       const waits = turns.isSpent && this.#sharesTurns && !this.#isAtTail(reader);
       if (waits && hasRead) return turns.waitLoaded(this);
       if (waits) {
         turns.wait(this);
         return this.#relax();
       }
-      this.#nextReader = (this.#nextReader + 1) % count;
+      this.#nextReader = (at + 1) % count;
       if (reader.mode === "tail") {
         idle++;
         continue;
@@ -400,7 +401,11 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       const ttvsBefore = counters.catchUpTtvs;
       const step = this.#advance(reader);
       ttvs += counters.catchUpTtvs - ttvsBefore;
-      if (step === "blocked") break;
+      if (step === "blocked") {
+        // It keeps its turn: with as many wakes for each slot as there are shards, one would get all.
+        if (counters.catchUpTtvs === ttvsBefore) this.#nextReader = at;
+        break;
+      }
       if (step === "idle") {
         // Those that wait for it may have had their turn.
         const hasMoved = reader.positionUs > positionUs || reader.mode !== "behind";

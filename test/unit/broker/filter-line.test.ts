@@ -2,12 +2,7 @@
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { SimProcessClock } from "../../../src/base/index.ts";
-import {
-  heldMsMax,
-  littleFiltersMax,
-  turnBytesMax,
-  underWayMax,
-} from "../../../src/broker/filter-line.ts";
+import { littleFiltersMax, turnBytesMax } from "../../../src/broker/filter-line.ts";
 import { encodePacket, type Packet } from "../../../src/mqtt/index.ts";
 import { MemoryReceiver } from "../../../src/session/memory-receiver.ts";
 import { attach } from "../../support/attached-client.ts";
@@ -32,16 +27,11 @@ async function start(count: number) {
   return { world, clients, first: clients[0]!, last: clients.at(-1)!, counters };
 }
 
-/** It asks for all that may be under way, and has no answer until the result is called. */
-function holdLine({ say }: ReturnType<typeof attach>): () => void {
-  let finish = (): void => undefined;
-  vi.spyOn(MemoryReceiver.prototype, "subscribe").mockReturnValueOnce(
-    new Promise((resolve) => {
-      finish = () => resolve([]);
-    }),
-  );
-  say(subscribing(texts(underWayMax)));
-  return finish;
+/** A line of a hundred turns, which `last` and `other` are not in. */
+async function startCrowd() {
+  const all = await start(102);
+  for (const { say } of all.clients.slice(2)) say(leaving);
+  return { ...all, other: all.first, last: all.clients[1]! };
 }
 
 test.each([turnful, leaving])("a turn reads one large $type, in order", async (packet) => {
@@ -67,63 +57,38 @@ test("one that comes in several reads waits too, and is read whole", async () =>
 });
 
 test("who asks for little passes the line, again and again; many small requests do not", async () => {
-  const { world, first, last, counters } = await start(2);
-  holdLine(first);
+  const { world, last, counters } = await startCrowd();
   for (const count of [littleFiltersMax, littleFiltersMax, littleFiltersMax + 1]) {
     last.say(...texts(count).map((text) => subscribing([text])));
     await world.advance(5);
   }
-  expect(counters).toMatchObject({ filterWaits: 1, subscribes: 3 * littleFiltersMax });
+  expect(counters.subscribes).toBe(3 * littleFiltersMax);
 });
 
-test.each([0, 1])("filters under way hold the line until they end; %i come then", async (count) => {
-  const { world, clients, first, last, counters } = await start(3);
-  await world.advance(2 * heldMsMax);
-  const finish = holdLine(first);
-  last.say(turnful, message);
-  await world.advance(5);
-  finish();
-  await world.advance(0);
-  if (count > 0) clients[1]!.say(turnful, message, message);
-  expect(counters.publishesQos0, "and nobody pushes in").toBe(0);
-  await world.advance(1);
-  expect(counters.publishesQos0).toBe(1);
-});
-
-test("those that hang count no more after a while, nor does their end", async () => {
-  const { world, first, last, counters } = await start(2);
-  for (let round = 0; round < 2; round++) {
-    const finish = holdLine(first);
-    last.say(turnful);
-    await world.advance(heldMsMax - 1);
-    expect(counters.subscribes).toBe(round);
-    await world.advance(20);
-    expect(counters.subscribes).toBe(round + 1);
-    finish();
-    await world.advance(5);
-  }
+test("requests that hang do not hold the line", async () => {
+  const { world, clients, counters } = await start(5);
+  vi.spyOn(MemoryReceiver.prototype, "subscribe").mockReturnValue(new Promise(() => undefined));
+  for (const { say } of clients) say(subscribing(texts(1000)), message);
+  await world.advance(10);
+  expect(counters.publishesQos0).toBe(5);
 });
 
 test("a client whose queue fills up passes: its acks may be behind its request", async () => {
-  const { world, clients, first, last, counters } = await start(3);
-  last.say(subscribing(["own"]));
-  await world.advance();
-  holdLine(first);
-  last.say(turnful);
-  await world.advance(50);
-  clients[1]!.say(...texts(40).map((_, n) => publishing("own", "", { id: n + 1 })));
+  const { world, other, last, counters } = await startCrowd();
+  last.say(subscribing(["own"]), turnful);
+  await world.advance(5);
+  other.say(...texts(40).map((_, n) => publishing("own", "", { id: n + 1 })));
   last.say({ type: "puback", packetId: 1, reasonCode: 0, properties: {} });
   await world.advance(20);
   expect(counters.subscribes).toBe(2);
 });
 
 test.each(["closed", "taken over", "stopped"])("what waits is read when it is %s", async (end) => {
-  const { world, first, last, counters } = await start(2);
-  holdLine(first);
+  const { world, last, counters } = await startCrowd();
   last.say(subscribing(texts(300)), message);
   if (end === "closed") last.handlers.onClose(undefined);
   else if (end === "taken over") attach(world, "1");
-  else await world.clock.complete(world.broker.close());
-  await world.advance(end === "closed" ? 2 * heldMsMax : 8);
+  else void world.broker.close();
+  await world.advance(end === "closed" ? 200 : 8);
   expect(counters.publishesQos0).toBe(1);
 });

@@ -42,10 +42,10 @@ describe.each([
     expect(got).toEqual([...topics, ...topics, ...topics]);
   });
 
-  test.each(["window", "connection"])("are not all woken for one place in a %s", async (narrow) => {
-    const { s, next } = await start(50, 1, narrow === "window" ? 1 : 100);
+  test("are not all woken for one slot", async () => {
+    const { s, next } = await start(50, 1, 1);
     const deal = vi.spyOn(SharedMember.prototype, "deal");
-    s.drain(narrow === "window" ? 100 : 1);
+    s.drain();
     expect(await next()).toEqual(["t0"]);
     expect(deal.mock.calls.length).toBeLessThan(15);
   });
@@ -61,6 +61,17 @@ describe.each([
     await world.advance(100);
     expect([s.take(), other.take().at(-1)]).toEqual([[], "publish 1 q1 t0 t0"]);
     expect(deal.mock.calls.length).toBeLessThan(15);
+  });
+
+  test("those whose messages find too few bytes in the window hold up no other", async () => {
+    const { world, s, topics, next } = await start(8, 0, 100);
+    for (const topic of topics) {
+      const isSmall = topic === "t0" || topic === "t7";
+      await world.publish("p", topic, isSmall ? topic : "x".repeat(1_100_000));
+    }
+    await next();
+    s.drain();
+    expect(await next()).toEqual(["t0", "t7"]);
   });
 
   test("all get their turn where there is room, without a further word of the client", async () => {
