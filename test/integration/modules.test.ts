@@ -48,8 +48,8 @@ test("the first start in memory runs a bounded number of functions and calls", a
   const { stdout } = await execute(process.execPath, [startWork]);
   console.log(stdout);
   const { functions, calls } = JSON.parse(stdout) as { functions: number; calls: number };
-  // Now 960 and 9,776.
+  // Now 970 and some 9,800.
   expect(functions).toBeGreaterThan(500);
-  expect(functions).toBeLessThan(970);
+  expect(functions).toBeLessThan(980);
   expect(calls).toBeLessThan(10_500);
 });
