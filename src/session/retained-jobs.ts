@@ -67,7 +67,7 @@ export class RetainedJobs {
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
   readonly #recovered = new SlimSet<string>();
-  /** False: none is, and a request of many filters does not go through all jobs for each. */
+  /** False: no job is active, and a request of many filters does not go through all for each. */
   #mayHaveActive = false;
   /** False: no job has noted a topic as "unknown". */
   #mayHaveUnknown = false;
