@@ -16,6 +16,7 @@ import {
   parseJson,
   toError,
 } from "../base/index.ts";
+import { answer, jsonAnswer, textType } from "./answer.ts";
 import type { AuditLog, AuditTrail } from "./audit.ts";
 import {
   apiPrefix,
@@ -109,20 +110,15 @@ export function createAdminApp(settings: AdminSettings, parts: AppParts): AdminA
   const api = new Api(settings, parts, events);
   parts.keys.onRevoked(() => events.recheck());
   app.use("*", (context, next) => api.guard(context, next));
-  app.get("/livez", (context) =>
-    context.text(
-      host.state() === "failed" ? "failed\n" : "ok\n",
-      host.state() === "failed" ? 503 : 200,
-    ),
-  );
+  app.get("/livez", () => api.live());
   app.get("/readyz", (context) => api.ready(context));
-  app.get("/startupz", (context) => api.startup(context));
+  app.get("/startupz", () => api.startup());
   app.get("/metrics", (context) => api.metrics(context));
   // Made once: whoever has no key may ask for it as well.
   let document: ReturnType<typeof openApiDocument> | undefined;
-  app.get(`${apiPrefix}/openapi.json`, (context) => {
+  app.get(`${apiPrefix}/openapi.json`, () => {
     document ??= openApiDocument(parts.version);
-    return context.json(document);
+    return jsonAnswer(document);
   });
   app.get(`${apiPrefix}/tasks/:task/export`, (context) => api.download(context));
   app.get(`${apiPrefix}/events`, (context) => api.events(context));
@@ -223,16 +219,21 @@ class Api {
       const handler = this.#handlers[name] as (input: unknown, ...rest: Asked) => unknown;
       const isAbandoned = (): boolean =>
         context.env.socket?.destroyed === true || this.#parts.host.running() === undefined;
-      const answer = await handler(input, caller, isAbandoned);
+      const result = await handler(input, caller, isAbandoned);
       // To its readers a store that closes looks like the end of what they read.
       if (!isChange && !("always" in operation)) this.#needsReady();
       if (isChange) await this.#audit({ name, context, caller, body, error: undefined });
-      return context.json(answer as object);
+      return jsonAnswer(result);
     } catch (failure) {
       const error = this.#parts.host.running()?.cluster?.explain(failure) ?? failure;
       if (isChange) await this.#audit({ name, context, caller, body, error });
       throw error;
     }
+  }
+
+  live(): Response {
+    const hasFailed = this.#parts.host.state() === "failed";
+    return answer(hasFailed ? "failed\n" : "ok\n", textType, hasFailed ? 503 : 200);
   }
 
   async ready(context: Ask): Promise<Response> {
@@ -244,31 +245,26 @@ class Api {
     const reason = state === "ready" ? failed.join(", ") : state;
     const status = isReady ? 200 : 503;
     if (context.req.query("verbose") === undefined) {
-      return context.text(isReady ? "ok\n" : `not ready: ${reason}\n`, status);
+      return answer(isReady ? "ok\n" : `not ready: ${reason}\n`, textType, status);
     }
     const lines = checks.map((check) => `[${check.state}] ${check.name}: ${check.message}\n`);
     const progress = state === "starting" ? `${host.progress()}\n` : "";
-    return context.text(
-      `${isReady ? "ready" : `not ready: ${reason}`}\n${progress}${lines.join("")}`,
-      status,
-    );
+    const verdict = isReady ? "ready" : `not ready: ${reason}`;
+    return answer(`${verdict}\n${progress}${lines.join("")}`, textType, status);
   }
 
-  startup(context: Ask): Response {
+  startup(): Response {
     const { host } = this.#parts;
     const state = host.state();
-    if (state === "starting") return context.text(`starting: ${host.progress()}\n`, 503);
-    return context.text(
-      `${state === "failed" ? "failed" : "started"}\n`,
-      state === "failed" ? 503 : 200,
-    );
+    if (state === "starting") return answer(`starting: ${host.progress()}\n`, textType, 503);
+    return state === "failed" ? answer("failed\n", textType, 503) : answer("started\n", textType);
   }
 
   async metrics(context: Ask): Promise<Response> {
     if (!this.#settings.openMetrics) this.#callerOfAll(context, "viewer", "/metrics");
     const sources = [...this.#parts.host.metrics(), ...(this.#parts.metrics ?? [])];
     const text = await metricsText(familiesOf(sources));
-    return context.body(text, 200, { "content-type": metricsContentType });
+    return answer(text, metricsContentType);
   }
 
   events(context: Ask): Response {
@@ -308,10 +304,10 @@ class Api {
         error: toError(error),
       });
     }
-    const headers: Record<string, string> = { "content-type": problemType };
+    const headers: Record<string, string> = {};
     if (problem.status === 401) headers["www-authenticate"] = "Bearer";
     if (problem.status === 429 || problem.status === 503) headers["retry-after"] = "5";
-    return context.body(JSON.stringify(problem), problem.status as 400, headers);
+    return answer(JSON.stringify(problem), problemType, problem.status, headers);
   }
 
   /**

@@ -16,6 +16,7 @@ import {
 } from "../base/index.ts";
 import { LimitedLog } from "../broker/index.ts";
 import { limitPerAddress } from "./address-limit.ts";
+import { answer, textType } from "./answer.ts";
 import { type AdminApp, createAdminApp, type RequestEnvironment } from "./app.ts";
 import { AuditLog } from "./audit.ts";
 import { ApiKeys } from "./keys.ts";
@@ -222,7 +223,7 @@ function closeStalled(server: Server, cut: Cut): void {
 
 /** In the moment between the socket and the keys. */
 function notYet(): Response {
-  return new Response("starting\n", { status: 503, headers: { "retry-after": "1" } });
+  return answer("starting\n", textType, 503, { "retry-after": "1" });
 }
 
 function environmentOf(environment: unknown): RequestEnvironment {

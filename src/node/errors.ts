@@ -182,9 +182,9 @@ export const nodeErrors = defineErrors({
     code: "NODE_NO_WEBASSEMBLY",
     kind: "invalid",
     message:
-      "cannot start: this Node.js has no WebAssembly, which its fetch needs; " +
-      "start it without --jitless, or do without {keys}",
-    help: "Look at NODE_OPTIONS too. MQTT and the store need none: `--admin-port off` is enough unless logins or rights are asked of a URL.",
+      "cannot start: this Node.js has no WebAssembly, which the HTTP interface needs; " +
+      "start it without --jitless, or without admin.enabled",
+    help: "Look at NODE_OPTIONS too. MQTT and the store need none: `--admin-port off` is enough.",
   },
   failed: {
     code: "NODE_FAILED",

@@ -139,19 +139,11 @@ function served<T>(part: T | undefined): T {
 }
 
 /**
- * Without it the first use of Node's `fetch`, `Request` or `Response` ends the process, by a
+ * Without it the first use of Node's `Request` or `Response` ends the process, by a
  * rejection that nobody can catch. @throws NODE_NO_WEBASSEMBLY.
  */
-function checkWebAssembly({ admin, authentication, authorization }: Settings): void {
-  if ("WebAssembly" in globalThis) return;
-  const needs = {
-    "admin.enabled": admin.enabled,
-    "authentication.http.url": authentication.http.url !== "",
-    "authentication.jwt.jwksUrl": authentication.jwt.jwksUrl !== "",
-    "authorization.http.url": authorization.http.url !== "",
-  };
-  const keys = Object.entries(needs).flatMap(([key, isSet]) => (isSet ? [key] : []));
-  if (keys.length > 0) throw nodeErrors.noWebAssembly({ keys: keys.join(", ") });
+function checkWebAssembly({ admin }: Settings): void {
+  if (admin.enabled && !("WebAssembly" in globalThis)) throw nodeErrors.noWebAssembly();
 }
 
 /** The HTTP interface is loaded only where there is to be one: it is a fifth of all modules. */

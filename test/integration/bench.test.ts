@@ -6,6 +6,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
+import { launcherPath } from "../support/broker-process.ts";
 import { smallFiles } from "../support/small-files.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
@@ -189,6 +190,18 @@ test("a bystander is answered beside every flood, and no client is ended", async
 test("gateways get and give up all their filters, however they ask", async () => {
   const { code, lines } = await bench("filters", ["--clients", "4", "--filters", "300"]);
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 7]);
+});
+
+test("two builds are compared in a scenario and in the one behind it", async () => {
+  const brokers = ["--brokers", `flagstone,same=${launcherPath()}`];
+  const small = ["--only", "replay", "--rounds", "1", "--smoke"];
+  const { code, lines } = await bench("builds", [...brokers, ...small]);
+  expect(code).toBe(0);
+  const compared = { broker: "same", ratio: expect.any(Number) };
+  expect(lines.slice(1)).toMatchObject([
+    { scenario: "store", ...compared },
+    { scenario: "replay", ...compared },
+  ]);
 });
 
 test("bench cluster measures three nodes, and one that comes back", async () => {

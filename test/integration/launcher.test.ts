@@ -141,16 +141,13 @@ describe("a refused start says why in a sentence and ends with", () => {
       expect(stderr).toContain('did you mean "inflightMax"?');
     }));
 
-  test("4: what needs fetch, where Node has no WebAssembly", () =>
+  test("4: the HTTP interface, where Node has no WebAssembly", () =>
     withTemporaryFolder(async (dataDir) => {
       const jitless = { dataDir, nodeArgs: ["--jitless"] };
-      const asking = ["authentication.chain=[http]", "authentication.http.url=http://127.0.0.1:1/"];
-      const args = ["--admin-port", "0", ...asking.flatMap((key) => ["--set", key])];
+      const args = ["--admin-port", "0"];
       const { exit, stderr } = await startRefused({ ...jitless, args });
       expect(exit.code).toBe(4);
-      expect(stderr).toMatch(
-        /no WebAssembly.*--jitless.*admin\.enabled, authentication\.http\.url/,
-      );
+      expect(stderr).toMatch(/no WebAssembly.*--jitless.*admin\.enabled/);
       expect(await readdir(dataDir)).toEqual([]);
       await using broker = await startBroker({ ...jitless, args: ["--admin-port", "off"] });
       await connack(broker.port);

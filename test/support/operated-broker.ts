@@ -28,13 +28,19 @@ export type OperatedOptions = {
   readonly key?: string;
   readonly args?: readonly string[];
   readonly env?: Readonly<Record<string, string>>;
+  readonly nodeArgs?: readonly string[];
 };
 
 /** The caller ends the broker. */
 export async function startOperated(options: OperatedOptions): Promise<Operated> {
-  const { folder, dataDir = join(folder, "data"), args = [] } = options;
+  const { folder, dataDir = join(folder, "data"), args = [], nodeArgs = [] } = options;
   const env = { ...smallFiles, ...options.env };
-  const broker = await startBroker({ dataDir, args: ["--admin-port", "0", ...args], env });
+  const broker = await startBroker({
+    dataDir,
+    args: ["--admin-port", "0", ...args],
+    env,
+    nodeArgs,
+  });
   const url = `http://127.0.0.1:${broker.adminPort}`;
   const key = options.key ?? (keyIn(broker.startLines) as string);
   const known = { FLAGSTONE_URL: url, FLAGSTONE_KEY: key, XDG_CONFIG_HOME: folder };
