@@ -456,3 +456,59 @@ test("the groups of a member with one slot take turns, at the pace of its acks",
   await cluster.clock.runUntil(() => counts().includes(20), 5_000);
   expect(Math.min(...counts())).toBeGreaterThan(10);
 });
+
+/** The groups that `dealer` deals answer later than the others. */
+function delayRounds(delayMs: number): void {
+  const { channel } = dealer.parts!.member!;
+  const ask = channel.ask.bind(channel);
+  vi.spyOn(channel, "ask").mockImplementation(async (node, kind, bytes, timeoutMs) => {
+    if (kind === "group.round") await sleep(cluster.clock, delayMs);
+    return ask(node, kind, bytes, timeoutMs);
+  });
+}
+
+/** One member with a backlog in each of so many groups. It acks its oldest when it is told to. */
+async function joinSlowly(groups: number, messages: number, receiveMaximum: number, qos: 1 | 2) {
+  const topics = Array.from({ length: groups }, (_, n) => `t${n}`);
+  const away = await SimClient.connect(far, "slow");
+  for (const topic of topics) await away.ask(subscribePacket(`$share/g/${topic}`, qos), "suback");
+  away.drop();
+  let packetId = 0;
+  for (let n = 0; n < messages; n++) {
+    const packets = topics.map((topic) =>
+      publishPacket(topic, `${n}`, qos, { packetId: ++packetId }),
+    );
+    writer.say(...packets);
+    await cluster.clock.advance(50);
+  }
+  const properties = { sessionExpiryS: 3600, receiveMaximum };
+  const slow = await SimClient.begin(far, "slow", { properties });
+  const unacked: number[] = [];
+  slow.isMute = true;
+  slow.onPacket = (packet) => {
+    if (packet.type === "publish") unacked.push(packet.packetId);
+    if (packet.type === "pubrel") slow.say({ ...packet, type: "pubcomp" });
+  };
+  await cluster.clock.advance(1_000);
+  const ack = async (thenMs: number): Promise<void> => {
+    const type = qos === 1 ? "puback" : "pubrec";
+    for (const id of unacked.splice(0, 1)) {
+      slow.say({ type, packetId: id, reasonCode: 0, properties: {} });
+    }
+    await cluster.clock.advance(thenMs);
+  };
+  return { slow, topics, ack };
+}
+
+test.each([
+  [50, 10, 50, 1],
+  [20, 4, 100, 2],
+] as const)(
+  "each of %i groups gets its turn at a member with %i slots and an ack in %i ms, at QoS %i",
+  async (groups, slots, ackMs, qos) => {
+    const { slow, topics, ack } = await joinSlowly(groups, 20, slots, qos);
+    delayRounds(20);
+    for (let n = 0; n < 2 * groups; n++) await ack(ackMs);
+    expect(topics.filter((topic) => slow.payloads(topic).length === 0)).toEqual([]);
+  },
+);

@@ -7,6 +7,7 @@
 //   forgotten it. A first round drops what no member has taken: so what its report does not name has
 //   not been sent from here, and never will be.
 // - What waits for a member is bounded by its seat, and goes back when the member takes nothing.
+// - A slot that an ack frees is not for the desk of that message: the member says whose turn it is.
 
 import { SlimMap } from "../../base/index.ts";
 import type { Subscription } from "../api.ts";
@@ -61,6 +62,7 @@ export class Desk implements MemberGroup {
   #toldSeat = 0;
   #heardSeat = 0;
   #isPlanned = false;
+  #isKnockPlanned = false;
   #hasKnocked = false;
 
   constructor(parts: DeskParts) {
@@ -229,10 +231,24 @@ export class Desk implements MemberGroup {
         this.#seatsChanged = true;
       }
       this.#isPlanned = false;
-      if (this.#dealer === undefined || this.#hasKnocked || !this.hasNews) return;
-      this.#hasKnocked = true;
-      this.#parts.knock(this.#dealer.node);
+      this.#knock();
     });
+  }
+
+  /** As `#plan`, and hands nothing out. */
+  #planKnock(): void {
+    if (this.#isKnockPlanned) return;
+    this.#isKnockPlanned = true;
+    this.#parts.context.clock.soon(() => {
+      this.#isKnockPlanned = false;
+      this.#knock();
+    });
+  }
+
+  #knock(): void {
+    if (this.#dealer === undefined || this.#hasKnocked || !this.hasNews) return;
+    this.#hasKnocked = true;
+    this.#parts.knock(this.#dealer.node);
   }
 
   #serve(seat: Seat): void {
@@ -291,7 +307,7 @@ export class Desk implements MemberGroup {
     const stays = hand.isRemembered && (fate === "done" || fate === "unsure");
     if (!stays) this.#hands.delete(ticket);
     this.#fates.set(ticket, fate);
-    this.#plan();
+    this.#planKnock();
   }
 }
 
