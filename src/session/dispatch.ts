@@ -5,7 +5,7 @@
 // - The cursor of a shard is the time up to which everything matching was dispatched; what is
 //   unfinished below it is in flight.
 // - What was recorded above the stored cursor is recognised when it comes again.
-// - Owed messages come first, then live and retained ones in turn.
+// - Owed messages come first, then live and retained ones in turn; shared groups may go before both.
 // - What is not stored does not overtake what is, of the same publisher, topic and QoS.
 // - Nothing is taken before `open` and after `stop`.
 
@@ -44,6 +44,8 @@ export interface DispatchHost {
   subscription(filter: string): Subscription | undefined;
   /** As `SessionLink.isBackedUp`. */
   isBackedUp(): boolean;
+  /** Owed messages have had the free slots, and new ones are next. */
+  beginTurn(): void;
   /** Slots may have become free. */
   freed(): void;
   /** So many messages were gone before they were taken. */
@@ -460,6 +462,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.#resends.read();
       return;
     }
+    this.#parts.host.beginTurn();
     if (this.#trim !== undefined) return;
     if (this.#subscriber === undefined) {
       if (this.#mayTrim) {

@@ -439,6 +439,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#dispatch.pump();
   }
 
+  beginTurn(): void {
+    this.#shared?.beginTurn();
+  }
+
   freed(): void {
     this.#shared?.freed();
   }

@@ -161,8 +161,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: 0,
-      mayTake: () => !this.#stopped && this.#waiting.size === 0,
-      ownWaits: () => this.#jobs.ready,
+      mayTake: () => !this.#stopped && (this.#waiting.size === 0 || this.#outbound.isLent),
+      ownWaits: () => this.#waiting.size > 0 || this.#jobs.ready,
       took: () => undefined,
       pump: () => this.pump(),
     });
@@ -291,6 +291,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   #pumpOnce(): void {
     if (this.#stopped) return;
     this.#outbound.pump(this.#context.clock.wallUs());
+    this.#shared?.beginTurn();
     if (!this.#outbound.blocked) this.#sendByTurns();
   }
 

@@ -502,7 +502,8 @@ async function joinSlowly(groups: number, messages: number, receiveMaximum: numb
 
 test.each([
   [50, 10, 50, 1],
-  [20, 4, 100, 2],
+  [12, 1, 1_000, 1],
+  [12, 4, 1_000, 2],
 ] as const)(
   "each of %i groups gets its turn at a member with %i slots and an ack in %i ms, at QoS %i",
   async (groups, slots, ackMs, qos) => {
@@ -512,3 +513,29 @@ test.each([
     expect(topics.filter((topic) => slow.payloads(topic).length === 0)).toEqual([]);
   },
 );
+
+test("what waits for its turn at a slow member goes to another, and the slow one goes on", async () => {
+  const { slow, topics, ack } = await joinSlowly(6, 5, 1, 1);
+  await ack(1_000);
+  const other = await SimClient.connect(near, "other");
+  for (const topic of topics) await other.ask(subscribePacket(`$share/g/${topic}`, 1), "suback");
+  await cluster.clock.advance(1_000);
+  const all = () => topics.flatMap((topic) => [slow, other].flatMap((one) => one.payloads(topic)));
+  expect(all()).toHaveLength(30);
+  // The group whose turn it is has nothing left.
+  await slow.ask(subscribePacket("t", 1), "suback");
+  await publish(1, 1);
+  await ack(400);
+  expect(got(slow)).toEqual(published);
+});
+
+test("a slow member's own backlog and its groups take turns", async () => {
+  const { slow, topics, ack } = await joinSlowly(4, 20, 2, 1);
+  await slow.ask(subscribePacket("t", 1), "suback");
+  writer.say(...Array.from({ length: 40 }, () => nextPublish(1)));
+  await cluster.clock.advance(1_000);
+  for (let n = 0; n < 32; n++) await ack(50);
+  expect(got(slow)).toEqual(published.slice(0, got(slow).length));
+  expect(got(slow).length).toBeGreaterThan(12);
+  expect(Math.min(...topics.map((topic) => slow.payloads(topic).length))).toBeGreaterThan(2);
+});

@@ -48,6 +48,10 @@ export class Outbound {
   readonly table: InFlightTable;
   /** Sent at QoS 1 and without an entry: of a session that keeps nothing, or not recorded yet. */
   readonly plain: PlainSender;
+  /** It is the turn of shared groups: a new message of the session's own gets no slot. */
+  isLent = false;
+  /** Slots that shared groups have had more than the session itself; a window at most. */
+  groupsAheadCount = 0;
   readonly #outlet: Outlet;
   readonly #ids: IdSource;
   readonly #durable: boolean;
@@ -165,7 +169,10 @@ export class Outbound {
   dispatch(outgoing: Outgoing): "taken" | "wait" {
     const { qos } = outgoing.choice;
     if (qos === 0) return this.#dispatchQos0(outgoing);
+    const isDealt = outgoing.dealt !== undefined;
+    if (this.isLent && !isDealt) return "wait";
     const outcome = this.#dispatchAcked(outgoing, qos);
+    if (outcome === "taken") this.#countAhead(isDealt ? 1 : -1);
     this.#recount();
     return outcome;
   }
@@ -176,7 +183,10 @@ export class Outbound {
    */
   dispatchRun(run: MessageRun, choice: Choice): number {
     assert(!this.#durable, "what is owed stands somewhere");
-    return this.blocked ? 0 : this.plain.sendLive(run, choice);
+    if (this.blocked || (this.isLent && choice.qos > 0)) return 0;
+    const count = this.plain.sendLive(run, choice);
+    if (choice.qos > 0) this.#countAhead(-count);
+    return count;
   }
 
   /** The same for what is stored, below QoS 2. REQUIRES: the session keeps what it owes. */
@@ -184,8 +194,10 @@ export class Outbound {
     assert(this.#durable, "nothing is owed");
     if (this.blocked) return 0;
     if (choice.qos === 0) return this.plain.sendLive(run, choice);
+    if (this.isLent) return 0;
     const manner = { dup, subscriptionIds: choice.identifiers };
     const count = this.plain.sendOwed(run, manner, this.#roomInTotal(run.count));
+    this.#countAhead(-count);
     this.#recount();
     return count;
   }
@@ -431,6 +443,11 @@ export class Outbound {
     if (total === undefined || this.inFlightCount + count <= ownCountMax) return count;
     this.#share ??= total.join(this.#outlet, this.inFlightCount);
     return Math.min(count, total.ask(this.#share));
+  }
+
+  #countAhead(slots: number): void {
+    const count = this.groupsAheadCount + slots;
+    this.groupsAheadCount = count > 0 ? Math.min(count, this.#window.count) : 0;
   }
 
   #recount(): void {

@@ -15,7 +15,7 @@ import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
 import type { Deal, Fate, Figures, Report, Round, SeatWord } from "../core/deal-words.ts";
 import type { Dealt } from "../core/dealt.ts";
-import type { Member, MemberGroup } from "../groups/member.ts";
+import { type Member, type MemberGroup, stalledMsMax } from "../groups/member.ts";
 import type { GroupRows } from "./group-rows.ts";
 import { LiveShare } from "./live-share.ts";
 
@@ -43,8 +43,6 @@ type Hand = { readonly isRemembered: boolean; fate: Fate; onForgotten?: () => vo
 
 /** Enough for a member to be busy between two rounds; little to go back, or to end with a node. */
 const seatDealsMax = 256;
-/** Longer than a binding takes; short for messages that another member could have had. */
-const stalledMsMax = 500;
 
 export class Desk implements MemberGroup {
   readonly live: LiveShare;

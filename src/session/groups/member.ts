@@ -2,10 +2,10 @@
 // connected, has room and is not busy with what it is owed from before. QoS 2 that waits for its
 // flushes does not make it busy: the next messages share them.
 //
-// Its groups take turns: room goes first to the one whose last message here is longest ago
-// (docs/decisions/166-turns-of-groups.md).
+// Its groups take turns: room goes first to the one whose last message here is longest ago. Together
+// they take turns with its own messages (docs/decisions/166-turns-of-groups.md).
 
-import { type Clock, SlimMap } from "../../base/index.ts";
+import { type Cancel, type Clock, SlimMap } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
 import type { SessionLink, Subscription } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
@@ -72,17 +72,24 @@ export function sharedTopicFilter(filter: string): string | undefined {
 const sharePrefix = "$share/";
 /** Groups that are woken at first; twice as many in each turn behind which room is left. */
 const wokenGroupsMin = 4;
+/**
+ * Without room for so long, a group may have nothing at hand: its desk gives back, later its
+ * reader lets go. Longer than a binding takes; short for messages that another member could have had.
+ */
+export const stalledMsMax = 500;
+/** Room is kept for such a group while it reads or asks its dealer, which may have nothing left. */
+const keptMsMax = 250;
 
 export type MemberHost = {
   readonly clientId: string;
   readonly durable: boolean;
   readonly sessionEpoch: number;
-  readonly clock: Pick<Clock, "soon">;
+  readonly clock: Pick<Clock, "soon" | "schedule" | "elapsedMs">;
   readonly link: SessionLink;
   readonly outbound: Outbound;
   /** Nothing that the session owes by itself comes first. */
   mayTake(): boolean;
-  /** Messages of its own wait until nothing is queued: groups must let it come to that. */
+  /** Messages of its own wait for a slot, or for an empty queue: groups must let it come to that. */
   ownWaits(): boolean;
   /** Something was sent or queued. */
   took(): void;
@@ -98,9 +105,16 @@ export class SharedMember implements Member {
   /** Since it was last freed. QoS 0 needs no slot, so no ack may come to wake its group. */
   #hasRefusedQos0 = false;
   #isWakePlanned = false;
+  /** It is decided who goes first: all acks that come together are one turn. */
+  #isInTurn = false;
+  /** When the groups last had a turn with room. */
+  #turnMs: number;
+  /** The group that the turn waits for; no other gets a slot meanwhile. */
+  #kept: { readonly filter: string; readonly cancel: Cancel } | undefined;
 
   constructor(host: MemberHost) {
     this.#host = host;
+    this.#turnMs = host.clock.elapsedMs();
   }
 
   get clientId(): string {
@@ -135,7 +149,8 @@ export class SharedMember implements Member {
   #isBusy(): boolean {
     const host = this.#host;
     if (!host.mayTake()) return true;
-    return host.outbound.blocked && (!host.outbound.awaitsBinding || host.ownWaits());
+    const { outbound } = host;
+    return outbound.blocked && (!outbound.awaitsBinding || (!outbound.isLent && host.ownWaits()));
   }
 
   get inFlightCount(): number {
@@ -143,15 +158,19 @@ export class SharedMember implements Member {
   }
 
   deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large" {
+    if (filter === this.#kept?.filter) this.#stopKeeping();
+    if (this.#kept !== undefined && outgoing.choice.qos > 0) return "wait";
     const outcome = this.#offer(outgoing);
     if (outcome === "wait") {
       this.#hasRefusedQos0 ||= outgoing.choice.qos === 0;
-    } else if (filter !== this.#lastFilter) {
-      // Sending may have ended it.
-      const group = this.#groups.get(filter);
-      if (group !== undefined) this.#putLast(filter, group);
-    }
+    } else if (filter !== this.#lastFilter) this.#hadTurn(filter);
     return outcome;
+  }
+
+  #hadTurn(filter: string): void {
+    // Sending may have ended it.
+    const group = this.#groups.get(filter);
+    if (group !== undefined) this.#putLast(filter, group);
   }
 
   #putLast(filter: string, group: MemberGroup): void {
@@ -186,7 +205,61 @@ export class SharedMember implements Member {
   leave(filter: string): void {
     const group = this.#groups.get(filter);
     this.#groups.delete(filter);
+    if (filter === this.#kept?.filter) this.#stopKeeping();
     group?.disconnect(this);
+  }
+
+  /**
+   * Before the session takes slots for itself. Unless the groups are ahead they are lent to those
+   * that wait, which come at the end of this turn of the loop; what they leave it has behind them.
+   */
+  beginTurn(): void {
+    if (this.#isInTurn || this.#groups.size === 0) return;
+    const host = this.#host;
+    const { outbound, clock } = host;
+    if (!outbound.admits(0) || (outbound.blocked && !outbound.awaitsBinding)) return;
+    const areAhead = outbound.groupsAheadCount > 0;
+    if (!areAhead || !host.ownWaits()) {
+      // What it has not wanted is not made up for.
+      if (areAhead) outbound.groupsAheadCount = 1;
+      const nowMs = clock.elapsedMs();
+      const hasStalled = nowMs - this.#turnMs >= stalledMsMax;
+      this.#turnMs = nowMs;
+      if (hasStalled) this.#keepForFirst();
+      else if (areAhead) return;
+      outbound.isLent = this.#wake(wokenGroupsMin);
+    }
+    this.#isInTurn = true;
+    if (this.#kept === undefined) this.#planEndOfTurn();
+  }
+
+  /** Else the slot would go to whoever is quickest, and that may be the same each time. */
+  #keepForFirst(): void {
+    for (const [filter, group] of this.#groups.entries()) {
+      if (!group.freed(this)) continue;
+      const cancel = this.#host.clock.schedule(keptMsMax, () => {
+        this.#hadTurn(filter);
+        this.#stopKeeping();
+      });
+      this.#kept = { filter, cancel };
+      return;
+    }
+  }
+
+  #stopKeeping(): void {
+    this.#kept?.cancel();
+    this.#kept = undefined;
+    this.#planEndOfTurn();
+  }
+
+  #planEndOfTurn(): void {
+    const host = this.#host;
+    host.clock.soon(() => {
+      const wasLent = host.outbound.isLent;
+      host.outbound.isLent = false;
+      if (wasLent) host.pump();
+      this.#isInTurn = false;
+    });
   }
 
   /** There may be room. */
@@ -196,13 +269,17 @@ export class SharedMember implements Member {
     this.#hasRefusedQos0 = false;
   }
 
-  /** So many of those that wait; more, once they have taken what they can. */
-  #wake(count: number): void {
+  /** So many of those that wait; more, once they have taken what they can. False: none waits. */
+  #wake(count: number): boolean {
     let left = count;
     for (const group of this.#groups.values()) {
-      if (left === 0) return this.#planWake(2 * count);
+      if (left === 0) {
+        this.#planWake(2 * count);
+        break;
+      }
       if (group.freed(this)) left--;
     }
+    return left < count;
   }
 
   #planWake(count: number): void {

@@ -1,8 +1,8 @@
-// One member of many shared groups, with less room than they have messages.
+// One member of shared groups, with less room than they and its own subscriptions have messages.
 
 import { afterEach, describe, expect, test, vi } from "vitest";
 import { SharedMember } from "../../../src/session/groups/member.ts";
-import { World } from "../../support/session-world.ts";
+import { World, type WorldOptions } from "../../support/session-world.ts";
 
 afterEach(() => vi.restoreAllMocks());
 
@@ -88,5 +88,97 @@ describe.each([
     s.take();
     s.drain();
     expect(await next()).toEqual(["t0", "last"]);
+  });
+});
+
+describe.each([
+  ["in memory", 0, "live"],
+  ["in memory", 0, "retained"],
+  ["durable", 3600, "live"],
+  ["durable", 3600, "retained"],
+])("a member %s (expiry %i) with %s messages of its own", (_kind, expiryS, own) => {
+  const count = 24;
+
+  /** So many of its own wait, and as many of a group. */
+  async function start(receiveMaximum: number, qos: 1 | 2, options: WorldOptions = {}) {
+    const world = await World.start(options);
+    // The group is durable whatever the member is.
+    const away = await world.client("away").connect();
+    await away.subscribe("$share/g/group", { qos });
+    await away.disconnect();
+    const s = await world.client("s").connect({ expiryS, receiveMaximum });
+    const got: string[] = [];
+    const unacked: number[] = [];
+    s.onPublish = ({ frame }, { packetId }) => {
+      got.push(frame.toString());
+      unacked.push(packetId);
+    };
+    const retain = own === "retained";
+    if (!retain) await s.subscribe("own/#", { qos });
+    for (let n = 10; n < 10 + count; n++) {
+      await world.publish("p", retain ? `own/${n}` : "own", `own ${n}`, { qos, retain });
+      await world.publish("p", "group", `group ${n}`, { qos });
+    }
+    if (retain) await s.subscribe("own/#", { qos });
+    await world.advance(100);
+    await s.subscribe("$share/g/group", { qos });
+    await world.advance(100);
+    /** Finishes the oldest in one turn. */
+    const ack = async (acks = 1, thenMs = 100): Promise<void> => {
+      const ids = unacked.splice(0, acks);
+      if (qos === 2) for (const id of ids) s.pubrec(id);
+      if (qos === 2) await world.advance(100);
+      for (const id of ids) qos === 1 ? s.puback(id) : s.pubcomp(id);
+      await world.advance(thenMs);
+    };
+    const of = (kind: string) => got.filter((text) => text.startsWith(kind));
+    return { world, s, got, unacked, ack, of };
+  }
+
+  test.each([
+    [1, 1, 1],
+    [1, 4, 1],
+    [1, 4, 4],
+    [2, 1, 1],
+    [2, 4, 4],
+  ] as const)(
+    "gives its groups every other turn and leaves no slot unused: QoS %i, %i slots, %i acks at once",
+    async (qos, slots, acks) => {
+      const { got, unacked, ack, of } = await start(slots, qos);
+      for (let n = 0; n < 16; n += acks) {
+        await ack(acks);
+        expect(unacked).toHaveLength(slots);
+      }
+      // A page of retained messages may end within a turn.
+      expect(Math.abs(of("group").length - 8)).toBeLessThan(acks);
+      while (unacked.length > 0) await ack(acks);
+      expect([got.length, new Set(got).size]).toEqual([2 * count, 2 * count]);
+      if (own === "live") expect(of("own")).toEqual(of("own").sort());
+    },
+  );
+
+  test("gives them every other turn at a narrow connection too", async () => {
+    const { s, ack, of } = await start(4, 1);
+    s.room = 0;
+    await ack(4);
+    for (let n = 0; n < 16; n++) {
+      s.drain(1);
+      await ack(0);
+      await ack();
+    }
+    expect([of("own").length - 4, of("group").length]).toEqual([8, 8]);
+  });
+
+  test("waits for a group that has to read again, so slow are its acks", async () => {
+    const { ack, of } = await start(1, 1, { machineSeed: 1 });
+    for (let n = 0; n < 8; n++) await ack(1, 30_000);
+    expect([of("own").length - 1, of("group").length]).toEqual([4, 4]);
+  });
+
+  test("has the slot at once that its group cannot use", async () => {
+    const { s, ack, of } = await start(1, 1);
+    s.maxBytes = "own 10".length;
+    await ack(1, 1);
+    expect([of("own").length, of("group").length]).toEqual([2, 0]);
   });
 });
