@@ -524,8 +524,9 @@ test("what waits for its turn at a slow member goes to another, and the slow one
   expect(all()).toHaveLength(30);
   // The group whose turn it is has nothing left.
   await slow.ask(subscribePacket("t", 1), "suback");
+  await ack(10);
   await publish(1, 1);
-  await ack(400);
+  await cluster.clock.advance(300);
   expect(got(slow)).toEqual(published);
 });
 

@@ -169,7 +169,7 @@ describe.each([
     expect([of("own").length - 4, of("group").length]).toEqual([8, 8]);
   });
 
-  test("waits for a group that has to read again, so slow are its acks", async () => {
+  test("gives them every other turn also where readers let go between its acks", async () => {
     const { ack, of } = await start(1, 1, { machineSeed: 1 });
     for (let n = 0; n < 8; n++) await ack(1, 30_000);
     expect([of("own").length - 1, of("group").length]).toEqual([4, 4]);
