@@ -107,14 +107,15 @@ export class SharedMember implements Member {
   #isWakePlanned = false;
   /** It is decided who goes first: all acks that come together are one turn. */
   #isInTurn = false;
-  /** When the groups last had a turn with room. */
-  #turnMs: number;
+  /** When the groups first found no room behind their last turn: a quiet while is no stall. */
+  #fullSinceMs: number | undefined;
+  /** `beginTurn` has just asked all groups, and none waits: `freed` need not ask again. */
+  #hasAskedAll = false;
   /** The group that the turn waits for; no other gets a slot meanwhile. */
   #kept: { readonly filter: string; readonly cancel: Cancel } | undefined;
 
   constructor(host: MemberHost) {
     this.#host = host;
-    this.#turnMs = host.clock.elapsedMs();
   }
 
   get clientId(): string {
@@ -163,6 +164,7 @@ export class SharedMember implements Member {
     const outcome = this.#offer(outgoing);
     if (outcome === "wait") {
       this.#hasRefusedQos0 ||= outgoing.choice.qos === 0;
+      this.#fullSinceMs ??= this.#host.clock.elapsedMs();
     } else if (filter !== this.#lastFilter) this.#hadTurn(filter);
     return outcome;
   }
@@ -222,12 +224,13 @@ export class SharedMember implements Member {
     if (!areAhead || !host.ownWaits()) {
       // What it has not wanted is not made up for.
       if (areAhead) outbound.groupsAheadCount = 1;
-      const nowMs = clock.elapsedMs();
-      const hasStalled = nowMs - this.#turnMs >= stalledMsMax;
-      this.#turnMs = nowMs;
+      const sinceMs = this.#fullSinceMs;
+      this.#fullSinceMs = undefined;
+      const hasStalled = sinceMs !== undefined && clock.elapsedMs() - sinceMs >= stalledMsMax;
       if (hasStalled) this.#keepForFirst();
       else if (areAhead) return;
       outbound.isLent = this.#wake(wokenGroupsMin);
+      this.#hasAskedAll = !outbound.isLent;
     }
     this.#isInTurn = true;
     if (this.#kept === undefined) this.#planEndOfTurn();
@@ -258,13 +261,17 @@ export class SharedMember implements Member {
       const wasLent = host.outbound.isLent;
       host.outbound.isLent = false;
       if (wasLent) host.pump();
+      // A group that passes full members over, or has nothing at hand, is refused by none.
+      if (wasLent && !this.hasRoom) this.#fullSinceMs ??= host.clock.elapsedMs();
       this.#isInTurn = false;
     });
   }
 
   /** There may be room. */
   freed(): void {
-    if (this.#groups.size === 0 || this.#isBusy()) return;
+    const hasAskedAll = this.#hasAskedAll;
+    this.#hasAskedAll = false;
+    if (hasAskedAll || this.#groups.size === 0 || this.#isBusy()) return;
     this.#wake(this.#hasRefusedQos0 ? this.#groups.size : wokenGroupsMin);
     this.#hasRefusedQos0 = false;
   }

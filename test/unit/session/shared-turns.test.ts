@@ -1,8 +1,9 @@
 // One member of shared groups, with less room than they and its own subscriptions have messages.
 
 import { afterEach, describe, expect, test, vi } from "vitest";
+import { SharedGroup } from "../../../src/session/groups/group.ts";
 import { SharedMember } from "../../../src/session/groups/member.ts";
-import { World, type WorldOptions } from "../../support/session-world.ts";
+import { subscription, World, type WorldOptions } from "../../support/session-world.ts";
 
 afterEach(() => vi.restoreAllMocks());
 
@@ -180,5 +181,61 @@ describe.each([
     s.maxBytes = "own 10".length;
     await ack(1, 1);
     expect([of("own").length, of("group").length]).toEqual([2, 0]);
+  });
+});
+
+describe("a member in memory", () => {
+  async function join(world: World, clientId: string, receiveMaximum: number) {
+    const member = await world.client(clientId).connect({ expiryS: 0, receiveMaximum });
+    await member.subscribe("$share/g/group");
+    await member.subscribe("own");
+    member.take();
+    return member;
+  }
+
+  test("keeps no room after a quiet while: it has not been without", async () => {
+    const world = await World.start();
+    const members = [await join(world, "a", 1), await join(world, "b", 1)];
+    await world.advance(1_000);
+    for (const text of ["1", "2", "3"]) await world.publish("p", "group", text);
+    // Both have room for the third, and one gets it.
+    for (const member of members) member.autoAck = true;
+    for (const member of members) member.puback(1);
+    await world.advance(10);
+    await world.publish("p", "own", "own");
+    await world.advance(10);
+    expect(members.map((member) => member.take().at(-1))).toEqual([
+      "publish 3 q1 own own",
+      "publish 2 q1 own own",
+    ]);
+  });
+
+  test("takes no run of its own at QoS 1 while its slots are lent, and one at QoS 0", async () => {
+    const world = await World.start();
+    const s = await join(world, "s", 1);
+    s.onRun = () => true;
+    await world.publish("p", "own", "own");
+    await world.publish("p", "group", "group");
+    const target = [...world.fanOut.targets.keys()].find(({ clientId }) => clientId === "s")!;
+    const shape = { kind: "live", publisher: "p", retain: false, isStored: false } as const;
+    const offer = (qos: 0 | 1) =>
+      target.deliverRun!({ ...shape, qos, count: 2, frameStart: (n) => n }, [subscription("own")]);
+    s.puback(1);
+    expect([offer(1), offer(0)]).toEqual([0, 2]);
+    await world.advance(1);
+    expect(s.take().at(-1)).toBe("publish 2 q1 group group");
+    s.puback(2);
+    expect(offer(1)).toBe(1);
+  });
+
+  test("asks a group that has nothing once for an ack", async () => {
+    const world = await World.start();
+    const s = await join(world, "s", 1);
+    await world.publish("p", "own", "own");
+    await world.advance(1);
+    const freed = vi.spyOn(SharedGroup.prototype, "freed");
+    s.puback(1);
+    await world.advance(1);
+    expect(freed).toHaveBeenCalledTimes(1);
   });
 });
