@@ -456,3 +456,87 @@ test("the groups of a member with one slot take turns, at the pace of its acks",
   await cluster.clock.runUntil(() => counts().includes(20), 5_000);
   expect(Math.min(...counts())).toBeGreaterThan(10);
 });
+
+/** The groups that `dealer` deals answer later than the others. */
+function delayRounds(delayMs: number): void {
+  const { channel } = dealer.parts!.member!;
+  const ask = channel.ask.bind(channel);
+  vi.spyOn(channel, "ask").mockImplementation(async (node, kind, bytes, timeoutMs) => {
+    if (kind === "group.round") await sleep(cluster.clock, delayMs);
+    return ask(node, kind, bytes, timeoutMs);
+  });
+}
+
+/** One member with a backlog in each of so many groups. It acks its oldest when it is told to. */
+async function joinSlowly(groups: number, messages: number, receiveMaximum: number, qos: 1 | 2) {
+  const topics = Array.from({ length: groups }, (_, n) => `t${n}`);
+  const away = await SimClient.connect(far, "slow");
+  for (const topic of topics) await away.ask(subscribePacket(`$share/g/${topic}`, qos), "suback");
+  away.drop();
+  let packetId = 0;
+  for (let n = 0; n < messages; n++) {
+    const packets = topics.map((topic) =>
+      publishPacket(topic, `${n}`, qos, { packetId: ++packetId }),
+    );
+    writer.say(...packets);
+    await cluster.clock.advance(50);
+  }
+  const properties = { sessionExpiryS: 3600, receiveMaximum };
+  const slow = await SimClient.begin(far, "slow", { properties });
+  const unacked: number[] = [];
+  slow.isMute = true;
+  slow.onPacket = (packet) => {
+    if (packet.type === "publish") unacked.push(packet.packetId);
+    if (packet.type === "pubrel") slow.say({ ...packet, type: "pubcomp" });
+  };
+  await cluster.clock.advance(1_000);
+  const ack = async (thenMs: number): Promise<void> => {
+    const type = qos === 1 ? "puback" : "pubrec";
+    for (const id of unacked.splice(0, 1)) {
+      slow.say({ type, packetId: id, reasonCode: 0, properties: {} });
+    }
+    await cluster.clock.advance(thenMs);
+  };
+  return { slow, topics, ack };
+}
+
+test.each([
+  [50, 10, 50, 1],
+  [12, 1, 1_000, 1],
+  [12, 4, 1_000, 2],
+] as const)(
+  "each of %i groups gets its turn at a member with %i slots and an ack in %i ms, at QoS %i",
+  async (groups, slots, ackMs, qos) => {
+    const { slow, topics, ack } = await joinSlowly(groups, 20, slots, qos);
+    delayRounds(20);
+    for (let n = 0; n < 2 * groups; n++) await ack(ackMs);
+    expect(topics.filter((topic) => slow.payloads(topic).length === 0)).toEqual([]);
+  },
+);
+
+test("what waits for its turn at a slow member goes to another, and the slow one goes on", async () => {
+  const { slow, topics, ack } = await joinSlowly(6, 5, 1, 1);
+  await ack(1_000);
+  const other = await SimClient.connect(near, "other");
+  for (const topic of topics) await other.ask(subscribePacket(`$share/g/${topic}`, 1), "suback");
+  await cluster.clock.advance(1_000);
+  const all = () => topics.flatMap((topic) => [slow, other].flatMap((one) => one.payloads(topic)));
+  expect(all()).toHaveLength(30);
+  // The group whose turn it is has nothing left.
+  await slow.ask(subscribePacket("t", 1), "suback");
+  await ack(10);
+  await publish(1, 1);
+  await cluster.clock.advance(300);
+  expect(got(slow)).toEqual(published);
+});
+
+test("a slow member's own backlog and its groups take turns", async () => {
+  const { slow, topics, ack } = await joinSlowly(4, 20, 2, 1);
+  await slow.ask(subscribePacket("t", 1), "suback");
+  writer.say(...Array.from({ length: 40 }, () => nextPublish(1)));
+  await cluster.clock.advance(1_000);
+  for (let n = 0; n < 32; n++) await ack(50);
+  expect(got(slow)).toEqual(published.slice(0, got(slow).length));
+  expect(got(slow).length).toBeGreaterThan(12);
+  expect(Math.min(...topics.map((topic) => slow.payloads(topic).length))).toBeGreaterThan(2);
+});

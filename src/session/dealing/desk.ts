@@ -7,6 +7,7 @@
 //   forgotten it. A first round drops what no member has taken: so what its report does not name has
 //   not been sent from here, and never will be.
 // - What waits for a member is bounded by its seat, and goes back when the member takes nothing.
+// - A slot that an ack frees is not for the desk of that message: the member says whose turn it is.
 
 import { SlimMap } from "../../base/index.ts";
 import type { Subscription } from "../api.ts";
@@ -14,7 +15,7 @@ import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
 import type { Deal, Fate, Figures, Report, Round, SeatWord } from "../core/deal-words.ts";
 import type { Dealt } from "../core/dealt.ts";
-import type { Member, MemberGroup } from "../groups/member.ts";
+import { type Member, type MemberGroup, stalledMsMax } from "../groups/member.ts";
 import type { GroupRows } from "./group-rows.ts";
 import { LiveShare } from "./live-share.ts";
 
@@ -42,8 +43,6 @@ type Hand = { readonly isRemembered: boolean; fate: Fate; onForgotten?: () => vo
 
 /** Enough for a member to be busy between two rounds; little to go back, or to end with a node. */
 const seatDealsMax = 256;
-/** Longer than a binding takes; short for messages that another member could have had. */
-const stalledMsMax = 500;
 
 export class Desk implements MemberGroup {
   readonly live: LiveShare;
@@ -61,6 +60,7 @@ export class Desk implements MemberGroup {
   #toldSeat = 0;
   #heardSeat = 0;
   #isPlanned = false;
+  #isKnockPlanned = false;
   #hasKnocked = false;
 
   constructor(parts: DeskParts) {
@@ -229,10 +229,24 @@ export class Desk implements MemberGroup {
         this.#seatsChanged = true;
       }
       this.#isPlanned = false;
-      if (this.#dealer === undefined || this.#hasKnocked || !this.hasNews) return;
-      this.#hasKnocked = true;
-      this.#parts.knock(this.#dealer.node);
+      this.#knock();
     });
+  }
+
+  /** As `#plan`, and hands nothing out. */
+  #planKnock(): void {
+    if (this.#isKnockPlanned) return;
+    this.#isKnockPlanned = true;
+    this.#parts.context.clock.soon(() => {
+      this.#isKnockPlanned = false;
+      this.#knock();
+    });
+  }
+
+  #knock(): void {
+    if (this.#dealer === undefined || this.#hasKnocked || !this.hasNews) return;
+    this.#hasKnocked = true;
+    this.#parts.knock(this.#dealer.node);
   }
 
   #serve(seat: Seat): void {
@@ -291,7 +305,7 @@ export class Desk implements MemberGroup {
     const stays = hand.isRemembered && (fate === "done" || fate === "unsure");
     if (!stays) this.#hands.delete(ticket);
     this.#fates.set(ticket, fate);
-    this.#plan();
+    this.#planKnock();
   }
 }
 

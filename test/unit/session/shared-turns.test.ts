@@ -1,8 +1,9 @@
-// One member of many shared groups, with less room than they have messages.
+// One member of shared groups, with less room than they and its own subscriptions have messages.
 
 import { afterEach, describe, expect, test, vi } from "vitest";
+import { SharedGroup } from "../../../src/session/groups/group.ts";
 import { SharedMember } from "../../../src/session/groups/member.ts";
-import { World } from "../../support/session-world.ts";
+import { subscription, World, type WorldOptions } from "../../support/session-world.ts";
 
 afterEach(() => vi.restoreAllMocks());
 
@@ -88,5 +89,153 @@ describe.each([
     s.take();
     s.drain();
     expect(await next()).toEqual(["t0", "last"]);
+  });
+});
+
+describe.each([
+  ["in memory", 0, "live"],
+  ["in memory", 0, "retained"],
+  ["durable", 3600, "live"],
+  ["durable", 3600, "retained"],
+])("a member %s (expiry %i) with %s messages of its own", (_kind, expiryS, own) => {
+  const count = 24;
+
+  /** So many of its own wait, and as many of a group. */
+  async function start(receiveMaximum: number, qos: 1 | 2, options: WorldOptions = {}) {
+    const world = await World.start(options);
+    // The group is durable whatever the member is.
+    const away = await world.client("away").connect();
+    await away.subscribe("$share/g/group", { qos });
+    await away.disconnect();
+    const s = await world.client("s").connect({ expiryS, receiveMaximum });
+    const got: string[] = [];
+    const unacked: number[] = [];
+    s.onPublish = ({ frame }, { packetId }) => {
+      got.push(frame.toString());
+      unacked.push(packetId);
+    };
+    const retain = own === "retained";
+    if (!retain) await s.subscribe("own/#", { qos });
+    for (let n = 10; n < 10 + count; n++) {
+      await world.publish("p", retain ? `own/${n}` : "own", `own ${n}`, { qos, retain });
+      await world.publish("p", "group", `group ${n}`, { qos });
+    }
+    if (retain) await s.subscribe("own/#", { qos });
+    await world.advance(100);
+    await s.subscribe("$share/g/group", { qos });
+    await world.advance(100);
+    /** Finishes the oldest in one turn. */
+    const ack = async (acks = 1, thenMs = 100): Promise<void> => {
+      const ids = unacked.splice(0, acks);
+      if (qos === 2) for (const id of ids) s.pubrec(id);
+      if (qos === 2) await world.advance(100);
+      for (const id of ids) qos === 1 ? s.puback(id) : s.pubcomp(id);
+      await world.advance(thenMs);
+    };
+    const of = (kind: string) => got.filter((text) => text.startsWith(kind));
+    return { world, s, got, unacked, ack, of };
+  }
+
+  test.each([
+    [1, 1, 1],
+    [1, 4, 1],
+    [1, 4, 4],
+    [2, 1, 1],
+    [2, 4, 4],
+  ] as const)(
+    "gives its groups every other turn and leaves no slot unused: QoS %i, %i slots, %i acks at once",
+    async (qos, slots, acks) => {
+      const { got, unacked, ack, of } = await start(slots, qos);
+      for (let n = 0; n < 16; n += acks) {
+        await ack(acks);
+        expect(unacked).toHaveLength(slots);
+      }
+      // A page of retained messages may end within a turn.
+      expect(Math.abs(of("group").length - 8)).toBeLessThan(acks);
+      while (unacked.length > 0) await ack(acks);
+      expect([got.length, new Set(got).size]).toEqual([2 * count, 2 * count]);
+      if (own === "live") expect(of("own")).toEqual(of("own").sort());
+    },
+  );
+
+  test("gives them every other turn at a narrow connection too", async () => {
+    const { s, ack, of } = await start(4, 1);
+    s.room = 0;
+    await ack(4);
+    for (let n = 0; n < 16; n++) {
+      s.drain(1);
+      await ack(0);
+      await ack();
+    }
+    expect([of("own").length - 4, of("group").length]).toEqual([8, 8]);
+  });
+
+  test("gives them every other turn also where readers let go between its acks", async () => {
+    const { ack, of } = await start(1, 1, { machineSeed: 1 });
+    for (let n = 0; n < 8; n++) await ack(1, 30_000);
+    expect([of("own").length - 1, of("group").length]).toEqual([4, 4]);
+  });
+
+  test("has the slot at once that its group cannot use", async () => {
+    const { s, ack, of } = await start(1, 1);
+    s.maxBytes = "own 10".length;
+    await ack(1, 1);
+    expect([of("own").length, of("group").length]).toEqual([2, 0]);
+  });
+});
+
+describe("a member in memory", () => {
+  async function join(world: World, clientId: string, receiveMaximum: number) {
+    const member = await world.client(clientId).connect({ expiryS: 0, receiveMaximum });
+    await member.subscribe("$share/g/group");
+    await member.subscribe("own");
+    member.take();
+    return member;
+  }
+
+  test("keeps no room after a quiet while: it has not been without", async () => {
+    const world = await World.start();
+    const members = [await join(world, "a", 1), await join(world, "b", 1)];
+    await world.advance(1_000);
+    for (const text of ["1", "2", "3"]) await world.publish("p", "group", text);
+    // Both have room for the third, and one gets it.
+    for (const member of members) member.autoAck = true;
+    for (const member of members) member.puback(1);
+    await world.advance(10);
+    await world.publish("p", "own", "own");
+    await world.advance(10);
+    expect(members.map((member) => member.take().at(-1))).toEqual([
+      "publish 3 q1 own own",
+      "publish 2 q1 own own",
+    ]);
+  });
+
+  test("takes no run of its own at QoS 1 while its slots are lent, and one at QoS 0", async () => {
+    const world = await World.start();
+    const s = await join(world, "s", 1);
+    s.onRun = () => true;
+    await world.publish("p", "own", "own");
+    await world.publish("p", "group", "group");
+    const target = [...world.fanOut.targets.keys()].find(({ clientId }) => clientId === "s")!;
+    const shape = { kind: "live", publisher: "p", retain: false, isStored: false } as const;
+    const offer = (qos: 0 | 1) =>
+      target.deliverRun!({ ...shape, qos, count: 2, frameStart: (n) => n }, [subscription("own")]);
+    s.puback(1);
+    expect([offer(1), offer(0)]).toEqual([0, 2]);
+    await world.advance(1);
+    expect(s.take().at(-1)).toBe("publish 2 q1 group group");
+    s.puback(2);
+    expect(offer(1)).toBe(1);
+  });
+
+  test("asks a group that has nothing once for an ack", async () => {
+    const world = await World.start();
+    const s = await join(world, "s", 1);
+    await world.publish("p", "own", "own");
+    await world.advance(1);
+    const freed = vi.spyOn(SharedGroup.prototype, "freed");
+    s.puback(1);
+    await world.advance(1);
+    expect(freed).toHaveBeenCalledTimes(1);
   });
 });
