@@ -4,9 +4,9 @@
 //   --only durable,store     scenarios of bench:peers   --rounds 12   --dir bench-data
 //   --smoke                  small, and not warmed up: shows that the bench works
 //
-// All builds run at once on one core, their loads on the other: what slows the machine slows each alike.
-// So only `ratio` says something, the median over the rounds of its CPU to that of the first; neither
-// times nor rates do. Name one build twice to see the noise. Each is scraped first, as a node in use is.
+// All builds run at once on one core, their loads on the other: what slows the machine slows each
+// alike. `ratio` is the median over the rounds of a build's CPU to that of the first. One build
+// under two names (`a=X,b=X`) shows the noise. Each is scraped first, as a node in use is.
 
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { cpus } from "node:os";

@@ -1,5 +1,5 @@
-// Answers that are whole in memory. None is made of a string or of bytes: Node reads those through a
-// byte stream, which detaches an ArrayBuffer, and that slows the whole process for good
+// Answers that are whole in memory. None is made of a string or of bytes: Node reads those through
+// a byte stream, which detaches an ArrayBuffer, and that slows the whole process for good
 // (docs/decisions/167-no-detached-buffers.md).
 
 export const textType = "text/plain; charset=UTF-8";

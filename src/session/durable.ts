@@ -462,6 +462,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       clientId: this.clientId,
       durable: true,
       clock: this.#context.clock,
+      counters: this.#context.counters,
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: this.epoch,

@@ -158,6 +158,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       clientId: this.clientId,
       durable: false,
       clock: this.#context.clock,
+      counters: this.#context.counters,
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: 0,

@@ -129,6 +129,7 @@ export function createSessionCounters() {
     groupBodiesDropped: "bodies of messages to be dealt again that were let go before their turn",
     groupMessagesDropped:
       "messages of shared groups that nobody was left to take, or no queue had room for",
+    groupTurnsMissed: "times that a slow member kept room for a shared group, and nothing came",
     memoryQueuesBegun: "times that messages began to wait in memory for a session or group",
     memoryQueueTaken: "messages that waited in memory for a session or group, and had their turn",
     memoryQueueFull: "expiry-0 sessions ended because their queue was full",

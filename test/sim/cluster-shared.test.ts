@@ -528,6 +528,7 @@ test("what waits for its turn at a slow member goes to another, and the slow one
   await publish(1, 1);
   await cluster.clock.advance(300);
   expect(got(slow)).toEqual(published);
+  expect(sessionsAt(far).counters.groupTurnsMissed).toBe(1);
 });
 
 test("a slow member's own backlog and its groups take turns", async () => {

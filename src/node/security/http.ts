@@ -1,7 +1,8 @@
 // Requests to services that security asks: one answer in time, of bounded length, or a rejection.
 // No redirect is followed: an answer comes from where it was asked for.
 //
-// Not by `fetch`, whose first answer slows the whole process (docs/decisions/167-no-detached-buffers.md).
+// Not by `fetch`, whose first answer slows the whole process
+// (docs/decisions/167-no-detached-buffers.md).
 
 import type { IncomingMessage, RequestOptions } from "node:http";
 import { toError } from "../../base/index.ts";
@@ -31,13 +32,16 @@ export async function request({ url, timeoutMs, body, bearer }: HttpRequest) {
   const method = body === undefined ? "GET" : "POST";
   try {
     const response = await send(target, { method, headers, signal }, body);
-    return { status: response.statusCode ?? 0, text: await textOf(response) };
+    const text = await textOf(response);
+    // An answer without a length seems to end where it is cut off.
+    signal.throwIfAborted();
+    return { status: response.statusCode ?? 0, text };
   } catch (error) {
     throw signal.aborted ? signal.reason : error;
   }
 }
 
-/** Again where the service has closed a connection that was kept: a question changes nothing. */
+/** Once more, on a connection of its own, where a kept one is closed: a question changes nothing. */
 function send(target: URL, options: RequestOptions, body?: string): Promise<IncomingMessage> {
   // An import would load all that the module has getters for, `fetch` among it.
   const protocol =
@@ -52,7 +56,7 @@ function send(target: URL, options: RequestOptions, body?: string): Promise<Inco
     });
     call.on("error", (error: NodeJS.ErrnoException) => {
       const wasStale = call.reusedSocket && !isAnswered && error.code === "ECONNRESET";
-      if (wasStale) resolve(send(target, options, body));
+      if (wasStale) resolve(send(target, { ...options, agent: false }, body));
       else reject(error);
     });
     // Node closes the connection of an unasked 101 without an error.
@@ -61,20 +65,28 @@ function send(target: URL, options: RequestOptions, body?: string): Promise<Inco
   });
 }
 
-async function textOf(response: AsyncIterable<Buffer>): Promise<string> {
+async function textOf(response: IncomingMessage): Promise<string> {
   const chunks: Buffer[] = [];
   let sizeBytes = 0;
-  for await (const chunk of response) {
+  for await (const chunk of response as AsyncIterable<Buffer>) {
     sizeBytes += chunk.length;
     if (sizeBytes > answerBytesMax) throw new Error("the answer is longer than 1 MiB");
     chunks.push(chunk);
   }
-  return Buffer.concat(chunks).toString("utf8");
+  return inflated(Buffer.concat(chunks), response.headers["content-encoding"]).toString("utf8");
+}
+
+/** A store of files sends keys as they were put there, whatever it is asked for. */
+function inflated(bytes: Buffer, encoding = "identity"): Buffer {
+  const isBrotli = /^br$/i.test(encoding);
+  if (!isBrotli && !/^(gzip|x-gzip|deflate)$/i.test(encoding)) return bytes;
+  const { brotliDecompressSync, unzipSync } = process.getBuiltinModule("node:zlib");
+  return (isBrotli ? brotliDecompressSync : unzipSync)(bytes, { maxOutputLength: answerBytesMax });
 }
 
 /** Without what a URL may hold of secrets. */
 export function reasonOf(error: unknown): string {
   const { message, code }: NodeJS.ErrnoException = toError(error);
   const said = message.replace(/https?:\/\/\S+/g, "the URL").slice(0, 200);
-  return typeof code === "string" ? `${said} (${code})`.trim() : said;
+  return typeof code !== "string" || said.includes(code) ? said : `${said} (${code})`.trim();
 }

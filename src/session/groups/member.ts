@@ -85,6 +85,7 @@ export type MemberHost = {
   readonly durable: boolean;
   readonly sessionEpoch: number;
   readonly clock: Pick<Clock, "soon" | "schedule" | "elapsedMs">;
+  readonly counters: { groupTurnsMissed: number };
   readonly link: SessionLink;
   readonly outbound: Outbound;
   /** Nothing that the session owes by itself comes first. */
@@ -241,6 +242,7 @@ export class SharedMember implements Member {
     for (const [filter, group] of this.#groups.entries()) {
       if (!group.freed(this)) continue;
       const cancel = this.#host.clock.schedule(keptMsMax, () => {
+        this.#host.counters.groupTurnsMissed++;
         this.#hadTurn(filter);
         this.#stopKeeping();
       });

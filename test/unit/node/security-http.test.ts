@@ -2,6 +2,7 @@ import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
+import { brotliCompressSync, deflateSync, gzipSync } from "node:zlib";
 import { expect, onTestFinished, test } from "vitest";
 import { reasonOf, request } from "../../../src/node/security/http.ts";
 
@@ -23,7 +24,7 @@ test("why a service could not be asked tells nothing of its URL", async () => {
 
 test("a service that is down is named by the system's code", async () => {
   const url = "http://127.0.0.1:1/";
-  expect(await request({ url, timeoutMs }).catch(reasonOf)).toContain("(ECONNREFUSED)");
+  expect(await request({ url, timeoutMs }).catch(reasonOf)).toContain("ECONNREFUSED");
 });
 
 test("a question has its length in bytes, its type and its bearer", async () => {
@@ -39,6 +40,19 @@ test("a question has its length in bytes, its type and its bearer", async () => 
   });
 });
 
+test.each([
+  ["gzip", gzipSync],
+  ["deflate", deflateSync],
+  ["br", brotliCompressSync],
+])("an answer in %s is understood, within the same bound", async (encoding, compress) => {
+  const texts = ["{}", " ".repeat(1024 * 1024 + 1)];
+  const url = await serve((_asked, response) => {
+    response.writeHead(200, { "content-encoding": encoding }).end(compress(texts.shift()!));
+  });
+  expect((await request({ url, timeoutMs })).text).toBe("{}");
+  await expect(request({ url, timeoutMs })).rejects.toMatchObject({ code: "ERR_BUFFER_TOO_LARGE" });
+});
+
 test("a redirect is not followed", async () => {
   const url = await serve((asked, response) => {
     response.writeHead(asked.url === "/" ? 307 : 200, { location: "/other" }).end();
@@ -49,6 +63,7 @@ test("a redirect is not followed", async () => {
 test.each<[string, RequestListener]>([
   ["no answer", () => undefined],
   ["half an answer", (_asked, response) => void response.write("{")],
+  ["no end of an answer", ({ socket }) => void socket.write("HTTP/1.1 200 OK\r\n\r\n{}")],
 ])("%s in time is a TimeoutError", async (_name, answer) => {
   const asking = request({ url: await serve(answer), timeoutMs: 200 });
   await expect(asking).rejects.toMatchObject({ name: "TimeoutError" });
@@ -66,14 +81,17 @@ test.each<[string, RequestListener]>([
   await expect(asking).rejects.toMatchObject({ name: "Error" });
 });
 
-test("a question on a kept connection that the service closes is asked again, on a new one it is not", async () => {
-  const hangsUp = [false, true, false, true, true, false];
+test("a question whose kept connection is closed is asked once more, and no more", async () => {
+  let hangUpsLeft = 0;
   const url = await serve((asked, response) => {
-    if (hangsUp.shift()) asked.socket.destroy();
+    if (hangUpsLeft-- > 0) asked.socket.destroy();
     else response.end("yes");
   });
   const ask = () => request({ url, timeoutMs, body: "{}" });
-  expect([(await ask()).text, (await ask()).text]).toEqual(["yes", "yes"]);
+  await Promise.all(Array.from({ length: 8 }, ask));
+  hangUpsLeft = 1;
+  expect((await ask()).text).toBe("yes");
+  hangUpsLeft = 5;
   await expect(ask()).rejects.toMatchObject({ code: "ECONNRESET" });
-  expect(hangsUp).toEqual([false]);
+  expect(hangUpsLeft).toBe(3);
 });
