@@ -244,12 +244,12 @@ class Api {
     const isReady = state === "ready" && failed.length === 0;
     const reason = state === "ready" ? failed.join(", ") : state;
     const status = isReady ? 200 : 503;
+    const verdict = isReady ? "ready" : `not ready: ${reason}`;
     if (context.req.query("verbose") === undefined) {
-      return answer(isReady ? "ok\n" : `not ready: ${reason}\n`, textType, status);
+      return answer(isReady ? "ok\n" : `${verdict}\n`, textType, status);
     }
     const lines = checks.map((check) => `[${check.state}] ${check.name}: ${check.message}\n`);
     const progress = state === "starting" ? `${host.progress()}\n` : "";
-    const verdict = isReady ? "ready" : `not ready: ${reason}`;
     return answer(`${verdict}\n${progress}${lines.join("")}`, textType, status);
   }
 
