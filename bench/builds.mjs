@@ -31,7 +31,7 @@ const cores = cpus().length > 1 && has("taskset") ? { broker: 0, load: 1 } : {};
 
 const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
 
-/** Of all its threads. The ticks that mqttload counts are too coarse for a short round. */
+/** Of all its threads; mqttload stops counting when its load ends. */
 function cpuNsOf({ pid }) {
   const nsOf = (thread) => parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`), 10);
   return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nsOf(thread), 0);

@@ -9,13 +9,14 @@
 //
 // A line for each kind of work: the latency of QoS 1 through a durable session meanwhile, of the worst
 // stretch; how often the broker's event loop was away for more than 50 ms, the longest such time, and
-// the most that it computed in one.
+// the most that it computed in one; the flushes of its log, which an ack cannot be faster than.
 
 import { writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
 import { createAdminClient } from "flagstone/admin";
 import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { watchFlushes } from "./support/disk.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
 import { conditions, settle, watchStolen } from "./support/machine.mjs";
 import { pausesIn, probeArgs } from "./support/pause-report.mjs";
@@ -58,7 +59,9 @@ async function load(args, name = `r${results.length}`) {
 }
 
 async function beside(scenario, work) {
+  const flushes = await watchFlushes(broker);
   await settle();
+  await pause(100); // until the probe has told of the scrape
   const toldBefore = output.length;
   const stolen = watchStolen();
   let isOver = false;
@@ -77,7 +80,14 @@ async function beside(scenario, work) {
   const [workMs] = await Promise.all([timed(), pace()]);
   const [latencyUs] = stretches.sort((a, b) => b.p99 - a.p99);
   const pauses = pausesIn(output.slice(toldBefore));
-  say({ scenario, workMs, latencyUs, ...pauses, stolenPercent: stolen() });
+  say({
+    scenario,
+    workMs,
+    latencyUs,
+    ...pauses,
+    flushes: await flushes(),
+    stolenPercent: stolen(),
+  });
 }
 
 async function compact(admin) {

@@ -6,11 +6,12 @@
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
 //   --save NAME           keeps the lines, a table and a plot under this name in bench/results
 //   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
-//   --smoke               every scenario once and small, on one start: shows that the bench works
+//   --smoke               every scenario once and small, on one start: shows that the bench works, and
+//                         judges no target
 //
 // Brokers take turns run by run, the others frozen: what they do in the background would take the core.
 // A line holds the median run, all rates, and what that run cost. A line with lost, doubled or
-// reordered messages is wrong whatever its rate, and ends the bench with 1.
+// reordered messages is wrong whatever its rate; one of Flagstone ends the bench with 1.
 
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
@@ -54,6 +55,11 @@ let runNumber = 0;
 function emit(line) {
   lines.push(line);
   process.stdout.write(`${JSON.stringify(line)}\n`);
+}
+
+/** Any build of it, also one that is embedded or below Aedes. */
+function isFlagstone({ name, metricsPort }) {
+  return metricsPort !== undefined || name === "embedded" || name === "aedes-flagstone";
 }
 
 function chosen() {
@@ -122,7 +128,7 @@ async function countFor(scenario, broker, core) {
 function report(scenario, broker, place, found, profile) {
   const middle = median(found, scenario.rate);
   const faults = faultsOf(found);
-  if (Object.keys(faults).length > 0) isWrong = true;
+  if (isFlagstone(broker) && Object.keys(faults).length > 0) isWrong = true;
   const handled = handledBy(middle);
   const each = (value, digits = 2) =>
     value === undefined ? undefined : Number((value / handled).toFixed(digits));
@@ -231,6 +237,6 @@ const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
 for (const place of places.filter((one) => one !== "pinned" || canPin)) {
   for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);
 }
-process.stdout.write(`\n${peersTable(lines)}`);
+if (!isSmoke) process.stdout.write(`\n${peersTable(lines)}`);
 if (values.save !== undefined) save(values.save);
 process.exitCode = isWrong ? 1 : 0;

@@ -19,7 +19,7 @@ import { fileURLToPath } from "node:url";
 import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
-import { conditions, has, loadNow, settle } from "./support/machine.mjs";
+import { conditions, has, loadNow, rested, settle } from "./support/machine.mjs";
 import { linePlot } from "./support/plot.mjs";
 import { scaleSeries } from "./support/scale-series.mjs";
 
@@ -110,14 +110,17 @@ async function pointAt(broker, series, n) {
   return { n, broker, prepared, memory, costs };
 }
 
-/** One run of each of its costs. A replay can be had once, and ends the backlog: it comes last. */
-async function takeTurn(series, { n, broker, prepared, costs }, turnsLeft) {
+/** One run of each of its costs. A replay ends the backlog: the next turn needs another. */
+async function takeTurn(series, point, isLast) {
+  const { n, broker, costs } = point;
   for (const { args, same, found } of costs) {
-    if (same && turnsLeft > 1) continue;
     if (!isSmoke) await settle();
     const end = await series.beside?.(broker, n);
-    const result = await run(broker, args, same ? prepared : nextName()).finally(end);
+    const result = await run(broker, args, same ? point.prepared : nextName()).finally(end);
     found.push({ us: Number(((result.broker_cpu_s * 1e6) / handledBy(result)).toFixed(2)) });
+    if (!same || isLast) continue;
+    point.prepared = await prepare(broker, series, n);
+    await rested(broker.pid, 1000 * timeoutS);
   }
 }
 
@@ -135,7 +138,7 @@ async function measure(series, dir) {
     }
     if (!isSmoke) await sleep(series.restMs ?? 0);
     for (let left = runs; left > 0; left--)
-      for (const point of points) await takeTurn(series, point, left);
+      for (const point of points) await takeTurn(series, point, left === 1);
   } finally {
     for (const broker of brokers) await broker.stop();
     rmSync(dir, { recursive: true, force: true });
@@ -209,6 +212,6 @@ const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
 const done = scaleSeries.filter(({ name }) => wanted(name));
 for (const series of done) await measure(series, join(root, series.name));
-process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
+if (!isSmoke) process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
 if (values.save !== undefined) save(values.save, done);
 process.exitCode = isWrong ? 1 : 0;

@@ -7,6 +7,8 @@ import { join } from "node:path";
 const sectorBytes = 512;
 const writtenSectors = 6;
 const flushes = 15;
+/** Bounds of the broker's histogram. */
+const slowFlushesMs = [5, 25, 100];
 
 /** Counters of the disk under `path` so far; undefined where the system does not say. */
 export function diskCounters(path) {
@@ -33,7 +35,32 @@ export function diskWork(before, after) {
 /** Calls of fdatasync that Flagstone's log has made; undefined for other brokers. */
 export async function logSyncs(broker) {
   if (broker.metricsPort === undefined) return undefined;
-  const answer = await fetch(`http://127.0.0.1:${broker.metricsPort}/metrics`);
-  const found = /^flagstone_log_syncs_total (\d+)/m.exec(await answer.text());
+  const found = /^flagstone_log_syncs_total (\d+)/m.exec(await metricsOf(broker));
   return found === null ? undefined : Number(found[1]);
+}
+
+/** Gives what tells of the log's flushes from now on: how many, and how many of them were slow. */
+export async function watchFlushes(broker) {
+  const before = await metricsOf(broker);
+  return async () => {
+    const after = await metricsOf(broker);
+    const within = (seconds) => flushesWithin(after, seconds) - flushesWithin(before, seconds);
+    const count = within("+Inf");
+    const over = slowFlushesMs.map((ms) => [`over${ms}Ms`, count - within(ms / 1000)]);
+    return { count, ...Object.fromEntries(over) };
+  };
+}
+
+function flushesWithin(metrics, seconds) {
+  const name = `flagstone_log_sync_duration_seconds_bucket{le="${seconds}"} `;
+  return Number(
+    metrics
+      .split("\n")
+      .find((line) => line.startsWith(name))
+      .slice(name.length),
+  );
+}
+
+async function metricsOf({ metricsPort }) {
+  return (await fetch(`http://127.0.0.1:${metricsPort}/metrics`)).text();
 }

@@ -1,5 +1,6 @@
 // Tables and plots of `bench:peers`: a row for each scenario, with the ratio that was asked for.
 
+import { faultsOf } from "./load.mjs";
 import { peerScenarios } from "./peer-scenarios.mjs";
 import { barPlot } from "./plot.mjs";
 
@@ -92,7 +93,7 @@ function tableOf(lines, place) {
     .map((scenario) => {
       const rates = names.map((broker) => {
         const line = find(lines, scenario.name, broker, place);
-        const isWrong = line?.lost || line?.reorder || line?.dup_unflagged || line?.conn_lost;
+        const isWrong = line !== undefined && Object.keys(faultsOf([line])).length > 0;
         return `${rateText(line?.rate)}${isWrong ? " (faults)" : ""}`;
       });
       const ours = find(lines, scenario.name, "flagstone", place);

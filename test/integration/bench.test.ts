@@ -175,6 +175,10 @@ test("a paced client loses nothing beside a drain, a compaction, a drop and chec
   ]);
   expect(code).toBe(0);
   expect(lines).toHaveLength(6);
+  for (const { flushes } of lines.slice(1) as Array<{ flushes?: Record<string, number> }>) {
+    expect(flushes?.count).toBeGreaterThan(0);
+    expect(flushes?.over100Ms).toBeLessThanOrEqual(flushes?.over5Ms as number);
+  }
 });
 
 test("bursts reach all their subscribers in order, on every way", async () => {
