@@ -224,14 +224,17 @@ export class ConnectionOutput implements Holder {
     return this.#putOffBytes + this.buffer.pendingBytes + this.#transport.unsentBytes;
   }
 
-  /** Room for a message of this size? One is admitted whatever its size, if the total has room. */
+  /**
+   * Room for a message of this size? While half is free one is admitted whatever its size, if the
+   * total has room: small ones may never leave it empty.
+   */
   admits(sizeBytes: number): boolean {
     // Nothing is refused for what was put off, and of that no more piles up than one turn brings.
     if (this.#putOffBytes > 0 && (sizeBytes > sharedChunkBytesMax || !this.#fits(sizeBytes))) {
       this.#writePutOff();
     }
     const fits = this.#fits(sizeBytes) || (this.#writeEarly() && this.#fits(sizeBytes));
-    if (fits && this.#takeFromTotal(sizeBytes)) return true;
+    if ((fits || this.#isHalfFree()) && this.#takeFromTotal(sizeBytes)) return true;
     this.#refused = true;
     return false;
   }
@@ -239,6 +242,10 @@ export class ConnectionOutput implements Holder {
   #fits(sizeBytes: number): boolean {
     const waiting = this.waitingBytes;
     return waiting === 0 || waiting + sizeBytes <= this.#bytesMax;
+  }
+
+  #isHalfFree(): boolean {
+    return this.waitingBytes <= this.#bytesMax / 2;
   }
 
   /** A long turn is not the reader's fault. False: its network is still busy. */
@@ -350,7 +357,7 @@ export class ConnectionOutput implements Holder {
   #wakeForRoom(): void {
     // Those who have waited come before its own next message.
     this.#turn.total.wakeWaiting();
-    if (this.#refused && this.waitingBytes <= this.#bytesMax / 2) this.wake();
+    if (this.#refused && this.#isHalfFree()) this.wake();
   }
 
   stalledMs(nowMs: number): number {

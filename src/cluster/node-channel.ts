@@ -66,7 +66,7 @@ export type ChannelSettings = {
   readonly beatMs: number;
   /** A peer whose beats and words stay away so long is not reached. */
   readonly silentMsMax: number;
-  /** Bytes sent to a peer that it has not told to have come; one word is always taken. */
+  /** Bytes sent to a peer that it has not told to have come; the last word may pass it. */
   readonly windowBytesMax: number;
   /** Longer words go in several parts, so that heartbeats of Raft come between them. */
   readonly partBytesMax: number;
@@ -314,8 +314,8 @@ export class MemberChannel implements NodeChannel {
     const bytes = encodeLetter(letter);
     const onWayBytes = peer.sentBytes - peer.takenBytes;
     const isAnswer = letter.what === "answered" || letter.what === "failed";
-    // Answers are bounded by the questions.
-    if (!isAnswer && onWayBytes > 0 && onWayBytes + bytes.length > windowBytesMax) {
+    // Answers are bounded by the questions. Not by its size: small words may never leave it empty.
+    if (!isAnswer && onWayBytes >= windowBytesMax) {
       counters.wordsRefused++;
       return "busy";
     }

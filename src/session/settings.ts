@@ -13,7 +13,7 @@ export type SharedStrategy =
 export type SessionSettings = {
   /** Messages at QoS 1 and 2 under way to one client; the client's Receive Maximum lowers it. */
   readonly inflightMax: number;
-  /** Bytes under way to one client; one message is admitted whatever its size. */
+  /** Bytes under way to one client; the last message may pass it. */
   readonly inflightBytesMax: number;
   /** Messages under way to all durable sessions, beyond a few of each: 400 bytes of heap apiece. */
   readonly inflightTotalMax: number;

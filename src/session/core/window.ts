@@ -1,11 +1,14 @@
-// How much may be under way to one client: messages and bytes. One message is admitted whatever
-// its size, so that a message larger than the byte window is not stuck for ever.
+// How much may be under way to one client: messages and bytes. The first message is admitted whatever
+// its size. So is the last, once the client acks: else small ones would take each byte that is freed,
+// and a large one wait for ever (docs/decisions/166-turns-of-groups.md).
 
 export class Window {
   readonly #countMax: number;
   readonly #bytesMax: number;
   #count = 0;
   #bytes = 0;
+  /** A message has left since it was last empty. */
+  #isMoving = false;
 
   constructor(countMax: number, bytesMax: number) {
     this.#countMax = countMax;
@@ -22,7 +25,8 @@ export class Window {
 
   admits(sizeBytes: number): boolean {
     if (this.#count === 0) return true;
-    return this.#count < this.#countMax && this.#bytes + sizeBytes <= this.#bytesMax;
+    const neededBytes = this.#isMoving ? 1 : sizeBytes;
+    return this.#count < this.#countMax && this.#bytes + neededBytes <= this.#bytesMax;
   }
 
   /** How many messages of a run are admitted, from its first on. */
@@ -30,9 +34,11 @@ export class Window {
     const endMax = run.frameStart(0) + this.#bytesMax - this.#bytes;
     // One is admitted whatever its size.
     const countMin = this.#count === 0 ? 1 : 0;
-    let count = Math.min(run.count, this.free);
+    const countMax = Math.min(run.count, this.free);
+    let count = countMax;
     while (count > countMin && run.frameStart(count) > endMax) count--;
-    return count;
+    const hasLast = this.#isMoving && count < countMax && run.frameStart(count) < endMax;
+    return hasLast ? count + 1 : count;
   }
 
   /** May exceed the limits: releases owed from an earlier connection hold slots too. */
@@ -44,5 +50,6 @@ export class Window {
   release(sizeBytes: number, count = 1): void {
     this.#count -= count;
     this.#bytes -= sizeBytes;
+    if (count > 0) this.#isMoving = this.#count > 0;
   }
 }

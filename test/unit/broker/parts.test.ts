@@ -313,9 +313,14 @@ describe("ConnectionOutput", () => {
     expect(rooms()).toBe(1);
   });
 
-  test("one message of any size is admitted to an empty buffer", () => {
-    const { output } = plot();
+  test("one message of any size is admitted while half of the buffer is free", () => {
+    const { output, setBusy } = plot();
     expect(output.admits(1_000_000)).toBe(true);
+    setBusy(true);
+    output.buffer.write(Buffer.alloc(500));
+    expect(output.admits(1_000_000)).toBe(true);
+    output.buffer.write(Buffer.alloc(1));
+    expect(output.admits(1_000_000)).toBe(false);
   });
 
   test("answers may pile up to twice the bound before the client is not read", () => {

@@ -146,13 +146,13 @@ describe("a channel between nodes", () => {
     expect(heard).toEqual(["lost 2"]);
   });
 
-  test("what is on the way is bounded, but one word is always taken", async () => {
+  test("what is on the way is bounded, but the last word may pass the bound", async () => {
     const world = new ChannelWorld();
     const [one, two] = [world.add(1, { windowBytesMax: 100 }), world.add(2)];
     await world.clock.advance(1_000);
     const heard = listen(two);
-    const taken = [90, 90, 9].map((size) => one.tell(2, "word", Buffer.alloc(size)));
-    expect(taken).toEqual([true, false, false]);
+    const taken = [60, 90, 90, 9].map((size) => one.tell(2, "word", Buffer.alloc(size)));
+    expect(taken).toEqual([true, true, false, false]);
     await expect(one.ask(2, "word", Buffer.alloc(90), 100)).rejects.toMatchObject({
       code: "CLUSTER_PEER_BUSY",
     });
@@ -160,7 +160,22 @@ describe("a channel between nodes", () => {
     await world.clock.advance(1_000);
     expect(one.tell(2, "word", Buffer.alloc(1_000))).toBe(true);
     await world.clock.advance(1_000);
-    expect(heard.length).toBe(2);
+    expect(heard.length).toBe(3);
+  });
+
+  test("a large word is taken though small ones are always on the way", async () => {
+    const world = new ChannelWorld();
+    const settings = { windowBytesMax: 1_000 };
+    const [one, two] = [world.add(1, settings), world.add(2, settings)];
+    await world.clock.advance(1_000);
+    listen(two);
+    let isTaken = false;
+    for (let round = 0; round < 200 && !isTaken; round++) {
+      expect(one.tell(2, "word", Buffer.alloc(10))).toBe(true);
+      isTaken = one.tell(2, "word", Buffer.alloc(1_000));
+      await world.clock.advance(20);
+    }
+    expect(isTaken).toBe(true);
   });
 
   test("the window opens while beats are far between", async () => {

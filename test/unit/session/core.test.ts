@@ -414,3 +414,19 @@ test("of a run the window admits what it has room for, and always one", () => {
   window.take(90);
   expect(window.admitsOf(run)).toBe(0);
 });
+
+test("once its client acks, the window admits a last message of any size, also of a run", () => {
+  const run = { count: 5, frameStart: (index: number) => 500 + 40 * index };
+  const window = new Window(4, 100);
+  window.take(30, 3);
+  window.release(0, 0);
+  expect([window.admits(1000), window.admitsOf(run)]).toEqual([false, 1]);
+  window.release(10);
+  expect([window.admits(1000), window.admitsOf(run)]).toEqual([true, 2]);
+  window.release(10);
+  expect(window.admitsOf(run)).toBe(3);
+  window.take(10, 0);
+  expect(window.admitsOf(run)).toBe(2);
+  window.take(80);
+  expect([window.admits(0), window.admitsOf(run)]).toEqual([false, 0]);
+});

@@ -37,7 +37,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: uint16Max,
   }),
   inflightBytesMax: size({
-    doc: "Bytes of unacknowledged messages sent to one client; one message always fits.",
+    doc: "Bytes of unacknowledged messages sent to one client; the last message may pass it.",
     reload: "restart",
     fallback: "1MiB",
     min: 1024,
