@@ -21,6 +21,7 @@ export const sideDoors: ReadonlyArray<readonly [room: string, file: string]> = [
   ["ui", "src/admin/contract.ts"],
   // A command that asks a node over HTTP loads no server.
   ["cli", "src/admin/client.ts"],
+  ["cli", "src/node/http-module.ts"],
   // Nor the whole of the floor: its modules are most of what stands before the first output.
   ["cli", "src/base/clock.ts"],
   ["cli", "src/base/errors.ts"],

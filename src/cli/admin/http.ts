@@ -3,6 +3,7 @@
 
 import type { IncomingMessage } from "node:http";
 import type { AdminFetch } from "../../admin/client.ts";
+import { httpModuleOf } from "../../node/http-module.ts";
 
 export const plainFetch: AdminFetch = async (
   url,
@@ -12,11 +13,7 @@ export const plainFetch: AdminFetch = async (
     throw signal?.aborted ? signal.reason : new TypeError("fetch failed", { cause });
   };
   const target = new URL(url);
-  // An import would load all that the module has getters for, `fetch` among it.
-  const { request } =
-    target.protocol === "https:"
-      ? process.getBuiltinModule("node:https")
-      : process.getBuiltinModule("node:http");
+  const { request } = httpModuleOf(target);
   const response = await new Promise<IncomingMessage>((resolve, reject) => {
     // Without an agent no connection is kept, which the node might close as the next call takes it.
     const call = request(target, { method, headers, signal, agent: false }, resolve);

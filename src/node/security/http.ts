@@ -6,6 +6,7 @@
 
 import type { IncomingMessage, RequestOptions } from "node:http";
 import { toError } from "../../base/index.ts";
+import { httpModuleOf } from "../http-module.ts";
 
 export type HttpRequest = {
   readonly url: string;
@@ -43,14 +44,9 @@ export async function request({ url, timeoutMs, body, bearer }: HttpRequest) {
 
 /** Once more, on a connection of its own, where a kept one is closed: a question changes nothing. */
 function send(target: URL, options: RequestOptions, body?: string): Promise<IncomingMessage> {
-  // An import would load all that the module has getters for, `fetch` among it.
-  const protocol =
-    target.protocol === "https:"
-      ? process.getBuiltinModule("node:https")
-      : process.getBuiltinModule("node:http");
   return new Promise((resolve, reject) => {
     let isAnswered = false;
-    const call = protocol.request(target, options, (response) => {
+    const call = httpModuleOf(target).request(target, options, (response) => {
       isAnswered = true;
       resolve(response);
     });
