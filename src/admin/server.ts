@@ -20,6 +20,7 @@ import { answer, textType } from "./answer.ts";
 import { type AdminApp, createAdminApp, type RequestEnvironment } from "./app.ts";
 import { AuditLog } from "./audit.ts";
 import { ApiKeys } from "./keys.ts";
+import { paceReads } from "./paced-reads.ts";
 import type { AdminHost } from "./ports.ts";
 import type { AdminSettings } from "./settings.ts";
 import { Tasks } from "./tasks.ts";
@@ -71,7 +72,12 @@ const cutHelp = {
   headTooLarge: "the head of its request is too large",
 } as const;
 
-type Cuts = Counters<typeof cutHelp>;
+const counterHelp = {
+  ...cutHelp,
+  floodWaits: "times that a connection to the admin port had had its share of a turn, and waited",
+} as const;
+
+type ServerCounters = Counters<typeof counterHelp>;
 
 /** @throws what the socket says when the address cannot be had (EADDRINUSE, EACCES). */
 export async function openAdmin(
@@ -83,7 +89,7 @@ export async function openAdmin(
   let rooms: Rooms | undefined;
   const server = createAdaptorServer({
     fetch: (request, env) => {
-      // Node goes through all that it has read of a connection, also of a closed one.
+      // Node goes through all of a slice, also where its connection is closed.
       if (env.incoming.socket.destroyed) return new Response();
       return rooms?.app.fetch(request, environmentOf(env)) ?? notYet();
     },
@@ -96,23 +102,24 @@ export async function openAdmin(
     overrideGlobalObjects: false,
   }) as Server;
   server.maxConnections = connectionsMax;
-  const cuts = createCounters(cutHelp);
-  countCutsOfNode(server, cuts);
-  limitPerAddress(server, connectionsOfAddressMax, () => cuts.perAddress++);
+  const counters = createCounters(counterHelp);
+  countCutsOfNode(server, counters);
+  limitPerAddress(server, connectionsOfAddressMax, () => counters.perAddress++);
   const { logger, clock } = components;
   const limited = new LimitedLog(logger, clock, 1);
   const cut: Cut = (socket, bound) => {
     if (socket.destroyed) return;
-    cuts[bound]++;
+    counters[bound]++;
     limited.warn("admin.connection_cut", { remote: socket.remoteAddress, reason: cutHelp[bound] });
     socket.destroy();
   };
+  server.on("connection", (socket) => paceReads(socket, clock, () => counters.floodWaits++));
   closeQueuedAnswers(server, cut);
   closeStalled(server, cut);
   const port = await listen(server, settings);
   server.on("error", (error) => logger.warn("admin.server_error", { error: toError(error) }));
   try {
-    rooms = await openRooms(settings, dataDir, host, components, cuts);
+    rooms = await openRooms(settings, dataDir, host, components, counters);
   } catch (error) {
     await closeServer(server);
     throw error;
@@ -153,7 +160,7 @@ async function openRooms(
   dataDir: string,
   host: AdminHost,
   components: AdminComponents,
-  cuts: Cuts,
+  counters: ServerCounters,
 ): Promise<Rooms> {
   const { disk, clock, random, logger, version, helpOf } = components;
   const dir = joinPath(dataDir, folderName);
@@ -174,18 +181,18 @@ async function openRooms(
     logger,
     version,
     helpOf,
-    metrics: [{ kind: "counters", room: "admin", counters: cuts }],
+    metrics: [{ kind: "counters", room: "admin", counters }],
   });
   return { app, audit, tasks, traces, keys };
 }
 
 /** Not at `clientError`: with a listener there, Node leaves the answer to it. */
-function countCutsOfNode(server: Server, cuts: Cuts): void {
-  server.on("drop", () => cuts.full++);
+function countCutsOfNode(server: Server, counters: ServerCounters): void {
+  server.on("drop", () => counters.full++);
   server.on("connection", (socket: Socket) => {
     socket.on("error", ({ code }: NodeJS.ErrnoException) => {
-      if (code === "ERR_HTTP_REQUEST_TIMEOUT") cuts.timedOut++;
-      if (code === "HPE_HEADER_OVERFLOW") cuts.headTooLarge++;
+      if (code === "ERR_HTTP_REQUEST_TIMEOUT") counters.timedOut++;
+      if (code === "HPE_HEADER_OVERFLOW") counters.headTooLarge++;
     });
   });
 }
