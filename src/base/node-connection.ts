@@ -109,6 +109,7 @@ export type Served = ByteConnection & { serve(handlers: ConnectionHandlers): voi
 /** A connection from the moment of its accept: until `become` it can only be given up. */
 export class StagedConnection implements ByteConnection {
   readonly remote: string;
+  onAdmitted: (() => void) | undefined;
   readonly #socket: net.Socket;
   #handlers: ConnectionHandlers | undefined;
   #inner: Served | undefined;
@@ -164,6 +165,7 @@ export class StagedConnection implements ByteConnection {
 
   admitted(): void {
     this.#isAdmitted = true;
+    this.onAdmitted?.();
     this.#inner?.admitted?.();
   }
 

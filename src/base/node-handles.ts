@@ -2,7 +2,7 @@
 // and an emitter cost more to make than all else of a connection, and a buffer for each read
 // (docs/decisions/057-connections.md). All connections of a listener are read into one buffer.
 //
-// This is the one file that touches what Node does not document. Where the runtime does not look as
+// All of this file stands on what Node does not document. Where the runtime does not look as
 // expected a server is left alone: its sockets come by events, to node-connection.ts.
 
 import type net from "node:net";

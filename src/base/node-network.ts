@@ -150,6 +150,7 @@ class Door {
       this.#enterWebSocket(socket, staged, told);
       return;
     }
+    staged.onAdmitted = () => this.#tls?.admit(socket);
     this.#tls.handle(socket, {
       done: (secure, certificate = told) => {
         if (this.#webSocket === undefined) {

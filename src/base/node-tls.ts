@@ -3,11 +3,13 @@
 
 import { constants } from "node:crypto";
 import type net from "node:net";
+import { getDefaultHighWaterMark, setDefaultHighWaterMark } from "node:stream";
 import tls from "node:tls";
 import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
+import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
   done(socket: tls.TLSSocket, certificate: PeerCertificate | undefined): void;
@@ -21,12 +23,15 @@ type Secure = tls.TLSSocket & { readonly _parent?: object };
 const handshakeTimeoutMs = 120_000;
 /** Of a connection in a second; a KeyUpdate of TLS 1.3 makes one or two. */
 const newKeysMax = 64;
+/** A paused socket reads on until it holds so much. Node's own mark is six reads of tiny records. */
+const pausedBytesMax = 256;
 
 export class TlsDoor {
   readonly #server: tls.Server;
   readonly #rules: TlsRules;
   readonly #waiting = new Map<string, Handshake>();
   readonly #bySocket = new WeakMap<object, Handshake>();
+  readonly #strangers = new Strangers();
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -46,7 +51,10 @@ export class TlsDoor {
         socket.destroy();
         handshake?.failed("the client's certificate has expired");
       } else {
-        limitNewKeys(socket, handshake);
+        limitNewKeys(socket, () => {
+          socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
+          this.#strangers.hold();
+        });
         handshake?.done(socket, certificateOf(socket));
       }
     });
@@ -63,10 +71,17 @@ export class TlsDoor {
     const key = endsOf(socket);
     this.#waiting.set(key, handshake);
     this.#bySocket.set(socket, handshake);
+    this.#strangers.add(socket);
     socket.once("close", () => {
       if (this.#waiting.get(key) === handshake) this.#waiting.delete(key);
+      this.#strangers.delete(socket);
     });
-    this.#server.emit("connection", socket);
+    withHighWaterMark(pausedBytesMax, () => this.#server.emit("connection", socket));
+  }
+
+  /** The client of a socket that was handled has logged in. */
+  admit(socket: net.Socket): void {
+    this.#strangers.delete(socket);
   }
 
   /** @throws NETWORK_TLS_INVALID, and nothing has changed. */
@@ -85,15 +100,26 @@ export class TlsDoor {
 }
 
 /** They bring no data, so no rate counts them. Only the log of keys tells; its lines are not read. */
-function limitNewKeys(socket: tls.TLSSocket, handshake: Handshake | undefined): void {
+function limitNewKeys(socket: tls.TLSSocket, onFlood: () => void): void {
   let [count, untilMs] = [0, 0];
   socket.on("keylog", () => {
     const nowMs = systemClock.elapsedMs();
     if (nowMs >= untilMs) [count, untilMs] = [0, nowMs + 1000];
     if (++count <= newKeysMax) return;
     socket.removeAllListeners("keylog");
-    socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
+    onFlood();
   });
+}
+
+/** A server of TLS hands no such option on to the sockets that it makes. */
+function withHighWaterMark(sizeBytes: number, makeStreams: () => void): void {
+  const usualBytes = getDefaultHighWaterMark(false);
+  setDefaultHighWaterMark(false, sizeBytes);
+  try {
+    makeStreams();
+  } finally {
+    setDefaultHighWaterMark(false, usualBytes);
+  }
 }
 
 function contextOf({ versionMin }: TlsRules, { cert, key, ca }: TlsMaterial) {

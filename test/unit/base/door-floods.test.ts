@@ -3,10 +3,16 @@
 import { createCipheriv, createHmac } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
-import { Duplex } from "node:stream";
+import { Duplex, getDefaultHighWaterMark } from "node:stream";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import tls from "node:tls";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { type ListenOptions, nodeNetwork, systemClock } from "../../../src/base/index.ts";
+import {
+  type ByteConnection,
+  type ListenOptions,
+  nodeNetwork,
+  systemClock,
+} from "../../../src/base/index.ts";
 import { authority, server } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
@@ -14,23 +20,35 @@ const secure: ListenOptions = {
   tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
 };
 
-async function dial(options: ListenOptions) {
+async function listen(options: ListenOptions) {
   const seen = { text: "", refused: [] as string[], closes: 0 };
   const onData = (bytes: Buffer): void => {
     seen.text += bytes;
   };
+  const accepted: ByteConnection[] = [];
   const listener = await nodeNetwork.listen(
     { host: "127.0.0.1", port: 0 },
-    () => ({ onData, onDrain: nothing, onClose: () => void seen.closes++ }),
+    (connection) => {
+      accepted.push(connection);
+      return { onData, onDrain: nothing, onClose: () => void seen.closes++ };
+    },
     { refused: (_, reason) => seen.refused.push(reason), ...options },
   );
-  const socket = net.connect(listener.address as { port: number }).on("error", nothing);
   onTestFinished(async () => {
     vi.restoreAllMocks();
-    socket.destroy();
     await listener.close();
   });
-  return { socket, seen };
+  const connect = (): net.Socket => {
+    const socket = net.connect(listener.address as { port: number }).on("error", nothing);
+    onTestFinished(() => void socket.destroy());
+    return socket.setNoDelay();
+  };
+  return { connect, seen, accepted };
+}
+
+async function dial(options: ListenOptions) {
+  const { connect, ...rest } = await listen(options);
+  return { socket: connect(), ...rest };
 }
 
 /** HKDF-Expand-Label of RFC 8446, 7.1, for one block. */
@@ -43,14 +61,14 @@ function expand(secret: Buffer, label: string, length: number): Buffer {
 function seal(secret: Buffer, sequence: number, inner: number[]): Buffer {
   const head = Buffer.from([23, 3, 3, 0, inner.length + 16]);
   const nonce = expand(secret, "iv", 12);
-  nonce[11]! ^= sequence;
+  nonce.writeUInt16BE(nonce.readUInt16BE(10) ^ sequence, 10);
   const cipher = createCipheriv("aes-128-gcm", expand(secret, "key", 16), nonce).setAAD(head);
   const body = [cipher.update(Buffer.from(inner)), cipher.final(), cipher.getAuthTag()];
   return Buffer.concat([head, ...body]);
 }
 
-/** Node makes the handshake, and cannot send KeyUpdate. Gives what sends so many, and an "x". */
-async function updatingPeer(socket: net.Socket): Promise<(count: number) => void> {
+/** Node makes the handshake, and cannot send KeyUpdate. Gives what sends so many, then records of "x". */
+async function updatingPeer(socket: net.Socket) {
   const stream = new Duplex({
     read: nothing,
     write: (bytes, _, done) => socket.write(bytes, done),
@@ -69,9 +87,10 @@ async function updatingPeer(socket: net.Socket): Promise<(count: number) => void
     [secret, sequence] = [expand(secret, "traffic upd", 32), 0];
     return record;
   };
-  return (length) => {
-    const updates = Array.from({ length }, update);
-    socket.write(Buffer.concat([...updates, seal(secret, sequence++, [0x78, 23])]));
+  return (updateCount: number, recordCount = 1): void => {
+    const updates = Array.from({ length: updateCount }, update);
+    const records = Array.from({ length: recordCount }, () => seal(secret, sequence++, [0x78, 23]));
+    socket.write(Buffer.concat([...updates, ...records]));
   };
 }
 
@@ -87,6 +106,59 @@ test("keys of TLS may be updated again and again, but not in a flood", async () 
   update(1000);
   const ended = { refused: ["TLS: a flood of key updates"], closes: 1 };
   await expect.poll(() => seen, { timeout: 10_000 }).toMatchObject(ended);
+});
+
+test("a turn reads one flood of key updates of strangers, and whoever has logged in", async () => {
+  const { connect, seen, accepted } = await listen(secure);
+  const peers = [];
+  for (let index = 0; index < 6; index++) peers.push(await updatingPeer(connect()));
+  const [stranger, member] = peers.splice(4);
+  accepted[5]!.admitted?.();
+  // The system tells first of a socket that it has just told of.
+  await nextTurn().then(nextTurn);
+  for (const flood of peers) flood(100, 0);
+  stranger!(0);
+  member!(0, 2);
+  const turns: Array<{ cuts: number; bytes: number }> = [];
+  while (seen.text.length < 3 && turns.length < 10_000) {
+    await nextTurn();
+    turns.push({ cuts: seen.refused.length, bytes: seen.text.length });
+  }
+  const cutsInTurns = turns.map(({ cuts }, at) => cuts - (turns[at - 1]?.cuts ?? 0));
+  expect(cutsInTurns.filter((cuts) => cuts > 0)).toEqual([1, 1, 1, 1]);
+  expect(turns.find(({ cuts }) => cuts === 1)?.bytes).toBe(2);
+  expect(seen.text).toBe("xxx");
+});
+
+test("a stranger that is paused and full outlives the flood of another", async () => {
+  const { connect, seen, accepted } = await listen(secure);
+  const [paused, flood] = [await updatingPeer(connect()), await updatingPeer(connect())];
+  accepted[0]!.pause();
+  paused(0, 1000);
+  await nextTurn().then(nextTurn);
+  flood(100, 0);
+  await expect.poll(() => seen.closes, { timeout: 10_000 }).toBe(1);
+  accepted[0]!.resume();
+  await nextTurn();
+  paused(0);
+  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(1001);
+  expect(seen.closes).toBe(1);
+});
+
+test("a paused connection takes no more than one read of tiny records", async () => {
+  const usualBytes = getDefaultHighWaterMark(false);
+  const { socket, seen, accepted } = await dial(secure);
+  const send = await updatingPeer(socket);
+  expect(getDefaultHighWaterMark(false)).toBe(usualBytes);
+  accepted[0]!.pause();
+  send(0, 8000);
+  for (let turn = 0; turn < 100; turn++) await nextTurn();
+  accepted[0]!.resume();
+  await new Promise((flowed) => process.nextTick(flowed));
+  // A read has 64 KiB, and such a record 23 bytes.
+  expect(seen.text.length).toBeGreaterThan(0);
+  expect(seen.text.length).toBeLessThan(3200);
+  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(8000);
 });
 
 test("TLS 1.2 is not negotiated a second time", async () => {
