@@ -6,11 +6,13 @@
 //   --dir bench-data    a folder on a real disk
 //   --save NAME         keeps the lines under this name in bench/results
 //
-// A line for each kind of packet (support/beside.mjs).
+// A line for each kind of packet, and for floods of HTTP and of TLS, which need openssl
+// (support/beside.mjs).
 
 import { readArguments } from "./support/arguments.mjs";
 import { besideOptions, measureBeside } from "./support/beside.mjs";
-import { prepareFlood, floodScenarios as scenarios } from "./support/flood-scenarios.mjs";
+import { doorScenarios, prepareDoorFlood } from "./support/door-scenarios.mjs";
+import { floodScenarios, prepareFlood } from "./support/flood-scenarios.mjs";
 
 const values = readArguments(import.meta.url, {
   flooders: { type: "string", default: "32" },
@@ -18,4 +20,9 @@ const values = readArguments(import.meta.url, {
   ...besideOptions,
 });
 const sizes = { flooders: Number(values.flooders), seconds: Number(values.seconds) };
-await measureBeside({ bench: "floods", scenarios, sizes, prepare: prepareFlood }, values);
+const scenarios = [...floodScenarios, ...doorScenarios];
+const prepare = (broker, scenario) =>
+  (doorScenarios.includes(scenario) ? prepareDoorFlood : prepareFlood)(broker, scenario, sizes);
+// The first flooders of TLS wait without a login while the records of the others are sealed.
+const settings = ["mqtt.preAuthTime=60s"];
+await measureBeside({ bench: "floods", scenarios, sizes, settings, prepare }, values);

@@ -2,9 +2,10 @@
 // bystander for its PINGRESP and the mean, the most that the event loop computed in one turn, how long
 // all of it took, and the highest RSS.
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { Worker } from "node:worker_threads";
 import { wantedBy, workDir } from "./arguments.mjs";
 import { brokerOf, freePort, startBroker } from "./brokers.mjs";
@@ -30,10 +31,10 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
   };
   say({ bench, ...sizes, ...(await conditions(dir)) });
   for (const scenario of scenarios.filter(({ name }) => isWanted(name))) {
-    const wsPort = scenario.isWebSocket && (await freePort());
-    const extra = wsPort ? ["listeners.ws.type=ws", `listeners.ws.port=${wsPort}`] : [];
+    const listenerPort = scenario.listener && (await freePort());
+    const extra = listenerPort ? listenerSettings(scenario.listener, listenerPort, dir) : [];
     extra.push(...settings);
-    const loadOf = (broker) => prepare({ ...broker, wsPort }, scenario, sizes);
+    const loadOf = (broker) => prepare({ ...broker, listenerPort }, scenario, sizes);
     const figures = await measure(build, { dir: join(dir, scenario.name), extra }, loadOf);
     say({ scenario: scenario.name, ...figures });
   }
@@ -42,6 +43,18 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
     new URL(`../results/${values.save}.json`, import.meta.url),
     `${lines.join("\n")}\n`,
   );
+}
+
+/** A second listener. The certificate of `tls` is made by openssl. */
+function listenerSettings(type, port, dir) {
+  const settings = [`type=${type}`, `port=${port}`];
+  if (type === "tls") {
+    const [cert, key] = [resolve(dir, "cert.pem"), resolve(dir, "key.pem")];
+    const request = "req -x509 -nodes -subj /CN=bench -newkey rsa:2048".split(" ");
+    execFileSync("openssl", [...request, "-out", cert, "-keyout", key], { stdio: "ignore" });
+    settings.push(`tls.cert=${cert}`, `tls.key=${key}`);
+  }
+  return settings.map((setting) => `listeners.second.${setting}`);
 }
 
 async function measure(build, options, loadOf) {

@@ -34,7 +34,7 @@ export const floodScenarios = [
   {
     name: "websocket",
     packetsOf: () => [publishing("t", "v".repeat(4000), 0, 0)],
-    isWebSocket: true,
+    listener: "ws",
   },
 ];
 
@@ -42,7 +42,7 @@ const chunkBytes = 64 * 1024;
 
 /** Connects all. `run` resolves when the time is over, and rejects where one was ended. */
 export async function prepareFlood(broker, scenario, { flooders, seconds }) {
-  const open = scenario.isWebSocket ? openWebSocket : openTcp;
+  const open = scenario.listener === "ws" ? openWebSocket : openTcp;
   const clients = [];
   for (let index = 0; index < flooders; index++) {
     const hello = connecting(`c${index}`, { level: 4, cleanStart: !scenario.isDurable });
@@ -67,8 +67,8 @@ async function openTcp({ port }, hello, chunk) {
 }
 
 /** Each byte is a message by itself, with a mask of zeros. */
-async function openWebSocket({ wsPort }, hello, chunk) {
-  const webSocket = new WebSocket(`ws://127.0.0.1:${wsPort}/mqtt`, ["mqtt"]);
+async function openWebSocket({ listenerPort }, hello, chunk) {
+  const webSocket = new WebSocket(`ws://127.0.0.1:${listenerPort}/mqtt`, ["mqtt"]);
   const [[{ socket }]] = await Promise.all([once(webSocket, "upgrade"), once(webSocket, "open")]);
   webSocket.send(encodePacket(hello, 4));
   await once(webSocket, "message");

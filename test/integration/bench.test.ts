@@ -182,9 +182,9 @@ test("bursts reach all their subscribers in order, on every way", async () => {
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 23]);
 });
 
-test("a bystander is answered beside every flood, and no client is ended", async () => {
+test("a bystander is answered beside every flood, and no client of MQTT is ended", async () => {
   const { code, lines } = await bench("floods", ["--flooders", "2", "--seconds", "0.2"]);
-  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 16]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 21]);
 });
 
 test("gateways get and give up all their filters, however they ask", async () => {
