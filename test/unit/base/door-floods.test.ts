@@ -16,6 +16,7 @@ import {
 import { authority, server } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
+const usualBytes = getDefaultHighWaterMark(false);
 const secure: ListenOptions = {
   tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
 };
@@ -146,7 +147,6 @@ test("a stranger that is paused and full outlives the flood of another", async (
 });
 
 test("a paused connection takes no more than one read of tiny records", async () => {
-  const usualBytes = getDefaultHighWaterMark(false);
   const { socket, seen, accepted } = await dial(secure);
   const send = await updatingPeer(socket);
   expect(getDefaultHighWaterMark(false)).toBe(usualBytes);
