@@ -74,7 +74,7 @@ const cutHelp = {
 
 const counterHelp = {
   ...cutHelp,
-  floodWaits: "times that a connection to the admin port had had its share of a turn, and waited",
+  floodWaits: "turns in which a connection to the admin port used up its share, and waited",
 } as const;
 
 type ServerCounters = Counters<typeof counterHelp>;
