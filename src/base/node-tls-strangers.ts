@@ -6,7 +6,7 @@
 
 import type net from "node:net";
 
-/** Not documented. `reading` is what Node wants: it ends a socket that it finds started against that. */
+/** Not documented. `reading` is what Node wants: it ends a socket that was started against that. */
 type Handle = { readonly reading?: boolean; readStop(): number; readStart(): number };
 
 export class Strangers {
