@@ -14,9 +14,10 @@ const lineFeed = 0x0a;
 /** What a client of MQTT has among floods. */
 const shareMs = 2;
 
-/** REQUIRES: the server has just taken the socket, and nobody else listens for its data. */
+/** REQUIRES: the server has just taken the socket, and nobody else listens for its data or end. */
 export function paceReads(socket: Socket, clock: Clock, onWait: () => void): void {
   const parse = socket.listeners("data").at(-1) as (bytes: Buffer) => void;
+  const finish = socket.listeners("end").at(-1) as () => void;
   /** Undefined: nothing has come in this turn. */
   let untilMs: number | undefined;
   let isWaiting = false;
@@ -44,6 +45,12 @@ export function paceReads(socket: Socket, clock: Clock, onWait: () => void): voi
       rest = rest.subarray(slice.length);
       parse(slice);
     }
+  });
+  // Node answers nothing behind the end, which follows bytes that were put back before any promise.
+  socket.off("end", finish).on("end", () => {
+    clock.soon(() => {
+      if (!socket.destroyed) finish();
+    });
   });
 }
 
