@@ -1,6 +1,6 @@
 // The sockets of a TLS listener that have not logged in. OpenSSL goes through a whole read, whatever
 // is done to its connection meanwhile: 2,400 KeyUpdates. So that a turn holds one such read and not one
-// of each stranger, they can be left unread for the rest of it (docs/decisions/164-floods.md).
+// of each stranger, they can be left unread behind it (docs/decisions/164-floods.md).
 //
 // `pause` does not do that: a paused socket reads on until it has data, and KeyUpdates bring none.
 
@@ -10,7 +10,7 @@ import type net from "node:net";
 type Handle = { readonly reading?: boolean; readStop(): number; readStart(): number };
 
 export class Strangers {
-  /** The oldest first, and so they are read behind a hold: later ones cannot keep them waiting. */
+  /** The oldest first, and so they are read behind a hold. */
   readonly #sockets = new Set<net.Socket>();
 
   /** The one below TLS. */
@@ -22,13 +22,17 @@ export class Strangers {
     this.#sockets.delete(socket);
   }
 
-  /** None is read until the next turn. */
+  /**
+   * None is read in this turn or the next. The system tells first of what came during the flood, and
+   * forgets that only when it has told it in vain: else each later flood would pass all who wait.
+   */
   hold(): void {
     const held = [...this.#sockets];
     for (const socket of held) handleOf(socket)?.readStop();
-    setImmediate(() => {
+    const release = (): void => {
       for (const handle of held.map(handleOf)) if (handle?.reading) handle.readStart();
-    });
+    };
+    setImmediate(() => setImmediate(release));
   }
 }
 

@@ -131,6 +131,23 @@ test("a turn reads one flood of key updates of strangers, and whoever has logged
   expect(seen.text).toBe("xxx");
 });
 
+test("strangers who flood as the one before them is cut do not keep an older one unread", async () => {
+  const textAtCuts: string[] = [];
+  const floods: Array<(updateCount: number, recordCount: number) => void> = [];
+  const refused = (): void => {
+    textAtCuts.push(seen.text);
+    floods.pop()?.(100, 0);
+  };
+  const { connect, seen } = await listen({ ...secure, refused });
+  const older = await updatingPeer(connect());
+  for (let index = 0; index < 4; index++) floods.push(await updatingPeer(connect()));
+  await nextTurn().then(nextTurn);
+  floods.pop()!(100, 0);
+  older(0);
+  await expect.poll(() => textAtCuts, { timeout: 10_000 }).toHaveLength(4);
+  expect(textAtCuts.slice(1)).toEqual(["x", "x", "x"]);
+});
+
 test("a stranger that is paused and full outlives the flood of another", async () => {
   const { connect, seen, accepted } = await listen(secure);
   const [paused, flood] = [await updatingPeer(connect()), await updatingPeer(connect())];
