@@ -3,7 +3,6 @@
 
 import { constants } from "node:crypto";
 import type net from "node:net";
-import { getDefaultHighWaterMark, setDefaultHighWaterMark } from "node:stream";
 import tls from "node:tls";
 import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
@@ -23,8 +22,6 @@ type Secure = tls.TLSSocket & { readonly _parent?: object };
 const handshakeTimeoutMs = 120_000;
 /** Of a connection in a second; a KeyUpdate of TLS 1.3 makes one or two. */
 const newKeysMax = 64;
-/** A paused socket reads on until it holds so much. Node's own mark is six reads of tiny records. */
-const pausedBytesMax = 256;
 
 export class TlsDoor {
   readonly #server: tls.Server;
@@ -76,7 +73,7 @@ export class TlsDoor {
       if (this.#waiting.get(key) === handshake) this.#waiting.delete(key);
       this.#strangers.delete(socket);
     });
-    withHighWaterMark(pausedBytesMax, () => this.#server.emit("connection", socket));
+    this.#server.emit("connection", socket);
   }
 
   /** The client of a socket that was handled has logged in. */
@@ -109,17 +106,6 @@ function limitNewKeys(socket: tls.TLSSocket, onFlood: () => void): void {
     socket.removeAllListeners("keylog");
     onFlood();
   });
-}
-
-/** A server of TLS hands no such option on to the sockets that it makes. */
-function withHighWaterMark(sizeBytes: number, makeStreams: () => void): void {
-  const usualBytes = getDefaultHighWaterMark(false);
-  setDefaultHighWaterMark(false, sizeBytes);
-  try {
-    makeStreams();
-  } finally {
-    setDefaultHighWaterMark(false, usualBytes);
-  }
 }
 
 function contextOf({ versionMin }: TlsRules, { cert, key, ca }: TlsMaterial) {

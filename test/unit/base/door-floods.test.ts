@@ -3,7 +3,7 @@
 import { createCipheriv, createHmac } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
-import { Duplex, getDefaultHighWaterMark } from "node:stream";
+import { Duplex } from "node:stream";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import tls from "node:tls";
 import { expect, onTestFinished, test, vi } from "vitest";
@@ -16,7 +16,6 @@ import {
 import { authority, server } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
-const usualBytes = getDefaultHighWaterMark(false);
 const secure: ListenOptions = {
   tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
 };
@@ -60,7 +59,8 @@ function expand(secret: Buffer, label: string, length: number): Buffer {
 
 /** A record of TLS 1.3; the last byte of `inner` is its type. */
 function seal(secret: Buffer, sequence: number, inner: number[]): Buffer {
-  const head = Buffer.from([23, 3, 3, 0, inner.length + 16]);
+  const head = Buffer.from([23, 3, 3, 0, 0]);
+  head.writeUInt16BE(inner.length + 16, 3);
   const nonce = expand(secret, "iv", 12);
   nonce.writeUInt16BE(nonce.readUInt16BE(10) ^ sequence, 10);
   const cipher = createCipheriv("aes-128-gcm", expand(secret, "key", 16), nonce).setAAD(head);
@@ -88,9 +88,10 @@ async function updatingPeer(socket: net.Socket) {
     [secret, sequence] = [expand(secret, "traffic upd", 32), 0];
     return record;
   };
-  return (updateCount: number, recordCount = 1): void => {
+  return (updateCount: number, recordCount = 1, recordBytes = 1): void => {
+    const content = [...Buffer.alloc(recordBytes, "x"), 23];
     const updates = Array.from({ length: updateCount }, update);
-    const records = Array.from({ length: recordCount }, () => seal(secret, sequence++, [0x78, 23]));
+    const records = Array.from({ length: recordCount }, () => seal(secret, sequence++, content));
     socket.write(Buffer.concat([...updates, ...records]));
   };
 }
@@ -152,30 +153,16 @@ test("a stranger that is paused and full outlives the flood of another", async (
   const { connect, seen, accepted } = await listen(secure);
   const [paused, flood] = [await updatingPeer(connect()), await updatingPeer(connect())];
   accepted[0]!.pause();
-  paused(0, 1000);
-  await nextTurn().then(nextTurn);
+  // Node reads on until it holds 16 KiB, in later versions 64.
+  paused(0, 6, 16_000);
+  for (let turn = 0; turn < 20; turn++) await nextTurn();
   flood(100, 0);
   await expect.poll(() => seen.closes, { timeout: 10_000 }).toBe(1);
   accepted[0]!.resume();
   await nextTurn();
   paused(0);
-  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(1001);
+  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(6 * 16_000 + 1);
   expect(seen.closes).toBe(1);
-});
-
-test("a paused connection takes no more than one read of tiny records", async () => {
-  const { socket, seen, accepted } = await dial(secure);
-  const send = await updatingPeer(socket);
-  expect(getDefaultHighWaterMark(false)).toBe(usualBytes);
-  accepted[0]!.pause();
-  send(0, 8000);
-  for (let turn = 0; turn < 100; turn++) await nextTurn();
-  accepted[0]!.resume();
-  await new Promise((flowed) => process.nextTick(flowed));
-  // A read has 64 KiB, and such a record 23 bytes.
-  expect(seen.text.length).toBeGreaterThan(0);
-  expect(seen.text.length).toBeLessThan(3200);
-  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(8000);
 });
 
 test("TLS 1.2 is not negotiated a second time", async () => {
