@@ -8,6 +8,7 @@ import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
+import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
   done(socket: tls.TLSSocket, certificate: PeerCertificate | undefined): void;
@@ -27,6 +28,7 @@ export class TlsDoor {
   readonly #rules: TlsRules;
   readonly #waiting = new Map<string, Handshake>();
   readonly #bySocket = new WeakMap<object, Handshake>();
+  readonly #strangers = new Strangers();
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -46,7 +48,10 @@ export class TlsDoor {
         socket.destroy();
         handshake?.failed("the client's certificate has expired");
       } else {
-        limitNewKeys(socket, handshake);
+        limitNewKeys(socket, () => {
+          socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
+          this.#strangers.hold();
+        });
         handshake?.done(socket, certificateOf(socket));
       }
     });
@@ -63,10 +68,17 @@ export class TlsDoor {
     const key = endsOf(socket);
     this.#waiting.set(key, handshake);
     this.#bySocket.set(socket, handshake);
+    this.#strangers.add(socket);
     socket.once("close", () => {
       if (this.#waiting.get(key) === handshake) this.#waiting.delete(key);
+      this.#strangers.delete(socket);
     });
     this.#server.emit("connection", socket);
+  }
+
+  /** The client of a socket that was handled has logged in. */
+  admit(socket: net.Socket): void {
+    this.#strangers.delete(socket);
   }
 
   /** @throws NETWORK_TLS_INVALID, and nothing has changed. */
@@ -85,14 +97,14 @@ export class TlsDoor {
 }
 
 /** They bring no data, so no rate counts them. Only the log of keys tells; its lines are not read. */
-function limitNewKeys(socket: tls.TLSSocket, handshake: Handshake | undefined): void {
+function limitNewKeys(socket: tls.TLSSocket, onFlood: () => void): void {
   let [count, untilMs] = [0, 0];
   socket.on("keylog", () => {
     const nowMs = systemClock.elapsedMs();
     if (nowMs >= untilMs) [count, untilMs] = [0, nowMs + 1000];
     if (++count <= newKeysMax) return;
     socket.removeAllListeners("keylog");
-    socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
+    onFlood();
   });
 }
 

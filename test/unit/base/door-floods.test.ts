@@ -4,9 +4,15 @@ import { createCipheriv, createHmac } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
 import { Duplex } from "node:stream";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import tls from "node:tls";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { type ListenOptions, nodeNetwork, systemClock } from "../../../src/base/index.ts";
+import {
+  type ByteConnection,
+  type ListenOptions,
+  nodeNetwork,
+  systemClock,
+} from "../../../src/base/index.ts";
 import { authority, server } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
@@ -14,23 +20,35 @@ const secure: ListenOptions = {
   tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
 };
 
-async function dial(options: ListenOptions) {
+async function listen(options: ListenOptions) {
   const seen = { text: "", refused: [] as string[], closes: 0 };
   const onData = (bytes: Buffer): void => {
     seen.text += bytes;
   };
+  const accepted: ByteConnection[] = [];
   const listener = await nodeNetwork.listen(
     { host: "127.0.0.1", port: 0 },
-    () => ({ onData, onDrain: nothing, onClose: () => void seen.closes++ }),
+    (connection) => {
+      accepted.push(connection);
+      return { onData, onDrain: nothing, onClose: () => void seen.closes++ };
+    },
     { refused: (_, reason) => seen.refused.push(reason), ...options },
   );
-  const socket = net.connect(listener.address as { port: number }).on("error", nothing);
   onTestFinished(async () => {
     vi.restoreAllMocks();
-    socket.destroy();
     await listener.close();
   });
-  return { socket, seen };
+  const connect = (): net.Socket => {
+    const socket = net.connect(listener.address as { port: number }).on("error", nothing);
+    onTestFinished(() => void socket.destroy());
+    return socket.setNoDelay();
+  };
+  return { connect, seen, accepted };
+}
+
+async function dial(options: ListenOptions) {
+  const { connect, ...rest } = await listen(options);
+  return { socket: connect(), ...rest };
 }
 
 /** HKDF-Expand-Label of RFC 8446, 7.1, for one block. */
@@ -41,16 +59,17 @@ function expand(secret: Buffer, label: string, length: number): Buffer {
 
 /** A record of TLS 1.3; the last byte of `inner` is its type. */
 function seal(secret: Buffer, sequence: number, inner: number[]): Buffer {
-  const head = Buffer.from([23, 3, 3, 0, inner.length + 16]);
+  const head = Buffer.from([23, 3, 3, 0, 0]);
+  head.writeUInt16BE(inner.length + 16, 3);
   const nonce = expand(secret, "iv", 12);
-  nonce[11]! ^= sequence;
+  nonce.writeUInt16BE(nonce.readUInt16BE(10) ^ sequence, 10);
   const cipher = createCipheriv("aes-128-gcm", expand(secret, "key", 16), nonce).setAAD(head);
   const body = [cipher.update(Buffer.from(inner)), cipher.final(), cipher.getAuthTag()];
   return Buffer.concat([head, ...body]);
 }
 
-/** Node makes the handshake, and cannot send KeyUpdate. Gives what sends so many, and an "x". */
-async function updatingPeer(socket: net.Socket): Promise<(count: number) => void> {
+/** Node makes the handshake, and cannot send KeyUpdate. Gives what sends so many, then records of "x". */
+async function updatingPeer(socket: net.Socket) {
   const stream = new Duplex({
     read: nothing,
     write: (bytes, _, done) => socket.write(bytes, done),
@@ -69,9 +88,11 @@ async function updatingPeer(socket: net.Socket): Promise<(count: number) => void
     [secret, sequence] = [expand(secret, "traffic upd", 32), 0];
     return record;
   };
-  return (length) => {
-    const updates = Array.from({ length }, update);
-    socket.write(Buffer.concat([...updates, seal(secret, sequence++, [0x78, 23])]));
+  return (updateCount: number, recordCount = 1, recordBytes = 1): void => {
+    const content = [...Buffer.alloc(recordBytes, "x"), 23];
+    const updates = Array.from({ length: updateCount }, update);
+    const records = Array.from({ length: recordCount }, () => seal(secret, sequence++, content));
+    socket.write(Buffer.concat([...updates, ...records]));
   };
 }
 
@@ -87,6 +108,61 @@ test("keys of TLS may be updated again and again, but not in a flood", async () 
   update(1000);
   const ended = { refused: ["TLS: a flood of key updates"], closes: 1 };
   await expect.poll(() => seen, { timeout: 10_000 }).toMatchObject(ended);
+});
+
+test("a turn reads one flood of key updates of strangers, and whoever has logged in", async () => {
+  const { connect, seen, accepted } = await listen(secure);
+  const peers = [];
+  for (let index = 0; index < 6; index++) peers.push(await updatingPeer(connect()));
+  const [stranger, member] = peers.splice(4);
+  accepted[5]!.admitted?.();
+  // The system tells first of a socket that it has just told of.
+  await nextTurn().then(nextTurn);
+  for (const flood of peers) flood(100, 0);
+  stranger!(0);
+  member!(0, 2);
+  const turns: Array<{ cuts: number; bytes: number }> = [];
+  while (seen.text.length < 3 && turns.length < 10_000) {
+    await nextTurn();
+    turns.push({ cuts: seen.refused.length, bytes: seen.text.length });
+  }
+  const cutsInTurns = turns.map(({ cuts }, at) => cuts - (turns[at - 1]?.cuts ?? 0));
+  expect(cutsInTurns.filter((cuts) => cuts > 0)).toEqual([1, 1, 1, 1]);
+  expect(turns.find(({ cuts }) => cuts === 1)?.bytes).toBe(2);
+  expect(seen.text).toBe("xxx");
+});
+
+test("strangers who flood as the one before them is cut do not keep an older one unread", async () => {
+  const textAtCuts: string[] = [];
+  const floods: Array<(updateCount: number, recordCount: number) => void> = [];
+  const refused = (): void => {
+    textAtCuts.push(seen.text);
+    floods.pop()?.(100, 0);
+  };
+  const { connect, seen } = await listen({ ...secure, refused });
+  const older = await updatingPeer(connect());
+  for (let index = 0; index < 4; index++) floods.push(await updatingPeer(connect()));
+  await nextTurn().then(nextTurn);
+  floods.pop()!(100, 0);
+  older(0);
+  await expect.poll(() => textAtCuts, { timeout: 10_000 }).toHaveLength(4);
+  expect(textAtCuts.slice(1)).toEqual(["x", "x", "x"]);
+});
+
+test("a stranger that is paused and full outlives the flood of another", async () => {
+  const { connect, seen, accepted } = await listen(secure);
+  const [paused, flood] = [await updatingPeer(connect()), await updatingPeer(connect())];
+  accepted[0]!.pause();
+  // Node reads on until it holds 16 KiB, in later versions 64.
+  paused(0, 6, 16_000);
+  for (let turn = 0; turn < 20; turn++) await nextTurn();
+  flood(100, 0);
+  await expect.poll(() => seen.closes, { timeout: 10_000 }).toBe(1);
+  accepted[0]!.resume();
+  await nextTurn();
+  paused(0);
+  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(6 * 16_000 + 1);
+  expect(seen.closes).toBe(1);
 });
 
 test("TLS 1.2 is not negotiated a second time", async () => {
