@@ -3,7 +3,7 @@
 import { createCipheriv, createHmac } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
-import { Duplex } from "node:stream";
+import { Duplex, getDefaultHighWaterMark } from "node:stream";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import tls from "node:tls";
 import { expect, onTestFinished, test, vi } from "vitest";
@@ -153,15 +153,16 @@ test("a stranger that is paused and full outlives the flood of another", async (
   const { connect, seen, accepted } = await listen(secure);
   const [paused, flood] = [await updatingPeer(connect()), await updatingPeer(connect())];
   accepted[0]!.pause();
-  // Node reads on until it holds 16 KiB, in later versions 64.
-  paused(0, 6, 16_000);
+  // Just full: a further read would stop it anew.
+  const fullBytes = getDefaultHighWaterMark(false);
+  paused(0, fullBytes / 8192, 8192);
   for (let turn = 0; turn < 20; turn++) await nextTurn();
   flood(100, 0);
   await expect.poll(() => seen.closes, { timeout: 10_000 }).toBe(1);
   accepted[0]!.resume();
   await nextTurn();
   paused(0);
-  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(6 * 16_000 + 1);
+  await expect.poll(() => seen.text.length, { timeout: 10_000 }).toBe(fullBytes + 1);
   expect(seen.closes).toBe(1);
 });
 
