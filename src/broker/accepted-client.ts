@@ -10,7 +10,7 @@ import type { PublishGate } from "./hooks/publish-gate.ts";
 import type { AnsweredClient, PublishAnswers } from "./publish-answers.ts";
 import { PublishQueue } from "./publish-queue.ts";
 import { createMemoryInbox, type Qos2Inbox } from "./qos2-inbox.ts";
-import { SubscribePath } from "./subscribe-path.ts";
+import { type RequestKind, SubscribePath } from "./subscribe-path.ts";
 import type { ConnectionTap } from "./tap.ts";
 
 export type Opened = {
@@ -69,6 +69,15 @@ export class AcceptedClient {
     return this.#subscribeGate ?? this.#pathOfSubscribes();
   }
 
+  get isHolding(): boolean {
+    return this.#subscribePath?.isHolding ?? false;
+  }
+
+  /** See `SubscribePath.admit`. */
+  admit(kind: RequestKind | "other"): boolean {
+    return this.#subscribePath?.admit(kind) ?? true;
+  }
+
   /** See `Heard.holdNoMore`. */
   holdNoMore(): boolean {
     return this.#subscribePath?.holdNoMore() ?? false;
@@ -86,6 +95,10 @@ export class AcceptedClient {
 
   get filtersUnderWay(): number {
     return this.#subscribePath?.filtersUnderWay ?? 0;
+  }
+
+  get isReplicated(): boolean {
+    return this.#shared.peers !== undefined && this.session.durable;
   }
 
   /** Unlike `PublishPath.idleOf` it also waits for the writes of what hooks hand on meanwhile. */
@@ -120,7 +133,7 @@ export class AcceptedClient {
   }
 
   #createSubscribePath(): SubscribePath {
-    const { rights, clock, counters, log, sys, settings, peers } = this.#shared;
+    const { rights, clock, counters, log, sys, settings, peers, filterLine } = this.#shared;
     const { connection, core, tap, hooks } = this.#parts;
     return new SubscribePath({
       rights,
@@ -130,6 +143,7 @@ export class AcceptedClient {
       sys,
       settings,
       peers,
+      line: this.isReplicated ? filterLine : undefined,
       subscribed: hooks?.subscribed,
       core,
       session: this.session,

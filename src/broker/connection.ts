@@ -220,7 +220,7 @@ export class ClientConnection
 
   #lineUp(): void {
     const { disconnects, peers } = this.#parts;
-    if (!this.isAccepted || this.hasEnded()) return;
+    if (!this.isAccepted || this.hasEnded() || this.#reading.isHolding) return;
     // Its next CONNECT may come to another node, and would set off the will.
     if (peers !== undefined && this.#core.connectPacket.will !== undefined) return;
     if (disconnects.join(this.client.clientId, () => this.#reading.goOn())) {

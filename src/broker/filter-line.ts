@@ -2,8 +2,11 @@
 // (docs/decisions/165-many-filters.md). Much of their work comes behind a flush, where no clock of a
 // client sees it, so their bytes are counted.
 //
-// Keeps: the line is in order, and moves in every turn, whatever the store does. Who asks for little
-// never waits.
+// Durable sessions of a cluster also wait for each other's commits, before their time begins to run:
+// read all at once, they would share the nodes and all be late.
+//
+// Keeps: each of the two kinds is read in order. Only those sessions wait for the store, and not once
+// a request is late. Who asks for little never waits.
 
 import type { Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -14,14 +17,24 @@ const littleBytesMax = 512;
 export const littleFiltersMax = 16;
 /** Some 300 filters. The packet that goes beyond it is read whole. */
 export const turnBytesMax = 8 * 1024;
+/** Under way to other nodes: a second or two of work where these are busy. */
+export const commitFiltersMax = 2_000;
 
-type Asker = Pick<RoundClient, "isUrgent" | "takeShare">;
+type Asker = Pick<RoundClient, "isUrgent" | "takeShare"> & {
+  /** It has a durable session on a cluster. */
+  readonly isReplicated: boolean;
+};
 
 export class FilterLine {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "filterWaits">;
   readonly #line = new Set<Asker>();
   #turnBytes = 0;
+  #commitCount = 0;
+  /** Of those. They make room when a turn begins, so that it is the line's. */
+  #finishedCount = 0;
+  /** Until there is room again: to wait would only put off a refusal. */
+  #isStalled = false;
   #isTurnPlanned = false;
   #isStopping = false;
 
@@ -33,13 +46,13 @@ export class FilterLine {
   /** Whether its next request may be read. `ownCount`: its filters under way. If not: `wait`. */
   admit(client: Asker, sizeBytes: number, ownCount: number): boolean {
     if (sizeBytes <= littleBytesMax && ownCount < littleFiltersMax) return true;
-    if (!this.#hasRoom()) return client.isUrgent;
+    if (!this.#hasRoomFor(client)) return client.isUrgent;
     this.#turnBytes += sizeBytes;
     this.#planTurn();
     return true;
   }
 
-  /** REQUIRES: it was not admitted, so this turn is full and the next is planned. */
+  /** REQUIRES: it was not admitted, so a turn is planned, or will be by a request under way. */
   wait(client: Asker): void {
     this.#counters.filterWaits++;
     this.#line.add(client);
@@ -49,13 +62,31 @@ export class FilterLine {
     this.#line.delete(client);
   }
 
+  /** A request of a durable session on a cluster is under way, until `finish`. */
+  begin(filterCount: number): void {
+    this.#commitCount += filterCount;
+  }
+
+  /** One of them is answered as late. */
+  late(): void {
+    this.#isStalled = true;
+    this.#planTurn();
+  }
+
+  finish(filterCount: number): void {
+    this.#finishedCount += filterCount;
+    this.#planTurn();
+  }
+
   /** The next turn reads all: nobody sends QoS 0 again that stands behind a request. */
   stop(): void {
     this.#isStopping = true;
+    this.#planTurn();
   }
 
-  #hasRoom(): boolean {
-    return this.#turnBytes < turnBytesMax || this.#isStopping;
+  #hasRoomFor({ isReplicated }: Asker): boolean {
+    const mustWait = isReplicated && this.#commitCount >= commitFiltersMax && !this.#isStalled;
+    return (this.#turnBytes < turnBytesMax && !mustWait) || this.#isStopping;
   }
 
   #planTurn(): void {
@@ -67,8 +98,12 @@ export class FilterLine {
   readonly #beginTurn = (): void => {
     this.#isTurnPlanned = false;
     this.#turnBytes = 0;
+    this.#commitCount -= this.#finishedCount;
+    this.#finishedCount = 0;
+    this.#isStalled &&= this.#commitCount >= commitFiltersMax;
     for (const client of [...this.#line]) {
-      if ((this.#hasRoom() || client.isUrgent) && this.#line.delete(client)) client.takeShare();
+      const isDue = this.#hasRoomFor(client) || client.isUrgent;
+      if (isDue && this.#line.delete(client)) client.takeShare();
     }
   };
 }

@@ -36,6 +36,7 @@ import { PacketPart } from "./packet-part.ts";
 import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
+import type { RequestKind } from "./subscribe-path.ts";
 import type { Uploads } from "./uploads.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
@@ -65,6 +66,10 @@ type Accepted = Pick<RoundClient, "idle"> & {
   /** What the client has sent is more than may be under way. */
   readonly isBlocked: boolean;
   readonly filtersUnderWay: number;
+  readonly isReplicated: boolean;
+  readonly isHolding: boolean;
+  /** False: it is blocked from now on. */
+  admit(kind: RequestKind | "other"): boolean;
   holdNoMore(): boolean;
 };
 
@@ -153,7 +158,16 @@ export class Reading
   }
 
   get isBehind(): boolean {
-    return this.#isPaused || this.#unread.length > 0;
+    return this.#isPaused || this.#unread.length > 0 || this.isHolding;
+  }
+
+  /** A change of its filters is under way that no end of the connection shall overtake. */
+  get isHolding(): boolean {
+    return this.#owner.accepted?.isHolding === true && !this.#owner.hasEnded();
+  }
+
+  get isReplicated(): boolean {
+    return this.#owner.accepted?.isReplicated === true;
   }
 
   /** The next byte of the transport begins a packet. */
@@ -194,6 +208,7 @@ export class Reading
   }
 
   admit(publish: InboundPublish): boolean {
+    if (!this.admitOther()) return false;
     const { rounds, intake } = this.#shared;
     const { topic, qos, retain } = publish;
     if (intake.isWatched) this.#wasStored = retain || intake.isStored(topic, qos);
@@ -202,7 +217,12 @@ export class Reading
     return false;
   }
 
-  admitFilters(sizeBytes: number): boolean {
+  admitOther(): boolean {
+    return this.#owner.accepted?.admit("other") !== false;
+  }
+
+  admitFilters(kind: RequestKind, sizeBytes: number): boolean {
+    if (this.#owner.accepted?.admit(kind) === false) return false;
     const { filterLine } = this.#shared;
     if (filterLine.admit(this, sizeBytes, this.#owner.accepted?.filtersUnderWay ?? 0)) return true;
     // A stop waits for what stands behind it, as behind a flood.
@@ -218,6 +238,7 @@ export class Reading
   }
 
   admitRun(run: PublishRun): number {
+    if (!this.admitOther()) return 0;
     const { rounds, intake } = this.#shared;
     if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
     const count = rounds.admitRun(this, run);
@@ -392,6 +413,8 @@ export class Reading
   /** No limit holds DISCONNECT back, and nothing else is read: a fan-out may be under way. */
   goOn(): void {
     if (!this.#isInLine) return;
+    // A hook may have let a SUBSCRIBE through meanwhile.
+    this.holdNoMore();
     this.#isInLine = false;
     for (const bytes of this.#unread.splice(0)) this.#owner.read(bytes);
     this.update();
@@ -477,7 +500,7 @@ export class Reading
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if (mayGoOn || mayClose || this.#cost >= costMax) this.#planTurn();
-    if (mayRead || this.#isInLine) this.onReadable?.();
+    if ((mayRead && (hasUnread || !this.isHolding)) || this.#isInLine) this.onReadable?.();
     const isMuch = this.#isMuch();
     this.#mayHideAcks ||= isMuch || this.#isFlood();
     const isPaused = !mayRead || isMuch;
@@ -518,7 +541,8 @@ export class Reading
   }
 
   #isAllRead(): boolean {
-    return this.#unread.length === 0 && !this.#parts.core.holdsBytesBehindConnect;
+    if (this.#unread.length > 0 || this.isHolding) return false;
+    return !this.#parts.core.holdsBytesBehindConnect;
   }
 
   #isBlocked(): boolean {

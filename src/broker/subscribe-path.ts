@@ -4,6 +4,7 @@
 // What a client was told has failed is taken back when it succeeds later. Retained messages follow
 // the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
 // its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
+// Only further requests of the same kind are read meanwhile: they share a commit.
 
 import { type Cancel, type Clock, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import {
@@ -18,6 +19,7 @@ import {
 import type { Session, SubscribeResult, Subscription } from "../session/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
+import type { FilterLine } from "./filter-line.ts";
 import type { LimitedLog } from "./limited-log.ts";
 import type { LivePeers } from "./peers/ports.ts";
 import type { BrokerSettings } from "./settings.ts";
@@ -42,6 +44,8 @@ export type SubscribePathParts = {
   >;
   /** SUBACK says that other nodes send what is published there. */
   readonly peers: Pick<LivePeers, "settled"> | undefined;
+  /** Of a durable session on a cluster only. */
+  readonly line: Pick<FilterLine, "begin" | "late" | "finish"> | undefined;
   /** Told what has been granted. */
   readonly subscribed: ((granted: readonly SubscribeResult[]) => void) | undefined;
   /** `blocked` may have changed. */
@@ -55,6 +59,8 @@ const filtersPerWeight = 16;
 const heardTimes = 8;
 /** Many times what a change takes where all is well; no PINGREQ shall wait for an election. */
 const holdMsMax = 1_000;
+
+export type RequestKind = "subscribe" | "unsubscribe";
 
 type Request = SubscribeRequest | UnsubscribeRequest;
 type RequestedFilter = SubscribeRequest["filters"][number];
@@ -78,16 +84,29 @@ export class SubscribePath {
   #filterCount = 0;
   /** While what the client says next waits. */
   #cancelHold: Cancel | undefined;
+  #heldKind: RequestKind | undefined;
+  /** Something that waits has come. */
+  #isBarred = false;
   #mayHold = true;
 
   constructor(parts: SubscribePathParts) {
     this.#parts = parts;
   }
 
-  /** Too many are under way, or one that nothing shall overtake: the client must not be read. */
+  /** Too many are under way, or one that the next packet shall not overtake: the client must not be read. */
   get blocked(): boolean {
     const weightMax = this.#parts.settings.subscribesMax * (this.#mayHold ? 1 : heardTimes);
-    return this.#cancelHold !== undefined || this.#weight >= weightMax;
+    return this.#isBarred || this.#weight >= weightMax;
+  }
+
+  get isHolding(): boolean {
+    return this.#cancelHold !== undefined;
+  }
+
+  /** Whether the client's next packet may be read. If not, it is `blocked` until then. */
+  admit(kind: RequestKind | "other"): boolean {
+    this.#isBarred = this.isHolding && kind !== this.#heldKind;
+    return !this.#isBarred;
   }
 
   get filtersUnderWay(): number {
@@ -96,7 +115,7 @@ export class SubscribePath {
 
   /** See `Heard.holdNoMore`. */
   holdNoMore(): boolean {
-    if (!this.#mayHold || !this.blocked) return false;
+    if (!this.#mayHold || !(this.blocked || this.isHolding)) return false;
     this.#mayHold = false;
     this.#endHold();
     this.#parts.blockedChanged();
@@ -111,8 +130,9 @@ export class SubscribePath {
       .filter((_, at) => refusals[at] === undefined)
       .map((filter) => subscriptionOf(filter, request.subscriptionId));
     const asked = { request, refusals, wanted };
-    if (wanted.length === 0) return this.#answer(asked, []);
-    this.#begin(request);
+    // Behind others it goes their way, so that its answer keeps its place.
+    if (wanted.length === 0 && !this.isHolding) return this.#answer(asked, []);
+    this.#begin("subscribe", request);
     for (const { filter } of wanted) this.#lastAsked.set(filter, request);
     waitFor(clock, settings.subscribeWaitMs, this.#subscribed(session.subscribe(wanted)), {
       value: this.#grant.bind(this, asked),
@@ -173,7 +193,7 @@ export class SubscribePath {
       if (core.version === 5) core.unsuback(request.packetId, codes);
       else core.disconnect(reason.implementationSpecificError);
     };
-    this.#begin(request);
+    this.#begin("unsubscribe", request);
     const { clock, settings, counters } = this.#parts;
     waitFor(clock, settings.subscribeWaitMs, session.unsubscribe(filters), {
       value: (existed) => {
@@ -246,13 +266,16 @@ export class SubscribePath {
     }
   }
 
-  #begin(request: Request): void {
-    const { peers, session, clock, blockedChanged } = this.#parts;
+  #begin(kind: RequestKind, request: Request): void {
+    const { line, clock, blockedChanged } = this.#parts;
     this.#unanswered++;
     this.#weight += weightOf(request);
     this.#filterCount += request.filters.length;
-    if (peers !== undefined && session.durable && this.#mayHold) {
-      this.#cancelHold ??= clock.schedule(holdMsMax, () => {
+    line?.begin(request.filters.length);
+    if (line !== undefined && this.#mayHold) {
+      this.#heldKind = kind;
+      this.#cancelHold?.();
+      this.#cancelHold = clock.schedule(holdMsMax, () => {
         this.#endHold();
         blockedChanged();
       });
@@ -263,6 +286,7 @@ export class SubscribePath {
   #endHold(): void {
     this.#cancelHold?.();
     this.#cancelHold = undefined;
+    this.#isBarred = false;
   }
 
   #answered(): void {
@@ -275,6 +299,7 @@ export class SubscribePath {
     const wasBlocked = this.blocked;
     this.#weight -= weightOf(request);
     this.#filterCount -= request.filters.length;
+    this.#parts.line?.finish(request.filters.length);
     if (wasBlocked) this.#parts.blockedChanged();
   }
 
@@ -288,8 +313,9 @@ export class SubscribePath {
   }
 
   #late(what: string): void {
-    const { owner, log, counters, settings } = this.#parts;
+    const { owner, log, counters, settings, line } = this.#parts;
     counters.subscribesLate++;
+    line?.late();
     const { subscribeWaitMs } = settings;
     log.warn("broker.subscribe_late", { clientId: owner.client.clientId, what, subscribeWaitMs });
     this.#answered();

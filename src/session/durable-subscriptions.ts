@@ -1,5 +1,5 @@
 // The subscriptions of one attached durable session: asked for in call order, in effect once they
-// are durable. Several SUBSCRIBEs of a turn share a write.
+// are durable. Several SUBSCRIBEs of a turn share a write; on a cluster, those that wait together.
 //
 // Invariants: the interest of a filter granted QoS 1 or 2 is counted before its write begins and
 // until its removal is durable: by its row, and while that is on its way from here; a filter that the
@@ -23,6 +23,7 @@ import { FilterBudget } from "./filter-budget.ts";
 import { type Interest, interestOf } from "./groups/interest.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import type { SessionKeys } from "./keys.ts";
+import { RequestBatches } from "./request-batches.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import { deleteKey, guarded } from "./stored-session.ts";
@@ -50,7 +51,6 @@ type Change = {
 
 type Then = (error: CodedError | undefined) => void;
 
-const nothingAsked = Promise.resolve();
 const quotaExceeded = 0x97;
 const unspecifiedError = 0x83;
 
@@ -64,8 +64,8 @@ export class DurableSubscriptions {
   #budget: FilterBudget | undefined;
   /** In effect. */
   readonly #current = new SlimMap<string, SubscriptionRecord>();
-  /** What was asked for so far has been written, or not; where other nodes write too. */
-  #turn: Promise<unknown> = nothingAsked;
+  /** Where other nodes write too. */
+  #batches: RequestBatches | undefined;
 
   constructor(
     context: SessionContext,
@@ -109,28 +109,23 @@ export class DurableSubscriptions {
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
     if (!this.#context.store.isShared) return this.#subscribe(subscriptions);
-    return this.#inTurn(async () => {
+    this.#batches ??= new RequestBatches();
+    return this.#batches.join("subscribe", subscriptions, async (all) => {
       await reachLogs(this.#barrierParts());
       this.#throwIfStopped();
-      const before = subscriptions.map(({ filter }) => this.#wanted.get(filter));
-      const results = await this.#subscribe(subscriptions);
+      const before = all.map(({ filter }) => this.#wanted.get(filter));
+      const results = await this.#subscribe(all);
       return Promise.all(results.map((result, at) => this.#withGroup(result, before[at])));
     });
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
     if (!this.#context.store.isShared) return this.#unsubscribe(filters);
-    return this.#inTurn(() => this.#unsubscribe(filters));
-  }
-
-  /** Begins when what was asked for before has been written. */
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const turn = this.#turn.then(() => {
+    this.#batches ??= new RequestBatches();
+    return this.#batches.join("unsubscribe", filters, (all) => {
       this.#throwIfStopped();
-      return work();
+      return this.#unsubscribe(all);
     });
-    this.#turn = turn.catch(() => undefined);
-    return turn;
   }
 
   #barrierParts(): BarrierParts {

@@ -64,8 +64,11 @@ export class PlainPackets {
 
   /** The same of a packet that is no PUBLISH. */
   admitOther(type: number, sizeBytes: number): boolean {
-    if (type !== packetTypes.subscribe && type !== packetTypes.unsubscribe) return true;
-    return this.#events.admission?.admitFilters(sizeBytes) !== false;
+    const { admission } = this.#events;
+    if (type === packetTypes.subscribe)
+      return admission?.admitFilters("subscribe", sizeBytes) ?? true;
+    if (type !== packetTypes.unsubscribe) return admission?.admitOther() ?? true;
+    return admission?.admitFilters("unsubscribe", sizeBytes) ?? true;
   }
 
   /** One that says nothing but success is not decoded. */

@@ -111,7 +111,9 @@ export interface PacketAdmission {
   /** How many, from the first on. `admit` is asked only where it is 0, of the first. */
   admitRun(run: PublishRun): number;
   /** A SUBSCRIBE or UNSUBSCRIBE, before it is decoded. */
-  admitFilters(sizeBytes: number): boolean;
+  admitFilters(kind: "subscribe" | "unsubscribe", sizeBytes: number): boolean;
+  /** Any other packet. Bare acks may be read without it. */
+  admitOther(): boolean;
 }
 
 /**
