@@ -46,7 +46,8 @@ import type { ListenerTerms } from "./listener-terms.ts";
 import { type LetIn, Login, type LoginOutcome, type LoginOwner } from "./login.ts";
 import { type AnsweredClient, PublishAnswers } from "./publish-answers.ts";
 import { openDurableInbox } from "./qos2-inbox.ts";
-import { Reading, type ReadingOwner } from "./reading.ts";
+import { Reading } from "./reading.ts";
+import type { ReadingOwner } from "./reading-parts.ts";
 import { connectReason } from "./refusals.ts";
 import { ClientLink } from "./session-link.ts";
 import { type AckPacket, ConnectionTap } from "./tap.ts";
@@ -96,7 +97,7 @@ export class ClientConnection
   #cancelLinger: Cancel | undefined;
 
   constructor(parts: ConnectionParts, owner: ConnectionOwner, admitted: Admitted) {
-    const { settings, clock, turn } = parts;
+    const { settings, clock, turn, counters, log } = parts;
     const { transport, terms, ticket } = admitted;
     this.#terms = terms;
     this.#ticket = ticket;
@@ -112,7 +113,6 @@ export class ClientConnection
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
     this.#timers = new ConnectionTimers(clock, this.#core);
-    const { counters, log } = parts;
     const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers] = [this.#core, this.#output, this.#timers];

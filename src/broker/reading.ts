@@ -11,75 +11,27 @@
 // order but for acks, and the end of the transport behind it; also behind what came with CONNECT and
 // waits for its answer, since a client may send its message and DISCONNECT, and leave.
 
-import type { ByteConnection, Clock } from "../base/index.ts";
 import {
   type InboundPublish,
   type PacketAdmission,
   type PublishRun,
   peekSize,
   reason,
-  type ServerConnection,
   siftAcks,
   takeCensus,
 } from "../mqtt/index.ts";
-import type { Session } from "../session/index.ts";
-import type { Client } from "./access.ts";
-import type { ConnectionTimers } from "./connection-timers.ts";
-import type { BrokerCounters } from "./counters.ts";
 import type { FilterLine } from "./filter-line.ts";
 import { type Floods, turnMsMax } from "./floods.ts";
 import type { Heard } from "./hearings.ts";
-import type { InboundTotal, Sender } from "./inbound-total.ts";
+import type { Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
-import type { Traffic } from "./limits/rate.ts";
 import { PacketPart } from "./packet-part.ts";
-import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import { type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
+import type { ReadingOwner, ReadingParts, SharedReading } from "./reading-parts.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
 import type { RequestKind } from "./subscribe-path.ts";
 import type { Uploads } from "./uploads.ts";
-import type { ConnectionOutput } from "./write-path.ts";
-
-export type ReadingParts = {
-  readonly core: ServerConnection;
-  readonly transport: ByteConnection;
-  readonly output: ConnectionOutput;
-  readonly timers: ConnectionTimers;
-  readonly traffic: Traffic;
-};
-
-/** Of all connections. */
-export type SharedReading = {
-  readonly portions: Portions;
-  readonly rounds: Rounds;
-  readonly intake: Intake;
-  readonly uploads: Uploads;
-  readonly floods: Floods;
-  readonly filterLine: FilterLine;
-  readonly inbound: InboundTotal;
-  readonly clock: Clock;
-  readonly counters: BrokerCounters;
-};
-
-type Accepted = Pick<RoundClient, "idle"> & {
-  readonly session: Session;
-  /** What the client has sent is more than may be under way. */
-  readonly isBlocked: boolean;
-  readonly filtersUnderWay: number;
-  readonly isReplicated: boolean;
-  readonly isHolding: boolean;
-  /** False: it is blocked from now on. */
-  admit(kind: RequestKind | "other"): boolean;
-  holdNoMore(): boolean;
-};
-
-export interface ReadingOwner {
-  readonly client: Client;
-  readonly accepted: Accepted | undefined;
-  hasEnded(): boolean;
-  /** Returns how many of them it has read: all, but for a break or a PUBLISH that has to wait. */
-  read(bytes: Buffer): number;
-}
 
 /** Between two breaks: an alias of three bytes may stand for a topic of 65,535. */
 const costMax = 1024 * 1024;

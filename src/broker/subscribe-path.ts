@@ -93,7 +93,7 @@ export class SubscribePath {
     this.#parts = parts;
   }
 
-  /** Too many are under way, or one that the next packet shall not overtake: the client must not be read. */
+  /** Too many are under way, or one that its next packet would overtake: it must not be read. */
   get blocked(): boolean {
     const weightMax = this.#parts.settings.subscribesMax * (this.#mayHold ? 1 : heardTimes);
     return this.#isBarred || this.#weight >= weightMax;
