@@ -6,7 +6,7 @@
 // read all at once, they would share the nodes and all be late.
 //
 // Keeps: each of the two kinds is read in order. Only those sessions wait for the store, and not once
-// a request is late. Who asks for little never waits.
+// a request is late. Who asks for little never waits for others, nor keeps them unread for ever.
 
 import type { Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -23,16 +23,20 @@ export const commitFiltersMax = 2_000;
 type Asker = Pick<RoundClient, "isUrgent" | "takeShare"> & {
   /** It has a durable session on a cluster. */
   readonly isReplicated: boolean;
+  readonly filtersUnderWay: number;
 };
 
 export class FilterLine {
   readonly #clock: Clock;
   readonly #counters: Pick<BrokerCounters, "filterWaits">;
-  readonly #line = new Set<Asker>();
+  /** With the size of the request that waits. */
+  readonly #line = new Map<Asker, number>();
   #turnBytes = 0;
   #commitCount = 0;
   /** Of those. They make room when a turn begins, so that it is the line's. */
   #finishedCount = 0;
+  /** Finished since one last took room: small requests alone may keep it full. */
+  #passedCount = 0;
   /** Until there is room again: to wait would only put off a refusal. */
   #isStalled = false;
   #isTurnPlanned = false;
@@ -43,19 +47,20 @@ export class FilterLine {
     this.#counters = counters;
   }
 
-  /** Whether its next request may be read. `ownCount`: its filters under way. If not: `wait`. */
-  admit(client: Asker, sizeBytes: number, ownCount: number): boolean {
-    if (sizeBytes <= littleBytesMax && ownCount < littleFiltersMax) return true;
+  /** Whether its next request may be read. If not: `wait`. */
+  admit(client: Asker, sizeBytes: number): boolean {
+    if (asksLittle(client, sizeBytes)) return true;
     if (!this.#hasRoomFor(client)) return client.isUrgent;
+    if (client.isReplicated) this.#passedCount = 0;
     this.#turnBytes += sizeBytes;
     this.#planTurn();
     return true;
   }
 
   /** REQUIRES: it was not admitted, so a turn is planned, or will be by a request under way. */
-  wait(client: Asker): void {
+  wait(client: Asker, sizeBytes: number): void {
     this.#counters.filterWaits++;
-    this.#line.add(client);
+    this.#line.set(client, sizeBytes);
   }
 
   leave(client: Asker): void {
@@ -85,7 +90,8 @@ export class FilterLine {
   }
 
   #hasRoomFor({ isReplicated }: Asker): boolean {
-    const mustWait = isReplicated && this.#commitCount >= commitFiltersMax && !this.#isStalled;
+    const isFull = this.#commitCount >= commitFiltersMax && this.#passedCount < commitFiltersMax;
+    const mustWait = isReplicated && isFull && !this.#isStalled;
     return (this.#turnBytes < turnBytesMax && !mustWait) || this.#isStopping;
   }
 
@@ -99,11 +105,17 @@ export class FilterLine {
     this.#isTurnPlanned = false;
     this.#turnBytes = 0;
     this.#commitCount -= this.#finishedCount;
+    this.#passedCount += this.#finishedCount;
     this.#finishedCount = 0;
     this.#isStalled &&= this.#commitCount >= commitFiltersMax;
-    for (const client of [...this.#line]) {
-      const isDue = this.#hasRoomFor(client) || client.isUrgent;
+    for (const [client, sizeBytes] of [...this.#line]) {
+      const passes = client.isReplicated && asksLittle(client, sizeBytes);
+      const isDue = passes || this.#hasRoomFor(client) || client.isUrgent;
       if (isDue && this.#line.delete(client)) client.takeShare();
     }
   };
+}
+
+function asksLittle({ filtersUnderWay }: Asker, sizeBytes: number): boolean {
+  return sizeBytes <= littleBytesMax && filtersUnderWay < littleFiltersMax;
 }

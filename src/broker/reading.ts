@@ -122,6 +122,10 @@ export class Reading
     return this.#owner.accepted?.isReplicated === true;
   }
 
+  get filtersUnderWay(): number {
+    return this.#owner.accepted?.filtersUnderWay ?? 0;
+  }
+
   /** The next byte of the transport begins a packet. */
   get isBetweenPackets(): boolean {
     return this.#unread.length === 0 && this.#parts.core.framing.isBetweenPackets;
@@ -176,17 +180,17 @@ export class Reading
   admitFilters(kind: RequestKind, sizeBytes: number): boolean {
     if (this.#owner.accepted?.admit(kind) === false) return false;
     const { filterLine } = this.#shared;
-    if (filterLine.admit(this, sizeBytes, this.#owner.accepted?.filtersUnderWay ?? 0)) return true;
+    if (filterLine.admit(this, sizeBytes)) return true;
     // A stop waits for what stands behind it, as behind a flood.
     this.#time.hasBeenOver = true;
-    this.#awaitShare(filterLine);
+    this.#awaitShare(filterLine, sizeBytes);
     return false;
   }
 
-  #awaitShare(line: Rounds | Intake | FilterLine): void {
+  #awaitShare(line: Rounds | Intake | FilterLine, sizeBytes = 0): void {
     this.#awaited = line;
     this.#sifted = 0;
-    line.wait(this);
+    line.wait(this, sizeBytes);
   }
 
   admitRun(run: PublishRun): number {

@@ -113,9 +113,16 @@ export class DurableSubscriptions {
     return this.#batches.join("subscribe", subscriptions, async (all) => {
       await reachLogs(this.#barrierParts());
       this.#throwIfStopped();
-      const before = all.map(({ filter }) => this.#wanted.get(filter));
+      const sure = new Map(all.map(({ filter }) => [filter, this.#wanted.get(filter)]));
       const results = await this.#subscribe(all);
-      return Promise.all(results.map((result, at) => this.#withGroup(result, before[at])));
+      // QoS 0 needs no group: it stands where another request for that filter is refused.
+      for (const { subscription, reasonCode } of results) {
+        const record = reasonCode === 0 ? this.#wanted.get(subscription.filter) : undefined;
+        if (record !== undefined) sure.set(subscription.filter, { ...record, subscription });
+      }
+      return Promise.all(
+        results.map((result) => this.#withGroup(result, sure.get(result.subscription.filter))),
+      );
     });
   }
 

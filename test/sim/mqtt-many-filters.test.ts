@@ -2,9 +2,15 @@
 // (docs/decisions/165-many-filters.md).
 
 import { afterEach, expect, test, vi } from "vitest";
-import { commitFiltersMax } from "../../src/broker/filter-line.ts";
+import { sleep } from "../../src/base/index.ts";
+import { DisconnectLine } from "../../src/broker/disconnect-line.ts";
+import { commitFiltersMax, littleFiltersMax } from "../../src/broker/filter-line.ts";
+import { SubscribePath } from "../../src/broker/subscribe-path.ts";
 import { MapFront } from "../../src/cluster/map-front.ts";
-import type { Packet } from "../../src/mqtt/index.ts";
+import type { Packet, PublishPacket } from "../../src/mqtt/index.ts";
+import { ClusterGroups } from "../../src/session/dealing/cluster-groups.ts";
+import { DurableSubscriptions } from "../../src/session/durable-subscriptions.ts";
+import { sessionErrors } from "../../src/session/errors.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -32,6 +38,8 @@ function subscribing(packetId: number, ...texts: string[]): Packet {
 function unsubscribing(packetId: number, ...filters: string[]): Packet {
   return { type: "unsubscribe", packetId, filters, properties: {} };
 }
+
+const goodbye: Packet = { type: "disconnect", reasonCode: 0, properties: {} };
 
 function answers({ received }: SimClient): string[] {
   return received.flatMap((packet) =>
@@ -146,6 +154,67 @@ test.each(["closes", "is taken over", "is taken over at another node"])(
   },
 );
 
+test("an ack between two requests of a traced client counts, and each is answered once", async () => {
+  const { machine, client } = await start();
+  const acks: unknown[] = [];
+  machine.parts!.broker!.tap.listen(({ event }) => event === "ack" && acks.push(event), "gateway");
+  client.isMute = true;
+  await client.ask(subscribing(1, "a"), "suback");
+  const { packetId } = (await client.ask(publishPacket("a", "", 1), "publish")) as PublishPacket;
+  const ack: Packet = { type: "puback", packetId, reasonCode: 0, properties: {} };
+  client.say(subscribing(2, "b"), ack, subscribing(3, "c"));
+  await cluster.clock.advance(2_000);
+  expect(acks).toHaveLength(1);
+  expect(answers(client)).toEqual(["suback 1: 1", "suback 2: 1", "suback 3: 1"]);
+});
+
+test("a DISCONNECT in a crowd does not overtake a request", async () => {
+  const { client } = await start();
+  slowDown(20);
+  vi.spyOn(DisconnectLine.prototype, "join").mockImplementation((_, read) => {
+    cluster.clock.soon(read);
+    return true;
+  });
+  client.say(subscribing(1, "a"));
+  await cluster.clock.advance(2);
+  client.say(goodbye);
+  await cluster.clock.advance(1_000);
+  expect(answers(client)).toEqual(["suback 1: 1"]);
+});
+
+test("a DISCONNECT in a crowd is read, though a hook lets a request through meanwhile", async () => {
+  const { machine, client } = await start();
+  slowDown(20);
+  const join = vi.spyOn(DisconnectLine.prototype, "join").mockReturnValue(true);
+  const gate = vi.spyOn(SubscribePath.prototype, "subscribe").mockReturnValueOnce();
+  client.say(subscribing(1, "a"));
+  await cluster.clock.advance(2);
+  client.say(goodbye);
+  await cluster.clock.advance(2);
+  (gate.mock.contexts[0] as SubscribePath).subscribe(...gate.mock.calls[0]!);
+  const ended = vi.fn();
+  machine.parts!.broker!.tap.listen(ended, "gateway");
+  join.mock.calls[0]![1]();
+  expect(ended).toHaveBeenCalledWith(expect.objectContaining({ event: "ended" }));
+});
+
+test.each([
+  [0, 1],
+  [1, 0],
+] as const)(
+  "a group that cannot be made leaves what another request was granted: QoS %i, then %i",
+  async (...levels) => {
+    const { client } = await start();
+    const refusal = sessionErrors.closed();
+    vi.spyOn(ClusterGroups.prototype, "created").mockRejectedValue(refusal);
+    client.say(...levels.map((qos) => subscribePacket("$share/g/t", qos)));
+    await answered(client, 2);
+    await client.ask(unsubscribing(2, "$share/g/t"), "unsuback");
+    const subacks = levels.map((qos) => `suback 1: ${qos === 0 ? 0 : 0x83}`);
+    expect(answers(client)).toEqual([...subacks, "unsuback 2: 0"]);
+  },
+);
+
 const thousand = numbers(commitFiltersMax / 2).map((id) => `t/${id}`);
 
 async function crowdOf(machine: MqttMachine, count: number): Promise<SimClient[]> {
@@ -178,4 +247,39 @@ test("without a majority a crowd is refused after two waits, and others pass it"
   expect(answers(clean)).toHaveLength(1);
   await cluster.clock.advance(2_000);
   expect(machine.parts?.broker?.counters.subscribesLate).toBe(8);
+});
+
+/** Each SUBSCRIBE takes this long, whatever else is under way, and changes nothing. */
+function commitIn(commitMs: number): void {
+  vi.spyOn(DurableSubscriptions.prototype, "subscribe").mockImplementation(async (all) => {
+    await sleep(cluster.clock, commitMs);
+    return all.map((subscription) => ({ subscription, reasonCode: 1, isNew: false }));
+  });
+}
+
+test("a device that asks for one filter after the other does not wait for a crowd", async () => {
+  const { machine, client } = await start();
+  const crowd = await crowdOf(machine, 12);
+  commitIn(100);
+  for (const each of crowd) each.say(subscribing(1, ...thousand));
+  await cluster.clock.advance(5);
+  const ids = numbers(littleFiltersMax + 1);
+  client.say(...ids.map((id) => subscribing(id, `t/${id}`)));
+  await cluster.clock.advance(250);
+  expect(answers(client)).toHaveLength(ids.length);
+});
+
+test("small requests without end do not keep a large one unread", async () => {
+  const { machine, client } = await start();
+  const crowd = await crowdOf(machine, 30);
+  commitIn(100);
+  const little = subscribing(1, ...numbers(80).map(String));
+  for (const each of crowd) {
+    each.onPacket = () => each.say(little);
+    each.say(little);
+    await cluster.clock.advance(3);
+  }
+  client.say(subscribing(1, ...thousand));
+  await cluster.clock.advance(500);
+  expect(answers(client)).toHaveLength(1);
 });

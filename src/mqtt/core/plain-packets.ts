@@ -62,13 +62,13 @@ export class PlainPackets {
     return this.#isInRun || this.#events.admission?.admit(publish) !== false;
   }
 
-  /** The same of a packet that is no PUBLISH. */
+  /** The same of a packet that is no PUBLISH. No ack waits: one of a run could not be left. */
   admitOther(type: number, sizeBytes: number): boolean {
     const { admission } = this.#events;
-    if (type === packetTypes.subscribe)
-      return admission?.admitFilters("subscribe", sizeBytes) ?? true;
-    if (type !== packetTypes.unsubscribe) return admission?.admitOther() ?? true;
-    return admission?.admitFilters("unsubscribe", sizeBytes) ?? true;
+    if (admission === undefined) return true;
+    if (type === packetTypes.subscribe) return admission.admitFilters("subscribe", sizeBytes);
+    if (type === packetTypes.unsubscribe) return admission.admitFilters("unsubscribe", sizeBytes);
+    return (type >= packetTypes.puback && type <= packetTypes.pubcomp) || admission.admitOther();
   }
 
   /** One that says nothing but success is not decoded. */

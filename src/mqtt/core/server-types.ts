@@ -112,7 +112,7 @@ export interface PacketAdmission {
   admitRun(run: PublishRun): number;
   /** A SUBSCRIBE or UNSUBSCRIBE, before it is decoded. */
   admitFilters(kind: "subscribe" | "unsubscribe", sizeBytes: number): boolean;
-  /** Any other packet. Bare acks may be read without it. */
+  /** Any other packet but an ack. */
   admitOther(): boolean;
 }
 
