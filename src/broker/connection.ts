@@ -163,7 +163,7 @@ export class ClientConnection
 
   /** The broker stops. */
   shutDown(): void {
-    this.readLast();
+    this.#reading.readBeforeEnd();
     this.#leaves = "shutdown";
     const { reasonCode, properties } = this.#parts.moves.stopping(this.#terms.name);
     if (this.#core.state === "deciding" && reasonCode === reason.serverShuttingDown) {
@@ -177,7 +177,7 @@ export class ClientConnection
   move(): void {
     const elsewhere = this.#parts.moves.elsewhere(this.#terms.name);
     if (elsewhere === undefined) return;
-    this.readLast();
+    this.#reading.readBeforeEnd();
     this.#leaves = "moved";
     this.#core.disconnect(elsewhere.reasonCode, elsewhere.properties);
   }

@@ -49,6 +49,8 @@ const unreadsMax = 256;
 const aheadBytesMax = 2 * portionBytesMax;
 /** A window. */
 const ackCreditMax = 1000;
+/** Before an end: each may get no further than one large request. */
+const lastReadsMax = 8;
 
 export class Reading
   implements PortionWaiter, Heard, PacketAdmission, RoundClient, IntakeClient, Sender
@@ -541,6 +543,16 @@ export class Reading
     this.#isReadAhead = true;
     this.#readUnread(aheadBytesMax);
     this.#isReadAhead = false;
+  }
+
+  /** No answer will leave any more, so nothing waits for one: QoS 0 would be lost behind it. */
+  readBeforeEnd(): void {
+    if (this.isBehind) this.readAhead();
+    if (!this.isReplicated) return;
+    for (let left = lastReadsMax; left > 0 && this.#unread.length > 0; left--) {
+      this.holdNoMore();
+      this.readAhead();
+    }
   }
 
   holdNoMore(): boolean {

@@ -272,7 +272,8 @@ export class SubscribePath {
     this.#weight += weightOf(request);
     this.#filterCount += request.filters.length;
     line?.begin(request.filters.length);
-    if (line !== undefined && this.#mayHold) {
+    // What a hook lets through later does not lengthen the wait of a packet that has come.
+    if (line !== undefined && this.#mayHold && !this.#isBarred) {
       this.#heldKind = kind;
       this.#cancelHold?.();
       this.#cancelHold = clock.schedule(holdMsMax, () => {

@@ -1,7 +1,8 @@
 // A large message for a reader whose room small ones keep taking (docs/decisions/166), through a
 // whole broker on simulated time.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { ConnectionOutput } from "../../src/broker/write-path.ts";
 import type { PublishPacket } from "../../src/mqtt/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../support/broker-world.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
@@ -104,6 +105,23 @@ describe.each([
     await other.ack(5);
     expect([stalled.countOf("large"), other.countOf("large")]).toEqual([0, 5]);
   });
+
+  test.each([1, 2] as const)(
+    "a message that its connection refuses is no ack: QoS %i",
+    async (qos) => {
+      const { publish, join } = await start(qos);
+      const stalled = await join("stalled", "$share/g/large", "small");
+      await publish("small", small);
+      const admits = vi.spyOn(ConnectionOutput.prototype, "admits").mockReturnValue(false);
+      await publish("small", small);
+      admits.mockRestore();
+      await publish("small", small);
+      const other = await join("other", "$share/g/large");
+      await publish("large", large, 5);
+      await other.ack(5);
+      expect([stalled.countOf("large"), other.countOf("large")]).toEqual([0, 5]);
+    },
+  );
 
   test("one that stalls later holds one message beyond its window, and no other waits", async () => {
     const { publish, join } = await start(1);

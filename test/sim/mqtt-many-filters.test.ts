@@ -5,6 +5,7 @@ import { afterEach, expect, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
 import { DisconnectLine } from "../../src/broker/disconnect-line.ts";
 import { commitFiltersMax, littleFiltersMax } from "../../src/broker/filter-line.ts";
+import type { Hooks } from "../../src/broker/index.ts";
 import { SubscribePath } from "../../src/broker/subscribe-path.ts";
 import { MapFront } from "../../src/cluster/map-front.ts";
 import type { Packet, PublishPacket } from "../../src/mqtt/index.ts";
@@ -20,10 +21,11 @@ afterEach(() => {
   vi.restoreAllMocks();
 });
 
-async function start(config = {}): Promise<{ machine: MqttMachine; client: SimClient }> {
+async function start(config = {}, hooks: Hooks[] = []) {
   cluster = new MqttCluster("many filters", config);
-  await cluster.start();
   const machine = cluster.machine("a");
+  machine.hooks = hooks;
+  await cluster.start();
   return { machine, client: await SimClient.connect(machine, "gateway") };
 }
 
@@ -282,4 +284,43 @@ test("small requests without end do not keep a large one unread", async () => {
   client.say(subscribing(1, ...thousand));
   await cluster.clock.advance(500);
   expect(answers(client)).toHaveLength(1);
+});
+
+test("a stop reads the QoS 0 that stands behind requests in line", async () => {
+  const { machine, client } = await start();
+  const reader = await SimClient.connect(cluster.machine("b"), "reader", { properties: {} });
+  await reader.ask(subscribePacket("news", 0), "suback");
+  const crowd = await crowdOf(machine, 4);
+  commitIn(1_500);
+  for (const each of crowd) each.say(subscribing(1, ...thousand));
+  await cluster.clock.advance(5);
+  const [first, second] = [subscribing(1, ...thousand), subscribing(2, ...thousand)];
+  client.say(first, publishPacket("news", "1", 0), second, publishPacket("news", "2", 0));
+  await cluster.clock.advance(1_200);
+  await machine.stop();
+  await cluster.clock.advance(100);
+  expect(reader.payloads("news")).toEqual(["1", "2"]);
+});
+
+test("a ping does not wait anew for each request that a hook lets through", async () => {
+  const authorizeSubscribe = () => sleep(cluster.clock, 50).then(() => undefined);
+  const { client } = await start({}, [{ authorizeSubscribe }]);
+  commitIn(100);
+  client.say(...numbers(90).map((id) => subscribing(id, `t/${id}`)));
+  await cluster.clock.advance(200);
+  const beganMs = cluster.clock.elapsedMs();
+  await client.ask({ type: "pingreq" }, "pingresp");
+  expect(cluster.clock.elapsedMs() - beganMs).toBeLessThan(1_100);
+});
+
+test("what a batch was granted survives the loss of power right behind its SUBACK", async () => {
+  const { machine, client } = await start();
+  slowDown(5);
+  client.onPacket = () => machine.die("power");
+  client.say(...numbers(50).map((id) => subscribing(id, `t/${id}`)));
+  await cluster.clock.advance(10_000);
+  const granted = answers(client).map((_, at) => `t/${at + 1}`);
+  const next = await SimClient.connect(cluster.machine("b"), "gateway");
+  await next.ask(unsubscribing(1, ...granted), "unsuback");
+  expect(answers(next)).toEqual([`unsuback 1: ${granted.map(() => 0)}`]);
 });

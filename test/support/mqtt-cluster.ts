@@ -16,6 +16,7 @@ import {
   SimResolver,
   toError,
 } from "../../src/base/index.ts";
+import type { Hooks } from "../../src/broker/index.ts";
 import { MemoryDriver } from "../../src/kv/index.ts";
 import type { NodeParts } from "../../src/node/assemble.ts";
 import { assembleServingNode } from "../../src/node/cluster/serving-node.ts";
@@ -169,6 +170,8 @@ export class MqttCluster {
 export class MqttMachine {
   /** Of its wall clock, at once. */
   clockAheadMs = 0;
+  /** Of its next process. */
+  hooks: readonly Hooks[] = [];
   readonly name: string;
   /** Where clients reach it. */
   readonly host: string;
@@ -237,6 +240,7 @@ export class MqttMachine {
         kv: this.kv.attach(),
         network: this.network.host(this.name),
         resolver: this.#resolver,
+        hooks: this.hooks,
         logger: this.#logger(isAlive),
       },
       async (context) => {

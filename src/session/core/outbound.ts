@@ -424,7 +424,7 @@ export class Outbound {
     const result = this.#send(entry, outgoing.message);
     if (result === "full") {
       this.table.remove(entry);
-      this.#leaveWindow(entry);
+      this.#window.takeBack(entry.sizeBytes);
       this.#ids.rewind(position);
       return "wait";
     }

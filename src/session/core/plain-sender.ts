@@ -88,7 +88,7 @@ export class PlainSender {
       if (durable) outlet.changed(false);
       return true;
     }
-    if (this.#sent.remove(packetId) !== undefined) window.release(sizeBytes);
+    if (this.#sent.remove(packetId) !== undefined) window.takeBack(sizeBytes);
     if (result === "too_large") outlet.count("tooLargeDropped");
     return result === "too_large";
   }

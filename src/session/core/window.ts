@@ -47,6 +47,13 @@ export class Window {
     this.#bytes += sizeBytes;
   }
 
+  /** It was not sent after all, which says nothing of the client. */
+  takeBack(sizeBytes: number): void {
+    const wasMoving = this.#isMoving;
+    this.release(sizeBytes);
+    this.#isMoving &&= wasMoving;
+  }
+
   release(sizeBytes: number, count = 1): void {
     this.#count -= count;
     this.#bytes -= sizeBytes;
