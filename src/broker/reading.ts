@@ -11,70 +11,27 @@
 // order but for acks, and the end of the transport behind it; also behind what came with CONNECT and
 // waits for its answer, since a client may send its message and DISCONNECT, and leave.
 
-import type { ByteConnection, Clock } from "../base/index.ts";
 import {
   type InboundPublish,
   type PacketAdmission,
   type PublishRun,
   peekSize,
   reason,
-  type ServerConnection,
   siftAcks,
   takeCensus,
 } from "../mqtt/index.ts";
-import type { Session } from "../session/index.ts";
-import type { Client } from "./access.ts";
-import type { ConnectionTimers } from "./connection-timers.ts";
-import type { BrokerCounters } from "./counters.ts";
 import type { FilterLine } from "./filter-line.ts";
 import { type Floods, turnMsMax } from "./floods.ts";
 import type { Heard } from "./hearings.ts";
-import type { InboundTotal, Sender } from "./inbound-total.ts";
+import type { Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
-import type { Traffic } from "./limits/rate.ts";
 import { PacketPart } from "./packet-part.ts";
-import { type Portions, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import { type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
+import type { ReadingOwner, ReadingParts, SharedReading } from "./reading-parts.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
+import type { RequestKind } from "./subscribe-path.ts";
 import type { Uploads } from "./uploads.ts";
-import type { ConnectionOutput } from "./write-path.ts";
-
-export type ReadingParts = {
-  readonly core: ServerConnection;
-  readonly transport: ByteConnection;
-  readonly output: ConnectionOutput;
-  readonly timers: ConnectionTimers;
-  readonly traffic: Traffic;
-};
-
-/** Of all connections. */
-export type SharedReading = {
-  readonly portions: Portions;
-  readonly rounds: Rounds;
-  readonly intake: Intake;
-  readonly uploads: Uploads;
-  readonly floods: Floods;
-  readonly filterLine: FilterLine;
-  readonly inbound: InboundTotal;
-  readonly clock: Clock;
-  readonly counters: BrokerCounters;
-};
-
-type Accepted = Pick<RoundClient, "idle"> & {
-  readonly session: Session;
-  /** What the client has sent is more than may be under way. */
-  readonly isBlocked: boolean;
-  readonly filtersUnderWay: number;
-  holdNoMore(): boolean;
-};
-
-export interface ReadingOwner {
-  readonly client: Client;
-  readonly accepted: Accepted | undefined;
-  hasEnded(): boolean;
-  /** Returns how many of them it has read: all, but for a break or a PUBLISH that has to wait. */
-  read(bytes: Buffer): number;
-}
 
 /** Between two breaks: an alias of three bytes may stand for a topic of 65,535. */
 const costMax = 1024 * 1024;
@@ -92,6 +49,8 @@ const unreadsMax = 256;
 const aheadBytesMax = 2 * portionBytesMax;
 /** A window. */
 const ackCreditMax = 1000;
+/** Before an end: each may get no further than one large request. */
+const lastReadsMax = 8;
 
 export class Reading
   implements PortionWaiter, Heard, PacketAdmission, RoundClient, IntakeClient, Sender
@@ -153,7 +112,20 @@ export class Reading
   }
 
   get isBehind(): boolean {
-    return this.#isPaused || this.#unread.length > 0;
+    return this.#isPaused || this.#unread.length > 0 || this.isHolding;
+  }
+
+  /** A change of its filters is under way that no end of the connection shall overtake. */
+  get isHolding(): boolean {
+    return this.#owner.accepted?.isHolding === true && !this.#owner.hasEnded();
+  }
+
+  get isReplicated(): boolean {
+    return this.#owner.accepted?.isReplicated === true;
+  }
+
+  get filtersUnderWay(): number {
+    return this.#owner.accepted?.filtersUnderWay ?? 0;
   }
 
   /** The next byte of the transport begins a packet. */
@@ -194,6 +166,7 @@ export class Reading
   }
 
   admit(publish: InboundPublish): boolean {
+    if (!this.admitOther()) return false;
     const { rounds, intake } = this.#shared;
     const { topic, qos, retain } = publish;
     if (intake.isWatched) this.#wasStored = retain || intake.isStored(topic, qos);
@@ -202,22 +175,28 @@ export class Reading
     return false;
   }
 
-  admitFilters(sizeBytes: number): boolean {
+  admitOther(): boolean {
+    return this.#owner.accepted?.admit("other") !== false;
+  }
+
+  admitFilters(kind: RequestKind, sizeBytes: number): boolean {
+    if (this.#owner.accepted?.admit(kind) === false) return false;
     const { filterLine } = this.#shared;
-    if (filterLine.admit(this, sizeBytes, this.#owner.accepted?.filtersUnderWay ?? 0)) return true;
+    if (filterLine.admit(this, sizeBytes)) return true;
     // A stop waits for what stands behind it, as behind a flood.
     this.#time.hasBeenOver = true;
-    this.#awaitShare(filterLine);
+    this.#awaitShare(filterLine, sizeBytes);
     return false;
   }
 
-  #awaitShare(line: Rounds | Intake | FilterLine): void {
+  #awaitShare(line: Rounds | Intake | FilterLine, sizeBytes = 0): void {
     this.#awaited = line;
     this.#sifted = 0;
-    line.wait(this);
+    line.wait(this, sizeBytes);
   }
 
   admitRun(run: PublishRun): number {
+    if (!this.admitOther()) return 0;
     const { rounds, intake } = this.#shared;
     if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
     const count = rounds.admitRun(this, run);
@@ -392,6 +371,8 @@ export class Reading
   /** No limit holds DISCONNECT back, and nothing else is read: a fan-out may be under way. */
   goOn(): void {
     if (!this.#isInLine) return;
+    // A hook may have let a SUBSCRIBE through meanwhile.
+    this.holdNoMore();
     this.#isInLine = false;
     for (const bytes of this.#unread.splice(0)) this.#owner.read(bytes);
     this.update();
@@ -477,7 +458,7 @@ export class Reading
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if (mayGoOn || mayClose || this.#cost >= costMax) this.#planTurn();
-    if (mayRead || this.#isInLine) this.onReadable?.();
+    if ((mayRead && (hasUnread || !this.isHolding)) || this.#isInLine) this.onReadable?.();
     const isMuch = this.#isMuch();
     this.#mayHideAcks ||= isMuch || this.#isFlood();
     const isPaused = !mayRead || isMuch;
@@ -518,7 +499,8 @@ export class Reading
   }
 
   #isAllRead(): boolean {
-    return this.#unread.length === 0 && !this.#parts.core.holdsBytesBehindConnect;
+    if (this.#unread.length > 0 || this.isHolding) return false;
+    return !this.#parts.core.holdsBytesBehindConnect;
   }
 
   #isBlocked(): boolean {
@@ -561,6 +543,16 @@ export class Reading
     this.#isReadAhead = true;
     this.#readUnread(aheadBytesMax);
     this.#isReadAhead = false;
+  }
+
+  /** No answer will leave any more, so nothing waits for one: QoS 0 would be lost behind it. */
+  readBeforeEnd(): void {
+    if (this.isBehind) this.readAhead();
+    if (!this.isReplicated) return;
+    for (let left = lastReadsMax; left > 0 && this.#unread.length > 0; left--) {
+      this.holdNoMore();
+      this.readAhead();
+    }
   }
 
   holdNoMore(): boolean {
