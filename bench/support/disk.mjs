@@ -53,12 +53,7 @@ export async function watchFlushes(broker) {
 
 function flushesWithin(metrics, seconds) {
   const name = `flagstone_log_sync_duration_seconds_bucket{le="${seconds}"} `;
-  return Number(
-    metrics
-      .split("\n")
-      .find((line) => line.startsWith(name))
-      .slice(name.length),
-  );
+  return Number.parseInt(metrics.split(name)[1], 10);
 }
 
 async function metricsOf({ metricsPort }) {
