@@ -78,13 +78,18 @@ export class AcceptedClient {
     return this.#subscribePath?.admit(kind) ?? true;
   }
 
+  admitPublish(topic: string): boolean {
+    return this.#subscribePath?.admitPublish(topic) ?? true;
+  }
+
   /** See `Heard.holdNoMore`. */
   holdNoMore(): boolean {
     return this.#subscribePath?.holdNoMore() ?? false;
   }
 
   takesRuns(qos: Qos): boolean {
-    return this.#publishGate?.asks !== true && this.queue.takesRuns(qos);
+    if (this.#publishGate?.asks || this.#subscribePath?.isChanging) return false;
+    return this.queue.takesRuns(qos);
   }
 
   /** What it has sent is more than may be under way. */

@@ -430,9 +430,11 @@ export class Broker implements ConnectionOwner {
     for (;;) {
       for (const one of left) {
         const hasTime = clock.elapsedMs() < untilMs;
-        if (hasTime && one.admission.holdsStop) continue;
-        if (hasTime) one.readLast();
-        else if (one.admission.holdsStop) clients++;
+        if (hasTime && !one.admission.holdsStop) one.readLast();
+        if (one.admission.holdsStop) {
+          if (hasTime) continue;
+          clients++;
+        }
         one.takeNoPublishes();
         left.delete(one);
       }

@@ -12,7 +12,7 @@ export const freeAcksMax = 4096;
 type ReadTimeParts = { readonly clock: Clock; readonly floods: Floods };
 
 export class ReadTime {
-  /** Its share of any turn so far, by time or by filters. */
+  /** Its share of any turn so far, by time or by filters; or it has waited for its own filters. */
   hasBeenOver = false;
   readonly #parts: ReadTimeParts;
   #steps = 0;

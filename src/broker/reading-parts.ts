@@ -47,6 +47,7 @@ type Accepted = Pick<RoundClient, "idle"> & {
   readonly isHolding: boolean;
   /** False: it is blocked from now on. */
   admit(kind: RequestKind | "other"): boolean;
+  admitPublish(topic: string): boolean;
   holdNoMore(): boolean;
 };
 

@@ -166,9 +166,13 @@ export class Reading
   }
 
   admit(publish: InboundPublish): boolean {
-    if (!this.admitOther()) return false;
     const { rounds, intake } = this.#shared;
     const { topic, qos, retain } = publish;
+    if (this.#owner.accepted?.admitPublish(topic) === false) {
+      // A stop waits for what stands behind it.
+      this.#time.hasBeenOver = true;
+      return false;
+    }
     if (intake.isWatched) this.#wasStored = retain || intake.isStored(topic, qos);
     if (rounds.admit(this, publish)) return true;
     this.#awaitShare(rounds);

@@ -4,7 +4,8 @@
 // What a client was told has failed is taken back when it succeeds later. Retained messages follow
 // the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
 // its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
-// Only further requests of the same kind are read meanwhile: they share a commit.
+// Only further requests of the same kind are read meanwhile: they share a commit. At a node by itself
+// a PUBLISH waits likewise, if a filter that is changing matches it.
 
 import { type Cancel, type Clock, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
 import {
@@ -17,6 +18,7 @@ import {
   type UnsubscribeRequest,
 } from "../mqtt/index.ts";
 import type { Session, SubscribeResult, Subscription } from "../session/index.ts";
+import { matches, splitTopic } from "../topic/index.ts";
 import type { Client, Rights } from "./access.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { FilterLine } from "./filter-line.ts";
@@ -78,6 +80,8 @@ export class SubscribePath {
   readonly #lastAsked = new SlimMap<string, object>();
   /** Subscribed by a request that was answered as a failure. */
   readonly #unwanted = new SlimSet<string>();
+  /** Of a durable session at a node by itself. Forgotten behind a wait: nothing waits twice. */
+  readonly #changing = new SlimSet<Request>();
   #unanswered = 0;
   /** Of those that the session has not finished, also where they were answered as late. */
   #weight = 0;
@@ -109,6 +113,24 @@ export class SubscribePath {
     return !this.#isBarred;
   }
 
+  /** A PUBLISH may have to wait, for its topic: it cannot go in a run. */
+  get isChanging(): boolean {
+    return this.#changing.size > 0;
+  }
+
+  /** As `admit`. */
+  admitPublish(topic: string): boolean {
+    if (this.isChanging && this.#isChanged(splitTopic(topic))) this.#hold(undefined);
+    return this.admit("other");
+  }
+
+  #isChanged(topicWords: readonly string[]): boolean {
+    for (const { filters } of this.#changing.values()) {
+      if (filters.some(({ filter }) => filter && matches(filter.filter, topicWords))) return true;
+    }
+    return false;
+  }
+
   get filtersUnderWay(): number {
     return this.#filterCount;
   }
@@ -117,6 +139,7 @@ export class SubscribePath {
   holdNoMore(): boolean {
     if (!this.#mayHold || !(this.blocked || this.isHolding)) return false;
     this.#mayHold = false;
+    this.#changing.takeAll();
     this.#endHold();
     this.#parts.blockedChanged();
     return true;
@@ -267,21 +290,29 @@ export class SubscribePath {
   }
 
   #begin(kind: RequestKind, request: Request): void {
-    const { line, clock, blockedChanged } = this.#parts;
+    const { line, session, blockedChanged } = this.#parts;
     this.#unanswered++;
     this.#weight += weightOf(request);
     this.#filterCount += request.filters.length;
     line?.begin(request.filters.length);
     // What a hook lets through later does not lengthen the wait of a packet that has come.
-    if (line !== undefined && this.#mayHold && !this.#isBarred) {
-      this.#heldKind = kind;
-      this.#cancelHold?.();
-      this.#cancelHold = clock.schedule(holdMsMax, () => {
-        this.#endHold();
-        blockedChanged();
-      });
+    if (session.durable && this.#mayHold && !this.#isBarred) {
+      if (line === undefined) this.#changing.add(request);
+      else this.#hold(kind);
     }
     if (this.blocked) blockedChanged();
+  }
+
+  /** All but requests of that kind wait for the answers. */
+  #hold(kind: RequestKind | undefined): void {
+    const { clock, blockedChanged } = this.#parts;
+    this.#heldKind = kind;
+    this.#changing.takeAll();
+    this.#cancelHold?.();
+    this.#cancelHold = clock.schedule(holdMsMax, () => {
+      this.#endHold();
+      blockedChanged();
+    });
   }
 
   #endHold(): void {
@@ -298,6 +329,7 @@ export class SubscribePath {
 
   #finish(request: Request): void {
     const wasBlocked = this.blocked;
+    this.#changing.delete(request);
     this.#weight -= weightOf(request);
     this.#filterCount -= request.filters.length;
     this.#parts.line?.finish(request.filters.length);
