@@ -65,6 +65,8 @@ export class Outbound {
   #queuedQos0Bytes = 0;
   #hasQueuedRetained = false;
   #resendsLeft = 0;
+  /** Of the messages in the window that have many. These all have entries. */
+  #identifierCount = 0;
   /** Messages whose groups have not said yet that they may be bound. */
   #unassigned: SlimMap<Dealt, InFlight> | undefined;
   /** PUBRELs that wait for their record, in the order of the PUBRECs (4.6.0-4). */
@@ -425,6 +427,7 @@ export class Outbound {
     if (result === "full") {
       this.table.remove(entry);
       this.#window.takeBack(entry.sizeBytes);
+      this.#identifierCount -= countedIdentifiers(entry);
       this.#ids.rewind(position);
       return "wait";
     }
@@ -454,8 +457,8 @@ export class Outbound {
     if (this.#share !== undefined) this.#total?.update(this.#share, this.inFlightCount);
   }
 
-  #admitsIdentifiers({ identifiers: { length } }: Choice): boolean {
-    return length <= runIdentifiersMax || this.#window.count * length < windowIdentifiersMax;
+  #admitsIdentifiers(choice: Choice): boolean {
+    return this.#identifierCount < windowIdentifiersMax || countedIdentifiers(choice) === 0;
   }
 
   #newEntry(outgoing: Outgoing, packetId: number, qos: 1 | 2): InFlight {
@@ -561,13 +564,19 @@ export class Outbound {
     if (entry.inWindow) return;
     entry.inWindow = true;
     this.#window.take(entry.sizeBytes);
+    this.#identifierCount += countedIdentifiers(entry);
   }
 
   #leaveWindow(entry: InFlight): void {
     if (!entry.inWindow) return;
     entry.inWindow = false;
     this.#window.release(entry.sizeBytes);
+    this.#identifierCount -= countedIdentifiers(entry);
   }
+}
+
+function countedIdentifiers({ identifiers: { length } }: Pick<Choice, "identifiers">): number {
+  return length > runIdentifiersMax ? length : 0;
 }
 
 function isQos0(item: Queued): item is QueuedQos0 {

@@ -64,7 +64,7 @@ export class PlainSender {
 
   /** Whether it may go this way. REQUIRES: at QoS 1. */
   takes({ source, choice, dealt }: Outgoing): boolean {
-    if (dealt !== undefined) return false;
+    if (dealt !== undefined || choice.identifiers.length > runIdentifiersMax) return false;
     if (!this.#parts.durable) return true;
     return source.kind === "log" && source.group === undefined && !choice.retain;
   }

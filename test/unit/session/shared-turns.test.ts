@@ -239,3 +239,20 @@ describe("a member in memory", () => {
     expect(freed).toHaveBeenCalledTimes(1);
   });
 });
+
+test("a message with many identifiers does not wait for the window that a group keeps full", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect({ receiveMaximum: 100 });
+  const topic = "0/0/0/0/0/0/0/0";
+  for (let n = 0; n < 256; n++) {
+    const filter = [...n.toString(2).padStart(8, "0")].join("/").replaceAll("1", "+");
+    await s.subscribe(filter, { identifier: n + 1 });
+  }
+  await s.subscribe("$share/g/group");
+  for (let n = 0; n < 200; n++) await world.publish("p", "group", "group");
+  await world.publish("p", topic, "own");
+  await world.advance(100);
+  for (const line of s.take().slice(-10)) s.puback(Number(line.split(" ")[1]));
+  await world.advance(100);
+  expect(s.take().filter((line) => line.includes("own"))).toHaveLength(1);
+});
