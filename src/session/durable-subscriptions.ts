@@ -135,6 +135,12 @@ export class DurableSubscriptions {
     });
   }
 
+  /** The job may be a later SUBSCRIBE's, and behind an UNSUBSCRIBE it would find nobody to send to. */
+  sendRetained(filter: string): void {
+    if (this.#wanted.get(filter) === this.#current.get(filter)) this.#jobs.activate(filter);
+    else this.#jobs.putOff(filter);
+  }
+
   #barrierParts(): BarrierParts {
     const { store, clock } = this.#context;
     return { store, clock, throwIfStopped: () => this.#throwIfStopped() };

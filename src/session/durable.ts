@@ -270,7 +270,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   sendRetained(results: readonly SubscribeResult[]): void {
-    for (const { subscription } of results) this.#jobs.activate(subscription.filter);
+    for (const { subscription } of results) this.#subscriptions.sendRetained(subscription.filter);
   }
 
   puback(packetId: number, _reasonCode: number): number | undefined {

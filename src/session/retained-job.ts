@@ -21,8 +21,8 @@ export type Job = {
   /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
   active: boolean;
-  /** It has taken the place of one that was not through. */
-  replaces: boolean;
+  /** To an earlier SUBSCRIBE than the last: it has replaced that one's job, or was put off. */
+  isOwed: boolean;
   /** An earlier connection has begun it. */
   isRestored: boolean;
   after: string | undefined;
@@ -106,7 +106,7 @@ export function newJob(filter: string, start: Positions): Job {
     start,
     hasRow: true,
     active: false,
-    replaces: false,
+    isOwed: false,
     isRestored: false,
     after: undefined,
     inheritedDoubt: undefined,

@@ -106,9 +106,9 @@ export class RetainedJobs {
    */
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
-    job.replaces = this.#delete(filter);
+    job.isOwed = this.#delete(filter);
     this.#add(job);
-    job.hasRow = (job.replaces && this.#host.durable) || this.#needsRow(filter);
+    job.hasRow = (job.isOwed && this.#host.durable) || this.#needsRow(filter);
     return job.hasRow ? recordOf(job) : undefined;
   }
 
@@ -132,6 +132,12 @@ export class RetainedJobs {
     job.active = true;
     this.#mayHaveActive = true;
     this.advance();
+  }
+
+  /** The SUBACK is out, and a later change of its filter under way: the end of that activates it. */
+  putOff(filter: string): void {
+    const job = this.#jobs.get(filter);
+    if (job !== undefined) job.isOwed = true;
   }
 
   /** A job that an earlier connection left. Active at once: its SUBACK is long out. */
@@ -197,7 +203,7 @@ export class RetainedJobs {
   /** Whatever becomes of the last SUBSCRIBE: an earlier one has asked for it. */
   isOwed(filter: string): boolean {
     const job = this.#jobs.get(filter);
-    return job !== undefined && (job.active || job.replaces);
+    return job !== undefined && (job.active || job.isOwed);
   }
 
   has(filter: string): boolean {

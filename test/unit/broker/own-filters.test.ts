@@ -1,11 +1,13 @@
-// A client that does not wait for SUBACK or UNSUBACK before it publishes to that filter.
+// A client that does not wait for SUBACK or UNSUBACK before it publishes there, or asks again.
 
 import fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { Reading } from "../../../src/broker/reading.ts";
 import type { Packet, Qos } from "../../../src/mqtt/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
+import type { FakeStore } from "../../support/fake-store.ts";
 import { publishing, type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
@@ -121,4 +123,66 @@ test("a stop waits for one that its last reading has met", async () => {
   void world.broker.close();
   await world.advance(2000);
   expect(payloadsOf(witness)).toEqual(["x"]);
+});
+
+const retainedStep = fc.record({
+  kind: fc.constantFrom("subscribe", "unsubscribe", "publish"),
+  qos: fc.constantFrom<Qos>(0, 1, 2),
+  pauseMs: fc.constantFrom(0, 0, 0, 0.3, 1, 2, 5),
+});
+
+test.each([{}, durable])("the last SUBSCRIBE ends with the retained value: %j", async (fields) => {
+  const steps = fc.array(retainedStep, { maxLength: 6 });
+  const holds = fc.asyncProperty(steps, fc.nat(), async (between, seed) => {
+    const world = await BrokerWorld.start({ seed, isWhole: true });
+    const client = await world.connect("c", fields);
+    client.autoAck = true;
+    const qos = (seed % 3) as Qos;
+    const first = { kind: "publish", qos, pauseMs: 0 };
+    const last = { kind: "subscribe", qos: between[0]?.qos ?? 1, pauseMs: 0 };
+    let value = "";
+    for (const [at, step] of [first, ...between, last].entries()) {
+      const id = at + 1;
+      if (step.kind === "subscribe") client.subscribe("t", { qos: step.qos }, id);
+      else if (step.kind === "unsubscribe") client.say(leaving("t", id));
+      else {
+        value = `${at}`;
+        client.publish("t", value, { qos, id: qos === 0 ? 0 : id, retain: true });
+      }
+      if (step.pauseMs > 0) await world.advance(step.pauseMs);
+    }
+    await world.advance(5000);
+    expect(payloadsOf(client).at(-1)).toBe(value);
+  });
+  await fc.assert(holds, { numRuns: amount(40, 100, 3000) });
+});
+
+test("the SUBACK of a filter that was given up does not use up the next one's retained message", async () => {
+  const { world, client, witness } = await start(100);
+  witness.publish("t", "kept", { retain: true });
+  await world.advance(500);
+  client.say(subscribing(["t"]), leaving("t", 2));
+  await world.advance(50);
+  client.subscribe("t", {}, 3);
+  await world.advance(1000);
+  expect(client.take().slice(-2)).toEqual(["suback #3 0x01", "publish t kept q1 #1 retain"]);
+});
+
+test("a retained message that was put off for a later SUBSCRIBE comes though that fails", async () => {
+  const { world, client, witness } = await start(100);
+  witness.publish("t", "kept", { retain: true });
+  await world.advance(500);
+  client.subscribe("t");
+  await world.advance(50);
+  const store = world.store.inner as FakeStore;
+  store.failWrites = storeErrors.closed();
+  client.subscribe("t", { retainHandling: 2 }, 2);
+  await world.advance(160);
+  store.failWrites = undefined;
+  await world.advance(1000);
+  expect(client.take()).toEqual([
+    "suback #1 0x01",
+    "suback #2 0x83",
+    "publish t kept q1 #1 retain",
+  ]);
 });
