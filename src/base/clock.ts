@@ -75,6 +75,39 @@ function startTimer(delayMs: number, ring: () => void): NodeJS.Timeout {
   return setTimeout(ring, Math.min(Math.max(0, Math.ceil(delayMs)), timerDelayMsMax)).unref();
 }
 
+/** A task that runs once, however often it is planned before. It may plan itself again. */
+export class PlannedTask {
+  readonly #clock: Clock;
+  readonly #run: () => void;
+  #isPlanned = false;
+
+  constructor(clock: Clock, task: () => void) {
+    this.#clock = clock;
+    this.#run = () => {
+      this.#isPlanned = false;
+      task();
+    };
+  }
+
+  get isPlanned(): boolean {
+    return this.#isPlanned;
+  }
+
+  /** For the end of this turn, unless it is planned already. */
+  plan(): void {
+    if (this.#isPlanned) return;
+    this.#isPlanned = true;
+    this.#clock.soon(this.#run);
+  }
+
+  /** The same, for later: `plan` does not bring it forward. */
+  planAfter(delayMs: number): void {
+    if (this.#isPlanned) return;
+    this.#isPlanned = true;
+    this.#clock.schedule(delayMs, this.#run);
+  }
+}
+
 /** Resolves after `delayMs` of the given clock. */
 export function sleep(clock: Clock, delayMs: number): Promise<void> {
   return new Promise((resolve) => {

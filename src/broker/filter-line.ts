@@ -8,7 +8,7 @@
 // Keeps: each of the two kinds is read in order. Only those sessions wait for the store, and not once
 // a request is late. Who asks for little never waits for others, nor keeps them unread for ever.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, PlannedTask } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { RoundClient } from "./rounds.ts";
 
@@ -27,7 +27,7 @@ type Asker = Pick<RoundClient, "isUrgent" | "takeShare"> & {
 };
 
 export class FilterLine {
-  readonly #clock: Clock;
+  readonly #nextTurn: PlannedTask;
   readonly #counters: Pick<BrokerCounters, "filterWaits">;
   /** With the size of the request that waits. */
   readonly #line = new Map<Asker, number>();
@@ -39,11 +39,10 @@ export class FilterLine {
   #passedCount = 0;
   /** Until there is room again: to wait would only put off a refusal. */
   #isStalled = false;
-  #isTurnPlanned = false;
   #isStopping = false;
 
   constructor(clock: Clock, counters: Pick<BrokerCounters, "filterWaits">) {
-    this.#clock = clock;
+    this.#nextTurn = new PlannedTask(clock, () => this.#beginTurn());
     this.#counters = counters;
   }
 
@@ -53,7 +52,7 @@ export class FilterLine {
     if (!this.#hasRoomFor(client)) return client.isUrgent;
     if (client.isReplicated) this.#passedCount = 0;
     this.#turnBytes += sizeBytes;
-    this.#planTurn();
+    this.#nextTurn.plan();
     return true;
   }
 
@@ -75,18 +74,18 @@ export class FilterLine {
   /** One of them is answered as late. */
   late(): void {
     this.#isStalled = true;
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   finish(filterCount: number): void {
     this.#finishedCount += filterCount;
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   /** The next turn reads all: nobody sends QoS 0 again that stands behind a request. */
   stop(): void {
     this.#isStopping = true;
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   #hasRoomFor({ isReplicated }: Asker): boolean {
@@ -95,14 +94,7 @@ export class FilterLine {
     return (this.#turnBytes < turnBytesMax && !mustWait) || this.#isStopping;
   }
 
-  #planTurn(): void {
-    if (this.#isTurnPlanned) return;
-    this.#isTurnPlanned = true;
-    this.#clock.soon(this.#beginTurn);
-  }
-
-  readonly #beginTurn = (): void => {
-    this.#isTurnPlanned = false;
+  #beginTurn(): void {
     this.#turnBytes = 0;
     this.#commitCount -= this.#finishedCount;
     this.#passedCount += this.#finishedCount;
@@ -113,7 +105,7 @@ export class FilterLine {
       const isDue = passes || this.#hasRoomFor(client) || client.isUrgent;
       if (isDue && this.#line.delete(client)) client.takeShare();
     }
-  };
+  }
 }
 
 function asksLittle({ filtersUnderWay }: Asker, sizeBytes: number): boolean {

@@ -4,7 +4,7 @@
 // Keeps: the line is in order, and moves in every turn. Nobody stands in it who was timed at less
 // than the least share.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, PlannedTask } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { RoundClient } from "./rounds.ts";
 
@@ -16,25 +16,24 @@ export const shareMsMin = 2;
 type Flooder = Pick<RoundClient, "isUrgent" | "takeShare">;
 
 export class Floods {
-  readonly #clock: Clock;
+  readonly #nextTurn: PlannedTask;
   readonly #counters: Pick<BrokerCounters, "floodWaits">;
   /** With what each took in its last turn. */
   readonly #line = new Map<Flooder, number>();
   #turn = 0;
   #spentMs = 0;
-  #isTurnPlanned = false;
   /** Whose bytes have come last, and whether it is known that they came in this turn. */
   #last: object | undefined;
   #isLastOfTurn = false;
 
   constructor(clock: Clock, counters: Pick<BrokerCounters, "floodWaits">) {
-    this.#clock = clock;
+    this.#nextTurn = new PlannedTask(clock, () => this.#beginTurn());
     this.#counters = counters;
   }
 
   /** The end of this turn will be seen. That of a quiet one is not. */
   get isWatched(): boolean {
-    return this.#isTurnPlanned;
+    return this.#nextTurn.isPlanned;
   }
 
   /** Changes behind each turn that was watched. */
@@ -51,9 +50,9 @@ export class Floods {
   arrive(client: object): boolean {
     const isSame = client === this.#last;
     const follows = isSame && this.#isLastOfTurn;
-    if (isSame) this.#planTurn();
+    if (isSame) this.#nextTurn.plan();
     this.#last = client;
-    this.#isLastOfTurn = this.#isTurnPlanned;
+    this.#isLastOfTurn = this.#nextTurn.isPlanned;
     return follows;
   }
 
@@ -64,37 +63,30 @@ export class Floods {
 
   spend(ms: number): void {
     this.#spentMs += ms;
-    if (ms > 0) this.#planTurn();
+    if (ms > 0) this.#nextTurn.plan();
   }
 
   wait(client: Flooder, spentMs: number): void {
     this.#counters.floodWaits++;
     this.#line.set(client, spentMs);
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   leave(client: Flooder): void {
     this.#line.delete(client);
   }
 
-  #planTurn(): void {
-    if (this.#isTurnPlanned) return;
-    this.#isTurnPlanned = true;
-    this.#clock.soon(this.#beginTurn);
-  }
-
-  readonly #beginTurn = (): void => {
-    this.#isTurnPlanned = false;
+  #beginTurn(): void {
     this.#turn++;
     this.#spentMs = 0;
     this.#last = undefined;
     if (this.#line.size === 0) return;
-    this.#planTurn();
+    this.#nextTurn.plan();
     // By what they took before: most of a share may be taken later, out of the transport.
     let aheadMs = 0;
     for (const [client, spentMs] of [...this.#line]) {
       if ((aheadMs < turnMsMax || client.isUrgent) && this.#line.delete(client)) client.takeShare();
       aheadMs += spentMs;
     }
-  };
+  }
 }

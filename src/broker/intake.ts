@@ -7,7 +7,7 @@
 // Keeps: each line is in order, and moves whatever the store does. Nobody stands in one whose bytes
 // begin with what needs no store, or who has little to say.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, PlannedTask } from "../base/index.ts";
 import { peekPublish, type Qos, takeCensus } from "../mqtt/index.ts";
 import type { NotedTopic, Store } from "../store/index.ts";
 import { topicLimitsWidest, topicNameFault } from "../topic/index.ts";
@@ -63,6 +63,7 @@ type Line = { readonly clients: Set<IntakeClient>; movedMs: number };
 
 export class Intake {
   readonly #parts: IntakeParts;
+  readonly #nextTurn: PlannedTask;
   readonly #small: Line = { clients: new Set(), movedMs: 0 };
   readonly #large: Line = { clients: new Set(), movedMs: 0 };
   /** The one that has not moved for longer comes first. */
@@ -70,13 +71,13 @@ export class Intake {
   #readBytes = 0;
   #untilMs = 0;
   #isSpent = false;
-  #isTurnPlanned = false;
   #isStopping = false;
   #busySinceMs: number | undefined;
   #nextLookMs = 0;
 
   constructor(parts: IntakeParts) {
     this.#parts = parts;
+    this.#nextTurn = new PlannedTask(parts.clock, () => this.#beginTurn());
   }
 
   get waitingCount(): number {
@@ -103,7 +104,7 @@ export class Intake {
     const nowMs = this.#parts.clock.elapsedMs();
     if (!wasWatched) {
       this.#untilMs = nowMs + intakeMsMax;
-      this.#planTurn();
+      this.#nextTurn.plan();
     }
     this.#isSpent = this.#readBytes >= intakeBytesMax || nowMs >= this.#untilMs;
   }
@@ -136,7 +137,7 @@ export class Intake {
   wait(client: IntakeClient): void {
     this.#parts.counters.intakeWaits++;
     this.#join(this.#small, client);
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   /** So much of it is unread by now. */
@@ -164,26 +165,17 @@ export class Intake {
     return this.#parts.portions.waitingCount >= portionWaitersMax;
   }
 
-  #planTurn(): void {
-    if (this.#isTurnPlanned) return;
-    this.#isTurnPlanned = true;
-    this.#parts.clock.soon(this.#beginTurn);
-  }
-
-  readonly #beginTurn = (): void => {
+  #beginTurn(): void {
     const { clock, store } = this.#parts;
     const nowMs = clock.elapsedMs();
-    this.#isTurnPlanned = false;
     this.#readBytes = 0;
     this.#isSpent = false;
     this.#busySinceMs = store.room?.isBusy ? (this.#busySinceMs ?? nowMs) : undefined;
     if (this.waitingCount === 0) return;
     for (const line of this.#lines) if (this.#mayMove(line, nowMs)) this.#serve(line, nowMs);
     if (nowMs >= this.#nextLookMs) this.#serveUrgent(nowMs);
-    if (this.#isTurnPlanned || this.waitingCount === 0) return;
-    this.#isTurnPlanned = true;
-    clock.schedule(1, this.#beginTurn);
-  };
+    if (this.waitingCount > 0) this.#nextTurn.planAfter(1);
+  }
 
   #mayMove({ clients, movedMs }: Line, nowMs: number): boolean {
     if (this.#isSpent || clients.size === 0) return false;

@@ -10,7 +10,7 @@
 // Keeps: nobody waits for a reader. For readers turns only become shorter, and only behind progress:
 // one that takes nothing costs nothing further. The line is in order, and has a client once at most.
 
-import { type Clock, Queue } from "../base/index.ts";
+import { type Clock, PlannedTask, Queue } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 
 /** One read of a TCP socket; a message of WebSocket may have megabytes. */
@@ -32,14 +32,13 @@ export interface PortionWaiter {
 }
 
 export class Portions {
-  readonly #clock: Clock;
+  readonly #nextTurn: PlannedTask;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
   readonly #progress: () => number;
   readonly #longTurnMessagesMax: number | undefined;
   readonly #line = new Queue<PortionWaiter>();
   #seenProgress = 0;
   #turnsLeft = 0;
-  #isTurnPlanned = false;
   /** Read in this turn, if it is a short one or may become one. */
   #messages = 0;
   #bytes = 0;
@@ -51,7 +50,7 @@ export class Portions {
     progress: () => number,
     longTurnMessagesMax?: number,
   ) {
-    this.#clock = clock;
+    this.#nextTurn = new PlannedTask(clock, () => this.#beginTurn());
     this.#counters = counters;
     this.#progress = progress;
     this.#longTurnMessagesMax = longTurnMessagesMax;
@@ -77,7 +76,7 @@ export class Portions {
   /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
   allow(sentBytes: number): number {
     if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
-    this.#planTurn();
+    this.#nextTurn.plan();
     const shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
     if (allowedBytes < sentBytes) this.#counters.portionsCut++;
@@ -89,7 +88,7 @@ export class Portions {
   count(messages: number): void {
     const isBounded = this.#longTurnMessagesMax !== undefined;
     if (messages === 0 || (this.#turnsLeft === 0 && !isBounded)) return;
-    if (isBounded) this.#planTurn();
+    if (isBounded) this.#nextTurn.plan();
     this.#messages += messages;
     if (this.isOverBound) this.#turnsLeft ||= 1;
   }
@@ -97,7 +96,7 @@ export class Portions {
   /** Has it go on in a later turn, behind those who wait already. */
   wait(waiter: PortionWaiter): void {
     this.#line.push(waiter);
-    this.#planTurn();
+    this.#nextTurn.plan();
   }
 
   #isFull(): boolean {
@@ -105,20 +104,13 @@ export class Portions {
     return this.#messages >= turnMessagesMax || this.#bytes >= turnBytesMax;
   }
 
-  #planTurn(): void {
-    if (this.#isTurnPlanned) return;
-    this.#isTurnPlanned = true;
-    this.#clock.soon(this.#beginTurn);
-  }
-
-  readonly #beginTurn = (): void => {
-    this.#isTurnPlanned = false;
+  #beginTurn(): void {
     this.#messages = 0;
     this.#bytes = 0;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
     for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
       this.#line.shift()?.takeTurn();
     }
-    if (this.#line.size > 0) this.#planTurn();
-  };
+    if (this.#line.size > 0) this.#nextTurn.plan();
+  }
 }

@@ -12,7 +12,7 @@
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
 //   So does what is too large to share its write with anything, unless it is put off (`LargeWrites`).
 
-import type { ByteConnection, Cancel, Clock } from "../base/index.ts";
+import { type ByteConnection, type Cancel, type Clock, PlannedTask } from "../base/index.ts";
 import { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
@@ -87,6 +87,7 @@ export class WriteTurn {
   readonly counters: BrokerCounters;
   readonly large = new LargeWrites();
   readonly #clock: Clock;
+  readonly #nextRun: PlannedTask;
   /** What has to leave before any answer that is said here. */
   readonly #before: (() => void) | undefined;
   #dirty: ConnectionOutput[] = [];
@@ -94,11 +95,11 @@ export class WriteTurn {
   readonly #line = new Set<ConnectionOutput>();
   /** Their clients wait for the line to be empty. */
   readonly #behindLine = new Set<ConnectionOutput>();
-  #scheduled = false;
   #cancelTrim: Cancel | undefined;
 
   constructor(parts: WriteTurnParts, before?: () => void) {
     this.#clock = parts.clock;
+    this.#nextRun = new PlannedTask(parts.clock, () => this.#run());
     this.pool = parts.pool;
     this.total = parts.total;
     this.counters = parts.counters;
@@ -116,12 +117,12 @@ export class WriteTurn {
 
   add(output: ConnectionOutput): void {
     this.#dirty.push(output);
-    this.#schedule();
+    this.#nextRun.plan();
   }
 
   lineUp(output: ConnectionOutput): void {
     this.#line.add(output);
-    this.#schedule();
+    this.#nextRun.plan();
   }
 
   /** False: the line is empty. Else `output` is woken when it is. */
@@ -133,12 +134,6 @@ export class WriteTurn {
   /** Under a flood the line is never empty. */
   forget(output: ConnectionOutput): void {
     this.#behindLine.delete(output);
-  }
-
-  #schedule(): void {
-    if (this.#scheduled) return;
-    this.#scheduled = true;
-    this.#clock.soon(this.#run);
   }
 
   /** REQUIRES: the connections have ended. */
@@ -160,20 +155,19 @@ export class WriteTurn {
     this.pool.trim();
   };
 
-  readonly #run = (): void => {
-    this.#scheduled = false;
+  #run(): void {
     this.#before?.();
     const dirty = this.#dirty;
     this.#dirty = [];
     for (const output of dirty) output.flush();
     this.large.endTurn();
     if (this.#line.size > 0) this.#serveLine();
-  };
+  }
 
   #serveLine(): void {
     let writtenBytes = 0;
     for (const output of this.#line) {
-      if (writtenBytes >= largeTurnBytesMax) return this.#schedule();
+      if (writtenBytes >= largeTurnBytesMax) return this.#nextRun.plan();
       this.#line.delete(output);
       writtenBytes += output.takeTurn();
     }

@@ -5,7 +5,7 @@
 // time; whatever happens to a word, what was in it is told again until it is answered, or the node is
 // lost.
 
-import { type Cancel, type Clock, isCodedError } from "../../base/index.ts";
+import { type Cancel, type Clock, isCodedError, PlannedTask } from "../../base/index.ts";
 import { encodeInterest, type Want, wants } from "./peer-codec.ts";
 import type { PeerWords } from "./ports.ts";
 
@@ -32,15 +32,19 @@ const [busyRetryMs, failedRetryMs] = [50, 1_000];
 export class OwnInterest {
   readonly #words: PeerWords;
   readonly #clock: Clock;
+  /** What changes in one turn goes in one word. */
+  readonly #telling: PlannedTask;
   readonly #counts = new Map<string, Counts>();
   readonly #told = new Map<number, Told>();
   #revision = 0;
   #waiting: Array<{ readonly revision: number; readonly resolve: () => void }> = [];
-  #isPlanned = false;
 
   constructor(words: PeerWords, clock: Clock) {
     this.#words = words;
     this.#clock = clock;
+    this.#telling = new PlannedTask(clock, () => {
+      for (const told of this.#told.values()) this.#tell(told);
+    });
   }
 
   /** One more or less wants this of a filter. */
@@ -52,7 +56,7 @@ export class OwnInterest {
     if (wantOf(before) === wantOf(after)) return;
     this.#revision++;
     for (const told of this.#told.values()) told.dirty.add(filter);
-    this.#plan();
+    this.#telling.plan();
   }
 
   reached(node: number): void {
@@ -60,7 +64,7 @@ export class OwnInterest {
     const dirty = new Set(this.#counts.keys());
     const rest = { isAnew: true, isAsked: false, revision: -1, retry: undefined };
     this.#told.set(node, { node, dirty, ...rest });
-    this.#plan();
+    this.#telling.plan();
   }
 
   lost(node: number): void {
@@ -86,16 +90,6 @@ export class OwnInterest {
     if (settled.length === 0) return;
     this.#waiting = this.#waiting.filter(({ revision }) => revision > known);
     for (const { resolve } of settled) resolve();
-  }
-
-  /** What changes in one turn goes in one word. */
-  #plan(): void {
-    if (this.#isPlanned) return;
-    this.#isPlanned = true;
-    this.#clock.soon(() => {
-      this.#isPlanned = false;
-      for (const told of this.#told.values()) this.#tell(told);
-    });
   }
 
   #tell(told: Told): void {

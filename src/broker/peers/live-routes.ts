@@ -7,7 +7,7 @@
 // gets one copy, at one of them. A node that is lost stays in the trie as `isAway` until it has told
 // all anew: nothing is sent to it, and what it would have got is counted.
 
-import type { Cancel } from "../../base/index.ts";
+import { type Cancel, PlannedTask } from "../../base/index.ts";
 import {
   decodeContextDefault,
   type KnownTopic,
@@ -68,14 +68,16 @@ export class LiveRoutes implements LivePeers {
   readonly #runs = new RunReader();
   readonly #ways = { wayOf: ({ text }: KnownTopic) => this.#parts.trie.match(text) };
   readonly #run = new LiveRun();
+  /** At the latest: who acknowledges something flushes before. */
+  readonly #nextFlush: PlannedTask;
   readonly #forget: () => void;
   #isCrowded = false;
-  #isFlushPlanned = false;
 
   constructor(words: PeerWords, parts: LiveRoutesParts) {
     this.#words = words;
     this.#parts = parts;
     this.#own = new OwnInterest(words, parts.clock);
+    this.#nextFlush = new PlannedTask(parts.clock, () => this.flush());
     words.handle(interestWord, (from, bytes) => this.#hear(from, bytes));
     const visitor = { message: this.#deliver.bind(this), run: this.#deliverRuns.bind(this) };
     words.handle(messagesWord, (_from, bytes) => {
@@ -208,7 +210,7 @@ export class LiveRoutes implements LivePeers {
       isReached: () => this.#words.peers().includes(node),
       changed: () => this.#crowdChanged(),
     });
-    const peer = new PeerTarget(outbox, { added: () => this.#planFlush(), lost, maySendRuns });
+    const peer = new PeerTarget(outbox, { added: () => this.#nextFlush.plan(), lost, maySendRuns });
     this.#peers.set(node, peer);
     return peer;
   }
@@ -246,16 +248,6 @@ export class LiveRoutes implements LivePeers {
   #unroute(peer: PeerTarget): void {
     this.#parts.trie.removeAll(peer);
     for (const name of [...peer.groups]) this.#leaveGroup(peer, name);
-  }
-
-  /** At the latest: who acknowledges something flushes before. */
-  #planFlush(): void {
-    if (this.#isFlushPlanned) return;
-    this.#isFlushPlanned = true;
-    this.#parts.clock.soon(() => {
-      this.#isFlushPlanned = false;
-      this.flush();
-    });
   }
 
   #crowdChanged(): void {

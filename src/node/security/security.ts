@@ -2,7 +2,7 @@
 // their files, the chain of each listener, and reloading. A reload either takes all of it or nothing:
 // until every file was read and understood, what held goes on holding.
 
-import { type Clock, type Logger, type Random, toError } from "../../base/index.ts";
+import { type Clock, type Logger, PlannedTask, type Random, toError } from "../../base/index.ts";
 import {
   type AccessPort,
   AuthChain,
@@ -74,7 +74,6 @@ export class Security {
   #tokenKeys: TokenKeys | undefined;
   #recheck: () => void = () => undefined;
   #refresh: () => void = () => undefined;
-  #isRecheckPlanned = false;
   /** The reload before: an older reading must not replace a newer one. It never rejects. */
   #lastReload: Promise<void> = Promise.resolve();
 
@@ -89,7 +88,9 @@ export class Security {
       clock,
       random,
     );
-    this.users = new StoredUsers(meta, () => this.#recheckLater());
+    // Not within the apply, and once for all changes of a turn.
+    const recheck = new PlannedTask(clock, () => this.#recheck());
+    this.users = new StoredUsers(meta, () => recheck.plan());
     this.rules = new StoredRules(meta);
     this.certificates = new CertificateWatch(clock, logger);
     const hasLoginRights = sources.includes("login");
@@ -162,16 +163,6 @@ export class Security {
         logger.error("node.security_kept", { reason: toError(error).message });
       },
     );
-  }
-
-  /** Not within the apply, and once for all changes of a turn. */
-  #recheckLater(): void {
-    if (this.#isRecheckPlanned) return;
-    this.#isRecheckPlanned = true;
-    this.#components.clock.soon(() => {
-      this.#isRecheckPlanned = false;
-      this.#recheck();
-    });
   }
 
   #useRules(): void {

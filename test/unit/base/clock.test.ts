@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import {
   createWall,
+  PlannedTask,
   SeededRandom,
   SimClock,
   settle,
@@ -229,5 +230,29 @@ describe("simulated clock", () => {
     await clock.advance(2);
     expect(events).toEqual(["other"]);
     expect([other.elapsedMs(), other.wallUs()]).toEqual([2, clock.wallUs()]);
+  });
+});
+
+describe("a planned task", () => {
+  test("runs once for many plans, and may plan itself again", async () => {
+    const clock = new SimClock();
+    let runs = 0;
+    const task = new PlannedTask(clock, () => ++runs === 1 && task.plan());
+    task.plan();
+    task.plan();
+    task.planAfter(1);
+    expect(task.isPlanned).toBe(true);
+    await clock.advance(5);
+    expect([runs, task.isPlanned]).toEqual([2, false]);
+  });
+
+  test("is not brought forward from a later time", async () => {
+    const clock = new SimClock();
+    const timesMs: number[] = [];
+    const task = new PlannedTask(clock, () => timesMs.push(clock.elapsedMs()));
+    task.planAfter(3);
+    task.plan();
+    await clock.advance(5);
+    expect(timesMs).toEqual([3]);
   });
 });
