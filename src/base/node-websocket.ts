@@ -28,6 +28,7 @@ const subprotocols = ["mqtt", "mqttv3.1"];
 const headerBytesMax = 8 * 1024;
 /** A head, and as much of a peer that does not wait for its answer. */
 const httpBytesMax = 2 * headerBytesMax;
+const headEnd = "\r\n\r\n";
 const closeTimeoutMs = 5000;
 /** Parts of a message: more cost more memory than they bring bytes. */
 const fragmentsMax = 16_384;
@@ -58,6 +59,7 @@ type Waiting = {
   readonly upgrade: Upgrade;
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
+  behindHead?: Buffer;
 };
 
 export class WebSocketDoor {
@@ -98,14 +100,20 @@ export class WebSocketDoor {
     readBeforeReset(socket);
     this.#waiting.set(socket, waiting);
     this.#http.emit("connection", socket);
-    // Counted before Node's parser has them: it would answer thousands of requests in one read.
+    // Node's parser gets one head: it would answer hundreds of requests in one read.
     const parse = socket.listeners("data").at(-1) as (bytes: Buffer) => void;
     let readBytes = 0;
     socket.off("data", parse).on("data", (bytes: Buffer) => {
       readBytes += bytes.length;
-      if (readBytes <= httpBytesMax) return parse(bytes);
-      waiting.upgrade.failed(`more than ${httpBytesMax} bytes before an upgrade`);
-      socket.destroy();
+      if (readBytes > httpBytesMax) {
+        waiting.upgrade.failed(`more than ${httpBytesMax} bytes before an upgrade`);
+        socket.destroy();
+      } else if (waiting.behindHead === undefined) {
+        const end = bytes.indexOf(headEnd);
+        if (end < 0) return parse(bytes);
+        waiting.behindHead = bytes.subarray(end + headEnd.length);
+        parse(bytes.subarray(0, end + headEnd.length));
+      }
     });
   }
 
@@ -117,7 +125,7 @@ export class WebSocketDoor {
       socket.destroy();
       return;
     }
-    const { upgrade, remote, certificate } = waiting;
+    const { upgrade, remote, certificate, behindHead } = waiting;
     const refusal = refusalOf(request, remote, this.#rules);
     if (refusal !== undefined) {
       upgrade.failed(refusal.reason);
@@ -125,7 +133,8 @@ export class WebSocketDoor {
       return;
     }
     const { strangerBytesMax, messageBytesMax } = this.#rules;
-    this.#webSockets.handleUpgrade(request, socket, head, (webSocket) => {
+    const early = behindHead === undefined ? head : Buffer.concat([head, behindHead]);
+    this.#webSockets.handleUpgrade(request, socket, early, (webSocket) => {
       const names = { remote, certificate, strangerBytesMax, messageBytesMax };
       upgrade.done(new WebSocketConnection(webSocket, socket, names));
     });

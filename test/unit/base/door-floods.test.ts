@@ -20,6 +20,9 @@ const secure: ListenOptions = {
   tls: { material: { ...server, ca: undefined }, versionMin: "TLSv1.2", clientCertificate: "none" },
 };
 
+const sizes = { messageBytesMax: 1000, strangerBytesMax: 1000 };
+const webSocket = { path: "/mqtt", origins: [], isOpen: false, ...sizes };
+
 async function listen(options: ListenOptions) {
   const seen = { text: "", refused: [] as string[], closes: 0 };
   const onData = (bytes: Buffer): void => {
@@ -175,11 +178,32 @@ test("TLS 1.2 is not negotiated a second time", async () => {
 });
 
 test("requests of HTTP without end are cut, and few of them answered", async () => {
-  const sizes = { messageBytesMax: 1000, strangerBytesMax: 1000 };
-  const webSocket = { path: "/mqtt", origins: [], isOpen: false, ...sizes };
   const { socket, seen } = await dial({ webSocket });
   socket.resume().write("GET / HTTP/1.1\r\nHost: x\r\nExpect: x\r\n\r\n".repeat(10_000));
   await new Promise((closed) => socket.on("close", closed));
   expect(seen.refused).toEqual(["WebSocket: more than 16384 bytes before an upgrade"]);
   expect(socket.bytesRead).toBeLessThan(100_000);
+});
+
+test("of the requests before an upgrade only the first is parsed", async () => {
+  const { socket, seen } = await dial({ webSocket });
+  socket.resume().write("GET / HTTP/1.1\r\nHost: x\r\n\r\n".repeat(400));
+  await once(socket, "close");
+  expect(seen.refused).toEqual(["WebSocket: plain HTTP"]);
+});
+
+test("a message that comes in one read with the upgrade is not lost", async () => {
+  const { socket, seen } = await dial({ webSocket });
+  const head = [
+    "GET /mqtt HTTP/1.1",
+    "Host: x",
+    "Connection: Upgrade",
+    "Upgrade: websocket",
+    "Sec-WebSocket-Version: 13",
+    "Sec-WebSocket-Protocol: mqtt",
+    `Sec-WebSocket-Key: ${Buffer.alloc(16).toString("base64")}`,
+  ];
+  const frame = "\x82\x86\0\0\0\0a\r\n\r\nb";
+  socket.resume().write(`${head.join("\r\n")}\r\n\r\n${frame}`, "latin1");
+  await expect.poll(() => seen.text, { timeout: 10_000 }).toBe("a\r\n\r\nb");
 });
