@@ -156,6 +156,8 @@ class Api {
   readonly #handlers: Handlers;
   readonly #downloads: Downloads;
   readonly #places: Places;
+  /** Under way. It takes milliseconds, and one slice may ask for five. */
+  #scrape: Promise<string> | undefined;
 
   constructor(settings: AdminSettings, parts: AppParts, events: EventStreams) {
     const { host, keys, audit, tasks, traces, clock } = parts;
@@ -262,9 +264,11 @@ class Api {
 
   async metrics(context: Ask): Promise<Response> {
     if (!this.#settings.openMetrics) this.#callerOfAll(context, "viewer", "/metrics");
-    const sources = [...this.#parts.host.metrics(), ...(this.#parts.metrics ?? [])];
-    const text = await metricsText(familiesOf(sources));
-    return answer(text, metricsContentType);
+    const { host, metrics = [] } = this.#parts;
+    this.#scrape ??= metricsText(familiesOf([...host.metrics(), ...metrics])).finally(() => {
+      this.#scrape = undefined;
+    });
+    return answer(await this.#scrape, metricsContentType);
   }
 
   events(context: Ask): Response {

@@ -20,7 +20,7 @@ import { answer, textType } from "./answer.ts";
 import { type AdminApp, createAdminApp, type RequestEnvironment } from "./app.ts";
 import { AuditLog } from "./audit.ts";
 import { ApiKeys } from "./keys.ts";
-import { paceReads } from "./paced-reads.ts";
+import { PacedReads } from "./paced-reads.ts";
 import type { AdminHost } from "./ports.ts";
 import type { AdminSettings } from "./settings.ts";
 import { Tasks } from "./tasks.ts";
@@ -74,7 +74,7 @@ const cutHelp = {
 
 const counterHelp = {
   ...cutHelp,
-  floodWaits: "turns in which a connection to the admin port used up its share, and waited",
+  floodWaits: "times that a connection to the admin port stood in line for a share of a turn",
 } as const;
 
 type ServerCounters = Counters<typeof counterHelp>;
@@ -113,7 +113,9 @@ export async function openAdmin(
     limited.warn("admin.connection_cut", { remote: socket.remoteAddress, reason: cutHelp[bound] });
     socket.destroy();
   };
-  server.on("connection", (socket) => paceReads(socket, clock, () => counters.floodWaits++));
+  const reads = new PacedReads(clock, () => counters.floodWaits++);
+  server.on("connection", (socket) => reads.add(socket));
+  server.on("drop", () => reads.noteArrival());
   closeQueuedAnswers(server, cut);
   closeStalled(server, cut);
   const port = await listen(server, settings);
