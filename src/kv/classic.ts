@@ -69,7 +69,10 @@ const lastKey = Buffer.alloc(64, 0xff);
 /** So many write buffers of rows are compacted at a time; read in pages to find where they end. */
 const stretchBuffers = 4;
 const stretchPageRows = 100;
-/** Of a range in tables: some thousand rows. Fewer are not worth a look at the manifest. */
+/**
+ * Of a store's tables: some thousand rows. Fewer are not worth a look at the manifest. Not of the
+ * range: even behind an empty one a cursor passes over all deleted rows, and leaves them mapped.
+ */
 const skimBytesMin = 64 * 1024;
 
 export type ClassicComponents = {
@@ -310,7 +313,7 @@ class ClassicKv implements Kv {
     gaveUp: (error: Error) => void,
   ): Promise<KvRange | undefined> {
     const writes = this.#writes;
-    if (writes.hasTaken || (await this.approximateBytes(range)) < skimBytesMin) return range;
+    if (writes.hasTaken || (await this.approximateBytes({})) < skimBytesMin) return range;
     const loaded = await import("./level/skim.ts").catch(gaveUp);
     const parts = { disk: this.#disk, path: this.path, isClosed: () => writes.isClosed, gaveUp };
     return loaded ? loaded.skimTables(parts, range, visit) : range;

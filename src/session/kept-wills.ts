@@ -229,8 +229,8 @@ export class KeptWills {
   /** Who has a row in the shard. */
   async listClients(shard: MapShard): Promise<string[]> {
     const clientIds: string[] = [];
-    await eachEntry(shard, keptWillPrefix, (entry) => {
-      const record = this.#read(entry);
+    await shard.scan(keptWillPrefix, (key, value) => {
+      const record = this.#read({ key, value });
       if (record !== undefined) clientIds.push(record.clientId);
     });
     return clientIds;

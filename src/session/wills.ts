@@ -18,7 +18,6 @@ import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
-import { eachEntry } from "./listing.ts";
 import type { StateWriter } from "./state-writer.ts";
 import { deleteKey } from "./stored-session.ts";
 import type { Turnstile } from "./turnstile.ts";
@@ -70,11 +69,11 @@ export class WillFirer {
     // Where there are others, some of what is marked is their work under way.
     if (this.#context.owner !== undefined) return;
     for (const shard of this.#context.store.stateShards) {
-      await eachEntry(shard, firePrefix, (entry) => this.#keep(entry));
+      await shard.scan(firePrefix, (key, value) => this.#keep({ key, value }));
     }
   }
 
-  #keep({ key, value }: MapEntry): void {
+  #keep({ key, value }: Pick<MapEntry, "key" | "value">): void {
     try {
       const record = decodeFire(value);
       const known = this.#pending.get(record.clientId);

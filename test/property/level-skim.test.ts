@@ -12,6 +12,7 @@ import {
   systemClock,
 } from "../../src/base/index.ts";
 import { createClassicDriver, type KvRange } from "../../src/kv/index.ts";
+import { levelFault } from "../../src/kv/level/check.ts";
 import { skimTables } from "../../src/kv/level/skim.ts";
 import { DurableKv } from "../../src/store/durable-kv.ts";
 import { MapSlab } from "../../src/store/map/map-slab.ts";
@@ -126,17 +127,24 @@ async function fillInOrder(path: string): Promise<string[]> {
 /** Its files of tables are counted, and `isGone` may hide them. */
 function watchedDisk(isGone = (_path: string) => false) {
   const tables = { open: 0, opened: 0 };
+  /** What they were read into. */
+  const reads: Uint8Array[] = [];
   const disk: Disk = Object.create(nodeDisk);
   disk.open = async (path, mode) => {
     const file = await nodeDisk.open(isGone(path) ? `${path}.gone` : path, mode);
     if (!path.endsWith(".ldb")) return file;
     tables.open++;
     tables.opened++;
+    const read = file.read.bind(file);
+    file.read = (bytes, position) => {
+      reads.push(bytes);
+      return read(bytes, position);
+    };
     const close = file.close.bind(file);
     file.close = () => close().then(() => void tables.open--);
     return file;
   };
-  return { disk, tables };
+  return { disk, tables, reads };
 }
 
 test("what a start scans needs no cursor: last matches, and the rows of a map", () =>
@@ -155,7 +163,7 @@ test("what a start scans needs no cursor: last matches, and the rows of a map", 
     expect([lines, cursors.mock.calls]).toEqual([expected, []]);
   }));
 
-test("only the tables of a range are opened, and none for a few rows", () =>
+test("only the tables of a range are opened", () =>
   withTemporaryFolder(async (path) => {
     await fillInOrder(path);
     const { disk, tables } = watchedDisk();
@@ -166,9 +174,69 @@ test("only the tables of a range are opened, and none for a few rows", () =>
       await kv.scanTexts(range, () => undefined);
       return tables.opened - before;
     };
-    expect([await openedFor(3100, 5900), await openedFor(3100, 3200)]).toEqual([1, 0]);
+    expect([await openedFor(3100, 5900), await openedFor(3100, 3200)]).toEqual([1, 1]);
     expect(tables.open).toBe(0);
     await kv.close();
+  }));
+
+test("a few rows of a large store need no cursor, and a small store is not skimmed", () =>
+  withTemporaryFolder(async (folder) => {
+    await fillInOrder(join(folder, "large"));
+    const small = await open(join(folder, "small"), nodeDisk, { flushAtCloseBytes: 0 });
+    await small.write((batch) => batch.put(Buffer.from(keyAt(1)), Buffer.alloc(1)));
+    await small.close();
+    const counts: number[] = [];
+    for (const name of ["large", "small"]) {
+      const kv = await open(join(folder, name));
+      const cursors = vi.spyOn(kv, "cursor");
+      await kv.scanTexts({ lt: Buffer.from(keyAt(2)) }, () => undefined);
+      await kv.close();
+      counts.push(cursors.mock.calls.length);
+    }
+    expect(counts).toEqual([0, 1]);
+  }));
+
+test("skims at the same time read into memory of their own, and leave it to those that follow", () =>
+  withTemporaryFolder(async (path) => {
+    await fillInOrder(path);
+    const { disk, reads } = watchedDisk();
+    const kv = await open(path, disk);
+    const lines = await byCursor(kv);
+    const from = async (row: number): Promise<void> => {
+      const found: string[] = [];
+      const range = { gte: Buffer.from(keyAt(row)) };
+      await kv.scanTexts(range, (key, value) => found.push(lineOf(key, value)));
+      expect(found).toEqual(lines.slice(row));
+    };
+    reads.length = 0;
+    for (const rows of [
+      [0, 1500],
+      [700, 2200],
+    ])
+      await Promise.all(rows.map(from));
+    await kv.close();
+    // Twelve without; a full collection between them takes two.
+    expect(new Set(reads.map(({ buffer }) => buffer)).size).toBeLessThan(10);
+  }));
+
+test("an opening verifies each block through one window, which is a small part of a table", () =>
+  withTemporaryFolder(async (path) => {
+    const [, middle = ""] = await fillInOrder(path);
+    const { disk, reads } = watchedDisk();
+    const options = { proof: undefined, verifyBytesMax: 2 ** 30 };
+    expect(await levelFault(disk, path, options)).toBeUndefined();
+    expect([...new Set(reads.map(({ buffer }) => buffer))]).toMatchObject([{ byteLength: 16_384 }]);
+    const bytes = fs.readFileSync(middle);
+    const faults = new Set<string | undefined>();
+    // Up to the footer, of which a part is padding.
+    for (let at = bytes.length - 49; at >= 0; at -= at > bytes.length - 1000 ? 20 : 1500) {
+      const rotten = Buffer.from(bytes);
+      rotten[at] = ~(rotten[at] as number);
+      fs.writeFileSync(middle, rotten);
+      faults.add((await levelFault(nodeDisk, path, options))?.replace(/^\S+ | at \d+/g, ""));
+    }
+    const parts = ["index", "list of filters", "filter", "block"];
+    expect([...faults]).toEqual(parts.map((part) => `its ${part} is damaged`));
   }));
 
 test("behind a write a cursor reads, which knows of it", () =>

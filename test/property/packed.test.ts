@@ -10,7 +10,7 @@ const unit = fc.constantFrom("a", "\u0161", "\0", "\xff", "\u0100", "\ud800", "ð
 const text = fc.tuple(fc.string({ unit, maxLength: 3 }), fc.constantFrom(1, 1, 50, 900));
 
 test("each row has the text that it got last, whatever its units and its neighbours", () => {
-  const steps = fc.array(fc.tuple(fc.constantFrom(0, 1, 255, 256, 9000), text), { minLength: 30 });
+  const steps = fc.array(fc.tuple(fc.constantFrom(0, 1, 511, 512, 9000), text), { minLength: 30 });
   fc.assert(
     fc.property(steps, (all) => {
       const column = new TextColumn();
@@ -28,6 +28,25 @@ test("each row has the text that it got last, whatever its units and its neighbo
   );
 });
 
+test.each(["x", "\u0161"])(
+  "a page that outgrows places of 16 bits keeps its texts (%s)",
+  (unit) => {
+    const column = new TextColumn();
+    const texts = Array.from({ length: 1024 }, (_, row) => `${row}`.padEnd(row % 160, unit));
+    texts[700] = unit.repeat(65_535);
+    for (const [row, each] of texts.entries()) column.set(row, each);
+    expect(texts.map((_, row) => column.get(row))).toEqual(texts);
+  },
+);
+
+test("the places of short texts take four bytes a row", () => {
+  const column = new TextColumn();
+  const before = process.memoryUsage().arrayBuffers;
+  for (let page = 0; page < 1000; page++) column.set(512 * page, "x");
+  const placesBytes = process.memoryUsage().arrayBuffers - before - column.sizeBytes;
+  expect(placesBytes / 512_000).toBeLessThan(4.5);
+});
+
 test("texts that are replaced or cleared give their memory back", () => {
   const column = new TextColumn();
   for (let n = 0; n < 2000; n++) column.set(n % 100, "x".repeat(1000));
@@ -39,13 +58,13 @@ test("texts that are replaced or cleared give their memory back", () => {
 test("a new page has room for texts like those before it, but not for huge ones", () => {
   const roomAfter = (length: number): number => {
     const column = new TextColumn();
-    for (let row = 0; row < 256; row++) column.set(row, "x".repeat(length));
+    for (let row = 0; row < 512; row++) column.set(row, "x".repeat(length));
     const before = column.sizeBytes;
-    column.set(256, "x");
+    column.set(512, "x");
     return column.sizeBytes - before;
   };
-  expect(roomAfter(40)).toBeGreaterThanOrEqual(256 * 40);
-  expect(roomAfter(10_000)).toBeLessThan(20_000);
+  expect(roomAfter(40)).toBeGreaterThanOrEqual(512 * 40);
+  expect(roomAfter(10_000)).toBeLessThan(33_000);
 });
 
 test("a list has what was added and not deleted, from none to many and back", () => {

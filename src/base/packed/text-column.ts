@@ -6,13 +6,15 @@
 
 import { ByteSource, viewOf } from "../bytes.ts";
 
-const pageBits = 8;
+const pageBits = 9;
 const pageRows = 1 << pageBits;
 /** Room behind a packing: so much, and a share of what is there. */
 const roomBytesMin = 512;
 const roomShare = 1 / 4;
 /** A new page has room for what the one before holds, up to this: else it is packed a dozen times. */
-const firstBytesMax = 16 * 1024;
+const firstBytesMax = 31 * 1024;
+/** Up to here the places of a page's texts fit 16 bits, as those of a new one must. */
+const narrowBytesMax = 0x7fff;
 
 export class TextColumn {
   readonly #pages: Array<Page | undefined> = [];
@@ -45,7 +47,7 @@ function spanOf(row: number): number {
 
 class Page {
   /** Of each row: where it begins, and its bytes, negative where a unit has two. */
-  readonly #spans = new Int32Array(2 * pageRows);
+  #spans: Int16Array | Int32Array = new Int16Array(2 * pageRows);
   #bytes: Buffer;
   #endBytes = 0;
   #liveBytes = 0;
@@ -101,6 +103,7 @@ class Page {
     const source = new ByteSource(this.#bytes);
     const roomBytes = Math.max(roomBytesMin, Math.ceil(this.#liveBytes * roomShare));
     this.#bytes = Buffer.allocUnsafeSlow(this.#liveBytes + roomBytes);
+    if (this.sizeBytes > narrowBytesMax) this.#spans = new Int32Array(this.#spans);
     const view = viewOf(this.#bytes);
     this.#endBytes = 0;
     for (let span = 0; span < this.#spans.length; span += 2) {

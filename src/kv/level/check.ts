@@ -134,19 +134,33 @@ type Tables = {
   readonly budgetBytes: number;
 };
 
+/**
+ * Tables pass through a window: once the allocator has got a whole one back, it keeps twice as much
+ * for each thread (docs/decisions/134-memory-behind-a-start.md). It is a share of the store, so
+ * that small ones leave little garbage, and large ones need few reads.
+ */
+const windowShare = 1 / 32;
+const windowBytesMin = 16 * 1024;
+const windowBytesMax = 512 * 1024;
+
 async function tablesFault(
   disk: Disk,
   path: string,
   { files, state, budgetBytes }: Tables,
 ): Promise<string | undefined> {
+  if (state.tables.size === 0) return undefined;
   let leftBytes = budgetBytes;
-  for (const [number, { sizeBytes }] of [...state.tables].sort(([a], [b]) => b - a)) {
+  const tables = [...state.tables].sort(([a], [b]) => b - a);
+  const shareBytes = tables.reduce((sum, [, table]) => sum + table.sizeBytes * windowShare, 0);
+  const windowBytes = Math.min(Math.max(Math.ceil(shareBytes), windowBytesMin), windowBytesMax);
+  const window = Buffer.allocUnsafeSlow(Math.min(windowBytes, budgetBytes));
+  for (const [number, { sizeBytes }] of tables) {
     const name = files.tables.get(number) as string;
     const isVerified = leftBytes > 0;
     leftBytes -= sizeBytes;
     const fault = isVerified
-      ? tableFault(await readLevelFile(disk, path, name))
-      : await withLevelFile(disk, path, name, tableIndexFault);
+      ? await withLevelFile(disk, joinPath(path, name), tableFault, window)
+      : await withLevelFile(disk, joinPath(path, name), tableIndexFault);
     if (fault !== undefined) return `${name}: ${fault}`;
   }
   return undefined;

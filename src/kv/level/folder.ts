@@ -55,56 +55,56 @@ export async function listLevel(disk: Disk, path: string): Promise<LevelFiles> {
   };
 }
 
-/** Runs `use` with a way to read parts of a file; what is unreadable reads as nothing. */
+/** Gives less at the end of the file. Pages that the medium does not give back are zeros. */
+export type ReadPart = (position: number, sizeBytes: number) => Promise<Buffer>;
+
+/** A part that fits `window` is read with what lies behind it, and is valid until the next call. */
 export async function withLevelFile<T>(
   disk: Disk,
-  folder: string,
-  name: string,
-  use: (
-    read: (position: number, sizeBytes: number) => Promise<Buffer>,
-    sizeBytes: number,
-  ) => Promise<T>,
+  path: string,
+  use: (read: ReadPart, sizeBytes: number) => Promise<T>,
+  window: Buffer = Buffer.alloc(0),
 ): Promise<T> {
-  const file = await disk.open(joinPath(folder, name), "read");
-  const read = async (position: number, sizeBytes: number): Promise<Buffer> => {
-    const bytes = Buffer.alloc(sizeBytes);
-    try {
-      return bytes.subarray(0, await file.read(bytes, position));
-    } catch (error) {
-      if (!isCodedError(error, "DISK_IO_FAILED")) throw error;
-      return Buffer.alloc(0);
-    }
-  };
+  const file = await disk.open(path, "read");
   try {
-    return await use(read, await file.sizeBytes());
+    const fileBytes = await file.sizeBytes();
+    let held = window.subarray(0, 0);
+    let heldAt = 0;
+    return await use(async (position, sizeBytes) => {
+      const [from, to] = [Math.min(position, fileBytes), Math.min(position + sizeBytes, fileBytes)];
+      if (to - from > window.length) return readInto(Buffer.alloc(to - from), file, from);
+      if (from < heldAt || to > heldAt + held.length) {
+        heldAt = Math.min(from, Math.max(0, fileBytes - window.length));
+        held = await readInto(window.subarray(0, fileBytes), file, heldAt);
+      }
+      return held.subarray(from - heldAt, to - heldAt);
+    }, fileBytes);
   } finally {
     await file.close();
   }
 }
 
 /** The bytes of a file; pages that the medium does not give back are zeros, and fail checksums. */
-export async function readLevelFile(disk: Disk, folder: string, name: string): Promise<Buffer> {
-  const file = await disk.open(joinPath(folder, name), "read");
+export function readLevelFile(disk: Disk, folder: string, name: string): Promise<Buffer> {
+  return withLevelFile(disk, joinPath(folder, name), (read, sizeBytes) => read(0, sizeBytes));
+}
+
+async function readInto(bytes: Buffer, file: DiskFile, position: number): Promise<Buffer> {
   try {
-    const bytes = Buffer.alloc(await file.sizeBytes());
+    return bytes.subarray(0, await file.read(bytes, position));
+  } catch (error) {
+    if (!isCodedError(error, "DISK_IO_FAILED")) throw error;
+  }
+  for (let at = 0; at < bytes.length; at += pageBytes) {
+    const page = bytes.subarray(at, at + pageBytes);
     try {
-      return bytes.subarray(0, await file.read(bytes, 0));
+      await file.read(page, position + at);
     } catch (error) {
       if (!isCodedError(error, "DISK_IO_FAILED")) throw error;
+      page.fill(0);
     }
-    for (let at = 0; at < bytes.length; at += pageBytes) {
-      const page = bytes.subarray(at, at + pageBytes);
-      try {
-        await file.read(page, at);
-      } catch (error) {
-        if (!isCodedError(error, "DISK_IO_FAILED")) throw error;
-        page.fill(0);
-      }
-    }
-    return bytes;
-  } finally {
-    await file.close();
   }
+  return bytes;
 }
 
 // A log that vanished since it was listed is part of a table by now, and LevelDB removes logs only

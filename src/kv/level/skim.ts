@@ -38,6 +38,23 @@ const blockBytesMax = 8 * 1024;
 const tailBytes = 8;
 const typeValue = 1;
 const nothing: Buffer = Buffer.alloc(0);
+/** One for all tables: an index is read in one go. That of 2 MiB of small rows has 40 KiB. */
+const lendIndex = createLender(64 * 1024);
+
+type Lenders = readonly [window: Allocate, block: Allocate];
+
+/** Of walks that have ended, for those that follow; the first full collection takes them. */
+let spares = new WeakRef<Lenders[]>([]);
+
+function createLenders(): Lenders {
+  return [createLender(windowBytes), createLender(blockBytesMax)];
+}
+
+function spareLenders(): Lenders[] {
+  const list = spares.deref() ?? [];
+  spares = new WeakRef(list);
+  return list;
+}
 
 export type SkimParts = {
   readonly disk: Disk;
@@ -92,7 +109,7 @@ class Merge {
     this.#walks ??= await this.#listWalks();
     const first = this.#walks[0];
     if (first === undefined) return;
-    if (await first.nextBlock(this.#bounds.gte ?? nothing)) return sinkFirst(this.#walks);
+    if (await first.nextBlock(this.#bounds)) return sinkFirst(this.#walks);
     this.#walks.shift();
     await first.close();
   }
@@ -147,8 +164,8 @@ function sinkFirst(walks: TableWalk[]): void {
 class TableWalk {
   /** Until it is opened, they stand at its first key. */
   readonly rows: BlockRows;
-  /** A row for each block, whose key is not below any of that block. */
-  readonly #index = new BlockRows(nothing);
+  /** Of the range, still to be read; the last one first. */
+  readonly #blocks: Array<Handle | undefined> = [];
   readonly #disk: Disk;
   readonly #path: string;
   readonly #sizeBytes: number;
@@ -156,8 +173,9 @@ class TableWalk {
   #window: Buffer = nothing;
   #windowAt = 0;
   #windowEnd = 0;
-  readonly #lendWindow = createLender(windowBytes);
-  readonly #lendBlock = createLender(blockBytesMax);
+  /** Its own while it is open. */
+  #lendWindow: Allocate = Buffer.allocUnsafe;
+  #lendBlock: Allocate = Buffer.allocUnsafe;
 
   constructor(disk: Disk, path: string, { sizeBytes, smallest }: TableFile) {
     this.rows = new BlockRows(smallest);
@@ -171,36 +189,48 @@ class TableWalk {
   }
 
   /** To the first row of it that is not below `gte`; false behind the last. */
-  async nextBlock(gte: Buffer): Promise<boolean> {
-    const [index, { rows }] = [this.#index, this];
-    const file = this.#file ?? (await this.#open());
-    while (rows.isAtEnd && index.next()) {
-      if (index.compareTo(gte, gte.length) < 0) continue;
-      rows.begin(await this.#block(file, readHandle(new Varints(index.value(this.#lendBlock)))));
+  async nextBlock({ gte = nothing, lt }: KvBounds): Promise<boolean> {
+    const { rows } = this;
+    const file = this.#file ?? (await this.#open(gte, lt));
+    while (rows.isAtEnd && this.#blocks.length > 0) {
+      rows.begin(this.#unpack(await this.#stored(file, this.#blocks.pop()), this.#lendBlock));
       while (rows.next()) if (rows.compareTo(gte, gte.length) >= 0) return true;
     }
-    if (rows.isAtEnd && index.isAtEnd) return false;
+    if (rows.isAtEnd) return false;
     throw this.#damage();
   }
 
   async close(): Promise<void> {
+    if (this.isOpen) spareLenders().push([this.#lendWindow, this.#lendBlock]);
     await this.#file?.close();
   }
 
-  async #open(): Promise<DiskFile> {
+  async #open(gte: Buffer, lt: Buffer | undefined): Promise<DiskFile> {
     const file = await this.#disk.open(this.#path, "read");
     this.#file = file;
+    [this.#lendWindow, this.#lendBlock] = spareLenders().pop() ?? createLenders();
     const footer = await this.#read(file, Math.max(0, this.#sizeBytes - footerBytes), footerBytes);
-    this.#index.begin(Buffer.from(await this.#block(file, footerHandle(footer, "index"))));
+    // A row for each block, whose key is not below any of that block.
+    const index = new BlockRows(nothing);
+    index.begin(this.#unpack(await this.#stored(file, footerHandle(footer, "index")), lendIndex));
+    for (let isLast = false; !isLast && !index.isAtEnd; ) {
+      if (!index.next()) throw this.#damage();
+      if (index.compareTo(gte, gte.length) < 0) continue;
+      this.#blocks.push(readHandle(new Varints(index.value(Buffer.allocUnsafe))));
+      isLast = lt !== undefined && index.compareTo(lt, lt.length) >= 0;
+    }
+    this.#blocks.reverse();
     return file;
   }
 
   /** Valid until the next call. */
-  async #block(file: DiskFile, handle: Handle | undefined): Promise<Buffer> {
+  #stored(file: DiskFile, handle: Handle | undefined): Promise<Buffer> {
     if (handle === undefined) throw this.#damage();
-    const { offset, sizeBytes } = handle;
-    const stored = await this.#read(file, offset, sizeBytes + trailerBytes);
-    const block = readBlock(stored, { offset: 0, sizeBytes }, this.#lendBlock);
+    return this.#read(file, handle.offset, handle.sizeBytes + trailerBytes);
+  }
+
+  #unpack(stored: Buffer, lend: Allocate): Buffer {
+    const block = readBlock(stored, { offset: 0, sizeBytes: stored.length - trailerBytes }, lend);
     if (block === undefined) throw this.#damage();
     return block;
   }

@@ -8,6 +8,7 @@
 import type { Allocate } from "../../base/index.ts";
 import { crc32c, endOfChecked, masked } from "./crc32c.ts";
 import { entryOfTable, type LevelEntry } from "./entries.ts";
+import type { ReadPart } from "./folder.ts";
 import { unsnap } from "./snappy.ts";
 import { Varints } from "./varints.ts";
 
@@ -26,7 +27,7 @@ export type LevelTable = {
 };
 
 export function readTable(file: Buffer): LevelTable {
-  const handles = dataHandles(file);
+  const handles = handlesIn(file, footerHandle(file, "index"));
   if (handles === undefined) return { entries: scanBlocks(file), fault: "its index is damaged" };
   const entries: LevelEntry[] = [];
   let fault = filterFault(file);
@@ -38,19 +39,34 @@ export function readTable(file: Buffer): LevelTable {
   return { entries, fault };
 }
 
-/** Like `readTable`, without the entries: undefined when every checksum is right. */
-export function tableFault(file: Buffer): string | undefined {
-  const handles = dataHandles(file);
-  if (handles === undefined) return "its index is damaged";
-  for (const handle of handles) {
-    if (!isChecked(file, handle)) return `its block at ${handle.offset} is damaged`;
+/** Like `readTable`, without the entries and part by part: undefined when every checksum is right. */
+export async function tableFault(read: ReadPart, sizeBytes: number): Promise<string | undefined> {
+  const listed = async (which: "filters" | "index"): Promise<Handle[] | undefined> => {
+    const place = footerHandle(
+      await read(Math.max(0, sizeBytes - footerBytes), footerBytes),
+      which,
+    );
+    if (place === undefined) return undefined;
+    return handlesIn(await read(place.offset, place.sizeBytes + trailerBytes), {
+      ...place,
+      offset: 0,
+    });
+  };
+  const [blocks, filters] = [await listed("index"), await listed("filters")];
+  if (blocks === undefined) return "its index is damaged";
+  if (filters === undefined) return "its list of filters is damaged";
+  for (const handle of [...blocks, ...filters]) {
+    const stored = await read(handle.offset, handle.sizeBytes + trailerBytes);
+    if (isChecked(stored, { offset: 0, sizeBytes: handle.sizeBytes })) continue;
+    if (filters.includes(handle)) return "its filter is damaged";
+    return `its block at ${handle.offset} is damaged`;
   }
-  return filterFault(file);
+  return undefined;
 }
 
 /** Of a table's index and footer alone: what LevelDB needs to open it. */
 export async function tableIndexFault(
-  read: (position: number, sizeBytes: number) => Promise<Buffer>,
+  read: ReadPart,
   sizeBytes: number,
 ): Promise<string | undefined> {
   const fault = "its index is damaged";
@@ -63,9 +79,9 @@ export async function tableIndexFault(
   return isChecked(block, { offset: 0, sizeBytes: place.sizeBytes }) ? undefined : fault;
 }
 
-function dataHandles(file: Buffer): Handle[] | undefined {
-  const index = footerHandle(file, "index");
-  const block = index === undefined ? undefined : readBlock(file, index);
+/** What the index lists, or the list of filters. */
+function handlesIn(file: Buffer, list: Handle | undefined): Handle[] | undefined {
+  const block = list === undefined ? undefined : readBlock(file, list);
   const rows = block === undefined ? undefined : rowsOf(block);
   if (rows === undefined) return undefined;
   const handles: Handle[] = [];
@@ -87,15 +103,9 @@ export function footerHandle(file: Buffer, which: "filters" | "index"): Handle |
 
 /** A rotten filter makes LevelDB say of a key that is there that it is not. */
 function filterFault(file: Buffer): string | undefined {
-  const place = footerHandle(file, "filters");
-  const block = place === undefined ? undefined : readBlock(file, place);
-  const rows = block === undefined ? undefined : rowsOf(block);
-  if (rows === undefined) return "its list of filters is damaged";
-  for (const [, value] of rows) {
-    const handle = readHandle(new Varints(value));
-    if (handle === undefined || !isChecked(file, handle)) return "its filter is damaged";
-  }
-  return undefined;
+  const filters = handlesIn(file, footerHandle(file, "filters"));
+  if (filters === undefined) return "its list of filters is damaged";
+  return filters.every((handle) => isChecked(file, handle)) ? undefined : "its filter is damaged";
 }
 
 export function readHandle(reader: Varints): Handle | undefined {

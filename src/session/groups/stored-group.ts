@@ -31,16 +31,16 @@ export async function listGroups(
   shard: MapShard,
   onCorrupt: (key: string, error: unknown) => void,
 ): Promise<string[]> {
-  const names: string[] = [];
-  await eachEntry(shard, groupPrefix, ({ key, value }) => {
+  const names = new Set<string>();
+  await shard.scan(groupPrefix, (key, value) => {
     if (!key.endsWith("/claim")) return;
     try {
-      names.push(decodeGroup(value));
+      names.add(decodeGroup(value));
     } catch (error) {
       onCorrupt(key, error);
     }
   });
-  return names;
+  return [...names];
 }
 
 /** Undefined when the group is not stored. A damaged record of a message is passed over. */

@@ -1,6 +1,7 @@
 // Deadlines of closed sessions: their end, their wills, over restarts and steps of the clock.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { MapSlab } from "../../../src/store/map/map-slab.ts";
 import { storeError } from "../../support/fake-store.ts";
 import { World, will } from "../../support/session-world.ts";
 
@@ -336,6 +337,25 @@ describe("wills", () => {
     await world.advance(2000);
     expect(world.wills).toEqual(["s w bye"]);
     expect(allKeys(world).filter((key) => key.startsWith("fire/"))).toEqual([]);
+  });
+
+  test("a start scans for wills and groups, and each marked will keeps its own bytes", async () => {
+    const world = await World.start({ machineSeed: 1 });
+    const names = [..."abcdefghi"];
+    world.holdWills = new Promise(() => undefined);
+    for (const name of names) {
+      const client = await world.client(name).connect({ will: will("w", name) });
+      client.session!.detach({ kind: "lost", expiryS: undefined }).catch(() => undefined);
+    }
+    await world.advance(1000);
+    world.holdWills = undefined;
+    const lists = vi.spyOn(MapSlab.prototype, "list");
+    await world.crash();
+    const listed = lists.mock.calls.map(([prefix]) => prefix);
+    lists.mockRestore();
+    expect(listed.filter((prefix) => /^(will|group|fire)\/$/.test(prefix))).toEqual([]);
+    await world.advance(31_000);
+    expect(world.wills.toSorted()).toEqual(names.map((name) => `${name} w ${name}`));
   });
 
   test("marked but not published at a crash: a CONNECT before the grace publishes it first", async () => {
