@@ -200,7 +200,8 @@ test("skims at the same time read into memory of their own, and leave it to thos
   withTemporaryFolder(async (path) => {
     await fillInOrder(path);
     const { disk, reads } = watchedDisk();
-    const kv = await open(path, disk);
+    const counters = { skimsGivenUp: 0 };
+    const kv = await open(path, disk, {}, counters);
     const lines = await byCursor(kv);
     const from = async (row: number): Promise<void> => {
       const found: string[] = [];
@@ -215,6 +216,7 @@ test("skims at the same time read into memory of their own, and leave it to thos
     ])
       await Promise.all(rows.map(from));
     await kv.close();
+    expect(counters.skimsGivenUp).toBe(0);
     // Twelve without; a full collection between them takes two.
     expect(new Set(reads.map(({ buffer }) => buffer)).size).toBeLessThan(10);
   }));
