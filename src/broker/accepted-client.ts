@@ -40,6 +40,8 @@ export class AcceptedClient {
   #publishGate: PublishGate | undefined;
   #subscribePath: SubscribePath | undefined;
   #subscribeGate: Subscribes | undefined;
+  /** Its session has filters from before, and takes nothing for them until it is opened. */
+  #isDeaf: boolean;
 
   constructor(shared: ConnectionParts, parts: AcceptedParts, { session, inbox }: Opened) {
     this.session = session;
@@ -47,11 +49,18 @@ export class AcceptedClient {
     this.#shared = shared;
     this.#parts = parts;
     this.#inbox = inbox;
+    this.#isDeaf = session.subscriptionCount > 0;
     if (parts.hooks === undefined) return;
     const served = { session, queue: this.queue, subscribes: this.#pathOfSubscribes() };
     const gates = parts.hooks.accept(served);
     this.#publishGate = gates.publishes;
     this.#subscribeGate = gates.subscribes;
+  }
+
+  /** See `Session.open`. */
+  open(): void {
+    this.#isDeaf = false;
+    this.session.open();
   }
 
   /** REQUIRES: its connection has not ended. */
@@ -79,6 +88,8 @@ export class AcceptedClient {
   }
 
   admitPublish(topic: string): boolean {
+    // It has come with CONNECT, and may be for its own client.
+    if (this.#isDeaf) this.open();
     return this.#subscribePath?.admitPublish(topic) ?? true;
   }
 
@@ -88,7 +99,7 @@ export class AcceptedClient {
   }
 
   takesRuns(qos: Qos): boolean {
-    if (this.#publishGate?.asks || this.#subscribePath?.isChanging) return false;
+    if (this.#isDeaf || this.#publishGate?.asks || this.#subscribePath?.isChanging) return false;
     return this.queue.takesRuns(qos);
   }
 

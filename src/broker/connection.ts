@@ -384,7 +384,7 @@ export class ClientConnection
     this.#accepted.flush();
     // What was pipelined behind CONNECT may have ended it already.
     if (this.hasEnded()) return;
-    session.open();
+    this.#accepted.open();
     this.#timers.watch();
     this.#reading.update();
   }

@@ -1,0 +1,35 @@
+// A client that resumes its session and does not wait for CONNACK.
+
+import { expect, test } from "vitest";
+import type { Qos } from "../../../src/mqtt/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { connecting, publishing } from "../../support/raw-mqtt.ts";
+
+const durable = { properties: { sessionExpiryS: 3600 } };
+
+/** A durable client `c` with one filter. */
+async function start(filter: string, qos: Qos) {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 5 });
+  const first = (await world.connect("c", durable)).subscribe(filter, { qos });
+  await world.advance(200);
+  return { world, first };
+}
+
+test.each<[string, Qos, Qos, number]>([
+  ["t", 1, 0, 1],
+  ["t", 0, 1, 1],
+  ["t", 0, 0, 50],
+  ["$share/g/t", 1, 0, 1],
+])(
+  "%s at QoS %i gets what its client publishes at %i, %i times",
+  async (filter, own, qos, count) => {
+    const { world, first } = await start(filter, own);
+    first.disconnect();
+    await world.advance(200);
+    const messages = Array(count).fill(publishing("t", "x", { qos }));
+    const client = (await world.dial()).say(connecting("c", durable), ...messages);
+    await world.advance(200);
+    const lines = client.take().filter((line) => !line.startsWith("puback"));
+    expect(lines).toEqual(["connack 0x00 present", ...Array(count).fill("publish t x q0")]);
+  },
+);
