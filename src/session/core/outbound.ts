@@ -126,7 +126,8 @@ export class Outbound {
     for (const entry of this.table.values()) {
       if (entry.stage === "released") {
         this.#enterWindow(entry);
-        this.#outlet.pubrel(entry.packetId, 0);
+        // Else its PUBREC has come with CONNECT, and PUBREL follows the record.
+        if (entry.releaseBound) this.#outlet.pubrel(entry.packetId, 0);
       } else {
         this.#enqueue(entry);
         this.#resendsLeft++;

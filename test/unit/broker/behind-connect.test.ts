@@ -33,3 +33,18 @@ test.each<[string, Qos, Qos, number]>([
     expect(lines).toEqual(["connack 0x00 present", ...Array(count).fill("publish t x q0")]);
   },
 );
+
+test("a PUBREC has its PUBREL only when the release is durable", async () => {
+  const { world, first } = await start("t", 2);
+  (await world.connect("p")).publish("t", "x", { qos: 2 });
+  await world.advance(200);
+  expect(first.take().at(-1)).toBe("publish t x q2 #1");
+  first.drop();
+  await world.advance(200);
+  const client = await world.dial();
+  client.autoAck = true;
+  const pubrec = { type: "pubrec", packetId: 1, reasonCode: 0, properties: {} } as const;
+  client.say(connecting("c", durable), pubrec);
+  await world.advance(200);
+  expect(client.take()).toEqual(["connack 0x00 present", "pubrel #1"]);
+});
