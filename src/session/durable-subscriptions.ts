@@ -4,7 +4,7 @@
 // Invariants: the interest of a filter granted QoS 1 or 2 is counted before its write begins and
 // until its removal is durable: by its row, and while that is on its way from here; a filter that the
 // session has keeps its start; a filter granted QoS 0 has no durable interest, and starts anew with
-// every connection.
+// every connection, a shared one with every SUBSCRIBE: its group would deal all again since then.
 // A new filter is read with from the very moment that is its start, although its write is under way:
 // what matches in between is dispatched in its place, not passed over now and found by the reader
 // of a later connection, behind newer messages. So a message may come before the SUBACK (3.8.4-3).
@@ -13,7 +13,7 @@
 // A write of unknown fate is made again: to take it back here alone would part session and store.
 
 import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
-import type { MapWrite, SubscriberFilter } from "../store/index.ts";
+import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
@@ -166,7 +166,7 @@ export class DurableSubscriptions {
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
       const isNew = before === undefined;
-      const record = { subscription, start: before?.start ?? tail };
+      const record = { subscription, start: keptStart(before) ?? tail };
       changes.push(this.#want(filter, record));
       if (isNew) this.#host.filterAsked(record);
       const job = asksRetained(subscription, isNew) ? this.#jobs.create(filter) : undefined;
@@ -390,6 +390,12 @@ export function asksRetained(subscription: Subscription, isNew: boolean): boolea
 
 function isLasting(record: SubscriptionRecord | undefined): record is SubscriptionRecord {
   return record !== undefined && record.subscription.qos > 0;
+}
+
+function keptStart(record: SubscriptionRecord | undefined): Positions | undefined {
+  if (record === undefined) return undefined;
+  const { filter, qos } = record.subscription;
+  return qos === 0 && sharedTopicFilter(filter) !== undefined ? undefined : record.start;
 }
 
 function refused(result: SubscribeResult, error: CodedError): SubscribeResult {

@@ -1,0 +1,29 @@
+// A durable client that subscribes a filter again, above the QoS 0 at which it has had messages.
+
+import { expect, test } from "vitest";
+import type { Qos } from "../../../src/mqtt/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+
+const durable = { properties: { sessionExpiryS: 3600 } };
+
+/** `c` is sent a message at each QoS in turn; another session has all of them stored. */
+async function receive(filter: string, levels: readonly Qos[]) {
+  const world = await BrokerWorld.start();
+  (await world.connect("keeper", durable)).subscribe("t");
+  const publisher = await world.connect("p");
+  const client = await world.connect("c", durable);
+  client.autoAck = true;
+  for (const [at, qos] of levels.entries()) {
+    client.subscribe(filter, { qos });
+    await world.advance(2000);
+    publisher.publish("t", `${at}`);
+    await world.advance(2000);
+  }
+  return { world, client };
+}
+
+test("a group that begins when its member rises from QoS 0 deals nothing again", async () => {
+  const { client } = await receive("$share/g/t", [1, 0, 1]);
+  const messages = client.take().filter((line) => line.startsWith("publish"));
+  expect(messages).toEqual(["publish t 0 q1 #1", "publish t 1 q0", "publish t 2 q1 #2"]);
+});
