@@ -138,7 +138,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     }
   }
 
-  failed(): void {
+  wantCursorWritten(): void {
     this.#cursorChanged = true;
   }
 

@@ -39,6 +39,8 @@ export interface SubscriptionsHost {
   filterAsked(record: SubscriptionRecord): void;
   /** Comes into effect: durable now. */
   filterAdded(record: SubscriptionRecord): void;
+  /** A filter has risen from QoS 0: what it has passed would be owed by a cursor from before. */
+  filterRaised(): void;
   /** No longer in effect, or never was. */
   filterRemoved(filter: string): void;
 }
@@ -341,6 +343,7 @@ export class DurableSubscriptions {
       } else {
         this.#current.set(filter, after);
         this.#host.filterAdded(after);
+        if (before?.subscription.qos === 0 && isLasting(after)) this.#host.filterRaised();
       }
     }
     if (!this.#context.store.isShared) this.#noteStarts(changes);

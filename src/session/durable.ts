@@ -421,6 +421,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#listen(record.subscription);
   }
 
+  filterRaised(): void {
+    this.#dispatch.wantCursorWritten();
+    this.changed(true);
+  }
+
   filterRemoved(filter: string): void {
     if (this.#stopped) return;
     if (sharedTopicFilter(filter) !== undefined) {
@@ -561,7 +566,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     }
     this.#outbound.table.failed(changes);
     this.#jobs.failed(jobs);
-    this.#dispatch.failed();
+    this.#dispatch.wantCursorWritten();
     if (ids !== undefined) this.#reservation.failed();
   }
 }

@@ -27,3 +27,13 @@ test("a group that begins when its member rises from QoS 0 deals nothing again",
   const messages = client.take().filter((line) => line.startsWith("publish"));
   expect(messages).toEqual(["publish t 0 q1 #1", "publish t 1 q0", "publish t 2 q1 #2"]);
 });
+
+test("what a filter had at QoS 0 before it rose is not owed after a crash", async () => {
+  const { world, client } = await receive("t", [0]);
+  client.subscribe("t", { qos: 2 });
+  await world.advance(100);
+  await world.crash();
+  const next = await world.connect("c", durable);
+  await world.advance(2000);
+  expect(next.take()).toEqual(["connack 0x00 present"]);
+});
