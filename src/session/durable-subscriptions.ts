@@ -66,6 +66,8 @@ export class DurableSubscriptions {
   #budget: FilterBudget | undefined;
   /** In effect. */
   readonly #current = new SlimMap<string, SubscriptionRecord>();
+  /** Given up by a write that is under way. */
+  #givenUp: Map<string, SubscriptionRecord> | undefined;
   /** Where other nodes write too. */
   #batches: RequestBatches | undefined;
 
@@ -192,13 +194,16 @@ export class DurableSubscriptions {
     // Given up before and not yet durably: nobody may be told so before it is.
     const leaving = new Map<string, SubscriptionRecord>();
     const existed = filters.map((filter) => {
-      if (!this.#wanted.has(filter)) {
-        const record = this.#current.get(filter);
+      const wanted = this.#wanted.get(filter);
+      if (wanted === undefined) {
+        const record = this.#givenUp?.get(filter) ?? this.#current.get(filter);
         if (record === undefined) return false;
         leaving.set(filter, record);
         jobs.push(deleteKey(this.#host.keys.sub(filter)));
         return false;
       }
+      this.#givenUp ??= new Map();
+      this.#givenUp.set(filter, wanted);
       changes.push(this.#want(filter, undefined));
       if (this.#jobs.remove(filter)) jobs.push(deleteKey(this.#host.keys.job(filter)));
       return true;
@@ -209,6 +214,9 @@ export class DurableSubscriptions {
         return;
       }
       this.#submit(changes, jobs, (error) => {
+        for (const { filter, before } of changes) {
+          if (this.#givenUp?.get(filter) === before) this.#givenUp?.delete(filter);
+        }
         if (error !== undefined) return reject(error);
         this.#forget(leaving);
         resolve(existed);

@@ -186,3 +186,12 @@ test("a retained message that was put off for a later SUBSCRIBE comes though tha
     "publish t kept q1 #1 retain",
   ]);
 });
+
+test("a second UNSUBSCRIBE is not answered before the first, though SUBACK is still to come", async () => {
+  const { world, client } = await start(100);
+  client.subscribe("t");
+  await world.advance(50);
+  client.say(leaving("t", 2), leaving("t", 3));
+  await world.advance(1000);
+  expect(client.take()).toEqual(["suback #1 0x01", "unsuback #2 0x00", "unsuback #3 0x11"]);
+});
