@@ -378,6 +378,8 @@ export class DurableSubscriptions {
     for (const { filter, before, after } of [...changes].reverse()) {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
+      // Asked for and given up again since.
+      if (after === undefined && (this.#givenUp?.get(filter) ?? before) !== before) continue;
       if (isLasting(after) && !isLasting(before)) this.#interest.leave(filter);
       this.#setWanted(filter, before);
       if (before === undefined) this.#host.filterRemoved(filter);

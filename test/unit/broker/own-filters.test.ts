@@ -195,3 +195,24 @@ test("a second UNSUBSCRIBE is not answered before the first, though SUBACK is st
   await world.advance(1000);
   expect(client.take()).toEqual(["suback #1 0x01", "unsuback #2 0x00", "unsuback #3 0x11"]);
 });
+
+test("an UNSUBSCRIBE that fails does not bring back what a later one gives up", async () => {
+  const { world, client, witness } = await start(100);
+  client.subscribe("t", { qos: 0 });
+  await world.advance(500);
+  const store = world.store.inner as FakeStore;
+  store.failWrites = storeErrors.closed();
+  client.say(leaving("t", 2));
+  await world.advance(50);
+  store.failWrites = undefined;
+  client.say(subscribing(["t"], {}, 3), leaving("t", 4));
+  await world.advance(1000);
+  witness.publish("t", "unwanted", { qos: 0 });
+  await world.advance(1000);
+  expect(client.take().sort()).toEqual([
+    "suback #1 0x00",
+    "suback #3 0x01",
+    "unsuback #2 0x83",
+    "unsuback #4 0x00",
+  ]);
+});
