@@ -326,8 +326,12 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   deliver(message: Ttv, subscriptions: readonly Subscription[], stored: boolean): void {
     if (stored || this.#stopped || !this.#opened) return;
     const choice = chooseDelivery(message, subscriptions, this.clientId);
-    // Unstored at QoS 1 or 2: published before this subscription's interest was counted.
-    if (choice === undefined || choice.qos !== 0) return;
+    if (choice === undefined) return;
+    if (choice.qos > 0) {
+      // Published before the interest of those above QoS 0 was counted: it is for the others.
+      const others = subscriptions.filter(({ qos }) => qos === 0);
+      return this.deliver(message, others, false);
+    }
     if (this.#dispatch.takeUnstored(message, subscriptions)) return;
     if (sendQos0(this.#context, this.#link, message, choice)) this.#jobs.noteLive(message);
   }

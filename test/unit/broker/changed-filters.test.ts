@@ -1,4 +1,4 @@
-// A durable client that subscribes a filter again, above the QoS 0 at which it has had messages.
+// A durable client that has a filter at QoS 0, and subscribes it or one that overlaps it above that.
 
 import { expect, test } from "vitest";
 import type { Qos } from "../../../src/mqtt/index.ts";
@@ -36,4 +36,20 @@ test("what a filter had at QoS 0 before it rose is not owed after a crash", asyn
   const next = await world.connect("c", durable);
   await world.advance(2000);
   expect(next.take()).toEqual(["connack 0x00 present"]);
+});
+
+test("a filter at QoS 0 keeps its message where a later one above QoS 0 matches it too", async () => {
+  const world = await BrokerWorld.start({ store: { commitMs: 10 } });
+  const client = (await world.connect("c", durable)).subscribe("t", { qos: 0 });
+  (await world.connect("keeper", durable)).subscribe("kept/slowly");
+  const publisher = await world.connect("p");
+  // Nobody durable wants the second yet, and it waits for the first.
+  world.store.keepsAnswers = true;
+  publisher.publish("kept/slowly", "first").publish("t", "second", { id: 2 });
+  await world.advance(5);
+  client.subscribe("+", {}, 2);
+  await world.advance(100);
+  for (const kept of world.store.kept) kept.commit();
+  await world.advance(100);
+  expect(client.take()).toEqual(["suback #1 0x00", "suback #2 0x01", "publish t second q0"]);
 });
