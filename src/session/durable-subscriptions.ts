@@ -4,7 +4,7 @@
 // Invariants: the interest of a filter granted QoS 1 or 2 is counted before its write begins and
 // until its removal is durable: by its row, and while that is on its way from here; a filter that the
 // session has keeps its start; a filter granted QoS 0 has no durable interest, and starts anew with
-// every connection.
+// every connection, a shared one with every SUBSCRIBE: its group would deal all again since then.
 // A new filter is read with from the very moment that is its start, although its write is under way:
 // what matches in between is dispatched in its place, not passed over now and found by the reader
 // of a later connection, behind newer messages. So a message may come before the SUBACK (3.8.4-3).
@@ -13,7 +13,7 @@
 // A write of unknown fate is made again: to take it back here alone would part session and store.
 
 import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
-import type { MapWrite, SubscriberFilter } from "../store/index.ts";
+import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
@@ -39,6 +39,8 @@ export interface SubscriptionsHost {
   filterAsked(record: SubscriptionRecord): void;
   /** Comes into effect: durable now. */
   filterAdded(record: SubscriptionRecord): void;
+  /** A filter has risen from QoS 0: what it has passed would be owed by a cursor from before. */
+  filterRaised(): void;
   /** No longer in effect, or never was. */
   filterRemoved(filter: string): void;
 }
@@ -64,6 +66,8 @@ export class DurableSubscriptions {
   #budget: FilterBudget | undefined;
   /** In effect. */
   readonly #current = new SlimMap<string, SubscriptionRecord>();
+  /** Given up by a write that is under way. */
+  #givenUp: Map<string, SubscriptionRecord> | undefined;
   /** Where other nodes write too. */
   #batches: RequestBatches | undefined;
 
@@ -166,7 +170,7 @@ export class DurableSubscriptions {
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
       const isNew = before === undefined;
-      const record = { subscription, start: before?.start ?? tail };
+      const record = { subscription, start: keptStart(before) ?? tail };
       changes.push(this.#want(filter, record));
       if (isNew) this.#host.filterAsked(record);
       const job = asksRetained(subscription, isNew) ? this.#jobs.create(filter) : undefined;
@@ -190,13 +194,16 @@ export class DurableSubscriptions {
     // Given up before and not yet durably: nobody may be told so before it is.
     const leaving = new Map<string, SubscriptionRecord>();
     const existed = filters.map((filter) => {
-      if (!this.#wanted.has(filter)) {
-        const record = this.#current.get(filter);
+      const wanted = this.#wanted.get(filter);
+      if (wanted === undefined) {
+        const record = this.#givenUp?.get(filter) ?? this.#current.get(filter);
         if (record === undefined) return false;
         leaving.set(filter, record);
         jobs.push(deleteKey(this.#host.keys.sub(filter)));
         return false;
       }
+      this.#givenUp ??= new Map();
+      this.#givenUp.set(filter, wanted);
       changes.push(this.#want(filter, undefined));
       if (this.#jobs.remove(filter)) jobs.push(deleteKey(this.#host.keys.job(filter)));
       return true;
@@ -207,6 +214,9 @@ export class DurableSubscriptions {
         return;
       }
       this.#submit(changes, jobs, (error) => {
+        for (const { filter, before } of changes) {
+          if (this.#givenUp?.get(filter) === before) this.#givenUp?.delete(filter);
+        }
         if (error !== undefined) return reject(error);
         this.#forget(leaving);
         resolve(existed);
@@ -341,6 +351,7 @@ export class DurableSubscriptions {
       } else {
         this.#current.set(filter, after);
         this.#host.filterAdded(after);
+        if (before?.subscription.qos === 0 && isLasting(after)) this.#host.filterRaised();
       }
     }
     if (!this.#context.store.isShared) this.#noteStarts(changes);
@@ -367,6 +378,8 @@ export class DurableSubscriptions {
     for (const { filter, before, after } of [...changes].reverse()) {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
+      // Asked for and given up again since.
+      if (after === undefined && (this.#givenUp?.get(filter) ?? before) !== before) continue;
       if (isLasting(after) && !isLasting(before)) this.#interest.leave(filter);
       this.#setWanted(filter, before);
       if (before === undefined) this.#host.filterRemoved(filter);
@@ -390,6 +403,12 @@ export function asksRetained(subscription: Subscription, isNew: boolean): boolea
 
 function isLasting(record: SubscriptionRecord | undefined): record is SubscriptionRecord {
   return record !== undefined && record.subscription.qos > 0;
+}
+
+function keptStart(record: SubscriptionRecord | undefined): Positions | undefined {
+  if (record === undefined) return undefined;
+  const { filter, qos } = record.subscription;
+  return qos === 0 && sharedTopicFilter(filter) !== undefined ? undefined : record.start;
 }
 
 function refused(result: SubscribeResult, error: CodedError): SubscribeResult {
