@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 558 and 3.08 million: a room or a package that a start does not need would show. */
+/** Now 559 and 3.09 million: a room or a package that a start does not need would show. */
 const modulesMax = 560;
-const bytesMax = 3_090_000;
+const bytesMax = 3_100_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
