@@ -40,7 +40,7 @@ export class AcceptedClient {
   #publishGate: PublishGate | undefined;
   #subscribePath: SubscribePath | undefined;
   #subscribeGate: Subscribes | undefined;
-  /** Its session has filters from before, and takes nothing for them until it is opened. */
+  /** Its session has filters from before, and takes nothing for them until it listens. */
   #isDeaf: boolean;
 
   constructor(shared: ConnectionParts, parts: AcceptedParts, { session, inbox }: Opened) {
@@ -88,8 +88,11 @@ export class AcceptedClient {
   }
 
   admitPublish(topic: string): boolean {
-    // It has come with CONNECT, and may be for its own client.
-    if (this.#isDeaf) this.open();
+    if (this.#isDeaf) {
+      // This PUBLISH has come with CONNECT, and may be for its own client.
+      this.#isDeaf = false;
+      this.session.listen?.();
+    }
     return this.#subscribePath?.admitPublish(topic) ?? true;
   }
 

@@ -250,6 +250,11 @@ export interface Session {
    * session meanwhile; the evidence is gone then.
    */
   confirm?(): Promise<void>;
+  /**
+   * The CONNACK is out, and what came with CONNECT is being read: it takes what is published from now
+   * on. What it is owed waits for `open`, since DISCONNECT may follow. Only of durable sessions.
+   */
+  listen?(): void;
   /** The CONNACK is out: resends and deliveries may begin. */
   open(): void;
   /**

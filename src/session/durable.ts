@@ -93,7 +93,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   /** Looks after what the last checkpoint has left out. */
   #followUp: Cancel | undefined;
   #whenAnswered: Array<() => void> | undefined;
-  #opened = false;
+  #listens = false;
   #stopped = false;
 
   constructor(
@@ -213,19 +213,23 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     throw sessionErrors.overtaken({ clientId: JSON.stringify(this.clientId) });
   }
 
-  open(): void {
-    if (this.#opened || this.#stopped) return;
-    this.#opened = true;
+  listen(): void {
+    if (this.#listens || this.#stopped) return;
+    this.#listens = true;
     this.#tellAnswered();
-    for (const { subscription } of this.#subscriptions.current()) this.#listen(subscription);
+    for (const { subscription } of this.#subscriptions.current()) this.#listenTo(subscription);
     this.#outbound.open();
     this.#jobs.open();
+  }
+
+  open(): void {
+    this.listen();
     this.#dispatch.open();
   }
 
   /** Waits until its CONNACK is out, or it has stopped; no longer than a takeover would. */
   async answered(): Promise<void> {
-    if (this.#opened || this.#stopped) return;
+    if (this.#listens || this.#stopped) return;
     const { clock, settings } = this.#context;
     const told = new Promise<void>((resolve) => {
       this.#whenAnswered ??= [];
@@ -239,8 +243,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     for (const tell of this.#whenAnswered.splice(0)) tell();
   }
 
-  #listen(subscription: Subscription): void {
-    if (!this.#opened || this.#stopped) return;
+  #listenTo(subscription: Subscription): void {
+    if (!this.#listens || this.#stopped) return;
     const { live, groups } = this.#context;
     const { filter } = subscription;
     if (sharedTopicFilter(filter) === undefined) live.set(this, subscription);
@@ -324,7 +328,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   /** Unstored messages, straight from the publisher: only QoS 0 is left to be served that way. */
   deliver(message: Ttv, subscriptions: readonly Subscription[], stored: boolean): void {
-    if (stored || this.#stopped || !this.#opened) return;
+    if (stored || this.#stopped || !this.#listens) return;
     const choice = chooseDelivery(message, subscriptions, this.clientId);
     if (choice === undefined) return;
     if (choice.qos > 0) {
@@ -337,7 +341,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   deliverRun(run: MessageRun, subscriptions: readonly Subscription[]): number {
-    if (run.isStored || this.#stopped || !this.#opened) return run.count;
+    if (run.isStored || this.#stopped || !this.#listens) return run.count;
     return this.#dispatch.takeUnstoredRun(run, subscriptions);
   }
 
@@ -422,7 +426,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   filterAdded(record: SubscriptionRecord): void {
     this.filterAsked(record);
-    this.#listen(record.subscription);
+    this.#listenTo(record.subscription);
   }
 
   filterRaised(): void {
@@ -475,7 +479,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       link: this.#link,
       outbound: this.#outbound,
       sessionEpoch: this.epoch,
-      mayTake: () => this.#opened && !this.#stopped,
+      mayTake: () => this.#listens && !this.#stopped,
       ownWaits: () => this.#dispatch.waits,
       took: () => this.#dispatch.renewIfWanted(),
       pump: () => this.#dispatch.pump(),
