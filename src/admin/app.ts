@@ -156,7 +156,7 @@ class Api {
   readonly #handlers: Handlers;
   readonly #downloads: Downloads;
   readonly #places: Places;
-  /** Under way. It takes milliseconds, and one slice may ask for five. */
+  /** The text that is being made. That takes milliseconds, so pipelined requests share it. */
   #scrape: Promise<string> | undefined;
 
   constructor(settings: AdminSettings, parts: AppParts, events: EventStreams) {

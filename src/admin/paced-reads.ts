@@ -16,12 +16,12 @@ const lineFeed = 0x0a;
 export const turnMsMax = 8;
 /** For each: what a client of MQTT has among floods. */
 export const shareMs = 2;
-/** Out of the line in one turn; so many plain requests take all of its time. */
+/** Readers that are called out of the line in one turn; so many plain requests take all of its time. */
 const callsMax = 32;
 
 type Reader = {
   readonly socket: Socket;
-  /** The last in which it was read, and when its share of that ends. */
+  /** The last turn in which it was read; `untilMs` is when its share of that turn ends. */
   turn?: number;
   untilMs: number;
   /** Its place in line, in the time of `#servedMs`: the least is called first. */
@@ -36,12 +36,13 @@ export class PacedReads {
   readonly #hold: PlannedTask;
   readonly #line = new Set<Reader>();
   #turn = 0;
-  /** A moment, not a sum: handlers run behind the parser, and take most of the time. */
+  /** When this turn is used up. Time in the parser is not summed: handlers behind it take most. */
   #untilMs: number | undefined;
+  /** From when on arrivals hold the line up no longer. */
   #holdUntilMs: number | undefined;
   /** What all calls have taken. */
   #servedMs = 0;
-  #plannedCount = 0;
+  #plannedCallCount = 0;
   #called: Reader | undefined;
   #calledMs = 0;
 
@@ -124,7 +125,7 @@ export class PacedReads {
 
   /** Two tasks for each call: the handlers of what it has parsed run between them. */
   #planCalls(): void {
-    for (; this.#plannedCount < Math.min(this.#line.size, callsMax); this.#plannedCount++) {
+    for (; this.#plannedCallCount < Math.min(this.#line.size, callsMax); this.#plannedCallCount++) {
       this.#clock.soon(this.#beginCall);
       this.#clock.soon(this.#endCall);
     }
@@ -153,7 +154,7 @@ export class PacedReads {
       // Else the time of MQTT would use up the share, and all that comes next stand in line again.
       if (this.#line.size === 0) this.#endTurn();
     }
-    this.#plannedCount--;
+    this.#plannedCallCount--;
     this.#planCalls();
   };
 }

@@ -59,6 +59,7 @@ type Waiting = {
   readonly upgrade: Upgrade;
   readonly remote: string;
   readonly certificate: PeerCertificate | undefined;
+  /** What followed the head in its read, kept from the parser; set once the head has ended. */
   behindHead?: Buffer;
 };
 

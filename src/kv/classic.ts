@@ -70,8 +70,8 @@ const lastKey = Buffer.alloc(64, 0xff);
 const stretchBuffers = 4;
 const stretchPageRows = 100;
 /**
- * Of a store's tables: some thousand rows. Fewer are not worth a look at the manifest. Not of the
- * range: even behind an empty one a cursor passes over all deleted rows, and leaves them mapped.
+ * Of all tables of a store: some thousand rows. Fewer are not worth a look at the manifest. The size
+ * of the range does not count: behind an empty one too a cursor walks deleted rows, and maps them.
  */
 const skimBytesMin = 64 * 1024;
 

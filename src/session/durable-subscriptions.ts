@@ -39,7 +39,7 @@ export interface SubscriptionsHost {
   filterAsked(record: SubscriptionRecord): void;
   /** Comes into effect: durable now. */
   filterAdded(record: SubscriptionRecord): void;
-  /** A filter has risen from QoS 0: what it has passed would be owed by a cursor from before. */
+  /** A filter has risen from QoS 0. With an older cursor a crash would bring its messages again. */
   filterRaised(): void;
   /** No longer in effect, or never was. */
   filterRemoved(filter: string): void;
@@ -405,6 +405,7 @@ function isLasting(record: SubscriptionRecord | undefined): record is Subscripti
   return record !== undefined && record.subscription.qos > 0;
 }
 
+/** The start that a new SUBSCRIBE of its filter inherits; undefined: it starts at the tail. */
 function keptStart(record: SubscriptionRecord | undefined): Positions | undefined {
   if (record === undefined) return undefined;
   const { filter, qos } = record.subscription;

@@ -38,7 +38,7 @@ const blockBytesMax = 8 * 1024;
 const tailBytes = 8;
 const typeValue = 1;
 const nothing: Buffer = Buffer.alloc(0);
-/** One for all tables: an index is read in one go. That of 2 MiB of small rows has 40 KiB. */
+/** Shared by all skims, so never held over an await. The index of 2 MiB of small rows has 40 KiB. */
 const lendIndex = createLender(64 * 1024);
 
 type Lenders = readonly [window: Allocate, block: Allocate];

@@ -41,18 +41,8 @@ export function readTable(file: Buffer): LevelTable {
 
 /** Like `readTable`, without the entries and part by part: undefined when every checksum is right. */
 export async function tableFault(read: ReadPart, sizeBytes: number): Promise<string | undefined> {
-  const listed = async (which: "filters" | "index"): Promise<Handle[] | undefined> => {
-    const place = footerHandle(
-      await read(Math.max(0, sizeBytes - footerBytes), footerBytes),
-      which,
-    );
-    if (place === undefined) return undefined;
-    return handlesIn(await read(place.offset, place.sizeBytes + trailerBytes), {
-      ...place,
-      offset: 0,
-    });
-  };
-  const [blocks, filters] = [await listed("index"), await listed("filters")];
+  const blocks = await readHandles(read, sizeBytes, "index");
+  const filters = await readHandles(read, sizeBytes, "filters");
   if (blocks === undefined) return "its index is damaged";
   if (filters === undefined) return "its list of filters is damaged";
   for (const handle of [...blocks, ...filters]) {
@@ -79,7 +69,20 @@ export async function tableIndexFault(
   return isChecked(block, { offset: 0, sizeBytes: place.sizeBytes }) ? undefined : fault;
 }
 
-/** What the index lists, or the list of filters. */
+/** As `handlesIn`, of a file that is read part by part. */
+async function readHandles(
+  read: ReadPart,
+  fileBytes: number,
+  list: "filters" | "index",
+): Promise<Handle[] | undefined> {
+  const footer = await read(Math.max(0, fileBytes - footerBytes), footerBytes);
+  const place = footerHandle(footer, list);
+  if (place === undefined) return undefined;
+  const stored = await read(place.offset, place.sizeBytes + trailerBytes);
+  return handlesIn(stored, { ...place, offset: 0 });
+}
+
+/** The handles in the index, or in the list of filters; undefined where that is damaged. */
 function handlesIn(file: Buffer, list: Handle | undefined): Handle[] | undefined {
   const block = list === undefined ? undefined : readBlock(file, list);
   const rows = block === undefined ? undefined : rowsOf(block);

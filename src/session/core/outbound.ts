@@ -126,7 +126,7 @@ export class Outbound {
     for (const entry of this.table.values()) {
       if (entry.stage === "released") {
         this.#enterWindow(entry);
-        // Else its PUBREC has come with CONNECT, and PUBREL follows the record.
+        // A PUBREC that came with CONNECT is not durable yet: `committed` sends its PUBREL.
         if (entry.releaseBound) this.#outlet.pubrel(entry.packetId, 0);
       } else {
         this.#enqueue(entry);
