@@ -18,6 +18,8 @@ export const turnMsMax = 8;
 export const shareMs = 2;
 /** Readers that are called out of the line in one turn; so many plain requests take all of its time. */
 const callsMax = 32;
+/** So many are served in four turns, and as they came: beside a busy broker honest ones wait too. */
+const shortLineMax = 16;
 
 type Reader = {
   readonly socket: Socket;
@@ -62,7 +64,7 @@ export class PacedReads {
    * hundreds: turns that take one are left short, for as long as a full one lasts.
    */
   noteArrival(): void {
-    if (this.#line.size === 0) return;
+    if (this.#line.size <= shortLineMax) return;
     const nowMs = this.#clock.elapsedMs();
     this.#holdUntilMs ??= nowMs + turnMsMax;
     if (nowMs < this.#holdUntilMs) this.#hold.plan();
@@ -120,7 +122,8 @@ export class PacedReads {
 
   /** Twice what all in line would take at this pace: who takes little comes before every flood. */
   #dueBehind(spentMs: number): number {
-    return this.#servedMs + 2 * spentMs * this.#line.size;
+    const { size } = this.#line;
+    return this.#servedMs + (size <= shortLineMax ? 0 : 2 * spentMs * size);
   }
 
   /** Two tasks for each call: the handlers of what it has parsed run between them. */

@@ -126,6 +126,7 @@ export class WebSocketDoor {
       socket.destroy();
       return;
     }
+    this.#waiting.delete(socket);
     const { upgrade, remote, certificate, behindHead } = waiting;
     const refusal = refusalOf(request, remote, this.#rules);
     if (refusal !== undefined) {

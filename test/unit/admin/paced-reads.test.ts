@@ -181,7 +181,8 @@ test.each([1, 100])("who takes little comes before floods of %i turns", async (f
   const honest = open(0.125);
   await turns(1);
   honest.send(1);
-  await turns(2);
+  // The first sixteen have found a short line; a round takes fifty turns.
+  await turns(floodTurns === 1 ? 6 : 2);
   expect(honest.slices).toBe(1);
 });
 
@@ -265,4 +266,15 @@ test("scrapes that come together share one text, and a later one has its own", a
   expect(read).toHaveBeenCalledTimes(1);
   await ask("/metrics");
   expect(read).toHaveBeenCalledTimes(2);
+});
+
+test("in a short line a connection that stays is not passed by new ones", async () => {
+  const { counts, open, turns } = paperPort();
+  const kept = open(shareMs);
+  await turns(40, () => {
+    if (kept.socket.readableLength === 0) kept.send(1);
+    for (let n = 0; n < 3; n++) open(shareMs).send(1);
+    counts.nowMs += 2 * turnMsMax;
+  });
+  expect(kept.slices).toBeGreaterThanOrEqual(10);
 });
