@@ -7,7 +7,7 @@
 // Only further requests of the same kind are read meanwhile: they share a commit. At a node by itself
 // a PUBLISH waits likewise, if a filter that is changing matches it.
 
-import { type Cancel, type Clock, isCodedError, SlimMap, SlimSet } from "../base/index.ts";
+import { type Cancel, type Clock, isCodedError, SlimSet } from "../base/index.ts";
 import {
   noProperties,
   type Properties,
@@ -20,6 +20,7 @@ import {
 import type { Session, SubscribeResult, Subscription } from "../session/index.ts";
 import { matches, splitTopic } from "../topic/index.ts";
 import type { Client, Rights } from "./access.ts";
+import { AskedFilters, failureMin, isGranted } from "./asked-filters.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { FilterLine } from "./filter-line.ts";
 import type { LimitedLog } from "./limited-log.ts";
@@ -54,7 +55,6 @@ export type SubscribePathParts = {
   readonly blockedChanged: () => void;
 };
 
-const failureMin = 0x80;
 /** A request counts once more for so many of its filters. */
 const filtersPerWeight = 16;
 /** So much more is read of who is being taken over: its DISCONNECT may stand behind it. */
@@ -76,10 +76,7 @@ type Asked = {
 
 export class SubscribePath {
   readonly #parts: SubscribePathParts;
-  /** The last request under way that names a filter. */
-  readonly #lastAsked = new SlimMap<string, object>();
-  /** Subscribed by a request that was answered as a failure. */
-  readonly #unwanted = new SlimSet<string>();
+  readonly #filters = new AskedFilters();
   /** Of a durable session at a node by itself. Forgotten behind a wait: nothing waits twice. */
   readonly #changing = new SlimSet<Request>();
   #unanswered = 0;
@@ -156,11 +153,11 @@ export class SubscribePath {
     // Behind others it goes their way, so that its answer keeps its place.
     if (wanted.length === 0 && !this.isHolding) return this.#answer(asked, []);
     this.#begin("subscribe", request);
-    for (const { filter } of wanted) this.#lastAsked.set(filter, request);
+    const serial = this.#filters.begin(wanted);
     waitFor(clock, settings.subscribeWaitMs, this.#subscribed(session.subscribe(wanted)), {
-      value: this.#grant.bind(this, asked),
+      value: this.#grant.bind(this, asked, serial),
       error: (error) => {
-        this.#forget(asked);
+        this.#settle(asked);
         this.#failed("subscribe", error, () => this.#answer(asked, []));
         this.#finish(request);
       },
@@ -169,24 +166,24 @@ export class SubscribePath {
         this.#answer(asked, []);
       },
       valueAfter: (results) => {
-        this.#takeBack(request, results);
-        this.#forget(asked);
+        this.#filters.cameLate(serial, results);
+        this.#settle(asked);
         this.#finish(request);
       },
       errorAfter: () => {
-        this.#forget(asked);
+        this.#settle(asked);
         this.#finish(request);
       },
     });
   }
 
-  #grant(asked: Asked, results: readonly SubscribeResult[]): void {
+  #grant(asked: Asked, serial: number, results: readonly SubscribeResult[]): void {
     const { session, subscribed, sys, owner } = this.#parts;
     const granted = results.filter(isGranted);
-    for (const { subscription } of granted) this.#unwanted.delete(subscription.filter);
-    this.#forget(asked);
+    this.#filters.answered(serial, results);
     this.#answer(asked, results);
     session.sendRetained(granted);
+    this.#settle(asked);
     subscribed?.(granted);
     sys.greet(owner.client.clientId, granted);
     this.#answered();
@@ -262,31 +259,16 @@ export class SubscribePath {
     return settings.denySubscribeCode;
   }
 
-  /** Not what a later request asks for too: its own answer says what becomes of that. */
-  #takeBack(request: SubscribeRequest, results: readonly SubscribeResult[]): void {
-    const granted = results.filter(isGranted);
-    for (const { subscription, isNew } of granted) {
-      if (isNew) this.#unwanted.add(subscription.filter);
-    }
+  /** Takes back what was written too late, where no other request may still be granted it. */
+  #settle({ wanted }: Asked): void {
     const { session, owner, log } = this.#parts;
-    const filters: string[] = [];
-    for (const result of granted) {
-      const { filter } = result.subscription;
-      if (this.#lastAsked.get(filter) !== request) continue;
-      if (this.#unwanted.delete(filter)) filters.push(filter);
-      // It stands from before, and its job has replaced one that may not have been through.
-      else session.sendRetained([result]);
-    }
-    if (filters.length === 0) return;
-    session.unsubscribe(filters).catch((error) => {
+    const { unwanted, standing } = this.#filters.finish(wanted);
+    // The job of each has replaced one that may not have been through.
+    if (standing.length > 0) session.sendRetained(standing);
+    if (unwanted.length === 0) return;
+    session.unsubscribe(unwanted).catch((error) => {
       log.warn("broker.subscribe_not_taken_back", { clientId: owner.client.clientId, error });
     });
-  }
-
-  #forget({ request, wanted }: Asked): void {
-    for (const { filter } of wanted) {
-      if (this.#lastAsked.get(filter) === request) this.#lastAsked.delete(filter);
-    }
   }
 
   #begin(kind: RequestKind, request: Request): void {
@@ -378,8 +360,4 @@ function subscriptionOf(
   identifier: number | undefined,
 ): Subscription {
   return { filter: text, ...options, identifier: identifier ?? 0 };
-}
-
-function isGranted(result: SubscribeResult): boolean {
-  return result.reasonCode < failureMin;
 }
