@@ -269,8 +269,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const source = { kind: "log", ref: assignment.ref, group: this.clientId } as const;
     const outgoing = { message, source, dup: assignment.sent, dealt: assignment };
     const outcome = this.#deal(outgoing, (member, { qos }) => {
-      // At most once: what may have been sent at QoS 0 is not sent again.
-      if (qos === 0) return inDoubt ? "taken" : "ask";
+      // At most once: what may have been sent at QoS 0 is not sent again. The others may be owed it.
+      if (qos === 0) return inDoubt ? "pass" : "ask";
       assignment.to(member, qos);
       return "ask";
     });
@@ -292,14 +292,15 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
 
   /**
    * Asks the members in turn. "acked": whoever took it has to ack it. `before` is called for each, and
-   * may decide itself; it comes before the message is sent, since the ack may come at once.
+   * may leave it out ("skip": but for a lower QoS); it comes before the message is sent, since the
+   * ack may come at once.
    *
    * Once one has said "wait" the message cannot be refused by all, so those without room for it
    * have nothing to add and are passed over. QoS 0 needs no slot.
    */
   #deal(
     outgoing: Omit<Outgoing, "choice"> & { readonly dealt: Dealt },
-    before: (member: Member, choice: Choice) => "taken" | "skip" | "ask",
+    before: (member: Member, choice: Choice) => "pass" | "skip" | "ask",
   ): DealOutcome | "acked" {
     this.#places ??= [...this.#connected.values()];
     const members = this.#places;
@@ -308,6 +309,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     const first = this.#choice.first(members, message);
     let refused = 0;
     let skipped = 0;
+    let passed = 0;
     let passesFull = false;
     for (let step = 0; step < members.length; step++) {
       const at = (first + step) % members.length;
@@ -315,11 +317,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       if (passesFull && !member.hasRoom && subscriptions[0].qos > 0) continue;
       const choice = chooseDelivery(message, subscriptions, "") as Choice;
       const decided = before(member, choice);
-      if (decided === "taken") return "taken";
-      if (decided === "skip") {
-        skipped++;
-        continue;
-      }
+      if (decided === "pass") passed++;
+      if (decided === "skip") skipped++;
+      if (decided !== "ask") continue;
       const isAcked = choice.qos > 0;
       const offer = { message, choice, source, dup, dealt: isAcked ? dealt : undefined };
       const outcome = member.deal(offer, subscriptions[0].filter);
@@ -330,13 +330,14 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       this.#context.counters.groupMessagesDealt++;
       return isAcked ? "acked" : "taken";
     }
-    if (refused + skipped < members.length) return "wait";
+    if (refused + skipped + passed < members.length) return "wait";
     if (skipped > 0) {
       // To wait would be for ever, and hold up all behind it: they get it at QoS 1, as on a cluster.
       const lowered = { ...keepMessage(message), qos: 1 } as const;
       return this.#deal({ message: lowered, source, dup, dealt }, before);
     }
-    this.#context.counters.tooLargeDropped++;
+    if (refused > 0) this.#context.counters.tooLargeDropped++;
+    else this.#context.counters.groupMessagesDropped++;
     return "refused";
   }
 
