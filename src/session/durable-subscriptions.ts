@@ -192,13 +192,12 @@ export class DurableSubscriptions {
     const changes: Change[] = [];
     const jobs: MapWrite[] = [];
     // Given up before and not yet durably: nobody may be told so before it is.
-    const leaving = new Map<string, SubscriptionRecord>();
+    const leaving = new Set<string>();
     const existed = filters.map((filter) => {
       const wanted = this.#wanted.get(filter);
       if (wanted === undefined) {
-        const record = this.#givenUp?.get(filter) ?? this.#current.get(filter);
-        if (record === undefined) return false;
-        leaving.set(filter, record);
+        if (!this.#givenUp?.has(filter) && !this.#current.has(filter)) return false;
+        leaving.add(filter);
         jobs.push(deleteKey(this.#host.keys.sub(filter)));
         return false;
       }
@@ -225,9 +224,12 @@ export class DurableSubscriptions {
   }
 
   /** They are gone from the store, also if the first attempt to remove them had failed. */
-  #forget(leaving: ReadonlyMap<string, SubscriptionRecord>): void {
-    for (const [filter, record] of leaving) {
-      if (this.#wanted.get(filter) === record) this.#apply([this.#want(filter, undefined)]);
+  #forget(leaving: ReadonlySet<string>): void {
+    for (const filter of leaving) {
+      const before = this.#current.get(filter);
+      if (before === undefined) continue;
+      if (this.#wanted.get(filter) === before) this.#setWanted(filter, undefined);
+      this.#apply([{ filter, before, after: undefined }]);
     }
   }
 
@@ -342,8 +344,7 @@ export class DurableSubscriptions {
   #apply(changes: readonly Change[]): void {
     for (const { filter, before, after } of changes) {
       // Who has asked for it again meanwhile has joined anew, and stays.
-      const leaves = !isLasting(after) && !isLasting(this.#wanted.get(filter));
-      if (isLasting(before) && leaves) this.#interest.leave(filter);
+      if (!isLasting(after) && !isLasting(this.#wanted.get(filter))) this.#interest.leave(filter);
       if (after === undefined) {
         this.#current.delete(filter);
         // Asked for again meanwhile: it is the new one that is read with.
@@ -373,17 +374,20 @@ export class DurableSubscriptions {
     }
   }
 
-  /** Last change first, so that each finds what it replaced. */
+  /** Back to what is in effect: what a change has replaced may have failed too. */
   #undo(changes: readonly Change[]): void {
     for (const { filter, before, after } of [...changes].reverse()) {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
       // Asked for and given up again since.
       if (after === undefined && (this.#givenUp?.get(filter) ?? before) !== before) continue;
-      if (isLasting(after) && !isLasting(before)) this.#interest.leave(filter);
-      this.#setWanted(filter, before);
-      if (before === undefined) this.#host.filterRemoved(filter);
-      if (after !== undefined) this.#undoJob({ filter, before, after });
+      const current = this.#current.get(filter);
+      if (isLasting(current)) this.#interest.join(filter, current.start);
+      else this.#interest.leave(filter);
+      this.#setWanted(filter, current);
+      if (current === undefined) this.#host.filterRemoved(filter);
+      else if (current !== before) this.#host.filterAsked(current);
+      if (after !== undefined) this.#undoJob({ filter, before: current, after });
     }
   }
 

@@ -1,0 +1,68 @@
+// Changes of one filter that are under way together, of which some cannot be written.
+
+import { expect, test } from "vitest";
+import type { Packet } from "../../../src/mqtt/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { type FakeStore, storeError } from "../../support/fake-store.ts";
+import { subscribing } from "../../support/raw-mqtt.ts";
+
+const durable = { properties: { sessionExpiryS: 3600 } };
+const shared = "$share/g/t";
+
+function leaving(filter: string, packetId: number): Packet {
+  return { type: "unsubscribe", packetId, filters: [filter], properties: {} };
+}
+
+async function start() {
+  const world = await BrokerWorld.start({ isWhole: true, store: { commitMs: 10 } });
+  const client = await world.connect("c", durable);
+  const publisher = await world.connect("p");
+  /** `behind` is asked while the write of `packets` is under way, and is written. */
+  const fail = async (packets: Packet[], behind: Packet[] = []): Promise<void> => {
+    const store = world.store.inner as FakeStore;
+    await world.advance(500);
+    client.take();
+    store.failWrites = storeError("STORE_NOT_LEADER", "retry");
+    client.say(...packets);
+    await world.advance(5);
+    store.failWrites = undefined;
+    if (behind.length > 0) client.say(...behind);
+    await world.advance(1000);
+  };
+  return { world, client, publisher, fail };
+}
+
+test.each(["t", shared])("two SUBSCRIBEs of %s that fail leave nothing", async (filter) => {
+  const { world, client, fail } = await start();
+  await fail([subscribing([filter]), subscribing([filter], {}, 2)]);
+  expect(world.store.interest.wants("t")).toBe(false);
+  client.say(leaving(filter, 3));
+  await world.advance(500);
+  expect(client.take()).toEqual(["suback #1 0x83", "suback #2 0x83", "unsuback #3 0x11"]);
+});
+
+test.each(["t", shared])("%s stands where UNSUBSCRIBE and SUBSCRIBE both fail", async (filter) => {
+  const { world, client, publisher, fail } = await start();
+  client.subscribe(filter);
+  await fail([leaving(filter, 2), subscribing([filter], {}, 3)]);
+  publisher.publish("t", "owed");
+  await world.advance(500);
+  expect(client.take()).toEqual(["unsuback #2 0x83", "suback #3 0x83", "publish t owed q1 #1"]);
+});
+
+test("a member that could not go down to QoS 0 leaves its group by UNSUBSCRIBE", async () => {
+  const { world, client, fail } = await start();
+  client.subscribe(shared);
+  await fail([subscribing([shared], { qos: 0 }, 2)], [leaving(shared, 3)]);
+  expect(client.take()).toEqual(["suback #2 0x83", "unsuback #3 0x00"]);
+  expect(world.store.interest.wants("t")).toBe(false);
+});
+
+test("a second UNSUBSCRIBE ends a filter whose change and first UNSUBSCRIBE have failed", async () => {
+  const { world, client, publisher, fail } = await start();
+  client.subscribe("t", { qos: 0 });
+  await fail([subscribing(["t"], { qos: 0 }, 2), leaving("t", 3)], [leaving("t", 4)]);
+  publisher.publish("t", "unwanted", { qos: 0 });
+  await world.advance(500);
+  expect(client.take().sort()).toEqual(["suback #2 0x83", "unsuback #3 0x83", "unsuback #4 0x11"]);
+});
