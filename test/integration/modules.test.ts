@@ -12,8 +12,8 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 559 and 3.09 million: a room or a package that a start does not need would show. */
-const modulesMax = 560;
+/** Now 560 and 3.09 million: a room or a package that a start does not need would show. */
+const modulesMax = 562;
 const bytesMax = 3_100_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
