@@ -1,6 +1,6 @@
 // A client whose CONNECT was accepted: its session, and the ways of its publishes and subscriptions.
-// Each way is made when it is first taken, since most clients take one of them only; where there are
-// hooks both are made at once, and gates stand before them.
+// Each way is made when it is first taken, since most clients take one of them only, and that of
+// subscriptions is let go between requests. Where there are hooks both stay, and gates stand before them.
 
 import type { Qos, ServerConnection } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
@@ -169,6 +169,9 @@ export class AcceptedClient {
       owner: connection,
       tap,
       blockedChanged: () => connection.blockedChanged(),
+      rested: () => {
+        if (hooks === undefined) this.#subscribePath = undefined;
+      },
     });
   }
 }

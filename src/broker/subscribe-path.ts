@@ -53,6 +53,8 @@ export type SubscribePathParts = {
   readonly subscribed: ((granted: readonly SubscribeResult[]) => void) | undefined;
   /** `blocked` may have changed. */
   readonly blockedChanged: () => void;
+  /** Nothing is under way, and it is as a new one would be. */
+  readonly rested: () => void;
 };
 
 /** A request counts once more for so many of its filters. */
@@ -315,6 +317,7 @@ export class SubscribePath {
     this.#weight -= weightOf(request);
     this.#filterCount -= request.filters.length;
     this.#parts.line?.finish(request.filters.length);
+    if (this.#weight === 0 && this.#mayHold && !this.isHolding) this.#parts.rested();
     if (wasBlocked) this.#parts.blockedChanged();
   }
 

@@ -3,6 +3,7 @@
 import fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { Reading } from "../../../src/broker/reading.ts";
+import { SubscribePath } from "../../../src/broker/subscribe-path.ts";
 import type { Packet, Qos } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
@@ -215,4 +216,16 @@ test("an UNSUBSCRIBE that fails does not bring back what a later one gives up", 
     "unsuback #2 0x83",
     "unsuback #4 0x00",
   ]);
+});
+
+test("the way of requests is one while they are under way, and is not kept behind them", async () => {
+  const { world, client } = await start(100);
+  const asked = vi.spyOn(SubscribePath.prototype, "subscribe");
+  onTestFinished(() => void vi.restoreAllMocks());
+  for (const [at, pauseMs] of [50, 100, 500, 5].entries()) {
+    client.subscribe(`t${at}`, {}, at + 1);
+    await world.advance(pauseMs);
+  }
+  const paths = asked.mock.contexts;
+  expect(paths.map((path) => paths.indexOf(path))).toEqual([0, 0, 0, 3]);
 });
