@@ -1,6 +1,6 @@
 // A client whose CONNECT was accepted: its session, and the ways of its publishes and subscriptions.
 // Each way is made when it is first taken, since most clients take one of them only, and that of
-// subscriptions is let go between requests. Where there are hooks both stay, and gates stand before them.
+// subscriptions is let go between requests. With hooks both stay, and gates stand before them.
 
 import type { Qos, ServerConnection } from "../mqtt/index.ts";
 import type { Session } from "../session/index.ts";
