@@ -296,7 +296,8 @@ export class DurableSubscriptions {
       this.#startJobs(changes).then(done, done);
       return;
     }
-    const waits = changes.map(({ filter }) => this.#interest.settled(filter));
+    // An UNSUBSCRIBE is done at once: it must not forget what a later change has brought.
+    const waits = changes.map(({ filter, after }) => after && this.#interest.settled(filter));
     if (waits.every((wait) => wait === undefined)) done();
     else Promise.all(waits).then(done, done);
   }

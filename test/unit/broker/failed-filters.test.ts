@@ -66,3 +66,19 @@ test("a second UNSUBSCRIBE ends a filter whose change and first UNSUBSCRIBE have
   await world.advance(500);
   expect(client.take().sort()).toEqual(["suback #2 0x83", "unsuback #3 0x83", "unsuback #4 0x11"]);
 });
+
+test("a repeated UNSUBSCRIBE beside a shared filter does not end the SUBSCRIBE behind it", async () => {
+  const { world, client, publisher } = await start();
+  // The group outlives this member.
+  (await world.connect("other", durable)).subscribe("$share/g/u");
+  client.say(subscribing(["t", "$share/g/u"]));
+  await world.advance(500);
+  client.say(leaving("t", 2));
+  await world.advance(5);
+  client.say({ type: "unsubscribe", packetId: 3, filters: ["t", "$share/g/u"], properties: {} });
+  client.subscribe("t", {}, 4);
+  await world.advance(500);
+  publisher.publish("t", "owed");
+  await world.advance(500);
+  expect(client.take().at(-1)).toBe("publish t owed q1 #1");
+});
