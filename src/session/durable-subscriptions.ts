@@ -139,10 +139,9 @@ export class DurableSubscriptions {
     });
   }
 
-  /** The job may be a later SUBSCRIBE's, and behind an UNSUBSCRIBE it would find nobody to send to. */
+  /** Left to a later change that is under way: behind an UNSUBSCRIBE it would find no filter. */
   sendRetained(filter: string): void {
     if (this.#wanted.get(filter) === this.#current.get(filter)) this.#jobs.activate(filter);
-    else this.#jobs.putOff(filter);
   }
 
   #barrierParts(): BarrierParts {

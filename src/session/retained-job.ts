@@ -21,7 +21,7 @@ export type Job = {
   /** Its record may be in the store: its changes and its end are written. */
   hasRow: boolean;
   active: boolean;
-  /** To an earlier SUBSCRIBE than the last: it has replaced that one's job, or was put off. */
+  /** Whatever becomes of later SUBSCRIBEs: one is durable, or it has replaced the job of one. */
   isOwed: boolean;
   /** An earlier connection has begun it. */
   isRestored: boolean;

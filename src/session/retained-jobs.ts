@@ -116,6 +116,7 @@ export class RetainedJobs {
   subscribed(filter: string, start: Positions, tail = noPositions): void {
     const job = this.#jobs.get(filter);
     if (job === undefined || job.start.size > 0) return;
+    job.isOwed = true;
     job.start = start;
     job.tail = tail;
     // Something may have been put meanwhile, and its turn may be far off.
@@ -132,12 +133,6 @@ export class RetainedJobs {
     job.active = true;
     this.#mayHaveActive = true;
     this.advance();
-  }
-
-  /** The SUBACK is out, and a later change of its filter under way: the end of that activates it. */
-  putOff(filter: string): void {
-    const job = this.#jobs.get(filter);
-    if (job !== undefined) job.isOwed = true;
   }
 
   /** A job that an earlier connection left. Active at once: its SUBACK is long out. */

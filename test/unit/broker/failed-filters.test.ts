@@ -1,7 +1,8 @@
 // Changes of one filter that are under way together, of which some cannot be written.
 
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import type { Packet } from "../../../src/mqtt/index.ts";
+import { SharedGroups } from "../../../src/session/groups/groups.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { type FakeStore, storeError } from "../../support/fake-store.ts";
 import { subscribing } from "../../support/raw-mqtt.ts";
@@ -81,4 +82,28 @@ test("a repeated UNSUBSCRIBE beside a shared filter does not end the SUBSCRIBE b
   publisher.publish("t", "owed");
   await world.advance(500);
   expect(client.take().at(-1)).toBe("publish t owed q1 #1");
+});
+
+test("a SUBSCRIBE that fails does not take the retained message of one that is not answered yet", async () => {
+  const { world, client, publisher } = await start();
+  const store = world.store.inner as FakeStore;
+  publisher.publish("t", "kept", { retain: true });
+  await world.advance(500);
+  let made = (): void => undefined;
+  const created = vi.spyOn(SharedGroups.prototype, "created");
+  onTestFinished(() => created.mockRestore());
+  created.mockReturnValue(
+    new Promise((resolve) => {
+      made = resolve;
+    }),
+  );
+  client.say(subscribing(["t", "$share/g/u"]));
+  await world.advance(100);
+  store.failWrites = storeError("STORE_NOT_LEADER", "retry");
+  client.subscribe("t", { retainHandling: 2 }, 2);
+  await world.advance(15);
+  store.failWrites = undefined;
+  made();
+  await world.advance(2000);
+  expect(client.take()).toContain("publish t kept q1 #1 retain");
 });
