@@ -1,9 +1,11 @@
 // Changes of one filter that are under way together, of which some cannot be written.
 
+import fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
-import type { Packet } from "../../../src/mqtt/index.ts";
+import type { Packet, Qos } from "../../../src/mqtt/index.ts";
 import { SharedGroups } from "../../../src/session/groups/groups.ts";
-import { BrokerWorld } from "../../support/broker-world.ts";
+import { amount } from "../../support/amount.ts";
+import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type FakeStore, storeError } from "../../support/fake-store.ts";
 import { subscribing } from "../../support/raw-mqtt.ts";
 
@@ -14,8 +16,8 @@ function leaving(filter: string, packetId: number): Packet {
   return { type: "unsubscribe", packetId, filters: [filter], properties: {} };
 }
 
-async function start() {
-  const world = await BrokerWorld.start({ isWhole: true, store: { commitMs: 10 } });
+async function start(settings: BrokerWorldOptions["settings"] = {}) {
+  const world = await BrokerWorld.start({ isWhole: true, store: { commitMs: 10 }, settings });
   const client = await world.connect("c", durable);
   const publisher = await world.connect("p");
   /** `behind` is asked while the write of `packets` is under way, and is written. */
@@ -106,4 +108,49 @@ test("a SUBSCRIBE that fails does not take the retained message of one that is n
   made();
   await world.advance(2000);
   expect(client.take()).toContain("publish t kept q1 #1 retain");
+});
+
+const change = fc.record({
+  subscribes: fc.boolean(),
+  qos: fc.constantFrom<Qos>(0, 1),
+  retainHandling: fc.constantFrom(0 as const, 2 as const),
+  /** Its answer waits for the group, and may be overtaken. */
+  filters: fc.constantFrom(["t"], ["t", "$share/g/u"]),
+  fails: fc.constantFrom(false, false, false, true),
+  pauseMs: fc.constantFrom(0, 0, 2, 6, 12, 25),
+});
+
+test("however changes overlap, fail and come late, the last answers hold", async () => {
+  const changes = fc.array(change, { minLength: 2, maxLength: 8, size: "max" });
+  const waits = fc.constantFrom(15, 25, 10_000);
+  const holds = fc.asyncProperty(changes, waits, async (asked, subscribeWaitMs) => {
+    const { world, client, publisher } = await start({ subscribeWaitMs });
+    const store = world.store.inner as FakeStore;
+    publisher.publish("t", "kept", { retain: true });
+    await world.advance(100);
+    client.autoAck = true;
+    for (const [at, { subscribes, filters, fails, pauseMs, ...options }] of asked.entries()) {
+      const packetId = at + 1;
+      store.failWrites = fails ? storeError("STORE_NOT_LEADER", "retry") : undefined;
+      if (subscribes) client.say(subscribing(filters, options, packetId));
+      else client.say({ type: "unsubscribe", packetId, filters, properties: {} });
+      if (pauseMs > 0) await world.advance(pauseMs);
+    }
+    store.failWrites = undefined;
+    await world.advance(4000);
+    publisher.publish("t", "probe");
+    await world.advance(500);
+    const answers = client.packets.filter((packet) => "reasonCodes" in packet);
+    answers.sort((a, b) => a.packetId - b.packetId);
+    expect(answers.map(({ packetId }) => packetId)).toEqual(asked.map((_, at) => at + 1));
+    const succeeded = asked.filter((_, at) => answers[at]!.reasonCodes[0]! < 0x80);
+    const since = asked.slice(asked.findLastIndex(({ subscribes }) => !subscribes) + 1);
+    const granted = since.filter((one) => succeeded.includes(one));
+    const heard = client.take().join();
+    if (granted.length > 0) expect(heard).toContain("probe");
+    if (granted.some(({ retainHandling }) => retainHandling === 0)) expect(heard).toContain("kept");
+    if (since.length === 0 && succeeded.at(-1) === asked.at(-1))
+      expect(heard).not.toContain("probe");
+  });
+  await fc.assert(holds, { numRuns: amount(200, 600, 10_000) });
 });
