@@ -157,6 +157,10 @@ export function subscribing(
   };
 }
 
+export function unsubscribing(filters: readonly string[], packetId = 1): Packet {
+  return { type: "unsubscribe", packetId, filters, properties: {} };
+}
+
 export function publishing(topic: string, payload: string, fields: PublishFields = {}): Packet {
   const { qos = 1, id = qos === 0 ? 0 : 1, retain = false, dup = false, properties = {} } = fields;
   const shape = { type: "publish", topic, qos, retain, dup, packetId: id, properties } as const;

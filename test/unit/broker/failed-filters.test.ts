@@ -7,14 +7,10 @@ import { SharedGroups } from "../../../src/session/groups/groups.ts";
 import { amount } from "../../support/amount.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type FakeStore, storeError } from "../../support/fake-store.ts";
-import { subscribing } from "../../support/raw-mqtt.ts";
+import { subscribing, unsubscribing } from "../../support/raw-mqtt.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const shared = "$share/g/t";
-
-function leaving(filter: string, packetId: number): Packet {
-  return { type: "unsubscribe", packetId, filters: [filter], properties: {} };
-}
 
 async function start(settings: BrokerWorldOptions["settings"] = {}) {
   const world = await BrokerWorld.start({ isWhole: true, store: { commitMs: 10 }, settings });
@@ -39,7 +35,7 @@ test.each(["t", shared])("two SUBSCRIBEs of %s that fail leave nothing", async (
   const { world, client, fail } = await start();
   await fail([subscribing([filter]), subscribing([filter], {}, 2)]);
   expect(world.store.interest.wants("t")).toBe(false);
-  client.say(leaving(filter, 3));
+  client.say(unsubscribing([filter], 3));
   await world.advance(500);
   expect(client.take()).toEqual(["suback #1 0x83", "suback #2 0x83", "unsuback #3 0x11"]);
 });
@@ -47,7 +43,7 @@ test.each(["t", shared])("two SUBSCRIBEs of %s that fail leave nothing", async (
 test.each(["t", shared])("%s stands where UNSUBSCRIBE and SUBSCRIBE both fail", async (filter) => {
   const { world, client, publisher, fail } = await start();
   client.subscribe(filter);
-  await fail([leaving(filter, 2), subscribing([filter], {}, 3)]);
+  await fail([unsubscribing([filter], 2), subscribing([filter], {}, 3)]);
   publisher.publish("t", "owed");
   await world.advance(500);
   expect(client.take()).toEqual(["unsuback #2 0x83", "suback #3 0x83", "publish t owed q1 #1"]);
@@ -56,7 +52,7 @@ test.each(["t", shared])("%s stands where UNSUBSCRIBE and SUBSCRIBE both fail", 
 test("a member that could not go down to QoS 0 leaves its group by UNSUBSCRIBE", async () => {
   const { world, client, fail } = await start();
   client.subscribe(shared);
-  await fail([subscribing([shared], { qos: 0 }, 2)], [leaving(shared, 3)]);
+  await fail([subscribing([shared], { qos: 0 }, 2)], [unsubscribing([shared], 3)]);
   expect(client.take()).toEqual(["suback #2 0x83", "unsuback #3 0x00"]);
   expect(world.store.interest.wants("t")).toBe(false);
 });
@@ -64,7 +60,10 @@ test("a member that could not go down to QoS 0 leaves its group by UNSUBSCRIBE",
 test("a second UNSUBSCRIBE ends a filter whose change and first UNSUBSCRIBE have failed", async () => {
   const { world, client, publisher, fail } = await start();
   client.subscribe("t", { qos: 0 });
-  await fail([subscribing(["t"], { qos: 0 }, 2), leaving("t", 3)], [leaving("t", 4)]);
+  await fail(
+    [subscribing(["t"], { qos: 0 }, 2), unsubscribing(["t"], 3)],
+    [unsubscribing(["t"], 4)],
+  );
   publisher.publish("t", "unwanted", { qos: 0 });
   await world.advance(500);
   expect(client.take().sort()).toEqual(["suback #2 0x83", "unsuback #3 0x83", "unsuback #4 0x11"]);
@@ -76,9 +75,9 @@ test("a repeated UNSUBSCRIBE beside a shared filter does not end the SUBSCRIBE b
   (await world.connect("other", durable)).subscribe("$share/g/u");
   client.say(subscribing(["t", "$share/g/u"]));
   await world.advance(500);
-  client.say(leaving("t", 2));
+  client.say(unsubscribing(["t"], 2));
   await world.advance(5);
-  client.say({ type: "unsubscribe", packetId: 3, filters: ["t", "$share/g/u"], properties: {} });
+  client.say(unsubscribing(["t", "$share/g/u"], 3));
   client.subscribe("t", {}, 4);
   await world.advance(500);
   publisher.publish("t", "owed");
@@ -133,7 +132,7 @@ test("however changes overlap, fail and come late, the last answers hold", async
       const packetId = at + 1;
       store.failWrites = fails ? storeError("STORE_NOT_LEADER", "retry") : undefined;
       if (subscribes) client.say(subscribing(filters, options, packetId));
-      else client.say({ type: "unsubscribe", packetId, filters, properties: {} });
+      else client.say(unsubscribing(filters, packetId));
       if (pauseMs > 0) await world.advance(pauseMs);
     }
     store.failWrites = undefined;

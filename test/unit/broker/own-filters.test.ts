@@ -9,14 +9,10 @@ import { storeErrors } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import type { FakeStore } from "../../support/fake-store.ts";
-import { publishing, type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
+import { publishing, type RawMqtt, subscribing, unsubscribing } from "../../support/raw-mqtt.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const message = publishing("a/b", "x", { qos: 0 });
-
-function leaving(filter: string, packetId = 1): Packet {
-  return { type: "unsubscribe", packetId, filters: [filter], properties: {} };
-}
 
 function payloadsOf({ packets }: RawMqtt): string[] {
   return packets.flatMap((packet) => (packet.type === "publish" ? [`${packet.payload}`] : []));
@@ -51,7 +47,7 @@ test.each(["", "$share/g/"])("its packets take effect in order, under %s…/#", 
       const filter = `${prefix}${topic}/#`;
       if (kind === "unsubscribe") {
         owed.delete(topic);
-        return leaving(filter, at + 1);
+        return unsubscribing([filter], at + 1);
       }
       if (kind === "subscribe") {
         // Nor is it owed across a change from or to QoS 0.
@@ -85,7 +81,9 @@ test("nothing waits for a filter that does not match it, nor for one that has ch
   const { world, client, witness } = await start(100);
   client.say(subscribing(["a/+"]));
   await world.advance(300);
-  client.say(subscribing(["b/#", "no#filter"], {}, 2), leaving("a"), message, { type: "pingreq" });
+  client.say(subscribing(["b/#", "no#filter"], {}, 2), unsubscribing(["a"]), message, {
+    type: "pingreq",
+  });
   await world.advance(5);
   expect(payloadsOf(witness)).toEqual(["x"]);
   expect(client.take()).toContain("pingresp");
@@ -145,7 +143,7 @@ test.each([{}, durable])("the last SUBSCRIBE ends with the retained value: %j", 
     for (const [at, step] of [first, ...between, last].entries()) {
       const id = at + 1;
       if (step.kind === "subscribe") client.subscribe("t", { qos: step.qos }, id);
-      else if (step.kind === "unsubscribe") client.say(leaving("t", id));
+      else if (step.kind === "unsubscribe") client.say(unsubscribing(["t"], id));
       else {
         value = `${at}`;
         client.publish("t", value, { qos, id: qos === 0 ? 0 : id, retain: true });
@@ -162,7 +160,7 @@ test("the SUBACK of a filter that was given up does not use up the next one's re
   const { world, client, witness } = await start(100);
   witness.publish("t", "kept", { retain: true });
   await world.advance(500);
-  client.say(subscribing(["t"]), leaving("t", 2));
+  client.say(subscribing(["t"]), unsubscribing(["t"], 2));
   await world.advance(50);
   client.subscribe("t", {}, 3);
   await world.advance(1000);
@@ -192,7 +190,7 @@ test("a second UNSUBSCRIBE is not answered before the first, though SUBACK is st
   const { world, client } = await start(100);
   client.subscribe("t");
   await world.advance(50);
-  client.say(leaving("t", 2), leaving("t", 3));
+  client.say(unsubscribing(["t"], 2), unsubscribing(["t"], 3));
   await world.advance(1000);
   expect(client.take()).toEqual(["suback #1 0x01", "unsuback #2 0x00", "unsuback #3 0x11"]);
 });
@@ -203,10 +201,10 @@ test("an UNSUBSCRIBE that fails does not bring back what a later one gives up", 
   await world.advance(500);
   const store = world.store.inner as FakeStore;
   store.failWrites = storeErrors.closed();
-  client.say(leaving("t", 2));
+  client.say(unsubscribing(["t"], 2));
   await world.advance(50);
   store.failWrites = undefined;
-  client.say(subscribing(["t"], {}, 3), leaving("t", 4));
+  client.say(subscribing(["t"], {}, 3), unsubscribing(["t"], 4));
   await world.advance(1000);
   witness.publish("t", "unwanted", { qos: 0 });
   await world.advance(1000);
