@@ -112,18 +112,18 @@ export class SubscribePath {
     return !this.#isBarred;
   }
 
-  /** A PUBLISH may have to wait, for its topic: it cannot go in a run. */
+  /** A PUBLISH may have to wait, by its topic, so none goes in a run. */
   get isChanging(): boolean {
     return this.#changing.size > 0;
   }
 
   /** As `admit`. */
   admitPublish(topic: string): boolean {
-    if (this.isChanging && this.#isChanged(splitTopic(topic))) this.#hold(undefined);
+    if (this.isChanging && this.#meetsChange(splitTopic(topic))) this.#hold(undefined);
     return this.admit("other");
   }
 
-  #isChanged(topicWords: readonly string[]): boolean {
+  #meetsChange(topicWords: readonly string[]): boolean {
     for (const { filters } of this.#changing.values()) {
       if (filters.some(({ filter }) => filter && matches(filter.filter, topicWords))) return true;
     }
