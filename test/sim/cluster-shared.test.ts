@@ -4,7 +4,7 @@ import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
-import type { SessionRegistry } from "../../src/session/index.ts";
+import type { Qos, SessionRegistry } from "../../src/session/index.ts";
 import { groupKeys, sessionKeys } from "../../src/session/keys.ts";
 import { storeError } from "../support/fake-store.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
@@ -34,7 +34,7 @@ beforeEach(async () => {
 });
 afterEach(() => cluster.end());
 
-async function join(at: MqttMachine, id: string, qos: 1 | 2, more: Partial<ConnectPacket> = {}) {
+async function join(at: MqttMachine, id: string, qos: Qos, more: Partial<ConnectPacket> = {}) {
   const client = await SimClient.connect(at, id, more);
   const suback = await client.ask(subscribePacket(group, qos), "suback");
   expect(suback).toMatchObject({ reasonCodes: [qos] });
@@ -109,6 +109,21 @@ test("the backlog outlives its dealer, and goes in order to the first member tha
   const back = await SimClient.connect(far, "one");
   await expectEachOnce(back);
   expect(got(back)).toEqual(published);
+});
+
+test("a new dealer gives QoS 1 to a member at QoS 0 where no other is there, and drops QoS 2", async () => {
+  (await join(near, "away", 2)).drop();
+  await publish(2, 1);
+  await publish(1, 2);
+  await publish(1, 1);
+  // The dealer reserves for what waits.
+  await cluster.clock.advance(1_000);
+  dealer.die("power");
+  const low = await join(far, "low", 0, inMemory);
+  await until(() => got(low).length === 3);
+  expect(got(low)).toEqual(["000", "001", "003"]);
+  const dropped = [near, far].map((at) => sessionsAt(at).counters.groupMessagesDropped);
+  expect(dropped.sort()).toEqual([0, 1]);
 });
 
 test("QoS 1 that was not acked at a node that dies goes to another member, with DUP", async () => {

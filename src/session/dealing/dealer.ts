@@ -86,7 +86,7 @@ export class Dealer implements GroupHost {
   /** By ticket. */
   readonly #open = new SlimMap<string, Open>();
   readonly #refusedBy = new WeakMap<Assignment, Set<Seat>>();
-  /** They may have been sent at QoS 0, which is at most once. */
+  /** They may have been sent at QoS 0, and pass such members. */
   readonly #inDoubt = new WeakSet<Assignment>();
   /** Clients whose sessions are being read. */
   readonly #reading = new Set<string>();
@@ -204,6 +204,10 @@ export class Dealer implements GroupHost {
     }
     if (mayBeTaken || [...this.#places.values()].some(({ line }) => !line.isOpen)) return "wait";
     if (message.qos > 0 && this.#awaitedUntilMs.size > 0) return "wait";
+    // Twice is better than never, where the publisher has allowed it (3.8.4).
+    if (message.qos === 1 && this.#inDoubt.delete(assignment)) {
+      return this.deal(message, assignment, false);
+    }
     if (refusers === undefined) counters.groupMessagesDropped++;
     else counters.tooLargeDropped++;
     assignment.done();

@@ -268,12 +268,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   #dealStored(message: Ttv, assignment: Assignment, inDoubt: boolean): DealOutcome {
     const source = { kind: "log", ref: assignment.ref, group: this.clientId } as const;
     const outgoing = { message, source, dup: assignment.sent, dealt: assignment };
-    const outcome = this.#deal(outgoing, (member, { qos }) => {
-      // At most once: what may have been sent at QoS 0 is not sent again. The others may be owed it.
-      if (qos === 0) return inDoubt ? "pass" : "ask";
-      assignment.to(member, qos);
+    const assign = (member: Member, { qos }: Choice): "ask" => {
+      if (qos !== 0) assignment.to(member, qos);
       return "ask";
-    });
+    };
+    const outcome = this.#deal(outgoing, assign, inDoubt);
     if (outcome === "wait") assignment.kept();
     else if (outcome === "acked") assignment.taken();
     else assignment.done();
@@ -293,14 +292,15 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   /**
    * Asks the members in turn. "acked": whoever took it has to ack it. `before` is called for each, and
    * may leave it out ("skip": but for a lower QoS); it comes before the message is sent, since the
-   * ack may come at once.
+   * ack may come at once. What is `inDoubt` may have been sent at QoS 0, and passes such members.
    *
    * Once one has said "wait" the message cannot be refused by all, so those without room for it
    * have nothing to add and are passed over. QoS 0 needs no slot.
    */
   #deal(
     outgoing: Omit<Outgoing, "choice"> & { readonly dealt: Dealt },
-    before: (member: Member, choice: Choice) => "pass" | "skip" | "ask",
+    before: (member: Member, choice: Choice) => "skip" | "ask",
+    inDoubt = false,
   ): DealOutcome | "acked" {
     this.#places ??= [...this.#connected.values()];
     const members = this.#places;
@@ -316,7 +316,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       const { member, subscriptions } = members[at] as Connected;
       if (passesFull && !member.hasRoom && subscriptions[0].qos > 0) continue;
       const choice = chooseDelivery(message, subscriptions, "") as Choice;
-      const decided = before(member, choice);
+      const decided = inDoubt && choice.qos === 0 ? "pass" : before(member, choice);
       if (decided === "pass") passed++;
       if (decided === "skip") skipped++;
       if (decided !== "ask") continue;
@@ -331,6 +331,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       return isAcked ? "acked" : "taken";
     }
     if (refused + skipped + passed < members.length) return "wait";
+    // Twice is better than never, where the publisher has allowed it (3.8.4).
+    if (passed > 0 && message.qos === 1) return this.#deal(outgoing, before);
     if (skipped > 0) {
       // To wait would be for ever, and hold up all behind it: they get it at QoS 1, as on a cluster.
       const lowered = { ...keepMessage(message), qos: 1 } as const;

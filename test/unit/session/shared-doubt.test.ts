@@ -1,4 +1,4 @@
-// Behind a crash a group does not know what it has sent, and QoS 0 is at most once.
+// Behind a crash a group does not know what it has sent, and spares members at QoS 0 the repeats.
 
 import { expect, test } from "vitest";
 import { type TestClient, World } from "../../support/session-world.ts";
@@ -40,13 +40,14 @@ test.each([1, 10])("a member at QoS 0 costs one with %i slots no message", async
   expect(payloadsOf(low)).toEqual([]);
 });
 
-test("what is in doubt and finds only members at QoS 0 is counted as dropped", async () => {
+test("where only such members are connected they get QoS 1; QoS 2 is counted as dropped", async () => {
   const { world, low } = await afterCrash();
   await low.connect();
-  await world.publish("p", "t", "doubtful");
+  await world.publish("p", "t", "may-repeat", { qos: 1 });
+  await world.publish("p", "t", "must-not", { qos: 2 });
   await world.advance(5_000);
-  await world.publish("p", "t", "sure");
+  await world.publish("p", "t", "sure", { qos: 2 });
   await world.advance(100);
-  expect(payloadsOf(low)).toEqual(["sure"]);
+  expect(payloadsOf(low)).toEqual(["may-repeat", "sure"]);
   expect(world.sessions.counters.groupMessagesDropped).toBe(1);
 });

@@ -229,7 +229,7 @@ describe("a group with durable members", () => {
     expect(payloads(clients[0]!)).toEqual([]);
   });
 
-  test("R74: what went out at QoS 0 does not come again, at a reconnect or after a crash", async () => {
+  test("R74: what went out at QoS 0 does not come again at a reconnect, nor QoS 2 after a crash", async () => {
     const world = await World.start();
     const a = await member(world, "a", { qos: 0 });
     const b = await member(world, "b", { qos: 1 });
@@ -240,7 +240,7 @@ describe("a group with durable members", () => {
     await a.connect();
     await world.advance(500);
     expect(payloads(a)).toEqual([]);
-    await world.publish("p", "t/x", "later");
+    await world.publish("p", "t/x", "later", { qos: 2 });
     expect(payloads(a)).toEqual(["later"]);
     await world.crash();
     await a.connect();
