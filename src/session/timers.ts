@@ -138,7 +138,7 @@ export class SessionTimers {
       const { context, timeline } = this.#options;
       armed.sweeping = false;
       lowerFloor(armed, 0);
-      context.logger.warn("session.timers_failed", { error });
+      if (!this.#stopped) context.logger.warn("session.timers_failed", { error });
       this.#armAt(shard, timeline.nowUs() + context.settings.retryDelayMsMax * 1000);
     });
   }
