@@ -552,7 +552,7 @@ export class Reading
   /** No answer will leave any more, so nothing waits for one: QoS 0 would be lost behind it. */
   readBeforeEnd(): void {
     if (this.isBehind) this.readAhead();
-    if (!this.isReplicated) return;
+    if (!this.isReplicated && !this.isHolding) return;
     for (let left = lastReadsMax; left > 0 && this.#unread.length > 0; left--) {
       this.holdNoMore();
       this.readAhead();

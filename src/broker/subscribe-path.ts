@@ -5,7 +5,7 @@
 // the SUBACK. On a cluster a durable session's change begins only behind a word with other nodes: what
 // its client says next (a publish, DISCONNECT) waits for the answer, so that it does not overtake.
 // Only further requests of the same kind are read meanwhile: they share a commit. At a node by itself
-// a PUBLISH waits likewise, if a filter that is changing matches it.
+// a PUBLISH waits likewise, if a filter that is changing matches it; anywhere, if a hook has that.
 
 import { type Cancel, type Clock, isCodedError, SlimSet } from "../base/index.ts";
 import {
@@ -79,7 +79,7 @@ type Asked = {
 export class SubscribePath {
   readonly #parts: SubscribePathParts;
   readonly #filters = new AskedFilters();
-  /** Of a durable session at a node by itself. Forgotten behind a wait: nothing waits twice. */
+  /** Before hooks, or of a durable session at a node by itself. Nothing waits twice for one. */
   readonly #changing = new SlimSet<Request>();
   #unanswered = 0;
   /** Of those that the session has not finished, also where they were answered as late. */
@@ -142,6 +142,18 @@ export class SubscribePath {
     this.#endHold();
     this.#parts.blockedChanged();
     return true;
+  }
+
+  /** It waits for a hook, and counts as unanswered until what is returned is called. */
+  expect(request: Request): () => void {
+    // Not the request itself, which is changing for longer.
+    const expected = { ...request };
+    this.#unanswered++;
+    if (this.#mayHold) this.#changing.add(expected);
+    return () => {
+      this.#changing.delete(expected);
+      this.#answered();
+    };
   }
 
   /** `refused`: what was decided before, by filter. */

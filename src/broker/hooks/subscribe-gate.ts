@@ -1,5 +1,7 @@
 // Between a client's SUBSCRIBEs and their path, where hooks decide filter by filter. SUBSCRIBE and
-// UNSUBSCRIBE keep their order.
+// UNSUBSCRIBE keep their order. What needs no waiting goes on at once, before the client's next packet
+// is read; of what waits the path is told, so that no PUBLISH overtakes it. When the connection ends,
+// what waits is dropped: nobody has acknowledged it.
 
 import { toError } from "../../base/index.ts";
 import {
@@ -9,73 +11,93 @@ import {
   type UnsubscribeRequest,
 } from "../../mqtt/index.ts";
 import type { SubscribePath } from "../subscribe-path.ts";
-import type { HookRunner } from "./runner.ts";
-import type { HookClient } from "./types.ts";
+import type { Decided, HookRunner } from "./runner.ts";
+import type { HookClient, HookSubscription } from "./types.ts";
 
 export type SubscribeGateParts = {
   readonly hooks: HookRunner;
   readonly client: HookClient;
-  readonly path: Pick<SubscribePath, "subscribe" | "unsubscribe" | "blocked">;
+  readonly path: Pick<SubscribePath, "subscribe" | "unsubscribe" | "expect" | "blocked">;
   readonly waitingMax: number;
   readonly hasEnded: () => boolean;
   readonly blockedChanged: () => void;
   readonly failed: (error: Error) => void;
 };
 
+type Waiting = (
+  | { readonly kind: "subscribe"; readonly request: SubscribeRequest }
+  | { readonly kind: "unsubscribe"; readonly request: UnsubscribeRequest }
+) & {
+  /** Of `SubscribePath.expect`. */
+  arrived?: () => void;
+};
+
 export class SubscribeGate {
   readonly #parts: SubscribeGateParts;
-  #waiting = 0;
-  #turn: Promise<void> = Promise.resolve();
+  readonly #waiting: Waiting[] = [];
 
   constructor(parts: SubscribeGateParts) {
     this.#parts = parts;
   }
 
   get blocked(): boolean {
-    return this.#waiting >= this.#parts.waitingMax || this.#parts.path.blocked;
+    return this.#waiting.length >= this.#parts.waitingMax || this.#parts.path.blocked;
   }
 
   subscribe(request: SubscribeRequest): void {
-    this.#inTurn(() => this.#decide(request));
+    this.#add({ kind: "subscribe", request });
   }
 
   unsubscribe(request: UnsubscribeRequest): void {
-    this.#inTurn(() => this.#parts.path.unsubscribe(request));
+    this.#add({ kind: "unsubscribe", request });
   }
 
-  async #decide(request: SubscribeRequest): Promise<void> {
-    const { hooks, client, path } = this.#parts;
-    const refusals: Array<ReasonCode | undefined> = [];
-    const filters: Array<SubscribeRequest["filters"][number]> = [];
-    for (const wanted of request.filters) {
-      const { filter, text, options } = wanted;
-      const subscription = Object.freeze({ filter: text, qos: options.qos });
-      const decided =
-        filter === undefined
-          ? { value: subscription }
-          : await hooks.authorizeSubscribe(client, subscription);
-      if ("refusal" in decided) {
-        const isSaid = decided.refusal === "refused";
-        refusals.push(isSaid ? reason.notAuthorized : reason.implementationSpecificError);
-        filters.push(wanted);
-      } else {
-        refusals.push(undefined);
-        filters.push({ ...wanted, options: { ...options, qos: decided.value.qos } });
-      }
+  #add(waiting: Waiting): void {
+    const { path, failed, blockedChanged } = this.#parts;
+    if (this.#waiting.push(waiting) === 1) {
+      // A hook's error is a refusal already: this one is ours.
+      this.#passAll().catch((error: unknown) => failed(toError(error)));
     }
-    path.subscribe({ ...request, filters }, refusals);
+    if (this.#waiting.length === 0) return;
+    waiting.arrived = path.expect(waiting.request);
+    if (this.blocked) blockedChanged();
   }
 
-  #inTurn(task: () => Promise<void> | void): void {
-    this.#waiting++;
-    if (this.blocked) this.#parts.blockedChanged();
-    this.#turn = this.#turn
-      .then(() => (this.#parts.hasEnded() ? undefined : task()))
-      .catch((error: unknown) => this.#parts.failed(toError(error)))
-      .then(() => {
-        const wasBlocked = this.blocked;
-        this.#waiting--;
-        if (wasBlocked) this.#parts.blockedChanged();
-      });
+  /** Without a turn, up to the first hook that answers with a promise. */
+  async #passAll(): Promise<void> {
+    const { hooks, client, path, hasEnded, blockedChanged } = this.#parts;
+    for (let first = this.#waiting[0]; first && !hasEnded(); first = this.#waiting[0]) {
+      if (first.kind === "unsubscribe") path.unsubscribe(first.request);
+      else {
+        const decisions: Array<Decided<HookSubscription>> = [];
+        for (const { filter, text, options } of first.request.filters) {
+          const value = Object.freeze({ filter: text, qos: options.qos });
+          const decided = filter ? hooks.authorizeSubscribe(client, value) : { value };
+          decisions.push(decided instanceof Promise ? await decided : decided);
+        }
+        path.subscribe(lowered(first.request, decisions), decisions.map(refusalOf));
+      }
+      const wasBlocked = this.blocked;
+      this.#waiting.shift();
+      first.arrived?.();
+      if (wasBlocked) blockedChanged();
+    }
   }
+}
+
+function lowered(
+  request: SubscribeRequest,
+  decisions: ReadonlyArray<Decided<HookSubscription>>,
+): SubscribeRequest {
+  const filters = request.filters.map((wanted, at) => {
+    const decided = decisions[at];
+    if (decided === undefined || "refusal" in decided) return wanted;
+    return { ...wanted, options: { ...wanted.options, qos: decided.value.qos } };
+  });
+  return { ...request, filters };
+}
+
+function refusalOf(decided: Decided<HookSubscription>): ReasonCode | undefined {
+  if (!("refusal" in decided)) return undefined;
+  return decided.refusal === "refused" ? reason.notAuthorized : reason.implementationSpecificError;
 }
