@@ -34,7 +34,7 @@ export type ForwardGateParts = {
   readonly failed: (error: Error) => void;
 };
 
-type Waiting = { readonly message: Ttv; readonly delivery: Delivery };
+type Waiting = { readonly message: Ttv; readonly delivery: Delivery; isReleased: boolean };
 
 /** What hooks have made of a message that may go; undefined: nothing else. */
 type Verdict = Decided<HookPublish | undefined>;
@@ -91,7 +91,13 @@ export class ForwardGate implements SessionLink {
     return this.#parts.link.fits(message, delivery);
   }
 
+  /** A client may repeat its PUBREC unasked: behind PUBREL it would take the resend for new. */
   pubrel(packetId: number, reasonCode: number): void {
+    for (const waiting of this.#waiting) {
+      if (waiting.delivery.qos === 2 && waiting.delivery.packetId === packetId) {
+        waiting.isReleased = true;
+      }
+    }
     this.#parts.link.pubrel(packetId, reasonCode);
   }
 
@@ -119,7 +125,7 @@ export class ForwardGate implements SessionLink {
   #wait(lent: Ttv, delivery: Delivery): void {
     const message = keepMessage(lent);
     leavePool(message);
-    this.#waiting.push({ message, delivery: { ...delivery } });
+    this.#waiting.push({ message, delivery: { ...delivery }, isReleased: false });
     this.#bytes += keptBytes(message);
   }
 
@@ -165,17 +171,17 @@ export class ForwardGate implements SessionLink {
 
   /** The first one, which may go. */
   #send(message: Ttv): void {
-    const { delivery } = this.#waiting[0] as Waiting;
-    const result = this.#parts.link.publish(message, delivery);
+    const { delivery, isReleased } = this.#waiting[0] as Waiting;
+    const result = isReleased ? "sent" : this.#parts.link.publish(message, delivery);
     this.#stuck = result === "full" ? message : undefined;
     if (this.#stuck === undefined) this.#leave(result === "sent" ? "sent" : "refused");
     else this.#roomAtBytes = 0;
   }
 
   #leave(how: "sent" | "refused"): void {
-    const { message, delivery } = this.#waiting.shift() as Waiting;
+    const { message, delivery, isReleased } = this.#waiting.shift() as Waiting;
     this.#bytes -= keptBytes(message);
-    if (how === "refused" && delivery.qos > 0) this.#parts.complete(delivery);
+    if (how === "refused" && delivery.qos > 0 && !isReleased) this.#parts.complete(delivery);
   }
 }
 

@@ -205,3 +205,22 @@ test("stored QoS 0 that waits for a slow hook leaves room for what cannot wait",
   await world.advance(30_000);
   expect(s.take().filter((line) => line.startsWith("publish b"))).toHaveLength(4);
 });
+
+test.each([true, false])(
+  "QoS 2 that is released before a hook says %s stays away",
+  async (says) => {
+    let asked = 0;
+    const authorizeForward = () => ++asked === 1 || sleep(world.clock, 200).then(() => says);
+    const world: BrokerWorld = await BrokerWorld.start({ hooks: [{ authorizeForward }] });
+    const first = (await world.connect("s", small)).subscribe("a", { qos: 2 });
+    (await world.connect("p")).publish("a", "m", { qos: 2 });
+    await world.advance();
+    first.drop();
+    const second = await world.connect("s", small);
+    second.autoAck = true;
+    // Unasked, as libmosquitto does it.
+    second.ack("pubrec", 1);
+    await world.advance(500);
+    expect(second.take()).toEqual(["connack 0x00 present", "pubrel #1"]);
+  },
+);
