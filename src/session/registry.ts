@@ -83,8 +83,8 @@ const nothingBefore: Before = { active: undefined, stored: undefined, takenOver:
 
 /** By itself a node has nobody to wait for. */
 const alone: Cleared = { releasedBy: [], hasQuorum: true, throwIfGivenUp: () => undefined };
-
 const sessionTakenOver = 0x8e;
+const shutdown: DetachCause = { kind: "shutdown" };
 
 export class SessionRegistry implements Sessions {
   readonly retained: Retained;
@@ -315,10 +315,11 @@ export class SessionRegistry implements Sessions {
     this.#wills.stop();
     this.#keptWills.stop();
     this.#across?.stop();
-    await Promise.allSettled(
-      [...this.#active.values()].map((session) => session.detach({ kind: "shutdown" })),
-    );
-    await this.#turnstile.idle();
+    // Twice: a claim that is under way attaches its session behind the first round.
+    for (let round = 0; round < 2; round++) {
+      await Promise.allSettled([...this.#active.values()].map((one) => one.detach(shutdown)));
+      await this.#turnstile.idle();
+    }
     this.#wills.dropUnstored();
     await this.#groups.close();
     for (const checkpointer of this.#checkpointers.values()) {
@@ -512,9 +513,8 @@ export class SessionRegistry implements Sessions {
       await this.#finishPublishes(session.clientId, cause);
       if (session.isFenced) return this.#dropped(session);
       try {
-        const across = cause.kind === "moved" ? this.#across : undefined;
-        if (across === undefined) await this.#closing.close(session, cause);
-        else await across.moved(session);
+        if (cause.kind === "moved" && this.#across) await this.#across.moved(session);
+        else await this.#closing.close(session, cause);
       } catch (error) {
         // Its records say "connected": the next start takes it for an end without notice.
         this.#table.closed(session.clientId, undefined);

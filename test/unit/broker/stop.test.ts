@@ -238,3 +238,13 @@ test("a stop does not page through the groups, which sorts all of them for each 
   await world.clock.complete(world.broker.close());
   expect(list).not.toHaveBeenCalled();
 });
+
+test("a session whose claim is under way at a stop is closed before the store", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
+  (await world.dial()).connect("d", { properties: { sessionExpiryS: 3600 } });
+  await world.advance(2);
+  await world.restart();
+  expect(world.events("session.close_failed")).toEqual([]);
+  const session = await world.clock.complete(world.broker.sessions.inspector.get("d"));
+  expect(session?.closedUs).toBeGreaterThan(0);
+});
