@@ -56,7 +56,8 @@ export class Closing {
       const { clientId, epoch } = session;
       await this.#options.context.largeSessions.run(clientId, async () => {
         const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
-        if (stored !== undefined) await this.remove(stored, isLost);
+        if (stored === undefined) return;
+        await (isLost && session.expiryS > 0 ? this.end(stored) : this.remove(stored, isLost));
       });
       return;
     }
@@ -69,7 +70,19 @@ export class Closing {
   }
 
   /** Removes a session; its will, if there is one and `fireWill` says so, is published. */
-  async remove(stored: StoredSession, fireWill: boolean): Promise<void> {
+  remove(stored: StoredSession, fireWill: boolean): Promise<void> {
+    return this.#remove(stored, { fireWill, isUnasked: false });
+  }
+
+  /** Removes a session that its client takes to live on, and publishes its will. */
+  end(stored: StoredSession): Promise<void> {
+    return this.#remove(stored, { fireWill: true, isUnasked: true });
+  }
+
+  async #remove(
+    stored: StoredSession,
+    { fireWill, isUnasked }: { fireWill: boolean; isUnasked: boolean },
+  ): Promise<void> {
     const { context, wills, removed } = this.#options;
     const { clientId } = stored.claim;
     const fire =
@@ -78,6 +91,7 @@ export class Closing {
         : undefined;
     await removeStoredSession({
       isShared: context.owner !== undefined,
+      isUnasked,
       dropsWill: !fireWill,
       store: context.store,
       interest: interestOf(context, clientId),

@@ -2,7 +2,7 @@
 //
 // A removal ends the QoS 2 evidence first, then the records; a session with many records is marked
 // as being removed before the first of them goes, so that a crash in between is finished later and
-// never leaves half a session.
+// never leaves half a session. One that its client may still resume is marked before the evidence goes.
 
 import {
   countedBytes,
@@ -212,6 +212,8 @@ export function inFlightOf({ key, value }: Pick<MapEntry, "key" | "value">): Sto
 export type Removal = {
   /** Other nodes may resume the session meanwhile: it is marked before anything of it goes. */
   readonly isShared: boolean;
+  /** Its client would resume it, and repeat at QoS 2, were the removal cut off: marked likewise. */
+  readonly isUnasked: boolean;
   /** Its will is not to be published, also where the removal is finished after a crash. */
   readonly dropsWill: boolean;
   readonly store: Store;
@@ -234,7 +236,8 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
     const timeUs = await markRemoving(removal);
     guards = [{ key: keys.claim, timeUs }];
   };
-  if (isShared && !removing) await mark();
+  const marksFirst = isShared || removal.isUnasked;
+  if (marksFirst && !removing) await mark();
   // Until the mark its owner may have gone on, at another node.
   if (isShared && closed === undefined) {
     allKeys = (await listRows(writer.shard, keys)).flat().map(({ key }) => key);
@@ -245,7 +248,7 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
   const last = parts.pop() ?? [];
   if (isShared) await removal.groups.release?.(clientId);
   await store.evidence.end(clientId, session.incarnation);
-  if (!isShared && parts.length > 0) await mark();
+  if (!marksFirst && parts.length > 0) await mark();
   for (const writes of parts) await writer.write(() => ({ writes, guards }));
   const dues = [...(closed === undefined ? [] : [closed.dueUs]), 0].map((us) => keys.due(us));
   const writes = [...lastWrites, ...last, ...[...dues, ...single].map(deleteKey)];

@@ -464,8 +464,8 @@ export class Inspector implements SessionInspector {
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
-      await this.#parts.closing.remove(stored, true);
+    return this.#inTurnOfAny(clientId, async (stored): Promise<undefined> => {
+      await this.#parts.closing.end(stored);
     });
   }
 
@@ -481,8 +481,8 @@ export class Inspector implements SessionInspector {
       const done = session.detach({ kind: "lost", expiryS: 0 });
       session.endLink(administrativeAction);
       await done;
-      await this.#inTurn(clientId, async (stored) => {
-        if (stored.incarnation === incarnation) await closing.remove(stored, true);
+      await this.#inTurnOfAny(clientId, async (stored) => {
+        if (stored.incarnation === incarnation) await closing.end(stored);
       });
       const next = attached(clientId);
       if (next?.claim.incarnation !== incarnation) return;
@@ -496,12 +496,22 @@ export class Inspector implements SessionInspector {
     clientId: string,
     task: (stored: StoredSession) => Promise<T>,
   ): Promise<T | CameBack | undefined> {
+    return this.#inTurnOfAny(clientId, async (stored) =>
+      stored.claim.removing ? undefined : task(stored),
+    );
+  }
+
+  /** Also of one whose removal has begun, and may have failed. */
+  #inTurnOfAny<T>(
+    clientId: string,
+    task: (stored: StoredSession) => Promise<T>,
+  ): Promise<T | CameBack | undefined> {
     const { turnstile, attached, context } = this.#parts;
     return turnstile.run(clientId, async () => {
       if (attached(clientId) !== undefined) return cameBack;
       return context.largeSessions.run(clientId, async () => {
         const stored = await this.#read(clientId);
-        return stored === undefined || stored.claim.removing ? undefined : task(stored);
+        return stored === undefined ? undefined : task(stored);
       });
     });
   }

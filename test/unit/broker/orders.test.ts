@@ -1,0 +1,59 @@
+// Orders of an operator that meet a client which comes or goes, one another, or a crash. Each is tried
+// at every moment of the other.
+
+import { expect, test, vi } from "vitest";
+import { type LocalStore, storeErrors } from "../../../src/store/index.ts";
+import { BrokerWorld } from "../../support/broker-world.ts";
+
+const durable = { properties: { sessionExpiryS: 3600, receiveMaximum: 1 } };
+const one = { countMax: 1, dryRun: false };
+const syncMs = 4;
+/** Between any two of the flushes that an order takes. */
+const moments = [0, 1, 5, 9, 13];
+
+/** `s` has subscribed `t`; with `database` that is routed to one of its own. */
+async function start(database?: string) {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs });
+  const { operator } = world.store.inner as LocalStore;
+  if (database !== undefined) {
+    await world.clock.complete(operator.createDatabase({ name: database, topics: ["t"] }));
+  }
+  const s = (await world.connect("s", durable)).subscribe("t", { qos: 2 });
+  const p = await world.connect("p", durable);
+  return { world, s, p, operator, inspector: world.broker.sessions.inspector };
+}
+
+test.each(["connected", "away"])(
+  "a session that is %s and outlives its end by a crash still knows its repeats",
+  async (state) => {
+    for (const afterMs of moments) {
+      const { world, p, inspector } = await start();
+      p.publish("t", "once", { qos: 2 });
+      await world.advance();
+      if (state === "away") p.drop();
+      await world.advance();
+      inspector.end({ clientId: "p" }, one).catch(() => undefined);
+      await world.advance(afterMs);
+      await world.crash();
+      const again = await world.connect("p", durable);
+      if (again.lines[0] !== "connack 0x00 present") continue;
+      again.publish("t", "once", { qos: 2, dup: true });
+      const s = await world.connect("s", durable);
+      s.autoAck = true;
+      s.ack("pubrec", 1);
+      await world.advance(200);
+      expect(s.take().filter((line) => line.startsWith("publish"))).toHaveLength(1);
+    }
+  },
+);
+
+test("an end that has failed half way is finished by the next one", async () => {
+  const { world, p, inspector } = await start();
+  p.drop();
+  await world.advance();
+  vi.spyOn(world.store.evidence, "end").mockRejectedValueOnce(storeErrors.closed());
+  const end = () => world.clock.complete(inspector.end({ clientId: "p" }, one));
+  await expect(end()).rejects.toMatchObject({ code: "STORE_CLOSED" });
+  await end();
+  expect(world.broker.sessions.counts().durable).toBe(1);
+});
