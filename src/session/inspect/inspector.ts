@@ -263,6 +263,8 @@ export class Inspector implements SessionInspector {
       const outcome = await attempt().catch((error: unknown): CameBack => {
         // It has come to another node, or was closed there.
         if (isCodedError(error, "STORE_GUARD_FAILED")) return cameBack;
+        // Its connection has ended since the order looked.
+        if (isCodedError(error, "SESSION_STOPPED")) return cameBack;
         throw error;
       });
       if (outcome !== cameBack) return outcome;

@@ -1,7 +1,9 @@
 // Orders of an operator that meet a client which comes or goes, one another, or a crash. Each is tried
 // at every moment of the other.
 
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { DurableSession } from "../../../src/session/durable.ts";
+import type { SessionInspector } from "../../../src/session/index.ts";
 import { type LocalStore, storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 
@@ -56,4 +58,17 @@ test("an end that has failed half way is finished by the next one", async () => 
   await expect(end()).rejects.toMatchObject({ code: "STORE_CLOSED" });
   await end();
   expect(world.broker.sessions.counts().durable).toBe(1);
+});
+
+test.each<[string, (inspector: SessionInspector) => Promise<unknown>]>([
+  ["a purge", (inspector) => inspector.purge({ clientId: "s" }, one)],
+  ["the removal of a filter", (inspector) => inspector.removeSubscription("s", "t")],
+])("%s is carried out although the connection that it has found ends", async (_what, order) => {
+  const { world, inspector } = await start();
+  const stopping = vi.spyOn(DurableSession.prototype, "isStopped", "get");
+  onTestFinished(() => stopping.mockRestore());
+  // Right behind its look.
+  stopping.mockImplementationOnce(() => !world.broker.clients.kick("s"));
+  await expect(world.clock.complete(order(inspector))).resolves.toBeTruthy();
+  expect(world.broker.clients.get("s")).toBeUndefined();
 });
