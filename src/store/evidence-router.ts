@@ -79,7 +79,12 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   async end(publisher: string, incarnation: number): Promise<void> {
-    for (const log of this.#parts.others(publisher)) await log.endEvidence(publisher, incarnation);
+    for (const log of this.#parts.others(publisher)) {
+      await log.endEvidence(publisher, incarnation).catch((error: unknown) => {
+        // Evidence goes with its database.
+        if (this.#parts.others(publisher).includes(log)) throw error;
+      });
+    }
     await this.#parts.home(publisher).endEvidence(publisher, incarnation);
   }
 

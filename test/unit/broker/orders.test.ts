@@ -72,3 +72,16 @@ test.each<[string, (inspector: SessionInspector) => Promise<unknown>]>([
   await expect(world.clock.complete(order(inspector))).resolves.toBeTruthy();
   expect(world.broker.clients.get("s")).toBeUndefined();
 });
+
+test("a session ends although a database with its QoS 2 is dropped meanwhile", async () => {
+  for (const afterMs of moments) {
+    const { world, p, operator, inspector } = await start("x");
+    p.publish("t", "m", { qos: 2 });
+    await world.advance();
+    p.drop();
+    await world.advance();
+    const dropped = operator.dropDatabase("x", { force: true });
+    await world.advance(afterMs);
+    await world.clock.complete(Promise.all([dropped, inspector.end({ clientId: "p" }, one)]));
+  }
+});
