@@ -212,9 +212,12 @@ export class Inspector implements SessionInspector {
       if (pause !== undefined) await pause;
       await this.#learn([entry]);
       const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
-      if (!shards.some((shard) => waiting.has(shard))) continue;
+      // One that has stopped reads nothing, and shows no backlog until it is closed.
+      const isStopped = this.#parts.attached(entry.clientId)?.isStopped === true;
+      if (!isStopped && !shards.some((shard) => waiting.has(shard))) continue;
+      const { clientId } = entry;
       await lanes.run(() =>
-        this.#giveUpOne(entry.clientId, shards).catch((error: unknown) => {
+        this.#retried(clientId, () => this.#giveUpOne(clientId, shards)).catch((error: unknown) => {
           failure ??= error;
         }),
       );
@@ -434,10 +437,10 @@ export class Inspector implements SessionInspector {
     });
   }
 
-  async #giveUpOne(clientId: string, shards: readonly number[]): Promise<void> {
+  async #giveUpOne(clientId: string, shards: readonly number[]): Promise<CameBack | undefined> {
     const { context, table, attached } = this.#parts;
     const { store, counters, logger } = context;
-    await this.#inTurn(clientId, async (stored) => {
+    const outcome = await this.#inTurn(clientId, async (stored) => {
       if (store.isShared && stored.closed === undefined) return;
       const state = { ...closedStateOf(stored), cursor: new Map(stored.cursor) };
       const reports: MissedReport[] = [];
@@ -457,7 +460,11 @@ export class Inspector implements SessionInspector {
       counters.missed += state.dropped - stored.dropped;
       for (const report of reports) logger.warn("session.messages_missed", { clientId, ...report });
     });
-    attached(clientId)?.giveUp(shards);
+    const session = attached(clientId);
+    // One that has stopped counts nothing: it is soon a stored one, or another connection's.
+    if (session?.isStopped === false) session.giveUp(shards);
+    else if (outcome === cameBack) return cameBack;
+    return undefined;
   }
 
   async #endOne(clientId: string): Promise<CameBack | undefined> {

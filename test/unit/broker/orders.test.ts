@@ -85,3 +85,19 @@ test("a session ends although a database with its QoS 2 is dropped meanwhile", a
     await world.clock.complete(Promise.all([dropped, inspector.end({ clientId: "p" }, one)]));
   }
 });
+
+test.each(["leaves", "is taken over"])(
+  "who %s at a forced drop has its loss counted",
+  async (how) => {
+    const { world, s, p, operator, inspector } = await start("x");
+    for (const id of [1, 2, 3]) p.publish("t", "m", { id });
+    await world.advance();
+    if (how === "leaves") s.drop();
+    else (await world.dial()).connect("s", durable);
+    await world.advance(1);
+    const giveUp = (shards: readonly number[]) => inspector.giveUp(shards);
+    await world.clock.complete(operator.dropDatabase("x", { force: true, giveUp }));
+    await world.advance(200);
+    expect((await world.clock.complete(inspector.get("s")))?.dropped).toBeGreaterThanOrEqual(2);
+  },
+);
