@@ -161,6 +161,8 @@ class LoopLink implements SessionLink, InsideSubscription {
   #isFull = false;
   #end: { readonly error: Error | undefined } | undefined;
   #closed: Promise<void> | undefined;
+  /** A node that has died never finishes the last write. */
+  #abandonClose: (() => void) | undefined;
 
   constructor(clock: Clock, windowMax: number, onClose: (closed: InsideSubscription) => void) {
     this.#clock = clock;
@@ -251,12 +253,16 @@ class LoopLink implements SessionLink, InsideSubscription {
 
   async #close(): Promise<void> {
     this.#finish(undefined);
-    this.#onClose(this);
-    await this.#session?.detach({ kind: "disconnect", expiryS: undefined });
+    const detached = this.#session?.detach({ kind: "disconnect", expiryS: undefined });
+    const abandoned = new Promise<void>((resolve) => {
+      this.#abandonClose = resolve;
+    });
+    await Promise.race([detached, abandoned]).finally(() => this.#onClose(this));
   }
 
   abandon(error: Error): void {
     this.#closed ??= Promise.resolve();
+    this.#abandonClose?.();
     this.#finish(error);
   }
 

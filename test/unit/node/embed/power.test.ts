@@ -225,3 +225,10 @@ test("a transaction whose body cuts the power at once ends with the crash", asyn
   await expect(cut).rejects.toMatchObject({ code: "NODE_CRASHED" });
   await crashed;
 }, 10_000);
+
+test("the close of a loop that is under way ends with a crash", async () => {
+  const broker = await openBroker();
+  const closing = (await broker.subscribe("t", { name: "n" })).close();
+  await broker.crash();
+  expect(await Promise.race([closing, "hangs"])).toBeUndefined();
+});
