@@ -212,9 +212,12 @@ export class Inspector implements SessionInspector {
       if (pause !== undefined) await pause;
       await this.#learn([entry]);
       const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
-      if (!shards.some((shard) => waiting.has(shard))) continue;
+      // One that has stopped reads nothing, and shows no backlog until it is closed.
+      const isStopped = this.#parts.attached(entry.clientId)?.isStopped === true;
+      if (!isStopped && !shards.some((shard) => waiting.has(shard))) continue;
+      const { clientId } = entry;
       await lanes.run(() =>
-        this.#giveUpOne(entry.clientId, shards).catch((error: unknown) => {
+        this.#retried(clientId, () => this.#giveUpOne(clientId, shards)).catch((error: unknown) => {
           failure ??= error;
         }),
       );
@@ -263,6 +266,8 @@ export class Inspector implements SessionInspector {
       const outcome = await attempt().catch((error: unknown): CameBack => {
         // It has come to another node, or was closed there.
         if (isCodedError(error, "STORE_GUARD_FAILED")) return cameBack;
+        // Its connection has ended since the order looked.
+        if (isCodedError(error, "SESSION_STOPPED")) return cameBack;
         throw error;
       });
       if (outcome !== cameBack) return outcome;
@@ -432,10 +437,10 @@ export class Inspector implements SessionInspector {
     });
   }
 
-  async #giveUpOne(clientId: string, shards: readonly number[]): Promise<void> {
+  async #giveUpOne(clientId: string, shards: readonly number[]): Promise<CameBack | undefined> {
     const { context, table, attached } = this.#parts;
     const { store, counters, logger } = context;
-    await this.#inTurn(clientId, async (stored) => {
+    const outcome = await this.#inTurn(clientId, async (stored) => {
       if (store.isShared && stored.closed === undefined) return;
       const state = { ...closedStateOf(stored), cursor: new Map(stored.cursor) };
       const reports: MissedReport[] = [];
@@ -455,7 +460,11 @@ export class Inspector implements SessionInspector {
       counters.missed += state.dropped - stored.dropped;
       for (const report of reports) logger.warn("session.messages_missed", { clientId, ...report });
     });
-    attached(clientId)?.giveUp(shards);
+    const session = attached(clientId);
+    // One that has stopped counts nothing: it is soon a stored one, or another connection's.
+    if (session?.isStopped === false) session.giveUp(shards);
+    else if (outcome === cameBack) return cameBack;
+    return undefined;
   }
 
   async #endOne(clientId: string): Promise<CameBack | undefined> {
@@ -464,8 +473,8 @@ export class Inspector implements SessionInspector {
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
-      await this.#parts.closing.remove(stored, true);
+    return this.#inTurnOfAny(clientId, async (stored): Promise<undefined> => {
+      await this.#parts.closing.end(stored);
     });
   }
 
@@ -481,8 +490,8 @@ export class Inspector implements SessionInspector {
       const done = session.detach({ kind: "lost", expiryS: 0 });
       session.endLink(administrativeAction);
       await done;
-      await this.#inTurn(clientId, async (stored) => {
-        if (stored.incarnation === incarnation) await closing.remove(stored, true);
+      await this.#inTurnOfAny(clientId, async (stored) => {
+        if (stored.incarnation === incarnation) await closing.end(stored);
       });
       const next = attached(clientId);
       if (next?.claim.incarnation !== incarnation) return;
@@ -496,12 +505,22 @@ export class Inspector implements SessionInspector {
     clientId: string,
     task: (stored: StoredSession) => Promise<T>,
   ): Promise<T | CameBack | undefined> {
+    return this.#inTurnOfAny(clientId, async (stored) =>
+      stored.claim.removing ? undefined : task(stored),
+    );
+  }
+
+  /** Also of one whose removal has begun, and may have failed. */
+  #inTurnOfAny<T>(
+    clientId: string,
+    task: (stored: StoredSession) => Promise<T>,
+  ): Promise<T | CameBack | undefined> {
     const { turnstile, attached, context } = this.#parts;
     return turnstile.run(clientId, async () => {
       if (attached(clientId) !== undefined) return cameBack;
       return context.largeSessions.run(clientId, async () => {
         const stored = await this.#read(clientId);
-        return stored === undefined || stored.claim.removing ? undefined : task(stored);
+        return stored === undefined ? undefined : task(stored);
       });
     });
   }
