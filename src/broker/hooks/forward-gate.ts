@@ -7,7 +7,7 @@
 // gone; where the connection has had no room, until all has. What was taken waits for room, at QoS 0
 // too: only the session knows what may be dropped.
 
-import { toError } from "../../base/index.ts";
+import { SlimMap, toError } from "../../base/index.ts";
 import { createFrame } from "../../mqtt/index.ts";
 import {
   type Delivery,
@@ -44,6 +44,8 @@ export class ForwardGate implements SessionLink {
   readonly receiveMaximum: number;
   readonly #parts: ForwardGateParts;
   readonly #waiting: Waiting[] = [];
+  /** Of those, by packet id. */
+  readonly #atQos2 = new SlimMap<number, Waiting>();
   #bytes = 0;
   #isAsking = false;
   /** Nothing more is taken until no more than this waits. */
@@ -93,11 +95,8 @@ export class ForwardGate implements SessionLink {
 
   /** A client may repeat its PUBREC unasked: behind PUBREL it would take the resend for new. */
   pubrel(packetId: number, reasonCode: number): void {
-    for (const waiting of this.#waiting) {
-      if (waiting.delivery.qos === 2 && waiting.delivery.packetId === packetId) {
-        waiting.isReleased = true;
-      }
-    }
+    const waiting = this.#atQos2.get(packetId);
+    if (waiting !== undefined) waiting.isReleased = true;
     this.#parts.link.pubrel(packetId, reasonCode);
   }
 
@@ -125,7 +124,9 @@ export class ForwardGate implements SessionLink {
   #wait(lent: Ttv, delivery: Delivery): void {
     const message = keepMessage(lent);
     leavePool(message);
-    this.#waiting.push({ message, delivery: { ...delivery }, isReleased: false });
+    const waiting = { message, delivery: { ...delivery }, isReleased: false };
+    this.#waiting.push(waiting);
+    if (delivery.qos === 2) this.#atQos2.set(delivery.packetId, waiting);
     this.#bytes += keptBytes(message);
   }
 
@@ -180,6 +181,7 @@ export class ForwardGate implements SessionLink {
 
   #leave(how: "sent" | "refused"): void {
     const { message, delivery, isReleased } = this.#waiting.shift() as Waiting;
+    this.#atQos2.delete(delivery.packetId);
     this.#bytes -= keptBytes(message);
     if (how === "refused" && delivery.qos > 0 && !isReleased) this.#parts.complete(delivery);
   }
