@@ -74,7 +74,7 @@ export class Closing {
     return this.#remove(stored, { fireWill, isUnasked: false });
   }
 
-  /** Removes a session that its client takes to live on, and publishes its will. */
+  /** Removes a session that its client may take to live on, and publishes its will. */
   end(stored: StoredSession): Promise<void> {
     return this.#remove(stored, { fireWill: true, isUnasked: true });
   }
@@ -138,11 +138,29 @@ export class Closing {
     const due = deadlines(closedUs, expiryS, stored.will?.delayS);
     if (timeline.hasPassed(due.expireUs)) {
       context.counters.sessionsExpired++;
-      await this.remove(stored, true);
+      // Behind a crash the grace of the start would let it be resumed. Not each is marked: a mark is
+      // due at 0, and makes the next sweep go over all deadlines that are gone.
+      await ((await this.#mayRepeat(stored)) ? this.end(stored) : this.remove(stored, true));
       return;
     }
     const isWillDue = due.willUs !== undefined && timeline.hasPassed(due.willUs);
     await this.#storeClosed(stored, { closedUs, expiryS }, isWillDue ? stored.will : undefined);
+  }
+
+  /** Its client has not released all that it published at QoS 2, or that cannot be read here. */
+  async #mayRepeat({ claim: { clientId }, incarnation, epoch }: StoredSession): Promise<boolean> {
+    const { evidence, isShared } = this.#options.context.store;
+    if (isShared) return true;
+    const claim = { incarnation, ownerEpoch: epoch };
+    try {
+      await evidence.open(clientId, claim);
+    } catch {
+      // The removal meets it again, and says so.
+      return true;
+    }
+    const packetIds = evidence.list(clientId, claim);
+    evidence.close(clientId, claim);
+    return packetIds.length > 0;
   }
 
   /** By the clock of wills and expiries. */

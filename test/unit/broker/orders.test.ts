@@ -49,6 +49,26 @@ test.each(["connected", "away"])(
   },
 );
 
+test("so does one that outlives its expiry, by the grace of a start", async () => {
+  let resumedCount = 0;
+  for (const afterMs of moments) {
+    const { world, p } = await start();
+    p.publish("t", "once", { qos: 2 });
+    await world.advance();
+    p.disconnect(0, { sessionExpiryS: 1 });
+    await world.advance(1_000 + afterMs);
+    await world.crash();
+    const again = await world.connect("p", durable);
+    if (again.lines[0] !== "connack 0x00 present") continue;
+    resumedCount++;
+    again.take();
+    again.ack("pubrel", 1);
+    await world.advance();
+    expect(again.take()).toEqual(["pubcomp #1"]);
+  }
+  expect(resumedCount).toBeGreaterThan(0);
+});
+
 test("an end that has failed half way is finished by the next one", async () => {
   const { world, p, inspector } = await start();
   p.drop();
