@@ -2,7 +2,8 @@
 // resumes, takes over or discards a session. One connect, close or timer at a time per client id.
 //
 // Takeover: the old session stops, its state is committed under its epoch, the claim is made (a new
-// epoch), and only then is the old connection ended. A connection of another user changes nothing.
+// epoch), and only then is the old connection ended, unless its will is published with a removal.
+// A connection of another user changes nothing.
 
 import { type Clock, isCodedError, type Logger, settlesWithin } from "../base/index.ts";
 import type { MapShard, Store } from "../store/index.ts";
@@ -439,18 +440,17 @@ export class SessionRegistry implements Sessions {
   ): Promise<ConnectOutcome> {
     const { active, stored, takenOver } = before;
     const present = stored !== undefined && continues(request, before);
-    const willBefore = stored === undefined ? active?.will : stored.will;
-    const fate =
-      willBefore === undefined
-        ? "cancel"
-        : willAtConnect({ takenOver, sessionContinues: present, delayS: willBefore.delayS });
     let marked: MarkedWill | undefined;
     let session: Attached;
     if (present) {
-      const fire = fate === "publish" && willBefore !== undefined ? willBefore : undefined;
+      const { will } = stored;
+      const fate = will && willAtConnect({ takenOver, delayS: will.delayS });
+      const fire = fate === "publish" ? will : undefined;
       ({ session, marked } = await this.#claiming.resume(request, link, stored, fire));
     } else {
       const { growthRefusal } = this.#context.store;
+      // Read on, it would keep its will waiting, and publish behind it.
+      if (stored?.will !== undefined) active?.endLink(sessionTakenOver);
       if (stored !== undefined) await this.#closing.remove(stored, true);
       else if (request.expiryS > 0 && growthRefusal !== undefined) throw growthRefusal;
       session =

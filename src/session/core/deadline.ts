@@ -36,12 +36,10 @@ export function effectiveUs(dueUs: number, startedUs: number, graceUs: number): 
 export type CloseContext = {
   /** The connection was replaced by another one with the same client id. */
   readonly takenOver: boolean;
-  readonly sessionContinues: boolean;
   readonly delayS: number;
 };
 
-/** What a new connection means for the will of the one before. */
+/** What a connection that resumes a session means for the will of the one before. */
 export function willAtConnect(context: CloseContext): "publish" | "cancel" {
-  if (!context.sessionContinues) return "publish";
   return context.takenOver && context.delayS === 0 ? "publish" : "cancel";
 }

@@ -154,3 +154,22 @@ describe("a CONNECT that is refused", () => {
     expect(owner.take()).toEqual(["connack 0x00 present"]);
   });
 });
+
+test("a clean start does not wait for a connection with a will that publishes on and on", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 5 });
+  const watcher = await world.connect("watcher", { properties: { sessionExpiryS: 60 } });
+  watcher.autoAck = true;
+  watcher.subscribe("own/#");
+  const first = await world.dial();
+  first.say({ ...durable, will: { ...will, qos: 1 } });
+  await world.advance();
+  const second = await world.dial();
+  // Faster than the disk syncs: one of them is always under way.
+  for (let id = 1; id <= 100; id++) {
+    first.publish("own/value", `${id}`, { id });
+    if (id === 10) second.say({ ...durable, cleanStart: true });
+    await world.advance(2);
+  }
+  expect([second.take(), first.isClosed]).toEqual([["connack 0x00"], true]);
+  expect(watcher.lines.at(-1)).toMatch("publish own/will");
+});

@@ -258,12 +258,11 @@ describe("deadlines", () => {
     expect(effectiveUs(101, 100, 30)).toBe(101);
   });
 
-  test("a new connection cancels a delayed will only if the session goes on", () => {
-    const base = { takenOver: true, sessionContinues: true, delayS: 0 };
+  test("a connection that resumes cancels the will, but for one without delay that it takes over", () => {
+    const base = { takenOver: true, delayS: 0 };
     expect(willAtConnect(base)).toBe("publish");
     expect(willAtConnect({ ...base, delayS: 5 })).toBe("cancel");
     expect(willAtConnect({ ...base, takenOver: false })).toBe("cancel");
-    expect(willAtConnect({ ...base, delayS: 5, sessionContinues: false })).toBe("publish");
   });
 });
 
