@@ -120,10 +120,8 @@ export class AcceptedClient {
     return this.#shared.peers !== undefined && this.session.durable;
   }
 
-  /** Unlike `PublishPath.idleOf` it also waits for the writes of what hooks hand on meanwhile. */
   async idle(): Promise<void> {
-    await this.#publishGate?.idle();
-    await this.#queue?.idle();
+    await (this.#publishGate ?? this.#queue)?.idle();
   }
 
   /** See `PublishQueue.flush`. */

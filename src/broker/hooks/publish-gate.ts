@@ -21,7 +21,7 @@ import type { HookClient, HookPublish } from "./types.ts";
 export type PublishGateParts = {
   readonly hooks: HookRunner;
   readonly client: HookClient;
-  readonly queue: Pick<PublishQueue, "publish" | "release" | "flush" | "end" | "ackRepeat">;
+  readonly queue: PublishQueue;
   readonly bytesMax: number;
   /** A topic that a hook chose is one of the broker's own. */
   readonly isClosed: (topic: string) => boolean;
@@ -64,6 +64,10 @@ export class PublishGate {
 
   constructor(parts: PublishGateParts) {
     this.#parts = parts;
+  }
+
+  get isOpen(): boolean {
+    return !this.#isEnded;
   }
 
   get blocked(): boolean {
@@ -137,10 +141,10 @@ export class PublishGate {
     this.#endIfIdle();
   }
 
-  /** Resolves when nothing waits for a hook. */
-  idle(): Promise<void> {
-    if (this.#waiting.length === 0) return Promise.resolve();
-    return new Promise((resolve) => this.#idleWaiters.push(resolve));
+  /** Resolves when nothing waits for a hook, and what was handed on is over. */
+  async idle(): Promise<void> {
+    if (this.#waiting.length > 0) await new Promise<void>((go) => this.#idleWaiters.push(go));
+    await this.#parts.queue.idle();
   }
 
   #next(): void {

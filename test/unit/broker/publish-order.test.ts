@@ -183,3 +183,19 @@ test("of those that waited for a decision, none is stored behind one that the st
   expect(p.isClosed).toBe(true);
   expect(appended(world)).toBe("1");
 });
+
+test("what a hook lets go behind the end of a connection comes before the next one's", async () => {
+  let allow = (_: true): void => undefined;
+  const allowed = new Promise<true>((resolve) => {
+    allow = resolve;
+  });
+  const world = await start({ hooks: [{ authorizePublish: () => allowed }] });
+  const watcher = (await world.connect("watcher")).subscribe("state", { qos: 0 });
+  (await world.connect("p")).publish("state", "1", { qos: 0, retain: true }).disconnect();
+  await world.advance();
+  (await world.connect("p")).publish("state", "2", { qos: 0 });
+  await world.advance();
+  allow(true);
+  await world.advance();
+  expect(watcher.take().slice(1)).toEqual(["publish state 1 q0", "publish state 2 q0"]);
+});
