@@ -367,9 +367,8 @@ export class PublishPath implements WillPublisher {
     isOwed?: () => Promise<boolean>,
   ): Promise<void> {
     const { counters, log, store, rights } = this.#parts;
-    // Where a later connection was let in before the will, what that one retains waits for it.
-    const queues = [...(this.#queues.get(clientId) ?? [])];
-    const before = this.isShared ? queues.filter(({ isOpen }) => isOpen !== true) : queues;
+    // Not a later connection: it may never pause, and on a cluster what it retains waits for this.
+    const before = [...(this.#queues.get(clientId) ?? [])].filter(({ isOpen }) => isOpen !== true);
     await Promise.all(before.map((queue) => queue.idle()));
     // By a process that ended before it could note that. The log has the retained write before it.
     const { topic } = will;

@@ -155,3 +155,20 @@ test("a mark that waits for room behind the grace does not keep its client out",
   await world.advance(6000);
   expect([watcher.take().slice(1), await rows(world)]).toEqual([once, []]);
 });
+
+test("a will that has waited for room does not wait for a pause of its client, who is back", async () => {
+  const world = await BrokerWorld.start({ syncMs: 5 });
+  const watcher = await watch(world);
+  const gone = await world.connect("plug", { will: { ...mortal.will, retain: true } });
+  world.store.refusal = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+  gone.drop();
+  await world.advance();
+  const plug = await world.connect("plug");
+  world.store.recover();
+  // Faster than the disk syncs: one of them is always under way.
+  for (let id = 1; id <= 250; id++) {
+    plug.publish("watts", "7", { id, retain: true });
+    await world.advance(2);
+  }
+  expect(watcher.take()).toContain(once[0]);
+});
