@@ -410,7 +410,9 @@ export class Broker implements ConnectionOwner {
     // Who reads nothing is not waited for twice.
     await Promise.race([this.#empty(), sleep(clock, Math.max(0, lingerMs - waitedMs))]);
     for (const connection of this.#connections) connection.destroy();
-    await Promise.race([this.#parts.path.idle(), sleep(clock, lingerMs)]);
+    const { path, openings } = this.#parts;
+    // A CONNECT that was refused may still get its session, which has to be closed with the others.
+    await Promise.race([Promise.all([path.idle(), openings.idle()]), sleep(clock, lingerMs)]);
     await this.#closeSessions();
     this.#peers?.close();
     this.#parts.turn.stop();

@@ -14,6 +14,7 @@ export class Openings {
   /** For each client id that has one under way, those behind it. */
   readonly #waiting = new SlimMap<string, Array<() => void>>();
   #total = 0;
+  #whenIdle: (() => void) | undefined;
 
   constructor(totalMax: number) {
     this.#totalMax = totalMax;
@@ -34,6 +35,14 @@ export class Openings {
     const next = this.#waiting.get(clientId)?.shift();
     if (next === undefined) this.#waiting.delete(clientId);
     else next();
-    this.#total--;
+    if (--this.#total === 0) this.#whenIdle?.();
+  }
+
+  /** For a stop: resolves when none is under way. */
+  async idle(): Promise<void> {
+    if (this.#total === 0) return;
+    await new Promise<void>((resolve) => {
+      this.#whenIdle = resolve;
+    });
   }
 }

@@ -6,6 +6,7 @@ import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
 const { closeDeliveryMs, lingerMs } = brokerSettingsDefault;
+const lasting = { properties: { sessionExpiryS: 3600 } };
 
 /** `s` takes one message at a time. It is the first to be let go, and `p` much later. */
 async function start(filter = "t", options: BrokerWorldOptions = {}) {
@@ -237,4 +238,21 @@ test("a stop does not page through the groups, which sorts all of them for each 
   const list = vi.spyOn(world.broker.sessions.sharedGroups, "list");
   await world.clock.complete(world.broker.close());
   expect(list).not.toHaveBeenCalled();
+});
+
+/** The stop refuses a CONNECT whose session is being written. */
+async function refuseByStop(world: BrokerWorld): Promise<void> {
+  const client = (await world.dial()).connect("c", lasting);
+  await world.advance(2);
+  await world.restart();
+  expect(client.take()).toEqual(["connack 0x88"]);
+}
+
+test("a session that is being resumed at a stop is closed before the store is", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
+  (await world.connect("c", lasting)).disconnect();
+  await world.advance();
+  await refuseByStop(world);
+  expect(world.events("session.close_failed")).toEqual([]);
+  expect((await world.connect("c", lasting)).take()).toEqual(["connack 0x00 present"]);
 });
