@@ -91,3 +91,15 @@ export function detachCauseOf(end: ConnectionEnd, expiryMaxS: number): DetachCau
     sessionExpiryS === undefined ? undefined : cappedExpiryS(sessionExpiryS, expiryMaxS);
   return { kind: end.publishWill ? "lost" : "disconnect", expiryS };
 }
+
+/**
+ * The same where CONNECT was refused. A session that was made for it goes: the next CONNECT would be
+ * told that it is present, and its client not subscribe.
+ */
+export function refusedCauseOf(
+  kind: "disconnect" | "shutdown",
+  { sessionPresent }: { readonly sessionPresent: boolean },
+): DetachCause {
+  if (!sessionPresent) return { kind: "disconnect", expiryS: 0 };
+  return kind === "shutdown" ? { kind } : { kind, expiryS: undefined };
+}

@@ -32,7 +32,7 @@ import {
   connectRequestOf,
   willFault,
 } from "./connect-path.ts";
-import { detachCauseOf, noteTakeover, reportEnd } from "./connection-ends.ts";
+import { detachCauseOf, noteTakeover, refusedCauseOf, reportEnd } from "./connection-ends.ts";
 import type { Admitted, ConnectionParts } from "./connection-parts.ts";
 import { ConnectionTimers } from "./connection-timers.ts";
 import {
@@ -320,7 +320,7 @@ export class ClientConnection
       error: (error) => this.#unavailable(error),
       late: () => this.#unavailable(undefined),
       // Refused by then: as if the client had never been there.
-      valueAfter: (opened) => this.#letGo(opened, { kind: "disconnect", expiryS: undefined }),
+      valueAfter: (opened) => this.#letGo(opened, "disconnect"),
     });
     // Behind its answer: the next one finds it connected.
     const leave = () => openings.leave(clientId);
@@ -361,7 +361,7 @@ export class ClientConnection
       const inbox = await openDurableInbox(path.store, session, claim);
       return { session, sessionPresent, inbox };
     } catch (error) {
-      await session.detach({ kind: "disconnect", expiryS: undefined });
+      await session.detach(refusedCauseOf("disconnect", { sessionPresent }));
       throw error;
     }
   }
@@ -369,7 +369,7 @@ export class ClientConnection
   #accept(request: ConnectRequest, { data }: LetIn, opened: Opened | undefined): void {
     if (opened === undefined || this.#core.state !== "deciding") {
       // The transport went while the session was made.
-      return this.#letGo(opened, this.#leaves === "shutdown" ? { kind: "shutdown" } : lost);
+      return this.#letGo(opened, this.#leaves === "shutdown" ? "shutdown" : "lost");
     }
     const { session, sessionPresent } = opened;
     const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
@@ -403,10 +403,10 @@ export class ClientConnection
     this.#core.refuseConnect(reasonCode);
   }
 
-  #letGo(opened: Opened | undefined, cause: DetachCause): void {
+  #letGo(opened: Opened | undefined, kind: "disconnect" | "shutdown" | "lost"): void {
     if (opened === undefined) return;
     opened.inbox?.close();
-    this.#detach(opened.session, cause);
+    this.#detach(opened.session, kind === "lost" ? lost : refusedCauseOf(kind, opened));
   }
 
   // -------------------------------------------------------------- what the client says

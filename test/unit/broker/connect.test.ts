@@ -7,6 +7,7 @@ import { type ConnectPacket, encodePacket } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
 import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
+import type { MachineLives } from "../../support/store-lives.ts";
 import { connect5 } from "../mqtt/conversation.ts";
 import { client5, decodeOne } from "../mqtt/support.ts";
 
@@ -128,6 +129,18 @@ describe("CONNECT", () => {
     await world.advance(1000);
     expect(s.take()).toEqual(["connack 0x00", "suback #1 0x01"]);
     expect(sessions.counts().connected).toBe(1);
+  });
+
+  test("a CONNECT that is refused as late leaves no new session, and keeps an old one", async () => {
+    const world = await BrokerWorld.start({ settings: { connectWaitMs: 1000 } });
+    (await world.connect("old", durable)).disconnect();
+    await world.advance();
+    (world.lives as MachineLives).machine.disk.inject({ on: "fdatasync", delayMs: 2000 });
+    const late = [await world.connect("old", durable), await world.connect("new", durable)];
+    await world.advance(3000);
+    expect(late.map((one) => one.take())).toEqual([["connack 0x88"], ["connack 0x88"]]);
+    const next = [await world.connect("old", durable), await world.connect("new", durable)];
+    expect(next.map((one) => one.take())).toEqual([["connack 0x00 present"], []]);
   });
 
   test("a client is not read while its CONNECT is decided; what it sent is then taken", async () => {

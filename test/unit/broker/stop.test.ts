@@ -256,3 +256,9 @@ test("a session that is being resumed at a stop is closed before the store is", 
   expect(world.events("session.close_failed")).toEqual([]);
   expect((await world.connect("c", lasting)).take()).toEqual(["connack 0x00 present"]);
 });
+
+test("a CONNECT that a stop refuses leaves no new session that the next is told of", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
+  await refuseByStop(world);
+  expect((await world.connect("c", lasting)).take()).toEqual([]);
+});
