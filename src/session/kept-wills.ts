@@ -4,7 +4,7 @@
 // - A connection has a row of its own. Its will goes out by whoever exchanges that row for a mark, in
 //   one guarded write: its node, the node that its client comes to, or the leader of the shard.
 // - A will that may have a row never goes out in another way, but at a node by itself whose disk
-//   is full: who is connected hears of it as well as can be, and the row is deleted when that works.
+//   is full: one that needs no room goes to who is connected, and the row is deleted when that works.
 // - A connection whose row somebody else has taken is ended: its client was said to be gone.
 // - No client waits for a row longer than `takeoverWait`; the write is tried until it has worked.
 //
@@ -157,7 +157,8 @@ export class KeptWills {
       return;
     }
     const isDiskFull = context.store.refusal?.code === "STORE_DISK_FULL";
-    if (fate === "publish" && context.owner === undefined && isDiskFull) {
+    const isUrgent = fate === "publish" && context.owner === undefined && isDiskFull;
+    if (isUrgent && !this.#needsRoom(own.will)) {
       // A mark would wait for room, and no other node is there to find the row.
       own.fate = "cancel";
       void this.#remove(own); // never rejects
@@ -174,6 +175,12 @@ export class KeptWills {
     const failed = (error: unknown): void => this.#failed(clientId, error);
     if (await this.#inTime(removing)) await publish().catch(failed);
     else removing.then(() => turnstile.run(clientId, publish)).catch(failed);
+  }
+
+  /** It reaches nobody unless it is stored, and without its row it would be given up. */
+  #needsRoom({ topic, qos, retain }: Will): boolean {
+    const { store, settings } = this.#parts.context;
+    return retain || ((qos > 0 || settings.storeQos0) && store.interest.wants(topic));
   }
 
   /** The epoch of the mark, where this node may have made one. */

@@ -126,6 +126,23 @@ test("while nothing can be written a client is let in, and neither of its wills 
   expect(await heard(world)).toEqual([...once, ...once]);
 });
 
+test.each([
+  ["is retained", { qos: 0, retain: true }],
+  ["a durable session wants", { qos: 1, retain: false }],
+] as const)("a will that %s outlasts a disk that is full for minutes", async (_, kind) => {
+  const world = await BrokerWorld.start();
+  const keeper = await world.connect("keeper", { properties: { sessionExpiryS: 3600 } });
+  keeper.subscribe("state");
+  const plug = await world.connect("plug", { will: { ...will, ...kind } });
+  const recover = refuseWrites(world, "plug");
+  plug.drop();
+  await world.advance(120_000);
+  recover();
+  await world.advance(10_000);
+  expect(keeper.take().slice(1)).toEqual([expect.stringContaining("publish state off")]);
+  expect(await rows(world)).toEqual([]);
+});
+
 test("a will that a used quota holds back is kept, over a crash too", async () => {
   const world = await BrokerWorld.start();
   const plug = await world.connect("plug", { will: { ...mortal.will, qos: 1, retain: true } });
