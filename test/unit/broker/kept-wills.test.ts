@@ -126,6 +126,23 @@ test("while nothing can be written a client is let in, and neither of its wills 
   expect(await heard(world)).toEqual([...once, ...once]);
 });
 
+test.each([
+  ["is retained", { qos: 0, retain: true }],
+  ["a durable session wants", { qos: 1, retain: false }],
+] as const)("a will that %s outlasts a disk that is full for minutes", async (_, kind) => {
+  const world = await BrokerWorld.start();
+  const keeper = await world.connect("keeper", { properties: { sessionExpiryS: 3600 } });
+  keeper.subscribe("state");
+  const plug = await world.connect("plug", { will: { ...will, ...kind } });
+  const recover = refuseWrites(world, "plug");
+  plug.drop();
+  await world.advance(120_000);
+  recover();
+  await world.advance(10_000);
+  expect(keeper.take().slice(1)).toEqual([expect.stringContaining("publish state off")]);
+  expect(await rows(world)).toEqual([]);
+});
+
 test("a will that a used quota holds back is kept, over a crash too", async () => {
   const world = await BrokerWorld.start();
   const plug = await world.connect("plug", { will: { ...mortal.will, qos: 1, retain: true } });
@@ -154,4 +171,21 @@ test("a mark that waits for room behind the grace does not keep its client out",
   for (const call of waiting) real(...call);
   await world.advance(6000);
   expect([watcher.take().slice(1), await rows(world)]).toEqual([once, []]);
+});
+
+test("a will that has waited for room does not wait for a pause of its client, who is back", async () => {
+  const world = await BrokerWorld.start({ syncMs: 5 });
+  const watcher = await watch(world);
+  const gone = await world.connect("plug", { will: { ...mortal.will, retain: true } });
+  world.store.refusal = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+  gone.drop();
+  await world.advance();
+  const plug = await world.connect("plug");
+  world.store.recover();
+  // Faster than the disk syncs: one of them is always under way.
+  for (let id = 1; id <= 250; id++) {
+    plug.publish("watts", "7", { id, retain: true });
+    await world.advance(2);
+  }
+  expect(watcher.take()).toContain(once[0]);
 });

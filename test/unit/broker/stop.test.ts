@@ -6,6 +6,7 @@ import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
 const { closeDeliveryMs, lingerMs } = brokerSettingsDefault;
+const lasting = { properties: { sessionExpiryS: 3600 } };
 
 /** `s` takes one message at a time. It is the first to be let go, and `p` much later. */
 async function start(filter = "t", options: BrokerWorldOptions = {}) {
@@ -239,12 +240,33 @@ test("a stop does not page through the groups, which sorts all of them for each 
   expect(list).not.toHaveBeenCalled();
 });
 
-test("a session whose claim is under way at a stop is closed before the store", async () => {
-  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
-  (await world.dial()).connect("d", { properties: { sessionExpiryS: 3600 } });
+/** The stop refuses a CONNECT whose session is being written. */
+async function refuseByStop(world: BrokerWorld): Promise<void> {
+  const client = (await world.dial()).connect("c", lasting);
   await world.advance(2);
   await world.restart();
+  expect(client.take()).toEqual(["connack 0x88"]);
+}
+
+test("a session that is being resumed at a stop is closed before the store is", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
+  (await world.connect("c", lasting)).disconnect();
+  await world.advance();
+  await refuseByStop(world);
   expect(world.events("session.close_failed")).toEqual([]);
-  const session = await world.clock.complete(world.broker.sessions.inspector.get("d"));
-  expect(session?.closedUs).toBeGreaterThan(0);
+  expect((await world.connect("c", lasting)).take()).toEqual(["connack 0x00 present"]);
+});
+
+test("a CONNECT that a stop refuses leaves no new session that the next is told of", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10 });
+  await refuseByStop(world);
+  expect((await world.connect("c", lasting)).take()).toEqual([]);
+});
+
+test("a claim that outlasts the patience of a stop is closed before the store too", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 10, settings: { lingerMs: 1 } });
+  (await world.connect("c", lasting)).disconnect();
+  await world.advance();
+  await refuseByStop(world);
+  expect(world.events("session.close_failed")).toEqual([]);
 });
