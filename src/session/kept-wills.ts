@@ -10,7 +10,7 @@
 //
 // Leaves the marks to `WillFirer`, and who counts as dead to `LeftWills` or, on a cluster, `Sweeps`.
 
-import { isCodedError, settlesWithin, sleep } from "../base/index.ts";
+import { isCodedError, settlesWithin } from "../base/index.ts";
 import { followRows, type MapEntry, type MapShard } from "../store/index.ts";
 import type { Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
@@ -53,6 +53,15 @@ type Own = {
   /** Undefined while its connection lasts. */
   fate: Fate | undefined;
   putting: Promise<void>;
+  /** Ends the pause between two attempts at its row. */
+  hurry?: () => void;
+};
+
+/** Of a connection that has ended. `removing`: as `#remove`. */
+type Ending = {
+  readonly own: Own;
+  readonly removing: Promise<number | undefined>;
+  isFinished: boolean;
 };
 
 /** Rows of a client looked at by a CONNECT; it has one for each node that failed under it. */
@@ -63,6 +72,8 @@ export class KeptWills {
   readonly #parts: KeptWillsParts;
   readonly #byKey = new Map<string, Own>();
   readonly #bySession = new Map<MemorySession, Own>();
+  /** By client id, oldest first: those whose marks a full disk has kept waiting. */
+  readonly #overdue = new Map<string, Ending[]>();
   /** Two rows of a client are never put by one write: their commit times name their marks. */
   readonly #puts = new Turnstile();
   #count = 0;
@@ -156,25 +167,53 @@ export class KeptWills {
       if (fate === "publish") await wills.publishUnstored(session);
       return;
     }
-    const isDiskFull = context.store.refusal?.code === "STORE_DISK_FULL";
-    const isUrgent = fate === "publish" && context.owner === undefined && isDiskFull;
+    const isUrgent = fate === "publish" && context.owner === undefined && this.#isDiskFull();
     if (isUrgent && !this.#needsRoom(own.will)) {
       // A mark would wait for room, and no other node is there to find the row.
       own.fate = "cancel";
       void this.#remove(own); // never rejects
       return wills.publishUnstored(session);
     }
-    const removing = this.#remove(own);
-    const publish = async (): Promise<void> => {
-      const epoch = await removing;
-      if (this.#isStopped || fate === "cancel") return;
-      if (own.row === "none") await wills.publishUnstored(session);
-      else if (epoch !== undefined) await wills.finishMarked(clientId, epoch);
-    };
+    const ending = { own, removing: this.#remove(own), isFinished: false };
+    if (await this.#inTime(ending.removing)) return this.#finish(ending);
+    if (isUrgent) this.#overdue.set(clientId, [...(this.#overdue.get(clientId) ?? []), ending]);
+    const finish = (): Promise<void> => turnstile.run(clientId, () => this.#finish(ending));
+    void ending.removing.then(finish); // never rejects
+  }
+
+  /** A will of this client has waited for room, which is there now. */
+  hasOverdue(clientId: string): boolean {
+    return this.#overdue.has(clientId) && !this.#isDiskFull();
+  }
+
+  /** Its client is back: they come before what it says. REQUIRES: the client's turn. */
+  async finishOverdue(clientId: string): Promise<void> {
+    const endings = this.#overdue.get(clientId) ?? [];
+    for (const { own } of endings) own.hurry?.();
+    if (!(await this.#inTime(Promise.all(endings.map(({ removing }) => removing))))) return;
+    for (const ending of endings) await this.#finish(ending);
+  }
+
+  /** Publishes the will, once. REQUIRES: the client's turn. Never rejects. */
+  async #finish(ending: Ending): Promise<void> {
+    if (ending.isFinished) return;
+    ending.isFinished = true;
+    const { wills } = this.#parts;
+    const { own } = ending;
+    const { clientId } = own.session;
+    const left = this.#overdue.get(clientId)?.filter((other) => other !== ending) ?? [];
+    if (left.length > 0) this.#overdue.set(clientId, left);
+    else this.#overdue.delete(clientId);
+    const epoch = await ending.removing;
+    if (this.#isStopped || own.fate === "cancel") return;
+    if (own.row === "none") return wills.publishUnstored(own.session);
+    if (epoch === undefined) return;
     // A mark that is left is adopted by the leader, or by the next start.
-    const failed = (error: unknown): void => this.#failed(clientId, error);
-    if (await this.#inTime(removing)) await publish().catch(failed);
-    else removing.then(() => turnstile.run(clientId, publish)).catch(failed);
+    await wills.finishMarked(clientId, epoch).catch((error) => this.#failed(clientId, error));
+  }
+
+  #isDiskFull(): boolean {
+    return this.#parts.context.store.refusal?.code === "STORE_DISK_FULL";
   }
 
   /** It reaches nobody unless it is stored, and without its row it would be given up. */
@@ -307,17 +346,21 @@ export class KeptWills {
   }
 
   /** Until it has worked, or this node stops. Never rejects. */
-  async #insist({ session }: Own, step: (attempt: number) => Promise<void>): Promise<void> {
+  async #insist(own: Own, step: (attempt: number) => Promise<void>): Promise<void> {
     const { clock, settings, counters } = this.#parts.context;
     for (let attempt = 1; attempt === 1 || !this.#isStopped; attempt++) {
       try {
         return await step(attempt);
       } catch (error) {
         counters.writesFailed++;
-        if (attempt === 1) this.#failed(session.clientId, error);
+        if (attempt === 1) this.#failed(own.session.clientId, error);
       }
       const delayMs = Math.min(settings.retryDelayMs * 2 ** attempt, settings.retryDelayMsMax);
-      if (!this.#isStopped) await sleep(clock, delayMs);
+      if (this.#isStopped) return;
+      await new Promise<void>((go) => {
+        own.hurry = go;
+        clock.schedule(delayMs, go);
+      });
     }
   }
 

@@ -338,6 +338,7 @@ export class SessionRegistry implements Sessions {
       this.#context.largeSessions.run(clientId, () => this.#admit(request, link, cleared));
     if (this.#across !== undefined) return this.#across.connect(request, admit);
     if (this.#leftWills.has(clientId)) await this.#leftWills.fire(clientId);
+    if (this.#keptWills.hasOverdue(clientId)) await this.#keptWills.finishOverdue(clientId);
     const outcome = await admit(alone);
     const session = this.#active.get(clientId);
     if (isInMemoryWithWill(session)) await this.#keptWills.keep(session, alone);
@@ -553,10 +554,9 @@ export class SessionRegistry implements Sessions {
       if (this.#active.get(session.clientId) !== session) return;
       await this.#finishPublishes(session.clientId, cause);
       if (this.#active.get(session.clientId) !== session) return;
-      const isLost = cause.kind === "lost" || cause.kind === "moved";
+      const fate = cause.kind === "lost" || cause.kind === "moved" ? "publish" : "cancel";
       // Still attached: a node that its client comes to meanwhile asks for it, and so waits.
-      if (session.will !== undefined)
-        await this.#keptWills.end(session, isLost ? "publish" : "cancel");
+      if (session.will !== undefined) await this.#keptWills.end(session, fate);
       this.#active.delete(session.clientId);
     });
   };

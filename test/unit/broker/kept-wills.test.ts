@@ -143,6 +143,20 @@ test.each([
   expect(await rows(world)).toEqual([]);
 });
 
+test("a will that has waited for room comes before a client that is back behind the room", async () => {
+  const world = await BrokerWorld.start();
+  const watcher = await watch(world);
+  const gone = await world.connect("plug", { will: { ...mortal.will, retain: true } });
+  const recover = refuseWrites(world, "plug");
+  gone.drop();
+  await world.advance(8000);
+  recover();
+  (await world.connect("plug")).publish("state", "on", { qos: 0, retain: true });
+  await world.advance(10_000);
+  expect(watcher.take().slice(1)).toEqual([...once, "publish state on q0"]);
+  expect(await rows(world)).toEqual([]);
+});
+
 test("a will that a used quota holds back is kept, over a crash too", async () => {
   const world = await BrokerWorld.start();
   const plug = await world.connect("plug", { will: { ...mortal.will, qos: 1, retain: true } });
