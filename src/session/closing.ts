@@ -154,9 +154,10 @@ export class Closing {
     const claim = { incarnation, ownerEpoch: epoch };
     try {
       await evidence.open(clientId, claim);
-    } catch {
-      // The removal meets it again, and says so.
-      return true;
+    } catch (error) {
+      // Damage has left an older claim: the session has to go all the same.
+      if (isCodedError(error, "STORE_OWNER_FENCED")) return true;
+      throw error;
     }
     const packetIds = evidence.list(clientId, claim);
     evidence.close(clientId, claim);
