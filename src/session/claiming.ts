@@ -21,7 +21,13 @@ import { type DetachDurable, DurableSession } from "./durable.ts";
 import { type SessionKeys, sessionKeys } from "./keys.ts";
 import type { SessionLookUp } from "./look-up.ts";
 import type { BuiltWrites, StateWriter } from "./state-writer.ts";
-import { deleteKey, guarded, guardsOf, type StoredSession } from "./stored-session.ts";
+import {
+  deleteKey,
+  guarded,
+  guardsOf,
+  type StoredSession,
+  unchangedGuardsOf,
+} from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
 import type { MarkedWill, WillFirer } from "./wills.ts";
 
@@ -88,6 +94,7 @@ export class Claiming {
       closedAtUs: undefined,
       will: undefined,
       cursor,
+      cursorAtUs: epoch,
       dropped: 0,
       ids: undefined,
       subscriptions: [],
@@ -124,7 +131,8 @@ export class Claiming {
       { key: keys.claim, value: encodeClaim(claim) },
       deleteKey(keys.closed),
     ];
-    const epoch = await this.#claim(request.clientId, { writes, guards: guardsOf(stored) });
+    const guards = context.store.isShared ? unchangedGuardsOf(stored) : guardsOf(stored);
+    const epoch = await this.#claim(request.clientId, { writes, guards });
     reservation.committed(ids);
     context.counters.sessionsResumed++;
     const session = this.#session(request, link, { ...stored, claim, epoch }, reservation);

@@ -68,6 +68,8 @@ export type StoredSession = {
   readonly closedAtUs: number | undefined;
   readonly will: Will | undefined;
   readonly cursor: Positions;
+  /** Commit time of its row, which an operator rewrites with every change. */
+  readonly cursorAtUs: number | undefined;
   /** Messages that were lost to it. */
   readonly dropped: number;
   readonly ids: IdsRecord | undefined;
@@ -105,8 +107,9 @@ export async function readStoredSession(
     const [entries, subEntries] = await listRows(shard, keys);
     const stored = sessionIn(keys, entries, subEntries);
     if (stored === undefined || (stored.closed === undefined && !stored.ids?.exact)) return stored;
-    // Its owner's last word. Said while the rows were listed, it may be there without all before it.
-    const marks = entries.filter(({ key }) => [keys.claim, keys.closed, keys.ids].includes(key));
+    // A last word or an order. Said while the rows were listed, it may be there without all of it.
+    const markKeys = [keys.claim, keys.closed, keys.ids, keys.cursor];
+    const marks = entries.filter(({ key }) => markKeys.includes(key));
     const saidUs = Math.max(...marks.map(({ timeUs }) => timeUs));
     if (saidUs <= knownUs) return stored;
     knownUs = saidUs;
@@ -195,6 +198,7 @@ function sessionIn(
     closedAtUs: entryOf(keys.closed)?.timeUs,
     will: read(keys.will, decodeWill),
     cursor: cursor?.positions ?? new Map(),
+    cursorAtUs: entryOf(keys.cursor)?.timeUs,
     dropped: cursor?.dropped ?? 0,
     ids: read(keys.ids, decodeIds),
     subscriptions: subEntries.map((entry) => decodeSubscription(entry.value)),
@@ -414,4 +418,9 @@ export function guarded(
   writes: readonly MapWrite[],
 ): BuiltWrites {
   return { writes, guards: [{ key: keys.claim, timeUs: epoch }] };
+}
+
+/** As `guardsOf`, and no operator has changed it at another node. */
+export function unchangedGuardsOf(stored: StoredSession): MapGuard[] {
+  return [...guardsOf(stored), { key: stored.keys.cursor, timeUs: stored.cursorAtUs }];
 }

@@ -37,13 +37,14 @@ import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
+import type { BuiltWrites } from "../state-writer.ts";
 import {
   deleteKey,
   dropWrites,
-  guarded,
   guardsOf,
   readStoredSession,
   type StoredSession,
+  unchangedGuardsOf,
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
@@ -238,14 +239,20 @@ export class Inspector implements SessionInspector {
     await this.#closeUnderWay(clientId);
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return (await attached.unsubscribe([filter]))[0] ?? false;
-    const there = await this.#operate({ what: "unsubscribe", clientId, filter });
+    const handOver = () => this.#operate({ what: "unsubscribe", clientId, filter });
+    const there = await handOver();
     if (there !== undefined) return there;
     return this.#inTurn(clientId, async (stored) => {
+      // Its client may have come to another node since.
+      const later = stored.closed === undefined ? await handOver() : undefined;
+      if (later !== undefined) return later;
       const known = stored.subscriptions.find(({ subscription }) => subscription.filter === filter);
       if (known === undefined) return false;
-      const { keys, epoch } = stored;
+      const { keys, cursor: positions, dropped } = stored;
       const writes = [deleteKey(keys.sub(filter)), deleteKey(keys.job(filter))];
-      await this.#write(clientId, () => guarded(keys, epoch, writes));
+      // As it was: a claim that has read the filter is refused by it.
+      writes.push({ key: keys.cursor, value: encodeCursor({ positions, dropped }) });
+      await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       if (known.subscription.qos > 0) interestOf(this.#parts.context, clientId).leave(filter);
       return true;
     });
@@ -254,6 +261,8 @@ export class Inspector implements SessionInspector {
   /** Of a session that this node serves; undefined where it does not. */
   operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
     return this.#retried(clientId, async () => {
+      // Others may know of its claim before it is attached.
+      if (this.#parts.attached(clientId) === undefined) await this.#turnOver(clientId);
       if (this.#parts.attached(clientId) === undefined) return undefined;
       if (what === "unsubscribe") return this.removeSubscription(clientId, filter);
       return (await (what === "end" ? this.#endOne(clientId) : this.#purgeOne(clientId))) ?? true;
@@ -396,8 +405,11 @@ export class Inspector implements SessionInspector {
 
   /** A session that has stopped takes no orders: it is soon a stored one, or another connection's. */
   async #closeUnderWay(clientId: string): Promise<void> {
-    const { attached, turnstile } = this.#parts;
-    if (attached(clientId)?.isStopped) await turnstile.run(clientId, () => Promise.resolve());
+    if (this.#parts.attached(clientId)?.isStopped) await this.#turnOver(clientId);
+  }
+
+  #turnOver(clientId: string): Promise<void> {
+    return this.#parts.turnstile.run(clientId, () => Promise.resolve());
   }
 
   async #purgeOne(clientId: string): Promise<CameBack | undefined> {
@@ -529,7 +541,7 @@ export class Inspector implements SessionInspector {
     return readStoredSession(this.#parts.context.store.state(clientId), clientId);
   }
 
-  #write(clientId: string, build: () => ReturnType<typeof guarded>): Promise<number> {
+  #write(clientId: string, build: () => BuiltWrites): Promise<number> {
     const { context } = this.#parts;
     return context.checkpointer(context.store.state(clientId)).writer.write(build);
   }
