@@ -57,7 +57,7 @@ export class Closing {
       await this.#options.context.largeSessions.run(clientId, async () => {
         const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
         if (stored === undefined) return;
-        await (isLost && session.expiryS > 0 ? this.end(stored) : this.remove(stored, isLost));
+        await this.#remove(stored, { fireWill: isLost, isUnasked: isLost && session.expiryS > 0 });
       });
       return;
     }
@@ -138,16 +138,18 @@ export class Closing {
     const due = deadlines(closedUs, expiryS, stored.will?.delayS);
     if (timeline.hasPassed(due.expireUs)) {
       context.counters.sessionsExpired++;
-      // Behind a crash the grace of the start would let it be resumed. Not each is marked: a mark is
-      // due at 0, and makes the next sweep go over all deadlines that are gone.
-      await ((await this.#mayRepeat(stored)) ? this.end(stored) : this.remove(stored, true));
+      // Behind a crash the grace of the start would let it be resumed.
+      await this.#remove(stored, { fireWill: true, isUnasked: await this.#mayRepeat(stored) });
       return;
     }
     const isWillDue = due.willUs !== undefined && timeline.hasPassed(due.willUs);
     await this.#storeClosed(stored, { closedUs, expiryS }, isWillDue ? stored.will : undefined);
   }
 
-  /** Its client has not released all that it published at QoS 2, or that cannot be read here. */
+  /**
+   * Its client has not released all that it published at QoS 2, or that cannot be read here. Worth the
+   * read: a mark is due at 0, and makes the next sweep go over all deadlines that are gone.
+   */
   async #mayRepeat({ claim: { clientId }, incarnation, epoch }: StoredSession): Promise<boolean> {
     const { evidence, isShared } = this.#options.context.store;
     if (isShared) return true;

@@ -1,6 +1,7 @@
 // An orderly stop takes no more publishes, and lets what was acked reach those who keep nothing.
 
 import { expect, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
 import { brokerSettingsDefault } from "../../../src/broker/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
@@ -269,4 +270,19 @@ test("a claim that outlasts the patience of a stop is closed before the store to
   await world.advance();
   await refuseByStop(world);
   expect(world.events("session.close_failed")).toEqual([]);
+});
+
+test("a sweep of deadlines that fails behind a stop is no warning", async () => {
+  const world = await BrokerWorld.start();
+  (await world.connect("c", { properties: { sessionExpiryS: 1 } })).disconnect();
+  await world.advance();
+  const list = vi.spyOn(world.store.state("c"), "list").mockImplementationOnce(async () => {
+    await sleep(world.clock, 5000);
+    throw new Error("closed");
+  });
+  await world.advance(2000);
+  expect(list).toHaveBeenCalledOnce();
+  await world.clock.complete(world.broker.close());
+  await world.advance(5000);
+  expect(world.events("session.timers_failed")).toEqual([]);
 });
