@@ -5,6 +5,7 @@
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
 // Where objects are made, a second bound is on what outlives minor collections
 // (docs/decisions/053-shapes.md). Below 200,000 messages nothing is held to a bound: `isJudged` is false.
+// The bounds are up to six times what is usual: one more small object a message would pass them.
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
