@@ -107,6 +107,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #shard: Shard | undefined;
   readonly live: LiveOffers;
   #rotation: Promise<void> | undefined;
+  /** Its commit time, once it is cooked. */
+  #rotationUs = Number.POSITIVE_INFINITY;
   readonly #appends = new AppliedAppends(this);
   readonly #missed = new MissedSpans();
   readonly #move = new LogMove();
@@ -284,10 +286,13 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   /** Ends the current generation and begins the next. Resolves when that is checkpointed. */
   rotate(): Promise<void> {
+    // One that is under way does not end the generation of what was cooked behind it.
+    const isPassed = this.#rotation !== undefined && this.shard.cookedUs > this.#rotationUs;
     this.#rotation ??= this.#rotate().finally(() => {
       this.#rotation = undefined;
+      this.#rotationUs = Number.POSITIVE_INFINITY;
     });
-    return this.#rotation;
+    return isPassed ? this.#rotation.then(() => this.rotate()) : this.#rotation;
   }
 
   /**
@@ -370,7 +375,10 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       sizeBytes: namesBytesMax("") + learnedBytesMax(records),
       encode: (writer: ByteWriter) => writeLtsRecords(writer.u32(next.generation), records),
     };
-    await this.#commit(item, () => this.generations.cookInto(next));
+    await this.#commit(item, () => {
+      this.generations.cookInto(next);
+      this.#rotationUs = this.shard.cookedUs;
+    });
     this.#phase("generation.rotated");
     await this.shard.checkpoint();
     this.#phase("generation.sealed");

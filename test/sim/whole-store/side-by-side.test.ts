@@ -1,0 +1,25 @@
+// Calls of a store's owner that meet each other, a drop of their database, or the close.
+
+import { expect, test } from "vitest";
+import { append, appendRequest } from "../../support/store-calls.ts";
+import { StoreMachine } from "../../support/store-machine.ts";
+
+async function start() {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const { operator } = store;
+  await m.clock.complete(operator.createDatabase({ name: "own", shards: 1, topics: ["own"] }));
+  const put = (topic: string) => m.clock.complete(append(store, appendRequest(topic, "v")));
+  return { m, store, operator, put };
+}
+
+test("a rotation ends the generation of what came behind one that is still under way", async () => {
+  const { m, store, operator, put } = await start();
+  const generations = () => operator.generations(store.shardOf("t", "p"));
+  m.disk.inject({ on: "write", path: "store.copy", delayMs: 500 });
+  const first = store.rotate();
+  await m.clock.runUntil(() => generations().length === 2);
+  await put("t");
+  await m.clock.complete(Promise.all([first, store.rotate(), store.rotate()]));
+  expect(generations().map(({ ttvs }) => ttvs)).toEqual([0, 1, 0]);
+});
