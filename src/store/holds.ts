@@ -25,6 +25,8 @@ const rowVersion = 1;
 
 export class HoldTable {
   readonly #holds = new Map<string, Hold>();
+  /** Cooked and not applied: a drop that is decided now stands behind them in the log. */
+  readonly #coming = new Set<Omit<Hold, "lostTtvs">>();
   #dirty = new Set<string>();
   #flushing: Set<string> | undefined;
 
@@ -41,7 +43,15 @@ export class HoldTable {
 
   /** Names of the holds that keep something up to this time. */
   keeping(untilUs: number): string[] {
-    return this.list.filter((hold) => hold.afterUs < untilUs).map((hold) => hold.name);
+    const holds = [...this.list, ...this.#coming].filter((hold) => hold.afterUs < untilUs);
+    return [...new Set(holds.map((hold) => hold.name))];
+  }
+
+  /** It keeps from now on, until `applied` settles. */
+  async expect(name: string, afterUs: number, applied: Promise<unknown>): Promise<void> {
+    const hold = { name, afterUs };
+    this.#coming.add(hold);
+    await applied.finally(() => this.#coming.delete(hold));
   }
 
   /** @throws STORE_LIMIT_REACHED. */

@@ -327,7 +327,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   async hold(name: string, afterUs: number): Promise<void> {
     this.holds.checkRoom(name);
     const encode = (writer: ByteWriter): void => writeHold(writer, name, afterUs);
-    await this.#commit({ kind: logItemKind.hold, sizeBytes: namesBytesMax(name), encode });
+    const item = { kind: logItemKind.hold, sizeBytes: namesBytesMax(name), encode };
+    await this.holds.expect(name, afterUs, this.#commit(item));
   }
 
   async releaseHold(name: string): Promise<void> {

@@ -23,3 +23,13 @@ test("a rotation ends the generation of what came behind one that is still under
   await m.clock.complete(Promise.all([first, store.rotate(), store.rotate()]));
   expect(generations().map(({ ttvs }) => ttvs)).toEqual([0, 1, 0]);
 });
+
+test("a hold keeps its generations from a drop that is asked before the hold is durable", async () => {
+  const { m, store, operator, put } = await start();
+  await put("t");
+  await m.clock.complete(store.rotate());
+  const both = Promise.all([operator.hold("h"), operator.dropUntil(Number.MAX_SAFE_INTEGER)]);
+  expect(await m.clock.complete(both)).toMatchObject([{ lostTtvs: 0 }, 0]);
+  await m.clock.complete(operator.releaseHold("h"));
+  expect(await m.clock.complete(operator.dropUntil(Number.MAX_SAFE_INTEGER))).toBe(1);
+});
