@@ -5,7 +5,15 @@
 // drop has begun; shard numbers are never reused; what a dropped database leaves on disk is removed
 // by this process or by a later one.
 
-import { assertPresent, type Clock, Closer, hash32, type Logger, toError } from "../base/index.ts";
+import {
+  assertPresent,
+  type Clock,
+  Closer,
+  hash32,
+  type Logger,
+  settlesWithin,
+  toError,
+} from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { MapShard as MapShardFace, ShardNumber, Ttv, TtvRef } from "./api.ts";
 import { invalid, isWhole } from "./arguments.ts";
@@ -84,6 +92,9 @@ export type DatabasesParts = {
   /** In the place of `meta`. */
   readonly catalogue: CatalogueRows | undefined;
 };
+
+/** A volume that hangs must not keep a database from being closed. */
+const checkpointEndMsMax = 10_000;
 
 export class Databases {
   readonly routes = new Routes();
@@ -404,8 +415,9 @@ export class Databases {
   }
 
   /** Closes its files. REQUIRES: `retire`. */
-  async release({ closer, shards, record }: OpenDatabase): Promise<void> {
-    await closer.close();
+  async release(database: OpenDatabase): Promise<void> {
+    const { shards, record } = database;
+    await this.#closeFiles(database);
     for (const { shard } of shards) {
       this.#parts.log.forget(shard.number);
       this.#parts.interest.removeShard(shard.number);
@@ -428,9 +440,20 @@ export class Databases {
   }
 
   async close(): Promise<void> {
-    await Promise.allSettled([this.#changing, ...this.#removals.values()]);
-    for (const { closer } of [...this.#open.values()].reverse()) await closer.close();
+    // First: a change may begin a removal.
+    await this.#changing;
+    await Promise.allSettled(this.#removals.values());
+    for (const database of [...this.#open.values()].reverse()) await this.#closeFiles(database);
     this.#parts.opener.hangs.close();
+  }
+
+  /** A checkpoint writes files beside the stores too: it has to end before the folder is given up. */
+  async #closeFiles({ closer, shards }: OpenDatabase): Promise<void> {
+    for (const { shard } of shards) shard.close();
+    await closer.close();
+    const ending = shards.flatMap(({ shard }) => (shard.isCheckpointing ? shard.checkpoint() : []));
+    if (ending.length === 0) return;
+    await settlesWithin(this.#parts.clock, checkpointEndMsMax, Promise.allSettled(ending));
   }
 
   #meta(): CatalogueRows {

@@ -74,6 +74,7 @@ export class Shard {
   #recoveries: readonly RecoveryPoint[];
   #checkpointing: Promise<void> | undefined;
   #failure: CodedError | undefined;
+  #closedBy: CodedError | undefined;
   /** An entry of another process that is being applied. */
   #foreign: Promise<void> | undefined;
   readonly #waits = new AppliedWaits();
@@ -274,6 +275,7 @@ export class Shard {
 
   /** Like a failure, but wanted: what was not applied by now never will be in this process. */
   close(reason = storeErrors.closed()): void {
+    this.#closedBy ??= reason;
     this.#failure ??= reason;
     this.#tellAll(this.#failure);
   }
@@ -322,7 +324,7 @@ export class Shard {
     this.#parts.logger.error("store.callback_failed", fields);
   }
 
-  /** Commits a checkpoint of everything applied by now; they are taken one at a time. */
+  /** Commits a checkpoint of everything applied by now; one at a time, and none behind `close`. */
   async checkpoint(): Promise<void> {
     // Never inside an apply: a checkpoint stands between two entries.
     await Promise.resolve();
@@ -331,6 +333,7 @@ export class Shard {
       await this.#checkpointing.catch(() => undefined); // told to whoever asked for that one
       if (this.#parts.store.checkpoint.index >= index) return;
     }
+    if (this.#closedBy !== undefined) throw this.#closedBy;
     this.#checkpointing = this.#takeCheckpoint().finally(() => {
       this.#checkpointing = undefined;
     });

@@ -33,3 +33,41 @@ test("a hold keeps its generations from a drop that is asked before the hold is 
   await m.clock.complete(operator.releaseHold("h"));
   expect(await m.clock.complete(operator.dropUntil(Number.MAX_SAFE_INTEGER))).toBe(1);
 });
+
+test("a checkpoint that is writing its copy has ended when the store is closed", async () => {
+  const { m, store } = await start();
+  m.disk.inject({ on: "write", path: "map.copy", delayMs: 500 });
+  let hasEnded = false;
+  const checkpoint = store.checkpoint().catch(() => undefined);
+  void checkpoint.then(() => (hasEnded = true));
+  await m.clock.advance(200);
+  expect(hasEnded).toBe(false);
+  await m.clock.complete(store.close());
+  expect(hasEnded).toBe(true);
+});
+
+test("a checkpoint whose volume hangs does not keep the store from closing", async () => {
+  const { m, store } = await start();
+  m.disk.inject({ on: "write", path: "map.copy", hangs: true });
+  void store.checkpoint();
+  await m.clock.advance(200);
+  await expect(m.clock.complete(store.close(), 11_000)).resolves.toBeUndefined();
+});
+
+test("a closed store takes no checkpoint: its folder may be another one's", async () => {
+  const { m, store, put } = await start();
+  await put("t");
+  await m.clock.complete(store.close());
+  m.phases.clear();
+  await expect(m.clock.complete(store.checkpoint())).rejects.toMatchObject({ kind: "closed" });
+  expect([...m.phases]).toEqual([]);
+});
+
+test("nothing is removed behind the close, of a database whose drop was under way", async () => {
+  const { m, store, operator } = await start();
+  m.kv.inject({ on: "destroy", path: "/own/", delayMs: 500 });
+  const dropped = operator.dropDatabase("own");
+  await m.clock.runUntil(() => operator.databases().every(({ name }) => name !== "own"));
+  await m.clock.complete(Promise.all([dropped, store.close()]));
+  expect(m.kv.paths.filter((path) => path.includes("/own/"))).toEqual([]);
+});
