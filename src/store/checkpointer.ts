@@ -81,7 +81,10 @@ export class Checkpointer {
     const failures: unknown[] = [];
     for (const shard of this.#shards) {
       if (!shard.isDirty) continue;
-      await shard.checkpoint().catch((error: unknown) => failures.push(error));
+      await shard.checkpoint().catch((error: unknown) => {
+        // One that was dropped meanwhile needs none.
+        if (this.#shards.has(shard)) failures.push(error);
+      });
     }
     if (failures.length > 0) throw failures[0];
   }

@@ -423,7 +423,7 @@ export class Shard {
     } catch (error) {
       image.finish(false);
       this.#checkpointFailed(toError(error));
-      throw error;
+      throw this.#closedBy ?? error;
     }
     phase("checkpoint.committed");
     image.finish(true);
@@ -435,7 +435,7 @@ export class Shard {
 
   #checkpointFailed(error: Error): void {
     this.counters.checkpointsFailed++;
-    if (this.#failure?.code === "STORE_CLOSED") return;
+    if (this.#closedBy !== undefined) return;
     const fields = { shard: this.number, reason: error.message };
     this.#parts.logger.error("store.checkpoint_failed", fields);
     tellStore({ event: "checkpoint_failed", ...fields });

@@ -71,3 +71,18 @@ test("nothing is removed behind the close, of a database whose drop was under wa
   await m.clock.complete(Promise.all([dropped, store.close()]));
   expect(m.kv.paths.filter((path) => path.includes("/own/"))).toEqual([]);
 });
+
+test("a drop of a database fails no checkpoint of the store, and its rotation hears why", async () => {
+  const { m, store, operator, put } = await start();
+  await put("own");
+  m.kv.inject({ on: "sync", path: "/own/", delayMs: 500, times: Number.POSITIVE_INFINITY });
+  const checkpoint = store.checkpoint();
+  await m.clock.advance(200);
+  const all = Promise.allSettled([checkpoint, store.rotate("own"), operator.dropDatabase("own")]);
+  expect(await m.clock.complete(all)).toMatchObject([
+    { status: "fulfilled" },
+    { reason: { code: "STORE_DATABASE_DROPPED" } },
+    { status: "fulfilled" },
+  ]);
+  expect(m.events.filter(({ event }) => event === "store.checkpoint_failed")).toEqual([]);
+});
