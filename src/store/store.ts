@@ -134,6 +134,7 @@ export class LocalStore implements Store {
   #poolParts: PoolParts | undefined;
   #identity: StoreIdentity | undefined;
   #failure: CodedError | undefined;
+  #isClosed = false;
 
   constructor(settings: StoreSettings, components: StoreComponents, volumeBytes: number) {
     const { disk, kv, log, clock, logger } = components;
@@ -502,6 +503,7 @@ export class LocalStore implements Store {
     };
     const subscriber = new SubscriberState(this.#poolParts, sources, options);
     this.#subscribers.add(subscriber);
+    if (this.#isClosed) subscriber.close();
     // Not at once: the caller has to know the subscriber before it is offered anything.
     clock.soon(() => subscriber.wake());
     return subscriber as unknown as Subscriber<T>;
@@ -535,6 +537,7 @@ export class LocalStore implements Store {
    * something that is not durable yet is told STORE_CLOSED.
    */
   async close(): Promise<void> {
+    this.#isClosed = true;
     this.#retention?.close();
     this.#checkpointer.close();
     this.#groups.close();

@@ -1,7 +1,7 @@
 // Calls of a store's owner that meet each other, a drop of their database, or the close.
 
 import { expect, test } from "vitest";
-import { append, appendRequest } from "../../support/store-calls.ts";
+import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 async function start() {
@@ -85,4 +85,16 @@ test("a drop of a database fails no checkpoint of the store, and its rotation he
     { status: "fulfilled" },
   ]);
   expect(m.events.filter(({ event }) => event === "store.checkpoint_failed")).toEqual([]);
+});
+
+test("a subscriber of a closed store leaves no timer that keeps its process alive", async () => {
+  const { m, store, put } = await start();
+  await put("t");
+  await m.clock.complete(store.rotate());
+  await m.clock.complete(store.close());
+  await m.clock.advance(60_000);
+  const { pendingCount } = m.clock;
+  new Reader(store, ["#"], new Map());
+  await m.clock.advance(60_000);
+  expect(m.clock.pendingCount).toBe(pendingCount);
 });
