@@ -69,10 +69,14 @@ export class Bodies {
     if (users !== undefined) this.#change(number, users, count, writes);
   }
 
-  /** One user less; the last one takes the body along. Call `settled` after. */
-  async release(number: number, writes: MapWrite[]): Promise<void> {
+  /**
+   * One user less; the last one takes the body along. `write` gives `writes` to the store before it
+   * returns: counts have to be written in the order in which they were made. Call `settled` after.
+   */
+  async release(number: number, writes: MapWrite[], write: () => Promise<void>): Promise<void> {
     const users = this.#users.get(number) ?? (await this.#load(number));
     this.#change(number, users, -1, writes);
+    await write();
   }
 
   /** The write of a change has ended. After a failure the count is what the store says. */

@@ -30,12 +30,14 @@ export class Inbox {
     return this.#lock.run(key, async () => {
       const before = await this.#entry(key);
       const writes: MapWrite[] = [];
-      if (before !== undefined) await this.#bodies.release(before.body, writes);
-      const body = this.#bodies.share(packet, 1, writes);
-      const entry: QueueEntry = { kind: "publish", messageId, brokerId, brokerCounter, body };
-      writes.push({ key, value: encodeEntry(entry) });
-      const bodies = before === undefined ? [body] : [body, before.body];
-      await this.#settle(bodies, () => this.#state.write(writes));
+      const write = (): Promise<void> => {
+        const body = this.#bodies.share(packet, 1, writes);
+        const entry: QueueEntry = { kind: "publish", messageId, brokerId, brokerCounter, body };
+        writes.push({ key, value: encodeEntry(entry) });
+        const bodies = before === undefined ? [body] : [body, before.body];
+        return this.#settle(bodies, () => this.#state.write(writes));
+      };
+      await (before === undefined ? write() : this.#bodies.release(before.body, writes, write));
     });
   }
 
@@ -101,8 +103,8 @@ export class Inbox {
         return;
       }
       const writes: MapWrite[] = [{ key, value: undefined }];
-      await this.#bodies.release(entry.body, writes);
-      await this.#settle([entry.body], () => this.#state.write(writes));
+      const write = () => this.#settle([entry.body], () => this.#state.write(writes));
+      await this.#bodies.release(entry.body, writes, write);
     });
   }
 

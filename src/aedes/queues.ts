@@ -216,14 +216,16 @@ export class Queues {
   ): Promise<void> {
     const writes: MapWrite[] = [];
     const isReleased = isRelease(packet) && entry.kind === "publish";
-    if (isReleased) await this.#bodies.release(entry.body, writes);
     const { messageId } = packet;
     const changed = isRelease(packet) ? releaseEntry(messageId) : { ...entry, messageId };
     writes.push({ key: this.#entryKey(client, order), value: encodeEntry(changed) });
     await this.#ids.move(client, { before: entry.messageId, after: messageId }, order, writes);
-    const written = this.#write(writes, isReleased ? entry.body : undefined);
-    turn.begun();
-    await written;
+    const write = (): Promise<void> => {
+      const written = this.#write(writes, isReleased ? entry.body : undefined);
+      turn.begun();
+      return written;
+    };
+    await (isReleased ? this.#bodies.release(entry.body, writes, write) : write());
   }
 
   /**
@@ -244,9 +246,8 @@ export class Queues {
       const cleared = await this.#packetOf(entry);
       const writes: MapWrite[] = [{ key: this.#entryKey(client, order), value: undefined }];
       await this.#ids.move(client, { before: entry.messageId, after: undefined }, order, writes);
-      // Behind all reads: counts are written in the order in which they were made.
-      if (entry.kind === "publish") await this.#bodies.release(entry.body, writes);
-      await this.#write(writes, entry.kind === "publish" ? entry.body : undefined);
+      if (entry.kind === "release") await this.#write(writes, undefined);
+      else await this.#bodies.release(entry.body, writes, () => this.#write(writes, entry.body));
       this.#sent.get(connection)?.delete(order);
       // `emptyOutgoingQueue` of Aedes puts the result into a stream that nobody reads.
       return connection.conn !== undefined && this.#givenOut.has(packet) ? undefined : cleared;

@@ -1,0 +1,37 @@
+// Calls of a persistence that do not wait for each other, as Aedes makes them.
+
+import { afterEach, beforeEach, expect, test } from "vitest";
+import { AedesMachine, type Host } from "../../support/aedes-host.ts";
+
+let machine: AedesMachine;
+let host: Host;
+
+beforeEach(async () => {
+  machine = new AedesMachine();
+  host = await machine.start();
+});
+
+afterEach(() => machine.stop());
+
+const packetOf = (text: string, messageId: number) =>
+  ({ cmd: "publish", topic: "t", payload: Buffer.from(text), qos: 2, messageId }) as const;
+
+async function keys(): Promise<string[]> {
+  const entries = await host.store.state("aedes/default").list("aedes/", { countMax: 1_000 });
+  return entries.map(({ key }) => key).filter((key) => !key.endsWith("/numbers"));
+}
+
+test("a body and its count go with the last user, however closely the answers follow", async () => {
+  const { persistence } = host;
+  const [a, b] = [{ id: "a" }, { id: "b" }];
+  for (let ticks = 0; ticks < 30; ticks++) {
+    const packet = { ...packetOf("m", 1), brokerId: "other", brokerCounter: ticks };
+    await persistence.outgoingEnqueueCombi([{ clientId: "a" }, { clientId: "b" }], packet);
+    for (const client of [a, b]) await persistence.outgoingUpdate(client, packet);
+    const cleared = persistence.outgoingClearMessageId(a, { messageId: 1 });
+    for (let tick = 0; tick < ticks; tick++) await Promise.resolve();
+    await Promise.all([cleared, persistence.outgoingUpdate(b, { cmd: "pubrel", messageId: 1 })]);
+    await persistence.outgoingClearMessageId(b, { messageId: 1 });
+    expect(await keys()).toEqual([]);
+  }
+});
