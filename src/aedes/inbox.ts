@@ -1,5 +1,8 @@
 // Packets that came at QoS 2 and are not released: what tells a repeat from a new one. Their bodies
 // are those of the deliveries, kept once.
+//
+// Invariant: `removeAll` takes what was asked for before it, stored yet or not, and nothing that is
+// asked for behind it. An id that it left would make the next session's message a repeat.
 
 import { isCodedError, type Logger } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
@@ -16,6 +19,8 @@ export class Inbox {
   readonly #bodies: Bodies;
   readonly #logger: Logger;
   readonly #lock = new KeyedLock();
+  /** Calls of `removeAll`, by client. */
+  readonly #cleanings = new KeyedLock();
 
   constructor(state: AedesState, bodies: Bodies, logger: Logger) {
     this.#state = state;
@@ -27,7 +32,7 @@ export class Inbox {
   store(client: string, packet: AedesPacket): Promise<void> {
     const { messageId = 0, brokerId, brokerCounter = 0 } = packet;
     const key = this.#state.keys.inbound(client, messageId);
-    return this.#lock.run(key, async () => {
+    return this.#inTurn(client, key, async () => {
       const before = await this.#entry(key);
       const writes: MapWrite[] = [];
       const write = (): Promise<void> => {
@@ -54,7 +59,7 @@ export class Inbox {
   ): Promise<T | undefined> {
     const { messageId = 0, brokerId, brokerCounter = 0 } = packet;
     const key = this.#state.keys.inbound(client, messageId);
-    return this.#lock.run(key, async () => {
+    return this.#inTurn(client, key, async () => {
       try {
         const known = await this.#entry(key);
         await turn.before;
@@ -74,6 +79,8 @@ export class Inbox {
 
   /** @throws AEDES_PACKET_UNKNOWN. */
   async get(client: string, { messageId = 0 }: AedesPacket): Promise<AedesPacket> {
+    const cleaning = this.#cleanings.lastOf(client);
+    if (cleaning !== undefined) await Promise.allSettled([cleaning]);
     const entry = await this.#entry(this.#state.keys.inbound(client, messageId));
     const packet = entry === undefined ? undefined : await this.#bodies.read(entry.body);
     if (entry === undefined || packet === undefined) throw unknown(client, messageId);
@@ -82,30 +89,37 @@ export class Inbox {
 
   /** @throws AEDES_PACKET_UNKNOWN. */
   remove(client: string, { messageId = 0 }: AedesPacket): Promise<void> {
-    return this.#remove(this.#state.keys.inbound(client, messageId), () => {
-      throw unknown(client, messageId);
+    const key = this.#state.keys.inbound(client, messageId);
+    return this.#inTurn(client, key, async () => {
+      if (!(await this.#remove(key))) throw unknown(client, messageId);
     });
   }
 
-  async removeAll(client: string): Promise<void> {
-    const removed: Array<Promise<void>> = [];
-    for await (const { key } of this.#state.entries(this.#state.keys.inbox(client))) {
-      removed.push(this.#remove(key, () => undefined));
-    }
-    await Promise.all(removed);
+  removeAll(client: string): Promise<void> {
+    const prefix = this.#state.keys.inbox(client);
+    const earlier = this.#lock.ended(prefix);
+    return this.#cleanings.run(client, async () => {
+      await earlier;
+      const keys: string[] = [];
+      for await (const { key } of this.#state.entries(prefix)) keys.push(key);
+      await Promise.all(keys.map((key) => this.#remove(key)));
+    });
   }
 
-  #remove(key: string, missing: () => void): Promise<void> {
-    return this.#lock.run(key, async () => {
-      const entry = await this.#entry(key);
-      if (entry === undefined) {
-        missing();
-        return;
-      }
-      const writes: MapWrite[] = [{ key, value: undefined }];
-      const write = () => this.#settle([entry.body], () => this.#state.write(writes));
-      await this.#bodies.release(entry.body, writes, write);
-    });
+  /** Behind earlier calls for its key, and behind a `removeAll` of its client. */
+  #inTurn<T>(client: string, key: string, task: () => Promise<T>): Promise<T> {
+    const cleaning = this.#cleanings.lastOf(client);
+    return this.#lock.run(key, cleaning === undefined ? task : () => cleaning.then(task, task));
+  }
+
+  /** False: it is not there. */
+  async #remove(key: string): Promise<boolean> {
+    const entry = await this.#entry(key);
+    if (entry === undefined) return false;
+    const writes: MapWrite[] = [{ key, value: undefined }];
+    const write = () => this.#settle([entry.body], () => this.#state.write(writes));
+    await this.#bodies.release(entry.body, writes, write);
+    return true;
   }
 
   /** A damaged one has no body, and can be replaced or removed. */

@@ -11,6 +11,17 @@ export class KeyedLock {
     return this.#tails.size;
   }
 
+  /** The last task of the key, if one is under way. */
+  lastOf(key: string): Promise<unknown> | undefined {
+    return this.#tails.get(key);
+  }
+
+  /** Resolves when the tasks that keys with this beginning have now have ended. */
+  ended(prefix: string): Promise<unknown> {
+    const keys = [...this.#tails.keys()].filter((key) => key.startsWith(prefix));
+    return Promise.allSettled(keys.map((key) => this.#tails.get(key)));
+  }
+
   run<T>(key: string, task: () => Promise<T>): Promise<T> {
     const before = this.#tails.get(key);
     const turn = before === undefined ? task() : before.then(task, task);

@@ -35,3 +35,29 @@ test("a body and its count go with the last user, however closely the answers fo
     expect(await keys()).toEqual([]);
   }
 });
+
+/** Resolves when Aedes may acknowledge it. */
+function publish(text: string, messageId: number): Promise<unknown> {
+  const packet = packetOf(text, messageId) as never;
+  return new Promise((done) => host.aedes.authorizePublish({ id: "p" } as never, packet, done));
+}
+
+async function queued(): Promise<string[]> {
+  const packets = await host.persistence.outgoingStream({ id: "away" }).toArray();
+  return packets.map(({ payload }) => payload.toString());
+}
+
+test("a clean start forgets an id that is still being stored: its next use is no repeat", async () => {
+  await host.persistence.addSubscriptions({ id: "away" }, [{ topic: "t", qos: 2 }]);
+  await Promise.all([publish("old", 1), host.persistence.cleanIncoming({ id: "p" })]);
+  await publish("new", 1);
+  expect(await queued()).toEqual(["old", "new"]);
+});
+
+test("what comes while the ids of a clean session are removed is new, and stays known", async () => {
+  await host.persistence.addSubscriptions({ id: "away" }, [{ topic: "t", qos: 2 }]);
+  for (let id = 1; id <= 40; id++) await publish("old", id);
+  await Promise.all([host.persistence.cleanIncoming({ id: "p" }), publish("new", 40)]);
+  await publish("repeat", 40);
+  expect((await queued()).slice(40)).toEqual(["new"]);
+});
