@@ -16,6 +16,12 @@ type Receiver = { clientId: string };
 export class CallbackPersistence extends EventEmitter {
   readonly persistence: StorePersistence;
   ready = false;
+  #setUp: Promise<void> | undefined;
+  #endWait: () => void = () => undefined;
+  /** Until it is ready, or is destroyed without ever having been. */
+  readonly #wait = new Promise<void>((resolve) => {
+    this.#endWait = resolve;
+  });
 
   constructor(persistence: StorePersistence) {
     super();
@@ -33,8 +39,10 @@ export class CallbackPersistence extends EventEmitter {
   }
 
   async setup(broker: AedesBroker): Promise<void> {
-    await this.persistence.setup(broker);
+    this.#setUp = this.persistence.setup(broker);
+    await this.#setUp;
     this.ready = true;
+    this.#endWait();
     this.emit("ready");
   }
 
@@ -164,6 +172,7 @@ export class CallbackPersistence extends EventEmitter {
   }
 
   destroy(done?: Callback): Promise<unknown> {
+    void Promise.allSettled([this.#setUp]).then(this.#endWait);
     return this.#call(done, () => this.persistence.destroy());
   }
 
@@ -172,7 +181,7 @@ export class CallbackPersistence extends EventEmitter {
     call: () => Promise<T>,
     values: (result: T) => readonly unknown[] = () => [],
   ): Promise<unknown> {
-    if (!this.ready) await new Promise<void>((resolve) => this.once("ready", resolve));
+    if (!this.ready) await this.#wait;
     if (done === undefined) return call();
     let answer: () => void;
     try {

@@ -1,6 +1,7 @@
 // Calls of a persistence that do not wait for each other, as Aedes makes them.
 
 import { afterEach, beforeEach, expect, test } from "vitest";
+import { CallbackPersistence } from "../../../src/aedes/index.ts";
 import { AedesMachine, type Host } from "../../support/aedes-host.ts";
 
 let machine: AedesMachine;
@@ -60,4 +61,11 @@ test("what comes while the ids of a clean session are removed is new, and stays 
   await Promise.all([host.persistence.cleanIncoming({ id: "p" }), publish("new", 40)]);
   await publish("repeat", 40);
   expect((await queued()).slice(40)).toEqual(["new"]);
+});
+
+test("with callbacks, one that never became ready can be destroyed, and its calls end", async () => {
+  const persistence = new CallbackPersistence(host.persistence);
+  const counted = persistence.countOffline();
+  await Promise.all([counted, persistence.destroy()]);
+  expect(host.store.refusal?.code).toBe("STORE_CLOSED");
 });
