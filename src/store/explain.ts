@@ -58,7 +58,7 @@ export async function explainFilter(
 }
 
 /** Dropped while it was looked at, by itself or with its database: it costs nothing any more. */
-function isGone({ shard, generations }: LogShard, generation: number): boolean {
+export function isGone({ shard, generations }: LogShard, generation: number): boolean {
   if (shard.failure?.code === "STORE_DATABASE_DROPPED") return true;
   return generations.readable.every(({ number }) => number !== generation);
 }

@@ -7,6 +7,7 @@ import type { Positions, ShardNumber } from "./api.ts";
 import type { PlannedStream } from "./core/lts.ts";
 import type { Residual } from "./core/structure.ts";
 import type { OpenDatabase } from "./databases.ts";
+import { isGone } from "./explain.ts";
 import { mayMatch } from "./layout/summary.ts";
 import { matchTopics, type TtvBatch } from "./layout/ttv-view.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -57,7 +58,10 @@ async function inShard(
   const all = new Map<string, Found>();
   for (const { number, toUs } of log.generations.readable) {
     if (toUs !== undefined && toUs - 1 <= afterUs) continue;
-    const slab = await log.generations.slabOf(number);
+    const passGone = (error: unknown): undefined => {
+      if (!isGone(log, number)) throw error;
+    };
+    const slab = await log.generations.slabOf(number).catch(passGone);
     if (slab === undefined) continue;
     const endWalk = slab.beginWalk();
     try {
@@ -70,6 +74,8 @@ async function inShard(
         all.set(structure, found);
         budget.streams--;
       }
+    } catch (error) {
+      passGone(error);
     } finally {
       endWalk();
     }

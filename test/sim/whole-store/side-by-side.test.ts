@@ -98,3 +98,17 @@ test("a subscriber of a closed store leaves no timer that keeps its process aliv
   await m.clock.advance(60_000);
   expect(m.clock.pendingCount).toBe(pendingCount);
 });
+
+test("a look at what waits passes over a database that is dropped meanwhile", async () => {
+  const { m, store, operator, put } = await start();
+  await put("own");
+  await put("t");
+  await m.clock.complete(store.checkpoint());
+  m.kv.inject({ on: "read", path: "/messages/", delayMs: 500 });
+  const wishes = [{ filter: "#", start: new Map() }];
+  const waiting = operator.waiting(wishes, { positions: new Map(), nowUs: 0 });
+  const [{ streams }] = await m.clock.complete(
+    Promise.all([waiting, operator.dropDatabase("own")]),
+  );
+  expect(streams).toMatchObject([{ database: "messages" }]);
+});
