@@ -89,6 +89,11 @@ export class StoredBatch implements AppendRun {
     run.bytes.copy(this.bytes, at, start, end);
     if (run.expiry !== undefined) this.expiry = joinExpiry(this.expiry, run.expiry);
     const shift = at - start;
+    const { topics, noted, starts, count: first } = this;
+    // At once: arrays that grow by themselves leave twice their size behind.
+    topics.length = first + count;
+    noted.length = first + count;
+    starts.length = first + count + 1;
     for (let index = 0; index < count; index++) {
       const id = (run.idOffsets[index] as number) + shift;
       if (this.qos > 0) {
@@ -97,9 +102,9 @@ export class StoredBatch implements AppendRun {
       }
       if (this.qos === 2) this.#packetIds.push(run.packetIds[index] as number);
       const topic = run.topicAt(index);
-      this.topics.push(topic.text);
-      this.noted.push(topic);
-      this.starts.push((run.starts[index + 1] as number) + shift);
+      topics[first + index] = topic.text;
+      noted[first + index] = topic;
+      starts[first + index + 1] = (run.starts[index + 1] as number) + shift;
     }
   }
 

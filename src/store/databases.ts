@@ -103,6 +103,7 @@ export class Databases {
   readonly #open = new Map<string, OpenDatabase>();
   /** `messages`, which each message asks for, and which is never dropped. */
   #default: OpenDatabase | undefined;
+  #list: readonly OpenDatabase[] = [];
   /** Of all that are open, once somebody has asked. */
   #sources: OpenDatabase["sources"] | undefined;
   /** Ordinals of log shards, given before filters are counted. */
@@ -121,9 +122,7 @@ export class Databases {
 
   /** In order of their shards, whichever opened first. */
   get list(): readonly OpenDatabase[] {
-    return [...this.#open.values()].sort(
-      (a, b) => (a.record.shards[0] ?? 0) - (b.record.shards[0] ?? 0),
-    );
+    return this.#list;
   }
 
   get logs(): readonly LogShard[] {
@@ -228,12 +227,18 @@ export class Databases {
     };
     this.#open.set(record.name, database);
     if (record.name === defaultDatabase) this.#default = database;
-    this.#sources = undefined;
+    this.#listAnew();
     for (const { shard } of shards) this.#parts.checkpointer.watch(shard);
     // Other nodes may route to it before this one does.
     this.#cut();
     entered?.(database);
     return database;
+  }
+
+  #listAnew(): void {
+    const firstShard = ({ record }: OpenDatabase): number => record.shards[0] ?? 0;
+    this.#list = [...this.#open.values()].sort((a, b) => firstShard(a) - firstShard(b));
+    this.#sources = undefined;
   }
 
   #openLog(record: DatabaseRecord, number: ShardNumber, member: Membership): Promise<OpenLogShard> {
@@ -405,7 +410,7 @@ export class Databases {
     const { name } = database.record;
     this.routes.remove(name);
     this.#open.delete(name);
-    this.#sources = undefined;
+    this.#listAnew();
     this.#parts.onClosing(database);
     this.#cut();
     for (const { shard } of database.shards) {

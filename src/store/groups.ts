@@ -198,6 +198,8 @@ export class Groups {
 
   /** By what the shards keep in the log; free segments go the same way. */
   #logShare(group: Group): number {
+    // Each sealed block asks.
+    if (this.#groups.size === 1) return 1;
     const { log } = this.#parts;
     let own = 0;
     let all = 0;

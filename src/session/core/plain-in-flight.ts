@@ -24,6 +24,7 @@ export type OwedMessage = {
 
 /** Messages that have left under packet ids that follow each other. */
 export type SentRow = { frameStart(index: number): number };
+/** Its times grow strictly. */
 export type OwedRow = { readonly ref: Origin; timeUs(index: number): number };
 
 /** What is kept of an owed message, side by side. */
@@ -102,10 +103,13 @@ export class PlainInFlight {
     if (this.#facts === noFacts) this.#facts = new Float64Array(factCount * places);
     const facts = this.#facts;
     const { shard, generation, stream } = row.ref;
+    const firstUs = row.timeUs(0);
+    // As at the tail. A call that is not inlined makes an object of each time.
+    const hasNoGaps = row.timeUs(count - 1) - firstUs === count - 1;
     for (let index = 0; index < count; index++) {
       const at = factCount * ((firstId + index) & (places - 1));
       facts[at + fact.sendNumber] = firstSendNumber + index;
-      facts[at + fact.timeUs] = row.timeUs(index);
+      facts[at + fact.timeUs] = hasNoGaps ? firstUs + index : row.timeUs(index);
       facts[at + fact.shard] = shard;
       facts[at + fact.generation] = generation;
       facts[at + fact.stream] = stream;
