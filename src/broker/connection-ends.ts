@@ -94,12 +94,13 @@ export function detachCauseOf(end: ConnectionEnd, expiryMaxS: number): DetachCau
 
 /**
  * The same where CONNECT was refused. A session that was made for it goes: the next CONNECT would be
- * told that it is present, and its client not subscribe.
+ * told that it is present, and its client not subscribe. `lost`: the transport went before any answer.
  */
 export function refusedCauseOf(
-  kind: "disconnect" | "shutdown",
+  kind: "disconnect" | "shutdown" | "lost",
   { sessionPresent }: { readonly sessionPresent: boolean },
 ): DetachCause {
+  if (kind === "lost") return { kind, expiryS: undefined };
   if (!sessionPresent) return { kind: "disconnect", expiryS: 0 };
   return kind === "shutdown" ? { kind } : { kind, expiryS: undefined };
 }

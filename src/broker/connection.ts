@@ -94,6 +94,7 @@ export class ClientConnection
   #takesPublishes = true;
   /** The broker ends it, and lets the session stay. */
   #leaves: "shutdown" | "moved" | undefined;
+  #isLost = false;
   #cancelLinger: Cancel | undefined;
 
   constructor(parts: ConnectionParts, owner: ConnectionOwner, admitted: Admitted) {
@@ -368,8 +369,9 @@ export class ClientConnection
 
   #accept(request: ConnectRequest, { data }: LetIn, opened: Opened | undefined): void {
     if (opened === undefined || this.#core.state !== "deciding") {
-      // The transport went while the session was made.
-      return this.#letGo(opened, this.#leaves === "shutdown" ? "shutdown" : "lost");
+      // It has ended while the session was made: unless its transport went, it was refused.
+      const kind = this.#isLost ? "lost" : "disconnect";
+      return this.#letGo(opened, this.#leaves === "shutdown" ? "shutdown" : kind);
     }
     const { session, sessionPresent } = opened;
     const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
@@ -406,7 +408,7 @@ export class ClientConnection
   #letGo(opened: Opened | undefined, kind: "disconnect" | "shutdown" | "lost"): void {
     if (opened === undefined) return;
     opened.inbox?.close();
-    this.#detach(opened.session, kind === "lost" ? lost : refusedCauseOf(kind, opened));
+    this.#detach(opened.session, refusedCauseOf(kind, opened));
   }
 
   // -------------------------------------------------------------- what the client says
@@ -539,6 +541,7 @@ export class ClientConnection
 
   onEnd(end: ConnectionEnd): void {
     const { clock, settings } = this.#parts;
+    this.#isLost = end.cause === "transport";
     this.#output.finish();
     this.#reading.end();
     this.#cancelLinger = clock.schedule(settings.lingerMs, () => {
@@ -548,9 +551,8 @@ export class ClientConnection
     this.#timers.stop();
     this.#login?.close();
     this.#tap.ended(end);
-    const { isAccepted } = this;
     const isStopping = this.#leaves !== undefined;
-    reportEnd(this.#parts, end, { isAccepted, isStopping, ...this.#names() });
+    reportEnd(this.#parts, end, { isAccepted: this.isAccepted, isStopping, ...this.#names() });
     this.#ticket.decided();
     const accepted = this.#accepted;
     if (accepted === undefined) return;
@@ -596,5 +598,3 @@ export class ClientConnection
     return { clientId: this.client.clientId, remote: this.remote };
   }
 }
-
-const lost: DetachCause = { kind: "lost", expiryS: undefined };

@@ -267,6 +267,24 @@ describe("logins", () => {
     expect([c.take(), c.isClosed]).toEqual([["connack 0x86"], true]);
   });
 
+  test.each([0, 3600])(
+    "who is removed while its session of expiry %i is written leaves neither that nor its will",
+    async (sessionExpiryS) => {
+      const { table, world } = await tableWorld({ syncMs: 10 });
+      const s = (await world.connect("s", as("bob", "b"))).subscribe("#");
+      const payload = Buffer.from("gone");
+      const will = { topic: "will", payload, qos: 1, retain: false, properties: {} } as const;
+      const c = await world.dial();
+      c.connect("c", { ...as("alice", "a"), will, properties: { sessionExpiryS } });
+      await world.advance(5);
+      table.users.delete("alice");
+      world.broker.recheck();
+      await world.advance(500);
+      expect([c.take(), s.take()]).toEqual([["connack 0x87"], ["suback #1 0x01"]]);
+      expect(world.broker.sessions.counts().durable).toBe(0);
+    },
+  );
+
   test("a login ends when its token does, and not a moment before", async () => {
     const { table, world } = await tableWorld();
     const expiresUs = world.clock.wallUs() + 60_000_000;
@@ -439,6 +457,31 @@ describe("enhanced authentication", () => {
     b.connect("b", { properties: { authenticationMethod: "BROKEN" } });
     await world.advance();
     expect([b.take(), b.isClosed]).toEqual([["connack 0x88"], true]);
+  });
+
+  /** It lets in at the first step. */
+  const atOnce: ExchangeMethod = {
+    name: "AT-ONCE",
+    begin: () => ({
+      step: () => ({ kind: "done", identity: { user: "u", method: "AT-ONCE" }, data: undefined }),
+    }),
+  };
+
+  test.each([
+    ["a PUBLISH", publishing("t", "x"), ["connack 0x82"]],
+    ["DISCONNECT", { type: "disconnect", reasonCode: 0, properties: {} }, []],
+  ] as const)("%s between the last step and CONNACK sets off no will", async (_, packet, heard) => {
+    const auth = new AuthChain([], [atOnce]);
+    const world = await BrokerWorld.start({ auth, syncMs: 10 });
+    const properties = { authenticationMethod: atOnce.name };
+    const s = (await world.connect("s", { properties })).subscribe("#");
+    const payload = Buffer.from("gone");
+    const will = { topic: "will", payload, qos: 1, retain: false, properties: {} } as const;
+    const c = (await world.dial()).connect("c", { will, properties });
+    await world.advance(5);
+    c.say(packet);
+    await world.advance(500);
+    expect([c.take(), s.take()]).toEqual([heard, ["suback #1 0x01"]]);
   });
 
   test("a client that does not answer its challenge is cut", async () => {
