@@ -11,18 +11,18 @@ import { protocolError } from "../errors.ts";
 const packetsMax = 8;
 
 export class AuthExchange {
-  /** A challenge of ours is out, or the client has begun anew and waits for one. */
-  #isOpen = false;
+  /** Who sends the next AUTH; undefined before the first one and between exchanges. */
+  #turn: "client" | "server" | undefined;
   #packets = 0;
 
   /** Our AUTH leaves: 0x18 asks for more. */
   sent(reasonCode: ReasonCode): void {
-    this.#isOpen = reasonCode === reason.continueAuthentication;
+    this.#turn = reasonCode === reason.continueAuthentication ? "client" : undefined;
   }
 
   /** CONNACK has ended it. */
   end(): void {
-    this.#isOpen = false;
+    this.#turn = undefined;
     this.#packets = 0;
   }
 
@@ -37,9 +37,9 @@ export class AuthExchange {
     if (properties.authenticationMethod !== method)
       return protocolError("AUTH with another method");
     const isAnswer = reasonCode === reason.continueAuthentication;
-    const isExpected = isAnswer ? this.#isOpen : isAccepted && !this.#isOpen;
+    const isExpected = isAnswer ? this.#turn === "client" : isAccepted && this.#turn === undefined;
     if (!isExpected) return protocolError(`unexpected AUTH 0x${reasonCode.toString(16)}`);
-    this.#isOpen = reasonCode === reason.reauthenticate;
+    this.#turn = "server";
     this.#packets = isAnswer ? this.#packets + 1 : 1;
     if (this.#packets > packetsMax) return protocolError(`more than ${packetsMax} AUTH packets`);
     return undefined;

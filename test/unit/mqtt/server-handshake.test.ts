@@ -266,6 +266,16 @@ describe("enhanced authentication", () => {
     talk.say(answer);
     expect(talk.heardShort()).toEqual(["disconnect 0x82"]);
   });
+
+  test("while a step of a re-authentication is being judged no other begins", () => {
+    const anew = { ...answer, reasonCode: 0x19 } as const;
+    const unasked = new Conversation().say(withProperties(method)).say(anew, answer);
+    expect(unasked.end).toMatchObject({ cause: "protocol_error", reasonCode: 0x82 });
+    const early = new Conversation().say(withProperties(method)).say(anew);
+    early.connection.sendAuth(0x18, {});
+    early.say(answer, anew);
+    expect(early.end).toMatchObject({ cause: "protocol_error", reasonCode: 0x82 });
+  });
 });
 
 describe("a broker that offers less", () => {
