@@ -44,14 +44,18 @@ export class ConnectionTimers {
   }
 
   /** Nothing happens once they have been stopped: what is late must not act on what has ended. */
-  after(waitMs: number, task: () => void): void {
-    if (this.#isStopped) return;
+  after(waitMs: number, task: () => void): Cancel | undefined {
+    if (this.#isStopped) return undefined;
     const cancel = this.#clock.schedule(waitMs, () => {
       this.#waits?.delete(cancel);
       task();
     });
     this.#waits ??= new Set();
     this.#waits.add(cancel);
+    return () => {
+      this.#waits?.delete(cancel);
+      cancel();
+    };
   }
 
   stop(): void {

@@ -72,6 +72,7 @@ export class Login {
   #identity: Identity | undefined;
   #served: readonly Grant[] | undefined;
   #endLease: Cancel | undefined;
+  #cancelExpiry: Cancel | undefined;
   #isClosed = false;
 
   constructor(parts: LoginParts, request: LoginRequest, owner: LoginOwner) {
@@ -280,11 +281,12 @@ export class Login {
 
   #keep(identity: Identity): void {
     this.#identity = identity;
+    this.#cancelExpiry?.();
     const { expiresUs } = identity;
     if (expiresUs === undefined) return;
     const { clock, timers } = this.#parts;
     const restMs = Math.max(0, (expiresUs - clock.wallUs()) / usPerMs);
-    timers.after(Math.min(restMs, timerMsMax), () => {
+    this.#cancelExpiry = timers.after(Math.min(restMs, timerMsMax), () => {
       if (this.#identity !== identity) return;
       if (expiresUs > clock.wallUs()) this.#keep(identity);
       else this.#leave("it has expired");

@@ -484,6 +484,30 @@ describe("enhanced authentication", () => {
     expect([c.take(), s.take()]).toEqual([heard, ["suback #1 0x01"]]);
   });
 
+  test("only the last of many re-authentications keeps a timer, and ends the login", async () => {
+    const lasting: ExchangeMethod = {
+      name: "LASTING",
+      begin: () => ({
+        step: () => {
+          const expiresUs = world.clock.wallUs() + 60_000_000;
+          const identity = { user: "u", method: "LASTING", expiresUs };
+          return { kind: "done", identity, data: undefined };
+        },
+      }),
+    };
+    const world = await BrokerWorld.start({ auth: new AuthChain([], [lasting]) });
+    const properties = { authenticationMethod: lasting.name };
+    const c = await world.connect("c", { properties });
+    await world.advance(30_000);
+    const before = world.clock.pendingCount;
+    for (let n = 0; n < 500; n++) c.say({ type: "auth", reasonCode: 0x19, properties });
+    await world.advance(59_000);
+    expect([c.take().length, c.isClosed]).toEqual([500, false]);
+    expect(world.clock.pendingCount).toBeLessThan(before + 10);
+    await world.advance(2000);
+    expect(c.take()).toEqual(["disconnect 0x87"]);
+  });
+
   test("a client that does not answer its challenge is cut", async () => {
     const { world } = await scramWorld();
     const c = await world.dial();
