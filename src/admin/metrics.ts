@@ -64,6 +64,7 @@ const brokerLabels: Labels = {
   deliveriesQos1: sent("1"),
   deliveriesQos2: sent("2"),
   deliveriesDenied: unsent("denied"),
+  deliveriesExpired: unsent("expired"),
   deliveriesTooLarge: unsent("too_large"),
   deliveriesFull: unsent("buffer_full"),
   deliveriesPaced: unsent("device_pace"),

@@ -58,6 +58,7 @@ export function createBrokerCounters() {
     deliveriesQos1: "messages sent at QoS 1",
     deliveriesQos2: "messages sent at QoS 2",
     deliveriesDenied: "messages not sent because the reader has no right to them",
+    deliveriesExpired: "messages not sent because they expired behind a flush, a node or a hook",
     deliveriesTooLarge: "messages not sent because of the client's Maximum Packet Size",
     deliveriesTooLargeForDevice: "messages not sent because of a device profile's size",
     deliveriesPaced: "messages not taken because of a device profile's pace",

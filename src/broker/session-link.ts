@@ -70,6 +70,12 @@ export class ClientLink implements SessionLink {
       return "too_large";
     }
     if (this.#isTooLarge(message)) return "too_large";
+    const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
+    if (remainingExpiryS === 0 && !leavesExpired(message, delivery)) {
+      // It has waited where no session looks: for the disk, another node or a hook.
+      counters.deliveriesExpired++;
+      return "too_large";
+    }
     if (!output.admits(message.frame.length)) {
       counters.deliveriesFull++;
       return "full";
@@ -80,7 +86,6 @@ export class ClientLink implements SessionLink {
     }
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
     const { topic } = message;
-    const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topic };
     const { waitingBytes } = output;
     const result = core.sendPublish(frameOf(message), options);
@@ -116,6 +121,7 @@ export class ClientLink implements SessionLink {
     const { owner, rights } = this.#parts;
     if (!(run instanceof LiveRun)) return undefined;
     const { frames } = run;
+    if (frames.expiry !== undefined && this.#hasAnyExpired(frames.expiry.timesUs)) return undefined;
     for (let index = 0; index < (frames.isMixed ? frames.count : 1); index++) {
       if (!rights.may("receive", owner.client, frames.topicAt(index).text)) return undefined;
     }
@@ -125,6 +131,12 @@ export class ClientLink implements SessionLink {
   #storedFrames(run: TtvRun, count: number): FrameRun | undefined {
     if (run.form === "raw" || !this.#mayReceive(run, count)) return undefined;
     return storedRun.fill(run, count, run.form === "v5" ? 5 : 4) ? storedRun : undefined;
+  }
+
+  #hasAnyExpired(timesUs: readonly number[]): boolean {
+    const nowUs = this.#parts.clock.wallUs();
+    for (const timeUs of timesUs) if (timeUs <= nowUs) return true;
+    return false;
   }
 
   #mayReceive(run: TtvRun, count: number): boolean {
@@ -187,6 +199,11 @@ export class ClientLink implements SessionLink {
   #remainingExpiryS(expiryUs: number): number | undefined {
     return expiryUs === 0 ? undefined : remainingExpiryS(expiryUs, this.#parts.clock.wallUs());
   }
+}
+
+/** QoS 2 that may have been sent has to be completed. An interval of 0 means "now or never". */
+function leavesExpired({ frame, expiryOffset }: Ttv, { qos, dup }: Delivery): boolean {
+  return (qos === 2 && dup) || (expiryOffset > 0 && frame.readUInt32BE(expiryOffset) === 0);
 }
 
 function frameOf(message: Ttv): StoredFrame {

@@ -5,6 +5,7 @@ import { ClientLink } from "../../../src/broker/session-link.ts";
 import type { Packet, Properties } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
+import type { MachineLives } from "../../support/store-lives.ts";
 
 const durable = { cleanStart: false, properties: { sessionExpiryS: 1000 } };
 
@@ -121,4 +122,29 @@ test("the longest interval stays the longest behind a clock that has gone back",
   const reader = await world.connect("reader", durable);
   await world.advance(200);
   expect(intervalsOf(reader)).toEqual([0xffff_ffff, 0xffff_ffff]);
+});
+
+test.each([
+  ["in a run", "t", false],
+  ["one by one", "t", true],
+  ["to a group", "$share/g/t", false],
+])("what expires while it is stored does not go out live %s", async (_, filter, retain) => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  await away(world);
+  const reader = (await world.connect("live")).subscribe(filter);
+  const publisher = await world.connect("publisher");
+  await world.advance(200);
+  (world.lives as MachineLives).machine.disk.inject({ on: "fdatasync", delayMs: 2500 });
+  publisher.say(...burst(50, 1, 70).map((packet) => ({ ...packet, retain })));
+  await world.advance(10_000);
+  expect(intervalsOf(reader)).toEqual([expect.any(Number), expect.any(Number)]);
+  expect(world.broker.counters.deliveriesExpired).toBe(1);
+});
+
+test("an interval of 0 reaches a session in memory that has room", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  const reader = (await world.connect("live")).subscribe("t");
+  (await world.connect("publisher")).say(...burst(0, 0, 5));
+  await world.advance(200);
+  expect(intervalsOf(reader)).toEqual([0, 0, 5]);
 });

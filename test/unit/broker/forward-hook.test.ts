@@ -224,3 +224,18 @@ test.each([true, false])(
     expect(second.take()).toEqual(["connack 0x00 present", "pubrel #1"]);
   },
 );
+
+test.each([1, 2] as const)("what expires behind a slow hook is not sent: QoS %i", async (qos) => {
+  const world: BrokerWorld = await BrokerWorld.start({
+    hooks: [{ authorizeForward: () => sleep(world.clock, 2500).then(() => true) }],
+  });
+  const s = await world.connect("s", small);
+  s.subscribe("a", { qos }).autoAck = true;
+  const p = await world.connect("p");
+  s.take();
+  p.publish("a", "short", { qos, id: 1, properties: { messageExpiryS: 1 } });
+  p.publish("a", "long", { qos, id: 2, properties: { messageExpiryS: 60 } });
+  await world.advance(6000);
+  const sent = s.take().filter((line) => line.startsWith("publish"));
+  expect(sent).toEqual([expect.stringMatching(/^publish a long /)]);
+});
