@@ -93,7 +93,7 @@ export type DatabasesParts = {
   readonly catalogue: CatalogueRows | undefined;
 };
 
-/** A volume that hangs must not keep a database from being closed. */
+/** A volume that hangs must not keep databases from being closed: one wait for all of them. */
 const checkpointEndMsMax = 10_000;
 
 export class Databases {
@@ -422,7 +422,7 @@ export class Databases {
   /** Closes its files. REQUIRES: `retire`. */
   async release(database: OpenDatabase): Promise<void> {
     const { shards, record } = database;
-    await this.#closeFiles(database);
+    await this.#closeFiles([database]);
     for (const { shard } of shards) {
       this.#parts.log.forget(shard.number);
       this.#parts.interest.removeShard(shard.number);
@@ -448,14 +448,15 @@ export class Databases {
     // First: a change may begin a removal.
     await this.#changing;
     await Promise.allSettled(this.#removals.values());
-    for (const database of [...this.#open.values()].reverse()) await this.#closeFiles(database);
+    await this.#closeFiles([...this.#open.values()].reverse());
     this.#parts.opener.hangs.close();
   }
 
   /** A checkpoint writes files beside the stores too: it has to end before the folder is given up. */
-  async #closeFiles({ closer, shards }: OpenDatabase): Promise<void> {
+  async #closeFiles(databases: readonly OpenDatabase[]): Promise<void> {
+    const shards = databases.flatMap((database) => database.shards);
     for (const { shard } of shards) shard.close();
-    await closer.close();
+    for (const { closer } of databases) await closer.close();
     const ending = shards.flatMap(({ shard }) => (shard.isCheckpointing ? shard.checkpoint() : []));
     if (ending.length === 0) return;
     await settlesWithin(this.#parts.clock, checkpointEndMsMax, Promise.allSettled(ending));

@@ -54,6 +54,15 @@ test("a checkpoint whose volume hangs does not keep the store from closing", asy
   await expect(m.clock.complete(store.close(), 11_000)).resolves.toBeUndefined();
 });
 
+test("checkpoints that hang in many databases share one wait of the close", async () => {
+  const { m, store, put } = await start();
+  await put("t");
+  await put("own");
+  m.disk.inject({ on: "write", path: ".copy", hangs: true, times: Number.POSITIVE_INFINITY });
+  await m.clock.advance(120_000);
+  await expect(m.clock.complete(store.close(), 11_000)).resolves.toBeUndefined();
+});
+
 test("a closed store takes no checkpoint: its folder may be another one's", async () => {
   const { m, store, put } = await start();
   await put("t");
