@@ -8,7 +8,7 @@ import { isCodedError, type Logger } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
 import type { Bodies } from "./bodies.ts";
 import { aedesErrors } from "./errors.ts";
-import { KeyedLock, type Turn } from "./lock.ts";
+import { KeyedLock, TasksUnderWay, type Turn } from "./lock.ts";
 import { queuedPacket, releaseEntry } from "./queues.ts";
 import { decodeEntry, encodeEntry, type QueueEntry } from "./records.ts";
 import type { AedesState } from "./state.ts";
@@ -19,6 +19,8 @@ export class Inbox {
   readonly #bodies: Bodies;
   readonly #logger: Logger;
   readonly #lock = new KeyedLock();
+  /** The tasks of the lock, by client. */
+  readonly #underWay = new TasksUnderWay();
   /** Calls of `removeAll`, by client. */
   readonly #cleanings = new KeyedLock();
 
@@ -97,7 +99,7 @@ export class Inbox {
 
   removeAll(client: string): Promise<void> {
     const prefix = this.#state.keys.inbox(client);
-    const earlier = this.#lock.ended(prefix);
+    const earlier = this.#underWay.ended(client);
     return this.#cleanings.run(client, async () => {
       await earlier;
       const keys: string[] = [];
@@ -109,7 +111,10 @@ export class Inbox {
   /** Behind earlier calls for its key, and behind a `removeAll` of its client. */
   #inTurn<T>(client: string, key: string, task: () => Promise<T>): Promise<T> {
     const cleaning = this.#cleanings.lastOf(client);
-    return this.#lock.run(key, cleaning === undefined ? task : () => cleaning.then(task, task));
+    const begin = cleaning === undefined ? task : () => cleaning.then(task, task);
+    const done = this.#lock.run(key, begin);
+    this.#underWay.add(client, done);
+    return done;
   }
 
   /** False: it is not there. */

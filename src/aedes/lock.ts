@@ -16,12 +16,6 @@ export class KeyedLock {
     return this.#tails.get(key);
   }
 
-  /** Resolves when the tasks that keys with this beginning have now have ended. */
-  ended(prefix: string): Promise<unknown> {
-    const keys = [...this.#tails.keys()].filter((key) => key.startsWith(prefix));
-    return Promise.allSettled(keys.map((key) => this.#tails.get(key)));
-  }
-
   run<T>(key: string, task: () => Promise<T>): Promise<T> {
     const before = this.#tails.get(key);
     const turn = before === undefined ? task() : before.then(task, task);
@@ -31,6 +25,26 @@ export class KeyedLock {
     };
     turn.then(leave, leave);
     return turn;
+  }
+}
+
+/** Tasks that go side by side, for whoever has to come behind those of one key. */
+export class TasksUnderWay {
+  readonly #tasks = new SlimMap<string, Set<Promise<unknown>>>();
+
+  add(key: string, task: Promise<unknown>): void {
+    const tasks = this.#tasks.get(key) ?? new Set();
+    this.#tasks.set(key, tasks.add(task));
+    const leave = (): void => {
+      tasks.delete(task);
+      if (tasks.size === 0) this.#tasks.delete(key);
+    };
+    task.then(leave, leave);
+  }
+
+  /** Resolves when those that the key has now have ended. */
+  ended(key: string): Promise<unknown> {
+    return Promise.allSettled(this.#tasks.get(key) ?? []);
   }
 }
 

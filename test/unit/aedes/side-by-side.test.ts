@@ -1,6 +1,6 @@
 // Calls of a persistence that do not wait for each other, as Aedes makes them.
 
-import { afterEach, beforeEach, expect, test } from "vitest";
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { CallbackPersistence } from "../../../src/aedes/index.ts";
 import { AedesMachine, type Host } from "../../support/aedes-host.ts";
 
@@ -61,6 +61,19 @@ test("what comes while the ids of a clean session are removed is new, and stays 
   await Promise.all([host.persistence.cleanIncoming({ id: "p" }), publish("new", 40)]);
   await publish("repeat", 40);
   expect((await queued()).slice(40)).toEqual(["new"]);
+});
+
+test("a clean start does not look at what other clients have under way", async () => {
+  const { persistence } = host;
+  const ids = Array.from({ length: 200 }, (_, index) => `p${index}`);
+  const stored = ids.map((id) => persistence.incomingStorePacket({ id }, packetOf("m", 1)));
+  const looks = vi.spyOn(String.prototype, "startsWith");
+  const cleaned = persistence.cleanIncoming({ id: "p1" });
+  const count = looks.mock.calls.length;
+  looks.mockRestore();
+  await Promise.all([...stored, cleaned]);
+  expect(count).toBeLessThan(10);
+  expect((await keys()).filter((key) => key.includes("/in/")).length).toBe(199);
 });
 
 test("with callbacks, one that never became ready can be destroyed, and its calls end", async () => {
