@@ -11,7 +11,13 @@ import {
   type StoredFrame,
   StoredRun,
 } from "../mqtt/index.ts";
-import type { Delivery, MessageRun, RunDelivery, SessionLink } from "../session/index.ts";
+import type {
+  Delivery,
+  MessageRun,
+  RunDelivery,
+  SendResult,
+  SessionLink,
+} from "../session/index.ts";
 import type { Ttv, TtvRun } from "../store/index.ts";
 import { topicLimitsWidest, topicNameFault } from "../topic/index.ts";
 import type { Client, Rights } from "./access.ts";
@@ -55,13 +61,13 @@ export class ClientLink implements SessionLink {
     this.#pace = device && createRate(device.messagesPerS, clock.elapsedMs());
   }
 
-  publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
+  publish(message: Ttv, delivery: Delivery): SendResult {
     const result = this.#publish(message, delivery);
     this.#parts.tap.deliver(message.topic, message.frame.length, delivery, result);
     return result;
   }
 
-  #publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
+  #publish(message: Ttv, delivery: Delivery): SendResult {
     const { core, output, counters } = this.#parts;
     if (core.state !== "connected") return "full";
     if (!this.#mayGet(message)) {
@@ -74,7 +80,7 @@ export class ClientLink implements SessionLink {
     if (remainingExpiryS === 0 && !leavesExpired(message, delivery)) {
       // It has waited where no session looks: for the disk, another node or a hook.
       counters.deliveriesExpired++;
-      return "too_large";
+      return "expired";
     }
     if (!output.admits(message.frame.length)) {
       counters.deliveriesFull++;

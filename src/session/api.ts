@@ -47,6 +47,9 @@ export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
   readonly packetIds: Uint16Array;
 };
 
+/** See `SessionLink.publish`. */
+export type SendResult = "sent" | "too_large" | "expired" | "full";
+
 /** One live connection as a session sees it. Nothing is sent before the CONNACK went out. */
 export interface SessionLink {
   /** 4 for MQTT 3.1 and 3.1.1, 5 for MQTT 5. */
@@ -57,10 +60,11 @@ export interface SessionLink {
    * Encodes for this client and queues for sending.
    * - `sent`: queued;
    * - `too_large`: above the client's Maximum Packet Size: not sent, counts as completed;
+   * - `expired`: the same for one whose expiry has passed;
    * - `full`: the outbound buffer is at its brim: nothing was queued; call `Session.drained` once
    *   there is room. Never call back into the session from within.
    */
-  publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full";
+  publish(message: Ttv, delivery: Delivery): SendResult;
   /**
    * Queues the first `count` messages of a run. False: nothing was queued, each has to
    * be tried by itself. REQUIRES: of QoS 0 or 1, not retained.

@@ -2,13 +2,14 @@
 // beside it.
 
 import type { Ttv, TtvRun } from "../store/index.ts";
-import type { Delivery, MessageRun, RunDelivery, SessionLink } from "./api.ts";
+import type { Delivery, MessageRun, RunDelivery, SendResult, SessionLink } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import type { Choice } from "./core/choose.ts";
 import { bundleRecordsMax } from "./core/in-flight.ts";
 import { Outbound } from "./core/outbound.ts";
-import type { OutboundEvent, Outlet, SendResult } from "./core/outlet.ts";
+import type { OutboundEvent, Outlet } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
+import { eventOfResult } from "./core/plain-sender.ts";
 import type { InFlightSource } from "./core/records.ts";
 
 export const quotaExceeded = 0x97;
@@ -105,8 +106,8 @@ export function sendQos0(
     packetId: 0,
     subscriptionIds: choice.identifiers,
   });
-  if (result === "full") counters.qos0Dropped++;
-  else if (result === "too_large") counters.tooLargeDropped++;
-  else counters.delivered++;
+  if (result === "sent") counters.delivered++;
+  else if (result === "full") counters.qos0Dropped++;
+  else counters[eventOfResult[result]]++;
   return result !== "full";
 }

@@ -14,6 +14,7 @@ import {
   keepMessage,
   keptBytes,
   leavePool,
+  type SendResult,
   type SessionLink,
 } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
@@ -62,7 +63,7 @@ export class ForwardGate implements SessionLink {
     this.receiveMaximum = parts.link.receiveMaximum;
   }
 
-  publish(message: Ttv, delivery: Delivery): "sent" | "too_large" | "full" {
+  publish(message: Ttv, delivery: Delivery): SendResult {
     if (this.#waiting.length === 0) {
       const decided = this.#ask(message);
       if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {

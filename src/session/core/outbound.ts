@@ -11,15 +11,15 @@
 
 import { assert, SlimMap } from "../../base/index.ts";
 import type { Ttv, TtvRun } from "../../store/index.ts";
-import type { Delivery, MessageRun } from "../api.ts";
+import type { Delivery, MessageRun, SendResult } from "../api.ts";
 import { type Choice, isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { type InFlightTotal, ownCountMax, type Share } from "./in-flight-total.ts";
 import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
-import type { Outgoing, Outlet, SendResult } from "./outlet.ts";
+import type { Outgoing, Outlet } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
-import { PlainSender, runIdentifiersMax } from "./plain-sender.ts";
+import { eventOfResult, PlainSender, runIdentifiersMax } from "./plain-sender.ts";
 import { Window } from "./window.ts";
 
 export type OutboundOptions = {
@@ -392,7 +392,7 @@ export class Outbound {
     }
     const result = this.#outlet.publish(message, delivery);
     if (result === "full") return "wait";
-    this.#outlet.count(result === "sent" ? "delivered" : "tooLargeDropped");
+    this.#outlet.count(eventOfResult[result]);
     return "taken";
   }
 
@@ -511,7 +511,7 @@ export class Outbound {
     } else {
       const result = this.#outlet.publish(item.message, item.delivery);
       if (result === "full") return false;
-      this.#outlet.count(result === "sent" ? "delivered" : "tooLargeDropped");
+      this.#outlet.count(eventOfResult[result]);
     }
     this.#queuedQos0Bytes -= keptBytes(item.message);
     return true;
@@ -532,8 +532,8 @@ export class Outbound {
       return result;
     }
     entry.message = undefined;
-    if (result === "too_large") {
-      this.#outlet.count("tooLargeDropped");
+    if (result !== "sent") {
+      this.#outlet.count(eventOfResult[result]);
       if (entry.isCurrent) this.#giveUp(entry);
     } else {
       this.#outlet.count(dup ? "resent" : "delivered");

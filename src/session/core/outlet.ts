@@ -2,7 +2,7 @@
 // writes and counts.
 
 import type { Ttv, TtvRun } from "../../store/index.ts";
-import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
+import type { Delivery, MessageRun, RunDelivery, SendResult } from "../api.ts";
 import type { Choice } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import type { ShareOwner } from "./in-flight-total.ts";
@@ -18,8 +18,6 @@ export type Outgoing = {
   /** The shared group that deals it, at QoS 1 and 2. */
   readonly dealt?: Dealt | undefined;
 };
-
-export type SendResult = "sent" | "too_large" | "full";
 
 export type OutboundEvent =
   | "delivered"

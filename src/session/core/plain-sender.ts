@@ -6,10 +6,10 @@
 // numbers they share.
 
 import type { Positions, TtvRun } from "../../store/index.ts";
-import type { Delivery, MessageRun, RunDelivery } from "../api.ts";
+import type { Delivery, MessageRun, RunDelivery, SendResult } from "../api.ts";
 import type { Choice } from "./choose.ts";
 import type { InFlightTable } from "./in-flight.ts";
-import type { Outgoing, Outlet } from "./outlet.ts";
+import type { OutboundEvent, Outgoing, Outlet } from "./outlet.ts";
 import type { IdSource, InUse } from "./packet-ids.ts";
 import { PlainInFlight, sentEntry } from "./plain-in-flight.ts";
 import type { Window } from "./window.ts";
@@ -35,6 +35,13 @@ export const runIdentifiersMax = 8;
 const stragglerBehind = 4096;
 /** Acks between two checkpoints from which on a reader is a busy one: below, records cost little. */
 const flowingAcksMin = 16;
+
+/** What a message counts as that a connection is done with. */
+export const eventOfResult = {
+  sent: "delivered",
+  too_large: "tooLargeDropped",
+  expired: "expiredDropped",
+} as const satisfies Record<Exclude<SendResult, "full">, OutboundEvent>;
 
 export class PlainSender {
   readonly #parts: PlainParts;
@@ -89,8 +96,8 @@ export class PlainSender {
       return true;
     }
     if (this.#sent.remove(packetId) !== undefined) window.takeBack(sizeBytes);
-    if (result === "too_large") outlet.count("tooLargeDropped");
-    return result === "too_large";
+    if (result !== "full") outlet.count(eventOfResult[result]);
+    return result !== "full";
   }
 
   /** Sends what it can of a run, from the first message on, and returns how many that were. */
