@@ -313,19 +313,19 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const { shard, generation, stream, timeUs } = ttv.ref;
     if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
       this.#passedForGood = true;
-      return true;
+      return this.#pass(matches);
     }
     const choice = chooseDelivery(ttv, matches, host.clientId);
-    if (choice === undefined) return true;
+    if (choice === undefined) return this.#pass(matches);
     // Two system clocks are read for the wall time: not for messages that never expire.
     if (ttv.expiryUs !== 0 && isExpired(ttv, this.#context.clock.wallUs())) {
       this.#context.counters.expiredDropped++;
-      return true;
+      return this.#pass(matches);
     }
     if (this.#turn === "retained" && jobs.ready) return false;
     const inDoubt = reservation.inDoubt(shard, ttv.timeUs);
     // At most once: what may have been sent at QoS 0 is not sent again.
-    if (choice.qos === 0 && choice.owed && inDoubt) return true;
+    if (choice.qos === 0 && choice.owed && inDoubt) return this.#pass(matches);
     if (choice.qos === 0 && choice.owed && host.isBackedUp()) return false;
     if (choice.owed && choice.qos < 2 && !reservation.allows(shard, ttv.timeUs)) return false;
     // At QoS 2 too: before its options changed it may have been sent at QoS 1.
@@ -335,7 +335,15 @@ export class Dispatch implements SubscriberPort<Subscription> {
       if (choice.owed || outbound.blocked) return false;
       this.#context.counters.qos0Dropped++;
     } else jobs.noteLive(ttv, { shard, timeUs, bringsNext: matches.some(bringsAll) });
+    // No Local may have left only QoS 0 of it.
+    if (!choice.owed) this.#pass(matches);
     this.#taken(choice);
+    return true;
+  }
+
+  /** Not owed. Until the cursor is written a quota keeps the message, and all behind it. */
+  #pass(matches: readonly Subscription[]): true {
+    if (matches.some(({ qos }) => qos > 0)) this.#moved();
     return true;
   }
 

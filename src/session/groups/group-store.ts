@@ -265,7 +265,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   offer(ttv: DeliverableTtv): boolean {
     if (this.#closed) return false;
     const taken = this.#take(ttv);
-    if (taken) this.#cursor.set(ttv.ref.shard, ttv.timeUs);
+    if (taken) this.#pass(ttv);
     else this.#stall(ttv.ref.shard);
     if (this.#reservation.wanted) this.#changed(this.#reservation.urgent);
     return taken;
@@ -300,11 +300,14 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     const assignment = this.assignments.create({ ...ttv.ref }, this);
     assignment.sizeBytes = ttv.frame.length;
     const inDoubt = this.#reservation.inDoubt(shard, ttv.timeUs);
-    const outcome = this.#host.deal(ttv, assignment, inDoubt);
-    if (outcome === "wait") return false;
+    return this.#host.deal(ttv, assignment, inDoubt) !== "wait";
+  }
+
+  /** Written also behind what has expired: until then a quota keeps that, and all behind it. */
+  #pass({ ref, timeUs }: DeliverableTtv): void {
+    this.#cursor.set(ref.shard, timeUs);
     this.#cursorChanged = true;
     this.#changed(false);
-    return true;
   }
 
   #stall(shard: number): void {
