@@ -10,6 +10,7 @@ import type { NodeChannel } from "../cluster/index.ts";
 import {
   consumedFloors,
   createSessions,
+  createUnreadLook,
   type SessionComponents,
   type SessionNodes,
 } from "../session/index.ts";
@@ -95,7 +96,10 @@ export async function prepareServing(
   });
   context.began("loading the filters of durable sessions");
   await broker.load();
-  store.useConsumed(() => consumedFloors(store, broker.sessions));
+  store.useConsumed(() => {
+    const look = isShared ? createUnreadLook(store, clock, { passesDropped: true }) : undefined;
+    return consumedFloors(store, broker.sessions, look);
+  });
   return {
     begin: async () => {
       if (isShared) await caughtUp(meta, clock);

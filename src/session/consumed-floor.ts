@@ -47,17 +47,27 @@ type Reader = ClientEntries &
     | { readonly kind: "groups" }
   );
 
-export async function consumedFloors(store: OwingStore, sessions?: KnownSessions): Promise<Floors> {
+/** Without `hasUnread` a filter that may have matched has. */
+export async function consumedFloors(
+  store: OwingStore,
+  sessions?: KnownSessions,
+  hasUnread?: HasUnread,
+): Promise<Floors> {
   const floors: Floors = new Map(store.tail());
+  const lowers = (want: Want): boolean =>
+    want.positionUs < (floors.get(want.shard) ?? 0) && mayWait(want, store.interest);
   for await (const reader of readersOf(store, [...floors.keys()], sessions)) {
+    const wants: Want[] = [];
     try {
-      lowerBy(reader, floors, (want) => {
-        if (mayWait(want, store.interest)) lower(floors, want.shard, want.positionUs);
-      });
+      lowerBy(reader, floors, (want) => void (lowers(want) && wants.push(want)));
     } catch {
       // A damaged record: what it is owed is not known. The session room tells of it when it is met.
       for (const number of floors.keys()) floors.set(number, 0);
       break;
+    }
+    for (const want of wants) {
+      if (hasUnread !== undefined && !(lowers(want) && (await hasUnread(want)))) continue;
+      lower(floors, want.shard, want.positionUs);
     }
   }
   return floors;

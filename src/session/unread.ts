@@ -3,7 +3,8 @@
 // matched.
 //
 // Keeps: "nothing" is said only by a reader that has come to the tail. What was lost on its way, and
-// what is not known when time is up, counts as unread.
+// what is not known when time is up, counts as unread. The store hears of a "nothing", so the next look
+// gets further.
 
 import type { Clock } from "../base/index.ts";
 import type { ShardNumber, Store } from "../store/index.ts";
@@ -16,13 +17,14 @@ export type Want = {
 
 export type HasUnread = (want: Want) => Promise<boolean>;
 
-/** Of all readings for one order of an operator, who waits; replicas may be away. */
+/** Of all readings of one look, for which an operator or a quota waits; replicas may be away. */
 const readingMsMax = 5_000;
 
-/** Its time runs from now. */
+/** Its time runs from now. `passesDropped`: what is in no generation any more does not count. */
 export function createUnreadLook(
-  store: Pick<Store, "subscribe" | "tail">,
+  store: Pick<Store, "subscribe" | "tail" | "interest">,
   clock: Clock,
+  { passesDropped = false } = {},
 ): HasUnread {
   const endMs = clock.elapsedMs() + readingMsMax;
   return async ({ filter, shard, positionUs }) => {
@@ -32,8 +34,12 @@ export function createUnreadLook(
     const told = new Promise<boolean>((resolve) => {
       tell = resolve;
     });
-    const tellOf = (number: ShardNumber, isUnread: boolean): true => {
-      if (number === shard) tell(isUnread);
+    /** Nothing above it was met; infinite behind a find. Readers are still told what was dropped. */
+    let metUs = positionUs;
+    const found = (number: ShardNumber): true => {
+      if (number !== shard) return true;
+      metUs = Number.POSITIVE_INFINITY;
+      tell(true);
       return true;
     };
     const positions = store.tail().set(shard, positionUs);
@@ -41,10 +47,17 @@ export function createUnreadLook(
       filters: [{ filter, start: positions, durable: false, context: undefined }],
       positions,
       port: {
-        offer: ({ ref }) => tellOf(ref.shard, true),
+        offer: ({ ref }) => found(ref.shard),
         moved: () => undefined,
-        missed: (report) => tellOf(report.shard, true),
-        reachedTail: (number) => tellOf(number, false),
+        missed: (report) => {
+          if (!passesDropped || report.reason !== "expired") found(report.shard);
+          else if (report.shard === shard) metUs = Math.max(metUs, report.toUs);
+        },
+        reachedTail: (number) => {
+          if (number !== shard) return;
+          store.interest.noneAfter(filter, shard, metUs);
+          tell(false);
+        },
       },
     });
     if (subscriber.atTail) tell(false);

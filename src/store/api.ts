@@ -451,6 +451,11 @@ export interface InterestFace {
     shard: ShardNumber,
     when: { readonly afterUs: number; readonly nowUs: number },
   ): boolean | undefined;
+  /**
+   * Lowers the last match of a filter, which may have been only a bound, to `afterUs`.
+   * REQUIRES: a reader of it has come from there to the tail in this turn, and was offered nothing.
+   */
+  noneAfter(filter: string, shard: ShardNumber, afterUs: number): void;
   /** Of a filter that is counted, for as long as it is: what `anyWaits` judges by. */
   rowOf(filter: string): FilterRow | undefined;
   /** Its text, made anew. REQUIRES: it is counted. */

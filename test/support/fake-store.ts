@@ -384,6 +384,11 @@ class FakeInterest implements InterestFace {
     return this.#rows[row]!;
   }
 
+  /** Its last matches are exact. */
+  noneAfter(): void {
+    return;
+  }
+
   anyWaits(rows: readonly FilterRow[], after: Pick<Positions, "get">, nowUs: number): boolean {
     const shards = [...this.#data.logs.keys()];
     return [...rows].some((row) =>

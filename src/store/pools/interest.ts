@@ -177,6 +177,17 @@ export class InterestTable<Use> implements InterestFace {
     return this.#times.mayWait(ordinal, row, afterUs, nowUs);
   }
 
+  noneAfter(filter: string, shard: ShardNumber, afterUs: number): void {
+    const ordinal = this.#ordinals.get(shard);
+    const row = this.rowOf(filter);
+    if (ordinal === undefined || row === undefined) return;
+    const { lastMatchUs, lastLastingUs, expiredUs } = this.#times.get(ordinal, row);
+    if (lastMatchUs <= afterUs) return;
+    const lowered = { lastMatchUs: afterUs, lastLastingUs: Math.min(lastLastingUs, afterUs) };
+    this.#times.set(ordinal, row, { ...lowered, expiredUs });
+    if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
+  }
+
   rowOf(filter: string): FilterRow | undefined {
     return this.#filters.find(filter);
   }

@@ -7,6 +7,7 @@ import {
   encodeGroup,
   encodeSubscription,
 } from "../../../src/session/core/records.ts";
+import { createUnreadLook } from "../../../src/session/index.ts";
 import { groupKeys, sessionKeys } from "../../../src/session/keys.ts";
 import type { LocalStore, MapWrite } from "../../../src/store/index.ts";
 import { append, appendRequest } from "../../support/store-calls.ts";
@@ -168,4 +169,23 @@ test("a durable shared group is owed what matched above its cursor, and what mem
   const value = encodeAssigned({ ref, qos: 1, clientId: "m", sent: true });
   await world.write(name, [{ key: keys.out(1), value }]);
   expect(await world.floor()).toBe(secondUs - 1);
+});
+
+test("a last match that was only a bound is read for once, and a true one stays", async () => {
+  const world = new World();
+  await world.boot();
+  const { store, shard, machine } = world;
+  const firstUs = await world.put("a");
+  const secondUs = await world.put("a");
+  const matchedUs = await world.put("owed");
+  const lastUs = await world.put("a");
+  // Filters that come behind their cursors, as they do at another node.
+  await world.session("idle", "rare", firstUs);
+  await world.session("reader", "owed", secondUs);
+  expect(await world.floor()).toBe(firstUs);
+  const look = createUnreadLook(store, machine.clock, { passesDropped: true });
+  const floors = await machine.clock.complete(consumedFloors(store, undefined, look));
+  expect([floors.get(shard), await world.floor()]).toEqual([secondUs, secondUs]);
+  expect(store.interest.lastMatchUs("rare", shard)).toBe(firstUs);
+  expect(store.interest.lastMatchUs("owed", shard)).toBeOneOf([matchedUs, lastUs]);
 });
