@@ -5,12 +5,13 @@
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
 // Where objects are made, a second bound is on what outlives minor collections
 // (docs/decisions/053-shapes.md). Below 200,000 messages nothing is held to a bound: `isJudged` is false.
-// The bounds are up to six times what is usual: one more small object a message would pass them.
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
+import { EventEmitter, once } from "node:events";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, runLoad } from "./support/load.mjs";
@@ -21,9 +22,10 @@ const values = readArguments(import.meta.url, {
   only: { type: "string" },
 });
 const messages = Number(values.messages);
-/** The trace counts by collections, of some MiB each: with fewer, a single one breaks a bound. */
+/** With fewer, the connections of a run and the compiler would break a bound. */
 const messagesMin = 200_000;
 const isJudged = messages >= messagesMin;
+const collector = fileURLToPath(new URL("support/collect-on-signal.cjs", import.meta.url));
 
 const four = ["-P", "4", "-S", "4", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/%i"];
 const kept = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/#"];
@@ -31,16 +33,20 @@ const fanout = ["fanout", "-q", "1", "-S", "100", "-w", "20", "-t", "%RUN/x", "-
 const sessionAway = ["connect", "-c", "0", "-S", "1", "-f", "+/x"];
 
 const expiring = ["--version", "5", "--msgexpiry", "600"];
-/** `bytesMax` by message; a small object takes 32 to 100. */
+/**
+ * `bytesMax` by message: less than a small object, 32 B, above what is usual at a million. Those of
+ * `store` and `durable` leave room for four, since a flush makes 20 KB and takes what a disk lets it.
+ */
 const scenarios = [
-  { name: "qos0", args: ["pubsub", "-q", "0", ...four], bytesMax: 120 },
-  { name: "qos1", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
-  { name: "expiry", args: ["pubsub", "-q", "1", ...expiring, ...four], bytesMax: 200 },
-  { name: "embedded", broker: "embedded", args: ["pubsub", "-q", "1", ...four], bytesMax: 120 },
-  { name: "fanout", args: fanout, fan: 100, bytesMax: 200 },
-  { name: "fanout-stored", before: sessionAway, args: fanout, fan: 100, bytesMax: 200 },
-  { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 800 },
-  { name: "replay", of: "store", fan: 3, bytesMax: 200 },
+  { name: "qos0", args: ["pubsub", "-q", "0", ...four], bytesMax: 36 },
+  { name: "qos1", args: ["pubsub", "-q", "1", ...four], bytesMax: 40 },
+  { name: "expiry", args: ["pubsub", "-q", "1", ...expiring, ...four], bytesMax: 88 },
+  { name: "embedded", broker: "embedded", args: ["pubsub", "-q", "1", ...four], bytesMax: 44 },
+  { name: "fanout", args: fanout, fan: 100, bytesMax: 52 },
+  { name: "fanout-stored", before: sessionAway, args: fanout, fan: 100, bytesMax: 64 },
+  { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 280 },
+  { name: "durable", args: ["pubsub", "-q", "1", "-c", "0", ...four], bytesMax: 300 },
+  { name: "replay", of: "store", fan: 3, bytesMax: 58 },
   {
     name: "qos2",
     args: ["pubsub", "-q", "2", "-c", "0", ...four],
@@ -60,7 +66,7 @@ const scenarios = [
 ];
 
 /** Adds up what lies between the end of a collection and the begin of the next. */
-class HeapTrace {
+class HeapTrace extends EventEmitter {
   allocatedMib = 0;
   /** What minor collections have left more than the collection before them. */
   survivingMib = 0;
@@ -71,6 +77,7 @@ class HeapTrace {
     const lines = (this.#rest + text).split("\n");
     this.#rest = lines.pop();
     for (const line of lines) {
+      if (line === "collected") this.emit("collected");
       const found = /(\d+(?:\.\d+)?) \([\d.]+\) -> (\d+(?:\.\d+)?) \(/.exec(line);
       if (found === null) continue;
       const [before, after] = [Number(found[1]), Number(found[2])];
@@ -82,13 +89,17 @@ class HeapTrace {
   }
 }
 
-async function measured(trace, run) {
+/** The trace counts by collections, of up to 16 MiB each: so a run begins and ends with one. */
+async function collect(broker, trace) {
+  process.kill(broker.pid, "SIGURG");
+  await once(trace, "collected", { signal: AbortSignal.timeout(60_000) });
+}
+
+async function measured(broker, trace, run) {
+  await collect(broker, trace);
   const { allocatedMib, survivingMib } = trace;
   const result = await run();
-  // The trace of the last collection may be on its way.
-  await new Promise((resolve) => {
-    setTimeout(resolve, 300);
-  });
+  await collect(broker, trace);
   const each = (mib) => Number(((mib * 2 ** 20) / handledBy(result)).toFixed(1));
   const surviving = each(trace.survivingMib - survivingMib);
   return { bytes: each(trace.allocatedMib - allocatedMib), surviving, result };
@@ -109,7 +120,7 @@ async function measure(scenario) {
   const trace = new HeapTrace();
   const broker = await startBroker(brokerOf(scenario.broker ?? "flagstone"), {
     dir: dir,
-    nodeArgs: ["--trace-gc"],
+    nodeArgs: ["--trace-gc", "--expose-gc", "--require", collector],
     onOutput: (text) => trace.take(text),
   });
   try {
@@ -119,10 +130,10 @@ async function measure(scenario) {
     await runLoad([...args, countFlag, warm], { broker, name: "warm" });
     if (next !== undefined) await runLoad([...next, countFlag, warm], { broker, name: "warm" });
     const run = (given) => () => runLoad([...given, countFlag, count], { broker, name: "run" });
-    tell(scenario, await measured(trace, run(args)));
+    tell(scenario, await measured(broker, trace, run(args)));
     if (next === undefined) return;
     const behind = scenarios.find(({ of }) => of === name);
-    tell(behind, await measured(trace, run(next)));
+    tell(behind, await measured(broker, trace, run(next)));
   } finally {
     await broker.stop();
     rmSync(dir, { recursive: true, force: true });

@@ -131,6 +131,18 @@ export const scaleSeries = [
     costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "100000"] }],
   },
   {
+    name: "databases",
+    about: "databases of four shards, of which the load uses one; a connect counts as a message",
+    points: [1, 10, 100],
+    settings: (n) =>
+      Array.from({ length: n - 1 }, (_, at) => `databases.d${at}.topics=["d${at}/#"]`),
+    prepare: () => [],
+    costs: () => [
+      { name: "durable 4x4", args: [...durable, "-n", "200000"] },
+      { name: "new durable session", args: ["connect", "-c", "0", "-S", "1000", "-f", "%RUN/%i"] },
+    ],
+  },
+  {
     name: "rules",
     about: "rules of access that hold for each client, and 4,000 topics",
     points: decades(1, 10_000),

@@ -141,7 +141,8 @@ export class ClientLink implements SessionLink {
 
   #hasAnyExpired(timesUs: readonly number[]): boolean {
     const nowUs = this.#parts.clock.wallUs();
-    for (const timeUs of timesUs) if (timeUs <= nowUs) return true;
+    // By index: an iterator makes an object of each time.
+    for (let at = 0; at < timesUs.length; at++) if ((timesUs[at] as number) <= nowUs) return true;
     return false;
   }
 

@@ -133,6 +133,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
     "subscribers",
     "connections",
     "shards",
+    "databases",
     "rules",
     "changes",
   ]);
@@ -140,12 +141,8 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
 
 test("no object is made for a plain message", { timeout: 300_000 }, async () => {
   const names = ["qos0", "qos1", "expiry", "embedded", "fanout", "fanout-stored"];
-  const { code, lines } = await bench("allocations", [
-    "--messages",
-    "200000",
-    "--only",
-    `${names}`,
-  ]);
+  names.push("store", "replay", "durable");
+  const { code, lines } = await bench("allocations", ["--only", `${names}`]);
   expect(lines.map(({ scenario }) => scenario)).toEqual(names);
   expect(lines.every(({ isJudged }) => isJudged)).toBe(true);
   expect(code, JSON.stringify(lines)).toBe(0);
