@@ -139,8 +139,9 @@ test.each([
   await world.advance(10_000);
   expect(intervalsOf(reader)).toEqual([expect.any(Number), expect.any(Number)]);
   expect(world.broker.counters.deliveriesExpired).toBe(1);
-  expect(world.broker.sessions.counters.tooLargeDropped).toBe(0);
-  expect(world.broker.sessions.counters.expiredDropped).toBeGreaterThan(0);
+  const counters: Record<string, number> = world.broker.sessions.counters;
+  expect(counters.tooLargeDropped).toBe(0);
+  expect(counters.expiredDropped).toBeGreaterThan(0);
 });
 
 test("an interval of 0 reaches a session in memory that has room", async () => {
