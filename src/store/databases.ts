@@ -24,8 +24,10 @@ import {
   createDatabase,
   type DatabaseRecord,
   forgetDatabase,
+  metaDatabase,
   putDatabase,
   readCatalogue,
+  readNextShard,
 } from "./catalog.ts";
 import type { CatalogueRows } from "./catalog-rows.ts";
 import type { Checkpointer } from "./checkpointer.ts";
@@ -343,6 +345,22 @@ export class Databases {
     for (const record of await readCatalogue(this.#meta())) {
       if (record.isDropped) this.#removeSoon(record);
     }
+  }
+
+  /**
+   * A start finds the records of removed shards in the log again, and nobody would release them.
+   * One that has a folder, or a number that was not given, may only have lost its row: it stays.
+   * REQUIRES: the shards are no replicas.
+   */
+  async forgetRemoved(): Promise<void> {
+    const { log, opener } = this.#parts;
+    const records = [metaDatabase, ...(await readCatalogue(this.#meta()))];
+    const listed = new Set(records.flatMap(({ shards }) => shards));
+    const gone = new Set(log.shards().filter((number) => !listed.has(number)));
+    if (gone.size === 0) return;
+    for (const { number } of await opener.listFolders()) gone.delete(number);
+    const { value: next } = await this.#meta().transact(readNextShard);
+    for (const number of gone) if (number < next) log.forget(number);
   }
 
   /** A dropped database holds its name until its folders are gone. */

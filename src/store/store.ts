@@ -244,6 +244,7 @@ export class LocalStore implements Store {
     const { shards, stateShards = shards, retention, topics, databases } = this.#settings;
     await this.#databases.open(metaDatabase);
     const catalogue = this.#catalogue();
+    if (!this.isShared) await this.#databases.forgetRemoved();
     await this.#databases.resumeRemovals();
     await this.#ensure(catalogue, { name: "state", layout: "map", shards: stateShards });
     const messages = { name: defaultDatabase, layout: "log", shards, retention, topics } as const;

@@ -121,3 +121,30 @@ test("a look at what waits passes over a database that is dropped meanwhile", as
   );
   expect(streams).toMatchObject([{ database: "messages" }]);
 });
+
+test.each(["log", "map"] as const)(
+  "what a dropped database has left in the log keeps no segment behind a start: %s",
+  async (layout) => {
+    const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+    const first = await m.boot();
+    const { operator } = first.store;
+    const topics = layout === "log" ? ["own"] : [];
+    await m.clock.complete(operator.createDatabase({ name: "own", layout, shards: 1, topics }));
+    const before = new Set(first.log.shards());
+    const written =
+      layout === "log"
+        ? append(first.store, appendRequest("own", "v"))
+        : operator.mapShard("own", "k").transact(async (tx) => tx.put("k", Buffer.from("v")));
+    await m.clock.complete<unknown>(written);
+    expect(first.log.shards().filter((shard) => !before.has(shard))).toHaveLength(1);
+    await m.clock.complete(operator.dropDatabase("own"));
+    await m.clock.advance(1_000);
+    await m.clock.complete(append(first.store, appendRequest("t", "kept")));
+    m.kill();
+    const { store, log } = await m.boot();
+    await m.clock.complete(store.checkpoint());
+    expect(log.shards()).toEqual([]);
+    const [generation] = store.operator.generations(store.shardOf("t", "p"));
+    expect(generation?.ttvs).toBe(1);
+  },
+);
