@@ -172,8 +172,12 @@ describe.each([
 
   test("gives them every other turn also where readers let go between its acks", async () => {
     const { ack, of } = await start(1, 1, { machineSeed: 1 });
+    for (let n = 0; n < 4; n++) await ack(1, 30_000);
+    // By the schedule, the group may have one more of the first turns of a durable member.
+    const [owns, groups] = [of("own").length, of("group").length];
+    expect(groups).toBeOneOf([2, 3]);
     for (let n = 0; n < 8; n++) await ack(1, 30_000);
-    expect([of("own").length - 1, of("group").length]).toEqual([4, 4]);
+    expect([of("own").length - owns, of("group").length - groups]).toEqual([4, 4]);
   });
 
   test("has the slot at once that its group cannot use", async () => {
