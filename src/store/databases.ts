@@ -353,14 +353,19 @@ export class Databases {
    * REQUIRES: the shards are no replicas.
    */
   async forgetRemoved(): Promise<void> {
-    const { log, opener } = this.#parts;
+    const { log, opener, logger } = this.#parts;
     const records = [metaDatabase, ...(await readCatalogue(this.#meta()))];
     const listed = new Set(records.flatMap(({ shards }) => shards));
     const gone = new Set(log.shards().filter((number) => !listed.has(number)));
     if (gone.size === 0) return;
-    for (const { number } of await opener.listFolders()) gone.delete(number);
-    const { value: next } = await this.#meta().transact(readNextShard);
-    for (const number of gone) if (number < next) log.forget(number);
+    try {
+      for (const { number } of await opener.listFolders()) gone.delete(number);
+      const { value: next } = await this.#meta().transact(readNextShard);
+      for (const number of gone) if (number < next) log.forget(number);
+    } catch (error) {
+      // No reason not to start: the next start tries again.
+      logger.warn("store.database_removal_failed", { reason: toError(error).message });
+    }
   }
 
   /** A dropped database holds its name until its folders are gone. */

@@ -148,3 +148,15 @@ test.each(["log", "map"] as const)(
     expect(generation?.ttvs).toBe(1);
   },
 );
+
+test("a folder that cannot be listed keeps no start from coming about behind a drop", async () => {
+  const { m, operator, put } = await start();
+  await put("own");
+  await m.clock.complete(operator.dropDatabase("own"));
+  await m.clock.advance(1_000);
+  m.kill();
+  await m.clock.complete(m.disk.attach().makeDir("data/db/lost+found"));
+  m.disk.inject({ on: "read", path: "lost+found", fails: "EIO" });
+  await m.boot();
+  expect(m.events.map(({ event }) => event)).toContain("store.database_removal_failed");
+});
