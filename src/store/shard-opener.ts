@@ -218,7 +218,12 @@ export class ShardOpener {
   async remove(database: string, number: ShardNumber): Promise<void> {
     const { disk, kv } = this.#parts;
     const dir = this.#dirOf(database, number);
-    if (!(await disk.exists(dir))) return;
+    const parent = joinPath(this.#parts.dir, database);
+    if (!(await disk.exists(dir))) {
+      // A process that was killed may have removed it, and a power cut would bring it back.
+      if (await disk.exists(parent)) await disk.syncDir(parent);
+      return;
+    }
     for (const entry of await disk.list(dir)) {
       if (parseFolderName(entry.name) === undefined) continue;
       for (const name of storeNames) await kv.destroy(joinPath(dir, entry.name, name));
@@ -226,7 +231,7 @@ export class ShardOpener {
     await removeMaps(dir, undefined, this.#mendParts());
     await kv.destroy(joinPath(dir, "store"));
     await disk.removeDir(dir);
-    await disk.syncDir(joinPath(this.#parts.dir, database));
+    await disk.syncDir(parent);
   }
 
   async #recoverLog(

@@ -4,8 +4,8 @@ import { expect, test } from "vitest";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
-async function start() {
-  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+async function start(seed = 1) {
+  const m = new StoreMachine({ seed, store: { shards: 1 } });
   const { store } = await m.boot();
   const { operator } = store;
   await m.clock.complete(operator.createDatabase({ name: "own", shards: 1, topics: ["own"] }));
@@ -160,3 +160,21 @@ test("a folder that cannot be listed keeps no start from coming about behind a d
   await m.boot();
   expect(m.events.map(({ event }) => event)).toContain("store.database_removal_failed");
 });
+
+test.each([1, 2, 3, 4])(
+  "the folder of a dropped shard does not come back by a kill and a power cut: seed %i",
+  async (seed) => {
+    const { m, operator, put } = await start(seed);
+    await put("own");
+    m.disk.inject({ on: "syncDir", path: /db\/own$/, hangs: true });
+    await m.clock.complete(operator.dropDatabase("own"));
+    await m.clock.advance(1_000);
+    m.kill();
+    await m.boot();
+    await m.clock.advance(1_000);
+    m.crash();
+    await m.boot();
+    await m.clock.advance(1_000);
+    expect(await m.clock.complete(m.disk.attach().list("data/db/own"))).toEqual([]);
+  },
+);
