@@ -278,7 +278,7 @@ async function openInto(
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
   const forwarder = createForwarder(settings, { node, start, logs, roster }, components);
-  replicas = new ShardGroups({ host, logs, roster, forwarder, board, clock });
+  replicas = new ShardGroups({ host, log, logs, roster, forwarder, board, clock });
   const store = closer.own(
     await openStore(
       {

@@ -2,6 +2,7 @@
 // (docs/decisions/098-databases-on-a-cluster.md).
 
 import { assertPresent, type Clock, type CodedError, sleep } from "../base/index.ts";
+import type { WriteAheadLog } from "../log/index.ts";
 import type { RaftHost } from "../raft/index.ts";
 import type { CatalogueReplicas, Origin } from "../store/index.ts";
 import type { Board } from "./board.ts";
@@ -14,6 +15,7 @@ import { rosterGroup } from "./roster-machine.ts";
 
 export type ShardGroupsParts = {
   readonly host: RaftHost;
+  readonly log: WriteAheadLog;
   readonly logs: RaftLogs;
   readonly roster: RosterClient;
   readonly forwarder: Forwarder;
@@ -87,7 +89,7 @@ export class ShardGroups implements CatalogueReplicas {
   }
 
   async drop(isGone: (shard: number) => boolean): Promise<void> {
-    const { host, logs, forwarder, board } = this.#parts;
+    const { host, log, logs, forwarder, board } = this.#parts;
     this.#isGone = isGone;
     // Its group is closed meanwhile, and would be opened again.
     if (logs.clearing !== undefined) await logs.clearing;
@@ -98,5 +100,7 @@ export class ShardGroups implements CatalogueReplicas {
       board.forget(shard);
     }
     await Promise.all(gone.map((group) => host.dropGroup(group)));
+    // Those that were dropped before the directory became a member have no group.
+    for (const shard of log.shards()) if (this.isGone(shard)) log.forget(shard);
   }
 }

@@ -40,6 +40,24 @@ test("a node of a cluster serves all that the local node had, and goes on behind
   expect(second.timeUs).toBeGreaterThan(first.timeUs);
 });
 
+test("a member lets go of what a database that was dropped before has left in the log", async () => {
+  const run = new FirstReplicaRun("dropped");
+  const { clock, disk } = run.machine;
+  const { store } = await run.machine.boot();
+  const own = { name: "own", shards: 1, topics: ["own"] };
+  const { shards } = await clock.complete(store.operator.createDatabase(own));
+  await clock.complete(append(store, appendRequest("own", "v")));
+  await clock.complete(store.operator.dropDatabase("own"));
+  await clock.advance(1_000);
+  run.machine.kill();
+  // With its folder there, the local store keeps the records.
+  await clock.complete(disk.attach().makeDir(`data/db/own/s000${shards[0]}`));
+  await run.become();
+  const { log, host } = await run.openMember();
+  await clock.advance(5_000);
+  expect(log.shards().sort()).toEqual(host.storedGroups().sort());
+});
+
 test("no message is copied: less is written than one of them has", async () => {
   const run = new FirstReplicaRun("no copy");
   const { machine } = run;

@@ -116,7 +116,7 @@ export class FirstReplicaRun {
   /** What the node of the cluster holds, and the commit time of one more message. */
   async heldByMember(): Promise<{ held: Held; timeUs: number; voters: string[] }> {
     const { clock } = this.machine;
-    const node = await this.#open();
+    const node = await this.openMember();
     const held = await this.#held(node.store);
     const appended = new Promise<number>((resolve, reject) => {
       node.store.append(appendRequest("t/new", "new"), (error, outcome) =>
@@ -130,7 +130,7 @@ export class FirstReplicaRun {
     return { held, timeUs, voters };
   }
 
-  #open(): Promise<ClusterNode> {
+  openMember(): Promise<ClusterNode> {
     const { machine } = this;
     const { logger } = machine;
     const opening = openClusterNode(
