@@ -101,7 +101,10 @@ async function writeOwn(
   await disk.makeDir(folder);
   const path = joinPath(folder, dataName(head));
   const temporary = `${path}.own`;
-  await disk.remove(temporary);
+  // Of a process that ended while it wrote one.
+  for (const { name } of await disk.list(folder)) {
+    if (name.endsWith(".own")) await disk.remove(joinPath(folder, name));
+  }
   const file = await disk.open(temporary, "create");
   const chunks: SnapshotChunk[] = [];
   try {

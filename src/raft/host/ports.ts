@@ -102,7 +102,7 @@ export interface SnapshotReceiver {
 export interface SnapshotStore {
   /** Undefined when the group has none. @throws RAFT_SNAPSHOT_DAMAGED. */
   latest(group: number): Promise<SnapshotReader | undefined>;
-  /** Stores a snapshot of our own; it counts, durably, when this resolves. */
+  /** Stores a snapshot of our own, one a group at a time; it counts, durably, when this resolves. */
   write(
     head: SnapshotHead,
     pieces: Iterable<Uint8Array> | AsyncIterable<Uint8Array>,

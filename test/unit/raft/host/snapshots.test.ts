@@ -520,3 +520,15 @@ test("a transfer that is resumed behind a failed sync outlasts a power cut", asy
     expect(await found()).toBe("abcd");
   }
 });
+
+test("what a process left of a snapshot that it did not finish goes with the next one", async () => {
+  const { clock, disk } = stores()[0]!;
+  const open = () => createDiskSnapshots(disk.attach(), "snapshots", { chunkBytes: 4 });
+  disk.inject({ on: "fdatasync", hangs: true });
+  void open().write(head(5), [Buffer.from("abcd")]);
+  await clock.advance(100);
+  disk.kill();
+  await clock.complete(open().write(head(9), [Buffer.from("efgh")]));
+  const files = await clock.complete(disk.attach().list("snapshots/00000001"));
+  expect(files.map(({ name }) => name)).toEqual(["data-1-9-2", "manifest"]);
+});
