@@ -10,6 +10,7 @@
 import { createHmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
 import { addressKey } from "../limits/address.ts";
+import { everybody } from "./chain.ts";
 import type { AuthPort, Exchange, ExchangeStep, Identity, LoginRequest, Verdict } from "./types.ts";
 
 export type ThrottleSettings = {
@@ -167,7 +168,10 @@ export class ThrottledAuth implements AuthPort {
 
   #noted(request: LoginRequest, verdict: Verdict): Verdict {
     if (verdict.kind === "deny" || verdict.kind === "ignore") this.#throttle.failed(request);
-    else if (verdict.kind === "allow") this.#throttle.succeeded(request);
+    // Where everybody may enter, any password is right.
+    if (verdict.kind === "allow" && verdict.identity.method !== everybody.name) {
+      this.#throttle.succeeded(request);
+    }
     return verdict;
   }
 

@@ -5,7 +5,13 @@ import {
   ThrottledAuth,
   throttleSettingsDefault,
 } from "../../../../src/broker/auth/throttle.ts";
-import type { AuthPort, LoginRequest, Verdict } from "../../../../src/broker/index.ts";
+import {
+  AuthChain,
+  type AuthPort,
+  everybody,
+  type LoginRequest,
+  type Verdict,
+} from "../../../../src/broker/index.ts";
 import { loginRequest } from "../../../support/login-request.ts";
 
 const settings = { ...throttleSettingsDefault, failedPerNameMax: 3, failedPerAddressMax: 6 };
@@ -159,4 +165,14 @@ test("what is remembered is bounded, the one not seen longest goes", () => {
   expect(door.try("alice", "right")).toBe("held");
   for (let n = 0; n < 10; n++) door.try(`user-${n}`, "guess");
   expect(door.try("alice", "right")).toBe("allow");
+});
+
+test("a listener that lets everybody in forgives no guess at another", () => {
+  const door = new Door();
+  const open = new ThrottledAuth(door.throttle, new AuthChain([everybody]));
+  const kinds = ["a", "b", "c", "d", "e"].map((password) => {
+    open.authenticate(loginRequest({ userName: "alice", password }));
+    return door.try("alice", password, "127.0.0.1");
+  });
+  expect(kinds).toEqual(["deny", "deny", "deny", "held", "held"]);
 });
