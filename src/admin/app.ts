@@ -212,6 +212,8 @@ class Api {
       if (!("byRules" in operation)) checkNoUser(caller, name);
       if (!("always" in operation)) this.#needsReady();
       body = await readBody(context, this.#settings.bodyBytesMax);
+      // Its sender may have held it back for a minute.
+      this.#needsKey(caller);
       const raw = {
         params: parseSegments(context.req.param()),
         query: new URL(context.req.url).searchParams,
@@ -295,7 +297,9 @@ class Api {
     };
     if (isHead(context)) return context.body(null, 200, headers);
     context.set("isStream", true);
-    return context.body(await this.#downloads.open(path, bytes, caller.keyId), 200, headers);
+    const mayRead = (): boolean => this.#parts.keys.has(caller.keyId);
+    const file = await this.#downloads.open(path, bytes, caller.keyId, mayRead);
+    return context.body(file, 200, headers);
   }
 
   problem(context: Ask, error: unknown): Response {
@@ -330,6 +334,11 @@ class Api {
     checkRole(caller, needs, what);
     checkNoUser(caller, context.req.routePath);
     return caller;
+  }
+
+  #needsKey({ keyId }: Caller): void {
+    if (this.#parts.keys.has(keyId)) return;
+    throw adminErrors.unauthenticated({ reason: "this one was revoked" });
   }
 
   #needsReady(): void {

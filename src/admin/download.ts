@@ -15,8 +15,16 @@ export class Downloads {
     this.#disk = disk;
   }
 
-  /** The first `sizeBytes` of a file, for a key. @throws ADMIN_BUSY, DISK_NOT_FOUND. */
-  async open(path: string, sizeBytes: number, keyId: string): Promise<ReadableStream<Uint8Array>> {
+  /**
+   * The first `sizeBytes` of a file, for a key; it ends short of them when that may not read any more.
+   * @throws ADMIN_BUSY, DISK_NOT_FOUND.
+   */
+  async open(
+    path: string,
+    sizeBytes: number,
+    keyId: string,
+    mayRead = (): boolean => true,
+  ): Promise<ReadableStream<Uint8Array>> {
     const giveBack = this.#places.take(keyId);
     const file = await this.#disk.open(path, "read").catch((error: unknown) => {
       giveBack();
@@ -40,7 +48,7 @@ export class Downloads {
       {
         pull: async (controller) => {
           const chunk = Buffer.alloc(Math.min(chunkBytes, sizeBytes - at));
-          const count = chunk.length === 0 ? 0 : await read(chunk);
+          const count = chunk.length === 0 || !mayRead() ? 0 : await read(chunk);
           at += count;
           if (count > 0) controller.enqueue(chunk.subarray(0, count));
           if (count > 0 && at < sizeBytes) return;

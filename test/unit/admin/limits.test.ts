@@ -1,6 +1,7 @@
 // What a key may not do although its operation is open to it, and what nobody may send.
 
 import { expect, test } from "vitest";
+import { replaceFile } from "../../../src/base/index.ts";
 import { adminWorld } from "../../support/admin-world.ts";
 
 /** Its body does not come before it is ended. */
@@ -141,4 +142,38 @@ test("a probe of a node that is not ready is told which checks have failed", asy
   const { ask, node } = await adminWorld();
   node.host.checks = async () => [{ name: "quorum", state: "failed", message: "alone" }];
   expect((await ask("/readyz", { key: null })).text).toBe("not ready: quorum\n");
+});
+
+test("a request whose key is revoked while its body comes does nothing", async () => {
+  const { app, keys, clock } = await adminWorld();
+  const { id, secret } = await clock.complete(keys.create("stolen", "admin"));
+  let release = (): void => undefined;
+  const released = new Promise<void>((resolve) => (release = resolve));
+  async function* body() {
+    await released;
+    yield Buffer.from(JSON.stringify({ name: "heir", role: "admin" }));
+  }
+  const headers = {
+    ...{ host: "127.0.0.1:18083", "content-type": "application/json" },
+    authorization: `Bearer ${secret}`,
+  };
+  const request = new Request("http://127.0.0.1:18083/api/v1/keys", { method: "POST", headers });
+  const answer = app.fetch(request, { remote: "127.0.0.1", body });
+  await clock.complete(keys.delete(id));
+  release();
+  expect((await clock.complete(answer)).status).toBe(401);
+  expect(keys.list().map(({ name }) => name)).not.toContain("heir");
+});
+
+test("a download ends when its key is revoked", async () => {
+  const { app, keys, clock, disk, tasks } = await adminWorld();
+  const { id, secret } = await clock.complete(keys.create("stolen", "operator"));
+  const bytes = 1024 * 1024;
+  await clock.complete(replaceFile(disk, "admin/large", Buffer.alloc(bytes)));
+  tasks.exported = () => ({ path: "admin/large", bytes });
+  const headers = { host: "127.0.0.1:18083", authorization: `Bearer ${secret}` };
+  const request = new Request("http://127.0.0.1:18083/api/v1/tasks/a/export", { headers });
+  const answer = await clock.complete(app.fetch(request, { remote: "127.0.0.1" }));
+  await clock.complete(keys.delete(id));
+  expect((await clock.complete(answer.text())).length).toBeLessThan(bytes);
 });
