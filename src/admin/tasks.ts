@@ -225,10 +225,13 @@ export class Tasks {
     }
   }
 
-  /** Behind what is under way, which has been told to stop: never two at one task. */
+  /** Behind what is under way, which is told to stop: never two at one task. */
   #run(live: Live, store: TaskStore): void {
     const { logger } = this.#components;
-    const { id, kind } = live.stored;
+    const { id, kind, state } = live.stored;
+    // Others may have steered it while it was saved.
+    if (state !== "running") return;
+    live.stop();
     let isStopped = false;
     live.stop = () => {
       isStopped = true;

@@ -339,3 +339,33 @@ test("an evacuation that is cancelled lets clients in again, and a restart ends 
   expect(next.get(second.id)).toMatchObject({ state: "cancelled" });
   expect(doorway.isShut).toBe(false);
 });
+
+test.each([
+  ["cancelled", ["resume", "cancel"]],
+  ["paused", ["resume", "pause"]],
+] as const)(
+  "a drop that is %s while its resumption is written drops no more",
+  async (state, verbs) => {
+    const { open, store, clock, pass, dropped } = machine();
+    const tasks = await open();
+    tasks.begin(store);
+    const { id } = await clock.complete(tasks.start("drop", { untilUs: 30 }));
+    await clock.complete(tasks.steer(id, "pause"));
+    await pass(2000);
+    await clock.complete(Promise.all(verbs.map((verb) => tasks.steer(id, verb))));
+    await pass(10_000);
+    expect([tasks.get(id).state, dropped]).toEqual([state, [10]]);
+  },
+);
+
+test("a task that two have resumed at once stops at the next pause", async () => {
+  const { open, store, clock, pass } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("verify", {}));
+  const verbs = ["pause", "resume", "pause", "resume"] as const;
+  await clock.complete(Promise.all(verbs.map((verb) => tasks.steer(id, verb))));
+  await clock.complete(tasks.steer(id, "pause"));
+  await pass(20_000);
+  expect(tasks.get(id).state).toBe("paused");
+});
