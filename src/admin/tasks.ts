@@ -162,16 +162,15 @@ export class Tasks {
     if (next === "cancelled") {
       await live.work;
       await this.#removeFile(live.stored);
-      if (live.stored.kind === "evacuate") this.#store?.door().open();
+      if (isEvacuation(live) && !this.#active().some(isEvacuation)) this.#store?.door().open();
     }
     if (verb === "resume" && this.#store !== undefined) this.#run(live, this.#store);
     return this.#view(live);
   }
 
   async cancelEvacuations(): Promise<void> {
-    for (const live of this.#active()) {
-      if (live.stored.kind === "evacuate") await this.steer(live.stored.id, "cancel");
-    }
+    const evacuations = this.#active().filter(isEvacuation);
+    await Promise.all(evacuations.map(({ stored }) => this.steer(stored.id, "cancel")));
   }
 
   /** Stops the work between two steps; the next process goes on with it. */
@@ -327,6 +326,10 @@ const steps: Readonly<Record<TaskVerb, Partial<Record<Task["state"], Task["state
 
 function isActive({ stored: { state } }: Live): boolean {
   return state === "running" || state === "paused";
+}
+
+function isEvacuation({ stored }: Live): boolean {
+  return stored.kind === "evacuate";
 }
 
 /** A second, to a tenth. What earlier runs have done took none of this one's time. */

@@ -369,3 +369,17 @@ test("a task that two have resumed at once stops at the next pause", async () =>
   await pass(20_000);
   expect(tasks.get(id).state).toBe("paused");
 });
+
+test("clients stay out until the last evacuation is cancelled, by however many at once", async () => {
+  const { open, store, clock, pass, doorway } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  doorway.count = 1_000;
+  const start = () => clock.complete(tasks.start("evacuate", { ratePerS: 10 }));
+  const [first] = [await start(), await start(), await start()];
+  await clock.complete(tasks.steer(first.id, "cancel"));
+  await pass(500);
+  expect(doorway.isShut).toBe(true);
+  await clock.complete(Promise.all([tasks.cancelEvacuations(), tasks.cancelEvacuations()]));
+  expect([doorway.isShut, tasks.activeCount]).toEqual([false, 0]);
+});
