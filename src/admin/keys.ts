@@ -86,38 +86,46 @@ export class ApiKeys {
     if (user !== undefined && role === "admin") {
       throw adminErrors.inputInvalid({ reason: "user: the key of a user is no admin" });
     }
-    if (this.#keys.some((key) => key.name === name)) throw adminErrors.keyExists({ name });
-    if (this.#keys.length >= keysMax) throw adminErrors.busy({ what: "API keys", max: keysMax });
     const { random, nowMs } = this.#components;
     const id = random.bytes(4).toString("hex");
     const secret = `fs_${id}_${random.bytes(32).toString("base64url")}`;
     const key: ApiKey = { id, name, role, ...(user !== undefined && { user }), createdMs: nowMs() };
-    await this.#save([...this.#keys, { ...key, hash: hashOf(secret) }]);
+    await this.#change((keys) => {
+      if (keys.some((each) => each.name === name)) throw adminErrors.keyExists({ name });
+      if (keys.length >= keysMax) throw adminErrors.busy({ what: "API keys", max: keysMax });
+      return [...keys, { ...key, hash: hashOf(secret) }];
+    });
     return { ...key, secret };
   }
 
   /** @throws ADMIN_THING_NOT_FOUND, ADMIN_LAST_ADMIN_KEY. */
-  async delete(id: string): Promise<void> {
-    const key = this.#keys.find((each) => each.id === id);
-    if (key === undefined) throw adminErrors.thingMissing({ thing: "key", name: id });
-    const rest = this.#keys.filter((each) => each !== key);
-    if (!rest.some(({ role }) => role === "admin")) throw adminErrors.lastAdmin({ id });
-    const saved = this.#save(rest);
-    this.#revoked();
-    await saved;
+  delete(id: string): Promise<void> {
+    return this.#change((keys) => {
+      const rest = keys.filter((each) => each.id !== id);
+      if (rest.length === keys.length) throw adminErrors.thingMissing({ thing: "key", name: id });
+      if (!rest.some(({ role }) => role === "admin")) throw adminErrors.lastAdmin({ id });
+      return rest;
+    });
   }
 
-  /** In force at once, so that a revoked key ends now; one write after the other. */
-  #save(keys: readonly StoredKey[]): Promise<void> {
-    const before = this.#keys;
-    this.#keys = keys;
-    const { disk } = this.#components;
-    const saved = this.#saving.then(() => writeList(disk, this.#path, kind, keys));
-    this.#saving = saved.catch(() => undefined); // told to the caller below
-    return saved.catch((error: unknown) => {
-      if (this.#keys === keys) this.#keys = before;
-      throw error;
+  /**
+   * In force before it is written, so that a revoked key ends now. One after the other: none builds
+   * on a change that fails.
+   */
+  #change(changed: (keys: readonly StoredKey[]) => readonly StoredKey[]): Promise<void> {
+    const saved = this.#saving.then(async () => {
+      const before = this.#keys;
+      this.#keys = changed(before);
+      this.#revoked();
+      try {
+        await writeList(this.#components.disk, this.#path, kind, this.#keys);
+      } catch (error) {
+        this.#keys = before;
+        throw error;
+      }
     });
+    this.#saving = saved.catch(() => undefined); // told to the caller
+    return saved;
   }
 }
 

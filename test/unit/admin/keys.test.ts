@@ -106,3 +106,24 @@ test("only what was written is read", () => {
     expect(parseKeys(bad), bad).toBeUndefined();
   }
 });
+
+test("of changes that fail together none is in force: a key that is on disk can still be revoked", async () => {
+  const { open, clock, disk } = machine();
+  const { keys } = await open();
+  const { id } = await clock.complete(keys.create("v", "viewer"));
+  disk.inject({ on: "fdatasync", fails: "ENOSPC" });
+  disk.inject({ on: "fdatasync", fails: "ENOSPC" });
+  const changes = Promise.allSettled([keys.delete(id), keys.create("w", "viewer")]);
+  expect(await clock.complete(changes)).toMatchObject(Array(2).fill({ status: "rejected" }));
+  expect(keys.list().map(({ name }) => name)).toEqual(["first", "v"]);
+});
+
+test("a key whose making failed is not written along with the next change", async () => {
+  const { open, clock, disk } = machine();
+  const { keys } = await open();
+  disk.inject({ on: "fdatasync", fails: "ENOSPC" });
+  await clock.complete(Promise.allSettled([keys.create("a", "admin"), keys.create("v", "viewer")]));
+  for (const each of [keys, (await open()).keys]) {
+    expect(each.list().map(({ name }) => name)).toEqual(["first", "v"]);
+  }
+});
