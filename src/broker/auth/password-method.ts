@@ -33,10 +33,10 @@ export class SwappedUsers implements Users {
 export function passwordMethod(name: string, users: Users, verifier: PasswordVerifier): AuthMethod {
   return {
     name,
-    authenticate: ({ userName, password }: LoginRequest): Verdict | Promise<Verdict> => {
+    authenticate: ({ userName, password, isHeld }: LoginRequest): Verdict | Promise<Verdict> => {
       // A name without a password is no match, whatever the table says.
       if (userName === undefined || password === undefined) return { kind: "ignore" };
-      return check(name, users.find(userName), { userName, password }, verifier);
+      return check(name, users.find(userName), { userName, password, isHeld }, verifier);
     },
     isCurrent: (identity) => isCurrentIn(users, identity),
   };
@@ -46,13 +46,19 @@ export function isCurrentIn(users: Users, { user, proof }: Identity): boolean {
   return user !== undefined && users.find(user) === proof;
 }
 
+type Shown = {
+  readonly userName: string;
+  readonly password: Buffer;
+  readonly isHeld: LoginRequest["isHeld"];
+};
+
 async function check(
   method: string,
   text: string | undefined,
-  { userName, password }: { readonly userName: string; readonly password: Buffer },
+  { userName, password, isHeld }: Shown,
   verifier: PasswordVerifier,
 ): Promise<Verdict> {
-  const answer = await verifier.verify(userName, text, password);
+  const answer = await verifier.verify(userName, text, password, isHeld);
   if (answer === "busy") return { kind: "unavailable", why: "too many logins are being checked" };
   // Nobody of that name here: a later method may know it.
   if (text === undefined) return { kind: "ignore" };

@@ -138,13 +138,12 @@ export class ThrottledAuth implements AuthPort {
   }
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
-    if (this.#throttle.isHeld(request)) return held;
-    const verdict = this.#inner.authenticate(request);
+    const isHeld = (): boolean => this.#throttle.isHeld(request);
+    if (isHeld()) return held;
+    const verdict = this.#inner.authenticate({ ...request, isHeld });
     if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
     // Guesses that came together have all passed the look above.
-    return verdict.then((found) =>
-      this.#throttle.isHeld(request) ? held : this.#noted(request, found),
-    );
+    return verdict.then((found) => (isHeld() ? held : this.#noted(request, found)));
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {

@@ -13,6 +13,8 @@ export type LoginRequest = {
   readonly remote: string;
   /** Name of the listener. */
   readonly listener: string;
+  /** Whether it will be refused by now, whatever a method finds: dear work may be left undone. */
+  readonly isHeld?: () => boolean;
 };
 
 export type Identity = {

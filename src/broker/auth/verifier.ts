@@ -36,6 +36,7 @@ export class PasswordVerifier {
   readonly #remembered: Lru<{ readonly untilMs: number }>;
   readonly #waiting: Array<() => void> = [];
   #hashing = 0;
+  #isClosed = false;
 
   constructor(settings: VerifierSettings, clock: Clock, random: Random) {
     this.#settings = settings;
@@ -44,8 +45,16 @@ export class PasswordVerifier {
     this.#remembered = createLru(settings.rememberedMax, () => 1);
   }
 
-  /** `text` undefined: the user is not known; as slow as a wrong password, and never right. */
-  async verify(user: string, text: string | undefined, password: Buffer): Promise<VerifyAnswer> {
+  /**
+   * `text` undefined: the user is not known; as slow as a wrong password, and never right. `isHeld`
+   * is asked when its turn has come: guesses that nobody will answer keep nobody else waiting.
+   */
+  async verify(
+    user: string,
+    text: string | undefined,
+    password: Buffer,
+    isHeld?: () => boolean,
+  ): Promise<VerifyAnswer> {
     const stored = parsePasswordHash(text ?? decoy);
     if (stored === undefined) return "wrong";
     const digest = this.#digest(user, text ?? "", password);
@@ -53,6 +62,7 @@ export class PasswordVerifier {
     if (untilMs > this.#clock.elapsedMs()) return "right";
     if (!(await this.#enter())) return "busy";
     try {
+      if (this.#isClosed || isHeld?.()) return "busy";
       const isRight = (await verifyPassword(stored, password)) && text !== undefined;
       if (!isRight) return "wrong";
       this.#remembered.set(digest, {
@@ -62,6 +72,11 @@ export class PasswordVerifier {
     } finally {
       this.#leave();
     }
+  }
+
+  /** What waits is not hashed any more. */
+  close(): void {
+    this.#isClosed = true;
   }
 
   #digest(user: string, text: string, password: Buffer): string {

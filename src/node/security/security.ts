@@ -190,6 +190,7 @@ export class Security {
   }
 
   close(): void {
+    this.#verifier.close();
     this.#tokenKeys?.close();
     this.certificates.close();
   }

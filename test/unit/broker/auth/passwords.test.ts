@@ -1,4 +1,4 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SeededRandom, SimClock } from "../../../../src/base/index.ts";
 import { parsePasswordFile } from "../../../../src/broker/auth/password-file.ts";
 import {
@@ -8,6 +8,11 @@ import {
   verifyPassword,
 } from "../../../../src/broker/auth/password-hash.ts";
 import { passwordMethod, SwappedUsers } from "../../../../src/broker/auth/password-method.ts";
+import {
+  LoginThrottle,
+  ThrottledAuth,
+  throttleSettingsDefault,
+} from "../../../../src/broker/auth/throttle.ts";
 import { PasswordVerifier, verifierSettingsDefault } from "../../../../src/broker/auth/verifier.ts";
 import { AuthChain, everybody, withoutCredentials } from "../../../../src/broker/index.ts";
 import { loginRequest } from "../../../support/login-request.ts";
@@ -142,6 +147,25 @@ describe("logins with a password", () => {
       ...["deny", "deny", "deny"],
       ...["unavailable", "unavailable"],
     ]);
+  });
+
+  test("guesses that wait are not hashed once their address is held", async () => {
+    const { clock, method, verifier } = await world({ hashingMax: 1 });
+    const settings = { ...throttleSettingsDefault, failedPerNameMax: 1 };
+    const throttle = new LoginThrottle(settings, clock, random);
+    const auth = new ThrottledAuth(throttle, new AuthChain([method]));
+    const verify = vi.spyOn(verifier, "verify");
+    const guess = () => auth.authenticate(loginRequest({ userName: "scram", password: "guess" }));
+    const verdicts = await Promise.all([guess(), guess(), guess(), guess()]);
+    expect(verdicts.map(({ kind }) => kind)).toEqual(["deny", "held", "held", "held"]);
+    expect(verify.mock.settledResults.slice(2).map(({ value }) => value)).toEqual(["busy", "busy"]);
+  });
+
+  test("what waits at a stop is not hashed", async () => {
+    const { login, verifier } = await world({ hashingMax: 1 });
+    const verdicts = Promise.all([login("scram", "a"), login("scram", "b"), login("scram", "c")]);
+    verifier.close();
+    expect((await verdicts).slice(1)).toMatchObject(Array(2).fill({ kind: "unavailable" }));
   });
 
   test("an identity is current while its line is what it was", async () => {
