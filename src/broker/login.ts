@@ -270,7 +270,10 @@ export class Login {
         why: "its user or key has changed",
       };
     }
-    const { user } = outcome.identity;
+    const { user, expiresUs } = outcome.identity;
+    if (expiresUs !== undefined && expiresUs <= this.#parts.clock.wallUs()) {
+      return { kind: "refused", reasonCode: this.#denialReason(), why: "it has expired" };
+    }
     if (user === undefined) return outcome;
     const isReserved = user === this.#parts.reservedUser;
     const fault = isReserved ? "it is the program's own" : userFault(user);

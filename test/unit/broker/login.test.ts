@@ -285,6 +285,17 @@ describe("logins", () => {
     },
   );
 
+  test("a login that has expired when it is decided takes no session over", async () => {
+    const { table, world } = await tableWorld();
+    const first = await world.connect("c", as("alice", "a"));
+    const identity = { user: "alice", method: "table", proof: "a", expiresUs: 5 };
+    table.verdict = async () => ({ kind: "allow", identity });
+    const late = await world.dial();
+    late.connect("c", as("alice", "a"));
+    await world.advance(100);
+    expect([late.take(), first.isClosed]).toEqual([["connack 0x86"], false]);
+  });
+
   test("a login ends when its token does, and not a moment before", async () => {
     const { table, world } = await tableWorld();
     const expiresUs = world.clock.wallUs() + 60_000_000;
