@@ -55,7 +55,12 @@ export async function openSecurity(
   components: SecurityComponents,
 ): Promise<Security> {
   const security = new Security(settings, components);
-  await security.open();
+  try {
+    await security.open();
+  } catch (error) {
+    security.close();
+    throw error;
+  }
   return security;
 }
 

@@ -1,11 +1,14 @@
 // Users, keys and rules are read again together: all of it holds then, or nothing of it.
 
 import { generateKeyPairSync } from "node:crypto";
+import { once } from "node:events";
 import { promises } from "node:fs";
 import { rename, stat, writeFile } from "node:fs/promises";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import * as jose from "jose";
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { SeededRandom, SimClock, silentLogger } from "../../../src/base/index.ts";
 import { passwordFileSlices, ruleFileSlices, type Verdict } from "../../../src/broker/index.ts";
 import { createSettings } from "../../../src/node/config/config.ts";
@@ -189,4 +192,28 @@ test("keys and certificates, which are parsed in one go, may have 1 MiB", async 
     const opening = openSecurity(settings, { ...components, meta });
     await expect(opening).rejects.toThrow("larger than 1 MiB");
   });
+});
+
+/** The URL of a key set, which is down while `textOf` has none. */
+async function serveKeys(textOf: () => string | undefined): Promise<string> {
+  const issuer = createServer((_, response) => {
+    const text = textOf();
+    response.writeHead(text === undefined ? 503 : 200).end(text);
+  });
+  onTestFinished(() => issuer.close().closeAllConnections());
+  await once(issuer.listen(0, "127.0.0.1"), "listening");
+  return `http://127.0.0.1:${(issuer.address() as AddressInfo).port}/`;
+}
+
+test("a start that fails at a file leaves no timer that fetches keys", async () => {
+  const jwksUrl = await serveKeys(() => '{"keys":[]}');
+  const settings = createSettings({
+    authentication: { chain: ["jwt", "password_file"], passwordFile: "none", jwt: { jwksUrl } },
+  });
+  const clock = new SimClock();
+  const cancel = vi.fn();
+  const schedule = vi.spyOn(clock, "schedule").mockReturnValue(cancel);
+  const components = { clock, random: new SeededRandom(1), logger: silentLogger, meta };
+  await expect(openSecurity(settings, components)).rejects.toThrow("none");
+  expect([schedule.mock.calls.length, cancel.mock.calls.length]).toEqual([1, 1]);
 });
