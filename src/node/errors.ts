@@ -73,6 +73,12 @@ export const nodeErrors = defineErrors({
     message: "the certificate of listener {listener} is not taken: {reason}",
     help: "The old one goes on, and nothing else was taken either. Mend cert and key, and reload.",
   },
+  tokenKeysUnavailable: {
+    code: "NODE_TOKEN_KEYS_UNAVAILABLE",
+    kind: "retry",
+    message: "the key of a token is not known, and the key set cannot be fetched now",
+    help: "Try again when authentication.jwt.jwksUrl answers.",
+  },
   securityFileUnreadable: {
     code: "NODE_SECURITY_FILE_UNREADABLE",
     kind: "invalid",

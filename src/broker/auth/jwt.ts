@@ -7,7 +7,7 @@
 // the token does.
 
 import type * as jose from "jose";
-import { type Clock, parseJson, toError } from "../../base/index.ts";
+import { type Clock, isCodedError, parseJson, toError } from "../../base/index.ts";
 import { type Grant, parseGrants } from "../acl/rules.ts";
 import type { AuthMethod, LoginRequest, Verdict } from "./types.ts";
 
@@ -21,7 +21,7 @@ export type JwtRules = {
   readonly leewayS: number;
 };
 
-/** The keys that may have signed: `find` by the header of a token. */
+/** The keys that may have signed: `find` by the header of a token. A `CodedError`: not known now. */
 export type JwtKeys = jose.JWTVerifyGetKey;
 
 const usPerS = 1_000_000;
@@ -91,6 +91,7 @@ export class JwtMethod implements AuthMethod {
       };
       claims = (await jwtVerify(token, keys, options)).payload;
     } catch (error) {
+      if (isCodedError(error)) return { kind: "unavailable", why: error.message };
       return { kind: "deny", why: `token: ${toError(error).message}` };
     }
     const user = claims[userClaim];

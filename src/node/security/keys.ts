@@ -5,6 +5,7 @@
 import { type Cancel, type Clock, type Logger, toError } from "../../base/index.ts";
 import { type JwtKeys, keysOfSecret, loadJwt, RotatingKeys } from "../../broker/index.ts";
 import type { Settings } from "../config/keys.ts";
+import { nodeErrors } from "../errors.ts";
 import { readSecurityFile } from "./files.ts";
 import { reasonOf, request } from "./http.ts";
 
@@ -58,6 +59,7 @@ class FetchedKeys implements TokenKeys {
   #fetchedMs = Number.NEGATIVE_INFINITY;
   #fetching: Promise<boolean> | undefined;
   #cancel: Cancel | undefined;
+  #isFetched = false;
   #isClosed = false;
 
   constructor(jwt: Jwt, clock: Clock, logger: Logger) {
@@ -73,7 +75,8 @@ class FetchedKeys implements TokenKeys {
       try {
         return await known(header, token);
       } catch (error) {
-        if (!isUnknownKey(error) || !(await this.#fetchForUnknown())) throw error;
+        if (!isUnknownKey(error)) throw error;
+        if (!(await this.#fetchForUnknown())) throw nodeErrors.tokenKeysUnavailable({});
         return (this.#keys.current ?? known)(header, token);
       }
     };
@@ -97,10 +100,10 @@ class FetchedKeys implements TokenKeys {
     this.#cancel?.();
   }
 
-  /** Not for every token that somebody makes up. */
+  /** Not for every token that somebody makes up. False: the last fetch has failed. */
   async #fetchForUnknown(): Promise<boolean> {
     if (this.#fetching !== undefined) return this.#fetching;
-    if (this.#clock.elapsedMs() - this.#fetchedMs < retryMs) return false;
+    if (this.#clock.elapsedMs() - this.#fetchedMs < retryMs) return this.#isFetched;
     return this.#fetch();
   }
 
@@ -120,11 +123,12 @@ class FetchedKeys implements TokenKeys {
       });
       if (status !== 200) throw new Error(`status ${status}`);
       if (await this.#keys.set(text)) this.#logger.info("node.token_keys_changed");
-      return true;
+      this.#isFetched = true;
     } catch (error) {
       this.#logger.error("node.token_keys_unavailable", { reason: reasonOf(error) });
-      return false;
+      this.#isFetched = false;
     }
+    return this.#isFetched;
   }
 }
 

@@ -217,3 +217,24 @@ test("a start that fails at a file leaves no timer that fetches keys", async () 
   await expect(openSecurity(settings, components)).rejects.toThrow("none");
   expect([schedule.mock.calls.length, cancel.mock.calls.length]).toEqual([1, 1]);
 });
+
+test("a token of an unknown key is denied only while the keys can be fetched", async () => {
+  let text: string | undefined = await keySetOf(first);
+  const jwksUrl = await serveKeys(() => text);
+  const settings = createSettings({ authentication: { chain: ["jwt"], jwt: { jwksUrl } } });
+  const clock = new SimClock();
+  const random = new SeededRandom(1);
+  const security = await openSecurity(settings, { clock, random, logger: silentLogger, meta });
+  const password = await new jose.SignJWT({ sub: "alice", exp: 2 ** 32 })
+    .setProtectedHeader({ alg: "ES256", kid: "next" })
+    .sign(second.privateKey);
+  const { auth } = security.termsOf("tcp");
+  const login = async () => (await auth.authenticate(loginRequest({ password }))).kind;
+  expect(await login()).toBe("deny");
+  text = undefined;
+  await clock.advance(10_000);
+  expect([await login(), await login()]).toEqual(["unavailable", "unavailable"]);
+  text = await keySetOf(first);
+  await clock.advance(10_000);
+  expect(await login()).toBe("deny");
+});
