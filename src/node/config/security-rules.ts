@@ -108,9 +108,21 @@ function checkChain(
   }
 }
 
-function jwtFault({ jwksUrl, jwksFile, secret }: Settings["authentication"]["jwt"]) {
+type Jwt = Settings["authentication"]["jwt"];
+
+/** A shared secret that a public key is taken for, or the other way round, must not verify. */
+export function algorithmsOf({ algorithms, secret }: Jwt): readonly string[] {
+  return algorithms.filter((name) => name.startsWith("HS") === (secret !== ""));
+}
+
+function jwtFault(jwt: Jwt) {
+  const { jwksUrl, jwksFile, secret } = jwt;
   const given = [jwksUrl, jwksFile, secret].filter((text) => text !== "").length;
-  if (given === 1) return undefined;
+  if (given === 1) {
+    if (algorithmsOf(jwt).length > 0) return undefined;
+    const [what, example] = secret === "" ? ["public keys", "ES256"] : ["a secret", "HS256"];
+    return `one for ${what} in authentication.jwt.algorithms, such as ${example}`;
+  }
   const names = "authentication.jwt.jwksUrl, jwksFile or secret";
   return given === 0 ? names : `only one of ${names}`;
 }

@@ -32,7 +32,7 @@ import {
 } from "../../broker/index.ts";
 import type { MapShard } from "../../store/index.ts";
 import type { Settings } from "../config/keys.ts";
-import { chainOf } from "../config/security-rules.ts";
+import { algorithmsOf, chainOf } from "../config/security-rules.ts";
 import { CertificateWatch } from "./certificates.ts";
 import { inSlices, readLines, readSecurityFile, warnWhenOpen } from "./files.ts";
 import { request } from "./http.ts";
@@ -272,10 +272,9 @@ export class Security {
 
   #jwtMethod(): AuthMethod {
     const { jwt } = this.#settings.authentication;
-    const { secret, algorithms, issuer, audience, userClaim, leewayMs } = jwt;
+    const { issuer, audience, userClaim, leewayMs } = jwt;
     const rules = {
-      // A shared secret that a public key is taken for, or the other way round, must not verify.
-      algorithms: algorithms.filter((name) => name.startsWith("HS") === (secret !== "")),
+      algorithms: algorithmsOf(jwt),
       issuer: issuer === "" ? undefined : issuer,
       audience: audience === "" ? undefined : audience,
       userClaim,

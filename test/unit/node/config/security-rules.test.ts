@@ -62,6 +62,14 @@ test.each([
     { authentication: { http: { url: "https://flagstone:word@auth.example/" } } },
     "expected a URL that begins with https:// or http://, without user and password",
   ],
+  [
+    { authentication: { chain: ["jwt"], jwt: { secret: "s".repeat(32) } } },
+    "jwt needs one for a secret in authentication.jwt.algorithms, such as HS256",
+  ],
+  [
+    { authentication: { chain: ["jwt"], jwt: { jwksFile: "f", algorithms: ["HS256"] } } },
+    "jwt needs one for public keys in authentication.jwt.algorithms, such as ES256",
+  ],
   [{ authentication: { jwt: { secret: "short" } } }, "got a secret, expected 32 bytes or more"],
   [{ authentication: { http: { url: "ftp://x" } } }, "expected a URL that begins with https://"],
   [{ authorization: { sources: ["acl"] } }, '"acl" is no source; there are'],
