@@ -9,6 +9,18 @@ export type UserHandlers = Handlers<
 >;
 
 export function userHandlers(running: Running): UserHandlers {
+  const changes = new Map<string, Promise<void>>();
+  /** One change of a user after the other: what was expected still holds behind the hashing. */
+  const inTurn = async (user: string, change: () => Promise<void>) => {
+    const own = changes.get(user)?.then(change, change) ?? change();
+    changes.set(user, own);
+    try {
+      await own;
+      return { done: true } as const;
+    } finally {
+      if (changes.get(user) === own) changes.delete(user);
+    }
+  };
   return {
     listUsers: ({ query: { after, limit = limitDefault } }) => {
       const all = running().access.users();
@@ -17,20 +29,20 @@ export function userHandlers(running: Running): UserHandlers {
       const next = rest.length > items.length ? items.at(-1)?.name : undefined;
       return given({ items, next, total: all.length });
     },
-    putUser: async ({ params: { user }, body: { password, scram, expect } }) => {
-      const { access } = running();
-      const isKnown = access.users().some(({ name }) => name === user);
-      if (expect === "known" && !isKnown) throw missing("user", user);
-      if (expect === "new" && isKnown) {
-        throw adminErrors.thingExists({ thing: "user", name: JSON.stringify(user) });
-      }
-      await access.putUser(user, password, scram);
-      return { done: true };
-    },
-    deleteUser: async ({ params: { user } }) => {
-      if (!(await running().access.removeUser(user))) throw missing("user", user);
-      return { done: true };
-    },
+    putUser: ({ params: { user }, body: { password, scram, expect } }) =>
+      inTurn(user, async () => {
+        const { access } = running();
+        const isKnown = access.users().some(({ name }) => name === user);
+        if (expect === "known" && !isKnown) throw missing("user", user);
+        if (expect === "new" && isKnown) {
+          throw adminErrors.thingExists({ thing: "user", name: JSON.stringify(user) });
+        }
+        await access.putUser(user, password, scram);
+      }),
+    deleteUser: ({ params: { user } }) =>
+      inTurn(user, async () => {
+        if (!(await running().access.removeUser(user))) throw missing("user", user);
+      }),
     getRules: () => ({ text: running().access.rules() }),
     putRules: async ({ body: { text, dryRun } }) => {
       const { access } = running();
