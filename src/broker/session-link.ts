@@ -73,7 +73,7 @@ export class ClientLink implements SessionLink {
     if (!this.#mayGet(message)) {
       // To the session it is as good as done, like a message that the client cannot take.
       counters.deliveriesDenied++;
-      return "too_large";
+      return "denied";
     }
     if (this.#isTooLarge(message)) return "too_large";
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);

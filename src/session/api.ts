@@ -48,7 +48,7 @@ export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
 };
 
 /** See `SessionLink.publish`. */
-export type SendResult = "sent" | "too_large" | "expired" | "full";
+export type SendResult = "sent" | "too_large" | "denied" | "expired" | "full";
 
 /** One live connection as a session sees it. Nothing is sent before the CONNACK went out. */
 export interface SessionLink {
@@ -60,6 +60,7 @@ export interface SessionLink {
    * Encodes for this client and queues for sending.
    * - `sent`: queued;
    * - `too_large`: above the client's Maximum Packet Size: not sent, counts as completed;
+   * - `denied`: the same for one that a rule or a hook keeps from this client;
    * - `expired`: the same for one whose expiry has passed;
    * - `full`: the outbound buffer is at its brim: nothing was queued; call `Session.drained` once
    *   there is room. Never call back into the session from within.
@@ -72,7 +73,7 @@ export interface SessionLink {
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   /** So much waits for its network that more should not join it: `Session.drained` follows. */
   isBackedUp?(): boolean;
-  /** Whether `publish` would not say `too_large`. For shared groups, which ask another member. */
+  /** False: `publish` would say `too_large` or `denied`. Shared groups then ask another member. */
   fits(message: Ttv, delivery: Delivery): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /**

@@ -68,7 +68,7 @@ export class ForwardGate implements SessionLink {
       const decided = this.#ask(message);
       if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {
         // Refused: to the session it is as good as done.
-        if ("refusal" in decided) return "too_large";
+        if ("refusal" in decided) return "denied";
         return this.#parts.link.publish(changed(message, decided.value), delivery);
       }
       this.#wait(message, delivery);

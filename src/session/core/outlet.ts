@@ -24,6 +24,7 @@ export type OutboundEvent =
   | "resent"
   | "expiredDropped"
   | "tooLargeDropped"
+  | "deniedDropped"
   | "bodyGone";
 
 export interface Outlet extends ShareOwner {

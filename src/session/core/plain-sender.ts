@@ -40,6 +40,7 @@ const flowingAcksMin = 16;
 export const eventOfResult = {
   sent: "delivered",
   too_large: "tooLargeDropped",
+  denied: "deniedDropped",
   expired: "expiredDropped",
 } as const satisfies Record<Exclude<SendResult, "full">, OutboundEvent>;
 

@@ -119,6 +119,24 @@ describe("rights are asked for on every way", () => {
     expect(world.broker.counters.deliveriesDenied).toBeGreaterThan(0);
   });
 
+  test.each([0, 1, 2] as const)(
+    "what a rule or a hook denies at QoS %i is not too large",
+    async (qos) => {
+      const hooks = [
+        { authorizeForward: (_: unknown, { topic }: { topic: string }) => topic !== "hook" },
+      ];
+      const { world } = await ruled(`${everything}client s\ntopic deny rule\n`, { hooks });
+      (await world.connect("s")).subscribe("#", { qos });
+      const p = await world.connect("p");
+      p.publish("rule", "1", { qos: 2, id: 1 }).publish("hook", "2", { qos: 2, id: 2 });
+      await world.advance(200);
+      expect(world.broker.sessions.counters).toMatchObject({
+        tooLargeDropped: 0,
+        deniedDropped: 2,
+      });
+    },
+  );
+
   test("a subscription needs a rule that covers it, $share by its inner filter", async () => {
     const { world } = await ruled("everyone\ntopic read a/#\ntopic deny a/x/#\n");
     const c = await world.connect("c", durable);
