@@ -252,7 +252,8 @@ export class Tasks {
   async #workOff(live: Live, store: TaskStore, isStopped: () => boolean): Promise<void> {
     const { stored } = live;
     const { clock, disk } = this.#components;
-    if (isStopped()) return;
+    // The work before this one may have failed.
+    if (isStopped() || stored.state !== "running") return;
     live.since = undefined;
     await workOff({
       stored,

@@ -383,3 +383,19 @@ test("clients stay out until the last evacuation is cancelled, by however many a
   await clock.complete(Promise.all([tasks.cancelEvacuations(), tasks.cancelEvacuations()]));
   expect([doorway.isShut, tasks.activeCount]).toEqual([false, 0]);
 });
+
+test("a task that fails behind its resumption stays failed", async () => {
+  const { open, store, clock, pass, dropped } = machine();
+  const { dropUntil } = store.operator;
+  store.operator.dropUntil = async () => {
+    store.operator.dropUntil = dropUntil;
+    await sleep(clock, 1000);
+    throw new Error("unreadable");
+  };
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("drop", { untilUs: 30 }));
+  for (const verb of ["pause", "resume"] as const) await clock.complete(tasks.steer(id, verb));
+  await pass(10_000);
+  expect([tasks.get(id).state, dropped]).toEqual(["failed", []]);
+});
