@@ -41,7 +41,7 @@ function verdictOf(request: LoginRequest, answer: Readonly<Record<string, unknow
   if (result === "ignore") return { kind: "ignore" };
   if (result === "deny") return { kind: "deny", why: "the http method denied" };
   if (result !== "allow") throw unreadable();
-  const name = user ?? request.userName;
+  const name = user ?? (request.userName === "" ? undefined : request.userName);
   if (name !== undefined && (typeof name !== "string" || name === "")) throw unreadable();
   if (expires !== undefined && !Number.isSafeInteger(expires)) throw unreadable();
   return {

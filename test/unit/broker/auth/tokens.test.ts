@@ -214,3 +214,11 @@ describe("certificates", () => {
     expect(ask("common_name", { certificate: nameless })).toMatchObject({ kind: "deny" });
   });
 });
+
+test("an empty user name that the http method allows is no name, and no failure", async () => {
+  const method = new HttpMethod(async () => ({ status: 200, text: '{"result":"allow"}' }), 1);
+  expect(await method.authenticate(loginRequest({ userName: "", password: "p" }))).toMatchObject({
+    kind: "allow",
+    identity: { user: undefined },
+  });
+});
