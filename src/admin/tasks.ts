@@ -162,16 +162,15 @@ export class Tasks {
     if (next === "cancelled") {
       await live.work;
       await this.#removeFile(live.stored);
-      if (live.stored.kind === "evacuate") this.#store?.door().open();
+      if (isEvacuation(live) && !this.#active().some(isEvacuation)) this.#store?.door().open();
     }
     if (verb === "resume" && this.#store !== undefined) this.#run(live, this.#store);
     return this.#view(live);
   }
 
   async cancelEvacuations(): Promise<void> {
-    for (const live of this.#active()) {
-      if (live.stored.kind === "evacuate") await this.steer(live.stored.id, "cancel");
-    }
+    const evacuations = this.#active().filter(isEvacuation);
+    await Promise.all(evacuations.map(({ stored }) => this.steer(stored.id, "cancel")));
   }
 
   /** Stops the work between two steps; the next process goes on with it. */
@@ -225,10 +224,13 @@ export class Tasks {
     }
   }
 
-  /** Behind what is under way, which has been told to stop: never two at one task. */
+  /** Behind what is under way, which is told to stop: never two at one task. */
   #run(live: Live, store: TaskStore): void {
     const { logger } = this.#components;
-    const { id, kind } = live.stored;
+    const { id, kind, state } = live.stored;
+    // Others may have steered it while it was saved.
+    if (state !== "running") return;
+    live.stop();
     let isStopped = false;
     live.stop = () => {
       isStopped = true;
@@ -250,7 +252,8 @@ export class Tasks {
   async #workOff(live: Live, store: TaskStore, isStopped: () => boolean): Promise<void> {
     const { stored } = live;
     const { clock, disk } = this.#components;
-    if (isStopped()) return;
+    // The work before this one may have failed.
+    if (isStopped() || stored.state !== "running") return;
     live.since = undefined;
     await workOff({
       stored,
@@ -324,6 +327,10 @@ const steps: Readonly<Record<TaskVerb, Partial<Record<Task["state"], Task["state
 
 function isActive({ stored: { state } }: Live): boolean {
   return state === "running" || state === "paused";
+}
+
+function isEvacuation({ stored }: Live): boolean {
+  return stored.kind === "evacuate";
 }
 
 /** A second, to a tenth. What earlier runs have done took none of this one's time. */

@@ -10,6 +10,7 @@
 import { createHmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
 import { addressKey } from "../limits/address.ts";
+import { everybody } from "./chain.ts";
 import type { AuthPort, Exchange, ExchangeStep, Identity, LoginRequest, Verdict } from "./types.ts";
 
 export type ThrottleSettings = {
@@ -137,13 +138,12 @@ export class ThrottledAuth implements AuthPort {
   }
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
-    if (this.#throttle.isHeld(request)) return held;
-    const verdict = this.#inner.authenticate(request);
+    const isHeld = (): boolean => this.#throttle.isHeld(request);
+    if (isHeld()) return held;
+    const verdict = this.#inner.authenticate({ ...request, isHeld });
     if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
     // Guesses that came together have all passed the look above.
-    return verdict.then((found) =>
-      this.#throttle.isHeld(request) ? held : this.#noted(request, found),
-    );
+    return verdict.then((found) => (isHeld() ? held : this.#noted(request, found)));
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {
@@ -167,7 +167,10 @@ export class ThrottledAuth implements AuthPort {
 
   #noted(request: LoginRequest, verdict: Verdict): Verdict {
     if (verdict.kind === "deny" || verdict.kind === "ignore") this.#throttle.failed(request);
-    else if (verdict.kind === "allow") this.#throttle.succeeded(request);
+    // Where everybody may enter, any password is right.
+    if (verdict.kind === "allow" && verdict.identity.method !== everybody.name) {
+      this.#throttle.succeeded(request);
+    }
     return verdict;
   }
 
