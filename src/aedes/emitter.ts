@@ -11,7 +11,7 @@
 // behind the next messages. Nothing is read while more than `pendingMax` messages are with listeners.
 // What the broker would end the connection for is refused here: the client would send it for ever.
 
-import { type Cancel, type Clock, systemClock, toError } from "../base/index.ts";
+import { type Cancel, type Clock, Queue, systemClock, toError } from "../base/index.ts";
 import {
   FilterTrie,
   parseTopicFilter,
@@ -28,7 +28,9 @@ import type { AedesPacket } from "./types.ts";
 export interface MqttBusClient {
   readonly connected: boolean;
   /** Of the last CONNACK. */
-  readonly serverProperties?: { readonly maximumPacketSize?: number } | undefined;
+  readonly serverProperties?:
+    | { readonly maximumPacketSize?: number; readonly receiveMaximum?: number }
+    | undefined;
   publish(
     topic: string,
     payload: Buffer,
@@ -79,6 +81,8 @@ type Awaited = {
   readonly finish: Done;
 };
 
+type Unsent = { readonly topic: string; readonly payload: Buffer; readonly answered: Done };
+
 /** How long the broker's answer to a publish and the message itself may be apart. */
 const ownWaitMs = 5000;
 
@@ -87,6 +91,7 @@ const framingBytesMax = 16;
 
 /** What Flagstone takes unless it says otherwise. */
 const packetBytesMaxDefault = 8 * 1024 * 1024;
+const receiveMaximumDefault = 1_000;
 
 /** What an envelope has besides the message. */
 type Envelope = AedesPacket & { origin: string; number: number; value?: unknown };
@@ -103,11 +108,14 @@ export class FlagstoneEmitter {
   readonly #trie = new FilterTrie<Held>();
   /** Own messages that are awaited back, by number. */
   readonly #awaited = new Map<number, Awaited>();
+  readonly #unsent = new Queue<Unsent>();
   readonly #clock: Clock;
   /** Lets the client read on. */
   #resume: (() => void) | undefined;
   /** As the broker said last: the client forgets it with its connection. */
   #packetBytesMax = packetBytesMaxDefault;
+  #unanswered = 0;
+  #isSending = false;
   #pending = 0;
   #number = 0;
 
@@ -199,7 +207,8 @@ export class FlagstoneEmitter {
       done(error);
     };
     const taken = this.#trie.some(topic) ? this.#awaitOwn(number, finish) : finish;
-    this.#client.publish(topic, payload, { qos: 1 }, (error) => (error ? finish(error) : taken()));
+    this.#unsent.push({ topic, payload, answered: (error) => (error ? finish(error) : taken()) });
+    this.#send();
     return this;
   }
 
@@ -211,6 +220,27 @@ export class FlagstoneEmitter {
     // Without a connection there is nothing that a patient end could wait for.
     this.#client.end(!this.#client.connected, done);
     return this;
+  }
+
+  /** MQTT.js sends beyond the broker's Receive Maximum, for which that ends the connection. */
+  #send(): void {
+    if (this.#isSending) return;
+    this.#isSending = true;
+    try {
+      const limit = this.#client.serverProperties?.receiveMaximum ?? receiveMaximumDefault;
+      while (this.#unanswered < limit) {
+        const next = this.#unsent.shift();
+        if (next === undefined) return;
+        this.#unanswered++;
+        this.#client.publish(next.topic, next.payload, { qos: 1 }, (error) => {
+          this.#unanswered--;
+          next.answered(error ?? undefined);
+          this.#send();
+        });
+      }
+    } finally {
+      this.#isSending = false;
+    }
   }
 
   /** One request for all who wait; one that failed is made again for the next listener. */

@@ -1,5 +1,6 @@
 // The public conformance suite of mqemitter over a broker, and emitters that share one.
 
+import { EventEmitter } from "node:events";
 import { createRequire } from "node:module";
 import { Aedes } from "aedes";
 import mqtt from "mqtt";
@@ -235,4 +236,27 @@ test("a filter that the broker refused is asked for again: no later listener is 
     await clock.advance(1);
   }
   expect(told).toEqual(["not authorized", "still not", undefined, undefined]);
+});
+
+/** A client whose broker answers when the test says so. */
+function slowClient(receiveMaximum: number) {
+  const sent: Array<{ topic: string; answer: () => void }> = [];
+  const client = Object.assign(new EventEmitter(), {
+    connected: true,
+    serverProperties: { receiveMaximum },
+    publish: (topic: string, _payload: Buffer, _options: object, answer: () => void) =>
+      sent.push({ topic, answer }),
+    end: (force: boolean, done: () => void) => force && done(),
+  });
+  const emitter = new FlagstoneEmitter(client as never, { id: "one", prefix: "p" });
+  return { client, emitter, sent };
+}
+
+// MQTT.js does not see to it, and the broker ends the connection.
+test("no more messages are unanswered than the broker's Receive Maximum", () => {
+  const { emitter, sent } = slowClient(2);
+  for (const topic of "abcd") emitter.emit({ topic });
+  expect([sent.length, emitter.length]).toEqual([2, 4]);
+  sent[0]!.answer();
+  expect(sent.map(({ topic }) => topic)).toEqual(["p/a", "p/b", "p/c"]);
 });
