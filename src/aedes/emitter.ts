@@ -43,6 +43,7 @@ export interface MqttBusClient {
     done: (error: Error | null) => void,
   ): unknown;
   unsubscribe(filter: string, done: (error?: Error | null) => void): unknown;
+  on(event: "connect" | "close" | "end", listener: () => void): unknown;
   end(force: boolean, done: () => void): unknown;
   handleMessage: (packet: BusPacket, done: (error?: Error) => void) => void;
 }
@@ -116,6 +117,8 @@ export class FlagstoneEmitter {
   #packetBytesMax = packetBytesMaxDefault;
   #unanswered = 0;
   #isSending = false;
+  /** The client would send what it is given now ahead of its subscriptions. */
+  #isAway: boolean;
   #pending = 0;
   #number = 0;
 
@@ -131,6 +134,17 @@ export class FlagstoneEmitter {
     this.#id = id;
     this.#pendingMax = pendingMax;
     client.handleMessage = (packet, done) => this.#receive(packet, done);
+    this.#isAway = !client.connected;
+    client.on("close", () => {
+      this.#isAway = true;
+    });
+    const goOn = (): void => {
+      this.#isAway = false;
+      this.#send();
+    };
+    client.on("connect", goOn);
+    // It refuses what waits.
+    client.on("end", goOn);
   }
 
   /** Messages emitted and not called back. */
@@ -228,7 +242,7 @@ export class FlagstoneEmitter {
     this.#isSending = true;
     try {
       const limit = this.#client.serverProperties?.receiveMaximum ?? receiveMaximumDefault;
-      while (this.#unanswered < limit) {
+      while (!this.#isAway && this.#unanswered < limit) {
         const next = this.#unsent.shift();
         if (next === undefined) return;
         this.#unanswered++;

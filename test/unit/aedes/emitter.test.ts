@@ -117,6 +117,7 @@ test("an own message that was lost on its way back is not waited for", async () 
     },
     subscribe: (_filter, _options, done) => done(null),
     unsubscribe: (_filter, done) => done(),
+    on: () => undefined,
     end: (_force, done) => done(),
     handleMessage: () => undefined,
   };
@@ -168,7 +169,7 @@ test("a listener may wait for its own emitter: to emit, to listen and to stop li
 });
 
 test("a listener that is not done holds up nobody, until `pendingMax` messages are with listeners", () => {
-  const client = { publish: () => undefined, subscribe: () => undefined } as never as MqttBusClient;
+  const client = { publish: () => 0, subscribe: () => 0, on: () => 0 } as never as MqttBusClient;
   const emitter = new FlagstoneEmitter(client, { id: "one", prefix: "p", pendingMax: 2 });
   const busy: Array<() => void> = [];
   emitter.on("a", (_message, done) => busy.push(done));
@@ -185,7 +186,9 @@ test("a second listener is told that it listens when the broker has said so to t
   const subscribe: MqttBusClient["subscribe"] = (_filter, _options, done) => {
     answer = done;
   };
-  const emitter = new FlagstoneEmitter({ publish: () => 0, subscribe } as never, { id: "one" });
+  const emitter = new FlagstoneEmitter({ publish: () => 0, subscribe, on: () => 0 } as never, {
+    id: "one",
+  });
   let told = 0;
   const tell = (): void => void told++;
   for (const listener of [() => undefined, () => undefined]) emitter.on("a", listener, tell);
@@ -222,6 +225,7 @@ test("a filter that the broker refused is asked for again: no later listener is 
     publish: () => undefined,
     subscribe: (_filter, _options, done) => done(answers.shift() ?? null),
     unsubscribe: () => undefined,
+    on: () => undefined,
     end: () => undefined,
     handleMessage: () => undefined,
   };
@@ -260,3 +264,23 @@ test("no more messages are unanswered than the broker's Receive Maximum", () => 
   sent[0]!.answer();
   expect(sent.map(({ topic }) => topic)).toEqual(["p/a", "p/b", "p/c"]);
 });
+
+// MQTT.js sends what it has stored first, and subscribes again behind that.
+test("what is emitted while the broker is away reaches the emitter's own listeners", async () => {
+  const emitter = build();
+  const client = clients.at(-1)!;
+  const heard: unknown[] = [];
+  await listen(emitter, "a", ({ payload }, done) => {
+    heard.push(payload);
+    done();
+  });
+  await cut(client);
+  const emitted = [emit(emitter, "a", "1"), emit(emitter, "a", "2")];
+  client.reconnect({ outgoingStore: client.outgoingStore });
+  await Promise.all(emitted);
+  expect(heard).toEqual(["1", "2"]);
+});
+
+function cut(client: mqtt.MqttClient): Promise<void> {
+  return new Promise((resolve) => client.once("close", resolve).stream.destroy());
+}
