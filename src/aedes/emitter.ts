@@ -109,6 +109,8 @@ export class FlagstoneEmitter {
   readonly #trie = new FilterTrie<Held>();
   /** Own messages that are awaited back, by number. */
   readonly #awaited = new Map<number, Awaited>();
+  /** What ends each call of `emit` that is not called back. */
+  readonly #pending = new Set<Done>();
   readonly #unsent = new Queue<Unsent>();
   readonly #clock: Clock;
   /** Lets the client read on. */
@@ -119,7 +121,6 @@ export class FlagstoneEmitter {
   #isSending = false;
   /** The client would send what it is given now ahead of its subscriptions. */
   #isAway: boolean;
-  #pending = 0;
   #number = 0;
 
   constructor(client: MqttBusClient, options: EmitterOptions, clock: Clock = systemClock) {
@@ -149,7 +150,7 @@ export class FlagstoneEmitter {
 
   /** Messages emitted and not called back. */
   get length(): number {
-    return this.#pending;
+    return this.#pending.size;
   }
 
   /** @throws never: TOPIC_FILTER_INVALID goes to `done`. */
@@ -211,15 +212,12 @@ export class FlagstoneEmitter {
       this.#later(() => done(toError(error)));
       return this;
     }
-    this.#pending++;
-    let isOver = false;
     const finish: Done = (error) => {
-      if (isOver) return;
-      isOver = true;
+      if (!this.#pending.delete(finish)) return;
       this.#awaited.delete(number);
-      this.#pending--;
       done(error);
     };
+    this.#pending.add(finish);
     const taken = this.#trie.some(topic) ? this.#awaitOwn(number, finish) : finish;
     this.#unsent.push({ topic, payload, answered: (error) => (error ? finish(error) : taken()) });
     this.#send();
@@ -231,8 +229,16 @@ export class FlagstoneEmitter {
     this.closed = true;
     for (const { finish } of [...this.#awaited.values()]) finish(aedesErrors.closed());
     this.#readOn();
-    // Without a connection there is nothing that a patient end could wait for.
-    this.#client.end(!this.#client.connected, done);
+    let isOver = false;
+    const ended = (): void => {
+      if (isOver) return;
+      isOver = true;
+      for (const finish of this.#pending) finish(aedesErrors.closed());
+      done();
+    };
+    // Without a connection there is nothing that a patient end could wait for, and it would for ever.
+    this.#client.on("close", ended);
+    this.#client.end(!this.#client.connected, ended);
     return this;
   }
 
@@ -269,7 +275,7 @@ export class FlagstoneEmitter {
   /** The bytes of a message that may go now. */
   #admit(topic: string, message: BusMessage, number: number): Buffer {
     if (this.closed) throw aedesErrors.closed();
-    if (this.#pending >= this.#pendingMax)
+    if (this.#pending.size >= this.#pendingMax)
       throw aedesErrors.emitterFull({ limit: this.#pendingMax });
     parseTopicName(topic, topicLimitsWidest);
     const payload = encode(message, this.#id, number);
@@ -301,7 +307,7 @@ export class FlagstoneEmitter {
       },
     });
     return () => {
-      if (!hasArrived) cancel = this.#clock.schedule(ownWaitMs, () => finish());
+      if (!hasArrived && !this.closed) cancel = this.#clock.schedule(ownWaitMs, () => finish());
       part();
     };
   }

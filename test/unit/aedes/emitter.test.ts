@@ -284,3 +284,18 @@ test("what is emitted while the broker is away reaches the emitter's own listene
 function cut(client: mqtt.MqttClient): Promise<void> {
   return new Promise((resolve) => client.once("close", resolve).stream.destroy());
 }
+
+test.each(["before", "during"])(
+  "a close ends all calls where the connection goes %s it",
+  (when) => {
+    const { client, emitter } = slowClient(1);
+    const told: unknown[] = [];
+    const tell = (error?: Error) => told.push((error as { code?: string } | undefined)?.code);
+    const lose = () => Object.assign(client, { connected: false }).emit("close");
+    for (const topic of "ab") emitter.emit({ topic }, tell);
+    if (when === "before") lose();
+    emitter.close(() => told.push("closed"));
+    lose();
+    expect([told, emitter.length]).toEqual([["AEDES_CLOSED", "AEDES_CLOSED", "closed"], 0]);
+  },
+);
