@@ -38,7 +38,7 @@ export interface MqttBusClient {
     done: (error?: Error | null) => void,
   ): unknown;
   subscribe(
-    filter: string,
+    filters: Record<string, { readonly qos: 1 }> & { readonly resubscribe?: boolean },
     options: { readonly qos: 1 },
     done: (error: Error | null) => void,
   ): unknown;
@@ -266,7 +266,12 @@ export class FlagstoneEmitter {
   /** One request for all who wait; one that failed is made again for the next listener. */
   #subscribe(held: Held, done: Done): void {
     if (held.waiting.push(done) > 1) return;
-    this.#client.subscribe(held.filter.text, { qos: 1 }, (error) => {
+    // Else the client does not ask for a filter that it has, though it is about to unsubscribe it.
+    const filters = Object.assign(
+      { [held.filter.text]: { qos: 1 as const } },
+      { resubscribe: true },
+    );
+    this.#client.subscribe(filters, { qos: 1 }, (error) => {
       held.isGranted = !error;
       for (const tell of held.waiting.splice(0)) tell(error ?? undefined);
     });

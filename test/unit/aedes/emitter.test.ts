@@ -299,3 +299,32 @@ test.each(["before", "during"])(
     expect([told, emitter.length]).toEqual([["AEDES_CLOSED", "AEDES_CLOSED", "closed"], 0]);
   },
 );
+
+// MQTT.js puts the UNSUBSCRIBE off until then, and takes the filter for one that it has.
+test("a filter that is given up and taken again while messages are sent anew is subscribed", async () => {
+  const emitter = build();
+  const client = clients.at(-1)!;
+  const first: Listen[1] = (_message, done) => done();
+  await listen(emitter, "a", first);
+  const lost = cut(client);
+  emitter.emit({ topic: "b" });
+  await lost;
+  let heard = 0;
+  const listening = new Promise((resolve) => {
+    client.on("packetsend", ({ cmd }) => {
+      if (cmd !== "publish") return;
+      client.removeAllListeners("packetsend");
+      emitter.removeListener("a", first);
+      resolve(
+        listen(emitter, "a", (_message, done) => {
+          heard++;
+          done();
+        }),
+      );
+    });
+  });
+  client.reconnect({ outgoingStore: client.outgoingStore });
+  await listening;
+  await emit(emitter, "a");
+  expect(heard).toBe(1);
+});
