@@ -94,8 +94,13 @@ const framingBytesMax = 16;
 const packetBytesMaxDefault = 8 * 1024 * 1024;
 const receiveMaximumDefault = 1_000;
 
-/** What an envelope has besides the message. */
-type Envelope = AedesPacket & { origin: string; number: number; value?: unknown };
+/** What an envelope has besides the message. `shadowed`: its own fields of these names. */
+type Envelope = AedesPacket & {
+  origin: string;
+  number: number;
+  value?: unknown;
+  shadowed?: object;
+};
 
 export class FlagstoneEmitter {
   closed = false;
@@ -318,19 +323,15 @@ export class FlagstoneEmitter {
   }
 
   #receive({ topic, payload }: BusPacket, done: (error?: Error) => void): void {
-    if (this.closed || !topic.startsWith(this.#prefix)) {
+    const isWanted = !this.closed && topic.startsWith(this.#prefix);
+    const envelope = isWanted ? decode(topic, payload) : undefined;
+    if (envelope === undefined) {
       done();
       return;
     }
-    let envelope: Envelope;
-    try {
-      envelope = decodePacket(topic, Buffer.from(payload)) as Envelope;
-    } catch {
-      done(); // published under our prefix by somebody else: not a message
-      return;
-    }
-    const { origin, number, value, ...fields } = envelope;
-    const message = (value === undefined ? fields : { ...fields, payload: value }) as BusMessage;
+    const { origin, number, value, shadowed, ...fields } = envelope;
+    const content = value === undefined ? {} : { payload: value };
+    const message = { ...fields, ...shadowed, ...content } as BusMessage;
     const listeners: BusListener[] = [];
     this.#trie.match(topic, (held) => listeners.push(...held.listeners));
     const own = origin === this.#id ? this.#awaited.get(number) : undefined;
@@ -365,8 +366,20 @@ export class FlagstoneEmitter {
 }
 
 function encode(message: BusMessage, origin: string, number: number): Buffer {
-  const { payload, ...fields } = message;
+  const { payload, origin: ownOrigin, number: ownNumber, value, shadowed, ...fields } = message;
+  const own = { origin: ownOrigin, number: ownNumber, value, shadowed };
   const isPlain = typeof payload === "string" || payload instanceof Uint8Array;
   const content = isPlain ? { payload } : payload === undefined ? {} : { value: payload };
-  return encodePacket({ ...fields, ...content, origin, number } as unknown as AedesPacket);
+  const envelope = { ...fields, ...content, origin, number, shadowed: own };
+  return encodePacket(envelope as unknown as AedesPacket);
+}
+
+/** Undefined: published under our prefix by somebody else, and no message. */
+function decode(topic: string, payload: string | Buffer): Envelope | undefined {
+  try {
+    const envelope = decodePacket(topic, Buffer.from(payload)) as Envelope;
+    return typeof envelope.topic === "string" ? envelope : undefined;
+  } catch {
+    return undefined; // as any other bytes
+  }
 }

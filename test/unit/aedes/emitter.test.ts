@@ -328,3 +328,19 @@ test("a filter that is given up and taken again while messages are sent anew is 
   await emit(emitter, "a");
   expect(heard).toBe(1);
 });
+
+test("a message arrives as it was emitted, whatever its fields are called; other bytes do not", async () => {
+  const emitter = build("fields");
+  const heard: unknown[] = [];
+  await listen(emitter, "a", (message, done) => {
+    heard.push(message);
+    done();
+  });
+  const nothing = Buffer.from("\x01\x00\x04null");
+  for (const payload of [nothing, encodePacket({})]) {
+    clients.at(-1)!.handleMessage({ topic: "fields/a", payload } as never, () => undefined);
+  }
+  const message = { topic: "a", payload: "p", origin: "o", number: 7, value: 1, shadowed: 2 };
+  await new Promise((resolve) => emitter.emit(message, resolve));
+  expect(heard).toEqual([message]);
+});
