@@ -58,6 +58,7 @@ function clientOf(key: string): string {
 
 /** A client of ioredis. */
 export type RedisDatabase = {
+  readonly options?: { readonly keyPrefix?: string | undefined };
   scanStream(options: { readonly match: string }): AsyncIterable<string[]>;
   hgetallBuffer(key: string): Promise<Record<string, Buffer>>;
   lrange(key: string, start: number, stop: number): Promise<string[]>;
@@ -104,14 +105,16 @@ async function redisInbound(db: RedisDatabase, key: string): Promise<readonly Bu
   return bytes === null ? [] : [bytes];
 }
 
-/** SCAN may give a key more than once. */
+/** SCAN may give a key more than once, and is the one command to which ioredis adds no prefix. */
 async function* scan(db: RedisDatabase, match: string): AsyncGenerator<string> {
   const seen = new Set<string>();
-  for await (const keys of db.scanStream({ match })) {
+  const prefix = db.options?.keyPrefix ?? "";
+  const pattern = prefix.replace(/[*?[\]\\]/g, "\\$&") + match;
+  for await (const keys of db.scanStream({ match: pattern })) {
     for (const key of keys) {
       if (seen.has(key)) continue;
       seen.add(key);
-      yield key;
+      yield key.slice(prefix.length);
     }
   }
 }

@@ -230,3 +230,25 @@ test("a record that is no MessagePack is told with a code", () => {
   expect(() => decodeMsgpack(Buffer.concat([whole, whole]))).toThrow();
   expect(() => decodeMsgpack(Buffer.alloc(100, 0x91))).toThrow("nested");
 });
+
+/** As ioredis: its prefix goes before the keys of commands, not before the pattern of a SCAN. */
+function redisWithQueue(keyPrefix: string, list: string[]) {
+  const [, bytes] = valuesUnder("outgoing:a%2Fb%20c:")[0] as [string, Buffer];
+  return {
+    options: { keyPrefix },
+    async *scanStream({ match }: { match: string }) {
+      if (match === `${keyPrefix.replace("[1]", "\\[1\\]")}outgoing:*`)
+        yield [`${keyPrefix}outgoing:one`];
+    },
+    hgetallBuffer: async () => ({}),
+    lrange: async (key: string) => (key === "outgoing:one" ? list : []),
+    getBuffer: async () => bytes,
+  };
+}
+
+test("queues are found behind the key prefix of a redis client", async () => {
+  const source = redis(redisWithQueue("aedes[1]:", ["packet:old-broker:1"]));
+  const target = await openTarget();
+  await migrate(source, target);
+  expect(await target.outgoingStream({ id: "one" }).toArray()).toHaveLength(1);
+});
