@@ -6,6 +6,7 @@
 // source's gets the rest, one that holds anything else is left alone.
 
 import { crc32, isCodedError, toError } from "../base/index.ts";
+import { topicFilterFault, topicLimitsWidest } from "../topic/index.ts";
 import { checkOptions } from "./arguments.ts";
 import { aedesErrors } from "./errors.ts";
 import type { StorePersistence } from "./persistence.ts";
@@ -31,7 +32,10 @@ export type MigrationSource = {
 };
 
 export type MigrationCounts = Readonly<Record<MigrationItem["kind"], number>> & {
-  /** Queued packets that are here already, or whose client has another queue here. */
+  /**
+   * Queued packets that are here already, or whose client has another queue here; subscriptions whose
+   * filter MQTT forbids.
+   */
   readonly skipped: number;
 };
 
@@ -94,6 +98,12 @@ class Copier {
 
   /** False: left alone. */
   async copy(item: MigrationItem): Promise<boolean> {
+    // Aedes lets `a#` pass, and no topic matches it.
+    if (
+      item.kind === "subscription" &&
+      topicFilterFault(item.subscription.topic, topicLimitsWidest)
+    )
+      return false;
     if (item.kind === "queued" && !(await this.#isMissing(item.clientId, item.packet)))
       return false;
     if (!this.#dryRun) await this.#write(item);

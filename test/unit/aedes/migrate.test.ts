@@ -252,3 +252,22 @@ test("queues are found behind the key prefix of a redis client", async () => {
   await migrate(source, target);
   expect(await target.outgoingStream({ id: "one" }).toArray()).toHaveLength(1);
 });
+
+test("a filter that only Aedes lets pass is skipped, and stops no copy", async () => {
+  const source = {
+    name: "odd",
+    async *items() {
+      for (const topic of ["a#", "a+", "b"]) {
+        yield { kind: "subscription", clientId: "c", subscription: { topic, qos: 1 } } as const;
+      }
+    },
+  };
+  const target = await openTarget();
+  for (const dryRun of [true, false]) {
+    expect(await migrate(source, target, { dryRun })).toMatchObject({
+      subscription: 1,
+      skipped: 2,
+    });
+  }
+  expect(await target.subscriptionsByClient({ id: "c" })).toMatchObject([{ topic: "b" }]);
+});
