@@ -42,6 +42,7 @@ type Alterable = Pick<DatabaseRecord, "retention" | "layoutOptions" | "topics">;
 /** What the replicas of a database begin with, alike at all nodes. */
 export type Origin = Pick<DatabaseRecord, "voters" | "epoch">;
 
+export const databaseNamePattern = /^[a-z][a-z0-9_-]{0,63}$/;
 export const databasesMax = 256;
 const shardsMax = 256;
 /** On a cluster each is a Raft group at every node, with its heartbeats. */
@@ -295,7 +296,7 @@ function check(record: Omit<DatabaseRecord, "shards">, shardCount: number): void
 function faultOf(record: Omit<DatabaseRecord, "shards">, shardCount: number): string | undefined {
   const { name, layout, retention, topics, layoutOptions } = record;
   // Programs without types may give anything.
-  const isName = typeof name === "string" && /^[a-z][a-z0-9_-]{0,63}$/.test(name);
+  const isName = typeof name === "string" && databaseNamePattern.test(name);
   if (!isName) return "its name is not 1 to 64 of a-z, 0-9, _ and -";
   if (layout !== "log" && layout !== "map") return `there is no layout ${JSON.stringify(layout)}`;
   if (!isCount(shardCount, 1, shardsMax)) return `shards are 1 to ${shardsMax}`;

@@ -13,7 +13,7 @@ import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { ShardNumber } from "./api.ts";
 import { Backlogs } from "./backlogs.ts";
-import type { DatabaseRecord } from "./catalog.ts";
+import { type DatabaseRecord, databaseNamePattern } from "./catalog.ts";
 import { CommitClock, StoreTime } from "./commit-clock.ts";
 import { stageLog } from "./copies/log-staging.ts";
 import { stageMap } from "./copies/map-staging.ts";
@@ -206,7 +206,8 @@ export class ShardOpener {
     const { disk, dir } = this.#parts;
     const found = [];
     for (const { name: database, isDirectory } of await disk.list(dir)) {
-      if (!isDirectory) continue;
+      // Not `lost+found` of a volume that is mounted here: only its owner may list that.
+      if (!isDirectory || !databaseNamePattern.test(database)) continue;
       for (const { name } of await disk.list(joinPath(dir, database))) {
         if (/^s\d+$/.test(name)) found.push({ database, number: Number(name.slice(1)) });
       }

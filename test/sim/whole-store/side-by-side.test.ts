@@ -155,10 +155,23 @@ test("a folder that cannot be listed keeps no start from coming about behind a d
   await m.clock.complete(operator.dropDatabase("own"));
   await m.clock.advance(1_000);
   m.kill();
-  await m.clock.complete(m.disk.attach().makeDir("data/db/lost+found"));
-  m.disk.inject({ on: "read", path: "lost+found", fails: "EIO" });
+  await m.clock.complete(m.disk.attach().makeDir("data/db/other"));
+  m.disk.inject({ on: "read", path: "db/other", fails: "EIO" });
   await m.boot();
   expect(m.events.map(({ event }) => event)).toContain("store.database_removal_failed");
+});
+
+test("a folder whose name no database can have keeps no log of a dropped one", async () => {
+  const { m, operator, put } = await start();
+  await put("own");
+  await m.clock.complete(operator.dropDatabase("own"));
+  await m.clock.advance(1_000);
+  m.kill();
+  await m.clock.complete(m.disk.attach().makeDir("data/db/lost+found"));
+  m.disk.inject({ on: "read", path: "lost+found", fails: "EIO" });
+  const { store, log } = await m.boot();
+  await m.clock.complete(store.checkpoint());
+  expect(log.shards()).toEqual([]);
 });
 
 test.each([1, 2, 3, 4])(
