@@ -45,7 +45,7 @@ export interface MqttBusClient {
   unsubscribe(filter: string, done: (error?: Error | null) => void): unknown;
   on(event: "connect" | "close" | "end", listener: () => void): unknown;
   end(force: boolean, done: () => void): unknown;
-  handleMessage: (packet: BusPacket, done: (error?: Error) => void) => void;
+  handleMessage(packet: BusPacket, done: (error?: Error) => void): void;
 }
 
 type BusPacket = { readonly topic: string; readonly payload: string | Buffer };

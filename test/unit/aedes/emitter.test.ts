@@ -31,7 +31,7 @@ function build(prefix = `bus-${++count}`): FlagstoneEmitter {
   const client = mqtt.connect(broker.url, { protocolVersion: 5 });
   clients.push(client);
   const id = `emitter-${++count}`;
-  return new FlagstoneEmitter(client as unknown as MqttBusClient, { id, prefix });
+  return new FlagstoneEmitter(client, { id, prefix });
 }
 
 abstract({
@@ -97,7 +97,7 @@ test("what is emitted beyond the limit is refused with a code", async () => {
   const client = mqtt.connect(broker.url, { protocolVersion: 5 });
   clients.push(client);
   const options = { id: "small", prefix: "small", pendingMax: 1 };
-  const emitter = new FlagstoneEmitter(client as unknown as MqttBusClient, options);
+  const emitter = new FlagstoneEmitter(client, options);
   const first = new Promise<unknown>((resolve) => emitter.emit({ topic: "a" }, resolve));
   const second = new Promise<unknown>((resolve) => emitter.emit({ topic: "b" }, resolve));
   expect(await second).toMatchObject({ code: "AEDES_EMITTER_FULL" });
