@@ -11,7 +11,7 @@
 // behind the next messages. Nothing is read while more than `pendingMax` messages are with listeners.
 // What the broker would end the connection for is refused here: the client would send it for ever.
 
-import { type Cancel, type Clock, systemClock, toError } from "../base/index.ts";
+import { type Cancel, type Clock, Queue, systemClock, toError } from "../base/index.ts";
 import {
   FilterTrie,
   parseTopicFilter,
@@ -28,7 +28,9 @@ import type { AedesPacket } from "./types.ts";
 export interface MqttBusClient {
   readonly connected: boolean;
   /** Of the last CONNACK. */
-  readonly serverProperties?: { readonly maximumPacketSize?: number } | undefined;
+  readonly serverProperties?:
+    | { readonly maximumPacketSize?: number; readonly receiveMaximum?: number }
+    | undefined;
   publish(
     topic: string,
     payload: Buffer,
@@ -36,13 +38,14 @@ export interface MqttBusClient {
     done: (error?: Error | null) => void,
   ): unknown;
   subscribe(
-    filter: string,
+    filters: Record<string, { readonly qos: 1 }> & { readonly resubscribe?: boolean },
     options: { readonly qos: 1 },
     done: (error: Error | null) => void,
   ): unknown;
   unsubscribe(filter: string, done: (error?: Error | null) => void): unknown;
+  on(event: "connect" | "close" | "end", listener: () => void): unknown;
   end(force: boolean, done: () => void): unknown;
-  handleMessage: (packet: BusPacket, done: (error?: Error) => void) => void;
+  handleMessage(packet: BusPacket, done: (error?: Error) => void): void;
 }
 
 type BusPacket = { readonly topic: string; readonly payload: string | Buffer };
@@ -79,6 +82,8 @@ type Awaited = {
   readonly finish: Done;
 };
 
+type Unsent = { readonly topic: string; readonly payload: Buffer; readonly answered: Done };
+
 /** How long the broker's answer to a publish and the message itself may be apart. */
 const ownWaitMs = 5000;
 
@@ -87,9 +92,15 @@ const framingBytesMax = 16;
 
 /** What Flagstone takes unless it says otherwise. */
 const packetBytesMaxDefault = 8 * 1024 * 1024;
+const receiveMaximumDefault = 1_000;
 
-/** What an envelope has besides the message. */
-type Envelope = AedesPacket & { origin: string; number: number; value?: unknown };
+/** What an envelope has besides the message. `shadowed`: its own fields of these names. */
+type Envelope = AedesPacket & {
+  origin: string;
+  number: number;
+  value?: unknown;
+  shadowed?: object;
+};
 
 export class FlagstoneEmitter {
   closed = false;
@@ -103,12 +114,18 @@ export class FlagstoneEmitter {
   readonly #trie = new FilterTrie<Held>();
   /** Own messages that are awaited back, by number. */
   readonly #awaited = new Map<number, Awaited>();
+  /** What ends each call of `emit` that is not called back. */
+  readonly #pending = new Set<Done>();
+  readonly #unsent = new Queue<Unsent>();
   readonly #clock: Clock;
   /** Lets the client read on. */
   #resume: (() => void) | undefined;
   /** As the broker said last: the client forgets it with its connection. */
   #packetBytesMax = packetBytesMaxDefault;
-  #pending = 0;
+  #unanswered = 0;
+  #isSending = false;
+  /** The client would send what it is given now ahead of its subscriptions. */
+  #isAway: boolean;
   #number = 0;
 
   constructor(client: MqttBusClient, options: EmitterOptions, clock: Clock = systemClock) {
@@ -123,11 +140,22 @@ export class FlagstoneEmitter {
     this.#id = id;
     this.#pendingMax = pendingMax;
     client.handleMessage = (packet, done) => this.#receive(packet, done);
+    this.#isAway = !client.connected;
+    client.on("close", () => {
+      this.#isAway = true;
+    });
+    const goOn = (): void => {
+      this.#isAway = false;
+      this.#send();
+    };
+    client.on("connect", goOn);
+    // It refuses what waits.
+    client.on("end", goOn);
   }
 
   /** Messages emitted and not called back. */
   get length(): number {
-    return this.#pending;
+    return this.#pending.size;
   }
 
   /** @throws never: TOPIC_FILTER_INVALID goes to `done`. */
@@ -189,17 +217,15 @@ export class FlagstoneEmitter {
       this.#later(() => done(toError(error)));
       return this;
     }
-    this.#pending++;
-    let isOver = false;
     const finish: Done = (error) => {
-      if (isOver) return;
-      isOver = true;
+      if (!this.#pending.delete(finish)) return;
       this.#awaited.delete(number);
-      this.#pending--;
       done(error);
     };
+    this.#pending.add(finish);
     const taken = this.#trie.some(topic) ? this.#awaitOwn(number, finish) : finish;
-    this.#client.publish(topic, payload, { qos: 1 }, (error) => (error ? finish(error) : taken()));
+    this.#unsent.push({ topic, payload, answered: (error) => (error ? finish(error) : taken()) });
+    this.#send();
     return this;
   }
 
@@ -208,15 +234,49 @@ export class FlagstoneEmitter {
     this.closed = true;
     for (const { finish } of [...this.#awaited.values()]) finish(aedesErrors.closed());
     this.#readOn();
-    // Without a connection there is nothing that a patient end could wait for.
-    this.#client.end(!this.#client.connected, done);
+    let isOver = false;
+    const ended = (): void => {
+      if (isOver) return;
+      isOver = true;
+      for (const finish of this.#pending) finish(aedesErrors.closed());
+      done();
+    };
+    // Without a connection there is nothing that a patient end could wait for, and it would for ever.
+    this.#client.on("close", ended);
+    this.#client.end(!this.#client.connected, ended);
     return this;
+  }
+
+  /** MQTT.js sends beyond the broker's Receive Maximum, for which that ends the connection. */
+  #send(): void {
+    if (this.#isSending) return;
+    this.#isSending = true;
+    try {
+      const limit = this.#client.serverProperties?.receiveMaximum ?? receiveMaximumDefault;
+      while (!this.#isAway && this.#unanswered < limit) {
+        const next = this.#unsent.shift();
+        if (next === undefined) return;
+        this.#unanswered++;
+        this.#client.publish(next.topic, next.payload, { qos: 1 }, (error) => {
+          this.#unanswered--;
+          next.answered(error ?? undefined);
+          this.#send();
+        });
+      }
+    } finally {
+      this.#isSending = false;
+    }
   }
 
   /** One request for all who wait; one that failed is made again for the next listener. */
   #subscribe(held: Held, done: Done): void {
     if (held.waiting.push(done) > 1) return;
-    this.#client.subscribe(held.filter.text, { qos: 1 }, (error) => {
+    // Else the client does not ask for a filter that it has, though it is about to unsubscribe it.
+    const filters = Object.assign(
+      { [held.filter.text]: { qos: 1 as const } },
+      { resubscribe: true },
+    );
+    this.#client.subscribe(filters, { qos: 1 }, (error) => {
       held.isGranted = !error;
       for (const tell of held.waiting.splice(0)) tell(error ?? undefined);
     });
@@ -225,7 +285,7 @@ export class FlagstoneEmitter {
   /** The bytes of a message that may go now. */
   #admit(topic: string, message: BusMessage, number: number): Buffer {
     if (this.closed) throw aedesErrors.closed();
-    if (this.#pending >= this.#pendingMax)
+    if (this.#pending.size >= this.#pendingMax)
       throw aedesErrors.emitterFull({ limit: this.#pendingMax });
     parseTopicName(topic, topicLimitsWidest);
     const payload = encode(message, this.#id, number);
@@ -257,25 +317,21 @@ export class FlagstoneEmitter {
       },
     });
     return () => {
-      if (!hasArrived) cancel = this.#clock.schedule(ownWaitMs, () => finish());
+      if (!hasArrived && !this.closed) cancel = this.#clock.schedule(ownWaitMs, () => finish());
       part();
     };
   }
 
   #receive({ topic, payload }: BusPacket, done: (error?: Error) => void): void {
-    if (this.closed || !topic.startsWith(this.#prefix)) {
+    const isWanted = !this.closed && topic.startsWith(this.#prefix);
+    const envelope = isWanted ? decode(topic, payload) : undefined;
+    if (envelope === undefined) {
       done();
       return;
     }
-    let envelope: Envelope;
-    try {
-      envelope = decodePacket(topic, Buffer.from(payload)) as Envelope;
-    } catch {
-      done(); // published under our prefix by somebody else: not a message
-      return;
-    }
-    const { origin, number, value, ...fields } = envelope;
-    const message = (value === undefined ? fields : { ...fields, payload: value }) as BusMessage;
+    const { origin, number, value, shadowed, ...fields } = envelope;
+    const content = value === undefined ? {} : { payload: value };
+    const message = { ...fields, ...shadowed, ...content } as BusMessage;
     const listeners: BusListener[] = [];
     this.#trie.match(topic, (held) => listeners.push(...held.listeners));
     const own = origin === this.#id ? this.#awaited.get(number) : undefined;
@@ -310,8 +366,20 @@ export class FlagstoneEmitter {
 }
 
 function encode(message: BusMessage, origin: string, number: number): Buffer {
-  const { payload, ...fields } = message;
+  const { payload, origin: ownOrigin, number: ownNumber, value, shadowed, ...fields } = message;
+  const own = { origin: ownOrigin, number: ownNumber, value, shadowed };
   const isPlain = typeof payload === "string" || payload instanceof Uint8Array;
   const content = isPlain ? { payload } : payload === undefined ? {} : { value: payload };
-  return encodePacket({ ...fields, ...content, origin, number } as unknown as AedesPacket);
+  const envelope = { ...fields, ...content, origin, number, shadowed: own };
+  return encodePacket(envelope as unknown as AedesPacket);
+}
+
+/** Undefined: published under our prefix by somebody else, and no message. */
+function decode(topic: string, payload: string | Buffer): Envelope | undefined {
+  try {
+    const envelope = decodePacket(topic, Buffer.from(payload)) as Envelope;
+    return typeof envelope.topic === "string" ? envelope : undefined;
+  } catch {
+    return undefined; // as any other bytes
+  }
 }

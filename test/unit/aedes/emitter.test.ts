@@ -1,5 +1,6 @@
 // The public conformance suite of mqemitter over a broker, and emitters that share one.
 
+import { EventEmitter } from "node:events";
 import { createRequire } from "node:module";
 import { Aedes } from "aedes";
 import mqtt from "mqtt";
@@ -30,7 +31,7 @@ function build(prefix = `bus-${++count}`): FlagstoneEmitter {
   const client = mqtt.connect(broker.url, { protocolVersion: 5 });
   clients.push(client);
   const id = `emitter-${++count}`;
-  return new FlagstoneEmitter(client as unknown as MqttBusClient, { id, prefix });
+  return new FlagstoneEmitter(client, { id, prefix });
 }
 
 abstract({
@@ -96,7 +97,7 @@ test("what is emitted beyond the limit is refused with a code", async () => {
   const client = mqtt.connect(broker.url, { protocolVersion: 5 });
   clients.push(client);
   const options = { id: "small", prefix: "small", pendingMax: 1 };
-  const emitter = new FlagstoneEmitter(client as unknown as MqttBusClient, options);
+  const emitter = new FlagstoneEmitter(client, options);
   const first = new Promise<unknown>((resolve) => emitter.emit({ topic: "a" }, resolve));
   const second = new Promise<unknown>((resolve) => emitter.emit({ topic: "b" }, resolve));
   expect(await second).toMatchObject({ code: "AEDES_EMITTER_FULL" });
@@ -116,6 +117,7 @@ test("an own message that was lost on its way back is not waited for", async () 
     },
     subscribe: (_filter, _options, done) => done(null),
     unsubscribe: (_filter, done) => done(),
+    on: () => undefined,
     end: (_force, done) => done(),
     handleMessage: () => undefined,
   };
@@ -167,7 +169,7 @@ test("a listener may wait for its own emitter: to emit, to listen and to stop li
 });
 
 test("a listener that is not done holds up nobody, until `pendingMax` messages are with listeners", () => {
-  const client = { publish: () => undefined, subscribe: () => undefined } as never as MqttBusClient;
+  const client = { publish: () => 0, subscribe: () => 0, on: () => 0 } as never as MqttBusClient;
   const emitter = new FlagstoneEmitter(client, { id: "one", prefix: "p", pendingMax: 2 });
   const busy: Array<() => void> = [];
   emitter.on("a", (_message, done) => busy.push(done));
@@ -184,7 +186,9 @@ test("a second listener is told that it listens when the broker has said so to t
   const subscribe: MqttBusClient["subscribe"] = (_filter, _options, done) => {
     answer = done;
   };
-  const emitter = new FlagstoneEmitter({ publish: () => 0, subscribe } as never, { id: "one" });
+  const emitter = new FlagstoneEmitter({ publish: () => 0, subscribe, on: () => 0 } as never, {
+    id: "one",
+  });
   let told = 0;
   const tell = (): void => void told++;
   for (const listener of [() => undefined, () => undefined]) emitter.on("a", listener, tell);
@@ -221,6 +225,7 @@ test("a filter that the broker refused is asked for again: no later listener is 
     publish: () => undefined,
     subscribe: (_filter, _options, done) => done(answers.shift() ?? null),
     unsubscribe: () => undefined,
+    on: () => undefined,
     end: () => undefined,
     handleMessage: () => undefined,
   };
@@ -235,4 +240,107 @@ test("a filter that the broker refused is asked for again: no later listener is 
     await clock.advance(1);
   }
   expect(told).toEqual(["not authorized", "still not", undefined, undefined]);
+});
+
+/** A client whose broker answers when the test says so. */
+function slowClient(receiveMaximum: number) {
+  const sent: Array<{ topic: string; answer: () => void }> = [];
+  const client = Object.assign(new EventEmitter(), {
+    connected: true,
+    serverProperties: { receiveMaximum },
+    publish: (topic: string, _payload: Buffer, _options: object, answer: () => void) =>
+      sent.push({ topic, answer }),
+    end: (force: boolean, done: () => void) => force && done(),
+  });
+  const emitter = new FlagstoneEmitter(client as never, { id: "one", prefix: "p" });
+  return { client, emitter, sent };
+}
+
+// MQTT.js does not see to it, and the broker ends the connection.
+test("no more messages are unanswered than the broker's Receive Maximum", () => {
+  const { emitter, sent } = slowClient(2);
+  for (const topic of "abcd") emitter.emit({ topic });
+  expect([sent.length, emitter.length]).toEqual([2, 4]);
+  sent[0]!.answer();
+  expect(sent.map(({ topic }) => topic)).toEqual(["p/a", "p/b", "p/c"]);
+});
+
+// MQTT.js sends what it has stored first, and subscribes again behind that.
+test("what is emitted while the broker is away reaches the emitter's own listeners", async () => {
+  const emitter = build();
+  const client = clients.at(-1)!;
+  const heard: unknown[] = [];
+  await listen(emitter, "a", ({ payload }, done) => {
+    heard.push(payload);
+    done();
+  });
+  await cut(client);
+  const emitted = [emit(emitter, "a", "1"), emit(emitter, "a", "2")];
+  client.reconnect({ outgoingStore: client.outgoingStore });
+  await Promise.all(emitted);
+  expect(heard).toEqual(["1", "2"]);
+});
+
+function cut(client: mqtt.MqttClient): Promise<void> {
+  return new Promise((resolve) => client.once("close", resolve).stream.destroy());
+}
+
+test.each(["before", "during"])(
+  "a close ends all calls where the connection goes %s it",
+  (when) => {
+    const { client, emitter } = slowClient(1);
+    const told: unknown[] = [];
+    const tell = (error?: Error) => told.push((error as { code?: string } | undefined)?.code);
+    const lose = () => Object.assign(client, { connected: false }).emit("close");
+    for (const topic of "ab") emitter.emit({ topic }, tell);
+    if (when === "before") lose();
+    emitter.close(() => told.push("closed"));
+    lose();
+    expect([told, emitter.length]).toEqual([["AEDES_CLOSED", "AEDES_CLOSED", "closed"], 0]);
+  },
+);
+
+// MQTT.js puts the UNSUBSCRIBE off until then, and takes the filter for one that it has.
+test("a filter that is given up and taken again while messages are sent anew is subscribed", async () => {
+  const emitter = build();
+  const client = clients.at(-1)!;
+  const first: Listen[1] = (_message, done) => done();
+  await listen(emitter, "a", first);
+  const lost = cut(client);
+  emitter.emit({ topic: "b" });
+  await lost;
+  let heard = 0;
+  const listening = new Promise((resolve) => {
+    client.on("packetsend", ({ cmd }) => {
+      if (cmd !== "publish") return;
+      client.removeAllListeners("packetsend");
+      emitter.removeListener("a", first);
+      resolve(
+        listen(emitter, "a", (_message, done) => {
+          heard++;
+          done();
+        }),
+      );
+    });
+  });
+  client.reconnect({ outgoingStore: client.outgoingStore });
+  await listening;
+  await emit(emitter, "a");
+  expect(heard).toBe(1);
+});
+
+test("a message arrives as it was emitted, whatever its fields are called; other bytes do not", async () => {
+  const emitter = build("fields");
+  const heard: unknown[] = [];
+  await listen(emitter, "a", (message, done) => {
+    heard.push(message);
+    done();
+  });
+  const nothing = Buffer.from("\x01\x00\x04null");
+  for (const payload of [nothing, encodePacket({})]) {
+    clients.at(-1)!.handleMessage({ topic: "fields/a", payload } as never, () => undefined);
+  }
+  const message = { topic: "a", payload: "p", origin: "o", number: 7, value: 1, shadowed: 2 };
+  await new Promise((resolve) => emitter.emit(message, resolve));
+  expect(heard).toEqual([message]);
 });
