@@ -23,7 +23,7 @@ function read(store, filter, afterUs = 0) {
   const behind = new Set(store.logShards);
   return new Promise((resolve) => {
     const subscriber = store.subscribe({
-      filters: [{ filter, start: new Map(), durable: false, context: undefined }],
+      filters: [{ filter, start: new Map(), context: undefined }],
       positions,
       port: {
         offer: ({ topic, timeUs, frame }) => {

@@ -156,7 +156,7 @@ export function scan(store, filter) {
         });
       },
     };
-    const filters = [{ filter, start: new Map(), durable: true, context: 0 }];
+    const filters = [{ filter, start: new Map(), context: 0 }];
     const subscriber = store.subscribe({ filters, positions: new Map(), port });
   });
 }

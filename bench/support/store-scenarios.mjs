@@ -247,7 +247,7 @@ function firstOf(store) {
       moved: () => undefined,
       missed: () => undefined,
     };
-    const filters = [{ filter: "#", start: new Map(), durable: true, context: 0 }];
+    const filters = [{ filter: "#", start: new Map(), context: 0 }];
     const subscriber = store.subscribe({ filters, positions: new Map(), port });
   });
 }

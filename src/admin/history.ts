@@ -132,7 +132,7 @@ export function countHistory(
   const { filter, fromUs, toUs, isShown } = query;
   const start = new Map(store.tail());
   for (const shard of store.logShards) start.set(shard, Math.max(0, fromUs - 1));
-  const filters = [{ filter, start, durable: false, context: undefined }];
+  const filters = [{ filter, start, context: undefined }];
   const isCounted = (ttv: DeliverableTtv): boolean => isShown?.(ttv.topic) !== false;
   return countTtvs(store, { filters, positions: start, toUs, isCounted });
 }
@@ -188,7 +188,7 @@ async function readShare<T>(
     shareBytes += sizeBytes;
     return true;
   };
-  const filter = { filter: query.filter, start: positions, durable: false, context: undefined };
+  const filter = { filter: query.filter, start: positions, context: undefined };
   const missed = (gap: MissedReport): void => {
     if (gap.shard === shard) gaps.push(gap);
   };

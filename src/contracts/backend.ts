@@ -176,7 +176,7 @@ function addReadRules(add: Add): void {
     const store = await rig.open();
     await append(store, "a", "1");
     const reader = new StoreReader(store, ["b"]);
-    reader.subscriber.setFilter({ filter: "a", start: store.tail(), durable: true, context: "a" });
+    reader.subscriber.setFilter({ filter: "a", start: store.tail(), context: "a" });
     await append(store, "a", "2");
     await reader.has(1);
     reader.subscriber.removeFilter("a");

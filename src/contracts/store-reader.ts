@@ -38,7 +38,6 @@ export class StoreReader implements SubscriberPort<string> {
       filters: filters.map((filter) => ({
         filter,
         start: new Map<number, number>(),
-        durable: true,
         context: filter,
       })),
       positions: options.positions ?? new Map(),

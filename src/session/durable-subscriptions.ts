@@ -427,6 +427,5 @@ export function readerOf({
   subscription,
   start,
 }: SubscriptionRecord): SubscriberFilter<Subscription> {
-  const { filter, qos } = subscription;
-  return { filter, start, durable: qos > 0, context: subscription };
+  return { filter: subscription.filter, start, context: subscription };
 }

@@ -44,7 +44,7 @@ export function createUnreadLook(
     };
     const positions = store.tail().set(shard, positionUs);
     const subscriber = store.subscribe({
-      filters: [{ filter, start: positions, durable: false, context: undefined }],
+      filters: [{ filter, start: positions, context: undefined }],
       positions,
       port: {
         offer: ({ ref }) => found(ref.shard),

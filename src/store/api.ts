@@ -311,13 +311,14 @@ export interface MapShard {
 
 // ---------------------------------------------------------------- interest and subscribers
 
-/** A filter of a subscriber, with what the subscriber wants to know when it matched. */
+/**
+ * A filter of a subscriber, with what the subscriber wants to know when it matched. It keeps nothing
+ * from being dropped: a hold does.
+ */
 export type SubscriberFilter<T = unknown> = {
   readonly filter: string;
   /** First commit time of interest, exclusive, by shard (absent = 0). */
   readonly start: Positions;
-  /** Keeps messages from being dropped as unwanted; false for subscriptions granted QoS 0. */
-  readonly durable: boolean;
   /** Given back with each match. */
   readonly context: T;
 };

@@ -39,7 +39,7 @@ class Gateway {
   add(filters: readonly string[], window: number, from: Positions = new Map()): Remote {
     const positions = new Map(from);
     const remote = { filters, positions, got: [], missed: [], granted: window, atTail: false };
-    const wanted = filters.map((filter) => ({ filter, start: new Map(), durable: true }));
+    const wanted = filters.map((filter) => ({ filter, start: new Map() }));
     this.dispatch.add(this.remotes.push(remote) - 1, { filters: wanted, positions, window });
     return remote;
   }
@@ -218,7 +218,7 @@ test("filters change and subscriptions go while a dispatch runs; closed, it want
   const { m, store } = await boot();
   const gateway = new Gateway(m, store);
   const [changed, removed] = [gateway.add(["a"], 100), gateway.add(["b"], 100)];
-  gateway.dispatch.setFilter(0, { filter: "b", start: store.tail(), durable: true });
+  gateway.dispatch.setFilter(0, { filter: "b", start: store.tail() });
   gateway.dispatch.removeFilter(0, "a");
   gateway.setRoom(false);
   for (const topic of ["a", "b"]) await put(m, store, topic, [topic]);

@@ -83,7 +83,7 @@ export class Reader implements SubscriberPort<string> {
     const startOf = (filter: string): Positions => options.starts?.get(filter) ?? start;
     this.subscriber = store.subscribe<string>({
       filters: filters.map((filter) => {
-        return { filter, start: startOf(filter), durable: true, context: filter };
+        return { filter, start: startOf(filter), context: filter };
       }),
       positions,
       port: this,

@@ -157,7 +157,7 @@ export class ReaderModel {
     const at = this.reader.subscriber.positions();
     this.#endUse(filter, at);
     const context = `${filter}~${++this.#contexts}`;
-    this.reader.subscriber.setFilter({ filter, start, durable: true, context });
+    this.reader.subscriber.setFilter({ filter, start, context });
     this.#noteUse(filter, context, start, at);
   }
 

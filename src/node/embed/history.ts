@@ -99,7 +99,7 @@ class ShardReader {
     positions.set(shard, Math.max(0, afterUs));
     this.#isOver = range.endUs <= afterUs;
     this.#subscriber = store.subscribe({
-      filters: [{ filter, start: new Map(), durable: false, context: undefined }],
+      filters: [{ filter, start: new Map(), context: undefined }],
       positions,
       port: {
         offer: (ttv) => this.#offer(ttv),

@@ -195,7 +195,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (this.#closed || this.#subscriber !== undefined || this.#epoch === undefined) return;
     const positions = new Map(this.#cursor);
     const start = positions;
-    const filters = [{ filter: this.#filter, start, durable: true, context: undefined }];
+    const filters = [{ filter: this.#filter, start, context: undefined }];
     const { store } = this.#context;
     this.#subscriber = store.subscribe({
       filters,

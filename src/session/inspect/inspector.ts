@@ -556,7 +556,7 @@ function readWith({ subscriptions }: StoredSession) {
   return subscriptions.flatMap(({ subscription, start }) => {
     const { filter, qos } = subscription;
     if (qos === 0 || sharedTopicFilter(filter) !== undefined) return [];
-    return [{ filter, start, durable: true, context: subscription }];
+    return [{ filter, start, context: subscription }];
   });
 }
 

@@ -47,7 +47,7 @@ export function readPage(
     };
     subscriber = subscribe({
       filters: filters.map(({ filter, startUs }) => {
-        return { filter, start: new Map([[shard, startUs]]), durable: false, context: undefined };
+        return { filter, start: new Map([[shard, startUs]]), context: undefined };
       }),
       positions: new Map([[shard, afterUs]]),
       port: {

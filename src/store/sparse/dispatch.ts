@@ -265,9 +265,9 @@ function parseSubscription(given: SparseSubscription) {
 
 function parseFilter(given: SparseFilter): SubscriberFilter<undefined> {
   if (typeof given?.filter !== "string") throw invalid("filter", given?.filter);
-  const { filter, start, durable } = given;
+  const { filter, start } = given;
   parseTopicFilter(filter);
-  return { filter, start: parseTimes("start", start), durable, context: undefined };
+  return { filter, start: parseTimes("start", start), context: undefined };
 }
 
 function parseTimes(what: string, given: Positions): Positions {

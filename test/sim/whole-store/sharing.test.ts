@@ -143,7 +143,7 @@ test("a filter that is added while those who appended hear of it begins behind w
   const other = new Reader(store, ["b"], new Map());
   await m.clock.runUntil(() => early.subscriber.atTail && other.subscriber.atTail);
   store.append(appendRequest("a", "before"), () => {
-    const filter = { filter: "a", start: store.tail(), durable: true, context: "a" };
+    const filter = { filter: "a", start: store.tail(), context: "a" };
     other.subscriber.setFilter(filter);
   });
   await m.clock.advance(1_000);

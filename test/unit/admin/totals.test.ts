@@ -230,7 +230,7 @@ describe("of a broker", () => {
   });
 
   test("stored messages are counted in bounded steps, and nothing is read between two", async () => {
-    const filters = [{ filter: "a/#", start: new Map(), durable: false, context: undefined }];
+    const filters = [{ filter: "a/#", start: new Map(), context: undefined }];
     let looked = 0;
     const wanted = { filters, positions: new Map(), isCounted: () => ++looked > 0 };
     const steps: number[] = [];

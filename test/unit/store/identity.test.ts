@@ -25,7 +25,7 @@ const put = (store: LocalStore, value: string) => append(store, appendRequest("t
 const stored = (positions: Positions): Map<number, number> =>
   new Map(JSON.parse(JSON.stringify([...positions])));
 const coded = (code: string) => expect.objectContaining({ code });
-const filterOf = (start: Positions) => ({ filter: "#", start, durable: false, context: "#" });
+const filterOf = (start: Positions) => ({ filter: "#", start, context: "#" });
 
 async function readFrom(store: LocalStore, positions: Positions): Promise<Reader> {
   const reader = new Reader(store, ["#"], positions);

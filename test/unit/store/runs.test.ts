@@ -241,7 +241,7 @@ describe("a run", () => {
     const m = new StoreMachine({ seed: 9, ...oneShard });
     const store = await boot(m);
     const frames: Uint8Array[] = [];
-    const filters = [{ filter: "#", start: new Map(), durable: false, context: 0 }];
+    const filters = [{ filter: "#", start: new Map(), context: 0 }];
     store
       .subscribe({
         filters,

@@ -109,7 +109,7 @@ test("what a consumer asks for is refused with a code, before anything is subscr
     () => dispatch.grant(1, -1),
   ];
   for (const call of calls) expect(codeOf(call)).toBe("STORE_SUBSCRIPTION_INVALID");
-  const filters = [{ filter: "a/#/b", start: new Map(), durable: true }];
+  const filters = [{ filter: "a/#/b", start: new Map() }];
   expect(codeOf(() => dispatch.add(1, { ...plain, filters }))).toMatch(/^TOPIC_/);
   expect(ports).toEqual([]);
   for (let id = 0; id < 10_000; id++) dispatch.add(id, plain);
@@ -121,7 +121,7 @@ test("a start or a shape that the pools cannot work with does not reach them", (
   const { dispatch, ports } = idleDispatch();
   dispatch.add(1, plain);
   const starts = [undefined, {}, new Map([[4, Number.NaN]]), new Map([[4, "1"]])];
-  const filters = [null, "a", ...starts.map((start) => ({ filter: "a", start, durable: true }))];
+  const filters = [null, "a", ...starts.map((start) => ({ filter: "a", start }))];
   const shapes = [undefined, { ...plain, filters: "a" }, { ...plain, positions: [1] }];
   const calls = [
     ...filters.map((filter) => () => dispatch.setFilter(1, filter as never)),
@@ -134,7 +134,7 @@ test("a start or a shape that the pools cannot work with does not reach them", (
 
 test("a subscription has up to 1,000 filters, however they come", () => {
   const { dispatch } = idleDispatch();
-  const named = (n: number) => ({ filter: `f${n}`, start: new Map(), durable: true });
+  const named = (n: number) => ({ filter: `f${n}`, start: new Map() });
   const filters = Array.from({ length: 1_001 }, (_, n) => named(n));
   expect(codeOf(() => dispatch.add(1, { ...plain, filters }))).toBe("STORE_LIMIT_REACHED");
   dispatch.add(1, { ...plain, filters: filters.slice(1) });

@@ -86,7 +86,7 @@ test("a filter that begins behind a backlog comes and goes without a new cursor"
     await m.clock.advance(100);
   };
   const set = (filter: string, start = store.tail()) =>
-    subscriber.setFilter({ filter, start, durable: true, context: filter });
+    subscriber.setFilter({ filter, start, context: filter });
   await take(1);
   using closing = vi.spyOn(ShardCursor.prototype, "close");
   set("gone");
