@@ -370,7 +370,7 @@ export interface SubscriberPort<T = unknown> {
    * on; the others are offered again, one by one after 0. "full" is false of `offer`, for the first.
    */
   offerRun?(run: TtvRun, matches: readonly T[]): number | "full";
-  /** The position of a shard moved past TTVs that did not match. Cheap; called rarely. */
+  /** The position of a shard moved past TTVs that did not match, or are gone. Cheap; called rarely. */
   moved(shard: ShardNumber, positionUs: number): void;
   /** Retention or damage removed TTVs before this subscriber got them. */
   missed(report: MissedReport): void;

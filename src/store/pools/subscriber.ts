@@ -518,6 +518,8 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       }
       if (missed !== undefined && (!hasMore || missed.fromUs <= this.#wantedAfter(reader))) {
         reader.positionUs = Math.max(reader.positionUs, missed.toUs);
+        // Who writes the loss down writes with it that it has passed it.
+        this.#port.moved(source.number, reader.positionUs);
         this.#tellMissed(missed);
         continue;
       }
