@@ -6,6 +6,7 @@
 
 import type {
   DeliverableTtv,
+  MissedReport,
   Positions,
   Subscriber,
   SubscriberFilter,
@@ -21,8 +22,13 @@ export type Backlog = {
   readonly positions: Positions;
 };
 
-/** `positions` lie before the first message that is kept. */
-export type Trimmed = { readonly positions: Positions; readonly dropped: number };
+export type Trimmed = {
+  /** Of the shards that are cut: before the first message that is kept. */
+  readonly positions: Positions;
+  readonly dropped: number;
+  /** What was gone in front of the cut: the session's own reader does not come by there. */
+  readonly missed: readonly MissedReport[];
+};
 
 export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
@@ -30,6 +36,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #done: (trimmed: Trimmed) => void;
   readonly #subscriber: Subscriber<Subscription>;
   readonly #newest = new Map<number, NewestTimes>();
+  readonly #missed: MissedReport[] = [];
   readonly #left: Set<number>;
   #isOver = false;
 
@@ -62,8 +69,8 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     // Only what matches counts.
   }
 
-  missed(): void {
-    // The session's own reader is told.
+  missed(report: MissedReport): void {
+    this.#missed.push(report);
   }
 
   reachedTail(shard: number): void {
@@ -95,15 +102,16 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     const times = [...this.#newest.values()].flatMap((newest) => [...newest.times()]);
     times.sort((a, b) => b - a);
     const cutUs = times.length <= backlogMax ? 0 : (times[backlogMax - 1] as number);
-    const positions = new Map(this.#backlog.positions);
+    const positions = new Map<number, number>();
     let dropped = 0;
     for (const [shard, newest] of this.#newest) {
       const { count, lastUs } = newest.before(cutUs);
       if (count === 0) continue;
       dropped += count;
-      positions.set(shard, Math.max(lastUs, positions.get(shard) ?? 0));
+      positions.set(shard, lastUs);
     }
-    return { positions, dropped };
+    const missed = this.#missed.filter(({ shard, fromUs }) => fromUs < (positions.get(shard) ?? 0));
+    return { positions, dropped, missed };
   }
 }
 

@@ -521,10 +521,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
       filters: host.filters(),
       positions: new Map(this.#cursor),
     };
-    this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped }) => {
+    this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped, missed }) => {
       this.#trim = undefined;
       if (this.#state === "stopped") return;
       for (const [shard, timeUs] of positions) this.#cursor.set(shard, timeUs);
+      for (const report of missed) this.missed(report);
       if (dropped > 0) this.#lost(dropped);
       this.pump();
     });

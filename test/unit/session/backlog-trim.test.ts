@@ -1,6 +1,7 @@
 // `backlogMax`: the newest messages are kept at resume, the others are counted.
 
 import { describe, expect, test } from "vitest";
+import type { LocalStore } from "../../../src/store/index.ts";
 import { World } from "../../support/session-world.ts";
 
 async function away(backlogMax: number, wake: "now" | "soon" = "now"): Promise<World> {
@@ -80,4 +81,37 @@ test("a connection that ends during the pass drops nothing; the next one does", 
   await s.connect();
   await world.advance(50);
   expect(s.take().map((line) => line.split(" ").at(-1))).toEqual(["m5"]);
+});
+
+/** On the real store: `s` is away, and so many messages wait for it. */
+async function withBacklog(backlogMax: number, count: number) {
+  const world = await World.start({ settings: { backlogMax }, machineSeed: 1 });
+  const s = await world.client("s").connect();
+  await s.subscribe("t/#", { qos: 2 });
+  await s.disconnect();
+  s.take();
+  const send = async (from: number, to: number, topic = "t/1"): Promise<void> => {
+    for (let n = from; n <= to; n++) await world.publish("p", topic, `m${n}`);
+  };
+  await send(1, count);
+  const got = async (): Promise<string[]> => {
+    await world.advance(2_000);
+    return s.take().flatMap((line) => line.match(/m\d+$/) ?? []);
+  };
+  const dropped = async () => {
+    const found = await world.clock.complete(world.sessions.inspector.get("s"));
+    return found?.dropped;
+  };
+  return { world, store: world.anyStore as LocalStore, s, send, got, dropped };
+}
+
+test("what retention took in front of the cut is told, once", async () => {
+  const { world, store, s, send, got, dropped } = await withBacklog(2, 7);
+  await world.clock.complete(store.rotate());
+  await world.clock.complete(store.dropUntil(world.clock.wallUs()));
+  await send(8, 12);
+  await s.connect();
+  expect(await got()).toEqual(["m11", "m12"]);
+  expect(world.sessions.counters).toMatchObject({ missed: 7, backlogDropped: 3 });
+  expect(await dropped()).toBe(10);
 });
