@@ -20,6 +20,8 @@ export type Backlog = {
   readonly clientId: string;
   readonly filters: readonly SubscriberFilter<Subscription>[];
   readonly positions: Positions;
+  /** The tail when the client came back: what is later has not waited for it. */
+  readonly until: Positions;
 };
 
 export type Trimmed = {
@@ -53,9 +55,13 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { clock, settings } = this.#context;
+    const { shard } = ttv.ref;
+    if (ttv.timeUs > (this.#backlog.until.get(shard) ?? 0)) {
+      this.reachedTail(shard);
+      return true;
+    }
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
-    const { shard } = ttv.ref;
     let newest = this.#newest.get(shard);
     if (newest === undefined) {
       newest = new NewestTimes(settings.backlogMax);

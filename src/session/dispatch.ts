@@ -13,6 +13,7 @@ import { type Clock, SlimSet } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
+  Positions,
   Subscriber,
   SubscriberFilter,
   SubscriberPort,
@@ -80,7 +81,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #unstored: UnstoredLines | undefined;
   #dropped: number;
   #trim: BacklogTrim | undefined;
-  #mayTrim: boolean;
+  /** Where the backlog ends, until it is trimmed. */
+  #trimUntil: Positions | undefined;
   #state: "waiting" | "open" | "stopped" = "waiting";
   #cursorChanged = false;
   #passedForGood = false;
@@ -94,7 +96,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
     this.#cursor = new Map(from.positions);
     this.#dropped = from.dropped;
-    this.#mayTrim = context.settings.backlogMax < Number.POSITIVE_INFINITY;
+    const hasLimit = context.settings.backlogMax < Number.POSITIVE_INFINITY;
+    this.#trimUntil = hasLimit ? context.store.tail() : undefined;
   }
 
   /** As it stands now. The positions go on moving. */
@@ -202,7 +205,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   skip(): void {
     this.#trim?.close();
     this.#trim = undefined;
-    this.#mayTrim = false;
+    this.#trimUntil = undefined;
     this.#passedForGood = true;
     this.#subscriber?.close();
     this.#subscriber = undefined;
@@ -473,8 +476,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#parts.host.beginTurn();
     if (this.#trim !== undefined) return;
     if (this.#subscriber === undefined) {
-      if (this.#mayTrim) {
-        this.#startTrim();
+      if (this.#trimUntil !== undefined) {
+        this.#startTrim(this.#trimUntil);
         return;
       }
       this.#subscriber = this.#startLive();
@@ -513,16 +516,17 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */
-  #startTrim(): void {
-    this.#mayTrim = false;
+  #startTrim(until: Positions): void {
     const { host } = this.#parts;
     const backlog = {
       clientId: host.clientId,
       filters: host.filters(),
       positions: new Map(this.#cursor),
+      until,
     };
     this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped, missed }) => {
       this.#trim = undefined;
+      this.#trimUntil = undefined;
       if (this.#state === "stopped") return;
       for (const [shard, timeUs] of positions) this.#cursor.set(shard, timeUs);
       for (const report of missed) this.missed(report);

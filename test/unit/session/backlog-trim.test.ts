@@ -115,3 +115,14 @@ test("what retention took in front of the cut is told, once", async () => {
   expect(world.sessions.counters).toMatchObject({ missed: 7, backlogDropped: 3 });
   expect(await dropped()).toBe(10);
 });
+
+test("what is published behind the return is no backlog, however late the pass ends", async () => {
+  const { world, s, send, got } = await withBacklog(2, 3);
+  await s.connect({ hold: true });
+  await s.subscribe("new");
+  await send(4, 4, "new");
+  await send(5, 7);
+  s.session!.open();
+  expect(await got()).toEqual(["m2", "m3", "m4", "m5", "m6", "m7"]);
+  expect(world.sessions.counters.backlogDropped).toBe(1);
+});
