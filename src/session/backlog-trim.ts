@@ -11,6 +11,7 @@ import type {
   Subscriber,
   SubscriberFilter,
   SubscriberPort,
+  TtvRef,
 } from "../store/index.ts";
 import type { Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
@@ -22,6 +23,8 @@ export type Backlog = {
   readonly positions: Positions;
   /** The tail when the client came back: what is later has not waited for it. */
   readonly until: Positions;
+  /** It lies above the cursor, and is sent again from its record. */
+  readonly isInFlight: (ref: TtvRef) => boolean;
 };
 
 export type Trimmed = {
@@ -60,6 +63,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
       this.reachedTail(shard);
       return true;
     }
+    if (this.#backlog.isInFlight(ttv.ref)) return true;
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
     let newest = this.#newest.get(shard);

@@ -523,12 +523,17 @@ export class Dispatch implements SubscriberPort<Subscription> {
       filters: host.filters(),
       positions: new Map(this.#cursor),
       until,
+      isInFlight: ({ shard, timeUs }: TtvRef) =>
+        this.#recovered.size > 0 && this.#recovered.has(`${shard}:${timeUs}`),
     };
     this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped, missed }) => {
       this.#trim = undefined;
       this.#trimUntil = undefined;
       if (this.#state === "stopped") return;
       for (const [shard, timeUs] of positions) this.#cursor.set(shard, timeUs);
+      for (const { shard, timeUs } of this.#held?.values() ?? []) {
+        if (timeUs <= (positions.get(shard) ?? 0)) this.#recovered.delete(`${shard}:${timeUs}`);
+      }
       for (const report of missed) this.missed(report);
       if (dropped > 0) this.#lost(dropped);
       this.pump();

@@ -1,6 +1,8 @@
 // `backlogMax`: the newest messages are kept at resume, the others are counted.
 
 import { describe, expect, test } from "vitest";
+import { encodeCursor } from "../../../src/session/core/records.ts";
+import { sessionKeys } from "../../../src/session/keys.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { World } from "../../support/session-world.ts";
 
@@ -125,4 +127,23 @@ test("what is published behind the return is no backlog, however late the pass e
   s.session!.open();
   expect(await got()).toEqual(["m2", "m3", "m4", "m5", "m6", "m7"]);
   expect(world.sessions.counters.backlogDropped).toBe(1);
+});
+
+test("what is sent again behind a crash is not counted as dropped", async () => {
+  const world = await World.start({ settings: { backlogMax: 1 }, machineSeed: 1 });
+  const s = await world.client("s").connect();
+  await s.subscribe("t", { qos: 2 });
+  for (let n = 1; n <= 3; n++) await world.publish("p", "t", `m${n}`, { qos: 2 });
+  await world.advance(100);
+  // As a write that was cut in parts leaves it: the records are there, the cursor is not.
+  const { cursor: key } = sessionKeys("s");
+  const value = encodeCursor({ positions: new Map(), dropped: 0 });
+  const cut = new Promise((done) => world.anyStore.state("s").write([{ key, value }], [], done));
+  await world.clock.complete(cut);
+  await world.crash();
+  s.take();
+  await s.connect();
+  await world.advance(100);
+  expect(s.take()).toHaveLength(3);
+  expect(world.sessions.counters.backlogDropped).toBe(0);
 });
