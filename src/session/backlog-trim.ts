@@ -44,6 +44,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #missed: MissedReport[] = [];
   readonly #left: Set<number>;
   #isOver = false;
+  #isClosed = false;
 
   /** `done` is called once, unless it is closed before. */
   constructor(context: SessionContext, backlog: Backlog, done: (trimmed: Trimmed) => void) {
@@ -89,22 +90,26 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     const { logShards } = this.#context.store;
     if (this.#isOver || logShards.some((other) => this.#left.has(other))) return;
     this.#isOver = true;
+    // Within a call of the reader, which must not be closed there.
+    this.#context.clock.soon(() => this.#finish());
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#subscriber.close();
+  }
+
+  #finish(): void {
+    if (this.#isClosed) return;
+    this.close();
     const trimmed = this.#cut();
-    const { counters, logger, clock } = this.#context;
+    const { counters, logger } = this.#context;
     if (trimmed.dropped > 0) {
       counters.backlogDropped += trimmed.dropped;
       const { clientId } = this.#backlog;
       logger.warn("session.backlog_dropped", { clientId, count: trimmed.dropped });
     }
-    // Within a call of the reader, which must not be closed there.
-    clock.soon(() => {
-      this.close();
-      this.#done(trimmed);
-    });
-  }
-
-  close(): void {
-    this.#subscriber.close();
+    this.#done(trimmed);
   }
 
   #cut(): Trimmed {

@@ -529,7 +529,6 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped, missed }) => {
       this.#trim = undefined;
       this.#trimUntil = undefined;
-      if (this.#state === "stopped") return;
       for (const [shard, timeUs] of positions) this.#cursor.set(shard, timeUs);
       for (const { shard, timeUs } of this.#held?.values() ?? []) {
         if (timeUs <= (positions.get(shard) ?? 0)) this.#recovered.delete(`${shard}:${timeUs}`);

@@ -1,7 +1,8 @@
 // `backlogMax`: the newest messages are kept at resume, the others are counted.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { encodeCursor } from "../../../src/session/core/records.ts";
+import type { DurableSession } from "../../../src/session/durable.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { World } from "../../support/session-world.ts";
@@ -146,4 +147,32 @@ test("what is sent again behind a crash is not counted as dropped", async () => 
   await world.advance(100);
   expect(s.take()).toHaveLength(3);
   expect(world.sessions.counters.backlogDropped).toBe(0);
+});
+
+/** `then` runs in the turn in which the pass has read all. */
+async function atEndOfPass(world: World, then: () => void): Promise<void> {
+  const subscribe = vi.spyOn(world.anyStore, "subscribe");
+  await world.client("s").connect();
+  await world.clock.runUntil(() => subscribe.mock.results[0]?.value.atTail === true);
+  then();
+}
+
+test("a connection that ends with the pass counts nothing: the next one does", async () => {
+  const { world, s, got } = await withBacklog(1, 5);
+  await atEndOfPass(world, () => world.clients.at(-1)!.cutByBroker("shutdown"));
+  await world.advance(100);
+  await s.connect();
+  expect(await got()).toEqual(["m5"]);
+  expect(world.sessions.counters.backlogDropped).toBe(4);
+});
+
+test("a purge at the end of the pass is not undone by it", async () => {
+  const { world, s, got } = await withBacklog(1, 5);
+  await atEndOfPass(world, () => {
+    void (world.clients.at(-1)!.session as DurableSession).skipBacklog();
+  });
+  await world.advance(2_000);
+  await world.crash();
+  await s.connect();
+  expect(await got()).toEqual([]);
 });
