@@ -52,7 +52,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     this.#backlog = backlog;
     this.#done = done;
     const { store } = context;
-    this.#left = new Set(store.logShards);
+    this.#left = new Set(store.tail().keys());
     const { filters, positions } = backlog;
     this.#subscriber = store.subscribe({ filters, positions, port: this });
   }
@@ -76,8 +76,9 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     return true;
   }
 
-  moved(): void {
-    // Only what matches counts.
+  /** All that is heard of a shard that goes while it is read. */
+  moved(shard: number, positionUs: number): void {
+    if (positionUs >= (this.#backlog.until.get(shard) ?? 0)) this.reachedTail(shard);
   }
 
   missed(report: MissedReport): void {
@@ -85,10 +86,9 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   }
 
   reachedTail(shard: number): void {
-    this.#left.delete(shard);
+    if (!this.#left.delete(shard) || this.#isOver) return;
     // Shards may have gone meanwhile, with their database.
-    const { logShards } = this.#context.store;
-    if (this.#isOver || logShards.some((other) => this.#left.has(other))) return;
+    for (const other of this.#context.store.tail().keys()) if (this.#left.has(other)) return;
     this.#isOver = true;
     // Within a call of the reader, which must not be closed there.
     this.#context.clock.soon(() => this.#finish());
@@ -125,7 +125,10 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
       dropped += count;
       positions.set(shard, lastUs);
     }
-    const missed = this.#missed.filter(({ shard, fromUs }) => fromUs < (positions.get(shard) ?? 0));
+    const tail = this.#context.store.tail();
+    const missed = this.#missed.filter(
+      ({ shard, fromUs }) => fromUs < (positions.get(shard) ?? 0) || !tail.has(shard),
+    );
     return { positions, dropped, missed };
   }
 }

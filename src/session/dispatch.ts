@@ -219,6 +219,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const subscriber = this.#subscriber ?? this.#startLive();
     subscriber.giveUp(shards);
     if (subscriber !== this.#subscriber) subscriber.close();
+    if (this.#trim === undefined) return;
+    // It would count them once more: another begins behind them.
+    this.#trim.close();
+    this.#trim = undefined;
+    this.pump();
   }
 
   // -------------------------------------------------------------- messages come in

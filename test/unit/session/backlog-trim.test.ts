@@ -1,10 +1,12 @@
 // `backlogMax`: the newest messages are kept at resume, the others are counted.
 
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
 import { encodeCursor } from "../../../src/session/core/records.ts";
 import type { DurableSession } from "../../../src/session/durable.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { World } from "../../support/session-world.ts";
 
 async function away(backlogMax: number, wake: "now" | "soon" = "now"): Promise<World> {
@@ -176,3 +178,32 @@ test("a purge at the end of the pass is not undone by it", async () => {
   await s.connect();
   expect(await got()).toEqual([]);
 });
+
+test.each([true, false])(
+  "a database that is dropped under the pass does not hold it up; given up before: %s",
+  async (isGivenUp) => {
+    const { world, store, s, send, got, dropped } = await withBacklog(2, 0);
+    const { clock, sessions } = world;
+    const { operator } = store;
+    await clock.complete(operator.createDatabase({ name: "d", shards: 1, topics: ["t/d"] }));
+    await send(1, 5, "t/d");
+    await send(6, 8);
+    // Its slab is slow to answer.
+    const { slabAfter } = LogShard.prototype;
+    const slow = vi.spyOn(LogShard.prototype, "slabAfter");
+    onTestFinished(() => slow.mockRestore());
+    const shard = store.shardOf("t/d", "p");
+    slow.mockImplementation(function (this: LogShard, positionUs) {
+      if (this.number !== shard) return slabAfter.call(this, positionUs);
+      return sleep(clock, 1_000).then(() => undefined);
+    });
+    await s.connect();
+    await world.advance(10);
+    const giveUp = async (shards: readonly number[]) => {
+      if (isGivenUp) await sessions.inspector.giveUp(shards);
+    };
+    await clock.complete(operator.dropDatabase("d", { force: true, giveUp }));
+    expect(await got()).toEqual(["m7", "m8"]);
+    expect(await dropped()).toBe(6);
+  },
+);
