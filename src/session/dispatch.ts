@@ -504,7 +504,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   #createResends(): Resends {
     const { host, outbound } = this.#parts;
-    const ready = (): void => this.pump();
+    const ready = (goneCount: number): void => {
+      // That they were sent does not say that anybody got them.
+      if (goneCount > 0) host.lost(goneCount);
+      this.pump();
+    };
     return new Resends(this.#context, { clientId: host.clientId, outbound, ready });
   }
 

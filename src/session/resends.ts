@@ -11,13 +11,13 @@ export class Resends {
   readonly #context: SessionContext;
   readonly #clientId: string;
   readonly #outbound: Outbound;
-  readonly #ready: () => void;
+  readonly #ready: (goneCount: number) => void;
   #reading = false;
 
-  /** `ready`: bodies have come, or may be asked for again. */
+  /** `ready`: bodies have come, but for so many that are gone, or may be asked for again. */
   constructor(
     context: SessionContext,
-    options: { clientId: string; outbound: Outbound; ready: () => void },
+    options: { clientId: string; outbound: Outbound; ready: (goneCount: number) => void },
   ) {
     this.#context = context;
     this.#clientId = options.clientId;
@@ -40,14 +40,14 @@ export class Resends {
         wanted.forEach((entry, index) => {
           this.#outbound.provide(entry, bodies[index]);
         });
-        this.#ready();
+        this.#ready(bodies.filter((body) => body === undefined).length);
       },
       (error: unknown) => {
         const { clock, logger, settings } = this.#context;
         logger.warn("session.resend_read_failed", { clientId: this.#clientId, error });
         clock.schedule(settings.retryDelayMs, () => {
           this.#reading = false;
-          this.#ready();
+          this.#ready(0);
         });
       },
     );

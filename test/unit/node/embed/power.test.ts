@@ -166,6 +166,20 @@ test("a loop is told how many messages went before it got to them", async () => 
   expect(messages.lostCount).toBe(5);
 });
 
+test("a loop is told also of those that went while they lay in its window", async () => {
+  const settings = { databases: { messages: { retention: { age: "80s" } } } };
+  const broker = await openBroker({ clock: "manual", settings });
+  const first = await broker.subscribe("a", { name: "n" });
+  for (let number = 0; number < 5; number++) await broker.publish("a", `${number}`);
+  await broker.clock.advance(180_000);
+  await broker.publish("a", "last");
+  await broker.clock.advance(100);
+  await first.close();
+  const messages = await broker.subscribe("a", { name: "n" });
+  expect((await messages.next()).value?.payload.toString()).toBe("last");
+  expect(messages.lostCount).toBe(5);
+});
+
 /** Stores one message in `a` for a subscription that ends a second later. */
 async function wantedBriefly(broker: EmbeddedBroker): Promise<void> {
   await (await broker.subscribe("a", { name: "n", expiryS: 1 })).close();
