@@ -88,7 +88,8 @@ export async function endMending(path: string, { disk }: MendParts): Promise<voi
   await disk.syncDir(parentDir(path));
 }
 
-async function freePath(path: string, { disk, quarantineDir }: MendParts): Promise<string> {
+/** Where a store goes in the quarantine, which may have earlier ones of its name. */
+export async function freePath(path: string, { disk, quarantineDir }: MendParts): Promise<string> {
   await disk.makeDir(quarantineDir);
   const levels = path.split("/");
   const isSlab = parseFolderName(levels.at(-2) ?? "") !== undefined;

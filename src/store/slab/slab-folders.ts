@@ -4,7 +4,7 @@
 // there a start finds it and ends the work.
 
 import { joinPath } from "../../base/index.ts";
-import type { MendParts } from "../mending.ts";
+import { freePath, type MendParts } from "../mending.ts";
 import { folderName, parseFolderName, type SlabName } from "./slab-name.ts";
 import { openSlabPair, storeNames } from "./slab-pair.ts";
 import type { SlabExpected } from "./slab-parts.ts";
@@ -63,13 +63,12 @@ export class SlabFolders {
 
   /** Moves the stores to the quarantine. REQUIRES: they are closed. */
   async setAside(slab: SlabName): Promise<void> {
-    const { dir, kv } = this.#parts;
+    const { kv } = this.#parts;
     const { quarantineDir, disk, logger } = kv;
     const path = this.#pathOf(slab);
-    await disk.makeDir(quarantineDir);
     for (const name of storeNames) {
-      const to = joinPath(quarantineDir, quarantineName(dir, `${folderName(slab)}-${name}`));
-      await kv.driver.setAside(joinPath(path, name), to);
+      const from = joinPath(path, name);
+      await kv.driver.setAside(from, await freePath(from, kv));
     }
     await disk.removeDir(path);
     logger.warn("store.slab_set_aside", { slab: path, quarantineDir });
@@ -105,9 +104,4 @@ export class SlabFolders {
   #pathOf(slab: SlabName): string {
     return joinPath(this.#parts.dir, folderName(slab));
   }
-}
-
-/** Database, shard and thing in one name: a shard's folder is `<database>/<shard>`. */
-export function quarantineName(shardDir: string, name: string): string {
-  return [...shardDir.split("/").slice(-2), name].join("-");
 }

@@ -7,6 +7,7 @@ import { createClassicDriver } from "../../../src/kv/index.ts";
 import { openMended } from "../../../src/store/mending.ts";
 import { firstCheckpoint } from "../../../src/store/shard-store.ts";
 import { openShardStore } from "../../../src/store/shard-store-open.ts";
+import { SlabFolders } from "../../../src/store/slab/slab-folders.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 const driver = createClassicDriver({ disk });
@@ -50,4 +51,17 @@ test("a replica whose shard store was mended whole starts again without a checkp
     const again = await open();
     await again.close();
     expect(again.checkpoint.index).toBe(3);
+  }));
+
+test("a slab is set aside also where the quarantine has one of its name", () =>
+  withTemporaryFolder(async (root) => {
+    const [dir, quarantineDir] = [`${root}/db/shard`, `${root}/quarantine`];
+    const folders = new SlabFolders({ dir, kv: { ...parts, quarantineDir } });
+    for (let time = 0; time < 2; time++) {
+      fs.mkdirSync(`${dir}/g00000001/blocks`, { recursive: true });
+      fs.writeFileSync(`${dir}/g00000001/blocks/CURRENT`, "");
+      await folders.removeOrphans([], "set_aside", true);
+    }
+    const name = "db-shard-g00000001-blocks";
+    expect(fs.readdirSync(quarantineDir).sort()).toEqual([name, `${name}-2`]);
   }));
