@@ -6,10 +6,12 @@
 
 import type {
   DeliverableTtv,
+  MissedReport,
   Positions,
   Subscriber,
   SubscriberFilter,
   SubscriberPort,
+  TtvRef,
 } from "../store/index.ts";
 import type { Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
@@ -19,10 +21,19 @@ export type Backlog = {
   readonly clientId: string;
   readonly filters: readonly SubscriberFilter<Subscription>[];
   readonly positions: Positions;
+  /** The tail when the client came back: what is later has not waited for it. */
+  readonly until: Positions;
+  /** It lies above the cursor, and is sent again from its record. */
+  readonly isInFlight: (ref: TtvRef) => boolean;
 };
 
-/** `positions` lie before the first message that is kept. */
-export type Trimmed = { readonly positions: Positions; readonly dropped: number };
+export type Trimmed = {
+  /** Of the shards that are cut: before the first message that is kept. */
+  readonly positions: Positions;
+  readonly dropped: number;
+  /** What was gone in front of the cut: the session's own reader does not come by there. */
+  readonly missed: readonly MissedReport[];
+};
 
 export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
@@ -30,8 +41,10 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #done: (trimmed: Trimmed) => void;
   readonly #subscriber: Subscriber<Subscription>;
   readonly #newest = new Map<number, NewestTimes>();
+  readonly #missed: MissedReport[] = [];
   readonly #left: Set<number>;
   #isOver = false;
+  #isClosed = false;
 
   /** `done` is called once, unless it is closed before. */
   constructor(context: SessionContext, backlog: Backlog, done: (trimmed: Trimmed) => void) {
@@ -39,16 +52,21 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     this.#backlog = backlog;
     this.#done = done;
     const { store } = context;
-    this.#left = new Set(store.logShards);
+    this.#left = new Set(store.tail().keys());
     const { filters, positions } = backlog;
     this.#subscriber = store.subscribe({ filters, positions, port: this });
   }
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { clock, settings } = this.#context;
+    const { shard } = ttv.ref;
+    if (ttv.timeUs > (this.#backlog.until.get(shard) ?? 0)) {
+      this.reachedTail(shard);
+      return true;
+    }
+    if (this.#backlog.isInFlight(ttv.ref)) return true;
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
-    const { shard } = ttv.ref;
     let newest = this.#newest.get(shard);
     if (newest === undefined) {
       newest = new NewestTimes(settings.backlogMax);
@@ -58,36 +76,40 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     return true;
   }
 
-  moved(): void {
-    // Only what matches counts.
+  /** All that is heard of a shard that goes while it is read. */
+  moved(shard: number, positionUs: number): void {
+    if (positionUs >= (this.#backlog.until.get(shard) ?? 0)) this.reachedTail(shard);
   }
 
-  missed(): void {
-    // The session's own reader is told.
+  missed(report: MissedReport): void {
+    this.#missed.push(report);
   }
 
   reachedTail(shard: number): void {
-    this.#left.delete(shard);
+    if (!this.#left.delete(shard) || this.#isOver) return;
     // Shards may have gone meanwhile, with their database.
-    const { logShards } = this.#context.store;
-    if (this.#isOver || logShards.some((other) => this.#left.has(other))) return;
+    for (const other of this.#context.store.tail().keys()) if (this.#left.has(other)) return;
     this.#isOver = true;
+    // Within a call of the reader, which must not be closed there.
+    this.#context.clock.soon(() => this.#finish());
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#subscriber.close();
+  }
+
+  #finish(): void {
+    if (this.#isClosed) return;
+    this.close();
     const trimmed = this.#cut();
-    const { counters, logger, clock } = this.#context;
+    const { counters, logger } = this.#context;
     if (trimmed.dropped > 0) {
       counters.backlogDropped += trimmed.dropped;
       const { clientId } = this.#backlog;
       logger.warn("session.backlog_dropped", { clientId, count: trimmed.dropped });
     }
-    // Within a call of the reader, which must not be closed there.
-    clock.soon(() => {
-      this.close();
-      this.#done(trimmed);
-    });
-  }
-
-  close(): void {
-    this.#subscriber.close();
+    this.#done(trimmed);
   }
 
   #cut(): Trimmed {
@@ -95,15 +117,19 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     const times = [...this.#newest.values()].flatMap((newest) => [...newest.times()]);
     times.sort((a, b) => b - a);
     const cutUs = times.length <= backlogMax ? 0 : (times[backlogMax - 1] as number);
-    const positions = new Map(this.#backlog.positions);
+    const positions = new Map<number, number>();
     let dropped = 0;
     for (const [shard, newest] of this.#newest) {
       const { count, lastUs } = newest.before(cutUs);
       if (count === 0) continue;
       dropped += count;
-      positions.set(shard, Math.max(lastUs, positions.get(shard) ?? 0));
+      positions.set(shard, lastUs);
     }
-    return { positions, dropped };
+    const tail = this.#context.store.tail();
+    const missed = this.#missed.filter(
+      ({ shard, fromUs }) => fromUs < (positions.get(shard) ?? 0) || !tail.has(shard),
+    );
+    return { positions, dropped, missed };
   }
 }
 

@@ -1,6 +1,12 @@
 // `backlogMax`: the newest messages are kept at resume, the others are counted.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../../src/base/index.ts";
+import { encodeCursor } from "../../../src/session/core/records.ts";
+import type { DurableSession } from "../../../src/session/durable.ts";
+import { sessionKeys } from "../../../src/session/keys.ts";
+import type { LocalStore } from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { World } from "../../support/session-world.ts";
 
 async function away(backlogMax: number, wake: "now" | "soon" = "now"): Promise<World> {
@@ -81,3 +87,123 @@ test("a connection that ends during the pass drops nothing; the next one does", 
   await world.advance(50);
   expect(s.take().map((line) => line.split(" ").at(-1))).toEqual(["m5"]);
 });
+
+/** On the real store: `s` is away, and so many messages wait for it. */
+async function withBacklog(backlogMax: number, count: number) {
+  const world = await World.start({ settings: { backlogMax }, machineSeed: 1 });
+  const s = await world.client("s").connect();
+  await s.subscribe("t/#", { qos: 2 });
+  await s.disconnect();
+  s.take();
+  const send = async (from: number, to: number, topic = "t/1"): Promise<void> => {
+    for (let n = from; n <= to; n++) await world.publish("p", topic, `m${n}`);
+  };
+  await send(1, count);
+  const got = async (): Promise<string[]> => {
+    await world.advance(2_000);
+    return s.take().flatMap((line) => line.match(/m\d+$/) ?? []);
+  };
+  const dropped = async () => {
+    const found = await world.clock.complete(world.sessions.inspector.get("s"));
+    return found?.dropped;
+  };
+  return { world, store: world.anyStore as LocalStore, s, send, got, dropped };
+}
+
+test("what retention took in front of the cut is told, once", async () => {
+  const { world, store, s, send, got, dropped } = await withBacklog(2, 7);
+  await world.clock.complete(store.rotate());
+  await world.clock.complete(store.dropUntil(world.clock.wallUs()));
+  await send(8, 12);
+  await s.connect();
+  expect(await got()).toEqual(["m11", "m12"]);
+  expect(world.sessions.counters).toMatchObject({ missed: 7, backlogDropped: 3 });
+  expect(await dropped()).toBe(10);
+});
+
+test("what is published behind the return is no backlog, however late the pass ends", async () => {
+  const { world, s, send, got } = await withBacklog(2, 3);
+  await s.connect({ hold: true });
+  await s.subscribe("new");
+  await send(4, 4, "new");
+  await send(5, 7);
+  s.session!.open();
+  expect(await got()).toEqual(["m2", "m3", "m4", "m5", "m6", "m7"]);
+  expect(world.sessions.counters.backlogDropped).toBe(1);
+});
+
+test("what is sent again behind a crash is not counted as dropped", async () => {
+  const world = await World.start({ settings: { backlogMax: 1 }, machineSeed: 1 });
+  const s = await world.client("s").connect();
+  await s.subscribe("t", { qos: 2 });
+  for (let n = 1; n <= 3; n++) await world.publish("p", "t", `m${n}`, { qos: 2 });
+  await world.advance(100);
+  // As a write that was cut in parts leaves it: the records are there, the cursor is not.
+  const { cursor: key } = sessionKeys("s");
+  const value = encodeCursor({ positions: new Map(), dropped: 0 });
+  const cut = new Promise((done) => world.anyStore.state("s").write([{ key, value }], [], done));
+  await world.clock.complete(cut);
+  await world.crash();
+  s.take();
+  await s.connect();
+  await world.advance(100);
+  expect(s.take()).toHaveLength(3);
+  expect(world.sessions.counters.backlogDropped).toBe(0);
+});
+
+/** `then` runs in the turn in which the pass has read all. */
+async function atEndOfPass(world: World, then: () => void): Promise<void> {
+  const subscribe = vi.spyOn(world.anyStore, "subscribe");
+  await world.client("s").connect();
+  await world.clock.runUntil(() => subscribe.mock.results[0]?.value.atTail === true);
+  then();
+}
+
+test("a connection that ends with the pass counts nothing: the next one does", async () => {
+  const { world, s, got } = await withBacklog(1, 5);
+  await atEndOfPass(world, () => world.clients.at(-1)!.cutByBroker("shutdown"));
+  await world.advance(100);
+  await s.connect();
+  expect(await got()).toEqual(["m5"]);
+  expect(world.sessions.counters.backlogDropped).toBe(4);
+});
+
+test("a purge at the end of the pass is not undone by it", async () => {
+  const { world, s, got } = await withBacklog(1, 5);
+  await atEndOfPass(world, () => {
+    void (world.clients.at(-1)!.session as DurableSession).skipBacklog();
+  });
+  await world.advance(2_000);
+  await world.crash();
+  await s.connect();
+  expect(await got()).toEqual([]);
+});
+
+test.each([true, false])(
+  "a database that is dropped under the pass does not hold it up; given up before: %s",
+  async (isGivenUp) => {
+    const { world, store, s, send, got, dropped } = await withBacklog(2, 0);
+    const { clock, sessions } = world;
+    const { operator } = store;
+    await clock.complete(operator.createDatabase({ name: "d", shards: 1, topics: ["t/d"] }));
+    await send(1, 5, "t/d");
+    await send(6, 8);
+    // Its slab is slow to answer.
+    const { slabAfter } = LogShard.prototype;
+    const slow = vi.spyOn(LogShard.prototype, "slabAfter");
+    onTestFinished(() => slow.mockRestore());
+    const shard = store.shardOf("t/d", "p");
+    slow.mockImplementation(function (this: LogShard, positionUs) {
+      if (this.number !== shard) return slabAfter.call(this, positionUs);
+      return sleep(clock, 1_000).then(() => undefined);
+    });
+    await s.connect();
+    await world.advance(10);
+    const giveUp = async (shards: readonly number[]) => {
+      if (isGivenUp) await sessions.inspector.giveUp(shards);
+    };
+    await clock.complete(operator.dropDatabase("d", { force: true, giveUp }));
+    expect(await got()).toEqual(["m7", "m8"]);
+    expect(await dropped()).toBe(6);
+  },
+);
