@@ -120,7 +120,7 @@ export class SessionRegistry implements Sessions {
     this.#table = new SessionTable(store.interest);
     this.#phase = components.phase ?? (() => undefined);
     this.#userLimit = new UserLimit(settings.sessionsPerUserMax, this.#table, this.counters);
-    this.#timeline = new Timeline(clock, settings.restartGraceMs);
+    this.#timeline = new Timeline(clock, { graceMs: settings.restartGraceMs, isShared: !!nodes });
     const retained = new RetainedStore(store, {
       clock,
       onCorrupt: (key, error) => {

@@ -1,33 +1,55 @@
 // The clock of wills and session expiries: absolute, so that it goes on over a restart, and
 // monotonic while the broker runs, so that a step of the wall clock ends no session.
+//
+// On a cluster other nodes judge by the times that this one has written, whenever they were started.
+// There it follows the steps of the clock that they have agreed on, each with the grace of a start
+// (docs/decisions/111-clocks-that-jump.md).
 
 import type { Clock } from "../base/index.ts";
 import { effectiveUs } from "./core/deadline.ts";
 
+/** Deadlines are given in seconds: less is no step. */
+const offUsMax = 1_000_000;
+
 export class Timeline {
   readonly #clock: Clock;
   readonly #graceUs: number;
-  readonly #startedMs: number;
+  readonly #isShared: boolean;
+  #setUs: number;
+  #setMs: number;
   /** Start of this process, wall microseconds: also its boot number. */
   readonly startedUs: number;
 
-  constructor(clock: Clock, restartGraceMs: number) {
+  constructor(clock: Clock, terms: { readonly graceMs: number; readonly isShared: boolean }) {
     this.#clock = clock;
-    this.#graceUs = restartGraceMs * 1000;
-    this.#startedMs = clock.elapsedMs();
-    this.startedUs = clock.wallUs();
+    this.#graceUs = terms.graceMs * 1000;
+    this.#isShared = terms.isShared;
+    this.#setMs = clock.elapsedMs();
+    this.#setUs = clock.wallUs();
+    this.startedUs = this.#setUs;
   }
 
   nowUs(): number {
-    return this.startedUs + Math.floor((this.#clock.elapsedMs() - this.#startedMs) * 1000);
+    const nowMs = this.#clock.elapsedMs();
+    const nowUs = this.#setUs + Math.floor((nowMs - this.#setMs) * 1000);
+    const wallUs = this.#isShared ? this.#clock.wallUs() : nowUs;
+    if (Math.abs(wallUs - nowUs) <= offUsMax) return nowUs;
+    this.#setMs = nowMs;
+    this.#setUs = wallUs;
+    return wallUs;
+  }
+
+  /** The start, or the last step that `nowUs` has followed. */
+  get graceBeginUs(): number {
+    return this.#setUs;
   }
 
   get graceEndUs(): number {
-    return this.startedUs + this.#graceUs;
+    return this.#setUs + this.#graceUs;
   }
 
   /** A deadline has passed and counts. */
   hasPassed(dueUs: number): boolean {
-    return this.nowUs() >= effectiveUs(dueUs, this.startedUs, this.#graceUs);
+    return this.nowUs() >= effectiveUs(dueUs, this.#setUs, this.#graceUs);
   }
 }

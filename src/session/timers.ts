@@ -182,12 +182,12 @@ export class SessionTimers {
   }
 
   /**
-   * During the grace what fell due before the start is passed over. Behind it the floor is raised: the
+   * During the grace what fell due before it is passed over. Behind it the floor is raised: the
    * sweep lowers it to what it finds.
    */
   #listFrom(armed: Armed, nowUs: number): { afterKey: string } {
-    const { startedUs, graceEndUs } = this.#options.timeline;
-    if (nowUs < graceEndUs) return { afterKey: duePrefix + numberLevel(startedUs + 1) };
+    const { graceBeginUs, graceEndUs } = this.#options.timeline;
+    if (nowUs < graceEndUs) return { afterKey: duePrefix + numberLevel(graceBeginUs + 1) };
     const afterKey = duePrefix + numberLevel(armed.floorUs);
     armed.floorUs = nowUs;
     return { afterKey };

@@ -67,6 +67,30 @@ test("no message expires at a node whose clock has jumped ahead alone", async ()
   expect(again.payloads("t")).toEqual(["fresh"]);
 });
 
+test.each([7_200_000, -7_200_000])(
+  "behind a step of all clocks by %i ms, nodes started before and since agree on when sessions end",
+  async (stepMs) => {
+    const { machines, clock } = await start("all clocks step", { mqtt: { restartGrace: "8s" } });
+    const [before, , since] = machines as [MqttMachine, MqttMachine, MqttMachine];
+    /** Whether a session of an hour was there. */
+    const visit = async (machine: MqttMachine, clientId: string) => {
+      const client = await SimClient.connect(machine, clientId);
+      client.drop();
+      await clock.advance(200);
+      return client.received.some((packet) => packet.type === "connack" && packet.sessionPresent);
+    };
+    await visit(before, "away at the step");
+    for (const machine of machines) machine.clockAheadMs = stepMs;
+    await clock.advance(4_000);
+    expect(await visit(before, "away at the step")).toBe(true);
+    await since.stop();
+    await cluster?.start();
+    await clock.advance(8_000);
+    await visit(before, "wanders");
+    expect([await visit(since, "wanders"), await visit(before, "wanders")]).toEqual([true, true]);
+  },
+);
+
 const clean = { cleanStart: true, properties: {} } as const;
 
 test("SUBACK at one node means that what is acked at any other comes, in order and once", async () => {
