@@ -182,3 +182,19 @@ test("clients of a node that is evacuated are sent away for good, at a rate, unt
   expect(gone()).toBeLessThan(4);
   await first.clock.runUntil(() => gone() === 4);
 });
+
+test("a node that is forgotten while it runs sends its clients away, and lets nobody in again", async () => {
+  const [first, second] = await start("forgotten");
+  const client = await SimClient.connect(first, "client", { properties: {} });
+  const { port } = memberOf(second);
+  await first.clock.complete(port.setReplicas(1));
+  await first.clock.complete(port.steer("forget", 1));
+  await first.clock.advance(3_000);
+  expect(lastWord(client)?.[0]).toBe(0x9d);
+  // As `clients admit` does.
+  brokerOf(first).openDoor();
+  await first.clock.advance(500);
+  expect((await SimClient.connect(first, "late", { properties: {} })).received).toMatchObject([
+    { type: "connack", reasonCode: 0x9d },
+  ]);
+});

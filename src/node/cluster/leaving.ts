@@ -2,7 +2,8 @@
 //
 // At a stop leaderships are handed over first, so that clients that go elsewhere find a cluster at
 // rest; meanwhile nobody is let in. An evacuation, which is for good, sends the clients away at a rate,
-// and lets them in again when it is taken back.
+// and lets them in again when it is taken back. A node that hears that it was forgotten sends them away
+// too: no other node speaks to it any more.
 
 import type { Cancel } from "../../base/index.ts";
 import type { Broker } from "../../broker/index.ts";
@@ -52,8 +53,11 @@ export class Leaving {
 
   async #look(): Promise<void> {
     const { roster, node } = this.#member;
-    const isLeaving = roster.roster.sites.get(node)?.state === "evacuating";
-    if (isLeaving && !this.#isEvacuating) await this.#broker.shutDoor(true);
+    const state = roster.roster.sites.get(node)?.state;
+    const isLeaving = state === "evacuating" || state === "left";
+    // An operator may have opened it since: who came in would be sent away at the next look.
+    const isShut = this.#isEvacuating && this.#broker.isDoorShut;
+    if (isLeaving && !isShut) await this.#broker.shutDoor(true);
     if (!isLeaving && this.#isEvacuating) this.#broker.openDoor();
     this.#isEvacuating = isLeaving;
     const perLook = (this.#context.settings.cluster.moveRate * lookMs) / 1_000;
