@@ -112,6 +112,8 @@ export const streamCounterHelp = {
 
 /** Of one peer: the table's address, the configured one, and a few that it has said. */
 const reasonsMax = 8;
+/** A node that has left dials twice a second until it is switched off. */
+const refusalAgainMs = 60_000;
 const ended = "the connection ended";
 /** TLS 1.3 judges the certificate of the side that dials behind that side's handshake. */
 const endedUnderTls =
@@ -147,6 +149,8 @@ export class StreamTransport implements Transport {
   /** In the order in which they came. */
   readonly #accepted = new Set<ByteConnection>();
   readonly #speakers: Speakers;
+  /** When each reason for a refusal was last logged. */
+  readonly #refusedMs = new Map<string, number>();
   #events: TransportEvents | undefined;
   #listener: Listener | undefined;
   #life: OwnLife | undefined;
@@ -500,13 +504,17 @@ export class StreamTransport implements Transport {
   }
 
   #welcome(connection: NamedConnection, bytes: Buffer): boolean {
-    const { logger } = this.#components;
+    const { clock, logger } = this.#components;
     const refusal = this.#refusalOf(connection, bytes);
     connection.write(this.#hello(refusal ?? ""));
     if (refusal === undefined) return true;
     this.counters.refused++;
     // Told by the side that dials, once: a successor at the address of a dead member is no fault.
     if (refusal === otherSite) return false;
+    const toldMs = this.#refusedMs.get(refusal);
+    if (toldMs !== undefined && clock.elapsedMs() - toldMs < refusalAgainMs) return false;
+    if (this.#refusedMs.size >= reasonsMax) this.#refusedMs.clear();
+    this.#refusedMs.set(refusal, clock.elapsedMs());
     const error = raftErrors.peerRefused({ address: connection.remote, reason: refusal });
     logger.warn("raft.peer_refused", { remote: connection.remote, reason: error.message });
     return false;

@@ -217,6 +217,15 @@ test("a connection stays while bytes arrive on it, however long a frame takes", 
   expect([one.frames, two.downs]).toEqual([[], []]);
 });
 
+test("a site that has left and dials on is a line a minute in the log, and counted each time", async () => {
+  const streams = new Streams();
+  const [left, member] = [await streams.site(1), await streams.site(2)];
+  left.transport.setPeers([member.member]);
+  await streams.clock.advance(90_000);
+  expect(streams.said.filter((line) => line.includes("raft.peer_refused"))).toHaveLength(2);
+  expect(member.transport.counters.refused).toBeGreaterThan(50);
+});
+
 test("a site that is no member, another cluster or another site at the address is refused by name", async () => {
   const streams = new Streams();
   const one = await streams.site(1);
