@@ -124,8 +124,7 @@ export class LocalStore implements Store {
   readonly #databases: Databases;
   readonly #groups: Groups;
   readonly #subscribers = new Set<SubscriberState>();
-  /** By ordinal. */
-  readonly #sources: ShardSource[] = [];
+  readonly #byOrdinal: Array<ShardSource | undefined> = [];
   readonly #shared: SharedCatalogue | undefined;
   /** Log databases that `start` opens. */
   readonly #announced: DatabaseRecord[] = [];
@@ -145,7 +144,7 @@ export class LocalStore implements Store {
     this.catchUp = new CatchUpTurns(components.clock, components.log, this.counters);
     this.readAhead = new ReadAhead(settings.readAheadBytesMax, this.counters);
     this.openSlabs = new OpenSlabs(settings.openSlabsMax, settings.restingTriesBytesMax);
-    this.#interest = new InterestTable((ordinal) => this.#sources[ordinal]?.appliedUs ?? 0);
+    this.#interest = new InterestTable((ordinal) => this.#byOrdinal[ordinal]?.appliedUs ?? 0);
     this.#groups = new Groups(settings, {
       ...components,
       volumeBytes,
@@ -298,7 +297,7 @@ export class LocalStore implements Store {
     for (const each of opened) {
       if (each.status === "rejected") throw each.reason;
       this.#databases.activate(each.value);
-      for (const log of each.value.sources) this.#sources[log.ordinal] = log;
+      for (const log of each.value.sources) this.#byOrdinal[log.ordinal] = log;
     }
     const { log } = this.#components;
     if (log.damage.length > 0 && this.#shared === undefined) await this.#checkpointer.leaveLog();
@@ -579,7 +578,7 @@ export class LocalStore implements Store {
     // Filters that came while it was opened know nothing of what was applied by then.
     for (const { ordinal, appliedUs } of logs) this.#interest.mayHaveMatched(ordinal, appliedUs);
     for (const log of logs) {
-      this.#sources[log.ordinal] = log;
+      this.#byOrdinal[log.ordinal] = log;
       for (const subscriber of this.#subscribers) subscriber.addSource(log);
     }
     const pause = () => sleep(this.#components.clock, leaderWaitMs);
@@ -588,6 +587,7 @@ export class LocalStore implements Store {
 
   #closing({ sources: logs }: OpenDatabase): void {
     for (const log of logs) {
+      this.#byOrdinal[log.ordinal] = undefined;
       for (const subscriber of this.#subscribers) subscriber.removeSource(log);
     }
   }

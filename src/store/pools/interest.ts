@@ -99,6 +99,7 @@ export class InterestTable<Use> implements InterestFace {
     if (ordinal === undefined) return;
     this.#ordinals.delete(shard);
     this.#gone[ordinal] = undefined;
+    this.#times.clearShard(ordinal);
   }
 
   /** Shards that are there, in order of their ordinals. */
@@ -380,6 +381,7 @@ export class InterestTable<Use> implements InterestFace {
     const row = this.#freeRows.pop() ?? this.#rowsEnd++;
     this.#times.reach(row);
     for (let ordinal = 0; ordinal < this.#shards.length; ordinal++) {
+      if (this.#gone[ordinal] === undefined) continue;
       const shard = this.#shards[ordinal] as ShardNumber;
       // What was applied before nobody has matched with this filter: it may have matched, and last.
       const latestUs = Math.max(start.get(shard) ?? 0, this.#appliedUs(ordinal));

@@ -52,6 +52,12 @@ export class MatchTimesTable {
     return this.#blocks.push(Array.from({ length: this.#blockCount }, createBlock)) - 1;
   }
 
+  /** Gives the memory of its times back: it is as a new one. */
+  clearShard(ordinal: number): void {
+    this.#dirty[ordinal] = 0;
+    this.#blocks[ordinal] = Array.from({ length: this.#blockCount }, createBlock);
+  }
+
   /** Room for a row that was not used before. */
   reach(row: number): void {
     if (row >>> blockBits < this.#blockCount) return;

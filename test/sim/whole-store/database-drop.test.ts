@@ -1,7 +1,9 @@
 // What comes in the way of a drop of a database (docs/decisions/028-dropping-a-database.md).
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import type { DatabaseSpec, LocalStore, OwedReaders } from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -195,3 +197,16 @@ test.each(["verify", "repack", "compact"] as const)(
     }
   },
 );
+
+test("the shards of a dropped database do not stay in memory", async () => {
+  const { m, store, operator } = await start();
+  const spy = vi.spyOn(LogShard.prototype, "append");
+  await m.clock.complete(put(store, "metrics/1"));
+  const shard = new WeakRef(spy.mock.contexts[0] as LogShard);
+  spy.mockRestore();
+  await m.clock.complete(operator.dropDatabase("metrics"));
+  await m.clock.complete(put(store, "other"));
+  await m.clock.advance(2_000);
+  await collectGarbage();
+  expect([shard.deref() === undefined, isThere(store)]).toEqual([true, false]);
+});

@@ -306,3 +306,14 @@ test("among many filters a load tells those that have a row from their neighbour
   const times = filters.map((filter) => table.lastMatchUs(filter, 1));
   expect(times).toEqual(filters.map((_, n) => (n % 3 === 0 ? 0 : 9)));
 });
+
+test("a shard that is gone keeps no times, neither of the filters before nor of later ones", () => {
+  const table = createTable(2);
+  const start = new Map([1, 2].map((shard) => [shard, 7]));
+  const before = table.addUse("before", start, {});
+  table.removeShard(1);
+  const later = table.addUse("later", start, {});
+  for (const entry of [before, later]) {
+    expect([0, 1].map((ordinal) => table.lastMatchOf(entry, ordinal))).toEqual([0, 7]);
+  }
+});
