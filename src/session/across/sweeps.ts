@@ -28,7 +28,13 @@ export type SweepParts = {
   readonly keptWills: KeptWills;
 };
 
-type Led = { readonly sinceMs: number; duesMs: number[]; isBusy: boolean };
+type Led = {
+  readonly sinceMs: number;
+  duesMs: number[];
+  isBusy: boolean;
+  /** Marks of wills at the last look, by commit time: since when each has been seen here. */
+  marksMs: ReadonlyMap<number, number>;
+};
 
 const lookMs = 1_000;
 /** A new leader may have been away itself: so long it may take to reach the others. */
@@ -96,6 +102,7 @@ export class Sweeps {
         sinceMs: nowMs,
         duesMs: [nowMs, ...this.#duesMs()],
         isBusy: false,
+        marksMs: new Map(),
       };
       this.#led.set(shard, led);
       if (gone > 0) led.duesMs.push(nowMs + this.#graceMs());
@@ -130,7 +137,7 @@ export class Sweeps {
     try {
       const [first] = await shard.list(duePrefix, { countMax: 1 });
       if (first !== undefined && dueOfKey(first.key) <= timeline.nowUs()) timers.sweep(shard);
-      await this.#adoptWills(shard);
+      await this.#adoptWills(shard, led);
       await this.#forgetFences(shard);
       if (isDue && !this.#isStopped) await this.#settleLost(shard, led, nowMs);
     } catch (error) {
@@ -159,11 +166,17 @@ export class Sweeps {
     }
   }
 
-  async #adoptWills(shard: MapShard): Promise<void> {
+  async #adoptWills(shard: MapShard, led: Led): Promise<void> {
     const { wills, context } = this.#parts;
     const marks = await shard.list(firePrefix, { countMax: marksMax });
     const leftUs = context.clock.wallUs() - this.#graceMs() * 1000;
-    const left = marks.filter(({ timeUs }) => timeUs < leftUs);
+    // Behind a clock that was set back, commit times stay ahead of it.
+    const nowMs = this.#nowMs();
+    const seenMs = (timeUs: number): number => led.marksMs.get(timeUs) ?? nowMs;
+    led.marksMs = new Map(marks.map(({ timeUs }) => [timeUs, seenMs(timeUs)]));
+    const left = marks.filter(
+      ({ timeUs }) => timeUs < leftUs || nowMs - seenMs(timeUs) > this.#graceMs(),
+    );
     if (left.length > 0 && !this.#isStopped) await wills.adopt(left);
   }
 

@@ -248,6 +248,18 @@ describe("wills half published", () => {
     expect(world.keys().filter((key) => key.startsWith("fire/"))).toEqual([]);
   });
 
+  test("it waits no longer where the clocks were set back, and commit times lie ahead", async () => {
+    const one = await world.node(2).client("s").connect({ will: bye });
+    clock.stepWall(-7_200_000_000);
+    one.session?.detach({ kind: "lost", expiryS: undefined }).catch(() => undefined);
+    await clock.runUntil(() => world.keys().some((key) => key.startsWith("fire/")));
+    world.node(2).kill();
+    await clock.advance(graceMs - 2_000);
+    expect(world.wills).toEqual([]);
+    await clock.advance(5_000);
+    expect(world.wills).toEqual(["s w bye"]);
+  });
+
   test("its client's next connection finds it, and no leader repeats it", async () => {
     const one = await world.node(2).client("s").connect({ will: bye });
     const closing = one.session?.detach({ kind: "lost", expiryS: undefined });
