@@ -120,6 +120,8 @@ export class FlagstoneEmitter {
   readonly #clock: Clock;
   /** Lets the client read on. */
   #resume: (() => void) | undefined;
+  /** Of a close that waits until the client has been given all. */
+  #endClient: (() => void) | undefined;
   /** As the broker said last: the client forgets it with its connection. */
   #packetBytesMax = packetBytesMaxDefault;
   #unanswered = 0;
@@ -229,7 +231,7 @@ export class FlagstoneEmitter {
     return this;
   }
 
-  /** Ends the client; what is still on its way is told AEDES_CLOSED. */
+  /** Sends what waits, if it is connected, and ends the client; the rest is told AEDES_CLOSED. */
   close(done: () => void = () => undefined): this {
     this.closed = true;
     for (const { finish } of [...this.#awaited.values()]) finish(aedesErrors.closed());
@@ -241,9 +243,17 @@ export class FlagstoneEmitter {
       for (const finish of this.#pending) finish(aedesErrors.closed());
       done();
     };
-    // Without a connection there is nothing that a patient end could wait for, and it would for ever.
-    this.#client.on("close", ended);
-    this.#client.end(!this.#client.connected, ended);
+    this.#endClient = () => {
+      this.#endClient = undefined;
+      // Without a connection there is nothing that a patient end could wait for, and it would for ever.
+      this.#client.end(!this.#client.connected, ended);
+    };
+    this.#client.on("close", () => {
+      this.#endClient?.();
+      ended();
+    });
+    if (this.#client.connected) this.#send();
+    else this.#endClient();
     return this;
   }
 
@@ -255,7 +265,10 @@ export class FlagstoneEmitter {
       const limit = this.#client.serverProperties?.receiveMaximum ?? receiveMaximumDefault;
       while (!this.#isAway && this.#unanswered < limit) {
         const next = this.#unsent.shift();
-        if (next === undefined) return;
+        if (next === undefined) {
+          this.#endClient?.();
+          return;
+        }
         this.#unanswered++;
         this.#client.publish(next.topic, next.payload, { qos: 1 }, (error) => {
           this.#unanswered--;

@@ -344,3 +344,28 @@ test("a message arrives as it was emitted, whatever its fields are called; other
   await new Promise((resolve) => emitter.emit(message, resolve));
   expect(heard).toEqual([message]);
 });
+
+test("a close lets out what waits beyond the Receive Maximum", async () => {
+  const emitter = build();
+  await emit(emitter, "a");
+  const emitted = Array.from({ length: 1_010 }, () => emit(emitter, "a"));
+  await new Promise<void>((resolve) => emitter.close(resolve));
+  expect((await Promise.all(emitted)).filter(Boolean)).toEqual([]);
+});
+
+// MQTT.js stops sending them when it is ended, and waits for their answers all the same.
+test("a close ends also while messages are sent anew", async () => {
+  const emitter = build();
+  const client = clients.at(-1)!;
+  await emit(emitter, "a");
+  const lost = cut(client);
+  const emitted = [emit(emitter, "a"), emit(emitter, "a")];
+  await lost;
+  client.reconnect({ outgoingStore: client.outgoingStore });
+  await new Promise<void>((resolve) => {
+    client.on("packetsend", ({ cmd }) => {
+      if (cmd === "publish" && !emitter.closed) emitter.close(resolve);
+    });
+  });
+  expect(await Promise.all(emitted)).toEqual([undefined, undefined]);
+});
