@@ -24,6 +24,7 @@ import {
   readBacklog,
   type WriteAheadLog,
 } from "../log/index.ts";
+import { freePath } from "./mending.ts";
 
 export type BacklogsParts = {
   /** Folder of the shard. */
@@ -165,8 +166,7 @@ export class Backlogs {
 
   async #setAside(path: string): Promise<void> {
     const { disk, quarantineDir } = this.#parts;
-    await disk.makeDir(quarantineDir);
-    await disk.rename(path, joinPath(quarantineDir, path.split("/").slice(-3).join("-")));
+    await disk.rename(path, await freePath(path, this.#parts));
     await disk.syncDir(quarantineDir);
   }
 

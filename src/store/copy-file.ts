@@ -75,7 +75,8 @@ export async function readCopy<T>(
     const bytes = await readFile(disk, path);
     const copy = decodeCopy(bytes, read);
     if (copy !== undefined) return copy;
-    const name = [...dir.split("/").slice(-2), fileName].join("-");
+    // It stays until it is written anew: the same damage, found again, must take no more room.
+    const name = [...dir.split("/").slice(-2), fileName, crc32(bytes).toString(16)].join("-");
     const quarantinePath = joinPath(quarantineDir, name);
     await disk.makeDir(quarantineDir);
     await replaceFile(disk, quarantinePath, bytes);

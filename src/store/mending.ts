@@ -88,8 +88,11 @@ export async function endMending(path: string, { disk }: MendParts): Promise<voi
   await disk.syncDir(parentDir(path));
 }
 
-/** Where a store goes in the quarantine, which may have earlier ones of its name. */
-export async function freePath(path: string, { disk, quarantineDir }: MendParts): Promise<string> {
+/** Where a store or a file of a shard goes in the quarantine, which may have others of its name. */
+export async function freePath(
+  path: string,
+  { disk, quarantineDir }: Pick<MendParts, "disk" | "quarantineDir">,
+): Promise<string> {
   await disk.makeDir(quarantineDir);
   const levels = path.split("/");
   const isSlab = parseFolderName(levels.at(-2) ?? "") !== undefined;

@@ -4,6 +4,8 @@ import fs from "node:fs";
 import { expect, test } from "vitest";
 import { nodeDisk as disk, silentLogger, systemClock } from "../../../src/base/index.ts";
 import { createClassicDriver } from "../../../src/kv/index.ts";
+import { Backlogs } from "../../../src/store/backlogs.ts";
+import { type CopyPlace, readCopy } from "../../../src/store/copy-file.ts";
 import { openMended } from "../../../src/store/mending.ts";
 import { firstCheckpoint } from "../../../src/store/shard-store.ts";
 import { openShardStore } from "../../../src/store/shard-store-open.ts";
@@ -65,3 +67,32 @@ test("a slab is set aside also where the quarantine has one of its name", () =>
     const name = "db-shard-g00000001-blocks";
     expect(fs.readdirSync(quarantineDir).sort()).toEqual([name, `${name}-2`]);
   }));
+
+/** Damages a file of a shard with each text in turn. What the quarantine has behind that. */
+function quarantined(name: string, texts: string[], find: (place: CopyPlace) => Promise<unknown>) {
+  return withTemporaryFolder(async (root) => {
+    const [dir, quarantineDir] = [`${root}/db/shard`, `${root}/quarantine`];
+    fs.mkdirSync(dir, { recursive: true });
+    for (const text of texts) {
+      fs.writeFileSync(`${dir}/${name}`, text);
+      await find({ ...parts, dir, quarantineDir });
+    }
+    const read = (kept: string) => fs.readFileSync(`${quarantineDir}/${kept}`, "utf8");
+    return fs.readdirSync(quarantineDir).map(read).sort();
+  });
+}
+
+test("a damaged backlog file replaces no earlier one in the quarantine", async () => {
+  const kept = await quarantined("backlog-00000001", ["one", "two"], async (place) => {
+    const backlogs = new Backlogs(place);
+    await backlogs.replay(1, () => undefined);
+    backlogs.release(1);
+    await backlogs.settled();
+  });
+  expect(kept).toEqual(["one", "two"]);
+});
+
+test("a damaged copy replaces no earlier one in the quarantine, and is kept once", async () => {
+  const find = (place: CopyPlace) => readCopy(place, "store.copy", () => undefined);
+  expect(await quarantined("store.copy", ["one", "two", "two"], find)).toEqual(["one", "two"]);
+});
