@@ -31,6 +31,8 @@ export class ApiKeys {
   readonly #path: string;
   readonly #components: KeyComponents;
   #keys: readonly StoredKey[];
+  /** Ids that hold no more, though their removal may wait behind other changes. */
+  readonly #revoking = new Set<string>();
   #saving: Promise<void> = Promise.resolve();
   #revoked: () => void = () => undefined;
 
@@ -66,14 +68,14 @@ export class ApiKeys {
   find(text: string): ApiKey | undefined {
     const id = /^fs_([a-z0-9]{8})_[A-Za-z0-9_-]{43}$/.exec(text)?.[1];
     const key = this.#keys.find((each) => each.id === id);
-    if (key === undefined) return undefined;
+    if (key === undefined || this.#revoking.has(key.id)) return undefined;
     const isRight = timingSafeEqual(Buffer.from(hashOf(text), "hex"), Buffer.from(key.hash, "hex"));
     return isRight ? key : undefined;
   }
 
   /** Whether a key still holds. */
   has(id: string): boolean {
-    return this.#keys.some((each) => each.id === id);
+    return !this.#revoking.has(id) && this.#keys.some((each) => each.id === id);
   }
 
   /** Called when keys may have been revoked: what they opened has to end. */
@@ -100,18 +102,20 @@ export class ApiKeys {
 
   /** @throws ADMIN_THING_NOT_FOUND, ADMIN_LAST_ADMIN_KEY. */
   delete(id: string): Promise<void> {
-    return this.#change((keys) => {
+    if (this.#keys.some((key) => key.role === "admin" && key.id !== id && this.has(key.id))) {
+      this.#revoking.add(id);
+      this.#revoked();
+    }
+    const removed = this.#change((keys) => {
       const rest = keys.filter((each) => each.id !== id);
       if (rest.length === keys.length) throw adminErrors.thingMissing({ thing: "key", name: id });
       if (!rest.some(({ role }) => role === "admin")) throw adminErrors.lastAdmin({ id });
       return rest;
     });
+    return removed.finally(() => this.#revoking.delete(id));
   }
 
-  /**
-   * In force before it is written, so that a revoked key ends now. One after the other: none builds
-   * on a change that fails.
-   */
+  /** In force before it is written. One after the other: none builds on a change that fails. */
   #change(changed: (keys: readonly StoredKey[]) => readonly StoredKey[]): Promise<void> {
     const saved = this.#saving.then(async () => {
       const before = this.#keys;

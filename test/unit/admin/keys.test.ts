@@ -127,3 +127,17 @@ test("a key whose making failed is not written along with the next change", asyn
     expect(each.list().map(({ name }) => name)).toEqual(["first", "v"]);
   }
 });
+
+test("a revoked key ends at once, also while an earlier change waits for the disk", async () => {
+  const { open, clock, disk } = machine();
+  const { keys } = await open();
+  const { id, secret } = await clock.complete(keys.create("v", "viewer"));
+  disk.inject({ on: "fdatasync", hangs: true });
+  void keys.create("w", "viewer");
+  await clock.advance(100);
+  const told: boolean[] = [];
+  keys.onRevoked(() => told.push(keys.has(id)));
+  void keys.delete(id);
+  await clock.advance(100);
+  expect([keys.find(secret), told]).toEqual([undefined, [false]]);
+});
