@@ -184,10 +184,13 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   giveUp(shards: readonly ShardNumber[]): void {
     for (const reader of this.#readers) {
       const { source } = reader;
-      if (this.#closed || !shards.includes(source.number) || this.#isAtTail(reader)) continue;
-      const missed = source.missedToTail(this.#wantedAfter(reader), this.#wants(reader));
+      if (this.#closed || !shards.includes(source.number) || reader.mode === "tail") continue;
+      // One that misses nothing is moved too: its port may wait to hear that it has read all.
+      const missed = this.#isAtTail(reader)
+        ? undefined
+        : source.missedToTail(this.#wantedAfter(reader), this.#wants(reader));
       letGo(reader);
-      reader.positionUs = Math.max(reader.positionUs, missed.toUs);
+      reader.positionUs = Math.max(reader.positionUs, missed?.toUs ?? source.appliedUs);
       try {
         this.#port.moved(source.number, reader.positionUs);
         this.#tellMissed(missed);

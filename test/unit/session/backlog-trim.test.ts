@@ -207,3 +207,27 @@ test.each([true, false])(
     expect(await dropped()).toBe(6);
   },
 );
+
+test("a database that goes while it is read behind its last match holds up no pass", async () => {
+  const { world, store, s, send, got } = await withBacklog(2, 0);
+  const { clock } = world;
+  const { operator } = store;
+  await clock.complete(operator.createDatabase({ name: "d", shards: 1, topics: ["t/d", "u"] }));
+  await send(1, 1, "t/d");
+  await clock.complete(store.rotate("d"));
+  await send(2, 2, "u");
+  await send(3, 5);
+  const { slabAfter } = LogShard.prototype;
+  const slow = vi.spyOn(LogShard.prototype, "slabAfter");
+  onTestFinished(() => slow.mockRestore());
+  const shard = store.shardOf("t/d", "p");
+  let asked = 0;
+  slow.mockImplementation(function (this: LogShard, positionUs) {
+    if (this.number !== shard || ++asked === 1) return slabAfter.call(this, positionUs);
+    return sleep(clock, 1_000).then(() => undefined);
+  });
+  await s.connect();
+  await world.advance(10);
+  await clock.complete(operator.dropDatabase("d", { force: true, giveUp: async () => undefined }));
+  expect(await got()).toEqual(["m4", "m5"]);
+});
