@@ -2,7 +2,7 @@
 // monotonic while the broker runs, so that a step of the wall clock ends no session.
 //
 // On a cluster other nodes judge by the times that this one has written, whenever they were started.
-// There it follows the steps of the clock that they have agreed on, each with the grace of a start
+// There it follows the steps of their agreed clock, a large one with the grace of a start
 // (docs/decisions/111-clocks-that-jump.md).
 
 import type { Clock } from "../base/index.ts";
@@ -10,6 +10,8 @@ import { effectiveUs } from "./core/deadline.ts";
 
 /** Deadlines are given in seconds: less is no step. */
 const offUsMax = 1_000_000;
+/** A machine may be set by so much alone, and so often that a grace for each would never end. */
+const smallStepUsMax = 10_000_000;
 
 export class Timeline {
   readonly #clock: Clock;
@@ -17,6 +19,7 @@ export class Timeline {
   readonly #isShared: boolean;
   #setUs: number;
   #setMs: number;
+  #graceBeginUs: number;
   /** Start of this process, wall microseconds: also its boot number. */
   readonly startedUs: number;
 
@@ -26,6 +29,7 @@ export class Timeline {
     this.#isShared = terms.isShared;
     this.#setMs = clock.elapsedMs();
     this.#setUs = clock.wallUs();
+    this.#graceBeginUs = this.#setUs;
     this.startedUs = this.#setUs;
   }
 
@@ -33,23 +37,25 @@ export class Timeline {
     const nowMs = this.#clock.elapsedMs();
     const nowUs = this.#setUs + Math.floor((nowMs - this.#setMs) * 1000);
     const wallUs = this.#isShared ? this.#clock.wallUs() : nowUs;
-    if (Math.abs(wallUs - nowUs) <= offUsMax) return nowUs;
+    const offUs = Math.abs(wallUs - nowUs);
+    if (offUs <= offUsMax) return nowUs;
+    if (offUs > smallStepUsMax) this.#graceBeginUs = wallUs;
     this.#setMs = nowMs;
     this.#setUs = wallUs;
     return wallUs;
   }
 
-  /** The start, or the last step that `nowUs` has followed. */
+  /** The start, or the last large step that `nowUs` has followed. */
   get graceBeginUs(): number {
-    return this.#setUs;
+    return this.#graceBeginUs;
   }
 
   get graceEndUs(): number {
-    return this.#setUs + this.#graceUs;
+    return this.#graceBeginUs + this.#graceUs;
   }
 
   /** A deadline has passed and counts. */
   hasPassed(dueUs: number): boolean {
-    return this.nowUs() >= effectiveUs(dueUs, this.#setUs, this.#graceUs);
+    return this.nowUs() >= effectiveUs(dueUs, this.#graceBeginUs, this.#graceUs);
   }
 }

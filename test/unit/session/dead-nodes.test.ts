@@ -38,6 +38,16 @@ describe("a node that is gone", () => {
     expect(world.wills).toEqual(["s w bye"]);
   });
 
+  test("clocks that are set by seconds again and again hold back neither will nor expiry", async () => {
+    await world.node(2).client("s").connect({ will: bye, expiryS: 1 });
+    world.node(2).kill();
+    for (const stepS of [2, -2, 2, 2, -2]) {
+      await clock.advance(graceMs / 3);
+      clock.stepWall(stepS * 1_000_000);
+    }
+    expect([world.wills, world.keys()]).toEqual([["s w bye"], []]);
+  });
+
   test("a client that comes back to another node in time has lost nothing, not even its will", async () => {
     await world.node(2).client("s").connect({ will: bye });
     world.node(2).kill();
