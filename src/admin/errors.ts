@@ -99,6 +99,12 @@ export const adminErrors = defineErrors({
     message: "cannot {verb} task {task}: it is {state}",
     help: "Running tasks pause, paused ones resume, both are cancelled; ended ones are forgotten.",
   },
+  nodeLeaving: {
+    code: "ADMIN_NODE_LEAVING",
+    kind: "conflict",
+    message: "this node is leaving its cluster, or has left it, and takes no clients",
+    help: "`flagstone cluster stay` takes an evacuation back. A node that was forgotten joins anew.",
+  },
   exportNoRoom: {
     code: "ADMIN_EXPORT_NO_ROOM",
     kind: "limit",

@@ -57,6 +57,7 @@ export interface DoorPort {
   readonly count: number;
   /** Resolves when nobody is let in any more. `isForGood`: MQTT 5 clients hear 0x9D, else 0x9C. */
   shut(isForGood: boolean): Promise<void>;
+  /** It stays shut where the node leaves its cluster. */
   open(): void;
   /** Sends so many elsewhere; returns how many those were. */
   moveSome(countMax: number): number;

@@ -331,8 +331,11 @@ export class Broker implements ConnectionOwner {
     return this.#moves.shut(isForGood);
   }
 
+  /** Its node leaves the cluster: a door that is shut does not open meanwhile. */
+  isLeaving = false;
+
   openDoor(): void {
-    this.#moves.open();
+    if (!this.isLeaving) this.#moves.open();
   }
 
   get isDoorShut(): boolean {

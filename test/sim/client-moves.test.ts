@@ -193,7 +193,6 @@ test("a node that is forgotten while it runs sends its clients away, and lets no
   expect(lastWord(client)?.[0]).toBe(0x9d);
   // As `clients admit` does.
   brokerOf(first).openDoor();
-  await first.clock.advance(500);
   expect((await SimClient.connect(first, "late", { properties: {} })).received).toMatchObject([
     { type: "connack", reasonCode: 0x9d },
   ]);

@@ -4,6 +4,7 @@ import type { Clock } from "../../base/index.ts";
 import type { SessionQuery } from "../../session/index.ts";
 import { limitDefault } from "../contract/values.ts";
 import type { AnswerOf, InputOf } from "../contract.ts";
+import { adminErrors } from "../errors.ts";
 import { given, type Handlers, missing, pageRequest, type Running } from "../handler-types.ts";
 import { messageView, payloadShown } from "../message-view.ts";
 import {
@@ -66,6 +67,7 @@ export function sessionHandlers(
       const { door } = running();
       await tasks.cancelEvacuations();
       door.open();
+      if (door.isShut) throw adminErrors.nodeLeaving({});
       return { done: true };
     },
     listSessions: async ({ query: { after, limit, ...filters } }) => {

@@ -32,7 +32,10 @@ type Ready = NonNullable<Viewed["ready"]>;
 
 function listenerCheck(listeners: Ready["listeners"], broker: Ready["broker"]): Check {
   if (broker?.isDoorShut === true) {
-    const message = "clients are sent to other nodes: `flagstone clients admit` ends that";
+    const why = broker.isLeaving
+      ? "this one is leaving the cluster"
+      : "`flagstone clients admit` ends that";
+    const message = `clients are sent to other nodes: ${why}`;
     return { name: "listeners", state: "failed", message };
   }
   return {

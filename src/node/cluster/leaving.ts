@@ -17,7 +17,6 @@ export class Leaving {
   readonly #context: AssembleContext;
   readonly #member: ClusterNode;
   readonly #broker: Broker;
-  #isEvacuating = false;
   #isClosed = false;
   #cancel: Cancel | undefined;
 
@@ -32,7 +31,7 @@ export class Leaving {
     this.#isClosed = true;
     this.#cancel?.();
     if (isAlone(this.#member)) return;
-    if (!this.#isEvacuating) await this.#broker.shutDoor(false);
+    if (!this.#broker.isLeaving) await this.#broker.shutDoor(false);
     await this.#member.controller.drain(drainMs);
   }
 
@@ -55,11 +54,10 @@ export class Leaving {
     const { roster, node } = this.#member;
     const state = roster.roster.sites.get(node)?.state;
     const isLeaving = state === "evacuating" || state === "left";
-    // An operator may have opened it since: who came in would be sent away at the next look.
-    const isShut = this.#isEvacuating && this.#broker.isDoorShut;
-    if (isLeaving && !isShut) await this.#broker.shutDoor(true);
-    if (!isLeaving && this.#isEvacuating) this.#broker.openDoor();
-    this.#isEvacuating = isLeaving;
+    const wasLeaving = this.#broker.isLeaving;
+    if (isLeaving && !wasLeaving) await this.#broker.shutDoor(true);
+    this.#broker.isLeaving = isLeaving;
+    if (wasLeaving && !isLeaving) this.#broker.openDoor();
     const perLook = (this.#context.settings.cluster.moveRate * lookMs) / 1_000;
     if (isLeaving) this.#broker.moveSome(Math.ceil(perLook));
   }

@@ -12,6 +12,7 @@ import {
 } from "../../../src/base/index.ts";
 import type { GenerationInfo, ShardInfo, WorkOptions } from "../../../src/store/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
+import { adminWorld } from "../../support/admin-world.ts";
 
 function machine(stepMs = 1000) {
   const clock = new SimClock();
@@ -398,4 +399,11 @@ test("a task that fails behind its resumption stays failed", async () => {
   for (const verb of ["pause", "resume"] as const) await clock.complete(tasks.steer(id, verb));
   await pass(10_000);
   expect([tasks.get(id).state, dropped]).toEqual(["failed", []]);
+});
+
+test("a node that leaves its cluster does not say that it takes clients again", async () => {
+  const { ask, node } = await adminWorld();
+  Object.assign(node.parts.door, { isShut: true });
+  const { status, json } = await ask("/api/v1/clients/admit", { method: "POST" });
+  expect([status, json]).toMatchObject([409, { code: "ADMIN_NODE_LEAVING" }]);
 });
