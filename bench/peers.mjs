@@ -207,6 +207,10 @@ async function measureOnFresh(scenarios, brokers, place) {
     for (const broker of brokers)
       running.push(await startBroker(broker, { dir, core: cores.broker, nodeArgs }));
     for (const scenario of scenarios) await measure(scenario, running, place, cores.load);
+  } catch (cause) {
+    const ended = running.find((broker) => broker.endedBy() !== null);
+    if (ended === undefined) throw cause;
+    throw new Error(`${ended.name} has ended in a run, with ${ended.endedBy()}`, { cause });
   } finally {
     for (const broker of running) await broker.stop();
     for (const broker of running.filter(isProfiled)) forgetNames(broker);

@@ -91,6 +91,8 @@ export async function startBroker(
     metricsPort,
     // taskset becomes the program it starts: the id stays.
     pid: child.pid,
+    /** Its signal or exit code; null while it runs. */
+    endedBy: () => child.signalCode ?? child.exitCode,
     freeze: () => child.kill("SIGSTOP"),
     thaw: () => child.kill("SIGCONT"),
     stop: async () => {

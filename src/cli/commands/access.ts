@@ -119,14 +119,18 @@ export const reload: Command = askCommand({
 });
 
 function changesText({ changes, dryRun }: AnswerOf<"reloadConfig">): string {
-  if (changes.length === 0) return "nothing has changed\n";
+  const files = "users, rules, keys and certificates";
+  const ending = dryRun
+    ? `nothing was changed, and ${files} were not read (--dry-run)\n`
+    : `${files} were read again\n`;
+  if (changes.length === 0) return `no setting differs\n${ending}`;
   const table = tableOf(changes, [
     { head: "KEY", cell: (row) => row.path },
     { head: "FROM", cell: (row) => row.from },
     { head: "TO", cell: (row) => row.to },
     { head: "TAKES HOLD", cell: (row) => (row.reload === "hot" ? "now" : "at the next start") },
   ]);
-  return dryRun ? `${table}nothing was changed (--dry-run)\n` : table;
+  return table + ending;
 }
 
 // ---------------------------------------------------------------- contexts

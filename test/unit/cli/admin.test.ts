@@ -485,6 +485,13 @@ describe("users and rules of a node", () => {
     expect(world.node.calls.map(({ name }) => name)).toContain("access.replaceRules");
     expect((await run(["acl", "apply", join(folder, "none")])).code).toBe(2);
   });
+
+  test("a reload without new settings does not deny that users may have changed", async () => {
+    expect((await run(["reload"])).out).toBe(
+      "no setting differs\nusers, rules, keys and certificates were read again\n",
+    );
+    expect((await run(["reload", "--dry-run"])).out).toContain("were not read (--dry-run)");
+  });
 });
 
 test("a key that was typed in the wrong place is in no complaint", async () => {

@@ -12,7 +12,7 @@ export const sessions = group("Durable sessions and shared subscriptions.", {
     max: minute,
   }),
   backlogMax: count({
-    doc: "Messages that wait for an absent client. Beyond: the newest are kept at its return.",
+    doc: "Messages that wait for a session, not for a shared group. Beyond: the newest are kept when its client connects, also where it takes over.",
     reload: "restart",
     fallback: "0",
     min: 1,
