@@ -470,7 +470,7 @@ export interface SessionInspector {
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged>;
   /**
    * What waits in these shards is passed over, and counted as lost to each session. But for those that
-   * another node serves. @throws the first failure, when all others are done.
+   * another node serves, if it is reached. @throws the first failure, when all others are done.
    */
   giveUp(shards: readonly number[]): Promise<void>;
   /** Ends every session that matches: 0x98 to who is connected, its will is published. */

@@ -203,7 +203,7 @@ export class SessionRegistry implements Sessions {
         const session = this.#active.get(clientId);
         return session?.durable ? session : undefined;
       },
-      operate: async (owner, operation) => this.#across?.operate(owner, operation),
+      across: () => this.#across,
     });
     this.inspector = inspector;
     this.#timers = new SessionTimers({

@@ -141,6 +141,22 @@ test("a forced drop is counted by all who had a backlog there, at whichever node
   expect(other.payloads("n/1")).toEqual(["kept"]);
 });
 
+test("a forced drop is counted by a session whose node has just died", async () => {
+  const { clock, a, b, c } = await start("orphan");
+  await clock.complete(at(a).createDatabase(metrics));
+  const client = await SimClient.connect(b, "orphan");
+  await client.ask(subscribePacket("m/#", 1), "suback");
+  b.die("kill");
+  await clock.advance(4_000);
+  const writer = await SimClient.connect(a, "writer");
+  for (const text of ["1", "2", "3"]) await sendOnce(writer, text);
+  const { inspector } = c.parts!.broker!.sessions;
+  const giveUp = (shards: readonly number[]) => inspector.giveUp(shards);
+  await clock.complete(at(c).dropDatabase("metrics", { giveUp, force: true }));
+  await SimClient.connect(c, "orphan");
+  expect(await clock.complete(inspector.get("orphan"))).toMatchObject({ dropped: 3 });
+});
+
 test("a publish at QoS 2 stops a drop until it is released", async () => {
   const { clock, a, b, c } = await start("unreleased");
   await clock.complete(at(a).createDatabase(metrics));

@@ -62,8 +62,14 @@ export type InspectorParts = {
   readonly closing: Closing;
   /** The durable session of a connected client. */
   readonly attached: (clientId: string) => DurableSession | undefined;
+  /** Undefined at a node by itself. */
+  readonly across: () => Owners | undefined;
+};
+
+type Owners = {
   /** Has the node that serves a session do it. Undefined: none does any more. */
-  readonly operate: (owner: Owner, operation: Operation) => Promise<boolean | undefined>;
+  operate(owner: Owner, operation: Operation): Promise<boolean | undefined>;
+  isAlive(owner: Owner | undefined): boolean;
 };
 
 const administrativeAction = 0x98;
@@ -286,9 +292,9 @@ export class Inspector implements SessionInspector {
   }
 
   async #operate(operation: Operation): Promise<boolean | undefined> {
-    const { table, operate } = this.#parts;
+    const { table, across } = this.#parts;
     const owner = table.get(operation.clientId)?.elsewhere;
-    return owner === undefined ? undefined : operate(owner, operation);
+    return owner === undefined ? undefined : across()?.operate(owner, operation);
   }
 
   // -------------------------------------------------------------- finding
@@ -450,10 +456,11 @@ export class Inspector implements SessionInspector {
   }
 
   async #giveUpOne(clientId: string, shards: readonly number[]): Promise<CameBack | undefined> {
-    const { context, table, attached } = this.#parts;
+    const { context, table, attached, across } = this.#parts;
     const { store, counters, logger } = context;
     const outcome = await this.#inTurn(clientId, async (stored) => {
-      if (store.isShared && stored.closed === undefined) return;
+      // Its node counts for it when the shards go.
+      if (stored.closed === undefined && across()?.isAlive(stored.claim.owner)) return;
       const state = { ...closedStateOf(stored), cursor: new Map(stored.cursor) };
       const reports: MissedReport[] = [];
       const port: SubscriberPort<Subscription> = {
@@ -467,7 +474,8 @@ export class Inspector implements SessionInspector {
       if (reports.length === 0) return;
       for (const { count } of reports) state.dropped += count;
       const writes = stateWrites(stored, state);
-      await this.#write(clientId, () => ({ writes, guards: guardsOf(stored) }));
+      // A node that is not reached may still move the cursor.
+      await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       table.closed(clientId, state);
       counters.missed += state.dropped - stored.dropped;
       for (const report of reports) logger.warn("session.messages_missed", { clientId, ...report });
