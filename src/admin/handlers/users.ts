@@ -1,5 +1,6 @@
 // Users and rules in the node's store. Passwords come in and never go out.
 
+import { Turnstile } from "../../session/index.ts";
 import { limitDefault } from "../contract/values.ts";
 import { adminErrors } from "../errors.ts";
 import { given, type Handlers, missing, type Running } from "../handler-types.ts";
@@ -9,17 +10,11 @@ export type UserHandlers = Handlers<
 >;
 
 export function userHandlers(running: Running): UserHandlers {
-  const changes = new Map<string, Promise<void>>();
+  const turnstile = new Turnstile();
   /** One change of a user after the other: what was expected still holds behind the hashing. */
   const inTurn = async (user: string, change: () => Promise<void>) => {
-    const own = changes.get(user)?.then(change, change) ?? change();
-    changes.set(user, own);
-    try {
-      await own;
-      return { done: true } as const;
-    } finally {
-      if (changes.get(user) === own) changes.delete(user);
-    }
+    await turnstile.run(user, change);
+    return { done: true } as const;
   };
   return {
     listUsers: ({ query: { after, limit = limitDefault } }) => {
