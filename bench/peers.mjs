@@ -80,6 +80,12 @@ async function measuredCall(scenario, broker, core, name, count) {
   const stolen = watchStolen();
   const result = await runLoad(argsOf(scenario, count), { broker, core, name });
   result.stolenPercent = stolen();
+  // Here, since runs that warm up are in no line.
+  const faults = faultsOf([result]);
+  if (isFlagstone(broker) && Object.keys(faults).length > 0) {
+    isWrong = true;
+    process.stderr.write(`${scenario.name}, ${broker.name}: ${JSON.stringify(faults)}\n`);
+  }
   const syncsAfter = await logSyncs(broker);
   const work = diskWork(disk, diskCounters(broker.data));
   return { ...result, ...work, syncs: syncs === undefined ? undefined : syncsAfter - syncs };
@@ -128,7 +134,6 @@ async function countFor(scenario, broker, core) {
 function report(scenario, broker, place, found, profile) {
   const middle = median(found, scenario.rate);
   const faults = faultsOf(found);
-  if (isFlagstone(broker) && Object.keys(faults).length > 0) isWrong = true;
   const handled = handledBy(middle);
   const each = (value, digits = 2) =>
     value === undefined ? undefined : Number((value / handled).toFixed(digits));

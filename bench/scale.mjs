@@ -16,7 +16,7 @@ import { cpus } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
+import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, rested, settle } from "./support/machine.mjs";
@@ -206,11 +206,12 @@ function save(name, done) {
 }
 
 const wanted = wantedBy(values.only, scaleSeries);
+const done = scaleSeries.filter((series) => wanted(series.name) && pointsOf(series).length > 0);
+if (done.length === 0) refuse("--max is below the first point of each series");
 const root = await workDir(values.dir);
 buildLoad();
 const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
-const done = scaleSeries.filter(({ name }) => wanted(name));
 for (const series of done) await measure(series, join(root, series.name));
 if (!isSmoke) process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
 if (values.save !== undefined) save(values.save, done);

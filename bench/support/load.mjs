@@ -46,11 +46,14 @@ export function median(results, field) {
 
 const faults = [
   "lost",
+  // Also with DUP: no connection of a run is made twice.
+  "dup",
   "dup_unflagged",
   "reorder",
   "corrupt",
   "foreign",
   "nacked",
+  "sub_refused",
   "conn_failed",
   "conn_lost",
 ];

@@ -93,6 +93,7 @@ test.each([
   ["embed word", "word"],
   ["raft --seconds -1", "--seconds"],
   ["scale --max abc", "--max"],
+  ["scale --max 5 --only backlog", "--max"],
   ["pauses --rate abc", "--rate"],
   ["peers --runs 0", "--runs"],
   ["broker --count 1,2", "--count"],
