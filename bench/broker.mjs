@@ -18,7 +18,7 @@ import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { readArguments, wantedBy, workDir } from "./support/arguments.mjs";
-import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { brokersOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, pinned, settle } from "./support/machine.mjs";
 import { scenarios } from "./support/scenarios.mjs";
@@ -164,10 +164,7 @@ function logOnly(dir) {
 }
 
 buildLoad();
-const brokers = values.brokers
-  .split(",")
-  .map(brokerOf)
-  .filter((broker) => broker !== undefined);
+const brokers = brokersOf(values.brokers);
 const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, seconds });
 if (values.only === undefined) logOnly(join(root, "log-only"));

@@ -12,7 +12,7 @@ import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
-import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { brokersOf, startBroker } from "./support/brokers.mjs";
 import { logSyncs } from "./support/disk.mjs";
 import { buildLoad, faultsOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, rested } from "./support/machine.mjs";
@@ -82,10 +82,9 @@ async function compareOnFresh(scenario, builds, dir) {
   }
 }
 
-const builds = values.brokers?.split(",").map(brokerOf) ?? [];
-const names = new Set(builds.map((build) => build?.launcher && build.name));
-if (builds.length < 2 || names.size < builds.length || names.has(undefined)) {
-  refuse("--brokers takes two builds or more, each with a name of its own; see --help");
+const builds = values.brokers === undefined ? [] : brokersOf(values.brokers);
+if (builds.length < 2 || builds.some(({ launcher }) => launcher === undefined)) {
+  refuse("--brokers takes two builds or more; see --help");
 }
 const wanted = wantedBy(values.only, peerScenarios);
 const root = await workDir(values.dir);

@@ -10,17 +10,16 @@
 //                         judges no target
 //
 // Brokers take turns run by run, the others frozen: what they do in the background would take the core.
-// A line holds the median run, all rates, and what that run cost. A line with lost, doubled or
-// reordered messages is wrong whatever its rate; one of Flagstone ends the bench with 1.
+// A line holds the median run, all rates, and what that run cost. A line with lost, doubled,
+// reordered or unanswered messages is wrong whatever its rate; one of Flagstone ends the bench with 1.
 
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
-import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { brokersOf, installPeers, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
-import { installPeers } from "./support/install-peers.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, rested, settle, watchStolen } from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
@@ -80,6 +79,7 @@ async function measuredCall(scenario, broker, core, name, count) {
   const stolen = watchStolen();
   const result = await runLoad(argsOf(scenario, count), { broker, core, name });
   result.stolenPercent = stolen();
+  if (scenario.resumes) result.session_lost = result.connected - result.session_present;
   // Here, since runs that warm up are in no line.
   const faults = faultsOf([result]);
   if (isFlagstone(broker) && Object.keys(faults).length > 0) {
@@ -236,11 +236,10 @@ const isPlace = (place) => place === "pinned" || place === "free";
 if (!places.every(isPlace)) refuse("--cores takes pinned, free or both");
 if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
-const names = values.brokers.split(",");
-if (!isSmoke) installPeers(names);
-const brokers = names.map(brokerOf).filter((broker) => broker !== undefined);
+if (!isSmoke) installPeers(values.brokers.split(","));
+const brokers = brokersOf(values.brokers);
 const facts = await conditions(root);
-emit({ scenario: "conditions", ...facts, runs, seconds });
+emit({ scenario: "conditions", ...facts, runs, seconds, isSmoke });
 const canPin = cpus().length > 1 && has("taskset");
 const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
 for (const place of places.filter((one) => one !== "pinned" || canPin)) {

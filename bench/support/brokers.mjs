@@ -11,37 +11,66 @@
 // `embedded` is this checkout's build inside a program.
 // `relay` is no broker but a floor, for the scenario `paced` alone (bare-relay.mjs).
 
-import { spawn } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
-import { resolve as absolute, join } from "node:path";
+import { resolve as absolute, basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { refuse } from "./arguments.mjs";
 import { has, pinned } from "./machine.mjs";
 
 const launcher = fileURLToPath(new URL("../../dist/cli/main.js", import.meta.url));
 
-const programs = { mosquitto: "/usr/sbin/mosquitto", nats: "/usr/sbin/nats-server" };
+const peerPrograms = { mosquitto: "/usr/sbin/mosquitto", nats: "/usr/sbin/nats-server" };
 const aedesProgram = fileURLToPath(new URL("aedes-broker.mjs", import.meta.url));
 const relayProgram = fileURLToPath(new URL("bare-relay.mjs", import.meta.url));
 const embeddedProgram = fileURLToPath(new URL("embedded-broker.mjs", import.meta.url));
 const nodePeers = ["aedes", "aedes-level", "aedes-flagstone", "embedded", "relay"];
 
 /** Names that `--brokers` takes. */
-export const brokerNames = ["flagstone", ...Object.keys(programs), ...nodePeers];
+const brokerNames = ["flagstone", ...Object.keys(peerPrograms), ...nodePeers];
 
-/** What `--brokers` names; undefined for a peer that is not installed. */
+/** Debian names these as it does their programs. */
+function packageOf(name) {
+  return basename(peerPrograms[name]);
+}
+
+/** Installs the peers of Debian among `names` that are missing, where we may. */
+export function installPeers(names) {
+  if (!has("apt-get") || process.getuid?.() !== 0) return;
+  for (const [name, program] of Object.entries(peerPrograms)) {
+    if (!names.includes(name) || has(program)) continue;
+    const args = ["install", "-y", "--no-install-recommends", packageOf(name)];
+    spawnSync("apt-get", args, { stdio: ["ignore", "ignore", "inherit"] });
+  }
+}
+
+/** What `--brokers` names, without the peers that are not installed. */
+export function brokersOf(list) {
+  const texts = list.split(",");
+  const names = texts.map((text) => text.split("=")[0]);
+  const twice = names.find((name, at) => names.indexOf(name) < at);
+  if (twice !== undefined) refuse(`--brokers names "${twice}" twice; another build is NAME=PATH`);
+  const brokers = texts.map(brokerOf).filter((broker) => broker !== undefined);
+  if (brokers.length === 0) refuse(`none of --brokers is installed: ${names.join(", ")}`);
+  return brokers;
+}
+
+/** One of them; undefined for a peer that is not installed. */
 export function brokerOf(text) {
-  const [name, path] = text.split("=");
+  const [name, path] = text.split(/=(.*)/);
   if (path !== undefined) {
+    // It is that of its data folder too.
+    if (!/^[\w-]+$/.test(name)) refuse(`"${name}" is no name for a build: take letters and digits`);
     if (existsSync(path) && statSync(path).isFile()) return { name, launcher: path };
     refuse(`broker "${name}": "${path}" is no file; give dist/cli/main.js of a build`);
   }
   if (name === "flagstone") return { name, launcher };
   if (nodePeers.includes(name)) return { name };
-  const program = programs[name];
-  if (program === undefined) refuse(`no broker "${name}": ${brokerNames.join(", ")}`);
-  return has(program) ? { name } : undefined;
+  if (!brokerNames.includes(name)) refuse(`no broker "${name}": ${brokerNames.join(", ")}`);
+  if (has(peerPrograms[name])) return { name };
+  process.stderr.write(`${name} is left out: install Debian's package ${packageOf(name)}\n`);
+  return undefined;
 }
 
 /**
@@ -131,7 +160,7 @@ async function natsCommand(data, port) {
     `mqtt { listen: "127.0.0.1:${port}", max_ack_pending: 20000 }`,
   ];
   writeFileSync(config, `${lines.join("\n")}\n`);
-  return [programs.nats, "-c", config];
+  return [peerPrograms.nats, "-c", config];
 }
 
 function mosquittoCommand(data, port) {
@@ -149,7 +178,7 @@ function mosquittoCommand(data, port) {
     "log_type error",
   ];
   writeFileSync(config, `${lines.join("\n")}\n`);
-  return [programs.mosquitto, "-c", config];
+  return [peerPrograms.mosquitto, "-c", config];
 }
 
 export function freePort() {

@@ -53,9 +53,12 @@ const faults = [
   "corrupt",
   "foreign",
   "nacked",
+  "unanswered",
   "sub_refused",
   "conn_failed",
   "conn_lost",
+  // Not of mqttload, which cannot know that a session should be there.
+  "session_lost",
 ];
 
 /** What makes runs wrong whatever their rate, summed; empty when all is well. */

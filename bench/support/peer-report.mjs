@@ -6,8 +6,7 @@ import { barPlot } from "./plot.mjs";
 
 const thousand = 1000;
 
-export function rateText(rate) {
-  if (rate === undefined) return "-";
+function rateText(rate) {
   if (rate >= thousand * thousand) return `${(rate / (thousand * thousand)).toFixed(2)} M`;
   if (rate >= 100 * thousand) return `${Math.round(rate / thousand)} k`;
   if (rate >= thousand) return `${(rate / thousand).toFixed(1)} k`;
@@ -20,12 +19,23 @@ function find(lines, scenario, broker, place) {
   );
 }
 
-/** What was asked and what came of it: `{ text, isMet }`; undefined where nothing was asked. */
-export function verdict(lines, scenario, place) {
+/** Such as `lost 3, dup 1`; empty where a line has none. */
+function faultsText(line) {
+  return Object.entries(faultsOf([line]))
+    .map(([fault, count]) => `${fault} ${count}`)
+    .join(", ");
+}
+
+/**
+ * What was asked and what came of it: `{ text, isMet }`; undefined where nothing was asked. A line with
+ * faults meets nothing. Where there is no sound line of the peer, `isMet` is undefined and `text` says so.
+ */
+function verdict(lines, scenario, place) {
+  if (lines.some(({ isSmoke }) => isSmoke)) return undefined;
   const ours = find(lines, scenario.name, "flagstone", place);
-  if (ours === undefined) return undefined;
+  if (ours === undefined || (scenario.atMost ?? scenario.atLeast) === undefined) return undefined;
+  if (faultsText(ours) !== "") return { text: "no faults", isMet: false };
   if (scenario.atMost !== undefined) {
-    if (ours.latencyUs?.p99 === undefined) return undefined;
     const parts = scenario.atMost.map(({ figure, us }) => ({
       text: `${figure} ${inMs(ours.latencyUs?.[figure])} (<= ${inMs(us)})`,
       isMet: ours.latencyUs?.[figure] <= us,
@@ -35,10 +45,11 @@ export function verdict(lines, scenario, place) {
       isMet: parts.every((part) => part.isMet),
     };
   }
-  if (scenario.atLeast === undefined) return undefined;
   const { ratio, peer, of = scenario.name } = scenario.atLeast;
   const theirs = find(lines, of, peer, place);
-  if (theirs === undefined) return undefined;
+  const asked = `>= ${ratio} x ${of} of ${peer}`;
+  if (theirs === undefined) return { text: `${asked}, which did not run` };
+  if (faultsText(theirs) !== "") return { text: `${asked}, which had faults` };
   const got = ours.rate / theirs.rate;
   return { text: `${got.toFixed(2)} x ${peer} (>= ${ratio})`, isMet: got >= ratio };
 }
@@ -49,9 +60,25 @@ function inMs(us) {
 
 function costText(line) {
   if (line === undefined) return "-";
-  const syncs = line.acksPerSync === undefined ? "" : `, ${line.acksPerSync} acks/sync`;
   const bytes = line.writtenBytes === undefined ? "" : `, ${line.writtenBytes} B`;
-  return `${line.cpuUs} us${bytes}${syncs}`;
+  return `${line.cpuUs} us${bytes}`;
+}
+
+function syncsText(line) {
+  if (line?.acksPerSync === undefined) return line?.syncs ?? "-";
+  return `${line.syncs}, ${line.acksPerSync} acks each`;
+}
+
+function rateCell(line) {
+  if (line === undefined) return "-";
+  const faults = faultsText(line);
+  return `${rateText(line.rate)}${faults === "" ? "" : ` (${faults})`}`;
+}
+
+function markdown(head, rows) {
+  return [head, head.map(() => "---"), ...rows]
+    .map((cells) => `| ${cells.join(" | ")} |\n`)
+    .join("");
 }
 
 export function peersTable(lines) {
@@ -80,42 +107,46 @@ function profilesTable(lines) {
     ]);
   if (rows.length === 0) return "";
   const head = ["run", ...Object.values(shareTitles), "the first three"];
-  const text = [head, head.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |\n`);
-  return `\nWhere the CPU went, in percent:\n\n${text.join("")}`;
+  return `\nWhere the CPU went, in percent:\n\n${markdown(head, rows)}`;
+}
+
+function brokersIn(lines) {
+  return [...new Set(lines.map((line) => line.broker).filter(Boolean))];
+}
+
+function scenariosIn(lines, place) {
+  return peerScenarios.filter(({ name }) =>
+    lines.some((line) => line.scenario === name && line.place === place),
+  );
 }
 
 function tableOf(lines, place) {
-  const names = [...new Set(lines.map((line) => line.broker).filter(Boolean))];
+  const names = brokersIn(lines);
+  const judged = [];
+  const rows = scenariosIn(lines, place).map((scenario) => {
+    const rates = names.map((broker) => rateCell(find(lines, scenario.name, broker, place)));
+    const ours = find(lines, scenario.name, "flagstone", place);
+    const { text = "-", isMet } = verdict(lines, scenario, place) ?? {};
+    if (isMet !== undefined) judged.push(isMet);
+    const met = isMet === undefined ? "-" : isMet ? "yes" : "no";
+    const own = [costText(ours), syncsText(ours), inMs(ours?.latencyUs?.p99), ours?.rssMib ?? "-"];
+    return [scenario.name, ...rates, text, met, ...own, ours?.stolenPercent ?? "-"];
+  });
   const title = place === "pinned" ? "Broker on one core, load on the other" : "Both cores free";
-  const head = `| scenario | ${names.join(" | ")} | asked | met | Flagstone, each | p99 | RSS MiB | stolen % |`;
-  const rows = peerScenarios
-    .filter(({ name }) => names.some((broker) => find(lines, name, broker, place)))
-    .map((scenario) => {
-      const rates = names.map((broker) => {
-        const line = find(lines, scenario.name, broker, place);
-        const isWrong = line !== undefined && Object.keys(faultsOf([line])).length > 0;
-        return `${rateText(line?.rate)}${isWrong ? " (faults)" : ""}`;
-      });
-      const ours = find(lines, scenario.name, "flagstone", place);
-      const asked = verdict(lines, scenario, place);
-      const met = asked === undefined ? "-" : asked.isMet ? "yes" : "no";
-      const cells = [scenario.name, ...rates, asked?.text ?? "-", met, costText(ours)];
-      return `| ${[...cells, inMs(ours?.latencyUs?.p99), ours?.rssMib ?? "-", ours?.stolenPercent ?? "-"].join(" | ")} |`;
-    });
-  const rule = `|${"---|".repeat(names.length + 7)}`;
-  return `${title}, per second:\n\n${[head, rule, ...rows].join("\n")}\n`;
+  const own = ["Flagstone, each", "syncs of the log", "p99", "RSS MiB", "stolen %"];
+  const table = markdown(["scenario", ...names, "asked", "met", ...own], rows);
+  const sum = `${judged.filter(Boolean).length} of ${judged.length} targets are met.`;
+  return `${title}, per second:\n\n${table}${judged.length === 0 ? "" : `\n${sum}\n`}`;
 }
 
 /** Rates of all brokers, a group of bars for each scenario, logarithmic. */
 export function peersPlot(lines) {
   const place = lines.some((line) => line.place === "pinned") ? "pinned" : "free";
-  const names = [...new Set(lines.map((line) => line.broker).filter(Boolean))];
-  const groups = peerScenarios
-    .filter(({ name }) => names.some((broker) => find(lines, name, broker, place)))
-    .map(({ name }) => ({
-      name,
-      values: names.map((broker) => find(lines, name, broker, place)?.rate),
-    }));
+  const names = brokersIn(lines);
+  const groups = scenariosIn(lines, place).map(({ name }) => ({
+    name,
+    values: names.map((broker) => find(lines, name, broker, place)?.rate),
+  }));
   const title = place === "pinned" ? "messages/s, broker on one core" : "messages/s, free cores";
   return barPlot({ title, series: names, groups });
 }

@@ -5,6 +5,7 @@
 // reach, to which peer, and by which scenario of that peer where it is another one; `atMost` bounds
 // figures of Flagstone's own. `countMax` keeps a run of a slow peer short; `warmCount` is of one more
 // run in Flagstone's warm-up. `restsFirst`: it begins when the broker has finished with the one before.
+// `resumes`: each connection has to find its session.
 
 const pairs = ["-P", "4", "-S", "4"];
 const fixed = ["-t", "%RUN/%i", "-f", "%RUN/%i"];
@@ -154,6 +155,7 @@ export const peerScenarios = [
     countFlag: "-S",
     // Else a broker that closes sessions behind their sockets would pay for that here.
     restsFirst: true,
+    resumes: true,
     atLeast: { ratio: 1.5, peer: "nats" },
   },
   {

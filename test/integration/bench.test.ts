@@ -2,10 +2,12 @@
 // held to it: hot paths that allocate for each message would show here.
 
 import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test } from "vitest";
 import { launcherPath } from "../support/broker-process.ts";
 import { smallFiles } from "../support/small-files.ts";
 
@@ -37,6 +39,67 @@ test("bench:peers runs every scenario without a fault", { timeout: 300_000 }, as
   expect(code).toBe(0);
   expect(lines.length).toBeGreaterThan(18);
   for (const line of lines.slice(1)) expect(line.rate, line.scenario).toBeGreaterThan(0);
+});
+
+/** The files that `--save` has left in bench/results, by their endings; they are removed. */
+async function saved(name: string, args: readonly string[]) {
+  const [results, prefix] = [join(root, "bench/results"), `smoke-${process.pid}`];
+  const { code, lines } = await bench(name, [...args, "--save", prefix]);
+  const files: Record<string, string> = {};
+  for (const file of readdirSync(results).filter((one) => one.startsWith(prefix))) {
+    files[file.slice(prefix.length)] = readFileSync(join(results, file), "utf8");
+    rmSync(join(results, file));
+  }
+  expect(files[".json"]).toBe(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  return { code, lines, files };
+}
+
+test("every peer is started and measured, and a table and a plot are kept", async () => {
+  const { code, lines, files } = await saved("peers", ["--smoke", "--only", "qos1,replay"]);
+  const brokers = ["flagstone", "mosquitto", "nats", "aedes"];
+  expect(code).toBe(0);
+  expect(lines.slice(1).map(({ scenario, broker }) => `${scenario} ${broker}`)).toEqual(
+    ["qos1", "store", "replay"].flatMap((name) => brokers.map((broker) => `${name} ${broker}`)),
+  );
+  for (const line of lines.slice(1)) expect(line.rate, JSON.stringify(line)).toBeGreaterThan(0);
+  expect(files[".md"]).toMatch(/^\| store \|.* \| - \| - \| .* \| \d+, [\d.]+ acks each \|/m);
+  expect(files[".svg"]?.match(/<rect [^>]*height="9"/g)).toHaveLength(12);
+  expect(Object.values(files).join()).not.toMatch(/NaN|Infinity|undefined/);
+});
+
+/** A module of the benches, which have no types. */
+function support(name: string) {
+  return import(join(root, `bench/support/${name}.mjs`));
+}
+
+test.each([
+  ["is met", { rate: 600 }, {}, "| 6.00 x mosquitto (>= 6) | yes |", "1 of 1 targets"],
+  ["is missed", { rate: 599 }, {}, "| 5.99 x mosquitto (>= 6) | no |", "0 of 1 targets"],
+  ["is missed by a fault", { lost: 2 }, {}, "| 900 (lost 2) | - | no faults | no |", "0 of 1"],
+  ["is not met by a peer's fault", {}, { dup: 1 }, "which had faults | - |", "100 (dup 1)"],
+  ["names what it lacks", {}, { scenario: "qos0" }, "qos1 of mosquitto, which did not run | - |"],
+])("a target in the table %s", async (_, ours, theirs, ...parts) => {
+  const { peersTable } = await support("peer-report");
+  const table = peersTable([
+    { scenario: "durable", broker: "flagstone", place: "pinned", rate: 900, ...ours },
+    { scenario: "qos1", broker: "mosquitto", place: "pinned", rate: 100, ...theirs },
+  ]);
+  for (const part of parts) expect(table).toContain(part);
+});
+
+test("a store whose acks do not come has a fault in its own result", async () => {
+  const { buildLoad, faultsOf, runLoad } = await support("load");
+  const answers: Record<number, number[]> = { 16: [0x20, 2, 0, 0], 130: [0x90, 3, 0, 1, 1] };
+  const mute = createServer((socket) => {
+    socket.on("error", () => socket.destroy());
+    socket.on("data", (bytes) => socket.write(Buffer.from(answers[bytes[0] as number] ?? [])));
+  });
+  await once(mute.listen(0, "127.0.0.1"), "listening");
+  onTestFinished(() => void mute.close());
+  buildLoad();
+  const broker = { port: (mute.address() as AddressInfo).port, pid: process.pid };
+  const result = await runLoad(["store", "-w", "7", "-I", "2"], { broker, name: "mute" });
+  expect(faultsOf([result])).toEqual({ unanswered: 7 });
 });
 
 test("a bench leaves what is in its --dir, and nothing of its own", async () => {
@@ -96,6 +159,9 @@ test.each([
   ["scale --max 5 --only backlog", "--max"],
   ["pauses --rate abc", "--rate"],
   ["peers --runs 0", "--runs"],
+  ["peers --brokers flagstone,flagstone", "twice"],
+  ["peers --brokers constructor", "constructor"],
+  ["peers --brokers ../up=package.json", "../up"],
   ["broker --count 1,2", "--count"],
   ["memory --sessions 1,,2", "--sessions"],
   ["cluster --save no/where", "--save"],
@@ -110,23 +176,18 @@ test.each([
 });
 
 test("bench memory keeps its lines under the name of --save", async () => {
-  const name = `smoke-${process.pid}`;
-  const path = join(root, `bench/results/${name}.json`);
-  try {
-    const small = ["--connections", "10", "--sessions", "10"];
-    const { code, lines } = await bench("memory", [...small, "--save", name]);
-    expect([code, lines.length]).toEqual([0, 4]);
-    expect(readFileSync(path, "utf8")).toBe(
-      lines.map((line) => `${JSON.stringify(line)}\n`).join(""),
-    );
-  } finally {
-    rmSync(path, { force: true });
-  }
+  const { code, lines } = await saved("memory", ["--connections", "10", "--sessions", "10"]);
+  expect([code, lines.length]).toEqual([0, 4]);
 });
 
 test("bench:scale runs the first point of every series", { timeout: 300_000 }, async () => {
-  const { code, lines } = await bench("scale", ["--smoke"]);
+  const { code, lines, files } = await saved("scale", ["--smoke"]);
   expect(code).toBe(0);
+  for (const { series } of lines.slice(1)) {
+    expect(files[".md"]).toContain(`| ${series} |`);
+    expect(files[`-${series}.svg`]).toContain(`Cost against ${series}`);
+  }
+  expect(Object.values(files).join()).not.toMatch(/NaN|Infinity|undefined/);
   expect(lines.slice(1).map(({ series }) => series)).toEqual([
     "backlog",
     "sessions",
