@@ -67,7 +67,7 @@ import { RosterClient } from "./roster-client.ts";
 import { RosterMachine, rosterGroup } from "./roster-machine.ts";
 import { ShardGroups } from "./shard-groups.ts";
 import { Spread } from "./spread.ts";
-import { takePart } from "./taking-part.ts";
+import { aheadOfMajority, takePart } from "./taking-part.ts";
 
 export type ClusterNodeSettings = {
   /** Held by the owner's lock. */
@@ -130,6 +130,11 @@ export type ClusterNode = {
   readonly node: number;
   /** For all that stands on this node. */
   readonly clock: AgreedClock;
+  /**
+   * Asks the others for their time. By how many ms the system's clock is ahead (below 0: behind) where
+   * a majority differs from it, so that a start would be refused; else undefined. Never rejects.
+   */
+  readonly compareClocks: () => Promise<number | undefined>;
   readonly host: RaftHost;
   readonly log: WriteAheadLog;
   readonly logs: RaftLogs;
@@ -317,6 +322,7 @@ async function openInto(
     identity,
     node,
     clock,
+    compareClocks: () => aheadOfMajority(roster, clockOffMsMax),
     host,
     log,
     logs,

@@ -119,6 +119,18 @@ async function judgeClock(roster: RosterClient, offsets: readonly ClockOffset[],
   };
 }
 
+/** In ms, where a majority of the voters answers within a second and goes by another clock. */
+export async function aheadOfMajority(
+  roster: RosterClient,
+  maxMs: number,
+): Promise<number | undefined> {
+  const heard = await roster.heard();
+  const { voters } = roster.group.status().configuration;
+  const ofVoters = heard.filter(({ node }) => voters.includes(node));
+  const { isRefuted, off } = await judgeClock(roster, ofVoters, maxMs);
+  return isRefuted ? off?.aheadMs : undefined;
+}
+
 function clockOff({ node, aheadMs }: ClockOffset, maxMs: number): Error {
   const offMs = Math.round(Math.abs(aheadMs));
   return clusterErrors.clockOff({ offMs, which: aheadMs > 0 ? "ahead of" : "behind", node, maxMs });

@@ -91,6 +91,7 @@ export type StoreMember = {
   readonly channel: NodeChannel;
   /** Follows no jump that a majority has not made. */
   readonly clock: ClusterNode["clock"];
+  readonly compareClocks: ClusterNode["compareClocks"];
   /** Its members of the Raft groups. */
   readonly host: Pick<ClusterNode["host"], "group" | "counters">;
   /** Resolves when a majority has the message. */

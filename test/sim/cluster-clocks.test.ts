@@ -1,7 +1,7 @@
 // Wall clocks of members that jump while they run (docs/decisions/111-clocks-that-jump.md).
 
 import { expect, test } from "vitest";
-import { clockAlarms } from "../../src/node/admin/clock-alarm.ts";
+import { ClockWatch } from "../../src/node/admin/clock-watch.ts";
 import { ClusterMachine, ClusterWorld } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
 
@@ -37,14 +37,46 @@ test.each(["a", "b", "c"] as const)(
 test.each([monthMs, -monthMs])("a jump of %d ms is an alarm until it is taken back", async (ms) => {
   const three = await started("alarm");
   const { c, clock } = three;
+  const watch = new ClockWatch(nodeOf(c));
   c.clockAheadMs = ms;
-  await clock.advance(3_000);
+  await clock.advance(6_000);
   expect(Math.abs(aheadMs(c, three))).toBe(0);
   const message = expect.stringContaining(`2592000 s ${ms > 0 ? "ahead" : "back"}`);
-  expect(clockAlarms(nodeOf(c).clock.jump)).toMatchObject([{ name: "clock_off", message }]);
+  expect(watch.alarms()).toMatchObject([{ name: "clock_off", message }]);
   c.clockAheadMs = 0;
   await clock.advance(3_000);
-  expect(clockAlarms(nodeOf(c).clock.jump)).toEqual([]);
+  expect(watch.alarms()).toEqual([]);
+});
+
+test.each([
+  [3_600_000, "3600 s behind"],
+  [-3_600_000, "3600 s ahead of"],
+])("one that is left out of a step of %d ms has an alarm until it is set", async (ms, how) => {
+  const three = await started("left out");
+  const { a, b, c, clock } = three;
+  const watches = [a, b, c].map((each) => new ClockWatch(nodeOf(each)));
+  const alarms = () => watches.map((watch) => watch.alarms());
+  for (const each of [a, b]) each.clockAheadMs = ms;
+  await clock.advance(11_000);
+  const alarm = { name: "clock_apart", message: expect.stringContaining(how) };
+  expect(alarms()).toMatchObject([[], [], [alarm]]);
+  c.clockAheadMs = ms;
+  await clock.advance(6_000);
+  expect(alarms()).toEqual([[], [], []]);
+});
+
+test("a clock that drifts has that alarm too; the others have none, also with one away", async () => {
+  const three = await started("drift");
+  const { a, b, c, clock } = three;
+  const watches = [a, c].map((each) => new ClockWatch(nodeOf(each)));
+  const names = () => watches.map((watch) => watch.alarms().map(({ name }) => name));
+  for (const each of [a, b]) each.clockAheadMs = -6_000;
+  c.clockAheadMs = 6_000;
+  await clock.advance(6_000);
+  expect(names()).toEqual([[], ["clock_apart"]]);
+  b.end("kill");
+  await clock.advance(12_000);
+  expect(names()).toEqual([[], []]);
 });
 
 test("a jump is followed when a majority has made it, and a small one at once", async () => {

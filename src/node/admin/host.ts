@@ -21,7 +21,7 @@ import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import { certificateAlarms } from "./certificates.ts";
 import { nodeChecks } from "./checks.ts";
-import { clockAlarms } from "./clock-alarm.ts";
+import { ClockWatch } from "./clock-watch.ts";
 import type { ConfigurationView } from "./configuration-view.ts";
 import { examine } from "./doctor.ts";
 import { LeaderWatch } from "./leader-watch.ts";
@@ -55,6 +55,7 @@ export class NodeView implements AdminHost, Viewed {
   #tasksActive: () => number = () => 0;
   #retention: RetentionWatch | undefined;
   #leaders: LeaderWatch | undefined;
+  #clocks: ClockWatch | undefined;
   /** Under way: whoever asks meanwhile gets the same, and the disk is timed once. */
   #examining: Promise<Doctor> | undefined;
 
@@ -79,7 +80,10 @@ export class NodeView implements AdminHost, Viewed {
     this.#running = runningPartsOf({ ...parts, clock });
     // Of sessions, which are of nodes by themselves.
     if (parts.broker !== undefined) this.#retention = new RetentionWatch(this.#running, clock);
-    if (parts.member !== undefined) this.#leaders = new LeaderWatch(parts.member, this.clock);
+    if (parts.member !== undefined) {
+      this.#leaders = new LeaderWatch(parts.member, this.clock);
+      this.#clocks = new ClockWatch(parts.member);
+    }
     this.#state = "ready";
   }
 
@@ -107,6 +111,7 @@ export class NodeView implements AdminHost, Viewed {
   #stopWatching(): void {
     this.#retention?.close();
     this.#leaders?.close();
+    this.#clocks?.close();
   }
 
   get ready(): ReadyParts | undefined {
@@ -144,7 +149,7 @@ export class NodeView implements AdminHost, Viewed {
     const nowMs = this.clock.wallUs() / 1000;
     return [
       ...(this.#leaders?.alarms() ?? []),
-      ...clockAlarms(ready.member?.clock.jump),
+      ...(this.#clocks?.alarms() ?? []),
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
       ...(this.#retention?.alarms() ?? []),

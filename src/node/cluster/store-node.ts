@@ -154,6 +154,7 @@ function memberOf(
     port: clusterPort(member, { kind: kindOf(settings), clock: components.clock, clients }),
     channel,
     clock: member.clock,
+    compareClocks: member.compareClocks,
     host,
     append: (request: AppendRequest) =>
       new Promise<void>((resolve, reject) => {
