@@ -6,6 +6,7 @@
 // whose role did not suffice. So nobody washes out what higher roles did by doing, or trying, a lot.
 
 import {
+  crc32,
   type Disk,
   type DiskFile,
   isCodedError,
@@ -30,8 +31,14 @@ const fileNames: Readonly<Record<AuditTrail, string>> = {
 
 export type AuditComponents = { readonly disk: Disk; readonly logger: Logger };
 
-/** Entries of each trail that were answered before a page. */
-export type AuditPosition = readonly number[];
+/**
+ * What is left of a trail: so many lines from the beginning of a file, and all of an older one. A file
+ * is known by the CRC of its first line, which neither new entries nor its new name change.
+ */
+export type TrailPlace = readonly [file: number, lineCount: number];
+
+/** Where a page begins, in each trail. */
+export type AuditPosition = readonly TrailPlace[];
 
 export type AuditPage = {
   readonly entries: readonly AuditEntry[];
@@ -63,11 +70,12 @@ export class AuditLog {
     return this.#trails[trail].add(Buffer.from(`${JSON.stringify(entry)}\n`));
   }
 
-  /** Newest first, over all trails. */
+  /** Newest first, over all trails. What was added since a first page is on none that follows it. */
   async list(after: AuditPosition | undefined, countMax: number): Promise<AuditPage> {
     const trails = auditTrails.map((name) => this.#trails[name]);
-    const lines = await Promise.all(trails.map((trail) => trail.newestFirst()));
-    const at = lines.map((_, index) => after?.[index] ?? 0);
+    const files = await Promise.all(trails.map((trail) => trail.read()));
+    const lines = files.map(({ older, younger }) => [...older, ...younger].reverse());
+    const at = files.map((each, index) => countBefore(each, after?.[index]));
     const heads = lines.map((list, index) => nextEntry(list, at, index));
     const entries: AuditEntry[] = [];
     while (entries.length < countMax) {
@@ -80,12 +88,36 @@ export class AuditLog {
     }
     const hasMore = heads.some((head) => head !== undefined);
     const total = lines.reduce((sum, list) => sum + list.length, 0);
-    return { entries, next: hasMore ? at : undefined, total };
+    const next = files.map((each, index) => placeBehind(each, at[index] ?? 0));
+    return { entries, next: hasMore ? next : undefined, total };
   }
 
   async close(): Promise<void> {
     for (const name of auditTrails) await this.#trails[name].close();
   }
+}
+
+/** The lines of a trail, in the order in which they were written. */
+type TrailFiles = { readonly older: readonly string[]; readonly younger: readonly string[] };
+
+/** The place behind the newest `count` lines. */
+function placeBehind({ older, younger }: TrailFiles, count: number): TrailPlace {
+  if (count < younger.length) return [markOf(younger), younger.length - count];
+  return [markOf(older), older.length + younger.length - count];
+}
+
+/** How many lines are newer than a place: all, where its file has gone. */
+function countBefore({ older, younger }: TrailFiles, place: TrailPlace | undefined): number {
+  if (place === undefined) return 0;
+  const [file, lineCount] = place;
+  if (file === markOf(older)) return younger.length + Math.max(0, older.length - lineCount);
+  if (file === markOf(younger)) return Math.max(0, younger.length - lineCount);
+  return older.length + younger.length;
+}
+
+/** Never 0 for a file that has lines: that is the mark of none. */
+function markOf([first]: readonly string[]): number {
+  return first === undefined ? 0 : crc32(first) + 1;
 }
 
 /** The entry at a trail's place, which moves over lines that a power cut tore. */
@@ -145,10 +177,15 @@ class Trail {
     return this.#work;
   }
 
-  async newestFirst(): Promise<string[]> {
-    await this.#work;
-    const lines = [...(await this.#lines(this.#formerPath)), ...(await this.#lines(this.#path))];
-    return lines.toReversed();
+  /** Between two entries: one of them may rename the files. */
+  read(): Promise<TrailFiles> {
+    const files = this.#work.then(async () => ({
+      older: await this.#lines(this.#formerPath),
+      younger: await this.#lines(this.#path),
+    }));
+    const nothing = (): void => undefined;
+    this.#work = files.then(nothing, nothing); // a failure is the reader's to tell
+    return files;
   }
 
   async close(): Promise<void> {

@@ -99,6 +99,13 @@ export const adminErrors = defineErrors({
     message: "cannot {verb} task {task}: it is {state}",
     help: "Running tasks pause, paused ones resume, both are cancelled; ended ones are forgotten.",
   },
+  taskNotSaved: {
+    code: "ADMIN_TASK_NOT_SAVED",
+    kind: "retry",
+    message:
+      "task {task} is {state}, but may go on after a restart: that was not written ({reason})",
+    help: "Make room on the volume, or mend it, and repeat the call until it succeeds.",
+  },
   nodeLeaving: {
     code: "ADMIN_NODE_LEAVING",
     kind: "conflict",

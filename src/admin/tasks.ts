@@ -4,6 +4,9 @@
 //
 // Bounded: tasks at work, tasks remembered, findings kept of one task. A cancelled or paused task stops
 // between two steps. The file of an export goes with its task.
+//
+// A file that cannot be written keeps no task from beginning or going on: it may be what makes room.
+// But a cancel or a pause succeeds only once it is written, since a restart would undo it.
 
 import {
   type Clock,
@@ -47,6 +50,8 @@ type Live = {
   work: Promise<void> | undefined;
   /** Tells the work that is under way to stop, whatever the task is asked to do next. */
   stop: () => void;
+  /** Its cancel or pause has failed to be written, and may be repeated. */
+  isStopUnsaved?: boolean;
 };
 
 export class Tasks {
@@ -56,6 +61,8 @@ export class Tasks {
   readonly #tasks = new Map<string, Live>();
   #store: TaskStore | undefined;
   #saving: Promise<void> = Promise.resolve();
+  /** Why the last write has failed. */
+  #saveFault: Error | undefined;
   #stopped = false;
 
   private constructor(dir: string, components: TaskComponents) {
@@ -96,7 +103,7 @@ export class Tasks {
     return this.#view(this.#find(id));
   }
 
-  /** Durable when it resolves. @throws ADMIN_BUSY, STORE_DATABASE_NOT_FOUND. */
+  /** Durable when it resolves, or told in the log. @throws ADMIN_BUSY, STORE_DATABASE_NOT_FOUND. */
   async start(kind: TaskKind, options: TaskOptions): Promise<Task> {
     const store = this.#store;
     if (store === undefined || this.#stopped) throw adminErrors.starting({ state: "not ready" });
@@ -129,13 +136,15 @@ export class Tasks {
 
   /**
    * Forgets a task that has ended, with the file of an export.
-   * @throws ADMIN_THING_NOT_FOUND, ADMIN_TASK_STATE.
+   * @throws ADMIN_THING_NOT_FOUND, ADMIN_TASK_STATE, ADMIN_TASK_NOT_SAVED.
    */
   async remove(id: string): Promise<void> {
-    const { stored } = this.#find(id);
+    const live = this.#find(id);
+    const { stored } = live;
     if (stored.endedMs === undefined) {
       throw adminErrors.taskState({ task: id, state: stored.state, verb: "forget" });
     }
+    if (live.isStopUnsaved) await this.#demandSaved(live);
     await this.#forget(id);
     await this.#save();
   }
@@ -149,10 +158,14 @@ export class Tasks {
     return { path: exportPath(this.#exportsDir, id), bytes: stored.position?.bytes ?? 0 };
   }
 
-  /** @throws ADMIN_THING_NOT_FOUND, ADMIN_TASK_STATE. */
+  /** @throws ADMIN_THING_NOT_FOUND, ADMIN_TASK_STATE; ADMIN_TASK_NOT_SAVED, with the work stopped. */
   async steer(id: string, verb: TaskVerb): Promise<Task> {
     const live = this.#find(id);
     const { state } = live.stored;
+    if (live.isStopUnsaved && verb !== "resume" && state === steps[verb].running) {
+      await this.#demandSaved(live);
+      return this.#view(live);
+    }
     const next = steps[verb][state];
     if (next === undefined) throw adminErrors.taskState({ task: id, state, verb });
     live.stored.state = next;
@@ -165,6 +178,8 @@ export class Tasks {
       if (isEvacuation(live) && !this.#active().some(isEvacuation)) this.#store?.door().open();
     }
     if (verb === "resume" && this.#store !== undefined) this.#run(live, this.#store);
+    // The file of an export may have made room. No evacuation goes on after a restart.
+    if (verb !== "resume" && !isEvacuation(live)) await this.#demandSaved(live);
     return this.#view(live);
   }
 
@@ -178,6 +193,17 @@ export class Tasks {
     this.#stopped = true;
     await Promise.all([...this.#tasks.values()].map(({ work }) => work));
     await this.#saving;
+    if (this.#saveFault !== undefined) await this.#save();
+  }
+
+  /** Writes once more where the last write has failed. @throws ADMIN_TASK_NOT_SAVED. */
+  async #demandSaved(live: Live): Promise<void> {
+    if (this.#saveFault !== undefined) await this.#save();
+    const fault = this.#saveFault;
+    live.isStopUnsaved = fault !== undefined;
+    if (fault === undefined) return;
+    const { id, state } = live.stored;
+    throw adminErrors.taskNotSaved({ task: id, state, reason: fault.message }, fault);
   }
 
   #active(): Live[] {
@@ -310,10 +336,11 @@ export class Tasks {
       .then(async () => {
         const tasks = [...this.#tasks.values()].map(({ stored }) => stored);
         await writeList(this.#components.disk, this.#path, kind, tasks);
+        this.#saveFault = undefined;
       })
       .catch((error: unknown) => {
-        // A task that a restart forgets, or begins again, is no reason to stop one.
-        this.#components.logger.warn("admin.tasks_not_saved", { error: toError(error) });
+        this.#saveFault = toError(error);
+        this.#components.logger.warn("admin.tasks_not_saved", { error: this.#saveFault });
       });
     return this.#saving;
   }

@@ -65,4 +65,7 @@ export function accessHandlers(parts: AccessParts): AccessHandlers {
 }
 
 const isPosition = (value: unknown): value is AuditPosition =>
-  Array.isArray(value) && value.length === auditTrails.length && value.every(isPlace);
+  Array.isArray(value) && value.length === auditTrails.length && value.every(isTrailPlace);
+
+const isTrailPlace = (value: unknown): boolean =>
+  Array.isArray(value) && value.length === 2 && value.every(isPlace);

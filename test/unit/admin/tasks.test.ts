@@ -407,3 +407,56 @@ test("a node that leaves its cluster does not say that it takes clients again", 
   const { status, json } = await ask("/api/v1/clients/admit", { method: "POST" });
   expect([status, json]).toMatchObject([409, { code: "ADMIN_NODE_LEAVING" }]);
 });
+
+/** A drop at its first step, on a disk that takes no file of tasks until `makeRoom`. */
+async function dropOnFullDisk() {
+  const world = machine();
+  const { open, store, clock, disk, pass } = world;
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("drop", { untilUs: 30 }));
+  const makeRoom = disk.inject({ on: "write", path: "tasks", fails: "ENOSPC", times: Infinity });
+  const stateAfterRestart = async () => {
+    const next = await open();
+    next.begin(store);
+    await pass(10_000);
+    return next.get(id).state;
+  };
+  return { ...world, tasks, id, makeRoom, stateAfterRestart };
+}
+
+test.each([
+  ["cancel", "cancelled"],
+  ["pause", "paused"],
+] as const)(
+  "a %s that is not written stops the work, fails, and is repeated",
+  async (verb, state) => {
+    const { tasks, id, clock, pass, dropped, makeRoom, stateAfterRestart } = await dropOnFullDisk();
+    const steer = () => clock.complete(tasks.steer(id, verb));
+    await expect(steer()).rejects.toMatchObject({ code: "ADMIN_TASK_NOT_SAVED" });
+    await pass(10_000);
+    await expect(steer()).rejects.toMatchObject({ code: "ADMIN_TASK_NOT_SAVED" });
+    makeRoom();
+    expect((await steer()).state).toBe(state);
+    await expect(steer()).rejects.toMatchObject({ code: "ADMIN_TASK_STATE" });
+    expect([await stateAfterRestart(), dropped]).toEqual([state, [10]]);
+  },
+);
+
+test("a task whose cancel is not written is not forgotten, and a stop writes it", async () => {
+  const { tasks, id, clock, makeRoom, stateAfterRestart } = await dropOnFullDisk();
+  await clock.complete(Promise.allSettled([tasks.steer(id, "cancel")]));
+  const removal = clock.complete(tasks.remove(id));
+  await expect(removal).rejects.toMatchObject({ code: "ADMIN_TASK_NOT_SAVED" });
+  makeRoom();
+  await clock.complete(tasks.close());
+  expect(await stateAfterRestart()).toBe("cancelled");
+});
+
+test("an evacuation, which a restart ends anyway, is begun and cancelled on a full disk", async () => {
+  const { tasks, clock, doorway } = await dropOnFullDisk();
+  doorway.count = 1_000;
+  await clock.complete(tasks.start("evacuate", { ratePerS: 10 }));
+  await clock.complete(tasks.cancelEvacuations());
+  expect(doorway.isShut).toBe(false);
+});
