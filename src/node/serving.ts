@@ -103,6 +103,7 @@ export async function prepareServing(
   return {
     begin: async () => {
       if (isShared) await caughtUp(meta, clock);
+      await security.loadDecoyKey();
       closer.own(broker);
       broker.start();
       // Loops of the program end while the broker can still take their acknowledgements.

@@ -4,12 +4,13 @@
 // What must hold: a signature by a key of the configured set, with an algorithm that was allowed; the
 // token's times; issuer and audience where they are configured; a user in the configured claim, equal
 // to the user name where one is given. Rights may stand in the claim `rights`. The login ends when
-// the token does.
+// the token does, or when the key that signed it leaves the set.
 
+import { createHash, createPublicKey, type JsonWebKey, KeyObject } from "node:crypto";
 import type * as jose from "jose";
 import { type Clock, isCodedError, parseJson, toError } from "../../base/index.ts";
 import { type Grant, parseGrants } from "../acl/rules.ts";
-import type { AuthMethod, LoginRequest, Verdict } from "./types.ts";
+import type { AuthMethod, Identity, LoginRequest, Verdict } from "./types.ts";
 
 export type JwtRules = {
   readonly algorithms: readonly string[];
@@ -21,8 +22,13 @@ export type JwtRules = {
   readonly leewayS: number;
 };
 
-/** The keys that may have signed: `find` by the header of a token. A `CodedError`: not known now. */
-export type JwtKeys = jose.JWTVerifyGetKey;
+/** The keys that may have signed. */
+export type JwtKeys = {
+  /** By the header of a token. A `CodedError`: not known now. */
+  readonly find: jose.JWTVerifyGetKey;
+  /** Whether a public key with this fingerprint is among them. */
+  readonly has: (fingerprint: string) => boolean;
+};
 
 const usPerS = 1_000_000;
 const tokenBytesMax = 16 * 1024;
@@ -37,7 +43,24 @@ export async function loadJwt(): Promise<void> {
 export async function keysOfJwks(text: string): Promise<JwtKeys> {
   const set = parseJson(text) as jose.JSONWebKeySet;
   const { createLocalJWKSet } = await import("jose");
-  return createLocalJWKSet(set);
+  const find = createLocalJWKSet(set);
+  const fingerprints = new Set(set.keys.map(fingerprintOfJwk));
+  return { find, has: (fingerprint) => fingerprints.has(fingerprint) };
+}
+
+/** Of the key itself: its `kid` may be missing, or be given to another. */
+function fingerprintOf(key: KeyObject): string {
+  const text = JSON.stringify(key.export({ format: "jwk" }));
+  return createHash("sha256").update(text).digest("base64");
+}
+
+function fingerprintOfJwk(jwk: jose.JWK): string | undefined {
+  try {
+    return fingerprintOf(createPublicKey({ key: jwk as JsonWebKey, format: "jwk" }));
+  } catch {
+    // A set may hold keys of other kinds; they let nobody in.
+    return undefined;
+  }
 }
 
 /** Whether a key set holds what only its owner may know: shared keys, or private ones. */
@@ -50,7 +73,7 @@ export function holdsSecretKeys(text: string): boolean {
 export function keysOfSecret(secret: string): JwtKeys {
   const bytes = Buffer.from(secret, "utf8");
   if (bytes.length < secretBytesMin) throw new Error("a shared secret needs 32 bytes or more");
-  return async () => bytes;
+  return { find: async () => bytes, has: () => false };
 }
 
 export class JwtMethod implements AuthMethod {
@@ -74,12 +97,17 @@ export class JwtMethod implements AuthMethod {
     return this.#verify(token, userName);
   }
 
+  /** A shared secret leaves no proof: it changes only with a restart. */
+  isCurrent({ proof }: Identity): boolean {
+    return proof === undefined || this.#keys()?.has(proof) === true;
+  }
+
   async #verify(token: string, userName: string | undefined): Promise<Verdict> {
     const keys = this.#keys();
     if (keys === undefined) return { kind: "unavailable", why: "no key set for tokens" };
     const { algorithms, issuer, audience, userClaim, leewayS } = this.#rules;
     const { jwtVerify } = await import("jose");
-    let claims: jose.JWTPayload;
+    let verified: jose.JWTVerifyResult & jose.ResolvedKey;
     try {
       const options: jose.JWTVerifyOptions = {
         algorithms: [...algorithms],
@@ -89,11 +117,12 @@ export class JwtMethod implements AuthMethod {
         ...(issuer !== undefined && { issuer }),
         ...(audience !== undefined && { audience }),
       };
-      claims = (await jwtVerify(token, keys, options)).payload;
+      verified = await jwtVerify(token, keys.find, options);
     } catch (error) {
       if (isCodedError(error)) return { kind: "unavailable", why: error.message };
       return { kind: "deny", why: `token: ${toError(error).message}` };
     }
+    const { payload: claims, key } = verified;
     const user = claims[userClaim];
     if (typeof user !== "string" || user === "") {
       return { kind: "deny", why: `token: no text in the claim ${userClaim}` };
@@ -108,7 +137,8 @@ export class JwtMethod implements AuthMethod {
       return { kind: "deny", why: `token: ${toError(error).message}` };
     }
     const expiresUs = ((claims.exp as number) + leewayS) * usPerS;
-    return { kind: "allow", identity: { user, grants, expiresUs, method: this.name } };
+    const signer = key instanceof Uint8Array ? {} : { proof: fingerprintOf(KeyObject.from(key)) };
+    return { kind: "allow", identity: { user, grants, expiresUs, method: this.name, ...signer } };
   }
 }
 

@@ -15,8 +15,8 @@ export const scramName = "SCRAM-SHA-256";
 const nonceBytes = 18;
 const messageBytesMax = 4096;
 
-export function scramMethod(users: Users, random: Random): ExchangeMethod {
-  const decoyKey = random.bytes(32);
+/** `decoyKey`: a secret that is the same wherever, and for as long as, these users are served. */
+export function scramMethod(users: Users, random: Random, decoyKey: Buffer): ExchangeMethod {
   return {
     name: scramName,
     begin: () => new ScramExchange(users, random.bytes(nonceBytes).toString("base64"), decoyKey),

@@ -1,6 +1,6 @@
 // Keys that tokens are signed with: a shared secret, a file, or a URL that is asked again and again,
 // and at once when a token names a key that is not known yet. What was good stays until something
-// better comes.
+// better comes. Loaded only where a chain asks for tokens.
 
 import { type Cancel, type Clock, type Logger, toError } from "../../base/index.ts";
 import { type JwtKeys, keysOfSecret, loadJwt, RotatingKeys } from "../../broker/index.ts";
@@ -25,8 +25,15 @@ const fetchTimeoutMs = 10_000;
 
 type Jwt = Settings["authentication"]["jwt"];
 
+export type TokenKeysComponents = {
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** A URL has told another set, which holds from now on. */
+  readonly onChange: () => void;
+};
+
 /** @throws when a secret or file cannot be used; a URL may fail for now. */
-export async function openTokenKeys(jwt: Jwt, clock: Clock, logger: Logger): Promise<TokenKeys> {
+export async function openTokenKeys(jwt: Jwt, components: TokenKeysComponents): Promise<TokenKeys> {
   await loadJwt();
   if (jwt.secret !== "") {
     const current = keysOfSecret(jwt.secret);
@@ -44,7 +51,7 @@ export async function openTokenKeys(jwt: Jwt, clock: Clock, logger: Logger): Pro
       close: nothing,
     };
   }
-  const fetched = new FetchedKeys(jwt, clock, logger);
+  const fetched = new FetchedKeys(jwt, components);
   await fetched.start();
   return fetched;
 }
@@ -55,6 +62,7 @@ class FetchedKeys implements TokenKeys {
   readonly #jwt: Jwt;
   readonly #clock: Clock;
   readonly #logger: Logger;
+  readonly #onChange: () => void;
   readonly #keys = new RotatingKeys();
   #fetchedMs = Number.NEGATIVE_INFINITY;
   #fetching: Promise<boolean> | undefined;
@@ -62,24 +70,26 @@ class FetchedKeys implements TokenKeys {
   #isFetched = false;
   #isClosed = false;
 
-  constructor(jwt: Jwt, clock: Clock, logger: Logger) {
+  constructor(jwt: Jwt, { clock, logger, onChange }: TokenKeysComponents) {
     this.#jwt = jwt;
     this.#clock = clock;
     this.#logger = logger;
+    this.#onChange = onChange;
   }
 
   get current(): JwtKeys | undefined {
     const known = this.#keys.current;
     if (known === undefined) return undefined;
-    return async (header, token) => {
+    const find: JwtKeys["find"] = async (header, token) => {
       try {
-        return await known(header, token);
+        return await known.find(header, token);
       } catch (error) {
         if (!isUnknownKey(error)) throw error;
         if (!(await this.#fetchForUnknown())) throw nodeErrors.tokenKeysUnavailable({});
-        return (this.#keys.current ?? known)(header, token);
+        return (this.#keys.current ?? known).find(header, token);
       }
     };
+    return { find, has: known.has };
   }
 
   async start(): Promise<void> {
@@ -122,7 +132,10 @@ class FetchedKeys implements TokenKeys {
         timeoutMs: fetchTimeoutMs,
       });
       if (status !== 200) throw new Error(`status ${status}`);
-      if (await this.#keys.set(text)) this.#logger.info("node.token_keys_changed");
+      if (await this.#keys.set(text)) {
+        this.#logger.info("node.token_keys_changed");
+        this.#onChange();
+      }
       this.#isFetched = true;
     } catch (error) {
       this.#logger.error("node.token_keys_unavailable", { reason: reasonOf(error) });

@@ -34,9 +34,10 @@ import type { MapShard } from "../../store/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { algorithmsOf, chainOf } from "../config/security-rules.ts";
 import { CertificateWatch } from "./certificates.ts";
+import { loadDecoyKey } from "./decoy-key.ts";
 import { inSlices, readLines, readSecurityFile, warnWhenOpen } from "./files.ts";
 import { request } from "./http.ts";
-import { openTokenKeys, type TokenKeys } from "./keys.ts";
+import type { TokenKeys } from "./keys.ts";
 
 export type SecurityComponents = {
   readonly clock: Clock;
@@ -48,6 +49,8 @@ export type SecurityComponents = {
   /** More enhanced authentication methods, for embedding programs. */
   readonly exchanges?: readonly ExchangeMethod[];
 };
+
+const decoyKeyBytes = 32;
 
 /** @throws NODE_SECURITY_FILE_UNREADABLE, BROKER_USERS_INVALID, BROKER_RULES_INVALID. */
 export async function openSecurity(
@@ -77,6 +80,7 @@ export class Security {
   readonly #fileUsers = new SwappedUsers(new Map());
   readonly #ruleAccess: RuleAccess | undefined;
   #tokenKeys: TokenKeys | undefined;
+  #decoyKey: Buffer | undefined;
   #recheck: () => void = () => undefined;
   #refresh: () => void = () => undefined;
   /** The reload before: an older reading must not replace a newer one. It never rejects. */
@@ -114,10 +118,23 @@ export class Security {
     await this.users.load();
     await this.rules.load();
     if (this.#asks("jwt")) {
-      this.#tokenKeys = await openTokenKeys(authentication.jwt, clock, logger);
+      const { openTokenKeys } = await import("./keys.ts");
+      const onChange = (): void => this.#recheck();
+      this.#tokenKeys = await openTokenKeys(authentication.jwt, { clock, logger, onChange });
     }
     (await this.#readFiles())();
     await this.#warnOfOpenFiles();
+  }
+
+  /** Once the store takes writes, and before `termsOf`. */
+  async loadDecoyKey(): Promise<void> {
+    if (!this.#asks("password_file") && !this.#asks("users")) return;
+    this.#decoyKey = await loadDecoyKey(this.#ownDecoyKey(), this.#components);
+  }
+
+  #ownDecoyKey(): Buffer {
+    this.#decoyKey ??= this.#components.random.bytes(decoyKeyBytes);
+    return this.#decoyKey;
   }
 
   /** Called when somebody may have lost the right to be connected. */
@@ -242,7 +259,8 @@ export class Security {
     const isAlone = names.length === 1;
     const tables = names.map((name) => this.#usersOf(name)).filter((users) => users !== undefined);
     const { random, exchanges = [] } = this.#components;
-    const scram = tables.length === 0 ? [] : [scramMethod(firstOf(tables), random)];
+    const scram =
+      tables.length === 0 ? [] : [scramMethod(firstOf(tables), random, this.#ownDecoyKey())];
     return new AuthChain(
       names.map((name) => this.#method(name, isAlone)),
       [...scram, ...exchanges],

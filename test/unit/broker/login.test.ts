@@ -320,7 +320,7 @@ describe("enhanced authentication", () => {
         ["bob", await hashForScram(Buffer.from("eraser"), random)],
       ]),
     );
-    const auth = new AuthChain([], [scramMethod(users, random), ...more]);
+    const auth = new AuthChain([], [scramMethod(users, random, random.bytes(32)), ...more]);
     return { users, world: await BrokerWorld.start({ auth }) };
   }
 

@@ -238,3 +238,49 @@ test("a token of an unknown key is denied only while the keys can be fetched", a
   await clock.advance(10_000);
   expect(await login()).toBe("deny");
 });
+
+test.each(["jwksFile", "jwksUrl"])(
+  "a login ends with the key of its token, and with no other: %s",
+  (source) =>
+    withTemporaryFolder(async (folder) => {
+      const rsa = generateKeyPairSync("rsa", { modulusLength: 2048 });
+      const [ours, theirs] = [first, rsa].map(({ publicKey }) =>
+        publicKey.export({ format: "jwk" }),
+      );
+      const jwksFile = join(folder, "keys");
+      let text: string | undefined;
+      const publish = (...keys: unknown[]): Promise<void> => {
+        text = JSON.stringify({ keys });
+        return writeFile(jwksFile, text, { mode: 0o600 });
+      };
+      await publish({ ...ours, kid: "a" }, { ...theirs, kid: "b" });
+      const from = source === "jwksFile" ? { jwksFile } : { jwksUrl: await serveKeys(() => text) };
+      const jwt = { ...from, algorithms: ["ES256", "RS256"] };
+      const settings = createSettings({ authentication: { chain: ["jwt"], jwt } });
+      const clock = new SimClock();
+      const random = new SeededRandom(1);
+      const security = await openSecurity(settings, { clock, random, logger: silentLogger, meta });
+      const { auth } = security.termsOf("tcp");
+      const logIn = async (alg: string, kid: string, { privateKey }: typeof first) => {
+        const password = await new jose.SignJWT({ sub: "alice", exp: 2 ** 32 })
+          .setProtectedHeader({ alg, kid })
+          .sign(privateKey);
+        const verdict = await auth.authenticate(loginRequest({ password }));
+        if (verdict.kind !== "allow") throw new Error(verdict.kind);
+        return verdict.identity;
+      };
+      const logins = [await logIn("ES256", "a", first), await logIn("RS256", "b", rsa)];
+      const whoStays = () => logins.map((identity) => auth.isCurrent(identity));
+      text = undefined;
+      await security.reload();
+      expect(whoStays()).toEqual([true, true]);
+      // Another key under the old name, one that cannot be used, and the other with more said of it.
+      const next = second.publicKey.export({ format: "jwk" });
+      await publish({ kid: "b", use: "sig", ...theirs }, { kty: "odd" }, { ...next, kid: "a" });
+      const rechecked = new Promise((resolve) => security.onChange(() => resolve(whoStays())));
+      await (source === "jwksFile" ? security.reload() : clock.advance(5 * 60_000));
+      expect(await rechecked).toEqual([false, true]);
+      security.close();
+    }),
+  10_000,
+);

@@ -18,7 +18,7 @@ const records = new Map([
 
 async function exchange(): Promise<Exchange> {
   const users = new SwappedUsers(records);
-  return scramMethod(users, random).begin(loginRequest({}));
+  return scramMethod(users, random, random.bytes(32)).begin(loginRequest({}));
 }
 
 async function run(user: string, password: string, header = "n,,") {
@@ -54,7 +54,7 @@ describe("SCRAM-SHA-256", () => {
 
   test("an unknown name has the same salt each time", async () => {
     const users = new SwappedUsers(new Map());
-    const method = scramMethod(users, random);
+    const method = scramMethod(users, random, random.bytes(32));
     const salts = await Promise.all(
       [1, 2].map(async () => {
         const step = await method.begin(loginRequest({})).step(Buffer.from("n,,n=x,r=abc"));

@@ -57,6 +57,7 @@ describe("tokens", () => {
       identity: {
         user: "alice",
         method: "jwt",
+        proof: expect.any(String),
         expiresUs: (nowS + 70) * 1_000_000,
         grants: [
           { effect: "allow", access: "write", filter: "devices/%c/#" },
