@@ -59,6 +59,10 @@ const publishes = (client: MqttClient, topic: string): Promise<boolean> =>
     () => false,
   );
 
+/** The reason code of the DISCONNECT that it is sent. */
+const endOf = (client: MqttClient): Promise<number | undefined> =>
+  new Promise((resolve) => client.once("disconnect", ({ reasonCode }) => resolve(reasonCode)));
+
 test("users and rules in the store: added, changed, removed while it runs, and there after a restart", async () => {
   const authentication = { chain: ["users"] };
   const authorization = { sources: ["rules"] };
@@ -156,6 +160,49 @@ test("tokens: rights count, a rotated key is fetched, an outage keeps the keys t
     expect((await login({ username: "alice", password: next })).connected).toBe(true);
     const old = token(first.privateKey, "one");
     await expect(login({ username: "alice", password: await old })).rejects.toThrow();
+  });
+});
+
+test("a withdrawn key ends the connections of its tokens with 0x87; a set without a usable key ends none", async () => {
+  const pairs = {
+    EdDSA: generateKeyPairSync("ed25519"),
+    ES256: generateKeyPairSync("ec", { namedCurve: "P-256" }),
+    RS256: generateKeyPairSync("rsa", { modulusLength: 2048 }),
+  };
+  const jwkOf = (key: KeyObject, alg: string) => ({
+    ...key.export({ format: "jwk" }),
+    ...{ kid: alg, alg, use: "sig", key_ops: ["verify"], x5t: "AA", issuer: "them" },
+  });
+  const good = Object.entries(pairs).map(([alg, { publicKey }]) => jwkOf(publicKey, alg));
+  const next = jwkOf(generateKeyPairSync("ed25519").publicKey, "EdDSA");
+  let keys: readonly object[] = good;
+  const jwksUrl = await serve(() => ({ text: JSON.stringify({ keys }) }));
+  const jwt = { jwksUrl, algorithms: Object.keys(pairs) };
+  await withNode({ authentication: { chain: ["jwt"], jwt } }, async (node, login) => {
+    const logIn = async ([alg, { privateKey }]: [string, { privateKey: KeyObject }]) => {
+      const token = new jose.SignJWT({ sub: "alice", exp: 2 ** 32 });
+      const password = await token.setProtectedHeader({ alg, kid: alg }).sign(privateKey);
+      return login({ username: "alice", password });
+    };
+    const staying = await Promise.all(Object.entries(pairs).map(logIn));
+    const publish = async (set: readonly object[]) => {
+      keys = set;
+      await node.security.reload();
+      for (const client of staying) {
+        expect(await Promise.race([publishes(client, "t"), endOf(client)])).toBe(true);
+      }
+    };
+    const broken = { kty: "EC", crv: "P-256", x: "AA", y: "AA" };
+    const ofOtherAlgorithm = generateKeyPairSync("ec", { namedCurve: "P-384" }).publicKey;
+    await publish([]);
+    await publish([{ kty: "odd" }, broken, broken, { ...next, use: "enc" }]);
+    await publish([jwkOf(ofOtherAlgorithm, "ES384")]);
+    await Promise.all(Object.entries(pairs).map(logIn));
+    for (const count of [1, 2, 3]) {
+      const ended = endOf(staying.shift() as MqttClient);
+      await publish([...good.slice(count), next, { ...next, kid: "again" }]);
+      expect(await ended).toBe(0x87);
+    }
   });
 });
 

@@ -3,8 +3,15 @@
 // better comes. Loaded only where a chain asks for tokens.
 
 import { type Cancel, type Clock, type Logger, toError } from "../../base/index.ts";
-import { type JwtKeys, keysOfSecret, loadJwt, RotatingKeys } from "../../broker/index.ts";
+import {
+  type JwtKeys,
+  keysOfJwks,
+  keysOfSecret,
+  loadJwt,
+  RotatingKeys,
+} from "../../broker/index.ts";
 import type { Settings } from "../config/keys.ts";
+import { algorithmsOf } from "../config/security-rules.ts";
 import { nodeErrors } from "../errors.ts";
 import { readSecurityFile } from "./files.ts";
 import { reasonOf, request } from "./http.ts";
@@ -132,6 +139,7 @@ class FetchedKeys implements TokenKeys {
         timeoutMs: fetchTimeoutMs,
       });
       if (status !== 200) throw new Error(`status ${status}`);
+      await demandUsable(text, algorithmsOf(this.#jwt));
       if (await this.#keys.set(text)) {
         this.#logger.info("node.token_keys_changed");
         this.#onChange();
@@ -142,6 +150,26 @@ class FetchedKeys implements TokenKeys {
       this.#isFetched = false;
     }
     return this.#isFetched;
+  }
+}
+
+/** A set that lets nobody in is an issuer's fault, and would end every login at every node. */
+async function demandUsable(text: string, algorithms: readonly string[]): Promise<void> {
+  const { find } = await keysOfJwks(text);
+  for (const alg of algorithms) {
+    if (await findsKey(find, alg)) return;
+  }
+  throw new Error(`the set has no key for ${algorithms.join(", ")}`);
+}
+
+async function findsKey(find: JwtKeys["find"], alg: string): Promise<boolean> {
+  try {
+    await find({ alg }, { payload: "", signature: "" });
+    return true;
+  } catch (error) {
+    // Where several fit, the error lists those that can be used.
+    const usable = (error as Partial<AsyncIterable<unknown>>)[Symbol.asyncIterator]?.();
+    return (await usable?.next())?.done === false;
   }
 }
 
