@@ -48,7 +48,8 @@ const root = await workDir(values.dir);
 const lines = [];
 /** Of brokers that run on Node. */
 const warmMs = 6000;
-let isWrong = false;
+/** Runs of Flagstone with faults, also those that warm up. */
+const wrongRuns = [];
 let runNumber = 0;
 
 function emit(line) {
@@ -80,10 +81,9 @@ async function measuredCall(scenario, broker, core, name, count) {
   const result = await runLoad(argsOf(scenario, count), { broker, core, name });
   result.stolenPercent = stolen();
   if (scenario.resumes) result.session_lost = result.connected - result.session_present;
-  // Here, since runs that warm up are in no line.
   const faults = faultsOf([result]);
   if (isFlagstone(broker) && Object.keys(faults).length > 0) {
-    isWrong = true;
+    wrongRuns.push({ scenario, broker, ...faults });
     process.stderr.write(`${scenario.name}, ${broker.name}: ${JSON.stringify(faults)}\n`);
   }
   const syncsAfter = await logSyncs(broker);
@@ -133,7 +133,8 @@ async function countFor(scenario, broker, core) {
 
 function report(scenario, broker, place, found, profile) {
   const middle = median(found, scenario.rate);
-  const faults = faultsOf(found);
+  const wrong = wrongRuns.filter((run) => run.scenario === scenario && run.broker === broker);
+  const faults = faultsOf(isFlagstone(broker) ? wrong : found);
   const handled = handledBy(middle);
   const each = (value, digits = 2) =>
     value === undefined ? undefined : Number((value / handled).toFixed(digits));
@@ -247,4 +248,4 @@ for (const place of places.filter((one) => one !== "pinned" || canPin)) {
 }
 if (!isSmoke) process.stdout.write(`\n${peersTable(lines)}`);
 if (values.save !== undefined) save(values.save);
-process.exitCode = isWrong ? 1 : 0;
+process.exitCode = wrongRuns.length > 0 ? 1 : 0;

@@ -102,6 +102,13 @@ test("a store whose acks do not come has a fault in its own result", async () =>
   expect(faultsOf([result])).toEqual({ unanswered: 7 });
 });
 
+test("a fault of a run that warms up is in the line", { timeout: 120_000 }, async () => {
+  const build = `flagstone=${join(root, "test/support/refuses-once.mjs")}`;
+  const brief = ["--only", "connect", "--runs", "1", "--seconds", "1", "--cores", "free"];
+  const { code, lines } = await bench("peers", ["--brokers", build, ...brief]);
+  expect([code, lines[1]?.conn_failed]).toEqual([1, 1]);
+});
+
 test("a bench leaves what is in its --dir, and nothing of its own", async () => {
   const dir = join(root, "bench-data/smoke-allocations-kept");
   mkdirSync(dir, { recursive: true });
