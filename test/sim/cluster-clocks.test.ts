@@ -48,6 +48,19 @@ test.each([monthMs, -monthMs])("a jump of %d ms is an alarm until it is taken ba
   expect(watch.alarms()).toEqual([]);
 });
 
+test("a jump that was not yet noticed is no clock that the node goes by", async () => {
+  const { c, clock } = await started("just jumped");
+  const watch = new ClockWatch(nodeOf(c));
+  await clock.advance(4_999);
+  c.clockAheadMs = monthMs;
+  const names = new Set<string>();
+  for (let step = 0; step < 200; step++) {
+    await clock.advance(10);
+    for (const { name } of watch.alarms()) names.add(name);
+  }
+  expect([...names]).toEqual(["clock_off"]);
+});
+
 test.each([
   [3_600_000, "3600 s behind"],
   [-3_600_000, "3600 s ahead of"],

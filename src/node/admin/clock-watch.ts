@@ -41,7 +41,9 @@ export class ClockWatch {
     void this.#watched.compareClocks().then((aheadMs) => {
       const sinceMs = this.#apart?.sinceMs ?? Math.floor(clock.wallUs() / 1_000);
       // It is the system's clock that is compared, and behind a jump the node does not go by that.
-      const isApart = aheadMs !== undefined && clock.jump === undefined;
+      // `clock.jump` tells of one only a second or two later.
+      const hasJumped = clock.hasJumpedSince(clock.wallUs() - clock.elapsedMs() * 1_000);
+      const isApart = aheadMs !== undefined && !hasJumped;
       this.#apart = isApart ? { aheadMs, sinceMs } : undefined;
       this.#wait();
     });
