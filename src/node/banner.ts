@@ -4,6 +4,7 @@
 import { describeSize } from "../base/index.ts";
 import type { BoundListener } from "./assemble.ts";
 import { isLoopback } from "./config/security-rules.ts";
+import { address } from "./listeners.ts";
 
 export type BannerFacts = {
   readonly version: string;
@@ -71,10 +72,6 @@ function adminLines({ admin, adminTaken, firstKey, command }: BannerFacts): stri
   if (firstKey === undefined) return [row("admin", url)];
   const save = `${command} context add here --url ${url} --key ${firstKey}`;
   return [row("admin", `${url}  (its first key, role admin, is shown this once)`), row("", save)];
-}
-
-export function address(host: string, port: number): string {
-  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
 }
 
 /** As a client would write it: `127.0.0.1:1883`, `wss://[::1]:8884`, `/run/flagstone.sock`. */

@@ -3,7 +3,7 @@
 export type { ConfigurationView } from "./admin/configuration-view.ts";
 export { examineDirectory } from "./admin/doctor.ts";
 export type { SecurityFace } from "./assemble.ts";
-export { address, type BannerFacts, bannerLines, weakGroupsOf } from "./banner.ts";
+export { type BannerFacts, bannerLines, weakGroupsOf } from "./banner.ts";
 export type { ConfigChange } from "./config/changes.ts";
 export {
   type Config,
@@ -25,6 +25,7 @@ export { showConfig } from "./config/show.ts";
 export { dataFormat } from "./data-dir.ts";
 export { configErrors, nodeErrors } from "./errors.ts";
 export * from "./face.ts";
+export { address } from "./listeners.ts";
 export { createLineWriter, createLogger, type LogLevel, type NodeLogger } from "./logger.ts";
 export { warnWhenOpen } from "./security/files.ts";
 export { type SignalSource, type StopSignal, watchSignals } from "./signals.ts";

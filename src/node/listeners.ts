@@ -13,7 +13,6 @@ import {
   toError,
 } from "../base/index.ts";
 import type { BoundListener } from "./assemble.ts";
-import { address } from "./banner.ts";
 import type { Settings } from "./config/keys.ts";
 import { chainOf, networkOf } from "./config/security-rules.ts";
 import { nodeErrors } from "./errors.ts";
@@ -136,4 +135,8 @@ function trustOf(texts: readonly string[]): (host: string) => boolean {
     const plain = plainAddress(host);
     return list.check(plain, net.isIPv4(plain) ? "ipv4" : "ipv6");
   };
+}
+
+export function address(host: string, port: number): string {
+  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
 }

@@ -4,12 +4,12 @@
 import { type AdminServer, offerLists, openAdmin } from "../../admin/index.ts";
 import { type Closer, toError } from "../../base/index.ts";
 import type { Components } from "../assemble.ts";
-import { address } from "../banner.ts";
 import type { Settings } from "../config/keys.ts";
 import { defaultLabel } from "../config/place.ts";
 import type { DataDir } from "../data-dir.ts";
 import { helpOfCode } from "../error-tables.ts";
 import { nodeErrors } from "../errors.ts";
+import { address } from "../listeners.ts";
 import { adminSettings } from "../room-settings.ts";
 import { version } from "../version.ts";
 import { NodeView } from "./host.ts";
