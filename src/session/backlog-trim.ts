@@ -76,7 +76,6 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     return true;
   }
 
-  /** All that is heard of a shard that goes while it is read. */
   moved(shard: number, positionUs: number): void {
     if (positionUs >= (this.#backlog.until.get(shard) ?? 0)) this.reachedTail(shard);
   }

@@ -375,7 +375,7 @@ export interface SubscriberPort<T = unknown> {
   moved(shard: ShardNumber, positionUs: number): void;
   /** Retention or damage removed TTVs before this subscriber got them. */
   missed(report: MissedReport): void;
-  /** Everything of a shard that matches was taken: from here on it comes as it commits. */
+  /** Everything of a shard that matches was taken, or the shard has gone: the rest comes live. */
   reachedTail?(shard: ShardNumber): void;
 }
 

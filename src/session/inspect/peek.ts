@@ -53,7 +53,7 @@ class Peek implements SubscriberPort<Subscription> {
     this.#options = options;
     this.#resolve = resolve;
     this.#positions = new Map(options.positions);
-    this.#left = new Set(store.logShards);
+    this.#left = new Set(store.tail().keys());
   }
 
   begin(): void {

@@ -194,6 +194,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       try {
         this.#port.moved(source.number, reader.positionUs);
         this.#tellMissed(missed);
+        if (this.#byOrdinal[source.ordinal] === undefined) this.#port.reachedTail?.(source.number);
       } catch (error) {
         this.#offerFailed(error);
       }
@@ -202,13 +203,13 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     if (this.#order !== undefined) void this.#parts.turns.next().then(() => this.wake());
   }
 
-  /** A shard that has gone, with its TTVs. */
+  /** A shard that has gone, with its TTVs. Who waits for its tail hears of it. */
   removeSource(source: ShardSource): void {
+    this.#byOrdinal[source.ordinal] = undefined;
     this.giveUp([source.number]);
     const at = this.#readers.findIndex((reader) => reader.source === source);
     if (at < 0) return;
     for (const reader of this.#readers.splice(at, 1)) letGo(reader);
-    this.#byOrdinal[source.ordinal] = undefined;
   }
 
   /** A shard was at `tailUs`, and is at a later state that nobody has read. */

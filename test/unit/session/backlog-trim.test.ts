@@ -5,6 +5,7 @@ import { sleep } from "../../../src/base/index.ts";
 import { encodeCursor } from "../../../src/session/core/records.ts";
 import type { DurableSession } from "../../../src/session/durable.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
+import { Databases } from "../../../src/store/databases.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { LogShard } from "../../../src/store/log-shard.ts";
 import { World } from "../../support/session-world.ts";
@@ -230,4 +231,46 @@ test("a database that goes while it is read behind its last match holds up no pa
   await world.advance(10);
   await clock.complete(operator.dropDatabase("d", { force: true, giveUp: async () => undefined }));
   expect(await got()).toEqual(["m4", "m5"]);
+});
+
+test("a database that goes while it is read holds up no look at a backlog", async () => {
+  const { world, store, send } = await withBacklog(100, 0);
+  const { clock, sessions } = world;
+  const { operator } = store;
+  await clock.complete(operator.createDatabase({ name: "d", shards: 2, topics: ["t/d"] }));
+  await send(1, 2, "t/d");
+  await send(3, 4);
+  const { slabAfter } = LogShard.prototype;
+  const slow = vi.spyOn(LogShard.prototype, "slabAfter");
+  onTestFinished(() => slow.mockRestore());
+  const shard = store.shardOf("t/d", "p");
+  slow.mockImplementation(function (this: LogShard, positionUs) {
+    if (this.number !== shard) return slabAfter.call(this, positionUs);
+    return sleep(clock, 1_000).then(() => undefined);
+  });
+  const begunMs = clock.elapsedMs();
+  const peeked = sessions.inspector.peek("s", { countMax: 9 });
+  await world.advance(10);
+  await clock.complete(operator.dropDatabase("d", { force: true }));
+  const page = await clock.complete(peeked);
+  expect(clock.elapsedMs() - begunMs).toBeLessThan(2_000);
+  expect(page).toMatchObject({ messages: { length: 2 }, next: undefined });
+});
+
+test("a dropped database whose files are being closed holds up no look at a backlog", async () => {
+  const { world, store } = await withBacklog(100, 0);
+  const { clock, sessions } = world;
+  const { operator } = store;
+  await clock.complete(operator.createDatabase({ name: "d", shards: 1 }));
+  const { release } = Databases.prototype;
+  const slow = vi.spyOn(Databases.prototype, "release");
+  onTestFinished(() => slow.mockRestore());
+  slow.mockImplementation(function (this: Databases, database) {
+    return sleep(clock, 1_000).then(() => release.call(this, database));
+  });
+  const dropped = operator.dropDatabase("d");
+  await world.advance(500);
+  const page = await clock.complete(sessions.inspector.peek("s", { countMax: 9 }));
+  expect(page).toEqual({ messages: [], next: undefined });
+  await clock.complete(dropped);
 });
