@@ -458,8 +458,9 @@ export class Databases {
     const { opener, groups, logger } = this.#parts;
     this.#change(async () => {
       for (const { database, number } of await opener.listFolders()) {
-        if (isGone(number))
-          await groups.of(database).removalSlots.run(() => opener.remove(database, number));
+        if (!isGone(number)) continue;
+        await groups.of(database).removalSlots.run(() => opener.remove(database, number));
+        await opener.removeEmpty(database);
       }
     }).catch((error: unknown) => {
       // The next change of the catalogue, or the next start, goes on.
@@ -521,6 +522,7 @@ export class Databases {
         this.#parts.log.forget(number);
         await opener.remove(record.name, number);
       }
+      await opener.removeEmpty(record.name);
       await forgetDatabase(this.#meta(), record.name);
     });
   }

@@ -8,6 +8,7 @@ import {
   type Disk,
   joinPath,
   type Logger,
+  toError,
 } from "../base/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
@@ -92,6 +93,9 @@ export class ShardOpener {
   readonly #parts: ShardOpenerParts;
   readonly #entries: OpenEntries;
   readonly #sender: LogSender;
+  /** The database of each shard whose folder was asked for, and not removed. */
+  readonly #housed = new Map<ShardNumber, string>();
+  readonly #emptyings = new Map<string, Promise<void>>();
 
   constructor(parts: ShardOpenerParts) {
     this.#parts = parts;
@@ -220,6 +224,7 @@ export class ShardOpener {
     const { disk, kv } = this.#parts;
     const dir = this.#dirOf(database, number);
     const parent = joinPath(this.#parts.dir, database);
+    this.#housed.delete(number);
     if (!(await disk.exists(dir))) {
       // A process that was killed may have removed it, and a power cut would bring it back.
       if (await disk.exists(parent)) await disk.syncDir(parent);
@@ -233,6 +238,24 @@ export class ShardOpener {
     await kv.destroy(joinPath(dir, "store"));
     await disk.removeDir(dir);
     await disk.syncDir(parent);
+  }
+
+  /** Removes the folder of a database, unless something is in it or coming, or it is a link. */
+  async removeEmpty(database: string): Promise<void> {
+    if ([...this.#housed.values()].includes(database)) return;
+    const { disk, dir, logger } = this.#parts;
+    const path = joinPath(dir, database);
+    const remove = async (): Promise<void> => {
+      const entry = (await disk.list(dir)).find(({ name }) => name === database);
+      if (entry?.isDirectory && (await disk.list(path)).length === 0) await disk.removeDir(path);
+      await disk.syncDir(dir);
+    };
+    const emptying = remove().catch((error: unknown) => {
+      logger.warn("store.database_removal_failed", { database, reason: toError(error).message });
+    });
+    this.#emptyings.set(database, emptying);
+    await emptying;
+    this.#emptyings.delete(database);
   }
 
   async #recoverLog(
@@ -331,6 +354,8 @@ export class ShardOpener {
 
   async #makeDir(database: string, number: ShardNumber): Promise<string> {
     const dir = this.#dirOf(database, number);
+    this.#housed.set(number, database);
+    if (this.#emptyings.has(database)) await this.#emptyings.get(database);
     await this.#parts.disk.makeDir(dir);
     return dir;
   }

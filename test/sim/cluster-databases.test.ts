@@ -1,8 +1,9 @@
 // Databases of a simulated cluster come, change and go while it runs
 // (docs/decisions/098-databases-on-a-cluster.md).
 
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { isCodedError, sleep } from "../../src/base/index.ts";
+import { SimProcessDisk } from "../../src/base/sim-process-disk.ts";
 import { MapFront } from "../../src/cluster/map-front.ts";
 import { groupSettingsDefault, storeErrors } from "../../src/store/index.ts";
 import { isLong } from "../support/amount.ts";
@@ -63,6 +64,29 @@ async function alike(three: ClusterThree) {
   for (const view of views) expect(view).toEqual(views[0]);
   return Object.fromEntries((views[0]?.databases ?? []).map((each) => [each.name, each]));
 }
+
+test("the folder of a dropped database goes, but not with a later one of its name in it", async () => {
+  const three = await started("folder");
+  const { a, b, clock, machines } = three;
+  const { removeDir } = SimProcessDisk.prototype;
+  const slow = vi.spyOn(SimProcessDisk.prototype, "removeDir");
+  onTestFinished(() => slow.mockRestore());
+  slow.mockImplementation(async function (this: SimProcessDisk, path) {
+    if (path.endsWith("/metrics")) await sleep(clock, 300);
+    return removeDir.call(this, path);
+  });
+  await clock.complete(at(a).createDatabase(metrics));
+  for (const pauseMs of [0, 100]) {
+    await clock.complete(at(b).dropDatabase("metrics"));
+    await clock.advance(pauseMs);
+    await clock.complete(at(a).createDatabase(metrics));
+    await alike(three);
+  }
+  await clock.complete(at(b).dropDatabase("metrics"));
+  await alike(three);
+  const left = machines.map(({ disk }) => disk.attach().exists("data/db/metrics"));
+  expect(await clock.complete(Promise.all(left))).toEqual([false, false, false]);
+});
 
 test("a database is made, altered and dropped at any node, and all follow", async () => {
   const three = await started("any node");

@@ -36,6 +36,18 @@ async function stored(m: StoreMachine, store: LocalStore): Promise<string[]> {
   return reader.values.sort();
 }
 
+test.each([
+  ["goes with it", undefined],
+  ["stays where something else lies in it", "lost+found"],
+])("the folder of a database %s", async (_, other) => {
+  const { m, operator } = await start();
+  const disk = m.disk.attach();
+  if (other !== undefined) await m.clock.complete(disk.makeDir(`data/db/metrics/${other}`));
+  await m.clock.complete(operator.dropDatabase("metrics"));
+  await m.clock.advance(1_000);
+  expect(await m.clock.complete(disk.exists("data/db/metrics"))).toBe(other !== undefined);
+});
+
 describe("what comes between the look and the drop", () => {
   const comers = {
     "a message": (store: LocalStore) => put(store, "metrics/1"),

@@ -188,6 +188,6 @@ test.each([1, 2, 3, 4])(
     m.crash();
     await m.boot();
     await m.clock.advance(1_000);
-    expect(await m.clock.complete(m.disk.attach().list("data/db/own"))).toEqual([]);
+    expect(await m.clock.complete(m.disk.attach().exists("data/db/own"))).toBe(false);
   },
 );
