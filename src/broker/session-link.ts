@@ -17,6 +17,7 @@ import type {
   RunDelivery,
   SendResult,
   SessionLink,
+  Unfit,
 } from "../session/index.ts";
 import type { Ttv, TtvRun } from "../store/index.ts";
 import { topicLimitsWidest, topicNameFault } from "../topic/index.ts";
@@ -160,12 +161,13 @@ export class ClientLink implements SessionLink {
     return this.#parts.output.isBackedUp();
   }
 
-  fits(message: Ttv, delivery: Delivery): boolean {
-    if (!this.#mayGet(message) || this.#isTooLarge(message)) return false;
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
+    if (!this.#mayGet(message)) return "denied";
+    if (this.#isTooLarge(message)) return "too_large";
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
     const remainingExpiryS = this.#remainingExpiryS(message.expiryUs);
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS };
-    return this.#parts.core.fitsPublish(frameOf(message), options);
+    return this.#parts.core.fitsPublish(frameOf(message), options) ? undefined : "too_large";
   }
 
   pubrel(packetId: number, reasonCode: number): void {

@@ -48,7 +48,10 @@ export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {
 };
 
 /** See `SessionLink.publish`. */
-export type SendResult = "sent" | "too_large" | "denied" | "expired" | "full";
+export type SendResult = "sent" | Unfit | "expired" | "full";
+
+/** Why a message is not for a client. */
+export type Unfit = "too_large" | "denied";
 
 /** One live connection as a session sees it. Nothing is sent before the CONNACK went out. */
 export interface SessionLink {
@@ -73,8 +76,8 @@ export interface SessionLink {
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   /** So much waits for its network that more should not join it: `Session.drained` follows. */
   isBackedUp?(): boolean;
-  /** False: `publish` would say `too_large` or `denied`. Shared groups then ask another member. */
-  fits(message: Ttv, delivery: Delivery): boolean;
+  /** What `publish` would say, if it is one of these. Shared groups then ask another member. */
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined;
   pubrel(packetId: number, reasonCode: number): void;
   /**
    * So many messages, at most, were gone before the session got to them: retention, a quota, an

@@ -118,8 +118,9 @@ export function createSessionCounters() {
     inflightCuts: "connections ended because they held much of inflightTotalMax",
     expiredDropped: "messages dropped because their expiry had passed",
     tooLargeDropped:
-      "messages above a client's Maximum Packet Size, or that no member of their shared group could or might take",
-    deniedDropped: "messages that a rule or a hook kept from a client",
+      "messages above the Maximum Packet Size of a client, or of all in a shared group who may get them",
+    deniedDropped:
+      "messages that a rule or a hook kept from a client, or from a whole shared group",
     qos0Dropped:
       "QoS 0 messages dropped at a full connection, or while they waited for stored ones",
     bodyGone: "in-flight messages whose body had been removed before the resend",

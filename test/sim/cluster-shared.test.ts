@@ -1,7 +1,8 @@
 // Shared groups with durable members at several nodes, on simulated machines (docs/decisions/096).
 
-import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
+import { Rights } from "../../src/broker/access.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
 import type { Qos, SessionRegistry } from "../../src/session/index.ts";
@@ -386,6 +387,15 @@ test.each(["comes back", "stays away"])(
     expect(sessionsAt(dealer).counters.tooLargeDropped).toBe(how === "comes back" ? 0 : 1);
   },
 );
+
+test.each([1, 2] as const)("what no member may get at QoS %i is not too large", async (qos) => {
+  await join(far, "one", qos);
+  const may = vi.spyOn(Rights.prototype, "may").mockImplementation((to) => to !== "receive");
+  onTestFinished(() => may.mockRestore());
+  await publish(1, qos);
+  await cluster.clock.advance(2_000);
+  expect(sessionsAt(dealer).counters).toMatchObject({ tooLargeDropped: 0, deniedDropped: 1 });
+});
 
 test("QoS 2 does not wait for ever for a member whose end its living node could not write", async () => {
   const one = await join(far, "one", 2);

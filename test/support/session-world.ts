@@ -420,7 +420,7 @@ export class TestClient {
         if (this.autoAck && delivery.qos > 0) this.#answer(connection, delivery);
         return "sent";
       },
-      fits: (message) => message.frame.length <= this.maxBytes,
+      unfit: (message) => (message.frame.length > this.maxBytes ? "too_large" : undefined),
       pubrel: (packetId, reasonCode) => {
         if (!isLive()) return;
         this.#lines.push(

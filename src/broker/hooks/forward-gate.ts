@@ -16,6 +16,7 @@ import {
   leavePool,
   type SendResult,
   type SessionLink,
+  type Unfit,
 } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import { backedUpBytesMin } from "../write-path.ts";
@@ -90,8 +91,8 @@ export class ForwardGate implements SessionLink {
   }
 
   /** Hooks are asked when it is sent. */
-  fits(message: Ttv, delivery: Delivery): boolean {
-    return this.#parts.link.fits(message, delivery);
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
+    return this.#parts.link.unfit(message, delivery);
   }
 
   /** A client may repeat its PUBREC unasked: behind PUBREL it would take the resend for new. */

@@ -183,8 +183,8 @@ class LoopLink implements SessionLink, InsideSubscription {
 
   // -------------------------------------------------------------- the session's side
 
-  fits(): boolean {
-    return true;
+  unfit(): undefined {
+    return undefined;
   }
 
   publish(ttv: Ttv, delivery: Delivery): "sent" | "full" {

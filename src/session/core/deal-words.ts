@@ -50,11 +50,11 @@ export type SeatWord = {
  * - `held`: with the member, and not decided;
  * - `done`: finished, or bound in the member's session;
  * - `unsent`, `sent`: it comes back, and the member cannot or may have seen it;
- * - `refused`: not for this member, by size or rights;
+ * - `refused`, `denied`: not for this member, by size or by rights;
  * - `unsure`: the records of the member's session say whether it is bound.
  */
 const fates = ["held", "done", "unsent", "sent", "refused", "unsure"] as const;
-export type Fate = (typeof fates)[number];
+export type Fate = (typeof fates)[number] | "denied";
 
 export type Report = {
   /** All of them; undefined: as before. */
@@ -114,7 +114,11 @@ export function encodeReport(report: Report | undefined): Buffer {
     out.varint(seat).string(clientId).varint(sessionEpoch).u8(qos).varint(dealsMax);
   }
   out.varint(report.fates.size);
-  for (const [ticket, fate] of report.fates) out.string(ticket).u8(fates.indexOf(fate));
+  for (const [ticket, fate] of report.fates) {
+    out.string(ticket).u8(fates.indexOf(fate === "denied" ? "refused" : fate));
+  }
+  // At the end, where an older dealer does not look.
+  for (const [ticket, fate] of report.fates) if (fate === "denied") out.string(ticket);
   return out.finish();
 }
 
@@ -132,7 +136,9 @@ export function decodeReport(bytes: Uint8Array): Report | undefined {
   });
   const seats = form === 1 ? undefined : readList(input, readSeat);
   const told = readList(input, () => [input.string(), fates[input.u8()] ?? "held"] as const);
-  return { seats, fates: new Map(told) };
+  const byTicket = new Map<string, Fate>(told);
+  while (input.remaining > 0) byTicket.set(input.string(), "denied");
+  return { seats, fates: byTicket };
 }
 
 function readList<T>(input: ByteReader, read: () => T): T[] {

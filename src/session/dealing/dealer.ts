@@ -85,7 +85,7 @@ export class Dealer implements GroupHost {
   readonly #places = new Map<number, Place>();
   /** By ticket. */
   readonly #open = new SlimMap<string, Open>();
-  readonly #refusedBy = new WeakMap<Assignment, Set<Seat>>();
+  readonly #refusedBy = new WeakMap<Assignment, Map<Seat, Fate>>();
   /** They may have been sent at QoS 0, and pass such members. */
   readonly #inDoubt = new WeakSet<Assignment>();
   /** Clients whose sessions are being read. */
@@ -209,7 +209,8 @@ export class Dealer implements GroupHost {
       return this.deal(message, assignment, false);
     }
     if (refusers === undefined) counters.groupMessagesDropped++;
-    else counters.tooLargeDropped++;
+    else if ([...refusers.values()].includes("refused")) counters.tooLargeDropped++;
+    else counters.deniedDropped++;
     assignment.done();
     return "refused";
   }
@@ -418,8 +419,8 @@ export class Dealer implements GroupHost {
     if (seat !== undefined) {
       seat.inFlightCount--;
       seat.inFlightBytes -= open.sizeBytes;
-      if (fate === "refused") {
-        this.#refusedBy.set(assignment, new Set(this.#refusedBy.get(assignment)).add(seat));
+      if (fate === "refused" || fate === "denied") {
+        this.#refusedBy.set(assignment, new Map(this.#refusedBy.get(assignment)).set(seat, fate));
       }
     }
     const forget = (): void => {

@@ -278,6 +278,7 @@ export class Desk implements MemberGroup {
     const outcome = member.deal({ message, choice, source, dup, dealt }, subscription.filter);
     if (outcome === "wait") this.#hands.delete(ticket);
     else if (outcome === "too_large") this.#tell(ticket, "refused");
+    else if (outcome === "denied") this.#tell(ticket, "denied");
     else if (qos === 0) this.#tell(ticket, "done");
     // Its record was durable before it left the dealer.
     else if (qos === 2) member.assigned(dealt);

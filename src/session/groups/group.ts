@@ -307,7 +307,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     if (members.length === 0) return "wait";
     const { message, source, dup, dealt } = outgoing;
     const first = this.#choice.first(members, message);
-    let refused = 0;
+    let tooLarge = 0;
+    let denied = 0;
     let skipped = 0;
     let passed = 0;
     let passesFull = false;
@@ -323,14 +324,15 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       const isAcked = choice.qos > 0;
       const offer = { message, choice, source, dup, dealt: isAcked ? dealt : undefined };
       const outcome = member.deal(offer, subscriptions[0].filter);
-      if (outcome === "too_large") refused++;
+      if (outcome === "too_large") tooLarge++;
+      if (outcome === "denied") denied++;
       if (outcome === "wait") passesFull = message.qos > 0;
       if (outcome !== "taken") continue;
       this.#choice.took(members, at);
       this.#context.counters.groupMessagesDealt++;
       return isAcked ? "acked" : "taken";
     }
-    if (refused + skipped + passed < members.length) return "wait";
+    if (tooLarge + denied + skipped + passed < members.length) return "wait";
     // Twice is better than never, where the publisher has allowed it (3.8.4).
     if (passed > 0 && message.qos === 1) return this.#deal(outgoing, before);
     if (skipped > 0) {
@@ -338,7 +340,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
       const lowered = { ...keepMessage(message), qos: 1 } as const;
       return this.#deal({ message: lowered, source, dup, dealt }, before);
     }
-    if (refused > 0) this.#context.counters.tooLargeDropped++;
+    if (tooLarge > 0) this.#context.counters.tooLargeDropped++;
+    else if (denied > 0) this.#context.counters.deniedDropped++;
     else this.#context.counters.groupMessagesDropped++;
     return "refused";
   }

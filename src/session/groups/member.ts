@@ -7,7 +7,7 @@
 
 import { type Cancel, type Clock, SlimMap } from "../../base/index.ts";
 import type { Positions } from "../../store/index.ts";
-import type { SessionLink, Subscription } from "../api.ts";
+import type { SessionLink, Subscription, Unfit } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
 import type { Outbound } from "../core/outbound.ts";
 import type { Outgoing } from "../core/outlet.ts";
@@ -23,7 +23,7 @@ export interface Member extends Candidate {
   /** A slot is free, and nothing else comes first. False: `deal` takes nothing above QoS 0. */
   readonly hasRoom: boolean;
   /** `filter`: the whole of its group. "wait": `MemberGroup.freed` is called when there is room. */
-  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large";
+  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | Unfit;
   /** The group has it durably that this member holds the message. */
   assigned(dealt: Dealt): void;
 }
@@ -159,7 +159,7 @@ export class SharedMember implements Member {
     return this.#host.outbound.inFlightCount;
   }
 
-  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | "too_large" {
+  deal(outgoing: Outgoing, filter: string): "taken" | "wait" | Unfit {
     if (filter === this.#kept?.filter) this.#stopKeeping();
     if (this.#kept !== undefined && outgoing.choice.qos > 0) return "wait";
     const outcome = this.#offer(outgoing);
@@ -182,13 +182,14 @@ export class SharedMember implements Member {
     this.#lastFilter = filter;
   }
 
-  #offer(outgoing: Outgoing): "taken" | "wait" | "too_large" {
+  #offer(outgoing: Outgoing): "taken" | "wait" | Unfit {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
     if (this.#isBusy()) return "wait";
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
-    if (!link.fits(message, delivery)) return "too_large";
+    const unfit = link.unfit(message, delivery);
+    if (unfit !== undefined) return unfit;
     const outcome = outbound.dispatch(outgoing);
     this.#host.took();
     return outcome;

@@ -137,6 +137,22 @@ describe("rights are asked for on every way", () => {
     },
   );
 
+  test.each([0, 1, 2] as const)(
+    "what no member of a shared group may get at QoS %i is not too large",
+    async (qos) => {
+      const { world } = await ruled(`${everything}client s\ntopic deny rule\n`);
+      (await world.connect("s", durable)).subscribe("$share/g/#", { qos });
+      const p = await world.connect("p");
+      await world.advance(100);
+      p.publish("rule", "1", { qos: 2, id: 1 });
+      await world.advance(200);
+      expect(world.broker.sessions.counters).toMatchObject({
+        tooLargeDropped: 0,
+        deniedDropped: 1,
+      });
+    },
+  );
+
   test("a subscription needs a rule that covers it, $share by its inner filter", async () => {
     const { world } = await ruled("everyone\ntopic read a/#\ntopic deny a/x/#\n");
     const c = await world.connect("c", durable);
