@@ -24,6 +24,8 @@ const action = fc.oneof(
 type Action = { readonly kind: string; readonly at: number };
 const passMs = [1, 2_500, 4_999, 5_000, 5_001];
 
+const attemptsMax = 8;
+
 const transaction = fc.array(action, { minLength: 1, maxLength: 8 });
 const blind = fc.record({ key: fc.nat(3), isDelete: fc.boolean(), gapMs: fc.nat(4) });
 const history = fc.record({
@@ -33,6 +35,16 @@ const history = fc.record({
   }),
   writes: fc.array(blind, { maxLength: 8 }),
 });
+
+/** Blind writes wait for no turn: seven of them and a put beat each attempt of a reader. */
+const outrun = {
+  transactions: [
+    [{ kind: "list", at: 0 } as const, { kind: "pass", at: 0 } as const],
+    [{ kind: "get", at: 0 } as const],
+    [{ kind: "put", at: 0 } as const],
+  ].map((actions) => ({ actions, startMs: 0 })),
+  writes: [2, 0, 0, 1, 0, 1, 1].map((gapMs, at) => ({ key: 0, isDelete: at > 4, gapMs })),
+};
 
 type Read = { readonly key?: string; readonly prefix?: string; readonly found: string };
 /** In the order of their calls; `deleted` keys were there to begin with `prefix`. */
@@ -191,14 +203,19 @@ test("random transactions, writes and deletes are serialisable in the order of t
     const entries = await m.clock.complete(map.list(root, { countMax: 100 }));
     const found = entries.map(({ key, value }) => [key, value.toString()]);
     expect(found).toEqual([...model].sort());
+    if (corner.refused.includes("STORE_TX_CONFLICT")) {
+      const writers = corner.committed.filter((each) => each.writes.length > 0);
+      expect(writers.length).toBeGreaterThanOrEqual(attemptsMax);
+    }
     total.committed += corner.committed.length;
     total.retried += corner.attempts - transactions.length;
     for (const code of corner.refused) total.refused.set(code, (total.refused.get(code) ?? 0) + 1);
   });
-  await fc.assert(property, { numRuns: 150 });
+  await fc.assert(property, { numRuns: 150, examples: [[outrun]] });
   expect(total.committed).toBeGreaterThan(500);
   expect(total.retried).toBeGreaterThan(30);
   expect(total.refused.get("STORE_PRECONDITION_FAILED")).toBeGreaterThan(5);
-  // Whoever lost goes on in turn: nobody is given up in so small a crowd.
-  expect([...total.refused.keys()]).toEqual(["STORE_PRECONDITION_FAILED"]);
+  expect([...total.refused.keys()]).toEqual(["STORE_TX_CONFLICT", "STORE_PRECONDITION_FAILED"]);
+  // Whoever lost goes on in turn: besides `outrun`, one of thousands of histories gives somebody up.
+  expect(total.refused.get("STORE_TX_CONFLICT")).toBeLessThan(5);
 });
