@@ -4,12 +4,21 @@
 // Few rows are one file, written anew each time. Many are parts: all rows once, then what changed up
 // to each checkpoint, until the changes are as large as the rows and all are written once more. The
 // file `map.copy` names the parts that count; parts that it does not name are removed.
+// What changed is taken from the cache of rows, and only what that has forgotten from the store.
 // The copy holds at least what was applied at its index. It is decoded only when the store was damaged.
 // A process that closes a store which has no more than its parts says so in `map.closed`. The next one
 // takes that file away before it writes, and goes on with them.
 
-import { ByteReader, ByteWriter, type Disk, joinPath, toError } from "../../base/index.ts";
-import type { KvEntry } from "../../kv/index.ts";
+import {
+  ByteReader,
+  ByteWriter,
+  type Clock,
+  createLender,
+  type Disk,
+  joinPath,
+  toError,
+} from "../../base/index.ts";
+import type { KvEntry, KvTextKey } from "../../kv/index.ts";
 import {
   beginCopy,
   type CopyPlace,
@@ -20,8 +29,9 @@ import {
   writeCopy,
 } from "../copy-file.ts";
 import type { DurableKv } from "../durable-kv.ts";
-import { encodeMapKey } from "./keys.ts";
-import { decodeMapValue } from "./value.ts";
+import { encodeMapKey, encodeMapKeyIn } from "./keys.ts";
+import type { RowCache } from "./row-cache.ts";
+import { decodeMapValue, encodeMapValue } from "./value.ts";
 
 export type MapCopySizes = {
   /** Bytes of rows that are one file. */
@@ -32,6 +42,8 @@ export type MapCopySizes = {
   readonly bytesMax: number;
   /** Changed keys that are remembered where `changedShareMax` of the rows are fewer. */
   readonly changedKeysMin: number;
+  /** The same where there are so many rows: the cache has about as many. */
+  readonly cachedKeysMax: number;
 };
 
 const mib = 1024 * 1024;
@@ -40,6 +52,7 @@ export const mapCopySizesDefault: MapCopySizes = {
   partBytes: 4 * mib,
   bytesMax: 1024 * mib,
   changedKeysMin: 5_000,
+  cachedKeysMax: 120_000,
 };
 /** Where more have changed all rows are written: a look-up costs some four rows of a scan. */
 const changedShareMax = 1 / 4;
@@ -47,9 +60,22 @@ const changedShareMax = 1 / 4;
 const lookupsMax = 32;
 /** Parts of changes between two copies of all rows. */
 const changePartsMax = 240;
+/** Of so many checkpoints one counts rows again that were too many: that costs a whole copy. */
+const checkpointsPerRecount = 240;
 
 /** Everything applied up to here is in the copy. */
 export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
+
+/** Where a copy finds the rows. */
+export type MapCopySource = {
+  readonly kv: DurableKv;
+  /** Of each row that it has, the version that the copier was last told of. */
+  readonly cache: Pick<RowCache, "get">;
+  readonly clock: Clock;
+};
+
+/** By key: whether the store has it now. */
+type ChangedKeys = Map<string, boolean>;
 
 /** By key, as latin1; undefined for a row that was deleted. */
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
@@ -76,6 +102,8 @@ const closedName = "map.closed";
 const batchRowsMax = 1_000;
 /** Rows that are copied in one turn: an ack beside them takes some four. */
 const pageRowsMax = 128;
+/** The same of rows that the cache has. */
+const cachedRowsMax = 512;
 /** Also one that was cut short. */
 const partPattern = /^map\.copy-(\d+)-(\d+)(?:\.new)?$/;
 const partName = (group: number, part: number): string => `${mapCopyName}-${group}-${part}`;
@@ -85,7 +113,7 @@ export class MapCopier {
   readonly #place: CopyPlace;
   readonly #sizes: MapCopySizes;
   /** Since the last copy; undefined where the next one is of all rows. */
-  #changed: Set<string> | undefined;
+  #changed: ChangedKeys | undefined;
   #group = 0;
   #parts = 0;
   #tally: Tally = { rowsCount: 0, rowsBytes: 0, changeParts: 0, changesBytes: 0 };
@@ -93,13 +121,15 @@ export class MapCopier {
   #point: MapCopyPoint | undefined;
   /** Its parts are another process's, and have not been looked at. */
   #isInherited = false;
+  /** Above 0 while the rows are taken to be too many for a copy. */
+  #checkpointsToRecount = 0;
 
   /** `found`: the copy to go on with. */
   constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault, found?: LeftCopy) {
     this.#place = place;
     this.#sizes = sizes;
     if (found === undefined) return;
-    this.#changed = new Set();
+    this.#changed = new Map();
     this.#group = found.group;
     this.#parts = found.parts;
     this.#tally = found.tally;
@@ -107,29 +137,40 @@ export class MapCopier {
     this.#isInherited = true;
   }
 
-  changed(key: string): void {
+  /** The store has taken a put of this key, or a delete. */
+  changed(key: string, isPut: boolean): void {
     if (this.#changed === undefined) return;
-    this.#changed.add(key);
-    const keysMax = Math.max(this.#sizes.changedKeysMin, this.#tally.rowsCount * changedShareMax);
+    this.#changed.set(key, isPut);
+    const { changedKeysMin, cachedKeysMax } = this.#sizes;
+    const { rowsCount } = this.#tally;
+    const keysMax = Math.max(
+      changedKeysMin,
+      Math.min(rowsCount, cachedKeysMax),
+      rowsCount * changedShareMax,
+    );
     if (this.#changed.size > keysMax) this.#changed = undefined;
   }
 
   /** The next copy is of all rows: what the last ones say of deleted rows goes. */
   renew(): void {
     this.#changed = undefined;
+    this.#checkpointsToRecount = 0;
   }
 
   /** Before the checkpoint of `point`. If it cannot be written, the older copy stands: logged. */
-  async write(kv: DurableKv, point: MapCopyPoint): Promise<void> {
+  async write(source: MapCopySource, point: MapCopyPoint): Promise<void> {
+    if (this.#checkpointsToRecount > 0 && --this.#checkpointsToRecount > 0) return;
     const changed = this.#changed;
-    this.#changed = new Set();
+    this.#changed = new Map();
     this.#point = undefined;
     let isWritten = false;
     try {
       const { changeParts, changesBytes, rowsBytes } = this.#tally;
       const hasRoom = changeParts < changePartsMax && changesBytes < rowsBytes;
       const adds = changed !== undefined && hasRoom && (await this.#verifyInherited());
-      isWritten = await (adds ? this.#writeChanges(kv, changed, point) : this.#writeAll(kv, point));
+      isWritten = await (adds
+        ? this.#writeChanges(source, changed, point)
+        : this.#writeAll(source, point));
       this.#point = point;
     } finally {
       this.#isInherited = false;
@@ -161,16 +202,15 @@ export class MapCopier {
     return true;
   }
 
-  async #writeAll(kv: DurableKv, point: MapCopyPoint): Promise<boolean> {
+  async #writeAll({ kv }: MapCopySource, point: MapCopyPoint): Promise<boolean> {
     const { wholeBytesMax, partBytes, bytesMax } = this.#sizes;
     const group = (await this.#namedGroup()) + 1;
     let rows = new PartRows();
     let [rowsCount, rowsBytes, parts] = [0, 0, 0];
     for await (const page of pagesOf(kv)) {
       for (const [key, value] of page) {
-        rows.add(key, value);
+        rowsBytes += rows.add(key, value);
         rowsCount++;
-        rowsBytes += key.length + value.length;
         if (rowsBytes > bytesMax) {
           await this.#giveUp();
           return false;
@@ -192,16 +232,16 @@ export class MapCopier {
   }
 
   async #writeChanges(
-    kv: DurableKv,
-    changed: ReadonlySet<string>,
+    source: MapCopySource,
+    changed: ChangedKeys,
     point: MapCopyPoint,
   ): Promise<boolean> {
     const tally = this.#tally;
-    for await (const rows of changesOf(kv, [...changed], this.#sizes.partBytes)) {
+    for await (const rows of changesOf(source, changed, this.#sizes.partBytes)) {
       tally.changesBytes += rows.sizeBytes;
       // Where all rows have become too many for a copy is found by counting them.
       if (tally.rowsBytes + tally.changesBytes > this.#sizes.bytesMax) {
-        return this.#writeAll(kv, point);
+        return this.#writeAll(source, point);
       }
       if (!(await this.#writePart(this.#group, this.#parts, rows))) return false;
       this.#parts++;
@@ -224,6 +264,7 @@ export class MapCopier {
 
   async #giveUp(): Promise<void> {
     this.#parts = 0;
+    this.#checkpointsToRecount = checkpointsPerRecount;
     await removeCopy(this.#place, mapCopyName);
     await this.#removeOthers();
     const fields = { path: this.#place.dir, limitBytes: this.#sizes.bytesMax };
@@ -268,12 +309,16 @@ class PartRows {
   #count = 0;
   readonly #encoded = new ByteWriter();
 
-  /** `value` undefined: it was deleted. */
-  add(key: Buffer, value: Buffer | undefined): void {
-    this.#encoded.bytes(key).u8(value === undefined ? 0 : 1);
+  /** As the store has them; `value` undefined: it was deleted. Returns their bytes. */
+  add(key: KvTextKey, value: Buffer | undefined): number {
+    if (typeof key === "string") this.#encoded.string(key);
+    else this.#encoded.bytes(key);
+    this.#encoded.u8(value === undefined ? 0 : 1);
     if (value !== undefined) this.#encoded.bytes(value);
+    const sizeBytes = Buffer.byteLength(key) + (value?.length ?? 0);
     this.#count++;
-    this.sizeBytes += key.length + (value?.length ?? 0);
+    this.sizeBytes += sizeBytes;
+    return sizeBytes;
   }
 
   asPart(body: ByteWriter): ByteWriter {
@@ -293,13 +338,31 @@ class PartRows {
 }
 
 async function* changesOf(
-  kv: DurableKv,
-  keys: readonly string[],
+  { kv, cache, clock }: MapCopySource,
+  changed: ChangedKeys,
   partBytes: number,
 ): AsyncGenerator<PartRows> {
+  const [lendKey, lendValue] = [createLender(), createLender()];
+  const forgotten: string[] = [];
   let rows = new PartRows();
-  for (let at = 0; at < keys.length; at += lookupsMax) {
-    const some = keys.slice(at, at + lookupsMax).map(encodeMapKey);
+  let count = 0;
+  for (const [key, isPut] of changed) {
+    if (++count % cachedRowsMax === 0) await new Promise<void>((resolve) => clock.soon(resolve));
+    const { timeUs = 0, value } = (isPut ? cache.get(key) : undefined) ?? {};
+    if (isPut && value === undefined) {
+      forgotten.push(key);
+      continue;
+    }
+    rows.add(
+      encodeMapKeyIn(key, lendKey(key.length)),
+      value && encodeMapValue(timeUs, value, lendValue),
+    );
+    if (rows.sizeBytes < partBytes) continue;
+    yield rows;
+    rows = new PartRows();
+  }
+  for (let at = 0; at < forgotten.length; at += lookupsMax) {
+    const some = forgotten.slice(at, at + lookupsMax).map(encodeMapKey);
     const values = await Promise.all(some.map((key) => kv.get(key)));
     for (const [index, key] of some.entries()) {
       rows.add(key, values[index]);
@@ -311,8 +374,8 @@ async function* changesOf(
   if (rows.sizeBytes > 0) yield rows;
 }
 
-async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry[]> {
-  const cursor = await kv.cursor({});
+async function* pagesOf(kv: DurableKv): AsyncGenerator<KvEntry<KvTextKey>[]> {
+  const cursor = await kv.cursor({ keys: "text" });
   try {
     for (;;) {
       const entries = await cursor.next(pageRowsMax);

@@ -214,7 +214,7 @@ export class MapSlab {
 
   /** Copies all rows, so that a rotten store can be mended. Before the checkpoint of `point`. */
   async copy(point: MapCopyPoint): Promise<void> {
-    await this.#copier?.write(this.#kv, point);
+    await this.#copier?.write({ kv: this.#kv, cache: this.#cache, clock: this.#clock }, point);
   }
 
   /** The next copy says nothing of deleted rows. */
@@ -317,7 +317,7 @@ export class MapSlab {
     for (const row of rows) {
       const { key } = row;
       // Not before: a copy reads the store.
-      this.#copier?.changed(key);
+      this.#copier?.changed(key, row.value !== undefined);
       this.#absent.delete(key);
       this.#cache.set(key, this.#overlay.rows.has(key) ? absent : row);
     }

@@ -1,17 +1,26 @@
-import { describe, expect, test, vi } from "vitest";
-import { ByteReader, readFile, silentLogger } from "../../../src/base/index.ts";
+import { afterEach, describe, expect, test, vi } from "vitest";
+import { ByteReader, readFile, SeededRandom, silentLogger } from "../../../src/base/index.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { type MapCopy, mapCopySizesDefault, readMapCopy } from "../../../src/store/map/map-copy.ts";
+import { RowCache } from "../../../src/store/map/row-cache.ts";
 import { checkCopies } from "../../../src/store/spot-check.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 const dir = "data/db/state/s0002";
 /** A tenth of a megabyte stands for gigabytes. */
-const small = { wholeBytesMax: 4_000, partBytes: 2_000, bytesMax: 100_000, changedKeysMin: 100 };
+const small = {
+  wholeBytesMax: 4_000,
+  partBytes: 2_000,
+  bytesMax: 100_000,
+  changedKeysMin: 100,
+  cachedKeysMax: 0,
+};
 
-const machine = (seed: number) =>
-  new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes: small } });
+afterEach(() => void vi.restoreAllMocks());
+
+const machine = (seed: number, mapCopySizes = small) =>
+  new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes } });
 
 function write(m: StoreMachine, store: LocalStore, key: string, value: string | undefined) {
   const writes = [{ key, value: value === undefined ? undefined : Buffer.from(value) }];
@@ -30,6 +39,14 @@ const copies = async (m: StoreMachine): Promise<string[]> => {
   const entries = await m.clock.complete(m.disk.attach().list(dir));
   return entries.map(({ name }) => name).filter((name) => name.startsWith("map.copy"));
 };
+
+/** Undefined for what was deleted. */
+async function copiedTexts(m: StoreMachine): Promise<Record<string, string | undefined>> {
+  const place = { dir, quarantineDir: "aside", disk: m.disk.attach(), logger: silentLogger };
+  const { rows } = (await m.clock.complete(readMapCopy(place))) as MapCopy;
+  const textOf = (key: string) => Buffer.from(key, "latin1").toString().replace("\0", "/");
+  return Object.fromEntries([...rows].map(([key, row]) => [textOf(key), row?.toString("utf8", 9)]));
+}
 
 /** Rows far above what is copied as one file; then some change, go and come, over three checkpoints. */
 async function fill(m: StoreMachine): Promise<Record<string, string>> {
@@ -62,17 +79,23 @@ describe("the copy of many rows", () => {
   });
 
   test.each([
-    { changed: 200, group: 1 },
-    { changed: 201, group: 2 },
-  ])("of 800 is group $group when $changed have changed", async ({ changed, group }) => {
-    const m = machine(7);
-    const { store } = await m.boot();
-    for (const count of [800, changed]) {
-      for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, "a");
-      await m.clock.complete(store.checkpoint());
-    }
-    expect(await copies(m)).toContain(`map.copy-${group}-0`);
-  });
+    { cachedKeysMax: 10, changed: 200, group: 1 },
+    { cachedKeysMax: 10, changed: 201, group: 2 },
+    { cachedKeysMax: 300, changed: 300, group: 1 },
+    { cachedKeysMax: 300, changed: 301, group: 2 },
+    { cachedKeysMax: 900, changed: 801, group: 2 },
+  ])(
+    "of 800 is group $group when $changed have changed, of $cachedKeysMax that may be cached",
+    async ({ cachedKeysMax, changed, group }) => {
+      const m = machine(7, { ...small, cachedKeysMax });
+      const { store } = await m.boot();
+      for (const count of [800, changed]) {
+        for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, "a");
+        await m.clock.complete(store.checkpoint());
+      }
+      expect(await copies(m)).toContain(`map.copy-${group}-0`);
+    },
+  );
 
   test("cuts much that has changed into parts too", async () => {
     const m = machine(8);
@@ -207,9 +230,99 @@ describe("the copy of many rows", () => {
     expect(m.events.map(({ event }) => event)).toContain("store.map_too_large_to_copy");
   });
 
+  async function aboveLimit() {
+    const m = machine(5);
+    const { store } = await m.boot();
+    for (let n = 0; n < 300; n++) await write(m, store, `k/${n}`, "a".repeat(500));
+    await m.clock.complete(store.checkpoint());
+    return { m, store };
+  }
+
+  test("above the limit is tried again by one checkpoint in 240", async () => {
+    const { m, store } = await aboveLimit();
+    const triedAt: number[] = [];
+    for (let n = 1; n <= 480; n++) {
+      await write(m, store, "k/1", `${n}`);
+      m.events.length = 0;
+      await m.clock.complete(store.checkpoint());
+      if (m.events.some(({ event }) => event === "store.map_too_large_to_copy")) triedAt.push(n);
+    }
+    expect(triedAt).toEqual([240, 480]);
+  });
+
+  test("is back with the compaction that finds the rows below the limit", async () => {
+    const { m, store } = await aboveLimit();
+    for (let n = 100; n < 300; n++) await write(m, store, `k/${n}`, undefined);
+    await m.clock.complete(store.checkpoint());
+    await m.clock.complete(store.operator.compact());
+    expect(await copiedTexts(m)).toEqual(await all(m, store));
+  });
+
   test("begins at 1 MiB and ends at 1 GiB", () => {
     expect(mapCopySizesDefault).toMatchObject({ wholeBytesMax: 2 ** 20, bytesMax: 2 ** 30 });
   });
+});
+
+describe("the copy of what has changed", () => {
+  async function changedBehindCopy(count: number) {
+    const m = machine(1, { ...small, changedKeysMin: count, partBytes: 50_000 });
+    const { store } = await m.boot();
+    for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
+    await m.clock.complete(store.checkpoint());
+    for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, n % 2 ? undefined : "b");
+    return { m, store };
+  }
+
+  test.each([
+    ["has the rows", false, 0],
+    ["has forgotten them", true, 45],
+  ])("where the cache %s asks the store for so many", async (_, forgets, count) => {
+    const { m, store } = await changedBehindCopy(90);
+    if (forgets) vi.spyOn(RowCache.prototype, "get").mockReturnValue(undefined);
+    const gets = vi.spyOn(DurableKv.prototype, "get");
+    await m.clock.complete(store.checkpoint());
+    expect(gets.mock.calls.filter(([key]) => Buffer.from(key).includes("k\0"))).toHaveLength(count);
+    expect(await copiedTexts(m)).toEqual(await all(m, store));
+  });
+
+  test("takes some hundred rows in a turn", async () => {
+    const { m, store } = await changedBehindCopy(1_600);
+    const gets = vi.spyOn(RowCache.prototype, "get");
+    const checkpoint = store.checkpoint();
+    const seen = new Set<number>();
+    const soon = m.clock.soon.bind(m.clock);
+    vi.spyOn(m.clock, "soon").mockImplementation((task) => {
+      seen.add(gets.mock.calls.length);
+      soon(task);
+    });
+    await m.clock.complete(checkpoint);
+    expect([...seen]).toEqual(expect.arrayContaining([256, 512, 768]));
+  });
+
+  test.each([1, 2, 3, 4])(
+    "is never behind its checkpoint, whatever goes on (seed %i)",
+    async (seed) => {
+      const random = new SeededRandom(seed);
+      const m = machine(seed, { ...small, cachedKeysMax: 100 });
+      const { store } = await m.boot();
+      const { get } = RowCache.prototype;
+      vi.spyOn(RowCache.prototype, "get").mockImplementation(function (this: RowCache, key) {
+        return random.chance(0.3) ? undefined : get.call(this, key);
+      });
+      const change = (text: string): Promise<void> => {
+        const key = `k/${["", "é", "😀", "x".repeat(600)][random.below(4)]}${random.below(40)}`;
+        return write(m, store, key, random.chance(0.3) ? undefined : text.repeat(random.below(40)));
+      };
+      for (let round = 0; round < 12; round++) {
+        for (let left = random.below(60); left > 0; left--) await change(`${round}`);
+        const overtaken = store.checkpoint();
+        for (let left = random.below(10); left > 0; left--) await change("beside");
+        await m.clock.complete(overtaken);
+        await m.clock.complete(store.checkpoint());
+        expect(await copiedTexts(m)).toEqual(await all(m, store));
+      }
+    },
+  );
 });
 
 describe("the next process", () => {
@@ -220,7 +333,7 @@ describe("the next process", () => {
   }
 
   async function copied(seed: number, sizes = small) {
-    const m = new StoreMachine({ seed, store: { shards: 1, stateShards: 1, mapCopySizes: sizes } });
+    const m = machine(seed, sizes);
     const { store } = await m.boot();
     for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
     await stop(m, store);
@@ -232,10 +345,7 @@ describe("the next process", () => {
     const { store } = await m.boot();
     await write(m, store, "k/50", value);
     await m.clock.complete(store.checkpoint());
-    const place = { dir, quarantineDir: "aside", disk: m.disk.attach(), logger: silentLogger };
-    const { rows } = (await m.clock.complete(readMapCopy(place))) as MapCopy;
-    const texts = [...rows].map(([key, row]) => [key.replace("\0", "/"), row?.toString("utf8", 9)]);
-    expect(Object.fromEntries(texts)).toEqual(await all(m, store));
+    expect(await copiedTexts(m)).toEqual(await all(m, store));
     await stop(m, store);
     return [...new Set((await copies(m)).flatMap((name) => /-(\d+)-/.exec(name)?.[1] ?? []))];
   }
