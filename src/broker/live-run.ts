@@ -13,6 +13,8 @@ export class LiveRun implements MessageRun {
   #frames: PublishRun | undefined;
   /** Commit time of the first, where they are stored; those of the others follow. */
   #firstUs: number | undefined;
+  /** Found when the first target asks. */
+  #frameBytesMin: number | undefined;
   /** Made when the first target asks for one. */
   readonly #messages: Array<Ttv | undefined> = [];
 
@@ -26,6 +28,7 @@ export class LiveRun implements MessageRun {
     assert(frames.qos < 2, "messages at QoS 2 are delivered one by one");
     this.#frames = frames;
     this.#firstUs = firstUs;
+    this.#frameBytesMin = undefined;
     this.publisher = publisher;
     this.#messages.length = 0;
     for (const { target, subscriptions } of matches) {
@@ -56,6 +59,16 @@ export class LiveRun implements MessageRun {
 
   get isStored(): boolean {
     return this.#firstUs !== undefined;
+  }
+
+  get frameBytesMin(): number {
+    if (this.#frameBytesMin !== undefined) return this.#frameBytesMin;
+    let bytesMin = Number.POSITIVE_INFINITY;
+    for (let index = 0; index < this.count; index++) {
+      bytesMin = Math.min(bytesMin, this.frameStart(index + 1) - this.frameStart(index));
+    }
+    this.#frameBytesMin = bytesMin;
+    return bytesMin;
   }
 
   frameStart(index: number): number {

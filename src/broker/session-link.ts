@@ -124,6 +124,18 @@ export class ClientLink implements SessionLink {
     return true;
   }
 
+  refusesRun(run: MessageRun): boolean {
+    const { core, output, counters, device, tap } = this.#parts;
+    if (device !== undefined || tap.isWatched || core.state !== "connected") return false;
+    if (!(run instanceof LiveRun) || this.#liveFrames(run) === undefined) return false;
+    if (output.admits(run.frameBytesMin)) {
+      output.unused();
+      return false;
+    }
+    counters.deliveriesFull += run.count;
+    return true;
+  }
+
   #liveFrames(run: MessageRun): FrameRun | undefined {
     const { owner, rights } = this.#parts;
     if (!(run instanceof LiveRun)) return undefined;

@@ -74,6 +74,8 @@ export interface SessionLink {
    * be tried by itself. REQUIRES: of QoS 0 or 1, not retained.
    */
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
+  /** True: `publish` would say `full` to each of them, and they are counted as if it had. */
+  refusesRun?(run: MessageRun): boolean;
   /** So much waits for its network that more should not join it: `Session.drained` follows. */
   isBackedUp?(): boolean;
   /** What `publish` would say, if it is one of these. Shared groups then ask another member. */

@@ -69,6 +69,12 @@ class LinkOutlet implements Outlet {
     return !this.#host.isStopped && this.#link.publishRun?.(run, count, delivery) === true;
   }
 
+  dropRun(run: MessageRun): boolean {
+    if (this.#host.isStopped || this.#link.refusesRun?.(run) !== true) return false;
+    this.#context.counters.qos0Dropped += run.count;
+    return true;
+  }
+
   pubrel(packetId: number, reasonCode: number): void {
     if (!this.#host.isStopped) this.#link.pubrel(packetId, reasonCode);
   }

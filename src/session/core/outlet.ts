@@ -31,6 +31,8 @@ export interface Outlet extends ShareOwner {
   publish(message: Ttv, delivery: Delivery): SendResult;
   /** See `SessionLink.publishRun`. */
   publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
+  /** At QoS 0. True: none of them finds room, and all are counted as dropped. */
+  dropRun(run: MessageRun): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;

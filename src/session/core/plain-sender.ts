@@ -101,7 +101,10 @@ export class PlainSender {
     return result !== "full";
   }
 
-  /** Sends what it can of a run, from the first message on, and returns how many that were. */
+  /**
+   * Sends what it can of a run, from the first message on, and returns how many are dealt with.
+   * At QoS 0 a full connection drops them all, unless they come from the store: those can wait.
+   */
   sendLive(run: MessageRun | TtvRun, choice: Choice): number {
     const subscriptionIds = choice.identifiers;
     if (subscriptionIds.length > runIdentifiersMax) return 0;
@@ -109,8 +112,8 @@ export class PlainSender {
     const delivery: RunDelivery = { qos, dup: false, subscriptionIds, packetIds: rowIds };
     if (qos === 1) return this.#sendRow(run, delivery, run.count);
     const { outlet } = this.#parts;
-    if (!outlet.publishRun(run, run.count, delivery)) return 0;
-    outlet.count("delivered", run.count);
+    if (outlet.publishRun(run, run.count, delivery)) outlet.count("delivered", run.count);
+    else if (run.kind === "stored" || !outlet.dropRun(run)) return 0;
     return run.count;
   }
 
