@@ -30,8 +30,8 @@ import {
 } from "../copy-file.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { encodeMapKey, encodeMapKeyIn } from "./keys.ts";
-import type { RowCache } from "./row-cache.ts";
-import { decodeMapValue, encodeMapValue } from "./value.ts";
+import { isSmallRow, type RowCache } from "./row-cache.ts";
+import { decodeMapValue, encodeMapValue, type Version } from "./value.ts";
 
 export type MapCopySizes = {
   /** Bytes of rows that are one file. */
@@ -42,7 +42,7 @@ export type MapCopySizes = {
   readonly bytesMax: number;
   /** Changed keys that are remembered where `changedShareMax` of the rows are fewer. */
   readonly changedKeysMin: number;
-  /** The same where there are so many rows: the cache has about as many. */
+  /** Keys of small rows are remembered beyond that, up to so many: about what the cache holds. */
   readonly cachedKeysMax: number;
 };
 
@@ -54,14 +54,17 @@ export const mapCopySizesDefault: MapCopySizes = {
   changedKeysMin: 5_000,
   cachedKeysMax: 120_000,
 };
-/** Where more have changed all rows are written: a look-up costs some four rows of a scan. */
+/**
+ * Where more were deleted, or need a look-up, all rows are written: what was deleted would keep its
+ * room, and a look-up costs some four rows of a scan.
+ */
 const changedShareMax = 1 / 4;
 /** Asked together, they share trips to the store; so few leave the log a thread of the pool. */
 const lookupsMax = 32;
 /** Parts of changes between two copies of all rows. */
 const changePartsMax = 240;
-/** Of so many checkpoints one counts rows again that were too many: that costs a whole copy. */
-const checkpointsPerRecount = 240;
+/** Rows that were too many are not counted again for so long: to count them costs a whole copy. */
+const restMs = 3_600_000;
 
 /** Everything applied up to here is in the copy. */
 export type MapCopyPoint = { readonly index: number; readonly timeUs: number };
@@ -74,8 +77,7 @@ export type MapCopySource = {
   readonly clock: Clock;
 };
 
-/** By key: whether the store has it now. */
-type ChangedKeys = Map<string, boolean>;
+type Change = "small" | "large" | "deleted";
 
 /** By key, as latin1; undefined for a row that was deleted. */
 export type MapCopyRows = ReadonlyMap<string, Buffer | undefined>;
@@ -102,7 +104,7 @@ const closedName = "map.closed";
 const batchRowsMax = 1_000;
 /** Rows that are copied in one turn: an ack beside them takes some four. */
 const pageRowsMax = 128;
-/** The same of rows that the cache has. */
+/** Changed keys that are gone through in one turn, without the store. */
 const cachedRowsMax = 512;
 /** Also one that was cut short. */
 const partPattern = /^map\.copy-(\d+)-(\d+)(?:\.new)?$/;
@@ -121,15 +123,15 @@ export class MapCopier {
   #point: MapCopyPoint | undefined;
   /** Its parts are another process's, and have not been looked at. */
   #isInherited = false;
-  /** Above 0 while the rows are taken to be too many for a copy. */
-  #checkpointsToRecount = 0;
+  /** Until then the rows are taken to be too many for a copy. */
+  #restsUntilMs: number | undefined;
 
   /** `found`: the copy to go on with. */
   constructor(place: CopyPlace, sizes: MapCopySizes = mapCopySizesDefault, found?: LeftCopy) {
     this.#place = place;
     this.#sizes = sizes;
     if (found === undefined) return;
-    this.#changed = new Map();
+    this.#changed = new ChangedKeys();
     this.#group = found.group;
     this.#parts = found.parts;
     this.#tally = found.tally;
@@ -137,31 +139,28 @@ export class MapCopier {
     this.#isInherited = true;
   }
 
-  /** The store has taken a put of this key, or a delete. */
-  changed(key: string, isPut: boolean): void {
-    if (this.#changed === undefined) return;
-    this.#changed.set(key, isPut);
-    const { changedKeysMin, cachedKeysMax } = this.#sizes;
+  /** The store has taken it. `value` undefined: it was deleted. */
+  changed(key: string, value: Buffer | undefined): void {
+    const changed = this.#changed;
+    if (changed === undefined) return;
+    changed.note(key, value);
     const { rowsCount } = this.#tally;
-    const keysMax = Math.max(
-      changedKeysMin,
-      Math.min(rowsCount, cachedKeysMax),
-      rowsCount * changedShareMax,
-    );
-    if (this.#changed.size > keysMax) this.#changed = undefined;
+    const dearMax = Math.max(this.#sizes.changedKeysMin, rowsCount * changedShareMax);
+    const keysMax = Math.max(dearMax, Math.min(rowsCount, this.#sizes.cachedKeysMax));
+    if (changed.dearCount > dearMax || changed.keys.size > keysMax) this.#changed = undefined;
   }
 
   /** The next copy is of all rows: what the last ones say of deleted rows goes. */
   renew(): void {
     this.#changed = undefined;
-    this.#checkpointsToRecount = 0;
+    this.#restsUntilMs = undefined;
   }
 
   /** Before the checkpoint of `point`. If it cannot be written, the older copy stands: logged. */
   async write(source: MapCopySource, point: MapCopyPoint): Promise<void> {
-    if (this.#checkpointsToRecount > 0 && --this.#checkpointsToRecount > 0) return;
+    if (this.#restsUntilMs !== undefined && source.clock.elapsedMs() < this.#restsUntilMs) return;
     const changed = this.#changed;
-    this.#changed = new Map();
+    this.#changed = new ChangedKeys();
     this.#point = undefined;
     let isWritten = false;
     try {
@@ -184,7 +183,7 @@ export class MapCopier {
   async close(): Promise<void> {
     const point = this.#point;
     this.#point = undefined;
-    if (point === undefined || this.#changed?.size !== 0) return;
+    if (point === undefined || this.#changed?.keys.size !== 0) return;
     const { rowsCount, rowsBytes, changeParts, changesBytes } = this.#tally;
     const body = beginCopy().u64(point.index).u64(point.timeUs);
     body.varint(this.#group).varint(this.#parts);
@@ -202,7 +201,7 @@ export class MapCopier {
     return true;
   }
 
-  async #writeAll({ kv }: MapCopySource, point: MapCopyPoint): Promise<boolean> {
+  async #writeAll({ kv, clock }: MapCopySource, point: MapCopyPoint): Promise<boolean> {
     const { wholeBytesMax, partBytes, bytesMax } = this.#sizes;
     const group = (await this.#namedGroup()) + 1;
     let rows = new PartRows();
@@ -212,7 +211,7 @@ export class MapCopier {
         rowsBytes += rows.add(key, value);
         rowsCount++;
         if (rowsBytes > bytesMax) {
-          await this.#giveUp();
+          await this.#giveUp(clock);
           return false;
         }
         if (rowsBytes <= wholeBytesMax || rows.sizeBytes < partBytes) continue;
@@ -262,12 +261,15 @@ export class MapCopier {
     return writeCopy(this.#place, mapCopyName, body);
   }
 
-  async #giveUp(): Promise<void> {
+  async #giveUp(clock: Clock): Promise<void> {
+    const { disk, dir } = this.#place;
     this.#parts = 0;
-    this.#checkpointsToRecount = checkpointsPerRecount;
     await removeCopy(this.#place, mapCopyName);
     await this.#removeOthers();
-    const fields = { path: this.#place.dir, limitBytes: this.#sizes.bytesMax };
+    // One that stays would bring back what is deleted meanwhile: the next checkpoint tries again.
+    const isGone = !(await disk.exists(joinPath(dir, mapCopyName)));
+    if (isGone) this.#restsUntilMs = clock.elapsedMs() + restMs;
+    const fields = { path: dir, limitBytes: this.#sizes.bytesMax };
     this.#place.logger.warn("store.map_too_large_to_copy", fields);
   }
 
@@ -300,6 +302,25 @@ export class MapCopier {
       return match === null ? [] : [{ name, group: Number(match[1]), number: Number(match[2]) }];
     });
   }
+}
+
+class ChangedKeys {
+  /** What became of each last. */
+  readonly keys = new Map<string, Change>();
+  /** Of those that are no small rows. */
+  dearCount = 0;
+
+  note(key: string, value: Buffer | undefined): void {
+    if ((this.keys.get(key) ?? "small") !== "small") this.dearCount--;
+    const change = changeOf(key, value);
+    if (change !== "small") this.dearCount++;
+    this.keys.set(key, change);
+  }
+}
+
+function changeOf(key: string, value: Buffer | undefined): Change {
+  if (value === undefined) return "deleted";
+  return isSmallRow(key, value) ? "small" : "large";
 }
 
 /** Encoded as they come: to keep two buffers for each would cost more than all else of a copy. */
@@ -337,6 +358,8 @@ class PartRows {
   }
 }
 
+const deleted: Version = { timeUs: 0, value: undefined };
+
 async function* changesOf(
   { kv, cache, clock }: MapCopySource,
   changed: ChangedKeys,
@@ -346,17 +369,15 @@ async function* changesOf(
   const forgotten: string[] = [];
   let rows = new PartRows();
   let count = 0;
-  for (const [key, isPut] of changed) {
+  for (const [key, change] of changed.keys) {
     if (++count % cachedRowsMax === 0) await new Promise<void>((resolve) => clock.soon(resolve));
-    const { timeUs = 0, value } = (isPut ? cache.get(key) : undefined) ?? {};
-    if (isPut && value === undefined) {
+    const version = change === "deleted" ? deleted : cache.get(key);
+    if (version === undefined) {
       forgotten.push(key);
       continue;
     }
-    rows.add(
-      encodeMapKeyIn(key, lendKey(key.length)),
-      value && encodeMapValue(timeUs, value, lendValue),
-    );
+    const value = version.value && encodeMapValue(version.timeUs, version.value, lendValue);
+    rows.add(encodeMapKeyIn(key, lendKey(key.length)), value);
     if (rows.sizeBytes < partBytes) continue;
     yield rows;
     rows = new PartRows();

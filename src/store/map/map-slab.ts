@@ -317,7 +317,7 @@ export class MapSlab {
     for (const row of rows) {
       const { key } = row;
       // Not before: a copy reads the store.
-      this.#copier?.changed(key, row.value !== undefined);
+      this.#copier?.changed(key, row.value);
       this.#absent.delete(key);
       this.#cache.set(key, this.#overlay.rows.has(key) ? absent : row);
     }

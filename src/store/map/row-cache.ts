@@ -33,6 +33,11 @@ const sizesDefault: RowCacheSizes = {
 const smallBytesMax = 512;
 const beyondLatin1 = /[\u0100-\uffff]/;
 
+/** Such rows are packed, and the cache has room for many more of them. */
+export function isSmallRow(key: string, value: Buffer): boolean {
+  return key.length + value.length <= smallBytesMax && !beyondLatin1.test(key);
+}
+
 export class RowCache {
   readonly #counters: RowCacheCounters;
   readonly #sizes: RowCacheSizes;
@@ -65,7 +70,7 @@ export class RowCache {
     this.#pages[at]?.delete(key, hash);
     this.#large.delete(key);
     if (value === undefined) return;
-    if (key.length + value.length > smallBytesMax || beyondLatin1.test(key)) {
+    if (!isSmallRow(key, value)) {
       const count = this.#large.count + 1;
       this.#large.set(key, version);
       this.#counters.rowsEvicted += count - this.#large.count;

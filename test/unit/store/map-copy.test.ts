@@ -1,5 +1,6 @@
 import { afterEach, describe, expect, test, vi } from "vitest";
 import { ByteReader, readFile, SeededRandom, silentLogger } from "../../../src/base/index.ts";
+import { SimProcessDisk } from "../../../src/base/sim-process-disk.ts";
 import { DurableKv } from "../../../src/store/durable-kv.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { type MapCopy, mapCopySizesDefault, readMapCopy } from "../../../src/store/map/map-copy.ts";
@@ -238,16 +239,59 @@ describe("the copy of many rows", () => {
     return { m, store };
   }
 
-  test("above the limit is tried again by one checkpoint in 240", async () => {
+  test("above the limit is not tried again for an hour", async () => {
     const { m, store } = await aboveLimit();
     const triedAt: number[] = [];
-    for (let n = 1; n <= 480; n++) {
-      await write(m, store, "k/1", `${n}`);
+    for (let minutes = 25; minutes <= 150; minutes += 25) {
+      await m.clock.advance(25 * 60_000);
+      await write(m, store, "k/1", `${minutes}`);
       m.events.length = 0;
       await m.clock.complete(store.checkpoint());
-      if (m.events.some(({ event }) => event === "store.map_too_large_to_copy")) triedAt.push(n);
+      if (m.events.some(({ event }) => event === "store.map_too_large_to_copy"))
+        triedAt.push(minutes);
     }
-    expect(triedAt).toEqual([240, 480]);
+    expect(triedAt).toEqual([75, 150]);
+  });
+
+  test("that could not be removed above the limit goes with the next checkpoint", async () => {
+    const m = machine(5);
+    const { store } = await m.boot();
+    const copiesBehind = async (count: number): Promise<string[]> => {
+      for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, "a".repeat(500));
+      await m.clock.complete(store.checkpoint());
+      return copies(m);
+    };
+    await copiesBehind(5);
+    const { remove } = SimProcessDisk.prototype;
+    const failing = vi.spyOn(SimProcessDisk.prototype, "remove");
+    failing.mockImplementation(function (this: SimProcessDisk, path) {
+      return path.endsWith("map.copy") ? Promise.reject(new Error("EIO")) : remove.call(this, path);
+    });
+    expect(await copiesBehind(300)).toEqual(["map.copy"]);
+    failing.mockRestore();
+    expect(await copiesBehind(1)).toEqual([]);
+  });
+
+  test.each([
+    ["deleted", undefined],
+    ["written large", "b".repeat(600)],
+  ])("is written anew where more than a quarter of the rows are %s", async (_, value) => {
+    const m = machine(7, { ...small, bytesMax: 1_000_000, cachedKeysMax: 900 });
+    const { store } = await m.boot();
+    for (let n = 0; n < 600; n++) await write(m, store, `k/${n}`, "a".repeat(300));
+    await m.clock.complete(store.checkpoint());
+    for (const [count, group] of [
+      [150, 1],
+      [151, 2],
+    ] as const) {
+      // Each twice: a key counts once.
+      for (let round = 0; round < 2; round++) {
+        for (let n = 0; n < count; n++) await write(m, store, `k/${n}`, value);
+        await m.clock.advance(2_000);
+      }
+      await m.clock.complete(store.checkpoint());
+      expect(await copies(m)).toContain(`map.copy-${group}-0`);
+    }
   });
 
   test("is back with the compaction that finds the rows below the limit", async () => {
