@@ -181,7 +181,7 @@ export class Outbound {
   }
 
   /**
-   * Sends what it can of a run, from the first message on, and returns how many that were.
+   * Sends what it can of a run, from the first message on, and returns how many are dealt with.
    * The others are to be dispatched one by one. REQUIRES: the session keeps nothing.
    */
   dispatchRun(run: MessageRun, choice: Choice): number {

@@ -31,7 +31,7 @@ import {
 import type { DurableKv } from "../durable-kv.ts";
 import { encodeMapKey, encodeMapKeyIn } from "./keys.ts";
 import { isSmallRow, type RowCache } from "./row-cache.ts";
-import { decodeMapValue, encodeMapValue, type Version } from "./value.ts";
+import { absent, decodeMapValue, encodeMapValue } from "./value.ts";
 
 export type MapCopySizes = {
   /** Bytes of rows that are one file. */
@@ -358,8 +358,6 @@ class PartRows {
   }
 }
 
-const deleted: Version = { timeUs: 0, value: undefined };
-
 async function* changesOf(
   { kv, cache, clock }: MapCopySource,
   changed: ChangedKeys,
@@ -371,7 +369,7 @@ async function* changesOf(
   let count = 0;
   for (const [key, change] of changed.keys) {
     if (++count % cachedRowsMax === 0) await new Promise<void>((resolve) => clock.soon(resolve));
-    const version = change === "deleted" ? deleted : cache.get(key);
+    const version = change === "deleted" ? absent : cache.get(key);
     if (version === undefined) {
       forgotten.push(key);
       continue;

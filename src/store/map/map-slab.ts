@@ -27,6 +27,7 @@ import { branchOf, scanMatching } from "./match.ts";
 import { Overlay } from "./overlay.ts";
 import { RowCache, type RowCacheCounters } from "./row-cache.ts";
 import {
+  absent,
   decodeMapValue,
   encodeMapValue,
   entryBytes,
@@ -345,8 +346,6 @@ export class MapSlab {
     return this.#overlay.hasPrefix(prefix) || this.#sealed.hasPrefix(prefix);
   }
 }
-
-const absent: Version = { timeUs: 0, value: undefined };
 
 /** What it returns adds a row, and says whether there is room for another. */
 function fillerOf(entries: MapEntry[], page: MapPage): (key: string, row: Buffer) => boolean {

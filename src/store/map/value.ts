@@ -11,6 +11,8 @@ const versionOverheadBytes = 128;
 /** What is known of a key. `value` undefined: absent since `timeUs` (0: as far as is known). */
 export type Version = { readonly timeUs: number; readonly value: Buffer | undefined };
 
+export const absent: Version = { timeUs: 0, value: undefined };
+
 /** A write with its commit time. `isNew`: see `MapWrite`. */
 export type Row = Version & { readonly key: string; readonly isNew: boolean };
 
