@@ -221,7 +221,8 @@ export class ByteWriter {
   }
 
   #grow(need: number): void {
-    const grown = Buffer.allocUnsafe(Math.max(need, this.#buffer.length * 2));
+    // A little more: else the checksum behind one large piece would have all of it copied again.
+    const grown = Buffer.allocUnsafe(Math.max(need + (need >>> 6), this.#buffer.length * 2));
     this.#buffer.copy(grown, 0, 0, this.#length);
     this.#buffer = grown;
     this.#view = undefined;

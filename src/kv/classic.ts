@@ -1,4 +1,4 @@
-// The LevelDB driver: the only home of classic-level.
+// The LevelDB driver: with `classic-batch.ts` the only home of classic-level.
 //
 // What it keeps to, each measured or read in LevelDB's source: chained batches (the array form
 // costs ten times as much); Buffers for keys and values; `sync: true` never taken for more than
@@ -12,7 +12,6 @@
 import type { ClassicLevel, Iterator as LevelIterator } from "classic-level";
 import {
   asBuffer,
-  assert,
   type Disk,
   diskErrors,
   isCodedError,
@@ -22,6 +21,7 @@ import {
   syncFully,
   toError,
 } from "../base/index.ts";
+import type { ClassicBatches } from "./classic-batch.ts";
 import { createGate, type Gate } from "./gate.ts";
 import { GatheredGets } from "./gathered-gets.ts";
 import {
@@ -94,6 +94,7 @@ export function createClassicDriver(components: ClassicComponents): KvDriver {
 }
 
 type Parts = { readonly disk: Disk; readonly gate: Gate };
+type OpenParts = Parts & { readonly batches: ClassicBatches };
 
 /** A store that was mended, before it takes the place of the damaged one. */
 const mendedSuffix = ".mended";
@@ -113,9 +114,11 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
   if (takenFolders.has(folder)) throw kvErrors.locked({ path });
   takenFolders.add(folder);
   try {
+    // As late as the addon.
+    const { ClassicBatches } = await import("./classic-batch.ts");
     const level = await startLevel(path, folder, options, disk);
     openPaths.add(path);
-    return new ClassicKv(path, level, options, parts);
+    return new ClassicKv(path, level, options, { ...parts, batches: new ClassicBatches(level) });
   } catch (error) {
     takenFolders.delete(folder);
     throw error;
@@ -265,12 +268,13 @@ class ClassicKv implements Kv {
   readonly #gate: Gate;
   readonly #writes: WriteQueue;
   readonly #gets: GatheredGets;
+  readonly #batches: ClassicBatches;
   readonly #stretchBytes: number;
   readonly #flushAtCloseBytes: number;
   #writtenBytes = 0;
   #closing: Promise<void> | undefined;
 
-  constructor(path: string, level: Level, options: KvOptions, parts: Parts) {
+  constructor(path: string, level: Level, options: KvOptions, parts: OpenParts) {
     this.path = path;
     this.#level = level;
     this.#gets = new GatheredGets(level);
@@ -279,6 +283,7 @@ class ClassicKv implements Kv {
     this.#flushAtCloseBytes = options.flushAtCloseBytes ?? Number.POSITIVE_INFINITY;
     this.#gate = parts.gate;
     this.#writes = new WriteQueue(path);
+    this.#batches = parts.batches;
   }
 
   get(key: Uint8Array): Promise<Buffer | undefined> {
@@ -291,13 +296,10 @@ class ClassicKv implements Kv {
 
   batch(): KvBatch {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
-    const made: KvBatch = new ClassicBatch(this.#level, (batch, sync) => {
-      this.#writtenBytes += made.sizeBytes;
-      return this.#writes.run(() =>
-        this.#gate.run(() => guarded(this.path, batch.write({ sync }))),
-      );
+    return this.#batches.begin((write, sizeBytes) => {
+      this.#writtenBytes += sizeBytes;
+      return this.#writes.run(() => this.#gate.run(() => guarded(this.path, write())));
     });
-    return made;
   }
 
   cursor(range: KvTextRange): KvCursor<KvTextKey>;
@@ -429,41 +431,6 @@ class ClassicKv implements Kv {
   async #read<T>(call: () => Promise<T>): Promise<T> {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
     return guarded(this.path, call());
-  }
-}
-
-type LevelBatch = ReturnType<Level["batch"]>;
-
-class ClassicBatch implements KvBatch {
-  readonly #batch: LevelBatch;
-  readonly #write: (batch: LevelBatch, sync: boolean) => Promise<void>;
-  #isUsed = false;
-  count = 0;
-  sizeBytes = 0;
-
-  constructor(level: Level, write: (batch: LevelBatch, sync: boolean) => Promise<void>) {
-    this.#batch = level.batch();
-    this.#write = write;
-  }
-
-  put(key: Uint8Array, value: Uint8Array): this {
-    this.#batch.put(asBuffer(key), asBuffer(value));
-    this.count++;
-    this.sizeBytes += key.length + value.length;
-    return this;
-  }
-
-  delete(key: Uint8Array): this {
-    this.#batch.del(asBuffer(key));
-    this.count++;
-    this.sizeBytes += key.length;
-    return this;
-  }
-
-  write(options: { readonly sync?: boolean } = {}): Promise<void> {
-    assert(!this.#isUsed, "a batch is written once");
-    this.#isUsed = true;
-    return this.#write(this.#batch, options.sync === true);
   }
 }
 

@@ -114,3 +114,9 @@ test("a copy outlasts what is written next", () => {
   writer.u16(0x0304);
   expect(copy.toString("hex")).toBe("0102");
 });
+
+test("a checksum behind one large piece does not make the writer grow again", () => {
+  const writer = new ByteWriter().u8(1).raw(Buffer.alloc(200_000));
+  const { capacityBytes } = writer;
+  expect(writer.u32(0).capacityBytes).toBe(capacityBytes);
+});
