@@ -7,6 +7,9 @@ import type { ClassicLevel } from "classic-level";
 import { asBuffer, assert } from "../base/index.ts";
 import type { KvBatch } from "./kv.ts";
 
+/** Native memory never shrinks: a batch that may be larger gets its own, and mostly dies young. */
+const spareBytesMax = 4 * 1024 * 1024;
+
 /** What abstract-level asks of an implementation. It does not look whether the store is open. */
 type NativeBatch = {
   _put(key: Buffer, value: Buffer): void;
@@ -28,21 +31,29 @@ export class ClassicBatches {
     this.#level = level;
   }
 
-  /** REQUIRES: the store is open. */
-  begin(run: RunWrite): KvBatch {
-    const native = this.#spare?.deref() ?? this.#create();
-    this.#spare = undefined;
+  /** As `Kv.batch`. REQUIRES: the store is open. */
+  begin(run: RunWrite, expectedBytes = Number.POSITIVE_INFINITY): KvBatch {
+    const isKept = expectedBytes <= spareBytesMax;
+    const native = (isKept ? this.#takeSpare() : undefined) ?? this.#create();
     return new ClassicBatch(native, (sync, { count, sizeBytes }) =>
       run(async () => {
         if (count > 0) await native._write({ sync });
+        if (!isKept) return;
         native._clear();
         this.#spare = new WeakRef(native);
       }, sizeBytes),
     );
   }
 
+  #takeSpare(): NativeBatch | undefined {
+    const spare = this.#spare?.deref();
+    this.#spare = undefined;
+    return spare;
+  }
+
   #create(): NativeBatch {
     const batch = this.#level.batch();
+    // Else the store would hold it until its close.
     this.#level.detachResource(batch);
     return batch as unknown as NativeBatch;
   }

@@ -47,11 +47,16 @@ import { WriteQueue } from "./writes.ts";
 
 type Level = ClassicLevel<Buffer, Buffer>;
 
-let loading: Promise<typeof ClassicLevel> | undefined;
+type Addon = { readonly Level: typeof ClassicLevel; readonly Batches: typeof ClassicBatches };
+
+let loading: Promise<Addon> | undefined;
 
 /** With the first store on a disk: a broker in memory has no use for the addon. */
-function loadLevel(): Promise<typeof ClassicLevel> {
-  loading ??= import("classic-level").then((loaded) => loaded.ClassicLevel);
+function loadLevel(): Promise<Addon> {
+  loading ??= import("classic-level").then(async (loaded) => ({
+    Level: loaded.ClassicLevel,
+    Batches: (await import("./classic-batch.ts")).ClassicBatches,
+  }));
   return loading;
 }
 
@@ -114,11 +119,10 @@ async function openLevel(path: string, options: KvOptions, parts: Parts): Promis
   if (takenFolders.has(folder)) throw kvErrors.locked({ path });
   takenFolders.add(folder);
   try {
-    // As late as the addon.
-    const { ClassicBatches } = await import("./classic-batch.ts");
     const level = await startLevel(path, folder, options, disk);
+    const { Batches } = await loadLevel();
     openPaths.add(path);
-    return new ClassicKv(path, level, options, { ...parts, batches: new ClassicBatches(level) });
+    return new ClassicKv(path, level, options, { ...parts, batches: new Batches(level) });
   } catch (error) {
     takenFolders.delete(folder);
     throw error;
@@ -136,7 +140,7 @@ async function startLevel(
   } catch (error) {
     throw levelError(path, error);
   }
-  const level: Level = new (await loadLevel())<Buffer, Buffer>(folder, {
+  const level: Level = new (await loadLevel()).Level<Buffer, Buffer>(folder, {
     keyEncoding: "buffer",
     valueEncoding: "buffer",
     writeBufferSize: options.writeBufferBytes ?? defaultWriteBufferBytes,
@@ -235,7 +239,7 @@ async function destroyLevel(path: string, disk: Disk): Promise<void> {
   await disk.remove(path + condemnedSuffix);
   if (!(await disk.exists(path))) return;
   try {
-    await (await loadLevel()).destroy(await realPath(path));
+    await (await loadLevel()).Level.destroy(await realPath(path));
   } catch (error) {
     throw levelError(path, error);
   }
@@ -294,12 +298,12 @@ class ClassicKv implements Kv {
     return this.#read(() => this.#level.getMany(keys.map(asBuffer)));
   }
 
-  batch(): KvBatch {
+  batch(expectedBytes?: number): KvBatch {
     if (this.#writes.isClosed) throw kvErrors.closed({ path: this.path });
     return this.#batches.begin((write, sizeBytes) => {
       this.#writtenBytes += sizeBytes;
       return this.#writes.run(() => this.#gate.run(() => guarded(this.path, write())));
-    });
+    }, expectedBytes);
   }
 
   cursor(range: KvTextRange): KvCursor<KvTextKey>;

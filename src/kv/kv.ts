@@ -99,7 +99,8 @@ export interface Kv {
   readonly isEmpty?: boolean;
   get(key: Uint8Array): Promise<Buffer | undefined>;
   getMany(keys: readonly Uint8Array[]): Promise<Array<Buffer | undefined>>;
-  batch(): KvBatch;
+  /** `expectedBytes`: about what it will hold. Where that is known, a driver may use memory again. */
+  batch(expectedBytes?: number): KvBatch;
   cursor(range: KvTextRange): KvCursor<KvTextKey>;
   cursor(range: KvRange): KvCursor;
   /**

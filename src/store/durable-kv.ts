@@ -167,7 +167,10 @@ export class DurableKv {
   }
 
   /** Waits out failures; rejects with STORE_CLOSED or KV_CORRUPT. `fill` may run several times. */
-  async write(fill: (batch: KvBatch) => void, options: { sync?: boolean } = {}): Promise<void> {
+  async write(
+    fill: (batch: KvBatch) => void,
+    options: { sync?: boolean; expectedBytes?: number } = {},
+  ): Promise<void> {
     for (let delayMs = retryDelayMsMin; ; delayMs = Math.min(delayMs * 2, retryDelayMsMax)) {
       await this.#usable();
       if (this.#closing !== undefined) throw storeErrors.closed();
@@ -175,7 +178,7 @@ export class DurableKv {
       try {
         // Another write may have failed since.
         if (this.#reopening !== undefined) continue;
-        const batch = this.#kv.batch();
+        const batch = this.#kv.batch(options.expectedBytes);
         fill(batch);
         await batch.write(options);
         if (options.sync !== true && this.#closing === undefined) {

@@ -396,9 +396,10 @@ export class LogSlab implements SlabSource {
     const sealed = this.#queue.slice(0, batchBlocksMax);
     const topics = this.#topics;
     this.#topics = [];
-    for (const { block } of sealed) this.#queuedBytes -= block.framesBytes;
+    const framesBytes = sealed.reduce((sum, { block }) => sum + block.framesBytes, 0);
+    this.#queuedBytes -= framesBytes;
     const blocks = sealed.map((each) => () => lendBlock(each.stream, each.block));
-    const rows = await this.#parts.stores.write(blocks, topics);
+    const rows = await this.#parts.stores.write(blocks, topics, framesBytes);
     this.#queue.splice(0, sealed.length);
     for (const [at, item] of sealed.entries()) this.#settle(item, rows[at] as BlockRow);
     const left = sealed.flatMap(({ block }) => block.vacate() ?? []);

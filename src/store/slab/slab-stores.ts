@@ -4,7 +4,13 @@
 // How they are opened, and mended when they are damaged, is in slab-pair.ts.
 
 import { type Counters, createCounters, Queue } from "../../base/index.ts";
-import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "../../kv/index.ts";
+import {
+  type KvBatch,
+  type KvCursor,
+  type KvEntry,
+  type KvRange,
+  kvErrors,
+} from "../../kv/index.ts";
 import { type CopyPage, readPage, type SlabStoreName } from "../copies/copy-source.ts";
 import { type DurableKv, kvCounterHelp } from "../durable-kv.ts";
 import {
@@ -107,23 +113,23 @@ export class SlabStores {
 
   /**
    * Resolves with the rows of the blocks. A value is copied before the next one is asked for; where a
-   * write fails, all are asked for again.
+   * write fails, all are asked for again. `expectedBytes`: about what the values hold together.
    */
   write(
     blocks: ReadonlyArray<() => BlockWrite>,
     topics: readonly TopicWrite[],
+    expectedBytes = Number.POSITIVE_INFINITY,
   ): Promise<readonly BlockRow[]> {
     return this.#use(async (pair) => {
       const rows: BlockRow[] = [];
-      if (blocks.length > 0) {
-        await pair.blocks.write((batch) => {
-          for (const [at, encode] of blocks.entries()) {
-            const { row, value } = encode();
-            batch.put(encodeBlockKey(row.lastTimeUs, row.stream), value);
-            rows[at] = row;
-          }
-        });
-      }
+      const fill = (batch: KvBatch): void => {
+        for (const [at, encode] of blocks.entries()) {
+          const { row, value } = encode();
+          batch.put(encodeBlockKey(row.lastTimeUs, row.stream), value);
+          rows[at] = row;
+        }
+      };
+      if (blocks.length > 0) await pair.blocks.write(fill, { expectedBytes });
       await pair.index.write((batch) => {
         for (const row of rows) {
           batch.put(blockRowKey(row.stream, row.lastTimeUs), encodeBlockRow(row));

@@ -33,19 +33,31 @@ function withStore(program: (kv: Kv, made: WeakRef<object>[]) => Promise<void>):
 
 test("batches that follow each other share their native memory", async () => {
   await withStore(async (kv, made) => {
-    for (let at = 0; at < 100; at++) await kv.batch().put(bytes("a"), bytes("1")).write();
+    for (let at = 0; at < 100; at++) await kv.batch(2).put(bytes("a"), bytes("1")).write();
     // A full collection between two of them takes the spare one.
     expect(made.length).toBeGreaterThan(0);
     expect(made.length).toBeLessThan(10);
   });
 });
 
+test.each([undefined, 5_000_000])(
+  "one of %s bytes neither takes that memory nor leaves its own",
+  async (expectedBytes) => {
+    await withStore(async (kv, made) => {
+      await kv.batch(expectedBytes).put(bytes("a"), bytes("1")).write();
+      await kv.batch(2).put(bytes("a"), bytes("2")).write();
+      await kv.batch(expectedBytes).put(bytes("a"), bytes("3")).write();
+      expect(made).toHaveLength(3);
+    });
+  },
+);
+
 test("a store at rest keeps no native batch, be it written or given up", async () => {
   setFlagsFromString("--expose-gc");
   const collect = runInNewContext("gc") as () => void;
   await withStore(async (kv, made) => {
-    kv.batch().put(bytes("a"), bytes("1"));
-    await kv.batch().put(bytes("b"), bytes("1")).write();
+    kv.batch(2).put(bytes("a"), bytes("1"));
+    await kv.batch(2).put(bytes("b"), bytes("1")).write();
     await setImmediate();
     collect();
     expect(made.map((batch) => batch.deref())).toEqual([undefined, undefined]);
@@ -54,21 +66,21 @@ test("a store at rest keeps no native batch, be it written or given up", async (
 
 test("a batch has nothing of the one before it", async () => {
   await withStore(async (kv) => {
-    await kv.batch().put(bytes("a"), bytes("1")).write();
+    await kv.batch(2).put(bytes("a"), bytes("1")).write();
     await kv.clear({});
-    await kv.batch().put(bytes("b"), bytes("2")).write();
+    await kv.batch(2).put(bytes("b"), bytes("2")).write();
     expect(await kv.getMany([bytes("a"), bytes("b")])).toEqual([undefined, bytes("2")]);
   });
 });
 
 test("batches that are filled at the same time are written each by itself", async () => {
   await withStore(async (kv) => {
-    await kv.batch().delete(bytes("a")).write();
-    const [first, second] = [kv.batch(), kv.batch()];
+    await kv.batch(2).delete(bytes("a")).write();
+    const [first, second] = [kv.batch(2), kv.batch(2)];
     first.put(bytes("a"), bytes("1"));
     second.put(bytes("b"), bytes("2"));
     const writing = first.write();
-    kv.batch().put(bytes("c"), bytes("3"));
+    kv.batch(2).put(bytes("c"), bytes("3"));
     await writing;
     const keys = ["a", "b", "c"].map(bytes);
     expect(await kv.getMany(keys)).toEqual([bytes("1"), undefined, undefined]);
@@ -79,7 +91,7 @@ test("batches that are filled at the same time are written each by itself", asyn
 
 test("a batch that was written cannot reach into the next", async () => {
   await withStore(async (kv) => {
-    const written = kv.batch().put(bytes("a"), bytes("1"));
+    const written = kv.batch(2).put(bytes("a"), bytes("1"));
     await written.write();
     expect(() => written.put(bytes("b"), bytes("2"))).toThrow("a batch is written once");
     expect(() => written.delete(bytes("a"))).toThrow("a batch is written once");

@@ -1,4 +1,5 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import { MemoryKv } from "../../../src/kv/memory-store.ts";
 import { append, appendRequest } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -23,4 +24,13 @@ test("blocks that are sealed in quick succession go to the slab together, and so
 test("half a megabyte of sealed blocks does not wait for more", async () => {
   const m = await sealBlocks(12);
   expect(m.phases.get("slab.written")).toBe(2);
+});
+
+test("the driver is told how much gathered blocks hold, so that it can use memory again", async () => {
+  const batch = vi.spyOn(MemoryKv.prototype, "batch");
+  const m = await sealBlocks(5);
+  await m.clock.advance(200);
+  const told = (batch.mock.calls as number[][]).flatMap(([bytes]) => bytes ?? []);
+  batch.mockRestore();
+  expect(told.map((bytes) => Math.floor(bytes / (64 * 1024)))).toEqual([1, 4]);
 });
