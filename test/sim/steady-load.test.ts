@@ -1,13 +1,13 @@
 // R95 (docs/reported-faults.md): a whole node under 20 messages a second, on simulated time. The long
 // form lasts the reported 24 hours. LevelDB is not in it: its memory and files are the soak's to show.
 
-import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
+import { getHeapSpaceStatistics } from "node:v8";
 import { expect, test } from "vitest";
 import { createSettings } from "../../src/node/config/config.ts";
 import type { LocalStore } from "../../src/store/index.ts";
 import { isLong } from "../support/amount.ts";
 import { BrokerMachine, brokerHost, brokerPort } from "../support/broker-machine.ts";
+import { collectGarbage } from "../support/garbage.ts";
 import { RawMqtt } from "../support/raw-mqtt.ts";
 
 const minutes = isLong ? 24 * 60 : 12;
@@ -30,11 +30,9 @@ const settings = createSettings({
 
 /** Objects and buffers that are held, those of the simulated disk too; not compiled code. */
 function heldBytes(): number {
-  setFlagsFromString("--expose-gc");
-  const collect = runInNewContext("gc") as () => void;
   // Buffers that the first has found are freed by the time of the second.
-  collect();
-  collect();
+  collectGarbage();
+  collectGarbage();
   return getHeapSpaceStatistics()
     .filter((space) => !space.space_name.startsWith("code"))
     .reduce((sum, space) => sum + space.space_used_size, process.memoryUsage().arrayBuffers);

@@ -1,11 +1,10 @@
 import { join } from "node:path";
 import { setImmediate } from "node:timers/promises";
-import { setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
 import { ClassicLevel } from "classic-level";
 import { afterEach, expect, test, vi } from "vitest";
 import { nodeDisk } from "../../../src/base/index.ts";
 import { createClassicDriver, type Kv } from "../../../src/kv/index.ts";
+import { collectGarbage } from "../../support/garbage.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 const bytes = (text: string): Buffer => Buffer.from(text);
@@ -53,13 +52,11 @@ test.each([undefined, 5_000_000])(
 );
 
 test("a store at rest keeps no native batch, be it written or given up", async () => {
-  setFlagsFromString("--expose-gc");
-  const collect = runInNewContext("gc") as () => void;
   await withStore(async (kv, made) => {
     kv.batch(2).put(bytes("a"), bytes("1"));
     await kv.batch(2).put(bytes("b"), bytes("1")).write();
     await setImmediate();
-    collect();
+    collectGarbage();
     expect(made.map((batch) => batch.deref())).toEqual([undefined, undefined]);
   });
 });

@@ -1,13 +1,11 @@
 // A level of a trie may outlive the text that it was first cut from.
 
-import { setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
 import { expect, test } from "vitest";
 import { FilterTrie, parseTopicFilter, TopicIndex } from "../../../src/topic/index.ts";
+import { collectGarbage } from "../../support/garbage.ts";
 
 function heapBytes(): number {
-  setFlagsFromString("--expose-gc");
-  (runInNewContext("gc") as () => void)();
+  collectGarbage();
   return process.memoryUsage().heapUsed;
 }
 
