@@ -4,7 +4,7 @@
 // Keeps: only what has really come counts, and nobody waits. Above the total those are cut that have
 // fallen silent, the longest first; far above it any, but never the last.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, PlannedTask } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LimitedLog } from "./limited-log.ts";
 
@@ -12,6 +12,8 @@ import type { LimitedLog } from "./limited-log.ts";
 export const silentMs = 30_000;
 /** Times the total: a byte every few seconds is no silence. */
 export const brimTimes = 4;
+/** Above the total. */
+export const lookMs = 1000;
 
 export interface Sender {
   readonly remote: string;
@@ -22,7 +24,7 @@ export interface Sender {
 }
 
 export type InboundTotalParts = {
-  readonly clock: Pick<Clock, "elapsedMs">;
+  readonly clock: Clock;
   readonly counters: Pick<BrokerCounters, "inboundCuts">;
   readonly log: Pick<LimitedLog, "warn">;
 };
@@ -32,30 +34,42 @@ export class InboundTotal {
   readonly #parts: InboundTotalParts;
   /** In the order in which they were heard. */
   readonly #senders = new Map<Sender, { readonly sizeBytes: number; readonly heardMs: number }>();
+  readonly #look: PlannedTask;
   #sizeBytes = 0;
 
   constructor(bytesMax: number, parts: InboundTotalParts) {
     this.#bytesMax = bytesMax;
     this.#parts = parts;
+    // Behind the reading of what has arrived: after a long turn, timers come first.
+    this.#look = new PlannedTask(parts.clock, () => parts.clock.soon(() => this.#shed()));
   }
 
   /** So much of its packet has come by now. */
   count(sender: Sender, partBytes: number): void {
-    const nowMs = this.#parts.clock.elapsedMs();
-    this.#note(sender, partBytes, nowMs);
-    if (this.#sizeBytes <= this.#bytesMax) return;
-    for (const [oldest, { sizeBytes, heardMs }] of this.#senders) {
-      if (this.#sizeBytes <= this.#bytesMax || oldest === sender) return;
-      const isAtBrim = this.#sizeBytes > brimTimes * this.#bytesMax;
-      if (!isAtBrim && nowMs - heardMs < silentMs) return;
-      if (!isAtBrim && oldest.isBehind) this.#note(oldest, sizeBytes, nowMs);
-      else this.#cut(oldest, sizeBytes);
-    }
+    this.#note(sender, partBytes, this.#parts.clock.elapsedMs());
+    this.#shed(sender);
   }
 
   forget(sender: Sender): void {
     this.#sizeBytes -= this.#senders.get(sender)?.sizeBytes ?? 0;
     this.#senders.delete(sender);
+  }
+
+  #shed(justHeard?: Sender): void {
+    if (!this.#isOver()) return;
+    const nowMs = this.#parts.clock.elapsedMs();
+    for (const [oldest, { sizeBytes, heardMs }] of this.#senders) {
+      if (!this.#isOver() || oldest === justHeard) break;
+      const isAtBrim = this.#sizeBytes > brimTimes * this.#bytesMax;
+      if (!isAtBrim && nowMs - heardMs < silentMs) break;
+      if (!isAtBrim && oldest.isBehind) this.#note(oldest, sizeBytes, nowMs);
+      else this.#cut(oldest, sizeBytes);
+    }
+    if (this.#isOver()) this.#look.planAfter(lookMs);
+  }
+
+  #isOver(): boolean {
+    return this.#sizeBytes > this.#bytesMax && this.#senders.size > 1;
   }
 
   #note(sender: Sender, sizeBytes: number, heardMs: number): void {

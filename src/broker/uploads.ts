@@ -4,8 +4,8 @@
 // One waits at its first bytes for a lease of room, and where it has outlasted that, before its
 // last bytes for the store.
 //
-// Keeps: both lines are in order, and move whatever clients and store do. None begins while another
-// waits to end.
+// Keeps: both lines move whatever clients and store do. None begins while another waits to end. They
+// end in order, and begin by equal shares of bytes: self-clocked fair queueing (Golestani, 1994).
 
 import type { Clock } from "../base/index.ts";
 import type { Store } from "../store/index.ts";
@@ -34,8 +34,9 @@ export type UploadParts = {
   readonly counters: Pick<BrokerCounters, "uploadWaits">;
 };
 
-/** With the size of each one's packet. */
-type Line = Map<Uploader, number>;
+/** `dueBytes`: its place among those who wait to begin, the least first. */
+type Place = { readonly sizeBytes: number; readonly dueBytes: number };
+type Line = Map<Uploader, Place>;
 
 export class Uploads {
   readonly #roomBytes: number;
@@ -43,6 +44,8 @@ export class Uploads {
   readonly #beginning: Line = new Map();
   readonly #ending: Line = new Map();
   readonly #leases = new Map<Uploader, { readonly sizeBytes: number; readonly untilMs: number }>();
+  /** The place of the last that has begun out of the line. */
+  #servedBytes = 0;
   /** From then on the next does not wait for a busy store. */
   #dueMs = 0;
   /** Since then some wait to begin, and the store has not been busy. */
@@ -72,7 +75,10 @@ export class Uploads {
   /** False: it stands in line. */
   begin(client: Uploader, sizeBytes: number): boolean {
     this.#leases.delete(client);
-    if (this.waitingCount === 0 && this.#lease(client, sizeBytes)) return true;
+    if (this.waitingCount === 0 && this.#mayLease()) {
+      this.#lease(client, sizeBytes);
+      return true;
+    }
     if (this.#beginning.size === 0) this.#calmSinceMs = this.#parts.clock.elapsedMs();
     this.#wait(this.#beginning, client, sizeBytes);
     return false;
@@ -94,26 +100,32 @@ export class Uploads {
 
   #wait(line: Line, client: Uploader, sizeBytes: number): void {
     this.#parts.counters.uploadWaits++;
-    line.set(client, sizeBytes);
+    line.set(client, { sizeBytes, dueBytes: this.#servedBytes + sizeBytes });
     this.#planLook();
   }
 
-  #lease(client: Uploader, sizeBytes: number): boolean {
+  #mayLease(): boolean {
     const nowMs = this.#parts.clock.elapsedMs();
     let leasedBytes = 0;
     for (const [holder, lease] of this.#leases) {
       if (nowMs < lease.untilMs) leasedBytes += lease.sizeBytes;
       else this.#leases.delete(holder);
     }
-    if (leasedBytes >= this.#roomBytes || !this.#takeStore(sizeBytes, nowMs)) return false;
-    this.#leases.set(client, { sizeBytes, untilMs: nowMs + leaseMs });
-    return true;
+    return leasedBytes < this.#roomBytes && this.#isStoreFree(nowMs);
   }
 
-  #takeStore(sizeBytes: number, nowMs: number): boolean {
-    if (nowMs < this.#dueMs && this.#parts.store.room?.isBusy) return false;
+  #lease(client: Uploader, sizeBytes: number): void {
+    const nowMs = this.#parts.clock.elapsedMs();
+    this.#takeStore(sizeBytes, nowMs);
+    this.#leases.set(client, { sizeBytes, untilMs: nowMs + leaseMs });
+  }
+
+  #isStoreFree(nowMs: number): boolean {
+    return nowMs >= this.#dueMs || !this.#parts.store.room?.isBusy;
+  }
+
+  #takeStore(sizeBytes: number, nowMs: number): void {
     this.#dueMs = nowMs + sizeBytes / busyBytesPerMs;
-    return true;
   }
 
   #planLook(): void {
@@ -126,8 +138,9 @@ export class Uploads {
     const nowMs = this.#parts.clock.elapsedMs();
     this.#isLookPlanned = false;
     let endedBytes = 0;
-    for (const [client, sizeBytes] of this.#ending) {
-      if (endedBytes >= intakeBytesMax || !this.#takeStore(sizeBytes, nowMs)) break;
+    for (const [client, { sizeBytes }] of this.#ending) {
+      if (endedBytes >= intakeBytesMax || !this.#isStoreFree(nowMs)) break;
+      this.#takeStore(sizeBytes, nowMs);
       endedBytes += sizeBytes;
       serve(this.#ending, client);
     }
@@ -139,9 +152,16 @@ export class Uploads {
 
   #serveBeginning(nowMs: number): void {
     const isOverdue = nowMs >= this.#calmSinceMs + (this.#isStopping ? stopPatienceMs : patienceMs);
-    for (const [client, sizeBytes] of this.#beginning) {
-      if (!isOverdue && !this.#lease(client, sizeBytes)) return;
-      serve(this.#beginning, client);
+    const line = this.#beginning;
+    if (isOverdue) for (const client of line.keys()) serve(line, client);
+    if (!this.#mayLease()) return;
+    for (const [client, place] of [...line].sort(([, a], [, b]) => a.dueBytes - b.dueBytes)) {
+      // One that is read may end another.
+      if (!line.has(client)) continue;
+      if (!this.#mayLease()) return;
+      this.#servedBytes = place.dueBytes;
+      this.#lease(client, place.sizeBytes);
+      serve(line, client);
     }
   }
 

@@ -3,7 +3,7 @@
 
 import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
-import { silentMs } from "../../../src/broker/inbound-total.ts";
+import { lookMs, silentMs } from "../../../src/broker/inbound-total.ts";
 import {
   holdMsEach,
   Intake,
@@ -244,9 +244,18 @@ test("above the total of packets that have come in part, the longest silent is c
   await send(0, 300_000, 400_000);
   await send(2, 0, 400_000);
   expect(counters.inboundCuts).toBe(0);
-  await world.advance(silentMs);
-  await send(2, 400_000, 400_001);
+  // Nobody sends a byte more.
+  await world.advance(silentMs + lookMs);
   expect([ended, counters.inboundCuts]).toEqual([[4, 1], 1]);
+});
+
+test("the last that has stopped within a packet is not cut, though it is above the total", async () => {
+  const { world, fleet, ended } = await start(2);
+  for (const one of fleet) one.onData(burst(1, mib, "u").subarray(0, 100_000));
+  await world.advance();
+  for (const one of fleet) one.onPart?.(mib);
+  await world.advance(silentMs + 5 * lookMs);
+  expect(ended).toEqual([0]);
 });
 
 test("far above that total one is cut that has not been silent", async () => {

@@ -2,7 +2,7 @@
 
 import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
-import { patienceMs, Uploads } from "../../../src/broker/uploads.ts";
+import { leaseMs, patienceMs, Uploads } from "../../../src/broker/uploads.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { connecting, publishing, subscribing } from "../../support/raw-mqtt.ts";
@@ -103,8 +103,33 @@ test("however many stall, an upload waits seconds at most for an idle store", as
   const { world, fleet, counters } = await start(200);
   for (const one of fleet.slice(1)) one.send(stall);
   await world.advance(3);
-  fleet[0]!.send(upload);
+  fleet[0]!.send(pub(8_000_000));
   expect(await msUntil(world, () => counters.publishesQos1 > 0)).toBeLessThan(patienceMs + 500);
+});
+
+test("larger uploads that stall delay a small one by one lease", async () => {
+  const { world, fleet, counters } = await start(61);
+  for (const one of fleet.slice(1)) one.send(stall);
+  await world.advance(3);
+  fleet[0]!.send(upload);
+  expect(await msUntil(world, () => counters.publishesQos1 > 0)).toBeLessThan(leaseMs + 100);
+});
+
+test("small uploads without end do not keep a large one out", async () => {
+  const clock = new SimClock();
+  const uploads = new Uploads(1 << 20, { clock, store: {}, counters: { uploadWaits: 0 } });
+  let served = "";
+  const arrive = (name: string, sizeBytes: number) => {
+    const takeShare = () => {
+      served += name;
+      if (name === "s") arrive(name, sizeBytes);
+    };
+    if (uploads.begin({ isUrgent: false, takeShare }, sizeBytes)) takeShare();
+  };
+  arrive("s", 1_000_000);
+  arrive("L", 4_500_000);
+  await clock.advance(7.5 * leaseMs);
+  expect(served).toBe("sssssLss");
 });
 
 test.each<[string, Buffer[]]>([
