@@ -2,7 +2,8 @@
 // (docs/decisions/153-fleets-that-flush.md).
 //
 // Keeps: only what has really come counts, and nobody waits. Above the total those are cut that have
-// fallen silent, the longest first; far above it any, but never the last.
+// fallen silent, the longest first; far above it any, but never the last. Silence is judged as deadlines
+// are (connection-timers.ts): nobody pays for a long turn.
 
 import { type Clock, PlannedTask } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -40,14 +41,27 @@ export class InboundTotal {
   constructor(bytesMax: number, parts: InboundTotalParts) {
     this.#bytesMax = bytesMax;
     this.#parts = parts;
-    // Behind the reading of what has arrived: after a long turn, timers come first.
-    this.#look = new PlannedTask(parts.clock, () => parts.clock.soon(() => this.#shed()));
+    this.#look = new PlannedTask(parts.clock, () => {
+      const rungMs = parts.clock.elapsedMs();
+      parts.clock.soon(() => this.#cutSilent(rungMs));
+    });
   }
 
   /** So much of its packet has come by now. */
   count(sender: Sender, partBytes: number): void {
-    this.#note(sender, partBytes, this.#parts.clock.elapsedMs());
-    this.#shed(sender);
+    this.#note(sender, partBytes);
+    if (!this.#isOver(1)) return;
+    this.#look.planAfter(lookMs);
+    for (const [oldest, { sizeBytes }] of this.#senders) {
+      if (!this.#isOver(brimTimes)) return;
+      this.#cut(oldest, sizeBytes);
+    }
+  }
+
+  /** The broker has not read it: its silence counts from now. */
+  excuse(sender: Sender): void {
+    const known = this.#senders.get(sender);
+    if (known !== undefined) this.#note(sender, known.sizeBytes);
   }
 
   forget(sender: Sender): void {
@@ -55,27 +69,23 @@ export class InboundTotal {
     this.#senders.delete(sender);
   }
 
-  #shed(justHeard?: Sender): void {
-    if (!this.#isOver()) return;
-    const nowMs = this.#parts.clock.elapsedMs();
+  #cutSilent(asOfMs: number): void {
     for (const [oldest, { sizeBytes, heardMs }] of this.#senders) {
-      if (!this.#isOver() || oldest === justHeard) break;
-      const isAtBrim = this.#sizeBytes > brimTimes * this.#bytesMax;
-      if (!isAtBrim && nowMs - heardMs < silentMs) break;
-      if (!isAtBrim && oldest.isBehind) this.#note(oldest, sizeBytes, nowMs);
+      if (!this.#isOver(1) || asOfMs - heardMs < silentMs) break;
+      if (oldest.isBehind) this.excuse(oldest);
       else this.#cut(oldest, sizeBytes);
     }
-    if (this.#isOver()) this.#look.planAfter(lookMs);
+    if (this.#isOver(1)) this.#look.planAfter(lookMs);
   }
 
-  #isOver(): boolean {
-    return this.#sizeBytes > this.#bytesMax && this.#senders.size > 1;
+  #isOver(times: number): boolean {
+    return this.#sizeBytes > times * this.#bytesMax && this.#senders.size > 1;
   }
 
-  #note(sender: Sender, sizeBytes: number, heardMs: number): void {
+  #note(sender: Sender, sizeBytes: number): void {
     this.forget(sender);
     this.#sizeBytes += sizeBytes;
-    this.#senders.set(sender, { sizeBytes, heardMs });
+    this.#senders.set(sender, { sizeBytes, heardMs: this.#parts.clock.elapsedMs() });
   }
 
   #cut(sender: Sender, sizeBytes: number): void {

@@ -472,6 +472,7 @@ export class Reading
       if (isLimited) counters.readPauses++;
       return transport.pause();
     }
+    if (this.#part !== undefined) this.#shared.inbound.excuse(this);
     transport.resume();
     timers.watch();
   }

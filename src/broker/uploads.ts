@@ -5,7 +5,7 @@
 // last bytes for the store.
 //
 // Keeps: both lines move whatever clients and store do. None begins while another waits to end. They
-// end in order, and begin by equal shares of bytes: self-clocked fair queueing (Golestani, 1994).
+// end in order. The oldest and the smallest begin in turns, with half of the bytes each.
 
 import type { Clock } from "../base/index.ts";
 import type { Store } from "../store/index.ts";
@@ -34,9 +34,8 @@ export type UploadParts = {
   readonly counters: Pick<BrokerCounters, "uploadWaits">;
 };
 
-/** `dueBytes`: its place among those who wait to begin, the least first. */
-type Place = { readonly sizeBytes: number; readonly dueBytes: number };
-type Line = Map<Uploader, Place>;
+/** With the size of each one's packet. */
+type Line = Map<Uploader, number>;
 
 export class Uploads {
   readonly #roomBytes: number;
@@ -44,8 +43,8 @@ export class Uploads {
   readonly #beginning: Line = new Map();
   readonly #ending: Line = new Map();
   readonly #leases = new Map<Uploader, { readonly sizeBytes: number; readonly untilMs: number }>();
-  /** The place of the last that has begun out of the line. */
-  #servedBytes = 0;
+  /** Begun for being the smallest, less those begun for being the oldest. */
+  #passedBytes = 0;
   /** From then on the next does not wait for a busy store. */
   #dueMs = 0;
   /** Since then some wait to begin, and the store has not been busy. */
@@ -100,7 +99,7 @@ export class Uploads {
 
   #wait(line: Line, client: Uploader, sizeBytes: number): void {
     this.#parts.counters.uploadWaits++;
-    line.set(client, { sizeBytes, dueBytes: this.#servedBytes + sizeBytes });
+    line.set(client, sizeBytes);
     this.#planLook();
   }
 
@@ -138,7 +137,7 @@ export class Uploads {
     const nowMs = this.#parts.clock.elapsedMs();
     this.#isLookPlanned = false;
     let endedBytes = 0;
-    for (const [client, { sizeBytes }] of this.#ending) {
+    for (const [client, sizeBytes] of this.#ending) {
       if (endedBytes >= intakeBytesMax || !this.#isStoreFree(nowMs)) break;
       this.#takeStore(sizeBytes, nowMs);
       endedBytes += sizeBytes;
@@ -154,13 +153,13 @@ export class Uploads {
     const isOverdue = nowMs >= this.#calmSinceMs + (this.#isStopping ? stopPatienceMs : patienceMs);
     const line = this.#beginning;
     if (isOverdue) for (const client of line.keys()) serve(line, client);
-    if (!this.#mayLease()) return;
-    for (const [client, place] of [...line].sort(([, a], [, b]) => a.dueBytes - b.dueBytes)) {
-      // One that is read may end another.
-      if (!line.has(client)) continue;
-      if (!this.#mayLease()) return;
-      this.#servedBytes = place.dueBytes;
-      this.#lease(client, place.sizeBytes);
+    while (this.#mayLease()) {
+      const isOldestDue = this.#passedBytes > 0;
+      const next = isOldestDue ? line.entries().next().value : smallestOf(line);
+      if (next === undefined) return;
+      const [client, sizeBytes] = next;
+      this.#passedBytes += isOldestDue ? -sizeBytes : sizeBytes;
+      this.#lease(client, sizeBytes);
       serve(line, client);
     }
   }
@@ -171,6 +170,13 @@ export class Uploads {
       for (const client of line.keys()) if (client.isUrgent) serve(line, client);
     }
   }
+}
+
+/** Of equals the oldest. */
+function smallestOf(line: Line): [Uploader, number] | undefined {
+  let smallest: [Uploader, number] | undefined;
+  for (const entry of line) if (smallest === undefined || entry[1] < smallest[1]) smallest = entry;
+  return smallest;
 }
 
 function serve(line: Line, client: Uploader): void {

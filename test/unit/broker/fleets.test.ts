@@ -2,8 +2,8 @@
 // 163-uploads.md).
 
 import { expect, test } from "vitest";
-import { SimClock } from "../../../src/base/index.ts";
-import { lookMs, silentMs } from "../../../src/broker/inbound-total.ts";
+import { type Clock, SimClock } from "../../../src/base/index.ts";
+import { InboundTotal, lookMs, silentMs } from "../../../src/broker/inbound-total.ts";
 import {
   holdMsEach,
   Intake,
@@ -31,8 +31,9 @@ function burst(count: number, sizeBytes = 1024, topic = "t"): Buffer {
 }
 
 /** Connections whose bytes arrive when the test says, all in one turn. */
-async function start(count: number) {
-  const world = await BrokerWorld.start({ isWhole: true, settings: { inboundTotalBytesMax: mib } });
+async function start(count: number, more = {}) {
+  const settings = { inboundTotalBytesMax: mib, ...more };
+  const world = await BrokerWorld.start({ isWhole: true, settings });
   (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("t").autoAck = false;
   const ended: number[] = [];
   const nothing = (): void => undefined;
@@ -249,6 +250,16 @@ test("above the total of packets that have come in part, the longest silent is c
   expect([ended, counters.inboundCuts]).toEqual([[4, 1], 1]);
 });
 
+test("one that the broker does not read is not silent", async () => {
+  const { world, fleet, ended } = await start(2, { publishWaitMs: 2 * silentMs });
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  fleet[0]!.onData(burst(1));
+  await world.advance();
+  for (const one of fleet) one.onPart?.(600_000);
+  await world.advance(silentMs + 2 * lookMs);
+  expect(ended).toEqual([1]);
+});
+
 test("the last that has stopped within a packet is not cut, though it is above the total", async () => {
   const { world, fleet, ended } = await start(2);
   for (const one of fleet) one.onData(burst(1, mib, "u").subarray(0, 100_000));
@@ -256,6 +267,60 @@ test("the last that has stopped within a packet is not cut, though it is above t
   for (const one of fleet) one.onPart?.(mib);
   await world.advance(silentMs + 5 * lookMs);
   expect(ended).toEqual([0]);
+});
+
+test("one that the broker has not read is silent only from when it is read again", async () => {
+  const { world, fleet, ended } = await start(2, { publishWaitMs: 2 * silentMs });
+  world.store.refusal = storeErrors.bufferFull({ limitBytes: 1 });
+  fleet[0]!.onData(burst(1));
+  await world.advance();
+  // Of WebSocket: it waits in the transport, so that nothing of it is read when the pause ends.
+  fleet[0]!.onPart?.(600_000);
+  await world.advance(silentMs - lookMs);
+  fleet[1]!.onPart?.(600_000);
+  await world.advance(lookMs / 2);
+  world.store.recover();
+  await world.advance(silentMs - lookMs);
+  expect(ended).toEqual([]);
+  await world.advance(2 * lookMs);
+  expect(ended).toHaveLength(1);
+});
+
+/** Two senders above a total of ten bytes, on a clock that can stall. */
+function overTotal() {
+  const sim = new SimClock();
+  let stalledMs = 0;
+  const clock: Clock = {
+    wallUs: () => sim.wallUs(),
+    elapsedMs: () => sim.elapsedMs() + stalledMs,
+    schedule: (delayMs, task) => sim.schedule(delayMs, task),
+    soon: (task) => void afterReading.push(task),
+  };
+  const afterReading: Array<() => void> = [];
+  const counters = { inboundCuts: 0 };
+  const total = new InboundTotal(10, { clock, counters, log: { warn: () => undefined } });
+  const senders = ["a", "b"].map((remote) => ({ remote, isBehind: false, cut: () => undefined }));
+  const read = () => {
+    for (const sender of senders) total.count(sender, 6);
+  };
+  const stall = () => {
+    stalledMs += silentMs;
+  };
+  const endTurn = () => {
+    for (const task of afterReading.splice(0)) task();
+  };
+  read();
+  return { counters, read, stall, endTurn, ring: () => sim.advance(lookMs) };
+}
+
+test.each([
+  ["stall", "read", "ring", "endTurn"],
+  ["stall", "ring", "read", "endTurn"],
+  ["ring", "read", "stall", "endTurn"],
+] as const)("a stall of the event loop is nobody's silence: %s, %s, %s", async (...steps) => {
+  const over = overTotal();
+  for (const step of steps) await over[step]();
+  expect(over.counters.inboundCuts).toBe(0);
 });
 
 test("far above that total one is cut that has not been silent", async () => {

@@ -21,6 +21,8 @@ const pub = (size: number, fields: object = { id: 1 }, topic = "t") =>
 const upload = pub(600_000);
 const upload0 = pub(600_000, { qos: 0, retain: true });
 const stall = pub(8_000_000, { id: 1, retain: true }, "secret").subarray(0, 4200);
+/** A smaller one would pass those that stall. */
+const aboveStallBytes = 8_100_000;
 
 /** Its transport honours pauses, and brings one read a millisecond. */
 function dial(world: BrokerWorld, n: number, readBytes = () => 65536) {
@@ -103,33 +105,50 @@ test("however many stall, an upload waits seconds at most for an idle store", as
   const { world, fleet, counters } = await start(200);
   for (const one of fleet.slice(1)) one.send(stall);
   await world.advance(3);
-  fleet[0]!.send(pub(8_000_000));
+  fleet[0]!.send(pub(aboveStallBytes));
   expect(await msUntil(world, () => counters.publishesQos1 > 0)).toBeLessThan(patienceMs + 500);
 });
 
-test("larger uploads that stall delay a small one by one lease", async () => {
-  const { world, fleet, counters } = await start(61);
-  for (const one of fleet.slice(1)) one.send(stall);
-  await world.advance(3);
-  fleet[0]!.send(upload);
-  expect(await msUntil(world, () => counters.publishesQos1 > 0)).toBeLessThan(leaseMs + 100);
-});
+test.each([3, 300, 1100])(
+  "larger uploads that stall delay a small one by one lease: %i ms later",
+  async (laterMs) => {
+    const { world, fleet, counters } = await start(61);
+    for (const one of fleet.slice(1)) one.send(stall);
+    await world.advance(laterMs);
+    fleet[0]!.send(upload);
+    expect(await msUntil(world, () => counters.publishesQos1 > 0)).toBeLessThan(leaseMs + 100);
+  },
+);
 
-test("small uploads without end do not keep a large one out", async () => {
+test.each([1, 10])(
+  "a large upload waits for as many bytes again as stood before it: %i",
+  async (count) => {
+    const clock = new SimClock();
+    const uploads = new Uploads(1 << 20, { clock, store: {}, counters: { uploadWaits: 0 } });
+    let served = "";
+    const arrive = (name: string, sizeBytes: number) => {
+      const takeShare = () => {
+        served += name;
+        if (name === "s") arrive(name, sizeBytes);
+      };
+      if (uploads.begin({ isUrgent: false, takeShare }, sizeBytes)) takeShare();
+    };
+    for (let n = 0; n < count; n++) arrive("s", 1_000_000);
+    arrive("L", 8_000_000);
+    await clock.advance((2 * count + 1.5) * leaseMs);
+    expect(served).toContain("L");
+  },
+);
+
+test("large uploads and smaller ones behind them take turns by bytes", async () => {
   const clock = new SimClock();
   const uploads = new Uploads(1 << 20, { clock, store: {}, counters: { uploadWaits: 0 } });
-  let served = "";
-  const arrive = (name: string, sizeBytes: number) => {
-    const takeShare = () => {
-      served += name;
-      if (name === "s") arrive(name, sizeBytes);
-    };
-    if (uploads.begin({ isUrgent: false, takeShare }, sizeBytes)) takeShare();
-  };
-  arrive("s", 1_000_000);
-  arrive("L", 4_500_000);
-  await clock.advance(7.5 * leaseMs);
-  expect(served).toBe("sssssLss");
+  const served: number[] = [];
+  for (const size of [9, 4, 3, 5, 2, 1, 1, 1, 1, 1]) {
+    uploads.begin({ isUrgent: false, takeShare: () => void served.push(size) }, size * 1_000_000);
+  }
+  await clock.advance(10 * leaseMs);
+  expect(served).toEqual([1, 4, 1, 1, 1, 1, 3, 2, 5]);
 });
 
 test.each<[string, Buffer[]]>([
@@ -149,7 +168,7 @@ test("a stop with an idle store does not spend its time on leases of who stalls"
   const { world, fleet, counters } = await start(71);
   for (const one of fleet.slice(1)) one.send(stall);
   await world.advance(3);
-  fleet[0]!.send(upload0, bye);
+  fleet[0]!.send(pub(aboveStallBytes, { qos: 0, retain: true }), bye);
   await world.advance(100);
   await world.clock.complete(world.broker.close());
   expect(counters.publishesQos0).toBe(1);
