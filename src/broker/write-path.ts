@@ -101,6 +101,9 @@ export class WriteTurn {
     this.#clock = parts.clock;
     this.#nextRun = new PlannedTask(parts.clock, () => this.#run());
     this.pool = parts.pool;
+    this.pool.onSurplus = () => {
+      this.#cancelTrim ??= this.#clock.schedule(surplusMs, this.#trim);
+    };
     this.total = parts.total;
     this.counters = parts.counters;
     this.#before = before;
@@ -141,13 +144,6 @@ export class WriteTurn {
     this.#cancelTrim?.();
     this.#trim();
     this.total.stop();
-  }
-
-  /** REQUIRES: nobody reads the chunk any more. */
-  release(chunk: Buffer): void {
-    this.pool.release(chunk);
-    if (this.pool.surplusBytes > 0)
-      this.#cancelTrim ??= this.#clock.schedule(surplusMs, this.#trim);
   }
 
   readonly #trim = (): void => {
@@ -308,7 +304,7 @@ export class ConnectionOutput implements Holder {
     this.#putOff = turn.large.putOff(this.buffer.chunk.subarray(0, sizeBytes));
     if (this.#putOff === undefined) return false;
     this.#putOffBytes = sizeBytes;
-    this.buffer.drain((_bytes, chunk) => turn.release(chunk));
+    this.buffer.drain((_bytes, chunk) => turn.pool.release(chunk));
     turn.lineUp(this);
     return true;
   }
@@ -408,7 +404,7 @@ export class ConnectionOutput implements Holder {
     this.buffer.drain((bytes, chunk) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
-      if (this.#transport.unsentBytes === 0) return this.#turn.release(chunk);
+      if (this.#transport.unsentBytes === 0) return this.#turn.pool.release(chunk);
       this.#lent ??= [];
       this.#lent.push(chunk);
       this.#lentBytes += bytes.length;
@@ -421,7 +417,7 @@ export class ConnectionOutput implements Holder {
     this.#lentBytes = 0;
     this.#progress = undefined;
     if (this.#lent === undefined) return;
-    for (const chunk of this.#lent) this.#turn.release(chunk);
+    for (const chunk of this.#lent) this.#turn.pool.release(chunk);
     this.#lent = undefined;
   }
 }

@@ -13,6 +13,8 @@ export const sharedChunkBytesMax = 64 * 1024;
 
 /** Chunks for reuse, shared by the connections of a process. */
 export class ChunkPool {
+  /** Told of each chunk that joins the surplus, whoever has released it: a `trim` has to follow. */
+  onSurplus: (() => void) | undefined;
   readonly #free: Buffer[][] = chunkClasses.map(() => []);
   readonly #keepBytesMax: number;
   readonly #surplusBytesMax: number;
@@ -48,6 +50,7 @@ export class ChunkPool {
     if (free.length >= this.#keptCount(size)) {
       if (this.#surplusBytes + size > this.#surplusBytesMax) return;
       this.#surplusBytes += size;
+      this.onSurplus?.();
     }
     free.push(chunk);
   }

@@ -1,7 +1,7 @@
 // Many clients that have much to say at once (docs/decisions/153-fleets-that-flush.md,
 // 163-uploads.md).
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { type Clock, SimClock } from "../../../src/base/index.ts";
 import { InboundTotal, lookMs, silentMs } from "../../../src/broker/inbound-total.ts";
 import {
@@ -16,7 +16,7 @@ import {
   watchedBytesMin,
 } from "../../../src/broker/intake.ts";
 import { busyBytesPerMs, leaseMs } from "../../../src/broker/uploads.ts";
-import { encodePacket } from "../../../src/mqtt/index.ts";
+import { ChunkPool, encodePacket } from "../../../src/mqtt/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { connecting, publishing } from "../../support/raw-mqtt.ts";
@@ -331,6 +331,20 @@ test("far above that total one is cut that has not been silent", async () => {
     await world.advance();
   }
   expect(ended).toEqual([0]);
+});
+
+test("chunks that large packets came in are let go, though nothing is written any more", async () => {
+  const { world, fleet } = await start(3);
+  const acquire = vi.spyOn(ChunkPool.prototype, "acquire");
+  const large = encodePacket(publishing("u", "x".repeat(200_000), { qos: 0 }), 5);
+  for (const one of fleet) one.onData(large.subarray(0, -1));
+  for (const one of fleet) one.onData(large.subarray(-1));
+  await world.advance();
+  const pool = acquire.mock.contexts[0] as ChunkPool;
+  acquire.mockRestore();
+  expect(pool.surplusBytes).toBeGreaterThan(large.length);
+  await world.advance(10_000);
+  expect(pool.surplusBytes).toBe(0);
 });
 
 /** One takes all the room of these tests. */

@@ -160,10 +160,10 @@ test("the chunks of a broadcast are there for the next one, and let go after som
   const pool = createChunkPool();
   const turn = createTurn(clock, pool);
   const chunks = new Set(Array.from({ length: 5000 }, () => pool.acquire(2000)));
-  for (const chunk of chunks) turn.release(chunk);
+  for (const chunk of chunks) turn.pool.release(chunk);
   const again = Array.from(chunks, () => pool.acquire(2000));
   expect(again.every((chunk) => chunks.has(chunk))).toBe(true);
-  for (const chunk of again) turn.release(chunk);
+  for (const chunk of again) turn.pool.release(chunk);
   await clock.advance(10_000);
   expect(pool.surplusBytes).toBe(0);
 });
