@@ -2,8 +2,8 @@
 // (docs/decisions/153-fleets-that-flush.md).
 //
 // Keeps: only what has really come counts, and nobody waits. Above the total those are cut that have
-// fallen silent, the longest first; far above it any, but never the last. Silence is judged as deadlines
-// are (connection-timers.ts): nobody pays for a long turn.
+// fallen silent, the longest first; far above it any, but never the last. Silence is judged as
+// deadlines are (connection-timers.ts): nobody pays for a long turn.
 
 import { type Clock, PlannedTask } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";

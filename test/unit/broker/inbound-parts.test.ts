@@ -1,7 +1,7 @@
 // What a transport keeps of a message counts in the inbound total.
 
 import { expect, test } from "vitest";
-import { silentMs } from "../../../src/broker/inbound-total.ts";
+import { lookMs, silentMs } from "../../../src/broker/inbound-total.ts";
 import { encodePacket } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { connecting, publishing } from "../../support/raw-mqtt.ts";
@@ -28,5 +28,6 @@ test.each([
   if (fate === "is given up") first!.onClose(undefined);
   await world.advance(silentMs);
   second!.onPart?.(600_000);
+  await world.advance(lookMs);
   expect(world.broker.counters.inboundCuts).toBe(cuts);
 });
