@@ -11,6 +11,7 @@
 // - But a burst of a broadcast leaves at once, where its receiver is likely to get no more:
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
 //   So does what is too large to share its write with anything, unless it is put off (`LargeWrites`).
+// - Of a large message that many wait for, few have a copy of their own. It counts for each.
 
 import { type ByteConnection, type Cancel, type Clock, PlannedTask } from "../base/index.ts";
 import { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "../mqtt/index.ts";
@@ -39,8 +40,8 @@ export function createChunkPool(): ChunkPool {
   return new ChunkPool(keptBytesMax, surplusBytesMax);
 }
 
-/** Packets that are put off: a connection's own beginning, and the rest that many have. */
-type PutOff = { readonly head: Buffer; readonly rest: Buffer };
+/** Packets as a connection's own beginning, and the rest that many have. */
+type Split = { readonly head: Buffer; readonly rest: Buffer };
 
 /**
  * Finds the large writes of a turn that repeat (docs/decisions/142-large-broadcasts.md): by their
@@ -51,8 +52,8 @@ class LargeWrites {
   #writtenBytes = 0;
   #rest: Buffer | undefined;
 
-  /** Undefined: they are to be written now. Nothing of `bytes` is kept. */
-  putOff(bytes: Buffer): PutOff | undefined {
+  /** Undefined: they are not known to repeat. Nothing of `bytes` is kept. */
+  split(bytes: Buffer): Split | undefined {
     const rest = this.#rest;
     const restStart = bytes.length - (rest?.length ?? 0);
     const mayRepeat = rest !== undefined && restStart > 0 && restStart <= 2 * headBytes;
@@ -190,7 +191,7 @@ export class ConnectionOutput implements Holder {
   /** Of them, also what has left: they are held until all has. */
   #lentBytes = 0;
   /** Stands before all that is in `buffer`. */
-  #putOff: PutOff | undefined;
+  #putOff: Split | undefined;
   #putOffBytes = 0;
   /** Of the write under way, once `stalledMs` has looked. */
   #progress: { readonly takenBytes: number | undefined; readonly atMs: number } | undefined;
@@ -296,20 +297,29 @@ export class ConnectionOutput implements Holder {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
     const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : sharedChunkBytesMax;
     const { pendingBytes } = this.buffer;
-    if (bytesBefore > 0 || pendingBytes < bytesMin) return;
+    if (pendingBytes < bytesMin) return;
+    if (bytesBefore > 0) return this.#shareLarge(this.waitingBytes - bytesBefore);
     if (pendingBytes <= sharedChunkBytesMax || !this.#putOffLarge(pendingBytes)) this.#write();
+  }
+
+  /** Behind a busy network a copy may wait long, and after a cut again for a full collection. */
+  #shareLarge(sizeBytes: number): void {
+    if (sizeBytes <= sharedChunkBytesMax || this.#transport.unsentBytes === 0) return;
+    const parts = this.#turn.large.split(this.buffer.lastBytes);
+    if (parts !== undefined) this.#turn.release(this.buffer.replaceLast([parts.head, parts.rest]));
   }
 
   /** REQUIRES: nothing else waits, so it is one chunk. */
   #putOffLarge(sizeBytes: number): boolean {
     const turn = this.#turn;
-    // Others would be refused for it.
-    if (turn.total.isCrowded || this.#isClosed) return false;
-    this.#putOff = turn.large.putOff(this.buffer.chunk.subarray(0, sizeBytes));
+    if (this.#isClosed) return false;
+    this.#putOff = turn.large.split(this.buffer.lastBytes);
     if (this.#putOff === undefined) return false;
     this.#putOffBytes = sizeBytes;
     this.buffer.drain((_bytes, chunk) => turn.release(chunk));
-    turn.lineUp(this);
+    // In the line others would be refused for it.
+    if (turn.total.isCrowded) this.#write();
+    else turn.lineUp(this);
     return true;
   }
 

@@ -65,7 +65,7 @@ export class ChunkPool {
   }
 }
 
-type Filled = { readonly chunk: Buffer; readonly length: number };
+type Filled = { readonly bytes: Buffer; readonly chunk: Buffer };
 
 const nothing = Buffer.alloc(0);
 const none: readonly Filled[] = [];
@@ -91,6 +91,24 @@ export class OutputBuffer {
   /** Memory that the last `reserve` gave room in. */
   get chunk(): Buffer {
     return this.#chunk;
+  }
+
+  /** What waits in `chunk`. */
+  get lastBytes(): Buffer {
+    return this.#chunk.subarray(0, this.#length);
+  }
+
+  /**
+   * `parts` wait in place of `lastBytes`, whose chunk is returned. Others may have them too: they are
+   * not written to, and `drain` names no memory of theirs. REQUIRES: they have the same bytes.
+   */
+  replaceLast(parts: readonly Buffer[]): Buffer {
+    const chunk = this.#chunk;
+    this.#full = [...this.#full, ...parts.map((bytes) => ({ bytes, chunk: nothing }))];
+    this.#fullBytes += this.#length;
+    this.#chunk = nothing;
+    this.#length = 0;
+    return chunk;
   }
 
   /** Room for `sizeBytes` in `chunk`, at the returned offset. To be filled before the next call. */
@@ -129,7 +147,7 @@ export class OutputBuffer {
     this.#fullBytes = 0;
     this.#chunk = nothing;
     this.#length = 0;
-    for (const item of full) send(item.chunk.subarray(0, item.length), item.chunk);
+    for (const item of full) send(item.bytes, item.chunk);
     if (length > 0) send(chunk.subarray(0, length), chunk);
   }
 
@@ -148,7 +166,7 @@ export class OutputBuffer {
       this.pool.release(old);
       return;
     }
-    this.#full = [...this.#full, { chunk: old, length }];
+    this.#full = [...this.#full, { bytes: this.lastBytes, chunk: old }];
     this.#fullBytes += length;
     this.#chunk = this.pool.acquire(Math.max(sizeBytes, sharedChunkBytesMax));
     this.#length = 0;

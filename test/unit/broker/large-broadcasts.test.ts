@@ -171,6 +171,37 @@ test("nothing is put off from half of the total on", async () => {
   expect(putOffBytes + largeTurnBytesMax).toBeLessThan(outboundTotalBytesMax / 2);
 });
 
+test.each([
+  ["behind a busy network", [1, 2], 10],
+  ["from half of the total on", [1], 1.5],
+])("few stalled readers have their own copy of a large message %s", async (_name, ids, room) => {
+  const outboundTotalBytesMax = room * readerCount * filler.length;
+  const { world, readers, say, heard } = await open({}, { outboundTotalBytesMax });
+  const lent = new Set<Buffer>();
+  const { acquire, release } = ChunkPool.prototype;
+  vi.spyOn(ChunkPool.prototype, "acquire").mockImplementation(function (this: ChunkPool, bytes) {
+    const chunk = acquire.call(this, bytes);
+    if (bytes > filler.length) lent.add(chunk);
+    return chunk;
+  });
+  vi.spyOn(ChunkPool.prototype, "release").mockImplementation(function (this: ChunkPool, chunk) {
+    lent.delete(chunk);
+    release.call(this, chunk.fill("?"));
+  });
+  onTestFinished(() => void vi.restoreAllMocks());
+  for (const reader of readers) reader.transport.pause();
+  for (const id of ids) {
+    say(large(id), small());
+    await world.advance(100);
+  }
+  expect(world.broker.outboundBytes).toBeGreaterThan(ids.length * readerCount * filler.length);
+  expect(lent.size).toBeLessThanOrEqual(ids.length * Math.ceil(largeTurnBytesMax / filler.length));
+  for (const reader of readers) reader.transport.resume();
+  await world.advance(1000);
+  expect(heard()).toEqual([ids.map((id) => `${id}-${id},small`).join()]);
+  expect([lent.size, world.broker.outboundBytes]).toEqual([0, 0]);
+});
+
 test("large messages are put together in memory that is used again", async () => {
   const { world, say } = await open();
   const made = vi.spyOn(Buffer, "allocUnsafeSlow");

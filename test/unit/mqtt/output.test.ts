@@ -86,3 +86,21 @@ describe("the output of a connection", () => {
     expect(pool.acquire(200_000) === chunk).toBe(false);
   });
 });
+
+test("parts that replace a chunk are sent in its place, and never get into the pool", () => {
+  const pool = new ChunkPool();
+  const output = new OutputBuffer(pool, () => undefined);
+  // Of a size that the pool would take.
+  const shared = Buffer.alloc(1024, "s");
+  output.write(shared);
+  output.replaceLast([shared]);
+  output.write(Buffer.from("end"));
+  expect(output.pendingBytes).toBe(1027);
+  let sent = "";
+  output.drain((bytes, chunk) => {
+    sent += bytes;
+    pool.release(chunk);
+  });
+  expect(sent).toBe(`${shared}end`);
+  expect([pool.acquire(1), pool.acquire(1)]).not.toContain(shared);
+});
