@@ -22,7 +22,28 @@ import { Pump } from "./pump.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
 import { createOutbound, nowhere, quotaExceeded, type SendingHost } from "./sending.ts";
 
-type Waiting = { readonly message: Ttv; readonly choice: Choice };
+/**
+ * A message stands for itself where it goes as it came: the collector would have to move two objects
+ * more for each session that it waits for.
+ */
+type Waiting = Ttv | { readonly message: Ttv; readonly choice: Choice };
+
+const asAtQos1: Choice = { qos: 1, retain: false, identifiers: [], owed: true };
+const asAtQos2: Choice = { ...asAtQos1, qos: 2 };
+
+function waitingOf(message: Ttv, choice: Choice): Waiting {
+  const isPlain = choice.qos === message.qos && !choice.retain && choice.identifiers.length === 0;
+  return isPlain ? message : { message, choice };
+}
+
+function messageOf(waiting: Waiting): Ttv {
+  return "choice" in waiting ? waiting.message : waiting;
+}
+
+function choiceOf(waiting: Waiting): Choice {
+  if ("choice" in waiting) return waiting.choice;
+  return waiting.qos === 1 ? asAtQos1 : asAtQos2;
+}
 
 export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   readonly clientId: string;
@@ -239,7 +260,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     const message = keepMessage(passing);
     this.#mayHaveMore = true;
     if (this.#waiting.size === 0) this.#context.counters.memoryQueuesBegun++;
-    this.#waiting.push({ message, choice });
+    this.#waiting.push(waitingOf(message, choice));
     this.#account.add(message, choice.identifiers.length);
     const limit = this.#account.limitPassed();
     if (limit === undefined) this.#context.memoryQueues.relieve();
@@ -258,7 +279,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   /** Nothing where it has stopped meanwhile. */
   #shift(): void {
     const first = this.#waiting.shift();
-    if (first !== undefined) this.#account.remove(first.message, first.choice.identifiers.length);
+    if (first === undefined) return;
+    this.#account.remove(messageOf(first), choiceOf(first).identifiers.length);
   }
 
   #send(message: Ttv, choice: Choice): "taken" | "wait" {
@@ -309,14 +331,14 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
       }
       const next = this.#waiting.first;
       if (next === undefined) break;
-      if (!this.#sendWaiting(next)) break;
+      if (!this.#sendWaiting(messageOf(next), choiceOf(next))) break;
       this.#shift();
       this.#context.counters.memoryQueueTaken++;
       if (this.#jobs.ready) this.#turn = "retained";
     }
   }
 
-  #sendWaiting({ message, choice }: Waiting): boolean {
+  #sendWaiting(message: Ttv, choice: Choice): boolean {
     if (isExpired(message, this.#context.clock.wallUs())) {
       this.#context.counters.expiredDropped++;
     } else if (this.#send(message, choice) === "wait") {

@@ -15,7 +15,7 @@ export type MemoryQueueLimits = {
   readonly memoryQueueTotalBytesMax: number;
 };
 
-/** Of the heap: a place in a queue. */
+/** Of the heap: a place in a queue, at most. */
 const placeBytes = 112;
 /** Of a subscription identifier, in an array that grew by pushes. */
 const identifierBytes = 12;

@@ -1,6 +1,7 @@
 // Expiry-0 sessions: direct fan-out, nothing kept.
 
 import { describe, expect, test } from "vitest";
+import { collectGarbage } from "../../support/garbage.ts";
 import { World } from "../../support/session-world.ts";
 
 describe("an expiry-0 session", () => {
@@ -48,6 +49,30 @@ describe("an expiry-0 session", () => {
     s.puback(1);
     s.puback(2);
     expect(s.take()).toEqual(["publish 2 q1 t m2", "publish 3 q1 t m3"]);
+  });
+
+  test("a message that has waited goes with its own QoS and identifiers", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect({ expiryS: 0, receiveMaximum: 1 });
+    await s.subscribe("one", { qos: 1 });
+    await s.subscribe("two", { qos: 2 });
+    await s.subscribe("named", { qos: 1, identifier: 7 });
+    await s.subscribe("flag", { qos: 1, retainAsPublished: true });
+    await world.publish("p", "one", "fills its window");
+    s.take();
+    await world.publish("p", "one", "m", { qos: 2 });
+    await world.publish("p", "named", "m");
+    await world.publish("p", "flag", "m", { retain: true });
+    await world.publish("p", "two", "m");
+    await world.publish("p", "two", "m", { qos: 2 });
+    for (let id = 1; id <= 5; id++) s.puback(id);
+    expect(s.take()).toEqual([
+      "publish 2 q1 one m",
+      "publish 3 q1 named m [7]",
+      "publish 4 q1 retain flag m",
+      "publish 5 q1 two m",
+      "publish 6 q2 two m",
+    ]);
   });
 
   test("a waiting message that expires is dropped", async () => {
@@ -205,6 +230,22 @@ describe("the queues of all sessions in memory", () => {
     for (let n = 0; n < 4; n++) await stalled(world, `s${n}`, "t");
     // Each by itself would be 26.
     expect(await fill(world)).toBeGreaterThan(70);
+  });
+
+  test("make no object for each session that a message waits for", async () => {
+    const world = await World.start();
+    const [sessionCount, messageCount] = [200, 1000];
+    for (let n = 0; n < sessionCount; n++) await stalled(world, `s${n}`, "t");
+    const heapBytesBehindMessages = async (): Promise<number> => {
+      for (let n = 0; n < messageCount; n++) await world.publish("p", "t", "m");
+      collectGarbage();
+      return process.memoryUsage().heapUsed;
+    };
+    const bytesBefore = await heapBytesBehindMessages();
+    const grownBytes = (await heapBytesBehindMessages()) - bytesBefore;
+    expect(world.sessions.counters.memoryQueueFull).toBe(0);
+    // A slot of an array that has room to grow; the least object would add 24.
+    expect(grownBytes / (sessionCount * messageCount)).toBeLessThan(30);
   });
 
   test("get back what was sent, and what was held for sessions and groups that have gone", async () => {
