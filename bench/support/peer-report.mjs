@@ -50,7 +50,8 @@ function verdict(lines, scenario, place) {
   const asked = `>= ${ratio} x ${of} of ${peer}`;
   if (theirs === undefined) return { text: `${asked}, which did not run` };
   if (faultsText(theirs) !== "") return { text: `${asked}, which had faults` };
-  const got = ours.rate / theirs.rate;
+  // Rounded down, or a narrow miss would read as the target.
+  const got = Math.floor((100 * ours.rate) / theirs.rate) / 100;
   return { text: `${got.toFixed(2)} x ${peer} (>= ${ratio})`, isMet: got >= ratio };
 }
 

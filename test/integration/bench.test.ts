@@ -75,6 +75,7 @@ function support(name: string) {
 test.each([
   ["is met", { rate: 600 }, {}, "| 6.00 x mosquitto (>= 6) | yes |", "1 of 1 targets"],
   ["is missed", { rate: 599 }, {}, "| 5.99 x mosquitto (>= 6) | no |", "0 of 1 targets"],
+  ["is missed by a hair", { rate: 599.9 }, {}, "| 5.99 x mosquitto (>= 6) | no |", "0 of 1"],
   ["is missed by a fault", { lost: 2 }, {}, "| 900 (lost 2) | - | no faults | no |", "0 of 1"],
   ["is not met by a peer's fault", {}, { dup: 1 }, "which had faults | - |", "100 (dup 1)"],
   ["names what it lacks", {}, { scenario: "qos0" }, "qos1 of mosquitto, which did not run | - |"],
