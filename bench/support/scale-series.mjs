@@ -30,6 +30,7 @@ const spread = [
 ];
 /** Sessions made by one call: each is a connection for a moment. */
 const sessionsEach = 10 * thousand;
+const alikeTopic = "a/b/c/d/e/f/g/h/i/j";
 
 function decades(from, to) {
   const points = [];
@@ -45,6 +46,12 @@ function sessionBatches(n) {
   }
   // A shard writes a row for each new filter, once, with the checkpoint behind its next message.
   return [...batches, [...storeArgs, "-P", "64", "-n", "64"]];
+}
+
+/** The nth of the filters that match all below `alikeTopic`: "+" stands where its bits do. */
+function alikeFilter(nth) {
+  const words = alikeTopic.split("/").map((word, at) => ((nth >> at) & 1 ? "+" : word));
+  return `${words.join("/")}/#`;
 }
 
 function ruleSettings(n, dir) {
@@ -79,6 +86,31 @@ export const scaleSeries = [
     // Their rows are copied by checkpoints up to a minute later, which no message has caused.
     restMs: 75_000,
     costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "400000"] }],
+  },
+  {
+    name: "filters",
+    about: "durable sessions that are away, whose different filters all match every message",
+    points: decades(1, 1000),
+    growthMax: 1.3,
+    prepare: (n) =>
+      Array.from({ length: n }, (_, at) => [
+        "connect",
+        "-c",
+        "0",
+        "-S",
+        "1",
+        "-f",
+        alikeFilter(at),
+      ]),
+    costs: () => {
+      const own = `${alikeTopic}/%RUN/%i`;
+      const args = ["pubsub", "-q", "1", "-c", "0", "-P", "4", "-S", "4", "-f", `${own}/#`];
+      return [
+        { name: "4 topics", args: [...args, "-t", own, "-n", "200000"] },
+        { name: "new topics", args: [...args, "-t", `${own}/%r`, "-R", "250000", "-n", "60000"] },
+        { name: "window 1", args: [...args, "-t", own, "-w", "1", "-n", "2000"] },
+      ];
+    },
   },
   {
     name: "topics",

@@ -4,7 +4,7 @@
 import type { Clock } from "../base/index.ts";
 import { type Floods, shareMsMin } from "./floods.ts";
 
-/** Packets, and topics of runs, between two looks at the clock. */
+/** Packets, and topics of runs, between two looks at the clock, while they are cheap. */
 const stepsPerLook = 32;
 /** Two windows at QoS 2. Acks make room, and so many in a turn are not timed. */
 export const freeAcksMax = 4096;
@@ -16,6 +16,7 @@ export class ReadTime {
   hasBeenOver = false;
   readonly #parts: ReadTimeParts;
   #steps = 0;
+  #stepsMax = stepsPerLook;
   #lookedMs = 0;
   /** That of the fields below. */
   #turn = 0;
@@ -75,7 +76,7 @@ export class ReadTime {
   }
 
   step(): void {
-    if (++this.#steps >= stepsPerLook) this.#look();
+    if (++this.#steps >= this.#stepsMax) this.#look();
   }
 
   /** A read has ended. */
@@ -86,6 +87,8 @@ export class ReadTime {
   #look(): void {
     const { clock, floods } = this.#parts;
     const ms = clock.elapsedMs() - this.#lookedMs;
+    // With thousands of filters one step takes a share. Slowly back: those behind a break take none.
+    this.#stepsMax = ms >= shareMsMin ? 1 : Math.min(stepsPerLook, this.#stepsMax + 1);
     this.#steps = 0;
     this.#lookedMs += ms;
     this.#spentMs += ms;

@@ -8,13 +8,15 @@
 //   whose brim everything is.
 // - Where few topics come again most are not looked for (hit-rate.ts): they find their shared result
 //   by a walk that keeps nothing.
+// - Where a walk forks often, it is remembered for all topics of its outline (outlines.ts).
 
 import { SlimMap, SlimSet } from "../base/index.ts";
 import { BranchVersions } from "./branch-versions.ts";
 import type { TopicFilter } from "./filter.ts";
 import { HitRate } from "./hit-rate.ts";
+import { Outlines } from "./outlines.ts";
 import { FilterTrie, type Trie } from "./trie.ts";
-import { rememberedTopicMax } from "./words.ts";
+import { ownWord, rememberedTopicMax } from "./words.ts";
 
 /** Values in all results, for each topic that may be remembered; and so many results. */
 const valuesPerTopic = 8;
@@ -22,6 +24,8 @@ const valuesPerTopic = 8;
 const stepsPerResult = 2;
 /** A change that concerns more takes too long to go through them: everything is forgotten. */
 const droppedMax = 1024;
+/** A walk with fewer costs little more than an outline. */
+const forksMin = 2;
 
 /** The marks on the way to it are those of the filters of its result. */
 type Shared<R> = {
@@ -35,6 +39,8 @@ type Shared<R> = {
 /** Where a topic has led, as of this version of the filters. */
 type Known<R> = { shared: Shared<R>; version: number };
 
+type Outlined<R> = Known<R> & { readonly forkCount: number };
+
 export type CachedTrieCounters = { topicCacheFull: number; matchesForgotten: number };
 
 export class CachedTrie<V, R extends object> {
@@ -45,6 +51,9 @@ export class CachedTrie<V, R extends object> {
   readonly #topics = new Map<string, Known<R>>();
   readonly #versions = new BranchVersions();
   readonly #hits = new HitRate();
+  readonly #outlines = new Outlines();
+  readonly #outlined = new Map<string, Outlined<R>>();
+  readonly #outlineHits = new HitRate();
   #root = createShared<R>(undefined, undefined);
   /** All but the root, by their marks. */
   readonly #marked = new Map<unknown, SlimSet<Shared<R>>>();
@@ -87,12 +96,16 @@ export class CachedTrie<V, R extends object> {
 
   add(filter: TopicFilter, value: V): void {
     const mark = this.#markOf(filter);
+    const { filterCount } = this;
     if (this.#trie.add(filter, value)) this.#changed(filter, mark);
+    if (this.filterCount > filterCount) this.#outlines.add(filter);
   }
 
   remove(filter: TopicFilter, value: V): void {
     const mark = this.#markOf(filter);
+    const { filterCount } = this;
     if (this.#trie.remove(filter, value)) this.#changed(filter, mark);
+    if (this.filterCount < filterCount) this.#outlines.remove(filter);
   }
 
   /** The result may be kept, not changed: later changes of filters do not show in it. */
@@ -101,11 +114,13 @@ export class CachedTrie<V, R extends object> {
     const known = this.#topics.get(topic);
     if (known === undefined) return this.#learn(topic);
     this.#hits.hit();
-    if (known.shared.result === undefined || !this.isUnchanged(topic, known.version)) {
-      known.shared = this.#search(topic);
-    }
+    if (!this.#holds(topic, known)) known.shared = this.#search(topic);
     known.version = this.version;
     return known.shared.result as R;
+  }
+
+  #holds(topic: string, { shared, version }: Known<R>): boolean {
+    return shared.result !== undefined && this.isUnchanged(topic, version);
   }
 
   #learn(topic: string): R {
@@ -120,6 +135,25 @@ export class CachedTrie<V, R extends object> {
 
   /** What it gives has a result. */
   #search(topic: string): Shared<R> {
+    if (!this.#outlineHits.asks()) return this.#walk(topic);
+    const outline = this.#outlines.of(topic);
+    const known = this.#outlined.get(outline);
+    if (known !== undefined && this.#holds(outline, known)) {
+      this.#outlineHits.hit(known.forkCount);
+      known.version = this.version;
+      return known.shared;
+    }
+    this.#outlineHits.missed();
+    const shared = this.#walk(topic);
+    const { forkCount } = this.#trie;
+    if (forkCount >= forksMin && outline.length <= rememberedTopicMax) {
+      if (this.#outlined.size >= this.#topicsMax) this.#outlined.clear();
+      this.#outlined.set(ownWord(outline), { shared, version: this.version, forkCount });
+    }
+    return shared;
+  }
+
+  #walk(topic: string): Shared<R> {
     let shared = this.#trie.foldMarks(topic, this.#root, this.#behind);
     if (shared.result !== undefined) return shared;
     const values: V[] = [];
@@ -199,6 +233,7 @@ export class CachedTrie<V, R extends object> {
     // Who has kept a result asks again: it would not be the one that other topics share.
     this.#versions.changedAll();
     this.#topics.clear();
+    this.#outlined.clear();
     this.#marked.clear();
     this.#root = createShared(undefined, undefined);
     this.#sharedCount = 0;

@@ -29,8 +29,9 @@ export class HitRate {
     return this.#passed === 0;
   }
 
-  hit(): void {
-    if (this.#score < scoreMax) this.#score++;
+  /** `worth`: it has saved so many times the usual work. */
+  hit(worth = 1): void {
+    this.#score = Math.min(scoreMax, this.#score + worth);
   }
 
   missed(): void {

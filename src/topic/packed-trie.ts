@@ -20,6 +20,7 @@ export class PackedTrie implements Trie<number> {
   /** By value. */
   readonly #nodes = new NumberColumn();
   #filterCount = 0;
+  #forkCount = 0;
 
   /** Nodes held, the root included. */
   get nodeCount(): number {
@@ -32,6 +33,10 @@ export class PackedTrie implements Trie<number> {
 
   get valueCount(): number {
     return this.#filterCount;
+  }
+
+  get forkCount(): number {
+    return this.#forkCount;
   }
 
   /** False when the filter has a value already. */
@@ -98,6 +103,7 @@ export class PackedTrie implements Trie<number> {
   }
 
   foldMarks<A>(topic: string, start: A, step: Step<A>): A {
+    this.#forkCount = 0;
     return this.#fold(root, topic, 0, start, step);
   }
 
@@ -118,6 +124,7 @@ export class PackedTrie implements Trie<number> {
     const exact = isWord && children >= weight.word ? names.find(topic, node, from, to) : noRow;
     if (exact !== noRow) folded = this.#fold(exact, topic, to + 1, folded, step);
     if (!(wildcards & weight.plus)) return folded;
+    if (exact !== noRow) this.#forkCount++;
     return this.#fold(names.find("+", node), topic, to + 1, folded, step);
   }
 

@@ -39,7 +39,7 @@ export type Step<A, Mark = unknown> = (before: A, mark: Mark) => A;
 /** What a cache of matches asks of a trie. */
 export type Trie<V> = Pick<
   FilterTrie<V>,
-  "filterCount" | "valueCount" | "add" | "remove" | "match" | "markOf" | "foldMarks"
+  "filterCount" | "valueCount" | "forkCount" | "add" | "remove" | "match" | "markOf" | "foldMarks"
 >;
 
 /** REQUIRES: no value is undefined. */
@@ -48,6 +48,7 @@ export class FilterTrie<V> {
   #nodeCount = 1;
   #filterCount = 0;
   #valueCount = 0;
+  #forkCount = 0;
 
   /** Nodes held, the root included. */
   get nodeCount(): number {
@@ -62,6 +63,11 @@ export class FilterTrie<V> {
   /** Pairs of filter and value. */
   get valueCount(): number {
     return this.#valueCount;
+  }
+
+  /** How often the last `foldMarks` went on both by a word and by "+": what made it dear. */
+  get forkCount(): number {
+    return this.#forkCount;
   }
 
   /** False when the value was there already. */
@@ -136,10 +142,25 @@ export class FilterTrie<V> {
    */
   foldMarks<A>(topic: string, start: A, step: Step<A>): A {
     const root = this.#root;
-    if (!isDollarTopic(topic)) return fold(root, topic, 0, start, step);
+    this.#forkCount = 0;
+    if (!isDollarTopic(topic)) return this.#fold(root, topic, 0, start, step);
     const first = firstLevelOf(topic);
     const child = root.children?.get(first);
-    return child === undefined ? start : fold(child, topic, first.length + 1, start, step);
+    return child === undefined ? start : this.#fold(child, topic, first.length + 1, start, step);
+  }
+
+  /** As `walk`, in the text itself. `from`: where the next level begins; behind the end without one. */
+  #fold<A>(node: Node<V>, topic: string, from: number, start: A, step: Step<A>): A {
+    let folded = node.below === undefined ? start : step(start, node.below);
+    if (from > topic.length) return node.here === undefined ? folded : step(folded, node.here);
+    const { children, plus } = node;
+    if (children === undefined && plus === undefined) return folded;
+    const end = levelEnd(topic, from);
+    const exact = children?.get(topic.slice(from, end));
+    if (exact !== undefined) folded = this.#fold(exact, topic, end + 1, folded, step);
+    if (plus === undefined) return folded;
+    if (exact !== undefined) this.#forkCount++;
+    return this.#fold(plus, topic, end + 1, folded, step);
   }
 
   #walk(words: readonly string[], visit: Visit<Held<V>>): void {
@@ -249,18 +270,6 @@ function walk<V>(
   const exact = node.children?.get(words[level] as string);
   if (exact !== undefined) walk(exact, words, level + 1, visit);
   if (node.plus !== undefined) walk(node.plus, words, level + 1, visit);
-}
-
-/** As `walk`, in the text itself. `from`: where the next level begins; behind the end without one. */
-function fold<V, A>(node: Node<V>, topic: string, from: number, start: A, step: Step<A>): A {
-  let folded = node.below === undefined ? start : step(start, node.below);
-  if (from > topic.length) return node.here === undefined ? folded : step(folded, node.here);
-  const { children, plus } = node;
-  if (children === undefined && plus === undefined) return folded;
-  const end = levelEnd(topic, from);
-  const exact = children?.get(topic.slice(from, end));
-  if (exact !== undefined) folded = fold(exact, topic, end + 1, folded, step);
-  return plus === undefined ? folded : fold(plus, topic, end + 1, folded, step);
 }
 
 function reaches<V>(node: Node<V>, words: readonly string[], level: number): boolean {

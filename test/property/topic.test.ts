@@ -8,6 +8,7 @@ import {
   intersects,
   matches,
   PackedTrie,
+  parseTopicFilter,
   splitTopic,
   type TopicFilter,
   TopicIndex,
@@ -45,6 +46,35 @@ test("a trie that remembers answers as one that does not, whatever is added and 
         // Some are asked for only behind several changes.
         for (const [at, name] of names.entries()) {
           if ((at + index) % 3 !== 0) expect(cached.match(name)).toEqual(wanted[at]);
+        }
+      }
+    }),
+    { numRuns: amount(50, 200, 5000) },
+  );
+});
+
+test("topics that come once are answered as without outlines, among filters that overlap", () => {
+  const path = (...words: string[]) =>
+    fc.array(fc.constantFrom(...words), { minLength: 1, maxLength: 4 }).map((all) => all.join("/"));
+  const overlapping = fc
+    .tuple(path("a", "a", "+", "+", "+", "b", "$S"), fc.constantFrom("", "/#", "/#"))
+    .map((parts) => parseTopicFilter(parts.join("")));
+  const filters = fc.uniqueArray(overlapping, { minLength: 30, selector: ({ text }) => text });
+  const names = fc.array(path("a", "a", "a", "b", "$S", "?"), { minLength: 10 });
+  const steps = fc.array(fc.tuple(fc.nat(29), fc.boolean(), names), { minLength: 20 });
+  fc.assert(
+    fc.property(filters, steps, fc.boolean(), (f, changes, isPacked) => {
+      const plain = new FilterTrie<number>();
+      const trie = isPacked ? new PackedTrie() : new FilterTrie<number>();
+      const cached = new CachedTrie(1000, (values: number[]) => values, trie);
+      for (const [index, one] of f.entries())
+        for (const to of [plain, cached]) to.add(one, index + 1);
+      for (const [step, [index, isAdded, topics]] of changes.entries()) {
+        for (const to of [plain, cached]) to[isAdded ? "add" : "remove"](f[index]!, index + 1);
+        for (const name of topics.map((one) => `${one.replaceAll("?", `${step}`)}/${step}`)) {
+          const values: number[] = [];
+          plain.match(name, (each) => values.push(each));
+          expect(cached.match(name)).toEqual(values);
         }
       }
     }),

@@ -23,12 +23,16 @@ import { coverOf } from "../core/cover.ts";
 import { notedPlace, type Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import { type RowChange, type RowPieces, rowPrefix, type ShardStore } from "../shard-store.ts";
+import { LongLists } from "./long-lists.ts";
 import { MatchTimesTable, type RowTimes, rowState } from "./match-times.ts";
 
 /** Topics whose matches are remembered; all are forgotten when one more comes. */
 const knownTopicsMax = 10_000;
-/** A place keeps its list beyond the bounds of the trie, also one that is out of date. */
-const placedRowsMax = 8;
+/**
+ * A longer list is not gone through for each match. Nor is it left with a place, which keeps it beyond
+ * the bounds of the trie, also when it is out of date.
+ */
+const shortRowsMax = 8;
 const none: readonly never[] = [];
 /** Rows of a checkpoint that are made in one turn, in less than a millisecond. */
 const pieceRowsMax = 200;
@@ -58,7 +62,10 @@ export class InterestTable<Use> implements InterestFace {
   /** Durable subscriptions of each. */
   readonly #refs = new NumberColumn();
   readonly #entries = new Map<FilterRow, FilterEntry<Use>>();
-  readonly #times = new MatchTimesTable();
+  #entriesVersion = 0;
+  /** Without the matches that are put off: it is read as `#times`. */
+  readonly #table = new MatchTimesTable();
+  readonly #longLists = new LongLists<FilterEntry<Use>>((...all) => this.#raise(...all));
   /**
    * By shard ordinal: filters that have lost their last subscription, whose rows are deleted unless
    * they are written anew. Undefined once the shard is gone.
@@ -213,6 +220,7 @@ export class InterestTable<Use> implements InterestFace {
     if (entry === undefined) {
       entry = { filter: parseTopicFilter(filter, topicLimitsWidest), row, uses: new SlimSet() };
       this.#entries.set(row, entry);
+      this.#entriesVersion++;
     }
     entry.uses.add(use);
     return entry;
@@ -221,6 +229,7 @@ export class InterestTable<Use> implements InterestFace {
   removeUse({ filter, row, uses }: FilterEntry<Use>, use: Use): void {
     if (!uses.delete(use) || uses.size > 0) return;
     this.#entries.delete(row);
+    this.#entriesVersion++;
     this.#release(row, filter.text);
   }
 
@@ -241,7 +250,7 @@ export class InterestTable<Use> implements InterestFace {
     if (place?.matchesVersion === this.#trie.version) return place.matches;
     const isKnown = place !== undefined && this.#trie.isUnchanged(topic, place.matchesVersion);
     const rows = isKnown ? place.matches : this.#rowsOf(topic);
-    if (place === undefined || rows.length > placedRowsMax) return rows;
+    if (place === undefined || rows.length > shortRowsMax) return rows;
     place.matches = rows;
     place.matchesVersion = this.#trie.version;
     return rows;
@@ -254,10 +263,22 @@ export class InterestTable<Use> implements InterestFace {
     timeUs: number,
     expiryUs: number,
   ): ReadonlyArray<FilterEntry<Use>> {
+    const list = rows.length > shortRowsMax ? this.#longLists.of(rows) : undefined;
+    if (list === undefined || !this.#longLists.putOff(list, ordinal, timeUs, expiryUs)) {
+      for (const row of rows) {
+        this.#table.matched(ordinal, row, timeUs, expiryUs);
+        if (this.#isCounted(row)) this.#table.outdate(ordinal, row);
+      }
+    }
+    if (list === undefined) return this.#entriesOf(rows);
+    if (list.entriesVersion !== this.#entriesVersion) list.entries = this.#entriesOf(rows);
+    list.entriesVersion = this.#entriesVersion;
+    return list.entries;
+  }
+
+  #entriesOf(rows: readonly FilterRow[]): ReadonlyArray<FilterEntry<Use>> {
     let read: Array<FilterEntry<Use>> | undefined;
     for (const row of rows) {
-      this.#times.matched(ordinal, row, timeUs, expiryUs);
-      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
       const entry = this.#entries.get(row);
       if (entry === undefined) continue;
       if (read === undefined) read = [entry];
@@ -283,14 +304,13 @@ export class InterestTable<Use> implements InterestFace {
 
   /** Nobody has matched what was applied up to here: any filter may have matched last there. */
   mayHaveMatched(ordinal: number, untilUs: number): void {
-    for (const row of this.#rows()) {
-      const { lastMatchUs, lastLastingUs, expiredUs } = this.#times.get(ordinal, row);
-      this.#times.set(ordinal, row, {
-        lastMatchUs: Math.max(lastMatchUs, untilUs),
-        lastLastingUs: Math.max(lastLastingUs, untilUs),
-        expiredUs,
-      });
-      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
+    this.#raise(ordinal, this.#rows(), matchedAt(untilUs));
+  }
+
+  #raise(ordinal: number, rows: Iterable<FilterRow>, least: RowTimes): void {
+    for (const row of rows) {
+      this.#table.raise(ordinal, row, least);
+      if (this.#isCounted(row)) this.#table.outdate(ordinal, row);
     }
   }
 
@@ -336,13 +356,13 @@ export class InterestTable<Use> implements InterestFace {
   }
 
   *#takeEach(ordinal: number): Iterable<RowChange> {
-    const [times, gone] = [this.#times, this.#gone[ordinal]];
-    let row = times.nextDirty(ordinal, 0);
-    for (; row !== undefined; row = times.nextDirty(ordinal, row + 1)) {
+    const gone = this.#gone[ordinal];
+    let row = this.#times.nextDirty(ordinal, 0);
+    for (; row !== undefined; row = this.#times.nextDirty(ordinal, row + 1)) {
       const text = this.filterAt(row);
-      times.mark(ordinal, row, rowState.current);
+      this.#times.mark(ordinal, row, rowState.current);
       gone?.delete(text);
-      yield [keyOf(text), encodeRow(times.get(ordinal, row))];
+      yield [keyOf(text), encodeRow(this.#times.get(ordinal, row))];
     }
     // Last: also those that went before their turn had come.
     for (const text of [...(gone ?? none)]) {
@@ -361,6 +381,12 @@ export class InterestTable<Use> implements InterestFace {
       if (row !== undefined && this.#isCounted(row)) this.#times.mark(ordinal, row, rowState.stale);
       else this.#gone[ordinal]?.add(text);
     }
+  }
+
+  /** Not to be kept over a match. */
+  get #times(): MatchTimesTable {
+    this.#longLists.settle();
+    return this.#table;
   }
 
   #isCounted(row: FilterRow): boolean {

@@ -102,6 +102,16 @@ export class MatchTimesTable {
     block.lastMatchUs[at] = timeUs;
   }
 
+  /** No time of the row stays below these. */
+  raise(ordinal: number, row: number, least: RowTimes): void {
+    const { lastMatchUs, lastLastingUs, expiredUs } = this.get(ordinal, row);
+    this.set(ordinal, row, {
+      lastMatchUs: Math.max(lastMatchUs, least.lastMatchUs),
+      lastLastingUs: Math.max(lastLastingUs, least.lastLastingUs),
+      expiredUs: Math.max(expiredUs, least.expiredUs),
+    });
+  }
+
   /** Something that matched after `afterUs` may still wait, not expired at `nowUs`. */
   mayWait(ordinal: number, row: number, afterUs: number, nowUs: number): boolean {
     return waits(this.#blockOf(ordinal, row), placeOf(row), afterUs, nowUs);

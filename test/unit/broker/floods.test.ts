@@ -51,6 +51,23 @@ test.each([ping, ack("pubrel")])("floods of $type share a turn, however many", a
   expect(received()).toEqual([...Array(40).fill("first"), ...Array(40).fill("last")]);
 });
 
+test("dear packets are timed one by one, and cheap ones again by many", async () => {
+  const { world, first, time } = await start(1);
+  time.packetMs = shareMsMin;
+  first.say(...times(200, ping));
+  for (let turns = 0; turns < 10; turns++) {
+    const beforeMs = time.ms;
+    await world.advance(1);
+    expect(time.ms - beforeMs).toBeLessThanOrEqual(turnMsMax + shareMsMin);
+  }
+  time.packetMs = 0;
+  first.say(...times(1000, ping));
+  await world.advance(10);
+  const spend = vi.spyOn(Floods.prototype, "spend");
+  first.say(...times(320, ping));
+  expect(spend).toHaveBeenCalledTimes(10);
+});
+
 test("who takes less than its share in each turn never stands in line", async () => {
   const { world, first, last } = await start(2);
   first.say(...pingsOf(1000));
@@ -65,13 +82,13 @@ test("who takes less than its share in each turn never stands in line", async ()
 test.each(["puback", "pubrec", "pubcomp"] as const)(
   "%s is timed beyond two windows",
   async (type) => {
-    const { world, first, last, time } = await start(2);
+    const { world, clients, first, time } = await start(4);
     time.packetMs = turnMsMax;
-    for (const count of [freeAcksMax, freeAcksMax, freeAcksMax + 1]) {
+    for (const [at, count] of [freeAcksMax, freeAcksMax, freeAcksMax + 1].entries()) {
       await world.advance();
       expect(world.broker.counters.floodWaits).toBe(0);
       first.say(...times(count, ack(type)));
-      last.say(...times(32, ping));
+      clients[at + 1]!.say(...times(32, ping));
       first.say(ping);
     }
     expect(world.broker.counters.floodWaits).toBe(1);

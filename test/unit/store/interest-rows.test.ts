@@ -1,9 +1,11 @@
 // Rows of last matches: what waits for a checkpoint, which may never come.
 
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
 import { WordTable } from "../../../src/store/core/place.ts";
 import { InterestTable } from "../../../src/store/pools/interest.ts";
+import { unsettledMax } from "../../../src/store/pools/long-lists.ts";
+import { MatchTimesTable } from "../../../src/store/pools/match-times.ts";
 import type { RowChange, RowPieces, ShardStore } from "../../../src/store/shard-store.ts";
 import { CachedTrie } from "../../../src/topic/index.ts";
 
@@ -316,4 +318,91 @@ test("a shard that is gone keeps no times, neither of the filters before nor of 
   for (const entry of [before, later]) {
     expect([0, 1].map((ordinal) => table.lastMatchOf(entry, ordinal))).toEqual([0, 7]);
   }
+});
+
+describe("many filters that match the same", () => {
+  const alike = Array.from({ length: 32 }, (_, n) => {
+    const words = Array.from({ length: 5 }, (_, at) => ((n >> at) & 1 ? "+" : "a"));
+    return `${words.join("/")}/#`;
+  });
+  const topic = "a/a/a/a/a";
+
+  function countWrites(): () => number {
+    const spies = (["matched", "raise"] as const).map((name) =>
+      vi.spyOn(MatchTimesTable.prototype, name),
+    );
+    onTestFinished(() => void vi.restoreAllMocks());
+    return () => spies.reduce((sum, { mock }) => sum + mock.calls.length, 0);
+  }
+
+  test("their rows are written for the first TTV and when somebody asks, not for each", () => {
+    const table = createTable();
+    for (const filter of alike) table.add(filter, nowhere);
+    const writes = countWrites();
+    for (let n = 1; n <= 1000; n++) table.match(0, lasting(`${topic}/${n}`), n);
+    expect(alike.map((filter) => table.lastMatchUs(filter, 1))).toEqual(alike.map(() => 1000));
+    expect(writes()).toBe(2 * alike.length);
+  });
+
+  test("a new filter whose start lies ahead has the time of its last match", () => {
+    const table = createTable();
+    for (const filter of alike) table.add(filter, new Map([[1, 1000]]));
+    for (const timeUs of [1, 2]) table.match(0, lasting(topic), timeUs);
+    expect(table.lastMatchUs(alike[0]!, 1)).toBe(2);
+  });
+
+  test("lists that wait for somebody to ask are bounded", () => {
+    const table = createTable();
+    const rows = alike.map((filter) => table.add(filter, nowhere));
+    const writes = countWrites();
+    for (let n = 0; n <= unsettledMax; n++) {
+      const list = [...rows];
+      for (const timeUs of [2 * n + 1, 2 * n + 2]) table.matched(0, list, timeUs, 0);
+    }
+    expect(writes()).toBe((2 * unsettledMax + 1) * rows.length);
+  });
+
+  test.each([1, 2, 3, 4, 5])("all is as if each were matched by itself, seed %i", (seed) => {
+    const random = new SeededRandom(seed);
+    const pick = <T>(all: readonly T[]): T => all[random.below(all.length)]!;
+    const tables = [createTable(2), createTable(2)] as const;
+    const [together, single] = tables;
+    const saved = tables.map(() => new Rows());
+    const counted = new Set<string>();
+    const used = new Map<string, Array<() => void>>();
+    for (let timeUs = 1; timeUs <= 5000; timeUs++) {
+      const [filter, ordinal, draw] = [pick(alike), random.below(2), random.below(100)];
+      if (draw < 3) {
+        const wasCounted = counted.delete(filter);
+        for (const table of tables) wasCounted ? table.remove(filter) : table.add(filter, nowhere);
+        if (!wasCounted) counted.add(filter);
+      } else if (draw < 6) {
+        for (const end of used.get(filter) ?? []) end();
+        if (used.delete(filter)) continue;
+        const ends = tables.map((table) => {
+          const entry = table.addUse(filter, nowhere, table);
+          return () => table.removeUse(entry, table);
+        });
+        used.set(filter, ends);
+      } else if (draw < 7) {
+        for (const [at, table] of tables.entries()) saved[at]!.takeFrom(table);
+        expect(saved[0]!.rows).toEqual(saved[1]!.rows);
+      } else if (draw < 12) {
+        const when = { afterUs: timeUs - random.below(20), nowUs: timeUs + random.below(100) };
+        const [got, wanted] = tables.map((table) => [
+          table.mayWait(filter, ordinal + 1, when),
+          table.lastMatchUs(filter, ordinal + 1),
+          table.dirtyCount,
+        ]);
+        expect(got).toEqual(wanted);
+      } else {
+        const name = pick([topic, topic, "a/a/b/a/a", "b/a/a/a/a", "b/b/b/a/a"]);
+        const expiryUs = pick([0, timeUs + random.below(100)]);
+        const rows = single.rowsAt(name, undefined);
+        const wanted = rows.flatMap((row) => single.matched(ordinal, [row], timeUs, expiryUs));
+        const got = together.match(ordinal, { topic: name, expiryUs }, timeUs);
+        expect(got.map(({ row }) => row)).toEqual(wanted.map(({ row }) => row));
+      }
+    }
+  });
 });

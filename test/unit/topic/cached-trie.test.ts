@@ -1,7 +1,8 @@
-import { expect, test, vi } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import {
   CachedTrie,
   FilterTrie,
+  PackedTrie,
   parseTopicFilter,
   rememberedTopicMax,
 } from "../../../src/topic/index.ts";
@@ -148,3 +149,61 @@ test("each time that topics or lists are forgotten at their brim is counted", ()
   for (let n = 0; n < 20; n++) trie.match(`t/${n}`);
   expect(counters.matchesForgotten).toBe(1);
 });
+
+describe.each([FilterTrie<number>, PackedTrie])(
+  "many filters that match alike, in a %o",
+  (Kind) => {
+    /** All 64 of `a/+/a/+/a/a/END`. */
+    function createAlike(end: string) {
+      const filters = new Kind();
+      const trie = new CachedTrie(100, (values: number[]) => values, filters);
+      for (let n = 0; n < 64; n++) {
+        const words = Array.from({ length: 6 }, (_, at) => ((n >> at) & 1 ? "+" : "a"));
+        trie.add(parseTopicFilter(`${words.join("/")}/${end}`), n + 1);
+      }
+      return { trie, walks: vi.spyOn(filters, "foldMarks") };
+    }
+    const below = "a/a/a/a/a/a";
+
+    test.each([
+      ["#", 64],
+      ["+", 64],
+      ["other", 0],
+    ])("topics that never come again are walked once, where filters end with %s", (end, count) => {
+      const { trie, walks } = createAlike(end);
+      for (let n = 0; n < 20_000; n++) expect(trie.match(`${below}/${n}`).length).toBe(count);
+      expect(walks).toHaveBeenCalledTimes(1);
+    });
+
+    test("so they are among twenty times as many that are cheap", () => {
+      const { trie, walks } = createAlike("#");
+      for (let n = 0; n < 2000; n++) {
+        trie.match(`${below}/${n}`);
+        for (let cheap = 0; cheap < 20; cheap++) trie.match(`b/b/b/b/b/b/${n}/${cheap}`);
+      }
+      expect(walks.mock.calls.filter(([topic]) => topic.startsWith(below))).toHaveLength(1);
+    });
+
+    test("a filter that names one of them is met by that one alone, while it is there", () => {
+      const { trie } = createAlike("#");
+      const counts = (...ends: string[]) => ends.map((end) => trie.match(`${below}/${end}`).length);
+      const [own, wide] = [parseTopicFilter(`${below}/x/#`), parseTopicFilter(`${below}/+/+`)];
+      expect(counts("y/1")).toEqual([64]);
+      trie.add(own, 100);
+      expect(counts("x/2", "y/2")).toEqual([65, 64]);
+      trie.add(wide, 101);
+      expect(counts("x/3", "y/3")).toEqual([66, 65]);
+      trie.remove(own, 100);
+      expect(counts("x/4", "y/4")).toEqual([65, 65]);
+    });
+
+    test("outlines are bounded as topics are", () => {
+      const { trie, walks } = createAlike("#");
+      for (let n = 0; n <= 100; n++) trie.add(parseTopicFilter(`${below}/${n}`), 100 + n);
+      for (let n = 0; n <= 100; n++) trie.match(`${below}/${n}/first`);
+      walks.mockClear();
+      for (const n of [100, 0]) trie.match(`${below}/${n}/second`);
+      expect(walks.mock.calls.map(([topic]) => topic)).toEqual([`${below}/0/second`]);
+    });
+  },
+);
