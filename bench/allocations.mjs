@@ -51,14 +51,14 @@ const scenarios = [
     name: "qos2",
     args: ["pubsub", "-q", "2", "-c", "0", ...four],
     fan: 4,
-    bytesMax: 12_000,
+    bytesMax: 3600,
     survivingMax: 1000,
   },
   {
     name: "qos2-both",
     args: ["pubsub", "-q", "2", "-c", "0", "--pubclean", "0", ...four],
     fan: 4,
-    bytesMax: 12_000,
+    bytesMax: 4600,
     survivingMax: 450,
   },
   // By connection, from its accept to its close.

@@ -26,6 +26,8 @@ const stepsPerResult = 2;
 const droppedMax = 1024;
 /** A walk with fewer costs little more than an outline. */
 const forksMin = 2;
+/** Outlines pay where they are far fewer than topics. All are forgotten when one more comes. */
+export const outlinesMax = 8192;
 
 /** The marks on the way to it are those of the filters of its result. */
 type Shared<R> = {
@@ -147,7 +149,7 @@ export class CachedTrie<V, R extends object> {
     const shared = this.#walk(topic);
     const { forkCount } = this.#trie;
     if (forkCount >= forksMin && outline.length <= rememberedTopicMax) {
-      if (this.#outlined.size >= this.#topicsMax) this.#outlined.clear();
+      if (this.#outlined.size >= outlinesMax) this.#outlined.clear();
       this.#outlined.set(ownWord(outline), { shared, version: this.version, forkCount });
     }
     return shared;

@@ -199,6 +199,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
   expect(lines.slice(1).map(({ series }) => series)).toEqual([
     "backlog",
     "sessions",
+    "filters",
     "topics",
     "subscribers",
     "connections",

@@ -63,7 +63,7 @@ export class InterestTable<Use> implements InterestFace {
   readonly #refs = new NumberColumn();
   readonly #entries = new Map<FilterRow, FilterEntry<Use>>();
   #entriesVersion = 0;
-  /** Without the matches that are put off: it is read as `#times`. */
+  /** Without the matches that are put off: it is read by `#times`. */
   readonly #table = new MatchTimesTable();
   readonly #longLists = new LongLists<FilterEntry<Use>>((...all) => this.#raise(...all));
   /**
@@ -93,7 +93,7 @@ export class InterestTable<Use> implements InterestFace {
   addShard(shard: ShardNumber): number {
     const ordinal = this.#shards.push(shard) - 1;
     this.#ordinals.set(shard, ordinal);
-    this.#times.addShard();
+    this.#times().addShard();
     this.#gone.push(new Set());
     this.#readTo.push(0);
     this.#flushing.push(none);
@@ -106,7 +106,7 @@ export class InterestTable<Use> implements InterestFace {
     if (ordinal === undefined) return;
     this.#ordinals.delete(shard);
     this.#gone[ordinal] = undefined;
-    this.#times.clearShard(ordinal);
+    this.#times().clearShard(ordinal);
   }
 
   /** Shards that are there, in order of their ordinals. */
@@ -122,7 +122,7 @@ export class InterestTable<Use> implements InterestFace {
   get dirtyCount(): number {
     let count = 0;
     for (const [ordinal, gone] of this.#gone.entries()) {
-      if (gone !== undefined) count += gone.size + this.#times.dirtyCount(ordinal);
+      if (gone !== undefined) count += gone.size + this.#times().dirtyCount(ordinal);
     }
     return count;
   }
@@ -146,7 +146,7 @@ export class InterestTable<Use> implements InterestFace {
     // It stays among those then: a checkpoint that is under way may have passed its new place.
     for (let ordinal = 0; ordinal < this.#gone.length; ordinal++) {
       const isGone = this.#gone[ordinal]?.has(filter);
-      this.#times.mark(ordinal, row, isGone ? rowState.stale : rowState.missing);
+      this.#times().mark(ordinal, row, isGone ? rowState.stale : rowState.missing);
     }
     return row;
   }
@@ -156,8 +156,8 @@ export class InterestTable<Use> implements InterestFace {
     assert(row !== undefined && this.#isCounted(row), `interest in ${filter} was not counted`);
     if (this.#refs.add(row, -1) > 0) return;
     for (const [ordinal, gone] of this.#gone.entries()) {
-      if (this.#times.state(ordinal, row) !== rowState.missing) gone?.add(filter);
-      this.#times.mark(ordinal, row, rowState.current);
+      if (this.#times().state(ordinal, row) !== rowState.missing) gone?.add(filter);
+      this.#times().mark(ordinal, row, rowState.current);
     }
     this.#release(row, filter);
   }
@@ -166,12 +166,12 @@ export class InterestTable<Use> implements InterestFace {
     const ordinal = this.#ordinals.get(shard);
     const row = this.rowOf(filter);
     if (ordinal === undefined || row === undefined) return undefined;
-    return this.#times.lastMatchUs(ordinal, row);
+    return this.#times().lastMatchUs(ordinal, row);
   }
 
   /** The same of an entry that somebody uses. */
   lastMatchOf(entry: FilterEntry<Use>, ordinal: number): number {
-    return this.#times.lastMatchUs(ordinal, entry.row);
+    return this.#times().lastMatchUs(ordinal, entry.row);
   }
 
   mayWait(
@@ -182,18 +182,18 @@ export class InterestTable<Use> implements InterestFace {
     const ordinal = this.#ordinals.get(shard);
     const row = typeof filter === "string" ? this.rowOf(filter) : filter;
     if (ordinal === undefined || row === undefined) return undefined;
-    return this.#times.mayWait(ordinal, row, afterUs, nowUs);
+    return this.#times().mayWait(ordinal, row, afterUs, nowUs);
   }
 
   noneAfter(filter: string, shard: ShardNumber, afterUs: number): void {
     const ordinal = this.#ordinals.get(shard);
     const row = this.rowOf(filter);
     if (ordinal === undefined || row === undefined) return;
-    const { lastMatchUs, lastLastingUs, expiredUs } = this.#times.get(ordinal, row);
+    const { lastMatchUs, lastLastingUs, expiredUs } = this.#times().get(ordinal, row);
     if (lastMatchUs <= afterUs) return;
     const lowered = { lastMatchUs: afterUs, lastLastingUs: Math.min(lastLastingUs, afterUs) };
-    this.#times.set(ordinal, row, { ...lowered, expiredUs });
-    if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
+    this.#times().set(ordinal, row, { ...lowered, expiredUs });
+    if (this.#isCounted(row)) this.#times().outdate(ordinal, row);
   }
 
   rowOf(filter: string): FilterRow | undefined {
@@ -209,7 +209,7 @@ export class InterestTable<Use> implements InterestFace {
     const readTo = this.#readTo;
     readTo.fill(Number.POSITIVE_INFINITY);
     for (const [shard, ordinal] of this.#ordinals) readTo[ordinal] = after.get(shard) ?? 0;
-    for (const row of rows) if (this.#times.anyWaits(row, readTo, nowUs)) return true;
+    for (const row of rows) if (this.#times().anyWaits(row, readTo, nowUs)) return true;
     return false;
   }
 
@@ -295,7 +295,7 @@ export class InterestTable<Use> implements InterestFace {
     for (const row of this.#rows()) {
       let words: string[] | undefined;
       for (const stream of streams) {
-        if (this.#times.lastMatchUs(ordinal, row) >= stream.untilUs) continue;
+        if (this.#times().lastMatchUs(ordinal, row) >= stream.untilUs) continue;
         words ??= this.#filters.wordsOf(row);
         if (coverOf(stream, words) !== "none") this.matched(ordinal, [row], stream.untilUs, 0);
       }
@@ -325,18 +325,18 @@ export class InterestTable<Use> implements InterestFace {
         if (row === undefined || !this.#isCounted(row)) this.#gone[ordinal]?.add(text);
         if (row === undefined) return;
         met.setBits(wordOf(row), bitOf(row));
-        this.#times.set(ordinal, row, decodeRow(value));
-        this.#times.mark(ordinal, row, rowState.current);
+        this.#times().set(ordinal, row, decodeRow(value));
+        this.#times().mark(ordinal, row, rowState.current);
       });
     } finally {
       this.#loads.delete(met);
     }
     for (const row of this.#rows()) {
       if (met.hasBits(wordOf(row), bitOf(row))) continue;
-      const latestUs = Math.max(this.#times.lastMatchUs(ordinal, row), store.checkpoint.timeUs);
-      this.#times.set(ordinal, row, matchedAt(latestUs));
+      const latestUs = Math.max(this.#times().lastMatchUs(ordinal, row), store.checkpoint.timeUs);
+      this.#times().set(ordinal, row, matchedAt(latestUs));
       // A filter without a row gets one, so that the next start knows it exactly.
-      if (this.#isCounted(row)) this.#times.outdate(ordinal, row);
+      if (this.#isCounted(row)) this.#times().outdate(ordinal, row);
     }
   }
 
@@ -357,12 +357,12 @@ export class InterestTable<Use> implements InterestFace {
 
   *#takeEach(ordinal: number): Iterable<RowChange> {
     const gone = this.#gone[ordinal];
-    let row = this.#times.nextDirty(ordinal, 0);
-    for (; row !== undefined; row = this.#times.nextDirty(ordinal, row + 1)) {
+    let row = this.#times().nextDirty(ordinal, 0);
+    for (; row !== undefined; row = this.#times().nextDirty(ordinal, row + 1)) {
       const text = this.filterAt(row);
-      this.#times.mark(ordinal, row, rowState.current);
+      this.#times().mark(ordinal, row, rowState.current);
       gone?.delete(text);
-      yield [keyOf(text), encodeRow(this.#times.get(ordinal, row))];
+      yield [keyOf(text), encodeRow(this.#times().get(ordinal, row))];
     }
     // Last: also those that went before their turn had come.
     for (const text of [...(gone ?? none)]) {
@@ -378,13 +378,14 @@ export class InterestTable<Use> implements InterestFace {
     // It may have been written.
     for (const text of piece.map(([key]) => filterOf(key))) {
       const row = this.rowOf(text);
-      if (row !== undefined && this.#isCounted(row)) this.#times.mark(ordinal, row, rowState.stale);
+      if (row !== undefined && this.#isCounted(row))
+        this.#times().mark(ordinal, row, rowState.stale);
       else this.#gone[ordinal]?.add(text);
     }
   }
 
   /** Not to be kept over a match. */
-  get #times(): MatchTimesTable {
+  #times(): MatchTimesTable {
     this.#longLists.settle();
     return this.#table;
   }
@@ -405,13 +406,13 @@ export class InterestTable<Use> implements InterestFace {
   #enter(text: string, start: Positions): FilterRow {
     const filter = parseTopicFilter(text, topicLimitsWidest);
     const row = this.#freeRows.pop() ?? this.#rowsEnd++;
-    this.#times.reach(row);
+    this.#times().reach(row);
     for (let ordinal = 0; ordinal < this.#shards.length; ordinal++) {
       if (this.#gone[ordinal] === undefined) continue;
       const shard = this.#shards[ordinal] as ShardNumber;
       // What was applied before nobody has matched with this filter: it may have matched, and last.
       const latestUs = Math.max(start.get(shard) ?? 0, this.#appliedUs(ordinal));
-      this.#times.set(ordinal, row, matchedAt(latestUs));
+      this.#times().set(ordinal, row, matchedAt(latestUs));
     }
     this.#trie.add(filter, row);
     return row;

@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
+import { outlinesMax } from "../../../src/topic/cached-trie.ts";
 import {
   CachedTrie,
   FilterTrie,
@@ -197,13 +198,15 @@ describe.each([FilterTrie<number>, PackedTrie])(
       expect(counts("x/4", "y/4")).toEqual([65, 65]);
     });
 
-    test("outlines are bounded as topics are", () => {
+    test("outlines are bounded", () => {
       const { trie, walks } = createAlike("#");
-      for (let n = 0; n <= 100; n++) trie.add(parseTopicFilter(`${below}/${n}`), 100 + n);
-      for (let n = 0; n <= 100; n++) trie.match(`${below}/${n}/first`);
+      for (let n = 0; n < 100; n++) trie.add(parseTopicFilter(`${below}/${n}/${n}/x`), 100 + n);
+      const ask = (n: number, end: string) =>
+        trie.match(`${below}/${n % 100}/${Math.floor(n / 100)}/${end}`);
+      for (let n = 0; n <= outlinesMax; n++) for (const end of ["first", "second"]) ask(n, end);
       walks.mockClear();
-      for (const n of [100, 0]) trie.match(`${below}/${n}/second`);
-      expect(walks.mock.calls.map(([topic]) => topic)).toEqual([`${below}/0/second`]);
+      for (const n of [outlinesMax, 0]) ask(n, "third");
+      expect(walks.mock.calls.map(([topic]) => topic)).toEqual([`${below}/0/0/third`]);
     });
   },
 );
