@@ -75,6 +75,8 @@ export interface ByteConnection {
   readonly unsentBytes: number;
   /** What the network has taken so far, also of a write that is not finished. Not cheap. */
   readonly takenBytes?: number;
+  /** What waits of a write is the caller's memory itself. TLS has an encrypted copy. */
+  readonly writesInPlace?: boolean;
   /**
    * Queues bytes in order. They belong to the connection, unless `unsentBytes` is 0 after the call:
    * then all are with the network and the memory is the caller's again. No-op after `end`,

@@ -65,6 +65,10 @@ export class NodeConnection implements ByteConnection {
     return takenBy(this.#socket);
   }
 
+  get writesInPlace(): boolean {
+    return isPlain(this.#socket);
+  }
+
   write(bytes: Uint8Array): void {
     if (this.#isClosing || !this.#socket.writable || bytes.length === 0) return;
     this.#socket.write(bytes, this.#flushed);
@@ -163,6 +167,10 @@ export class StagedConnection implements ByteConnection {
     return this.#inner?.takenBytes ?? 0;
   }
 
+  get writesInPlace(): boolean {
+    return this.#inner?.writesInPlace ?? false;
+  }
+
   admitted(): void {
     this.#isAdmitted = true;
     this.onAdmitted?.();
@@ -216,6 +224,11 @@ export function takenBy(socket: object): number {
   const own = (socket as { _handle?: CountingHandle | null })._handle;
   const handle = own?._parent ?? own;
   return (handle?.bytesWritten ?? 0) - (handle?.writeQueueSize ?? 0);
+}
+
+/** Not by its class: TLS is loaded only where a listener has it. */
+export function isPlain(socket: object): boolean {
+  return !("encrypted" in socket);
 }
 
 type Written = (error?: Error | null) => void;

@@ -161,6 +161,10 @@ class HandleConnection implements ByteConnection {
     this.#closeOn(this.#handle.readStart());
   }
 
+  get writesInPlace(): boolean {
+    return true;
+  }
+
   get takenBytes(): number {
     return this.#state === "closed" ? 0 : this.#handle.bytesWritten - this.#handle.writeQueueSize;
   }

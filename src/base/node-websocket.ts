@@ -16,7 +16,7 @@ import {
   type PeerCertificate,
   type WebSocketRules,
 } from "./network.ts";
-import { errnoOf, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
+import { errnoOf, isPlain, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
 import { depart } from "./node-departures.ts";
 
 export type Upgrade = {
@@ -268,6 +268,11 @@ class WebSocketConnection implements Served {
 
   get takenBytes(): number {
     return takenBy(this.#socket);
+  }
+
+  /** A server masks nothing, and nothing is compressed. */
+  get writesInPlace(): boolean {
+    return isPlain(this.#socket);
   }
 
   admitted(): void {

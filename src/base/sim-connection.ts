@@ -26,6 +26,7 @@ const poison = 0xdb;
 
 export class SimConnection implements ByteConnection {
   readonly remote: string;
+  readonly writesInPlace = true;
   takenBytes = 0;
   readonly #wire: SimWire;
   #peer: SimConnection | undefined;

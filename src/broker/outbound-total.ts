@@ -3,6 +3,7 @@
 // Keeps: a connection may always hold a little. More is admitted to one that is behind while half
 // of the total is free, and to others until all is taken. Who finds no room is told, in the order
 // they came. Once half is taken, all are cut whose networks have long taken nothing.
+// Shared bytes count once, except towards that half: the system has its buffers for each.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
@@ -16,6 +17,8 @@ export const stallMs = 60_000;
 export const stallNearLimitMs = 5000;
 const nearLimitShare = 3 / 4;
 const lookMs = 1000;
+/** A turn shares so many totals at most: it still makes each packet, a second for 4 GiB. */
+export const turnTotalsMax = 8;
 
 export interface Holder {
   readonly remote: string;
@@ -38,17 +41,27 @@ export type OutboundTotalParts = {
 };
 
 export class OutboundTotal {
-  /** Of those that hold more than their own. */
-  sizeBytes = 0;
   readonly #bytesMax: number;
   readonly #parts: OutboundTotalParts;
   readonly #holders = new Set<Holder>();
   readonly #waiting = new Set<Holder>();
+  /** Bytes that holders have in common, and how often. */
+  readonly #shares = new Map<Buffer, number>();
+  /** Of those that hold more than their own, each by itself. */
+  #heldBytes = 0;
+  /** Of that, what is no memory: each share but for its first holder. */
+  #repeatedBytes = 0;
+  /** Shared in this turn, for each holder. */
+  #turnBytes = 0;
   #cancelLook: Cancel | undefined;
 
   constructor(bytesMax: number, parts: OutboundTotalParts) {
     this.#bytesMax = bytesMax;
     this.#parts = parts;
+  }
+
+  get sizeBytes(): number {
+    return this.#heldBytes - this.#repeatedBytes;
   }
 
   get isCrowded(): boolean {
@@ -69,9 +82,30 @@ export class OutboundTotal {
     if (sizeBytes === holder.countedBytes) return;
     if (sizeBytes === 0) this.#holders.delete(holder);
     else if (holder.countedBytes === 0) this.#holders.add(holder);
-    this.sizeBytes += sizeBytes - holder.countedBytes;
+    this.#heldBytes += sizeBytes - holder.countedBytes;
     holder.countedBytes = sizeBytes;
     this.#lookLater();
+  }
+
+  /** One more holder has these very bytes in its count. False: they count as its own. */
+  share(bytes: Buffer): boolean {
+    if (this.#turnBytes >= this.#bytesMax * turnTotalsMax) return false;
+    this.#turnBytes += bytes.length;
+    const count = this.#shares.get(bytes) ?? 0;
+    this.#shares.set(bytes, count + 1);
+    if (count > 0) this.#repeatedBytes += bytes.length;
+    return true;
+  }
+
+  unshare(bytes: Buffer): void {
+    const count = (this.#shares.get(bytes) as number) - 1;
+    if (count === 0) return void this.#shares.delete(bytes);
+    this.#shares.set(bytes, count);
+    this.#repeatedBytes -= bytes.length;
+  }
+
+  endTurn(): void {
+    this.#turnBytes = 0;
   }
 
   forget(holder: Holder): void {
@@ -95,10 +129,14 @@ export class OutboundTotal {
     this.#cancelLook?.();
   }
 
+  #isMuchHeld(): boolean {
+    return this.#heldBytes >= this.#bytesMax / 2;
+  }
+
   #lookLater(): void {
-    if (!this.isCrowded) return;
+    if (!this.#isMuchHeld()) return;
     this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
-      if (this.isCrowded) this.#cutStalled();
+      if (this.#isMuchHeld()) this.#cutStalled();
       this.#cancelLook = undefined;
       this.#lookLater();
     });

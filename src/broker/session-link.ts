@@ -96,7 +96,7 @@ export class ClientLink implements SessionLink {
     const options = { qos, dup, retain, packetId, subscriptionIds, remainingExpiryS, topic };
     const { waitingBytes } = output;
     const result = core.sendPublish(frameOf(message), options);
-    if (result === "sent") output.took(waitingBytes);
+    if (result === "sent") output.took(waitingBytes, qos);
     else output.unused();
     if (result === "ended") return "full";
     if (result === "too_large") counters.deliveriesTooLarge++;
@@ -118,7 +118,7 @@ export class ClientLink implements SessionLink {
       output.unused();
       return false;
     }
-    output.took(waitingBytes);
+    output.took(waitingBytes, delivery.qos);
     if (delivery.qos === 0) counters.deliveriesQos0 += count;
     else counters.deliveriesQos1 += count;
     return true;

@@ -11,10 +11,10 @@
 // - But a burst of a broadcast leaves at once, where its receiver is likely to get no more:
 //   the next receiver has the same chunk, still in the processor's cache, and none waits for the last.
 //   So does what is too large to share its write with anything, unless it is put off (`LargeWrites`).
-// - Of a large message that many wait for, few have a copy of their own. It counts for each.
+// - Of a large message that many wait for, few have a copy of their own. At QoS 0 it counts once.
 
 import { type ByteConnection, type Cancel, type Clock, PlannedTask } from "../base/index.ts";
-import { ChunkPool, OutputBuffer, sharedChunkBytesMax } from "../mqtt/index.ts";
+import { ChunkPool, OutputBuffer, type Qos, sharedChunkBytesMax } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
 
@@ -158,6 +158,7 @@ export class WriteTurn {
     this.#dirty = [];
     for (const output of dirty) output.flush();
     this.large.endTurn();
+    this.total.endTurn();
     if (this.#line.size > 0) this.#serveLine();
   }
 
@@ -189,6 +190,9 @@ export class ConnectionOutput implements Holder {
   /** Stands before all that is in `buffer`. */
   #putOff: Split | undefined;
   #putOffBytes = 0;
+  /** What the total counts once, in the order of writing; the network has the first so many. */
+  #shares: Buffer[] | undefined;
+  #lentShareCount = 0;
   /** Of the write under way, once `stalledMs` has looked. */
   #progress: { readonly takenBytes: number | undefined; readonly atMs: number } | undefined;
   /** What it holds is let go with its transport. */
@@ -289,31 +293,52 @@ export class ConnectionOutput implements Holder {
   }
 
   /** A run, or a message, has been put in. Behind other bytes, which may be acks, it waits. */
-  took(bytesBefore: number): void {
+  took(bytesBefore: number, qos: Qos): void {
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
     const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : sharedChunkBytesMax;
     const { pendingBytes } = this.buffer;
     if (pendingBytes < bytesMin) return;
-    if (bytesBefore > 0) return this.#shareLarge(this.waitingBytes - bytesBefore);
-    if (pendingBytes <= sharedChunkBytesMax || !this.#putOffLarge(pendingBytes)) this.#write();
+    if (bytesBefore > 0) return this.#shareLarge(this.waitingBytes - bytesBefore, qos);
+    if (pendingBytes <= sharedChunkBytesMax || !this.#putOffLarge(pendingBytes, qos)) this.#write();
   }
 
   /** Behind a busy network a copy may wait long, and after a cut again for a full collection. */
-  #shareLarge(sizeBytes: number): void {
+  #shareLarge(sizeBytes: number, qos: Qos): void {
     if (sizeBytes <= sharedChunkBytesMax || this.#transport.unsentBytes === 0) return;
     const parts = this.#turn.large.split(this.buffer.lastBytes);
     if (parts === undefined) return;
     this.#turn.pool.release(this.buffer.replaceLast([parts.head, parts.rest]));
+    this.#share(parts.rest, qos);
+  }
+
+  /**
+   * Not what can wait, so that a fleet gets it in turns; nor where the transport will make a copy,
+   * for which nobody asks for room.
+   */
+  #share(rest: Buffer, qos: Qos): void {
+    if (qos > 0 || this.#isClosed || this.#transport.writesInPlace !== true) return;
+    if (!this.#turn.total.share(rest)) return;
+    this.#shares ??= [];
+    this.#shares.push(rest);
+    this.#count(0);
+  }
+
+  /** The first `count` of them. */
+  #unshare(count: number): void {
+    this.#lentShareCount = 0;
+    if (this.#shares === undefined) return;
+    for (const rest of this.#shares.splice(0, count)) this.#turn.total.unshare(rest);
   }
 
   /** REQUIRES: nothing else waits, so it is one chunk. */
-  #putOffLarge(sizeBytes: number): boolean {
+  #putOffLarge(sizeBytes: number, qos: Qos): boolean {
     const turn = this.#turn;
     if (this.#isClosed) return false;
     this.#putOff = turn.large.split(this.buffer.lastBytes);
     if (this.#putOff === undefined) return false;
     this.#putOffBytes = sizeBytes;
     this.buffer.drain((_bytes, chunk) => turn.pool.release(chunk));
+    this.#share(this.#putOff.rest, qos);
     // In the line others would be refused for it.
     if (turn.total.isCrowded) this.#write();
     else turn.lineUp(this);
@@ -339,8 +364,8 @@ export class ConnectionOutput implements Holder {
     this.#turn.counters.bytesSent += sizeBytes;
     this.#transport.write(head);
     this.#transport.write(rest);
-    if (this.#transport.unsentBytes > 0) this.#lentBytes += sizeBytes;
-    this.#count(0);
+    this.#lentBytes += sizeBytes;
+    this.#wrote();
   }
 
   flush(): void {
@@ -388,6 +413,7 @@ export class ConnectionOutput implements Holder {
 
   #close(): void {
     this.#isClosed = true;
+    this.#unshare(Infinity);
     this.#turn.forget(this);
     this.#turn.total.forget(this);
   }
@@ -407,6 +433,7 @@ export class ConnectionOutput implements Holder {
       this.#lentBytes += bytes.length;
     });
     this.#lent = undefined;
+    this.#wrote();
     this.#transport.end();
   }
 
@@ -420,12 +447,18 @@ export class ConnectionOutput implements Holder {
       this.#lent.push(chunk);
       this.#lentBytes += bytes.length;
     });
+    this.#wrote();
+  }
+
+  #wrote(): void {
+    this.#lentShareCount = this.#shares?.length ?? 0;
     if (this.#transport.unsentBytes === 0) this.#reclaim();
     this.#count(0);
   }
 
   #reclaim(): void {
     this.#lentBytes = 0;
+    this.#unshare(this.#lentShareCount);
     this.#progress = undefined;
     if (this.#lent === undefined) return;
     for (const chunk of this.#lent) this.#turn.pool.release(chunk);

@@ -36,7 +36,7 @@ test.each<[string, ListenOptions]>([
   ["WebSocket", { webSocket }],
   ["WebSocket over TLS", { tls: secure, webSocket }],
 ])(
-  "what the network takes of a write shows before that is finished: %s",
+  "what the network takes of a write shows before that is finished, and TLS alone copies it: %s",
   async (_name, options) => {
     let accepted: ByteConnection | undefined;
     const accept = (connection: ByteConnection) => {
@@ -66,5 +66,6 @@ test.each<[string, ListenOptions]>([
     await vi.waitFor(() => expect(accepted!.takenBytes).toBeGreaterThan(wantedBytes), patiently);
     expect(accepted!.unsentBytes).toBeGreaterThanOrEqual(40e6);
     expect(accepted!.takenBytes).toBeLessThan(40e6);
+    expect(accepted!.writesInPlace).toBe(options.tls === undefined);
   },
 );

@@ -155,7 +155,8 @@ test("what is put off counts as waiting, and leaves before the end of its connec
   await world.advance();
   written.length = 0;
   say(large(1, 0));
-  expect(world.broker.outboundBytes).toBeGreaterThan(readerCount * filler.length);
+  // The first copies, the shared one, and its own: its transport may copy.
+  expect(world.broker.outboundBytes).toBeGreaterThan(largeTurnBytesMax + 2 * filler.length);
   expect(written).toEqual([]);
   say({ type: "disconnect", reasonCode: 0, properties: {} });
   expect(Buffer.concat(written).equals(encodePacket(large(1, 0), 5))).toBe(true);

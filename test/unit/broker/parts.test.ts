@@ -207,7 +207,7 @@ describe("ConnectionOutput", () => {
       run: (sizeBytes: number) => {
         const { waitingBytes } = output;
         output.buffer.write(Buffer.alloc(sizeBytes));
-        output.took(waitingBytes);
+        output.took(waitingBytes, 0);
       },
       setBusy: (value: boolean) => {
         busy = value;
