@@ -17,8 +17,8 @@ export const stallMs = 60_000;
 export const stallNearLimitMs = 5000;
 const nearLimitShare = 3 / 4;
 const lookMs = 1000;
-/** A turn shares so many totals at most: it still makes each packet, a second for 4 GiB. */
-export const turnTotalsMax = 8;
+/** A turn shares so many totals at most: it still makes each packet, a quarter second for a GiB. */
+export const turnTotalsMax = 2;
 
 export interface Holder {
   readonly remote: string;
