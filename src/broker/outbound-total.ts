@@ -5,7 +5,7 @@
 // they came. Once half is taken, all are cut whose networks have long taken nothing.
 // Shared bytes count once, except towards that half: the system has its buffers for each.
 
-import type { Cancel, Clock } from "../base/index.ts";
+import { assertPresent, type Cancel, type Clock } from "../base/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 import type { LimitedLog } from "./limited-log.ts";
 
@@ -98,7 +98,7 @@ export class OutboundTotal {
   }
 
   unshare(bytes: Buffer): void {
-    const count = (this.#shares.get(bytes) as number) - 1;
+    const count = assertPresent(this.#shares.get(bytes), "what is given up was shared") - 1;
     if (count === 0) return void this.#shares.delete(bytes);
     this.#shares.set(bytes, count);
     this.#repeatedBytes -= bytes.length;

@@ -87,7 +87,7 @@ export class ReadTime {
   #look(): void {
     const { clock, floods } = this.#parts;
     const ms = clock.elapsedMs() - this.#lookedMs;
-    // With thousands of filters one step takes a share. Slowly back: those behind a break take none.
+    // Among thousands of filters one step takes a share. A few cheap ones do not end that.
     this.#stepsMax = ms >= shareMsMin ? 1 : Math.min(stepsPerLook, this.#stepsMax + 1);
     this.#steps = 0;
     this.#lookedMs += ms;

@@ -442,7 +442,9 @@ export class ConnectionOutput implements Holder {
     this.buffer.drain((bytes, chunk) => {
       this.#turn.counters.bytesSent += bytes.length;
       this.#transport.write(bytes);
-      if (this.#transport.unsentBytes === 0) return this.#turn.pool.release(chunk);
+      // A share stays in its count for as long as the total takes it off.
+      const isFree = this.#transport.unsentBytes === 0 && this.#shares?.includes(bytes) !== true;
+      if (isFree) return this.#turn.pool.release(chunk);
       this.#lent ??= [];
       this.#lent.push(chunk);
       this.#lentBytes += bytes.length;

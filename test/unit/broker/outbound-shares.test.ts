@@ -3,8 +3,9 @@
 import { expect, test } from "vitest";
 import { stallMs, turnTotalsMax } from "../../../src/broker/outbound-total.ts";
 import { largeTurnBytesMax } from "../../../src/broker/write-path.ts";
+import { attach } from "../../support/attached-client.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import type { RawMqtt } from "../../support/raw-mqtt.ts";
+import { type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
 
 const sizeBytes = 500_000;
 /** Of one message in memory: the copies that were made before it was known to repeat, and one. */
@@ -81,6 +82,30 @@ test("a network that has taken one shared message still shares the next", async 
   expect(world.broker.outboundBytes / onceBytes).toBeCloseTo(1, 1);
   for (const { transport } of fleet) transport.resume();
   await world.advance(1000);
+  expect(world.broker.outboundBytes).toBe(0);
+});
+
+test("shared messages still count where a network takes only the first of a write", async () => {
+  const { world, send } = await start(2 * totalBytes);
+  const fleet = Array.from({ length: fleetCount }, (_, n) => attach(world, `a${n}`));
+  for (const { say } of fleet) say(subscribing(["t"]));
+  await world.advance();
+  const networks = fleet.map(({ transport }) => {
+    const network = Object.assign(transport, { writesInPlace: true, unsentBytes: 0, roomBytes: 0 });
+    network.write = ({ length }) => {
+      network.roomBytes -= length;
+      if (network.roomBytes < 0) network.unsentBytes += length;
+    };
+    return network;
+  });
+  for (let n = 0; n < 4; n++) await send();
+  for (const network of networks)
+    Object.assign(network, { unsentBytes: 0, roomBytes: 2.5 * sizeBytes });
+  for (const { handlers } of fleet) handlers.onDrain();
+  expect(world.broker.outboundBytes).toBeGreaterThanOrEqual(onceBytes - sizeBytes);
+  expect(world.broker.outboundBytes).toBeLessThan(3 * onceBytes);
+  for (const network of networks) network.unsentBytes = 0;
+  for (const { handlers } of fleet) handlers.onDrain();
   expect(world.broker.outboundBytes).toBe(0);
 });
 
