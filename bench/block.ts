@@ -8,7 +8,6 @@ import { createLts } from "../src/store/core/lts-start.ts";
 import { decodeBlock, encodeBlock } from "../src/store/layout/block.ts";
 import { OpenBlock } from "../src/store/layout/open-block.ts";
 import { mayMatch, summarize } from "../src/store/layout/summary.ts";
-import { matchTopics, nextMatch } from "../src/store/layout/ttv-view.ts";
 import { packFlags, type Ttv } from "../src/store/types.ts";
 
 const blockTtvs = 256;
@@ -90,10 +89,14 @@ for (const hosts of [1, 10_000]) {
   });
   measure(`decode and scan for one host ${name}`, blockTtvs, () => {
     const view = decodeBlock(bytes, 2);
-    const match = matchTopics(view, ["h1", "+"]);
-    for (let index = nextMatch(view, match, 0); index < view.count; ) {
-      consumed += view.frameStart(index + 1) - view.frameStart(index);
-      index = nextMatch(view, match, index + 1);
+    for (const topicId of view.matchVarying(["h1", "+"])) {
+      for (
+        let at = view.indexOfTopic(topicId, 0);
+        at >= 0;
+        at = view.indexOfTopic(topicId, at + 1)
+      ) {
+        consumed += view.frameStart(at + 1) - view.frameStart(at);
+      }
     }
   });
 }

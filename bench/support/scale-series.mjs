@@ -48,6 +48,11 @@ function sessionBatches(n) {
   return [...batches, [...storeArgs, "-P", "64", "-n", "64"]];
 }
 
+function devices(n, root = "kept") {
+  const topics = ["-t", `${root}/%RUN/%r/c`, "-f", `${root}/%RUN/%i/c`, "-R", String(n)];
+  return ["-q", "1", "-P", "4", "-S", String(n), ...topics, "-n", "100000"];
+}
+
 /** The nth of the filters that match all below `alikeTopic`: "+" stands where its bits do. */
 function alikeFilter(nth) {
   const words = alikeTopic.split("/").map((word, at) => ((nth >> at) & 1 ? "+" : word));
@@ -139,6 +144,17 @@ export const scaleSeries = [
       const args = ["fanout", "-q", "1", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
       return [{ name: "fan-out", args: [...args, "-S", String(n), "-n", count] }];
     },
+  },
+  {
+    name: "devices",
+    about: "sessions with a topic each; their connects are in the cost of a replay",
+    points: decades(1, 1000),
+    growthMax: 1.3,
+    prepare: (n) => [["store", ...devices(n)]],
+    costs: (n) => [
+      { name: "replay", args: ["replay", ...devices(n)], same: true },
+      { name: "clean", args: ["pubsub", "-W", "100", ...devices(n, "live")] },
+    ],
   },
   {
     name: "connections",

@@ -15,9 +15,9 @@ export function hash32(text: string, seed = 0, from = 0, to = text.length): numb
 }
 
 /** FNV-1a, 32 bits, over bytes; spread by a final avalanche. */
-export function hashBytes32(bytes: Uint8Array, seed = 0): number {
+export function hashBytes32(bytes: Uint8Array, seed = 0, from = 0, to = bytes.length): number {
   let hash = (0x811c9dc5 ^ seed) >>> 0;
-  for (const byte of bytes) hash = Math.imul(hash ^ byte, 0x01000193);
+  for (let at = from; at < to; at++) hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
   return avalanche(hash);
 }
 

@@ -126,17 +126,16 @@ async function oldestIn(
 }
 
 function oldestOf(batch: TtvBatch, wanted: readonly Wanted[], nowUs: number): number | undefined {
-  const matches = wanted.map(({ residual, afterUs }) => ({
-    match: matchTopics(batch, residual),
-    afterUs,
-  }));
+  const matches = wanted.map(({ residual, afterUs }) => {
+    const match = matchTopics(batch, residual);
+    return { topicIds: match === "all" ? undefined : new Set(match), afterUs };
+  });
   for (let at = 0; at < batch.count; at++) {
     const timeUs = batch.timeUs(at);
     const expiryUs = batch.expiryUs(at);
     if (expiryUs !== 0 && expiryUs <= nowUs) continue;
-    for (const { match, afterUs } of matches) {
-      if (timeUs <= afterUs || match === "none") continue;
-      if (match === "all" || match[batch.topicId(at)] === 1) return timeUs;
+    for (const { topicIds, afterUs } of matches) {
+      if (timeUs > afterUs && topicIds?.has(batch.topicId(at)) !== false) return timeUs;
     }
   }
   return undefined;

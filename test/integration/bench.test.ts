@@ -202,6 +202,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
     "filters",
     "topics",
     "subscribers",
+    "devices",
     "connections",
     "shards",
     "databases",

@@ -20,7 +20,10 @@ test.each([1, 256])("a block of %i topics that were read holds what it counts", 
   const bytes = encodeBlock(blockOf(ttvs, structure));
   const before = await usedBytes();
   const blocks = Array.from({ length: 1000 }, () => decodeBlock(Buffer.from(bytes)));
-  for (const block of blocks) ttvsOf(block, structure);
+  for (const block of blocks) {
+    ttvsOf(block, structure);
+    block.matchVarying(["number-0"]);
+  }
   const bytesEach = ((await usedBytes()) - before) / blocks.length;
   expect(bytesEach / blocks[0]!.memoryBytes).toBeLessThan(1.25);
 });

@@ -4,7 +4,7 @@ import { crc32, isCodedError } from "../../src/base/index.ts";
 import { residualMatches } from "../../src/store/core/structure.ts";
 import { decodeBlock, encodeBlock } from "../../src/store/layout/block.ts";
 import { mayMatch, summarize } from "../../src/store/layout/summary.ts";
-import { matchTopics, nextMatch } from "../../src/store/layout/ttv-view.ts";
+import { matchTopics } from "../../src/store/layout/ttv-view.ts";
 import { packFlags, type Ttv } from "../../src/store/types.ts";
 import { amount } from "../support/amount.ts";
 import { blockOf, ttvsOf } from "../unit/store/blocks.ts";
@@ -94,7 +94,7 @@ test("a summary never hides a match, and open and decoded blocks find the same o
           const wanted = all.map((ttv) => residualMatches(residual, ttv.topic.split("/")));
           for (const batch of [block, view]) {
             const match = matchTopics(batch, residual);
-            const found = all.map((_, index) => nextMatch(batch, match, index) === index);
+            const found = all.map((_, at) => match === "all" || match.includes(batch.topicId(at)));
             expect(found).toEqual(wanted);
           }
         }

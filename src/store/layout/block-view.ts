@@ -4,6 +4,7 @@
 // Residuals are compared as bytes and word ids, so that a selective reader makes no string at all.
 // It keeps no literal, through which its bytes would outlive it (docs/decisions/053-shapes.md).
 
+import { hashBytes32 } from "../../base/index.ts";
 import { formatTopic, type ResidualPattern, type Structure } from "../core/structure.ts";
 import type { TtvBatch } from "./ttv-view.ts";
 
@@ -14,6 +15,8 @@ export class Texts {
   readonly bounds: Uint32Array;
   /** Made when the first is asked for: a reader that counts asks for none. */
   #texts: Array<string | undefined> | undefined;
+  /** Ids from 1, by hash, with open addressing. Made when the first is looked for. */
+  #slots: Uint32Array | undefined;
 
   constructor(bytes: Buffer, bounds: Uint32Array) {
     this.bytes = bytes;
@@ -29,6 +32,39 @@ export class Texts {
     this.#texts ??= new Array(this.count);
     this.#texts[id] ??= bytes.toString("utf8", bounds[2 * id], bounds[2 * id + 1]);
     return this.#texts[id];
+  }
+
+  idOf(text: string): number | undefined {
+    const wanted = Buffer.from(text);
+    this.#slots ??= this.#hashAll();
+    const slots = this.#slots;
+    let slot = hashBytes32(wanted) % slots.length;
+    for (; slots[slot] !== 0; slot = (slot + 1) % slots.length) {
+      const id = (slots[slot] as number) - 1;
+      if (this.#is(id, wanted)) return id;
+    }
+    return undefined;
+  }
+
+  #hashAll(): Uint32Array {
+    const { bytes, bounds, count } = this;
+    const slots = new Uint32Array(2 * count + 1);
+    for (let id = 0; id < count; id++) {
+      let slot = hashBytes32(bytes, 0, bounds[2 * id], bounds[2 * id + 1]) % slots.length;
+      while (slots[slot] !== 0) slot = (slot + 1) % slots.length;
+      slots[slot] = id + 1;
+    }
+    return slots;
+  }
+
+  #is(id: number, wanted: Buffer): boolean {
+    const { bytes, bounds } = this;
+    const start = bounds[2 * id] as number;
+    if ((bounds[2 * id + 1] as number) - start !== wanted.length) return false;
+    // Words differ at their ends more often than at their beginnings.
+    for (let at = wanted.length - 1; at >= 0; at--)
+      if (bytes[start + at] !== wanted[at]) return false;
+    return true;
   }
 }
 
@@ -59,7 +95,6 @@ const viewBytes = 1024;
 /** Ids in a pattern that is being matched. */
 const anyWord = -1;
 const anyRest = -2;
-const unknownWord = -3;
 
 export class BlockView implements TtvBatch {
   readonly count: number;
@@ -77,6 +112,8 @@ export class BlockView implements TtvBatch {
   readonly #expiries: Float64Array | undefined;
   readonly #expiryOffsets: Uint32Array | undefined;
   #topics: Array<string | undefined> | undefined;
+  /** The first and the last topic of each word. Made when the first is looked for. */
+  #wordSpans: Uint32Array | undefined;
 
   constructor(parts: BlockParts) {
     this.count = parts.count;
@@ -172,14 +209,41 @@ export class BlockView implements TtvBatch {
     return this.#publishers.at(publisherId);
   }
 
-  matchVarying(pattern: ResidualPattern): Uint8Array {
-    const match = new Uint8Array(this.topicCount);
-    const ids = pattern.map((word) => patternId(this.#words, word));
-    if (ids.includes(unknownWord)) return match;
-    for (let topic = 0; topic < match.length; topic++) {
-      if (this.#topicMatches(topic, ids)) match[topic] = 1;
+  indexOfTopic(topicId: number, from: number): number {
+    return this.#topicIds.indexOf(topicId, from);
+  }
+
+  matchVarying(pattern: ResidualPattern): number[] {
+    const ids: number[] = [];
+    // Only between these can all of its words be: mostly one topic, for the name of a device.
+    let [first, last] = [0, this.topicCount - 1];
+    for (const word of pattern) {
+      const id = word === "+" ? anyWord : word === "#" ? anyRest : this.#words.idOf(word);
+      if (id === undefined) return [];
+      ids.push(id);
+      if (id < 0) continue;
+      this.#wordSpans ??= this.#spanWords();
+      first = Math.max(first, this.#wordSpans[2 * id] as number);
+      last = Math.min(last, this.#wordSpans[2 * id + 1] as number);
     }
+    const match: number[] = [];
+    for (let topic = first; topic <= last; topic++)
+      if (this.#topicMatches(topic, ids)) match.push(topic);
     return match;
+  }
+
+  #spanWords(): Uint32Array {
+    const topicWords = this.#topicWords;
+    const spans = new Uint32Array(2 * this.#words.count);
+    for (let topic = this.topicCount - 1; topic >= 0; topic--) {
+      const start = this.#topicStarts[topic] as number;
+      for (let at = start + (topicWords[start] as number); at > start; at--) {
+        const span = 2 * (topicWords[at] as number);
+        spans[span] = topic;
+        spans[span + 1] ||= topic;
+      }
+    }
+    return spans;
   }
 
   #topicMatches(topicId: number, ids: readonly number[]): boolean {
@@ -194,25 +258,4 @@ export class BlockView implements TtvBatch {
     }
     return at === end;
   }
-}
-
-function patternId(texts: Texts, word: string): number {
-  if (word === "+") return anyWord;
-  if (word === "#") return anyRest;
-  const wanted = Buffer.from(word);
-  const { bytes, bounds } = texts;
-  for (let at = 0; at < bounds.length; at += 2) {
-    const start = bounds[at] as number;
-    const size = (bounds[at + 1] as number) - start;
-    if (size === wanted.length && sameBytes(bytes, start, wanted)) return at / 2;
-  }
-  return unknownWord;
-}
-
-function sameBytes(bytes: Buffer, start: number, wanted: Buffer): boolean {
-  // Words differ at their ends more often than at their beginnings.
-  for (let index = wanted.length - 1; index >= 0; index--) {
-    if (bytes[start + index] !== wanted[index]) return false;
-  }
-  return true;
 }

@@ -63,8 +63,8 @@ export class LostBatch implements TtvBatch {
     return this.#empty();
   }
 
-  matchVarying(): Uint8Array {
-    return new Uint8Array(0);
+  matchVarying(): number[] {
+    return [];
   }
 
   #empty(): never {

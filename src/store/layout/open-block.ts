@@ -259,10 +259,10 @@ export class OpenBlock implements TtvBatch {
     return this.#publishers[publisherId] as string;
   }
 
-  matchVarying(pattern: ResidualPattern): Uint8Array {
-    const match = new Uint8Array(this.topicCount);
-    for (let id = 0; id < match.length; id++) {
-      if (residualMatches(pattern, this.varying(id))) match[id] = 1;
+  matchVarying(pattern: ResidualPattern): number[] {
+    const match: number[] = [];
+    for (let id = 0; id < this.topicCount; id++) {
+      if (residualMatches(pattern, this.varying(id))) match.push(id);
     }
     return match;
   }

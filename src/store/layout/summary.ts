@@ -42,21 +42,37 @@ export function summarize(batch: TtvBatch): Buffer {
   return summary;
 }
 
-/** False only when no topic of the block matches the residual. */
-export function mayMatch(summary: Uint8Array, residual: Residual): boolean {
-  if (residual === "all" || summary.length === 0) return true;
-  const isMarked = summary.length % granuleBytes === numbersMark;
-  let literals = 0;
-  for (let level = 0; level < residual.length; level++) {
-    const word = residual[level] as string;
+/** What a summary has where a topic of its block matches a residual; `numbers` only if it is marked. */
+export type SummaryKeys = {
+  readonly words: readonly number[];
+  readonly numbers: readonly number[];
+};
+
+export function summaryKeysOf(residual: Residual): SummaryKeys {
+  const [words, numbers]: [number[], number[]] = [[], []];
+  if (residual === "all") return { words, numbers };
+  for (const [level, word] of residual.entries()) {
     if (word === "+" || word === "#") continue;
-    literals++;
     const key = hash32(word, level);
-    if (!hasKey(summary, key)) return false;
-    if (isMarked && isNumber(word) && !hasKey(summary, numberKey(key, level))) return false;
+    words.push(key | 0);
+    if (isNumber(word)) numbers.push(numberKey(key, level) | 0);
   }
-  const namesOne = literals === residual.length && literals > 1;
-  return !namesOne || hasKey(summary, topicKey(residual));
+  if (words.length === residual.length && words.length > 1) words.push(topicKey(residual) | 0);
+  return { words, numbers };
+}
+
+/** False only when no topic of the block matches the residual of these keys. */
+export function mayHave(summary: Uint8Array, { words, numbers }: SummaryKeys): boolean {
+  if (summary.length === 0) return true;
+  for (const key of words) if (!hasKey(summary, key)) return false;
+  if (summary.length % granuleBytes !== numbersMark) return true;
+  for (const key of numbers) if (!hasKey(summary, key)) return false;
+  return true;
+}
+
+/** The same for who asks few summaries. */
+export function mayMatch(summary: Uint8Array, residual: Residual): boolean {
+  return mayHave(summary, summaryKeysOf(residual));
 }
 
 function bytesFor(keyCount: number): number {
@@ -170,10 +186,10 @@ function addKey(summary: Buffer, key: number): void {
   }
 }
 
-function hasKey(summary: Uint8Array, key: number): boolean {
+function hasKey(summary: Uint8Array, signed: number): boolean {
   const bits = summary.length * 8;
-  const step = stepOf(key);
-  let at = key;
+  const step = stepOf(signed);
+  let at = signed >>> 0;
   for (let probe = 0; probe < probes; probe++) {
     const bit = at % bits;
     if (((summary[bit >>> 3] as number) & (1 << (bit & 7))) === 0) return false;

@@ -42,30 +42,17 @@ export interface TtvBatch {
   publisher(publisherId: number): string;
   /** The topic, where the batch remembers those that were asked for; `topicAt` is what readers call. */
   topic?(topicId: number, structure: Structure): string;
-  /** By topic id: 1 where the pattern matches. `matchTopics` is what readers call. */
-  matchVarying(pattern: ResidualPattern): Uint8Array;
+  /** The first TTV of a topic from `from` on, or -1; where the batch finds that faster than a loop. */
+  indexOfTopic?(topicId: number, from: number): number;
+  /** The ids of the topics that match, ascending. `matchTopics` is what readers call. */
+  matchVarying(pattern: ResidualPattern): readonly number[];
 }
 
-/** By topic id: 1 where the residual matches. "all" and "none" where no look-up is needed. */
-export type TopicMatch = "all" | "none" | Uint8Array;
-
-export function matchTopics(batch: TtvBatch, residual: Residual): TopicMatch {
+/** The ids of the topics that match, of those that the batch has now. */
+export function matchTopics(batch: TtvBatch, residual: Residual): "all" | readonly number[] {
   if (residual === "all") return "all";
-  const match = batch.matchVarying(residual);
-  if (!match.includes(0)) return "all";
-  return match.includes(1) ? match : "none";
-}
-
-/**
- * The first index at or after `from` that matches; `count` where there is none. A topic that an open
- * batch met after the match was made does not match: make it again when `topicCount` has risen.
- */
-export function nextMatch(batch: TtvBatch, match: TopicMatch, from: number): number {
-  if (match === "all") return Math.min(from, batch.count);
-  if (match === "none") return batch.count;
-  let index = from;
-  while (index < batch.count && match[batch.topicId(index)] !== 1) index++;
-  return Math.min(index, batch.count);
+  const ids = batch.matchVarying(residual);
+  return ids.length === batch.topicCount ? "all" : ids;
 }
 
 /** The first index whose time is above `timeUs`; `count` where there is none. */

@@ -20,7 +20,7 @@ import {
   createHead,
   type Head,
   holdsWritten,
-  matchedAt,
+  matchesOf,
   nextOf,
   runLength,
 } from "./head.ts";
@@ -302,7 +302,7 @@ export class ShardCursor {
     }
     head.ref = ref;
     head.batch = ref.kind === "memory" ? ref.batch : undefined;
-    head.topicCount = 0;
+    head.matches = undefined;
     head.at = -1;
     this.#heads.push(head, Math.max(firstUs, afterUs + 1));
     return undefined;
@@ -376,14 +376,14 @@ export class ShardCursor {
   }
 
   #scan(slab: SlabSource, head: Head, batch: TtvBatch): Promise<void> | undefined {
-    while (head.at < batch.count) {
+    const byTopic = matchesOf(head, batch);
+    for (; ; head.at++) {
+      head.at = byTopic.next(batch, head.at);
+      if (head.at >= batch.count) break;
       const timeUs = batch.timeUs(head.at);
       if (timeUs > this.#untilUs) break;
-      const matches = matchedAt(head, batch, head.at).contextsAt(timeUs);
-      if (matches === undefined) {
-        head.at++;
-        continue;
-      }
+      const matches = byTopic.of(batch.topicId(head.at)).contextsAt(timeUs);
+      if (matches === undefined) continue;
       if (timeUs > this.#heads.secondUs) {
         // Another stream comes first.
         this.#heads.moveFirst(timeUs);

@@ -6,7 +6,7 @@ import type { BlockRow } from "../layout/index-row.ts";
 import { indexAfter, type TtvBatch } from "../layout/ttv-view.ts";
 import type { BatchRef } from "./source.ts";
 import type { BatchOrigin } from "./stored-ttv.ts";
-import { type BatchMatches, Matched, StreamWants } from "./wants.ts";
+import { type BatchMatches, StreamWants } from "./wants.ts";
 
 export type BlockAhead = { readonly row: BlockRow; batch: TtvBatch | Promise<TtvBatch> };
 
@@ -24,9 +24,7 @@ export type Head = {
   askedUs: number;
   /** How many are read ahead next time: more, the longer it goes on. */
   aheadCount: number;
-  /** Of the first `topicCount` topics of the batch. */
-  matches: BatchMatches;
-  topicCount: number;
+  matches: BatchMatches | undefined;
   /** What follows: the rest of its window where the cursor goes by windows, else what is read ahead. */
   readonly queue: BatchRef[];
 };
@@ -46,8 +44,7 @@ export function createHead(planned: PlannedStream, shard: number, generation: nu
     ref: undefined,
     batch: undefined,
     at: -1,
-    matches: [],
-    topicCount: 0,
+    matches: undefined,
     queue: [],
   };
 }
@@ -71,32 +68,28 @@ function isWritten(ref: BatchRef | undefined): boolean {
   return ref?.kind === "memory" && ref.batch.isWritten === true;
 }
 
-/** The filters that match a TTV of the head's batch. */
-export function matchedAt(head: Head, batch: TtvBatch, index: number): Matched {
+/** The filters that match the topics of the head's batch. */
+export function matchesOf(head: Head, batch: TtvBatch): BatchMatches {
   // An open batch meets new topics while it is read.
-  if (head.topicCount !== batch.topicCount) {
-    head.matches = head.wants.match(batch);
-    head.topicCount = batch.topicCount;
-  }
-  const { matches } = head;
-  return matches instanceof Matched ? matches : (matches[batch.topicId(index)] as Matched);
+  if (head.matches?.topicCount !== batch.topicCount) head.matches = head.wants.match(batch);
+  return head.matches;
 }
 
 /** How many TTVs of the head may go together, its candidate first. 0: it goes by itself. */
 export function runLength(head: Head, batch: TtvBatch, untilUs: number): number {
   const { at } = head;
-  const matched = matchedAt(head, batch, at);
+  const matches = matchesOf(head, batch);
+  const matched = matches.of(batch.topicId(at));
   if (batch.timeUs(at) <= matched.startUs) return 0;
   const flags = batch.flags(at);
   const isLasting = batch.expiryUs(at) === 0;
-  const byTopic = head.matches instanceof Matched ? undefined : head.matches;
+  const { isAlike } = matches;
   const end = Math.min(batch.count, at + runTtvsMax);
-  if (batch.isUniform && byTopic === undefined)
-    return Math.min(end, indexAfter(batch, untilUs)) - at;
+  if (batch.isUniform && isAlike) return Math.min(end, indexAfter(batch, untilUs)) - at;
   let next = at + 1;
   while (next < end && batch.timeUs(next) <= untilUs) {
     if (batch.flags(next) !== flags || (batch.expiryUs(next) === 0) !== isLasting) break;
-    if (byTopic !== undefined && byTopic[batch.topicId(next)] !== matched) break;
+    if (!isAlike && matches.of(batch.topicId(next)) !== matched) break;
     next++;
   }
   return next - at;

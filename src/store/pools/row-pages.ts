@@ -43,6 +43,9 @@ export class RowPages {
   readonly #budget: RowPageBudget;
   /** By stream, in the order of `afterUs`. They may overlap. */
   #pages = new Map<number, Page[]>();
+  /** Where the last answer was found. */
+  #rows: readonly BlockRow[] = [];
+  #at = 0;
 
   constructor(budget: RowPageBudget) {
     this.#budget = budget;
@@ -50,16 +53,25 @@ export class RowPages {
 
   /** The first row that ends above `afterUs`; undefined where only the disk knows. */
   find(stream: number, afterUs: number): BlockRow | undefined {
+    // A reader mostly asks for the one behind that which it has just got.
+    const last = this.#rows[this.#at];
+    const follows = last?.lastTimeUs === afterUs && last.stream === stream;
+    const isNext = follows && this.#at + 1 < this.#rows.length;
+    return isNext ? this.#rows[++this.#at] : this.#search(stream, afterUs);
+  }
+
+  #search(stream: number, afterUs: number): BlockRow | undefined {
     const pages = this.#pages.get(stream) ?? [];
     const count = firstAfter(pages, afterUs, beginOf);
     if (count === 0) return undefined;
-    const { rows } = pages[count - 1] as Page;
-    return rows[firstAfter(rows, afterUs, endOf)];
+    this.#rows = (pages[count - 1] as Page).rows;
+    this.#at = firstAfter(this.#rows, afterUs, endOf);
+    return this.#rows[this.#at];
   }
 
   add(stream: number, afterUs: number, rows: readonly BlockRow[]): void {
     // Another reader may have asked at the same time.
-    if (rows.length === 0 || this.find(stream, afterUs) !== undefined) return;
+    if (rows.length === 0 || this.#search(stream, afterUs) !== undefined) return;
     const [byStream, page] = [this.#pages, { afterUs, rows }];
     const pages = byStream.get(stream) ?? [];
     pages.splice(firstAfter(pages, afterUs, beginOf), 0, page);
@@ -68,6 +80,7 @@ export class RowPages {
       sizeBytes: rows.reduce((sum, row) => sum + overheadBytes + row.summary.length, overheadBytes),
       drop: () => {
         pages.splice(pages.indexOf(page), 1);
+        if (this.#rows === rows) this.#rows = [];
         if (pages.length === 0) byStream.delete(stream);
       },
     });
@@ -76,6 +89,7 @@ export class RowPages {
   /** Their memory is free when their turn has come. */
   forget(): void {
     this.#pages = new Map();
+    this.#rows = [];
   }
 }
 

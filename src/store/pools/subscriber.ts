@@ -403,7 +403,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       const { positionUs } = reader;
       const lagged = this.#order?.lags(reader) === true;
       const ttvsBefore = counters.catchUpTtvs;
-      const step = this.#advance(reader);
+      const step = turns.timed(() => this.#advance(reader));
       ttvs += counters.catchUpTtvs - ttvsBefore;
       if (step === "blocked") {
         // It keeps its turn: with as many wakes for each slot as there are shards, one would get all.

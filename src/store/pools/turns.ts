@@ -20,6 +20,8 @@ const shortTurnTtvs = 128;
 
 /** Of all together, in TTVs of runs: some 10 ms. */
 export const turnTtvsMax = 32 * 1024;
+/** And by the clock: a TTV that lies alone among those of others costs fifty of a run. */
+export const turnMsMax = 15;
 /** What costs as much as one of those, or as several. */
 const ttvBytes = 512;
 const offerTtvs = 3;
@@ -27,6 +29,10 @@ const fetchTtvs = 16;
 const readTtvs = 128;
 /** A cursor, and a write to its client. */
 const wakeTtvs = 64;
+
+/** Of a break for connections: fewer turns than stay short for publishers (broker/portions.ts). */
+const breakTurnsMax = 12;
+const breakMsMax = 2;
 
 /** How many readers at the tail get a TTV of this size at once: some 20 ms. Others stand in line. */
 export function liveReadersMax(sizeBytes: number): number {
@@ -38,18 +44,20 @@ type Waiter = { wake(): void };
 export class CatchUpTurns {
   /** For readers that stand in line only because they are many. */
   readonly timeOrder = createTimeOrder();
-  readonly #clock: Pick<Clock, "soon">;
+  readonly #clock: Pick<Clock, "soon" | "elapsedMs">;
   readonly #log: { readonly pendingBytes: number };
   readonly #counters: { catchUpWaits: number };
   readonly #loaded = new Set<Waiter>();
   readonly #line = new Set<Waiter>();
   /** Renewed only once somebody waits: that costs a reader by itself one turn in thirty. */
   #left = turnTtvsMax;
+  #leftMs = turnMsMax;
   #isPlanned = false;
+  #isBreakDue = false;
 
   /** `log`: what waits for a sync. */
   constructor(
-    clock: Pick<Clock, "soon">,
+    clock: Pick<Clock, "soon" | "elapsedMs">,
     log: { readonly pendingBytes: number },
     counters: { catchUpWaits: number },
   ) {
@@ -60,7 +68,7 @@ export class CatchUpTurns {
 
   /** Who has something to read has to `wait`. */
   get isSpent(): boolean {
-    return this.#left <= 0;
+    return this.#left <= 0 || this.#leftMs <= 0;
   }
 
   /** Of a subscriber that has had so much since `next`. */
@@ -77,6 +85,14 @@ export class CatchUpTurns {
   /** So many were taken together, of about this size each. */
   spendOffer(count: number, sizeBytes: number): void {
     this.#left -= offerTtvs + count + Math.floor((count * sizeBytes) / ttvBytes);
+  }
+
+  /** Runs a reader's step, which spends its time. */
+  timed<T>(step: () => T): T {
+    const beganMs = this.#clock.elapsedMs();
+    const result = step();
+    this.#leftMs -= this.#clock.elapsedMs() - beganMs;
+    return result;
   }
 
   spendRead(): void {
@@ -115,15 +131,33 @@ export class CatchUpTurns {
     else wake();
   }
 
+  /**
+   * A client has connected, and more may wait to. The loop accepts one in a turn, however long that is:
+   * so some short ones come before the line goes on (docs/decisions/173-fleets-that-catch-up.md).
+   */
+  makeWay(): void {
+    this.#isBreakDue = true;
+  }
+
   #plan(): void {
     if (this.#isPlanned) return;
     this.#isPlanned = true;
     this.#clock.soon(() => {
-      this.#isPlanned = false;
-      this.#left = turnTtvsMax;
-      this.#serve(this.#loaded);
-      this.#serve(this.#line);
+      const turns = this.#isBreakDue ? breakTurnsMax : 0;
+      this.#isBreakDue = false;
+      this.#serveBehind(turns, this.#clock.elapsedMs() + breakMsMax);
     });
+  }
+
+  #serveBehind(turns: number, untilMs: number): void {
+    if (turns > 0 && this.#clock.elapsedMs() < untilMs) {
+      return this.#clock.soon(() => this.#serveBehind(turns - 1, untilMs));
+    }
+    this.#isPlanned = false;
+    this.#left = turnTtvsMax;
+    this.#leftMs = turnMsMax;
+    this.#serve(this.#loaded);
+    this.#serve(this.#line);
   }
 
   #serve(line: Set<Waiter>): void {

@@ -6,7 +6,7 @@
 
 import { FilterTrie } from "../../topic/index.ts";
 import type { Residual } from "../core/structure.ts";
-import { mayMatch } from "../layout/summary.ts";
+import { mayHave, type SummaryKeys, summaryKeysOf } from "../layout/summary.ts";
 import { matchTopics, type TtvBatch } from "../layout/ttv-view.ts";
 
 /** A filter, as far as the stream leaves it open. It matches above `startUs`, up to `lastMatchUs`. */
@@ -17,11 +17,9 @@ export type Want = {
   readonly lastMatchUs: () => number;
 };
 
-/** One for all topics of a batch, or by topic id. */
-export type BatchMatches = Matched | readonly Matched[];
-
-/** Above so many filters a trie is faster. */
+/** A trie is faster above so many filters, and above one for so many topics of the batch. */
 const scannedWantsMax = 8;
+const topicsForWant = 8;
 
 /** Filters that match a topic. Within a batch the same filters are the same object. */
 export class Matched {
@@ -34,6 +32,10 @@ export class Matched {
   constructor(last?: { readonly want: Want; readonly before: Matched }) {
     this.#last = last;
     this.startUs = last === undefined ? 0 : Math.max(last.want.startUs, last.before.startUs);
+  }
+
+  get isNone(): boolean {
+    return this.#last === undefined;
   }
 
   and(want: Want): Matched {
@@ -63,9 +65,65 @@ export class Matched {
   }
 }
 
+/** The filters that match each topic of a batch. It makes a table only where two have their own. */
+export class BatchMatches {
+  /** Of all topics but `#topicId`, while there is no table. */
+  #alike = new Matched();
+  #topicId = -1;
+  #ofTopic = this.#alike;
+  #byTopic: Matched[] | undefined;
+  readonly topicCount: number;
+
+  constructor(topicCount: number) {
+    this.topicCount = topicCount;
+  }
+
+  get isAlike(): boolean {
+    return this.#topicId < 0;
+  }
+
+  of(topicId: number): Matched {
+    if (this.#byTopic !== undefined) return this.#byTopic[topicId] as Matched;
+    return topicId === this.#topicId ? this.#ofTopic : this.#alike;
+  }
+
+  /** The first TTV from `from` on whose topic a filter matches; the batch's count where none is. */
+  next(batch: TtvBatch, from: number): number {
+    const { count } = batch;
+    if (this.#byTopic === undefined) {
+      if (!this.#alike.isNone) return from;
+      const found = this.isAlike ? -1 : batch.indexOfTopic?.(this.#topicId, from);
+      if (found !== undefined) return found < 0 ? count : found;
+    }
+    let index = from;
+    while (index < count && this.of(batch.topicId(index)).isNone) index++;
+    return index;
+  }
+
+  addToAll(want: Want): void {
+    this.#alike = this.#alike.and(want);
+    this.#ofTopic = this.#ofTopic.and(want);
+    this.#byTopic = this.#byTopic?.map((matched) => matched.and(want));
+  }
+
+  add(topicId: number, want: Want): void {
+    if (this.#byTopic === undefined && (this.isAlike || topicId === this.#topicId)) {
+      this.#topicId = topicId;
+      this.#ofTopic = this.#ofTopic.and(want);
+      return;
+    }
+    if (this.#byTopic === undefined) {
+      this.#byTopic = new Array<Matched>(this.topicCount).fill(this.#alike);
+      this.#byTopic[this.#topicId] = this.#ofTopic;
+    }
+    this.#byTopic[topicId] = (this.#byTopic[topicId] as Matched).and(want);
+  }
+}
+
 export class StreamWants {
   readonly #wants: Want[] = [];
   #trie: FilterTrie<Want> | undefined;
+  #keys: SummaryKeys[] | undefined;
   #lastMatchUs = 0;
 
   /** There is nothing that a summary could leave out. */
@@ -88,44 +146,33 @@ export class StreamWants {
   }
 
   mayMatch(summary: Uint8Array): boolean {
-    return this.#wants.some(({ residual }) => mayMatch(summary, residual));
+    this.#keys ??= this.#wants.map(({ residual }) => summaryKeysOf(residual));
+    for (const keys of this.#keys) if (mayHave(summary, keys)) return true;
+    return false;
   }
 
   /** Of the topics that it has now. */
   match(batch: TtvBatch): BatchMatches {
-    return this.#wants.length > scannedWantsMax ? this.#lookUp(batch) : this.#scan(batch);
+    const matches = new BatchMatches(batch.topicCount);
+    const isMany = this.#wants.length > Math.max(scannedWantsMax, batch.topicCount / topicsForWant);
+    if (isMany) this.#lookUp(batch, matches);
+    else this.#scan(batch, matches);
+    return matches;
   }
 
-  #scan(batch: TtvBatch): BatchMatches {
-    let alike = new Matched();
-    let byTopic: Matched[] | undefined;
+  #scan(batch: TtvBatch, matches: BatchMatches): void {
     for (const want of this.#wants) {
       const match = matchTopics(batch, want.residual);
-      if (match === "none") continue;
-      if (match === "all" && byTopic === undefined) {
-        alike = alike.and(want);
-        continue;
-      }
-      byTopic ??= new Array<Matched>(batch.topicCount).fill(alike);
-      for (let id = 0; id < byTopic.length; id++) {
-        if (match === "all" || match[id] === 1) byTopic[id] = (byTopic[id] as Matched).and(want);
-      }
+      if (match === "all") matches.addToAll(want);
+      else for (const id of match) matches.add(id, want);
     }
-    return byTopic ?? alike;
   }
 
-  #lookUp(batch: TtvBatch): BatchMatches {
+  #lookUp(batch: TtvBatch, matches: BatchMatches): void {
     this.#trie ??= trieOf(this.#wants);
-    const none = new Matched();
-    const byTopic: Matched[] = [];
     for (let id = 0; id < batch.topicCount; id++) {
-      let matched = none;
-      this.#trie.matchWords(rooted(batch.varying(id)), (want) => {
-        matched = matched.and(want);
-      });
-      byTopic.push(matched);
+      this.#trie.matchWords(rooted(batch.varying(id)), (want) => matches.add(id, want));
     }
-    return byTopic;
   }
 }
 

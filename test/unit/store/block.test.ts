@@ -2,7 +2,7 @@ import { describe, expect, test } from "vitest";
 import { crc32, isCodedError } from "../../../src/base/index.ts";
 import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
 import type { BlockView } from "../../../src/store/layout/block-view.ts";
-import { indexAfter, matchTopics, nextMatch, topicAt } from "../../../src/store/layout/ttv-view.ts";
+import { indexAfter, matchTopics, topicAt } from "../../../src/store/layout/ttv-view.ts";
 import {
   areFlags,
   formOf,
@@ -181,10 +181,7 @@ describe("batch", () => {
   test("a residual is matched per distinct topic and found per TTV", () => {
     const found = (residual: readonly string[]): number[] => {
       const match = matchTopics(view, residual);
-      const indexes: number[] = [];
-      let index = nextMatch(view, match, 0);
-      for (; index < view.count; index = nextMatch(view, match, index + 1)) indexes.push(index);
-      return indexes;
+      return [0, 1, 2, 3, 4].filter((at) => match === "all" || match.includes(view.topicId(at)));
     };
     expect(found(["h1", "+"])).toEqual([0, 2]);
     expect(found(["h2", "0"])).toEqual([4]);
@@ -192,8 +189,7 @@ describe("batch", () => {
     expect(found(["+", "+"])).toEqual([0, 1, 2, 3, 4]);
     expect(matchTopics(view, "all")).toBe("all");
     expect(matchTopics(view, ["+", "+"])).toBe("all");
-    expect(matchTopics(view, ["h9", "+"])).toBe("none");
-    expect(nextMatch(view, "all", 9)).toBe(5);
+    expect(matchTopics(view, ["h9", "+"])).toEqual([]);
   });
 
   test("a topic is the structure filled with its varying words", () => {

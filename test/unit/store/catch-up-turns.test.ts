@@ -1,6 +1,12 @@
 import { expect, test, vi } from "vitest";
 import { LogShard } from "../../../src/store/log-shard.ts";
-import { liveReadersMax } from "../../../src/store/pools/turns.ts";
+import {
+  CatchUpTurns,
+  liveReadersMax,
+  sliceTtvs,
+  turnMsMax,
+  turnTtvsMax,
+} from "../../../src/store/pools/turns.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -104,4 +110,61 @@ test("who is put off does not wait for a shard whose nodes are silent", async ()
   await clock.complete(append(store, appendRequest("all", "y", { publisher: "1" })));
   await clock.advance(100);
   expect(last.values).toEqual(["y"]);
+});
+
+test("readers whose TTVs are dear share a turn by the clock", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const appends = Array.from({ length: 500 }, () => append(store, appendRequest("t", "x")));
+  await m.clock.complete(Promise.all(appends));
+  let offered = 0;
+  // Two slices are a turn.
+  const elapsedMs = m.clock.elapsedMs.bind(m.clock);
+  vi.spyOn(m.clock, "elapsedMs").mockImplementation(
+    () => elapsedMs() + (offered * turnMsMax) / (2 * sliceTtvs - 1),
+  );
+  const readers = Array.from({ length: 4 }, () => {
+    const reader = new Reader(store, ["t"], new Map(), { sharesTurns: true, room: 0 });
+    reader.onOffer = () => offered++;
+    return reader;
+  });
+  await m.clock.advance(1000);
+  for (const reader of readers) {
+    reader.room = 500;
+    reader.subscriber.wake();
+  }
+  for (let before = 0; before < 2000; before = offered) {
+    await m.clock.runUntil(() => offered > before);
+    expect(offered - before).toBeLessThanOrEqual(3 * sliceTtvs);
+  }
+  expect(readers.map(({ received }) => received.length)).toEqual([500, 500, 500, 500]);
+});
+
+test.each([
+  ["nobody connects", 0, 0, [1, 1, 1]],
+  ["a client connects", 1, 0, [13, 1, 1]],
+  ["clients connect without end", 99, 0, [13, 13, 13]],
+  ["they do so beside turns of 1 ms", 99, 1, [3, 3, 3]],
+  ["they do so beside long turns", 99, 30, [2, 2, 2]],
+])("where %s the line goes on behind so many turns", (_, connects, turnMs, expected) => {
+  const tasks: Array<() => void> = [];
+  let turn = 0;
+  const clock = {
+    soon: (task: () => void) => void tasks.push(task),
+    elapsedMs: () => turn * turnMs,
+  };
+  const turns = new CatchUpTurns(clock, { pendingBytes: 0 }, { catchUpWaits: 0 });
+  const waited: number[] = [];
+  let servedAt = 0;
+  const wake = (): void => {
+    waited.push(turn - servedAt);
+    servedAt = turn;
+    turns.spendOffer(turnTtvsMax, 0);
+  };
+  for (const _ of expected) turns.wait({ wake });
+  while (tasks.length > 0) {
+    if (turn++ < connects) turns.makeWay();
+    for (const task of tasks.splice(0)) task();
+  }
+  expect(waited).toEqual(expected);
 });

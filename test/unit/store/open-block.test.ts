@@ -226,9 +226,7 @@ describe("topics whose place is known", () => {
       const block = blockBy(placeOf);
       expect(encodeBlock(block)).toEqual(encodeBlock(byTexts()));
       const matches = matchTopics(decodeBlock(encodeBlock(block)), ["h3", "+"]);
-      expect([...(matches as Uint8Array)].filter((hit) => hit === 1)).toHaveLength(
-        topics.filter(([host]) => host === "h3").length,
-      );
+      expect(matches).toHaveLength(topics.filter(([host]) => host === "h3").length);
     }
   });
 

@@ -26,12 +26,28 @@ test.each([1, 2, 3])(
         .slice(0, 8);
       pages.add(stream, afterUs, page);
       expect(pages.find(stream, afterUs)).toBe(page[0]);
+      // As a reader goes on, or one of the other stream from the same time.
+      const [nextStream, nextUs] = [random.below(2), page[0]?.lastTimeUs ?? 0];
+      const next = rows.find((row) => row.stream === nextStream && row.lastTimeUs > nextUs);
+      expect(pages.find(nextStream, nextUs) ?? next).toBe(next);
     }
     expect(rows.filter((row) => pages.find(row.stream, row.lastTimeUs - 1)).length).toBeLessThan(
       50,
     );
   },
 );
+
+test("nothing is answered from a page that was forgotten or evicted", () => {
+  const rows = [1, 2].map((lastTimeUs) => ({ stream: 0, lastTimeUs, summary: [] }) as never);
+  const budget = new RowPageBudget({ rowPagesEvicted: 0 }, 2000);
+  const pages = new RowPages(budget);
+  for (const lose of [() => pages.forget(), () => new RowPages(budget).add(0, 0, rows)]) {
+    pages.add(0, 0, rows);
+    expect(pages.find(0, 0)).toBe(rows[0]);
+    lose();
+    expect(pages.find(0, 1)).toBeUndefined();
+  }
+});
 
 test("the sessions of a fleet look the rows of their stream up once, and pass them in turns", async () => {
   const m = new StoreMachine({ seed: 1, store: { shards: 1 } });

@@ -20,7 +20,7 @@ const blocks = (count: number, hosts: number): TtvBatch[] => {
 /** Blocks read, and of them blocks with a match. */
 const readCounts = (batches: TtvBatch[], residual: Residual): [read: number, hit: number] => {
   const read = batches.filter((batch) => mayMatch(summarize(batch), residual));
-  return [read.length, read.filter((batch) => matchTopics(batch, residual) !== "none").length];
+  return [read.length, read.filter((batch) => matchTopics(batch, residual).length > 0).length];
 };
 
 describe("summary", () => {

@@ -5,7 +5,7 @@ import { SeededRandom } from "../../../src/base/index.ts";
 import { residualMatches } from "../../../src/store/core/structure.ts";
 import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
 import { ShardCursor } from "../../../src/store/pools/cursor.ts";
-import { createHead, matchedAt, runLength } from "../../../src/store/pools/head.ts";
+import { createHead, matchesOf, runLength } from "../../../src/store/pools/head.ts";
 import type { Want } from "../../../src/store/pools/wants.ts";
 import { put, shardDir } from "../../support/lost-block.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -21,10 +21,10 @@ function drawWant(random: SeededRandom, context: number): Want {
   return { context, residual: random.chance(0.1) ? "all" : levels, startUs, lastMatchUs: () => 99 };
 }
 
-test.each([1, 3, 8, 9, 40])(
+test.each([1, 2, 3, 8, 9, 40])(
   "a TTV, and each of its run, has the matches of %i filters",
   (count) => {
-    for (let seed = 0; seed < 40; seed++) {
+    for (let seed = 0; seed < 100; seed++) {
       const random = new SeededRandom(seed);
       const topics = Array.from({ length: 50 }, () =>
         Array.from({ length: 1 + random.below(3) }, () => random.pick(words)),
@@ -41,8 +41,15 @@ test.each([1, 3, 8, 9, 40])(
           .filter(({ residual, startUs }) => at >= startUs && residualMatches(residual, topic))
           .map(({ context }) => context),
       );
+      const isMatched = topics.map((topic) =>
+        wants.some(({ residual }) => residualMatches(residual, topic)),
+      );
       for (head.at = 0; head.at < batch.count; head.at++) {
-        const found = (matchedAt(head, batch, head.at).contextsAt(head.at + 1) ?? []) as number[];
+        const matches = matchesOf(head, batch);
+        const next = isMatched.indexOf(true, head.at);
+        expect(matches.next(batch, head.at), `seed ${seed}`).toBe(next < 0 ? batch.count : next);
+        const matched = matches.of(batch.topicId(head.at));
+        const found = (matched.contextsAt(head.at + 1) ?? []) as number[];
         const run = expected.slice(head.at, head.at + Math.max(1, runLength(head, batch, 99)));
         expect(run, `seed ${seed}`).toEqual(run.map(() => found.toSorted((a, b) => a - b)));
       }
@@ -50,6 +57,26 @@ test.each([1, 3, 8, 9, 40])(
     }
   },
 );
+
+test.each([1, 20])("%i devices are found in a block without a string of the others", (count) => {
+  const names = Array.from({ length: 256 }, (_, n) => `${["d", "é", "装置"][n % 3]}${n}`);
+  const ttvs = names.map((name, at) => makeTtv({ topic: `d/${name}/c`, timeUs: at + 1 }));
+  const structure = ["d", "+", "c"];
+  const batch = decodeBlock(encodeBlock(blockOf(ttvs, structure)));
+  const [strings, looks] = [vi.spyOn(batch, "varying"), vi.spyOn(batch, "topicId")];
+  for (let first = 0; first + count <= names.length; first += count) {
+    const head = createHead({ stream: 1, structure, residual: "all" }, 0, 0);
+    for (const name of [...names.slice(first, first + count), "nobody"]) {
+      head.wants.add({ context: name, residual: [name], startUs: 0, lastMatchUs: () => 999 });
+    }
+    const matches = matchesOf(head, batch);
+    const [from, behind] = [matches.next(batch, 0), matches.next(batch, first + count)];
+    expect([from, behind]).toEqual([first, batch.count]);
+    expect(matches.of(first).contextsAt(1)).toEqual([names[first]]);
+  }
+  expect(strings).not.toHaveBeenCalled();
+  if (count === 1) expect(looks).not.toHaveBeenCalled();
+});
 
 test("a reader passes no block behind its last match", async () => {
   const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
