@@ -336,7 +336,8 @@ export class ShardCursor {
       head.batch = ref.batch;
       return ref.batch;
     }
-    const batch = this.#takeAhead(head, ref.row) ?? slab.read(head.stream, ref.row);
+    const batch =
+      this.#takeAhead(head, ref.row) ?? slab.read(head.stream, ref.row, !head.wants.isWhole);
     this.#readAhead(slab, head, ref.row);
     if (batch instanceof Promise) {
       return batch.then((view) => {
@@ -443,8 +444,8 @@ function queueKnown(
   }
 }
 
-function beginRead(slab: SlabSource, { stream }: Head, row: BlockRow): BlockAhead {
-  const batch = slab.read(stream, row);
+function beginRead(slab: SlabSource, { stream, wants }: Head, row: BlockRow): BlockAhead {
+  const batch = slab.read(stream, row, !wants.isWhole);
   const ahead: BlockAhead = { row, batch };
   // A fault is told to whoever waits for it; a cursor that is let go has nobody who does.
   if (batch instanceof Promise) {

@@ -39,7 +39,8 @@ export interface SlabSource {
    * where the slab has no windows.
    */
   windowAfter?(afterUs: number): BatchWindow | Promise<BatchWindow> | undefined;
-  read(stream: number, row: BlockRow): TtvBatch | Promise<TtvBatch>;
+  /** `isSelective`: its reader wants only some topics of the stream. */
+  read(stream: number, row: BlockRow, isSelective?: boolean): TtvBatch | Promise<TtvBatch>;
 }
 
 /** Times above `afterUs` up to `untilUs`, which is applied. */

@@ -121,19 +121,17 @@ export class BatchMatches {
 }
 
 export class StreamWants {
+  /** There is nothing that a summary could leave out. */
+  isWhole = false;
   readonly #wants: Want[] = [];
   #trie: FilterTrie<Want> | undefined;
   #keys: SummaryKeys[] | undefined;
   #lastMatchUs = 0;
 
-  /** There is nothing that a summary could leave out. */
-  get isWhole(): boolean {
-    return this.#wants.some(({ residual }) => residual === "all");
-  }
-
   /** REQUIRES: nothing was matched yet. */
   add(want: Want): void {
     this.#wants.push(want);
+    this.isWhole ||= want.residual === "all";
   }
 
   /** Asked anew before each yes: a loss that a read has just found counts as a later match. */

@@ -19,6 +19,7 @@ import type { BlockRow } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import type { BlockCache, CachedBatch } from "../pools/block-cache.ts";
+import type { ReadLine } from "../pools/read-line.ts";
 import { RowPages } from "../pools/row-pages.ts";
 import type { SlabStores } from "./slab-stores.ts";
 
@@ -38,6 +39,7 @@ type Damage = {
 };
 
 export const blockReaderCounterHelp = {
+  blockReadWaits: "reads of blocks that waited behind those of a fleet that catches up",
   blocksLost: "damaged or missing blocks that readers were told about",
   blocksFetched: "damaged or missing blocks that another replica gave",
   blocksNotReplaced: "of these, blocks that could not be written in the place of the damaged ones",
@@ -80,8 +82,16 @@ export class BlockReader {
     return new RowPages(this.#parts.cache.rowBudget);
   }
 
-  read(stores: SlabStores, structure: Structure, row: BlockRow): TtvBatch | Promise<TtvBatch> {
-    return this.#parts.cache.get(cacheKey(stores, row), () => this.#load(stores, structure, row));
+  /** With `line` it takes its turn there, unless it is in the cache or being read. */
+  read(
+    stores: SlabStores,
+    structure: Structure,
+    row: BlockRow,
+    line?: ReadLine,
+  ): TtvBatch | Promise<TtvBatch> {
+    return this.#parts.cache.get(cacheKey(stores, row), () =>
+      this.#load(stores, structure, row, line),
+    );
   }
 
   readUncached(stores: SlabStores, structure: Structure, row: BlockRow): Promise<TtvBatch> {
@@ -98,8 +108,14 @@ export class BlockReader {
     return "reason" in found ? undefined : found;
   }
 
-  async #load(stores: SlabStores, structure: Structure, row: BlockRow): Promise<CachedBatch> {
-    const found = await readBlock(stores, structure, row);
+  async #load(
+    stores: SlabStores,
+    structure: Structure,
+    row: BlockRow,
+    line?: ReadLine,
+  ): Promise<CachedBatch> {
+    const read = () => readBlock(stores, structure, row);
+    const found = await (line === undefined ? read() : line.run(row.lastTimeUs, read));
     if (!("reason" in found)) return found;
     const { bytes, reason } = found;
     const quarantinePath = bytes === undefined ? undefined : await this.#keep(stores, row, bytes);

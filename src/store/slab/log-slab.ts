@@ -27,6 +27,7 @@ import { LostBatch } from "../layout/lost-batch.ts";
 import { type BlockMemory, OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
+import { ReadLine } from "../pools/read-line.ts";
 import type { RowPages } from "../pools/row-pages.ts";
 import type { BatchRef, BatchWindow, SlabSource } from "../pools/source.ts";
 import type { RunSpan, TtvRunSource, TtvSource } from "../types.ts";
@@ -115,6 +116,7 @@ export class LogSlab implements SlabSource {
   #cancelGather: Cancel | undefined;
   #topics: TopicWrite[] = [];
   readonly #lastWrittenUs = new Map<number, number>();
+  readonly #readLine: ReadLine;
   readonly #rowPages: RowPages;
   /** Answers that came from them. */
   #knownCount = 0;
@@ -142,6 +144,7 @@ export class LogSlab implements SlabSource {
     this.#hasWindows = hasWindows(span.layout);
     this.#lts = parts.lts;
     this.#rowPages = parts.reader.createRowPages();
+    this.#readLine = new ReadLine(parts.reader.counters, parts.onUsed);
   }
 
   // -------------------------------------------------------------- what is learned
@@ -451,13 +454,14 @@ export class LogSlab implements SlabSource {
     return afterUs >= this.#windowedUs ? this.#lastWindow() : this.#windowOnDisk(afterUs);
   }
 
-  read(stream: number, row: BlockRow): TtvBatch | Promise<TtvBatch> {
+  read(stream: number, row: BlockRow, isSelective = false): TtvBatch | Promise<TtvBatch> {
     const gap = gapOf(row);
     if (gap !== undefined) return new LostBatch(row, gap);
     const loading = this.ready();
-    if (loading !== undefined) return loading.then(() => this.read(stream, row));
+    if (loading !== undefined) return loading.then(() => this.read(stream, row, isSelective));
     this.#parts.onUsed();
-    return this.#parts.reader.read(this.#parts.stores, this.structureOf(stream), row);
+    const line = isSelective ? this.#readLine : undefined;
+    return this.#parts.reader.read(this.#parts.stores, this.structureOf(stream), row, line);
   }
 
   /** Like `read`, for one who looks at everything once: nothing is pushed out of the cache. */
