@@ -37,6 +37,7 @@ async function metricsOfNode() {
   );
   try {
     const response = await fetch(`http://127.0.0.1:${running.admin.port}/metrics`);
+    if (!response.ok) throw new Error(`/metrics answered ${response.status}`);
     return await response.text();
   } finally {
     await running.close();

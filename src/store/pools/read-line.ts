@@ -15,7 +15,7 @@ const fairEvery = 4;
 type Waiting = { readonly timeUs: number; readonly start: () => void };
 
 export class ReadLine {
-  readonly #counters: { blockReadWaits: number };
+  readonly #counters: { fleetReadWaits: number };
   readonly #onStart: () => void;
   /** The same twice: as they came, and by the times of their blocks. */
   readonly #byArrival = new Set<Waiting>();
@@ -24,7 +24,7 @@ export class ReadLine {
   #picks = 0;
 
   /** `onStart`: one that has waited begins. */
-  constructor(counters: { blockReadWaits: number }, onStart: () => void) {
+  constructor(counters: { fleetReadWaits: number }, onStart: () => void) {
     this.#counters = counters;
     this.#onStart = onStart;
   }
@@ -32,7 +32,7 @@ export class ReadLine {
   /** Runs `read`, of the block that ends at `timeUs`, now or in its turn. */
   run<T>(timeUs: number, read: () => Promise<T>): Promise<T> {
     if (this.#underway < lineReadsMax) return this.#start(read);
-    this.#counters.blockReadWaits++;
+    this.#counters.fleetReadWaits++;
     return new Promise((resolve) => {
       const waiting = { timeUs, start: () => resolve(this.#start(read)) };
       this.#byArrival.add(waiting);

@@ -39,7 +39,7 @@ type Damage = {
 };
 
 export const blockReaderCounterHelp = {
-  blockReadWaits: "reads of blocks that waited behind those of a fleet that catches up",
+  fleetReadWaits: "reads of blocks that waited behind those of a fleet that catches up",
   blocksLost: "damaged or missing blocks that readers were told about",
   blocksFetched: "damaged or missing blocks that another replica gave",
   blocksNotReplaced: "of these, blocks that could not be written in the place of the damaged ones",

@@ -8,7 +8,7 @@ import { StoreMachine } from "../../support/store-machine.ts";
 
 /** All its places are taken, by reads that never end but for one. */
 function fullLine() {
-  const [counters, onStart] = [{ blockReadWaits: 0 }, vi.fn()];
+  const [counters, onStart] = [{ fleetReadWaits: 0 }, vi.fn()];
   const line = new ReadLine(counters, onStart);
   for (let n = 1; n < lineReadsMax; n++) void line.run(0, () => new Promise(() => undefined));
   void line.run(0, async () => undefined);
@@ -21,7 +21,7 @@ test("the oldest block goes first, and every fourth is the one that has waited l
   const times = [90, 80, 7, 6, 5, 5, 3, 2, 1];
   await Promise.all(times.map((timeUs) => line.run(timeUs, async () => begun.push(timeUs))));
   expect(begun).toEqual([1, 2, 3, 90, 5, 5, 6, 80, 7]);
-  expect([counters.blockReadWaits, onStart.mock.calls.length]).toEqual([9, 9]);
+  expect([counters.fleetReadWaits, onStart.mock.calls.length]).toEqual([9, 9]);
 });
 
 test("a read that fails tells its own reader, and leaves its place", async () => {
