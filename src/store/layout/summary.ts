@@ -70,7 +70,7 @@ export function mayHave(summary: Uint8Array, { words, numbers }: SummaryKeys): b
   return true;
 }
 
-/** The same for who asks few summaries. */
+/** The same with keys that are made anew. */
 export function mayMatch(summary: Uint8Array, residual: Residual): boolean {
   return mayHave(summary, summaryKeysOf(residual));
 }

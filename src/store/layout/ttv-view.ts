@@ -42,7 +42,7 @@ export interface TtvBatch {
   publisher(publisherId: number): string;
   /** The topic, where the batch remembers those that were asked for; `topicAt` is what readers call. */
   topic?(topicId: number, structure: Structure): string;
-  /** The first TTV of a topic from `from` on, or -1; where the batch finds that faster than a loop. */
+  /** The first TTV of a topic from `from` on, or -1. A batch that has this also finds words by hash. */
   indexOfTopic?(topicId: number, from: number): number;
   /** The ids of the topics that match, ascending. `matchTopics` is what readers call. */
   matchVarying(pattern: ResidualPattern): readonly number[];

@@ -337,7 +337,7 @@ export class ShardCursor {
       return ref.batch;
     }
     const batch =
-      this.#takeAhead(head, ref.row) ?? slab.read(head.stream, ref.row, !head.wants.isWhole);
+      this.#takeAhead(head, ref.row) ?? slab.read(head.stream, ref.row, head.wants.topics);
     this.#readAhead(slab, head, ref.row);
     if (batch instanceof Promise) {
       return batch.then((view) => {
@@ -426,7 +426,7 @@ const wantsNothing = (): readonly MissingWant[] => [];
 /** Many streams, and all that is in them. */
 function isWide(heads: ReadonlyMap<number, Head>, wideStreamsMin: number): boolean {
   if (heads.size < wideStreamsMin) return false;
-  for (const { wants } of heads.values()) if (!wants.isWhole) return false;
+  for (const { wants } of heads.values()) if (wants.topics === "some") return false;
   return true;
 }
 
@@ -445,7 +445,7 @@ function queueKnown(
 }
 
 function beginRead(slab: SlabSource, { stream, wants }: Head, row: BlockRow): BlockAhead {
-  const batch = slab.read(stream, row, !wants.isWhole);
+  const batch = slab.read(stream, row, wants.topics);
   const ahead: BlockAhead = { row, batch };
   // A fault is told to whoever waits for it; a cursor that is let go has nobody who does.
   if (batch instanceof Promise) {

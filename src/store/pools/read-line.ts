@@ -5,11 +5,13 @@
 //
 // Keeps: every fourth read is the one that has waited longest, so that none waits for ever. The cache
 // asks for a block once, so a line is no longer than its slab has blocks.
+// REQUIRES: no two blocks end at the same time, as in a slab.
 
 import { firstAfter } from "../core/by-time.ts";
 
 /** Under way at once: what one reader reads ahead in a stream. */
 export const lineReadsMax = 8;
+/** With sixteen a fleet read no fewer blocks. */
 const fairEvery = 4;
 
 type Waiting = { readonly timeUs: number; readonly start: () => void };
@@ -40,22 +42,27 @@ export class ReadLine {
     });
   }
 
+  /** Somebody who stands in no line needs this block too: if its read waits, it begins now. */
+  hurry(timeUs: number): void {
+    const waiting = this.#byTime[firstAfter(this.#byTime, timeUs - 1, timeOf)];
+    if (waiting?.timeUs === timeUs) this.#admit(waiting);
+  }
+
   #start<T>(read: () => Promise<T>): Promise<T> {
     this.#underway++;
     return read().finally(() => {
-      this.#underway--;
-      this.#startNext();
+      if (--this.#underway >= lineReadsMax) return;
+      const [next] = ++this.#picks % fairEvery === 0 ? this.#byArrival : this.#byTime;
+      if (next !== undefined) this.#admit(next);
     });
   }
 
-  #startNext(): void {
-    const [next] = ++this.#picks % fairEvery === 0 ? this.#byArrival : this.#byTime;
-    if (next === undefined) return;
-    this.#byArrival.delete(next);
-    const from = firstAfter(this.#byTime, next.timeUs - 1, timeOf);
-    this.#byTime.splice(this.#byTime.indexOf(next, from), 1);
+  #admit(waiting: Waiting): void {
+    this.#byArrival.delete(waiting);
+    const from = firstAfter(this.#byTime, waiting.timeUs - 1, timeOf);
+    this.#byTime.splice(this.#byTime.indexOf(waiting, from), 1);
     this.#onStart();
-    next.start();
+    waiting.start();
   }
 }
 

@@ -24,6 +24,9 @@ export type BatchWindow = {
   readonly refs: ReadonlyArray<readonly [stream: number, ref: BatchRef]>;
 };
 
+/** Of the topics of a stream. Who wants some reads in a line (read-line.ts). */
+export type Wanted = "all" | "some";
+
 export interface SlabSource {
   readonly generation: number;
   /** Exclusive lower and inclusive upper commit time; the current one ends at infinity. */
@@ -39,8 +42,7 @@ export interface SlabSource {
    * where the slab has no windows.
    */
   windowAfter?(afterUs: number): BatchWindow | Promise<BatchWindow> | undefined;
-  /** `isSelective`: its reader wants only some topics of the stream. */
-  read(stream: number, row: BlockRow, isSelective?: boolean): TtvBatch | Promise<TtvBatch>;
+  read(stream: number, row: BlockRow, wanted?: Wanted): TtvBatch | Promise<TtvBatch>;
 }
 
 /** Times above `afterUs` up to `untilUs`, which is applied. */

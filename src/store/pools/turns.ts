@@ -30,7 +30,7 @@ const readTtvs = 128;
 /** A cursor, and a write to its client. */
 const wakeTtvs = 64;
 
-/** Of a break for connections: fewer turns than stay short for publishers (broker/portions.ts). */
+/** Of a break for connections. Behind sixteen, publishers are read in full (broker/portions.ts). */
 const breakTurnsMax = 12;
 const breakMsMax = 2;
 

@@ -8,6 +8,7 @@ import { FilterTrie } from "../../topic/index.ts";
 import type { Residual } from "../core/structure.ts";
 import { mayHave, type SummaryKeys, summaryKeysOf } from "../layout/summary.ts";
 import { matchTopics, type TtvBatch } from "../layout/ttv-view.ts";
+import type { Wanted } from "./source.ts";
 
 /** A filter, as far as the stream leaves it open. It matches above `startUs`, up to `lastMatchUs`. */
 export type Want = {
@@ -17,8 +18,9 @@ export type Want = {
   readonly lastMatchUs: () => number;
 };
 
-/** A trie is faster above so many filters, and above one for so many topics of the batch. */
+/** Above so many filters a trie is faster. */
 const scannedWantsMax = 8;
+/** In a batch that is searched: so many topics in a trie cost more than a filter by itself. */
 const topicsForWant = 8;
 
 /** Filters that match a topic. Within a batch the same filters are the same object. */
@@ -121,17 +123,21 @@ export class BatchMatches {
 }
 
 export class StreamWants {
-  /** There is nothing that a summary could leave out. */
-  isWhole = false;
   readonly #wants: Want[] = [];
   #trie: FilterTrie<Want> | undefined;
   #keys: SummaryKeys[] | undefined;
   #lastMatchUs = 0;
+  #topics: Wanted = "some";
+
+  /** "all": there is nothing that a summary could leave out. */
+  get topics(): Wanted {
+    return this.#topics;
+  }
 
   /** REQUIRES: nothing was matched yet. */
   add(want: Want): void {
     this.#wants.push(want);
-    this.isWhole ||= want.residual === "all";
+    if (want.residual === "all") this.#topics = "all";
   }
 
   /** Asked anew before each yes: a loss that a read has just found counts as a later match. */
@@ -152,8 +158,8 @@ export class StreamWants {
   /** Of the topics that it has now. */
   match(batch: TtvBatch): BatchMatches {
     const matches = new BatchMatches(batch.topicCount);
-    const isMany = this.#wants.length > Math.max(scannedWantsMax, batch.topicCount / topicsForWant);
-    if (isMany) this.#lookUp(batch, matches);
+    const searchedMax = batch.indexOfTopic === undefined ? 0 : batch.topicCount / topicsForWant;
+    if (this.#wants.length > Math.max(scannedWantsMax, searchedMax)) this.#lookUp(batch, matches);
     else this.#scan(batch, matches);
     return matches;
   }

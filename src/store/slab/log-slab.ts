@@ -29,7 +29,7 @@ import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
 import { ReadLine } from "../pools/read-line.ts";
 import type { RowPages } from "../pools/row-pages.ts";
-import type { BatchRef, BatchWindow, SlabSource } from "../pools/source.ts";
+import type { BatchRef, BatchWindow, SlabSource, Wanted } from "../pools/source.ts";
 import type { RunSpan, TtvRunSource, TtvSource } from "../types.ts";
 import type { BlockReader } from "./block-reader.ts";
 import { hasWindows } from "./layouts.ts";
@@ -144,7 +144,9 @@ export class LogSlab implements SlabSource {
     this.#hasWindows = hasWindows(span.layout);
     this.#lts = parts.lts;
     this.#rowPages = parts.reader.createRowPages();
-    this.#readLine = new ReadLine(parts.reader.counters, parts.onUsed);
+    this.#readLine = new ReadLine(parts.reader.counters, () => {
+      if (!this.#closed) parts.onUsed();
+    });
   }
 
   // -------------------------------------------------------------- what is learned
@@ -454,13 +456,14 @@ export class LogSlab implements SlabSource {
     return afterUs >= this.#windowedUs ? this.#lastWindow() : this.#windowOnDisk(afterUs);
   }
 
-  read(stream: number, row: BlockRow, isSelective = false): TtvBatch | Promise<TtvBatch> {
+  read(stream: number, row: BlockRow, wanted: Wanted = "all"): TtvBatch | Promise<TtvBatch> {
     const gap = gapOf(row);
     if (gap !== undefined) return new LostBatch(row, gap);
     const loading = this.ready();
-    if (loading !== undefined) return loading.then(() => this.read(stream, row, isSelective));
+    if (loading !== undefined) return loading.then(() => this.read(stream, row, wanted));
     this.#parts.onUsed();
-    const line = isSelective ? this.#readLine : undefined;
+    if (wanted === "all") this.#readLine.hurry(row.lastTimeUs);
+    const line = wanted === "some" ? this.#readLine : undefined;
     return this.#parts.reader.read(this.#parts.stores, this.structureOf(stream), row, line);
   }
 

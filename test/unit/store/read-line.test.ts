@@ -33,7 +33,28 @@ test("a read that fails tells its own reader, and leaves its place", async () =>
   expect(await Promise.allSettled(reads)).toMatchObject([{ status: "rejected" }, { value: "yes" }]);
 });
 
-test("a fleet that is spread over a backlog beyond the cache comes together", async () => {
+test("a line that has been full has all its places again", async () => {
+  const counters = { fleetReadWaits: 0 };
+  const line = new ReadLine(counters, () => undefined);
+  for (const count of [lineReadsMax + 1, lineReadsMax]) {
+    await Promise.all(Array.from({ length: count }, (_, n) => line.run(n, async () => n)));
+    expect(counters.fleetReadWaits).toBe(1);
+  }
+});
+
+test("a read that is hurried begins at once, and makes no place for another", async () => {
+  const line = new ReadLine({ fleetReadWaits: 0 }, () => undefined);
+  for (let n = 0; n < lineReadsMax; n++) void line.run(n, () => new Promise(() => undefined));
+  const begun: number[] = [];
+  const [, hurried] = [10, 20, 30].map((timeUs) =>
+    line.run(timeUs, async () => begun.push(timeUs)),
+  );
+  for (const timeUs of [15, 20, 20, 99]) line.hurry(timeUs);
+  await hurried;
+  expect(begun).toEqual([20]);
+});
+
+test("a fleet that is spread over a backlog beyond the cache comes together; who wants all is in no line", async () => {
   const m = new StoreMachine({ seed: 1, store: { shards: 1, blockCacheBytesMax: 4 << 20 } });
   const { store } = await m.boot();
   const random = new SeededRandom(1);
@@ -65,4 +86,11 @@ test("a fleet that is spread over a backlog beyond the cache comes together", as
   }
   // Read as they are asked for, it is 1,779.
   expect(store.blockCache.counters.blocksRead).toBeLessThan(400);
+
+  using run = vi.spyOn(ReadLine.prototype, "run");
+  using hurry = vi.spyOn(ReadLine.prototype, "hurry");
+  const whole = new Reader(store, ["d/#", "d/7"], new Map(), { headBytes: 1 });
+  await m.clock.advance(60_000);
+  expect(whole.received).toHaveLength(sent.length);
+  expect([run.mock.calls.length, hurry.mock.calls.length > 0]).toEqual([0, true]);
 });

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
-import type { Residual } from "../../../src/store/core/structure.ts";
+import type { ResidualPattern } from "../../../src/store/core/structure.ts";
 import { mayMatch, summarize, summaryBytesMax } from "../../../src/store/layout/summary.ts";
-import { matchTopics, type TtvBatch } from "../../../src/store/layout/ttv-view.ts";
+import type { TtvBatch } from "../../../src/store/layout/ttv-view.ts";
 import { blockOf, makeTtv } from "./blocks.ts";
 
 /** Blocks of 256 TTVs over `hosts` hosts with 4 units each, as messages would arrive. */
@@ -18,9 +18,12 @@ const blocks = (count: number, hosts: number): TtvBatch[] => {
 };
 
 /** Blocks read, and of them blocks with a match. */
-const readCounts = (batches: TtvBatch[], residual: Residual): [read: number, hit: number] => {
+const readCounts = (
+  batches: TtvBatch[],
+  residual: ResidualPattern,
+): [read: number, hit: number] => {
   const read = batches.filter((batch) => mayMatch(summarize(batch), residual));
-  return [read.length, read.filter((batch) => matchTopics(batch, residual).length > 0).length];
+  return [read.length, read.filter((batch) => batch.matchVarying(residual).length > 0).length];
 };
 
 describe("summary", () => {
