@@ -11,7 +11,7 @@ import { firstAfter } from "../core/by-time.ts";
 
 /** Under way at once: what one reader reads ahead in a stream. */
 export const lineReadsMax = 8;
-/** With sixteen a fleet read no fewer blocks. */
+/** With sixteen a fleet was hardly quicker. */
 const fairEvery = 4;
 
 type Waiting = { readonly timeUs: number; readonly start: () => void };
