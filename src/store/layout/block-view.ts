@@ -15,8 +15,11 @@ export class Texts {
   readonly bounds: Uint32Array;
   /** Made when the first is asked for: a reader that counts asks for none. */
   #texts: Array<string | undefined> | undefined;
-  /** Ids from 1, by hash, with open addressing. Made when the first is looked for. */
-  #slots: Uint32Array | undefined;
+  /**
+   * Ids from 1: behind each the next of its bucket, then the first of each bucket. Made when the first is
+   * looked for. Chained, so that words that were chosen to collide do not make that quadratic.
+   */
+  #links: Uint32Array | undefined;
 
   constructor(bytes: Buffer, bounds: Uint32Array) {
     this.bytes = bytes;
@@ -35,26 +38,24 @@ export class Texts {
   }
 
   idOf(text: string): number | undefined {
+    const { count } = this;
+    if (count === 0) return undefined;
     const wanted = Buffer.from(text);
-    this.#slots ??= this.#hashAll();
-    const slots = this.#slots;
-    let slot = hashBytes32(wanted) % slots.length;
-    for (; slots[slot] !== 0; slot = (slot + 1) % slots.length) {
-      const id = (slots[slot] as number) - 1;
-      if (this.#is(id, wanted)) return id;
-    }
-    return undefined;
+    this.#links ??= this.#hashAll();
+    let link = this.#links[count + (hashBytes32(wanted) % count)] as number;
+    while (link > 0 && !this.#is(link - 1, wanted)) link = this.#links[link - 1] as number;
+    return link > 0 ? link - 1 : undefined;
   }
 
   #hashAll(): Uint32Array {
     const { bytes, bounds, count } = this;
-    const slots = new Uint32Array(2 * count + 1);
+    const links = new Uint32Array(2 * count);
     for (let id = 0; id < count; id++) {
-      let slot = hashBytes32(bytes, 0, bounds[2 * id], bounds[2 * id + 1]) % slots.length;
-      while (slots[slot] !== 0) slot = (slot + 1) % slots.length;
-      slots[slot] = id + 1;
+      const bucket = count + (hashBytes32(bytes, 0, bounds[2 * id], bounds[2 * id + 1]) % count);
+      links[id] = links[bucket] as number;
+      links[bucket] = id + 1;
     }
-    return slots;
+    return links;
   }
 
   #is(id: number, wanted: Buffer): boolean {
@@ -62,8 +63,9 @@ export class Texts {
     const start = bounds[2 * id] as number;
     if ((bounds[2 * id + 1] as number) - start !== wanted.length) return false;
     // Words differ at their ends more often than at their beginnings.
-    for (let at = wanted.length - 1; at >= 0; at--)
+    for (let at = wanted.length - 1; at >= 0; at--) {
       if (bytes[start + at] !== wanted[at]) return false;
+    }
     return true;
   }
 }
@@ -227,8 +229,9 @@ export class BlockView implements TtvBatch {
       last = Math.min(last, this.#wordSpans[2 * id + 1] as number);
     }
     const match: number[] = [];
-    for (let topic = first; topic <= last; topic++)
+    for (let topic = first; topic <= last; topic++) {
       if (this.#topicMatches(topic, ids)) match.push(topic);
+    }
     return match;
   }
 
