@@ -16,7 +16,7 @@ export class Texts {
   /** Made when the first is asked for: a reader that counts asks for none. */
   #texts: Array<string | undefined> | undefined;
   /**
-   * Ids from 1: behind each the next of its bucket, then the first of each bucket. Made when the first is
+   * Ids from 1: behind each the next of its bucket, then the first of each bucket. Made when one is
    * looked for. Chained, so that words that were chosen to collide do not make that quadratic.
    */
   #links: Uint32Array | undefined;
