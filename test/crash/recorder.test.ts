@@ -86,7 +86,12 @@ describe("the recorder", () => {
       while (marks() < 50) await new Promise((done) => setTimeout(done, 20));
       child.kill("SIGKILL");
       await exited;
-      expect(compareImages(readImage(root), wholeImage(recording))).toEqual([]);
+      // A call is recorded behind it: the kill may come between the two.
+      const [written, recorded] = [readImage(root), wholeImage(recording)].map((image) =>
+        [...journalLines(image)].sort((a, b) => a - b),
+      );
+      expect([written, written!.slice(0, -1)]).toContainEqual(recorded);
+      expect(recorded!.length).toBeGreaterThanOrEqual(marks());
     });
   });
 });
