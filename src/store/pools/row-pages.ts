@@ -43,6 +43,8 @@ export class RowPages {
   readonly #budget: RowPageBudget;
   /** By stream, in the order of `afterUs`. They may overlap. */
   #pages = new Map<number, Page[]>();
+  /** By stream: the lowest time above which a look-up found no row. */
+  readonly #endsUs = new Map<number, number>();
   /** Where the last answer was found. */
   #rows: readonly BlockRow[] = [];
   #at = 0;
@@ -69,7 +71,21 @@ export class RowPages {
     return this.#rows[this.#at];
   }
 
+  /** The stream had no row above this when it was looked up; infinite where that is not known. */
+  endUsOf(stream: number): number {
+    return this.#endsUs.get(stream) ?? Number.POSITIVE_INFINITY;
+  }
+
+  /** Keeps what `lookUp` finds above `afterUs`, unless all is forgotten meanwhile. */
+  async keep(stream: number, afterUs: number, lookUp: Promise<BlockRow[]>): Promise<BlockRow[]> {
+    const pages = this.#pages;
+    const rows = await lookUp;
+    if (pages === this.#pages) this.add(stream, afterUs, rows);
+    return rows;
+  }
+
   add(stream: number, afterUs: number, rows: readonly BlockRow[]): void {
+    if (rows.length === 0) this.#endsUs.set(stream, Math.min(afterUs, this.endUsOf(stream)));
     // Another reader may have asked at the same time.
     if (rows.length === 0 || this.#search(stream, afterUs) !== undefined) return;
     const [byStream, page] = [this.#pages, { afterUs, rows }];
@@ -89,6 +105,7 @@ export class RowPages {
   /** Their memory is free when their turn has come. */
   forget(): void {
     this.#pages = new Map();
+    this.#endsUs.clear();
     this.#rows = [];
   }
 }

@@ -46,8 +46,6 @@ const batchBlocksMax = 32;
 const gatherMs = 100;
 const gatherBytesMax = 512 * 1024;
 const corruptRow = "STORE_ROW_CORRUPT";
-/** Rows of a slab without windows that are sorted in memory: some 200 MB. */
-const sortedRowsMax = 2_000_000;
 /** Index rows looked up at once. */
 const rowPageCount = 64;
 
@@ -435,7 +433,7 @@ export class LogSlab implements SlabSource {
   }
 
   next(stream: number, afterUs: number): BatchRef | undefined | Promise<BatchRef | undefined> {
-    const writtenUs = this.#lastWrittenUs.get(stream) ?? this.#openedUs;
+    const writtenUs = this.#writtenUs(stream);
     if (afterUs >= writtenUs) return this.#nextInMemory(stream, afterUs);
     this.#parts.onUsed();
     const row = this.known(stream, afterUs);
@@ -501,17 +499,7 @@ export class LogSlab implements SlabSource {
   async *windows(): AsyncGenerator<Window> {
     this.#parts.onUsed();
     const { stores } = this.#parts;
-    if (!this.#hasWindows) {
-      const rows: BlockRow[] = [];
-      await stores.scanRows((row) => {
-        if (rows.length >= sortedRowsMax) {
-          throw storeErrors.limitReached({ limit: "blocks of an old layout", max: sortedRowsMax });
-        }
-        rows.push(plainRow(row));
-      });
-      yield* windowsOf(rows, 1);
-      return;
-    }
+    if (!this.#hasWindows) return yield* windowsOf(await stores.listRows(), 1);
     for (let afterUs = 0; ; ) {
       const window = await stores.windowAfter(afterUs);
       if (window === undefined) return;
@@ -558,6 +546,12 @@ export class LogSlab implements SlabSource {
     return { untilUs: this.untilUs, refs };
   }
 
+  /** All of the stream above this is in memory. */
+  #writtenUs(stream: number): number {
+    const lastUs = this.#lastWrittenUs.get(stream);
+    return lastUs ?? Math.min(this.#openedUs, this.#rowPages.endUsOf(stream));
+  }
+
   async #nextOnDisk(
     stream: number,
     afterUs: number,
@@ -566,17 +560,15 @@ export class LogSlab implements SlabSource {
     const [row] = await this.#rowsAfter(stream, afterUs, writtenUs);
     if (row !== undefined) return { kind: "disk", row };
     // Blocks may have left memory for the disk while the disk was read.
-    const nowWrittenUs = this.#lastWrittenUs.get(stream) ?? this.#openedUs;
-    if (nowWrittenUs > writtenUs) return this.next(stream, afterUs);
+    if (this.#writtenUs(stream) > writtenUs) return this.next(stream, afterUs);
     return this.#nextInMemory(stream, afterUs);
   }
 
   /** Where the rows cannot be read, one in their place says how many TTVs they led to at most. */
   async #rowsAfter(stream: number, afterUs: number, writtenUs: number): Promise<BlockRow[]> {
     try {
-      const rows = await this.#parts.stores.rowsAfter(stream, afterUs, rowPageCount);
-      this.#rowPages.add(stream, afterUs, rows);
-      return rows;
+      const lookUp = this.#parts.stores.rowsAfter(stream, afterUs, rowPageCount);
+      return await this.#rowPages.keep(stream, afterUs, lookUp);
     } catch (error) {
       const isDamaged = isCodedError(error, "KV_CORRUPT") || isCodedError(error, corruptRow);
       if (!isDamaged) throw error;

@@ -13,6 +13,7 @@ import {
 } from "../../kv/index.ts";
 import { type CopyPage, readPage, type SlabStoreName } from "../copies/copy-source.ts";
 import { type DurableKv, kvCounterHelp } from "../durable-kv.ts";
+import { storeErrors } from "../errors.ts";
 import {
   type BlockRow,
   type BlockWrite,
@@ -20,7 +21,7 @@ import {
   encodeBlockKey,
   encodeBlockRow,
 } from "../layout/index-row.ts";
-import { decodeWindowPart, type Window } from "../layout/window.ts";
+import { decodeWindowPart, plainRow, type Window } from "../layout/window.ts";
 import { rowCacheCounterHelp } from "../map/row-cache.ts";
 import {
   blockRowKey,
@@ -37,6 +38,8 @@ import type { Rest } from "./slab-sizes.ts";
 
 /** Parts of windows read at once: few windows have more than one. */
 const windowPartsAhead = 2;
+/** Of a slab without windows, which are sorted in memory: some 200 MB. */
+const listedRowsMax = 2_000_000;
 
 /**
  * With so much of its blocks being read, further reads wait in order. Four times what a cursor reads
@@ -156,9 +159,15 @@ export class SlabStores {
     });
   }
 
-  /** Every row of a block or gap, stream by stream. */
-  scanRows(visit: (row: BlockRow) => void): Promise<void> {
-    return this.#read(({ index }) => scanBlockRows(index, visit));
+  /** Every row of a block or gap, without summaries. @throws STORE_LIMIT_REACHED. */
+  async listRows(): Promise<BlockRow[]> {
+    const rows: BlockRow[] = [];
+    const collect = (row: BlockRow): void => {
+      if (rows.push(plainRow(row)) <= listedRowsMax) return;
+      throw storeErrors.limitReached({ limit: "blocks of an old layout", max: listedRowsMax });
+    };
+    await this.#read(({ index }) => scanBlockRows(index, collect));
+    return rows;
   }
 
   /** Resolves with what an opening may hold against the stores from now on. */

@@ -78,3 +78,41 @@ test("bodies of one stream that are fetched together share a look-up", async () 
   expect(bodies.map((ttv) => String(ttv?.frame))).toEqual(reader.values);
   expect(store.slabCounters.rowSeeks).toBe(1);
 });
+
+test("the end of a stream is forgotten with the pages, also while it is looked up", async () => {
+  const pages = new RowPages(new RowPageBudget({ rowPagesEvicted: 0 }));
+  for (const afterUs of [7, 5, 9]) await pages.keep(0, afterUs, Promise.resolve([]));
+  expect([pages.endUsOf(0), pages.endUsOf(1)]).toEqual([5, Infinity]);
+  const late = pages.keep(1, 5, Promise.resolve([]));
+  pages.forget();
+  await late;
+  expect([pages.endUsOf(0), pages.endUsOf(1)]).toEqual([Infinity, Infinity]);
+});
+
+test("behind a start the end of a stream is looked up once, and what is written later is found", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  let { store } = await m.boot();
+  const sent: string[] = [];
+  const sendToEach = async (): Promise<void> => {
+    for (const site of "abcde") {
+      sent.push(`${sent.length}`);
+      await m.clock.complete(append(store, appendRequest(`${site}/d`, sent.at(-1)!)));
+    }
+  };
+  const seeksOfReader = async (): Promise<number> => {
+    const before = store.slabCounters.rowSeeks;
+    const reader = new Reader(store, ["+/d"], new Map());
+    await m.clock.advance(1000);
+    expect(reader.values).toEqual(sent);
+    return store.slabCounters.rowSeeks - before;
+  };
+  await sendToEach();
+  await m.clock.complete(store.checkpoint());
+  m.kill();
+  ({ store } = await m.boot());
+  expect([await seeksOfReader(), await seeksOfReader()]).toEqual([9, 0]);
+  await sendToEach();
+  expect(await seeksOfReader()).toBe(0);
+  await m.clock.complete(store.checkpoint());
+  expect(await seeksOfReader()).toBe(5);
+});
