@@ -8,14 +8,14 @@
 // alike. `ratio` is the median over the rounds of a build's CPU to that of the first. One build
 // under two names (`a=X,b=X`) shows the noise. Each is scraped first, as a node in use is.
 
-import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { rmSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokersOf, startBroker } from "./support/brokers.mjs";
 import { logSyncs } from "./support/disk.mjs";
 import { buildLoad, faultsOf, median, runLoad } from "./support/load.mjs";
-import { conditions, has, rested } from "./support/machine.mjs";
+import { conditions, cpuNsOf, has, rested } from "./support/machine.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
 
 const values = readArguments(import.meta.url, {
@@ -30,12 +30,6 @@ const rounds = Math.ceil(Number(values.rounds));
 const cores = cpus().length > 1 && has("taskset") ? { broker: 0, load: 1 } : {};
 
 const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
-
-/** Of all its threads; mqttload stops counting when its load ends. */
-function cpuNsOf({ pid }) {
-  const nsOf = (thread) => parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`), 10);
-  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nsOf(thread), 0);
-}
 
 /** With what the load has left it to do. */
 async function cpuOfRun(broker, args, name) {

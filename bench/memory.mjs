@@ -10,11 +10,12 @@
 // as much of that whatever it has read: so `furtherBytesEach` is of those made since the line before.
 // `startMs` is how long that start took, by the node's own `ready` line.
 
-import { rmSync, writeFileSync } from "node:fs";
+import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { saveLines, say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, runLoad } from "./support/load.mjs";
 import { conditions, rested } from "./support/machine.mjs";
 
@@ -29,12 +30,6 @@ const sessionsEach = 5000;
 let runNumber = 0;
 /** Of the last start. */
 let banner = "";
-const lines = [];
-
-function say(line) {
-  lines.push(JSON.stringify(line));
-  process.stdout.write(`${lines.at(-1)}\n`);
-}
 
 async function load(broker, args) {
   runNumber++;
@@ -118,6 +113,4 @@ await idleConnections("idle connections", count, []);
 await idleConnections("the same with durable sessions", count, ["-c", "0", "-f", "%RUN/%i"]);
 rmSync(dir, { recursive: true, force: true });
 await sessionsAway(values.sessions.split(",").map(Number));
-if (values.save !== undefined) {
-  writeFileSync(new URL(`results/${values.save}.json`, import.meta.url), `${lines.join("\n")}\n`);
-}
+saveLines(values.save);

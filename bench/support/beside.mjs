@@ -4,11 +4,12 @@
 
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Worker } from "node:worker_threads";
 import { wantedBy, workDir } from "./arguments.mjs";
 import { brokerOf, freePort, startBroker } from "./brokers.mjs";
+import { saveLines, say } from "./lines.mjs";
 import { conditions } from "./machine.mjs";
 import { pausesIn, probeArgs } from "./pause-report.mjs";
 
@@ -24,11 +25,6 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
   const isWanted = wantedBy(values.only, scenarios);
   const build = brokerOf(values.broker);
   const dir = await workDir(values.dir);
-  const lines = [];
-  const say = (line) => {
-    lines.push(JSON.stringify(line));
-    console.log(lines.at(-1));
-  };
   say({ bench, ...sizes, ...(await conditions(dir)) });
   for (const scenario of scenarios.filter(({ name }) => isWanted(name))) {
     const listenerPort = scenario.listener && (await freePort());
@@ -38,11 +34,7 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
     const figures = await measure(build, { dir: join(dir, scenario.name), extra }, loadOf);
     say({ scenario: scenario.name, ...figures });
   }
-  if (values.save === undefined) return;
-  writeFileSync(
-    new URL(`../results/${values.save}.json`, import.meta.url),
-    `${lines.join("\n")}\n`,
-  );
+  saveLines(values.save);
 }
 
 /** A second listener. The certificate of `tls` is made by openssl. */

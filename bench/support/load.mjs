@@ -17,9 +17,10 @@ export function buildLoad() {
 
 /**
  * One run against a broker. `%RUN` in `args` stands for `name`: client ids and topics never meet those
- * of another run on the same broker. `within`: a command that runs it. Resolves with mqttload's result.
+ * of another run on the same broker. `within`: a command that runs it. Resolves with mqttload's result;
+ * with undefined where `signal` has ended it.
  */
-export async function runLoad(args, { broker, core, name, timeoutS = 60, within = [] }) {
+export async function runLoad(args, { broker, core, name, timeoutS = 60, within = [], signal }) {
   const all = [
     ...args.map((arg) => arg.replace("%RUN", name)),
     ...["-p", String(broker.port), "--pid", String(broker.pid)],
@@ -27,6 +28,7 @@ export async function runLoad(args, { broker, core, name, timeoutS = 60, within 
   ];
   const [command, ...rest] = pinned(core, [...within, program, ...all]);
   const child = spawn(command, rest, { stdio: ["ignore", "pipe", "inherit"] });
+  signal?.addEventListener("abort", () => child.kill());
   let text = "";
   child.stdout.setEncoding("utf8").on("data", (part) => {
     text += part;
@@ -34,6 +36,7 @@ export async function runLoad(args, { broker, core, name, timeoutS = 60, within 
   await new Promise((resolve) => {
     child.once("close", resolve);
   });
+  if (child.killed) return undefined;
   if (text === "") throw new Error(`mqttload ${all.join(" ")} printed nothing`);
   return JSON.parse(text);
 }

@@ -1,7 +1,7 @@
 // The machine: what it is, which cores it has, what its disk is, and how busy it is with others.
 
 import { spawnSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { cpus, loadavg, release, totalmem } from "node:os";
 import { nodeDisk } from "../../dist/base/index.js";
 
@@ -93,4 +93,10 @@ export function pinned(core, command) {
 
 function textOf(command, args) {
   return spawnSync(command, args, { encoding: "utf8" }).stdout?.trim() || undefined;
+}
+
+/** Of all its threads; mqttload stops counting when its load ends. */
+export function cpuNsOf({ pid }) {
+  const nsOf = (thread) => parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`), 10);
+  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nsOf(thread), 0);
 }

@@ -5,6 +5,7 @@
 // other machines read; every wait and every duration uses `elapsedMs`, which never goes back.
 
 import { performance } from "node:perf_hooks";
+import { atEndOfTurn } from "./node-turn.ts";
 
 export type Cancel = () => void;
 
@@ -31,9 +32,7 @@ export const systemClock: Clock = {
   wallUs: createWall(performance, Date.now),
   elapsedMs: () => performance.now(),
   schedule: scheduleTimer,
-  soon: (task) => {
-    setImmediate(task);
-  },
+  soon: atEndOfTurn,
 };
 
 /**

@@ -30,6 +30,7 @@ import {
 import { acceptHandles } from "./node-handles.ts";
 import { ProxyDoor } from "./node-proxy.ts";
 import type { TlsDoor } from "./node-tls.ts";
+import { prolongTurn } from "./node-turn.ts";
 import type { WebSocketDoor } from "./node-websocket.ts";
 
 /**
@@ -71,7 +72,10 @@ const probeAfterMs = 60_000;
 function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
   return new Promise((resolve, reject) => {
     const options = { noDelay: true, keepAlive: true, keepAliveInitialDelay: probeAfterMs };
-    const server = net.createServer(options, (socket) => door.open(socket));
+    const server = net.createServer(options, (socket) => {
+      prolongTurn();
+      door.open(socket);
+    });
     server.once("error", reject);
     server.listen({ ...address, backlog: waitingAcceptsMax }, () => {
       server.off("error", reject);

@@ -280,7 +280,6 @@ export class Broker implements ConnectionOwner {
       return nothing;
     }
     this.counters.connectionsAccepted++;
-    this.#components.store.catchUp?.makeWay();
     const admitted = { transport, terms: this.#guarded(terms), ticket };
     const connection = new ClientConnection(this.#parts, this, admitted);
     this.#connections.add(connection);

@@ -518,11 +518,8 @@ export interface Store {
   readonly room?: { readonly isBusy: boolean } | undefined;
   /** How many TTVs readers have taken while they were behind the tail, since the start. */
   readonly catchUpTtvs?: number | undefined;
-  /**
-   * `behindLine` calls back when those of them that wait for a turn have had it, or at once.
-   * `makeWay`: a client has connected, and they leave some turns to those behind it.
-   */
-  readonly catchUp?: { behindLine(task: () => void): void; makeWay(): void } | undefined;
+  /** `behindLine` calls back when those of them that wait for a turn have had it, or at once. */
+  readonly catchUp?: { behindLine(task: () => void): void } | undefined;
   /** Counts admitted rows of the state that wait for their turn, until that is cancelled, once. */
   expectGrowth?(writes: readonly MapWrite[]): Cancel;
   /** `refusal` for what is published to this topic: databases may have quotas of their own. */

@@ -188,6 +188,15 @@ test("bench memory keeps its lines under the name of --save", async () => {
   expect([code, lines.length]).toEqual([0, 4]);
 });
 
+test("bench arrivals connects clients beside a load, and ends that", async () => {
+  const args = "--brokers flagstone --only pairs --connections 100 --runs 1".split(" ");
+  const { code, lines } = await saved("arrivals", args);
+  expect([code, lines.slice(1)]).toMatchObject([
+    0,
+    [{ scenario: "pairs", rate: expect.any(Number) }],
+  ]);
+});
+
 test("bench:scale runs the first point of every series", { timeout: 300_000 }, async () => {
   const { code, lines, files } = await saved("scale", ["--smoke"]);
   expect(code).toBe(0);

@@ -30,10 +30,6 @@ const readTtvs = 128;
 /** A cursor, and a write to its client. */
 const wakeTtvs = 64;
 
-/** Of a break for connections. Behind sixteen, publishers are read in full (broker/portions.ts). */
-const breakTurnsMax = 12;
-const breakMsMax = 2;
-
 /** How many readers at the tail get a TTV of this size at once: some 20 ms. Others stand in line. */
 export function liveReadersMax(sizeBytes: number): number {
   return Math.ceil((2 * turnTtvsMax) / (wakeTtvs + (sizeBytes >> 10)));
@@ -53,7 +49,6 @@ export class CatchUpTurns {
   #left = turnTtvsMax;
   #leftMs = turnMsMax;
   #isPlanned = false;
-  #isBreakDue = false;
 
   /** `log`: what waits for a sync. */
   constructor(
@@ -131,33 +126,16 @@ export class CatchUpTurns {
     else wake();
   }
 
-  /**
-   * A client has connected, and more may wait to. The loop accepts one in a turn, however long that is:
-   * so some short ones come before the line goes on (docs/decisions/173-fleets-that-catch-up.md).
-   */
-  makeWay(): void {
-    this.#isBreakDue = true;
-  }
-
   #plan(): void {
     if (this.#isPlanned) return;
     this.#isPlanned = true;
     this.#clock.soon(() => {
-      const turns = this.#isBreakDue ? breakTurnsMax : 0;
-      this.#isBreakDue = false;
-      this.#serveBehind(turns, this.#clock.elapsedMs() + breakMsMax);
+      this.#isPlanned = false;
+      this.#left = turnTtvsMax;
+      this.#leftMs = turnMsMax;
+      this.#serve(this.#loaded);
+      this.#serve(this.#line);
     });
-  }
-
-  #serveBehind(turns: number, untilMs: number): void {
-    if (turns > 0 && this.#clock.elapsedMs() < untilMs) {
-      return this.#clock.soon(() => this.#serveBehind(turns - 1, untilMs));
-    }
-    this.#isPlanned = false;
-    this.#left = turnTtvsMax;
-    this.#leftMs = turnMsMax;
-    this.#serve(this.#loaded);
-    this.#serve(this.#line);
   }
 
   #serve(line: Set<Waiter>): void {

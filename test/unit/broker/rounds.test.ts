@@ -350,10 +350,3 @@ test("those who wait for a turn have it before the next round, who holds a block
   await world.advance(1);
   expect(read()).toBe(100);
 });
-
-test("those who catch up make way when a client has connected", async () => {
-  const world = await BrokerWorld.start();
-  const makeWay = vi.spyOn(world.store.catchUp!, "makeWay");
-  await world.connect("c");
-  expect(makeWay).toHaveBeenCalledOnce();
-});

@@ -44,10 +44,10 @@ const heavier: Readonly<Record<string, number>> = {
   acl: 35,
 };
 
-test("the overview loads commander and ten modules", () => {
+test("the overview loads commander and eleven modules", () => {
   const { modules, packages } = loadedBy(["src/cli/entry.ts"]);
   expect([...packages]).toEqual(["commander"]);
-  expect(modules.size).toBeLessThan(11);
+  expect(modules.size).toBeLessThan(12);
 });
 
 // What `start` runs is more than all others together: its first output is that of a running node.

@@ -5,7 +5,6 @@ import {
   liveReadersMax,
   sliceTtvs,
   turnMsMax,
-  turnTtvsMax,
 } from "../../../src/store/pools/turns.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -140,31 +139,17 @@ test("readers whose TTVs are dear share a turn by the clock", async () => {
   expect(readers.map(({ received }) => received.length)).toEqual([500, 500, 500, 500]);
 });
 
-test.each([
-  ["nobody connects", 0, 0, [1, 1, 1]],
-  ["a client connects", 1, 0, [13, 1, 1]],
-  ["clients connect without end", 99, 0, [13, 13, 13]],
-  ["they do so beside turns of 1 ms", 99, 1, [3, 3, 3]],
-  ["they do so beside long turns", 99, 30, [2, 2, 2]],
-])("where %s the line goes on behind so many turns", (_, connects, turnMs, expected) => {
+test("each turn of the line has its time anew", () => {
   const tasks: Array<() => void> = [];
-  let turn = 0;
-  const clock = {
-    soon: (task: () => void) => void tasks.push(task),
-    elapsedMs: () => turn * turnMs,
-  };
+  let nowMs = 0;
+  const clock = { soon: (task: () => void) => void tasks.push(task), elapsedMs: () => nowMs };
   const turns = new CatchUpTurns(clock, { pendingBytes: 0 }, { catchUpWaits: 0 });
-  const waited: number[] = [];
-  let servedAt = 0;
-  const wake = (): void => {
-    waited.push(turn - servedAt);
-    servedAt = turn;
-    turns.spendOffer(turnTtvsMax, 0);
+  const step = (): void => {
+    nowMs += turnMsMax / 2;
   };
-  for (const _ of expected) turns.wait({ wake });
-  while (tasks.length > 0) {
-    if (turn++ < connects) turns.makeWay();
+  for (let left = 6; left > 0; left--) turns.wait({ wake: () => turns.timed(step) });
+  for (const turn of [1, 2, 3]) {
     for (const task of tasks.splice(0)) task();
+    expect(nowMs).toBe(turn * turnMsMax);
   }
-  expect(waited).toEqual(expected);
 });
