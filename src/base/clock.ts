@@ -5,7 +5,7 @@
 // other machines read; every wait and every duration uses `elapsedMs`, which never goes back.
 
 import { performance } from "node:perf_hooks";
-import { atEndOfTurn } from "./node-turn.ts";
+import { atEndOfTurn, turnCounters } from "./node-turn.ts";
 
 export type Cancel = () => void;
 
@@ -16,8 +16,13 @@ export interface Clock {
   elapsedMs(): number;
   /** Runs `task` once, `delayMs` from now or later, never before. Does not keep the process alive. */
   schedule(delayMs: number, task: () => void): Cancel;
-  /** Runs `task` at the end of this turn of the event loop, after the IO that is ready now. */
+  /**
+   * Runs `task` at the end of this turn of the event loop, after the IO that is ready now. Timers and
+   * later IO may come first: a turn in which clients connect can poll several times.
+   */
   soon(task: () => void): void;
+  /** How often turns have polled again so far. Missing: none does. */
+  extraPolls?(): number;
 }
 
 /** Longest delay a Node timer takes; longer ones are chained. */
@@ -33,6 +38,7 @@ export const systemClock: Clock = {
   elapsedMs: () => performance.now(),
   schedule: scheduleTimer,
   soon: atEndOfTurn,
+  extraPolls: () => turnCounters.acceptPolls,
 };
 
 /**

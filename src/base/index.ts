@@ -15,6 +15,7 @@ export * from "./network.ts";
 export { endsOf, takenBy } from "./node-connection.ts";
 export * from "./node-disk.ts";
 export * from "./node-network.ts";
+export { turnCounters } from "./node-turn.ts";
 export { ListColumn } from "./packed/list-column.ts";
 export { NameTable, noRow } from "./packed/name-table.ts";
 export { NumberColumn } from "./packed/number-column.ts";

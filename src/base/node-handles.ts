@@ -6,6 +6,7 @@
 // expected a server is left alone: its sockets come by events, to node-connection.ts.
 
 import type net from "node:net";
+import { performance } from "node:perf_hooks";
 import { getSystemErrorName } from "node:util";
 import {
   type ByteConnection,
@@ -15,7 +16,7 @@ import {
 } from "./network.ts";
 import { type Accept, isReset, resetPauseMsMax } from "./node-connection.ts";
 import { closeInTurn, depart } from "./node-departures.ts";
-import { atEndOfTurn, prolongTurn } from "./node-turn.ts";
+import { acceptPaceMs, noteAccept } from "./node-turn.ts";
 
 /** Numbers that calls return and `oncomplete` is told are 0, or a negative errno. */
 type Request = { oncomplete: (errno: number) => void; bytes?: Uint8Array };
@@ -57,6 +58,9 @@ type Shared = {
 
 /** What libuv reads at once; more is no faster. */
 const readBytes = 64 * 1024;
+/** Served together; half of those that one address may have before their login. */
+const crowdMax = 32;
+const crowdWaitMsMax = 2;
 const handleCalls = ["useUserBuffer", "readStart", "readStop", "writeBuffer", "shutdown"] as const;
 
 /**
@@ -79,20 +83,35 @@ export function acceptHandles(server: net.Server, probeAfterMs: number, accept: 
   // Five calls of the system less for each connection.
   const areInherited = process.platform === "linux";
   if (areInherited) setOptions(listening);
-  const serve = (handle: Handle): void => {
+  const arrived = gathering((handle) => {
     if (!server.listening) return handle.close(() => undefined);
     if (!areInherited) setOptions(handle);
     const connection = new HandleConnection(handle, shared);
     connection.serve(accept(connection));
-  };
-  // Served one by one, each would have a flush of the log to itself.
-  const crowd: Handle[] = [];
+  });
   listening.onconnection = (errno, handle) => {
     if (errno !== 0) return ownWay.call(listening, errno, handle);
-    prolongTurn();
-    if (crowd.push(handle) === 1) atEndOfTurn(() => crowd.splice(0).forEach(serve));
+    noteAccept(acceptPaceMs.plain);
+    arrived(handle);
   };
   return true;
+}
+
+/**
+ * libuv accepts one connection in a poll. Served so, each of a crowd would have a flush of
+ * the log to itself: they wait for each other as long as every poll brings one more.
+ */
+function gathering(serve: (handle: Handle) => void): (handle: Handle) => void {
+  const handles: Handle[] = [];
+  const look = (countBefore: number, untilMs: number): void => {
+    const { length } = handles;
+    const mayWait = length > countBefore && length < crowdMax && performance.now() < untilMs;
+    if (mayWait) setImmediate(look, length, untilMs);
+    else for (const handle of handles.splice(0)) serve(handle);
+  };
+  return (handle) => {
+    if (handles.push(handle) === 1) setImmediate(look, 0, performance.now() + crowdWaitMsMax);
+  };
 }
 
 function findStreams(): Streams | undefined {

@@ -30,7 +30,7 @@ import {
 import { acceptHandles } from "./node-handles.ts";
 import { ProxyDoor } from "./node-proxy.ts";
 import type { TlsDoor } from "./node-tls.ts";
-import { prolongTurn } from "./node-turn.ts";
+import { acceptPaceMs, noteAccept } from "./node-turn.ts";
 import type { WebSocketDoor } from "./node-websocket.ts";
 
 /**
@@ -73,7 +73,7 @@ function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
   return new Promise((resolve, reject) => {
     const options = { noDelay: true, keepAlive: true, keepAliveInitialDelay: probeAfterMs };
     const server = net.createServer(options, (socket) => {
-      prolongTurn();
+      noteAccept(door.paceMs);
       door.open(socket);
     });
     server.once("error", reject);
@@ -120,6 +120,11 @@ class Door {
   /** Nothing stands between the socket and MQTT. */
   get isPlain(): boolean {
     return this.#proxy === undefined && this.#tls === undefined && this.#webSocket === undefined;
+  }
+
+  get paceMs(): number {
+    if (this.#tls !== undefined) return acceptPaceMs.tls;
+    return this.#webSocket === undefined ? acceptPaceMs.plain : acceptPaceMs.webSocket;
   }
 
   open(socket: net.Socket): void {

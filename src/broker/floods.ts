@@ -16,6 +16,7 @@ export const shareMsMin = 2;
 type Flooder = Pick<RoundClient, "isUrgent" | "takeShare">;
 
 export class Floods {
+  readonly #clock: Clock;
   readonly #nextTurn: PlannedTask;
   readonly #counters: Pick<BrokerCounters, "floodWaits">;
   /** With what each took in its last turn. */
@@ -25,8 +26,10 @@ export class Floods {
   /** Whose bytes have come last, and whether it is known that they came in this turn. */
   #last: object | undefined;
   #isLastOfTurn = false;
+  #lastPolls: number | undefined;
 
   constructor(clock: Clock, counters: Pick<BrokerCounters, "floodWaits">) {
+    this.#clock = clock;
     this.#nextTurn = new PlannedTask(clock, () => this.#beginTurn());
     this.#counters = counters;
   }
@@ -49,7 +52,10 @@ export class Floods {
   /** Bytes of a client have come. True: in this turn, and right behind its last ones. */
   arrive(client: object): boolean {
     const isSame = client === this.#last;
-    const follows = isSame && this.#isLastOfTurn;
+    // Between two polls of a turn lie timers, and the handshakes of others.
+    const polls = this.#clock.extraPolls?.();
+    const follows = isSame && this.#isLastOfTurn && polls === this.#lastPolls;
+    this.#lastPolls = polls;
     if (isSame) this.#nextTurn.plan();
     this.#last = client;
     this.#isLastOfTurn = this.#nextTurn.isPlanned;

@@ -60,6 +60,10 @@ export class AgreedClock implements Clock {
     this.#system.soon(task);
   }
 
+  extraPolls(): number {
+    return this.#system.extraPolls?.() ?? 0;
+  }
+
   /** Changes only when the system's wall clock is set. */
   get systemOriginUs(): number {
     return this.#system.wallUs() - this.#system.elapsedMs() * 1_000;

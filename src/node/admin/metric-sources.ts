@@ -2,6 +2,7 @@
 // counted but looked up (depths, sizes, times) is a gauge here.
 
 import type { MetricSource } from "../../admin/index.ts";
+import { turnCounters } from "../../base/index.ts";
 import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import type { ReadyParts, Viewed } from "./view.ts";
@@ -52,6 +53,7 @@ function processSources(view: Viewed): MetricSource[] {
       help: "by how much a timer of 20 ms came late",
       histogram: view.loopDelay,
     },
+    { kind: "counters", room: "event_loop", counters: turnCounters },
   ];
 }
 

@@ -49,6 +49,7 @@ export class MortalProcess {
     return {
       wallUs: () => clock.wallUs(),
       elapsedMs: () => clock.elapsedMs(),
+      extraPolls: () => clock.extraPolls?.() ?? 0,
       schedule: (delayMs, task) => {
         if (this.#isDead) return () => undefined;
         const cancel = clock.schedule(delayMs, () => {

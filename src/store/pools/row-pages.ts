@@ -3,6 +3,7 @@
 //
 // Keeps: a page has every row of its stream above its `afterUs`, up to its last one. New rows are later
 // than all others, so a page stays true. All slabs share one bound, at which the oldest page goes.
+// The end of a stream is one number beside that bound, and true only until the stream is written to.
 
 import { Queue } from "../../base/index.ts";
 import { firstAfter } from "../core/by-time.ts";

@@ -1,28 +1,33 @@
 // The end of a turn beside listeners that accept (docs/decisions/174).
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import net from "node:net";
 import { setImmediate as nextPass } from "node:timers/promises";
 import { afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
 import { type ListenOptions, nodeNetwork, systemClock } from "../../../src/base/index.ts";
 import {
-  acceptsPerTurnMax,
+  acceptPaceMs,
+  acceptsPerWaitMax,
   acceptWaitMsMax,
-  acceptWaitMsMin,
-  prolongTurn,
+  noteAccept,
+  turnCounters,
 } from "../../../src/base/node-turn.ts";
+import { server } from "../../support/certificates.ts";
 
 let nowMs = 0;
 
 beforeEach(() => {
+  // Behind all accepts of other tests.
+  nowMs = Math.ceil(performance.now()) + 1000;
   vi.spyOn(performance, "now").mockImplementation(() => nowMs);
 });
 
 afterEach(async () => {
-  // A wait that finds no more leaves nothing to the next test.
-  prolongTurn();
   await endOfTurn();
   vi.restoreAllMocks();
+  // Else the last accept lies in the future of other tests.
+  noteAccept(Infinity);
   vi.unstubAllEnvs();
 });
 
@@ -30,10 +35,11 @@ function endOfTurn(): Promise<void> {
   return new Promise((resolve) => systemClock.soon(resolve));
 }
 
-type Crowd = { count: number; acceptMs?: number; workMs?: number; options?: ListenOptions };
+type Crowd = { acceptMs?: number; workMs?: number; options?: ListenOptions };
 
-/** How many of a crowd that queues at a listener each turn takes, of a process that is never idle. */
-async function acceptsByTurn({ count, acceptMs = 0, workMs = 0, options }: Crowd) {
+/** How many of a crowd that queues at a listener the second and the third busy turn take. */
+async function acceptsByTurn({ acceptMs = 0, workMs = 0, options }: Crowd) {
+  const count = 110;
   let accepted = 0;
   const nothing = (): void => undefined;
   const listener = await nodeNetwork.listen(
@@ -56,70 +62,80 @@ async function acceptsByTurn({ count, acceptMs = 0, workMs = 0, options }: Crowd
     nowMs += workMs;
   }
   await Promise.all(closes);
-  return counts;
+  return counts.slice(1, 3);
 }
 
-/** Such a listener tells of each connection as it comes. */
 const rules = { path: "/", origins: [], isOpen: true, messageBytesMax: 99, strangerBytesMax: 99 };
 const webSocket = { webSocket: rules };
 
+// The poll before the tasks brings one more than the wait.
 test.each([
-  ["handles", "", {}],
-  ["sockets", "1", {}],
-  ["WebSocket", "", webSocket],
-])("a long turn accepts a crowd, not one connection: %s", async (_, hasNoHandles, options) => {
-  vi.stubEnv("NODE_PENDING_DEPRECATION", hasNoHandles);
-  const counts = await acceptsByTurn({ count: 2 * acceptsPerTurnMax + 5, workMs: 100, options });
-  expect(counts).toEqual([acceptsPerTurnMax, acceptsPerTurnMax, 5]);
+  [1, 1],
+  [2, 4 + 1],
+  [10, 20 + 1],
+  [1000, acceptsPerWaitMax + 1],
+])("a turn with %i ms of work accepts %i", async (workMs, count) => {
+  // Sockets are told of as they come; handles gather.
+  vi.stubEnv("NODE_PENDING_DEPRECATION", "1");
+  expect(await acceptsByTurn({ workMs })).toEqual([count, count]);
+});
+
+test("so do listeners on handles", async () => {
+  expect(await acceptsByTurn({ workMs: 1000 })).toEqual([
+    expect.closeTo(32, -1),
+    expect.closeTo(32, -1),
+  ]);
+});
+
+test("dearer connections need more work each", async () => {
+  expect(await acceptsByTurn({ workMs: 10, options: webSocket })).toEqual([11, 11]);
+  const material = { ...server, ca: undefined };
+  const tls = { material, versionMin: "TLSv1.2", clientCertificate: "none" } as const;
+  expect(await acceptsByTurn({ workMs: 20, options: { ...webSocket, tls } })).toEqual([6, 6]);
 });
 
 test.each([
-  [0, acceptWaitMsMin],
-  // The poll that brings the first is work too.
-  [9, 10],
+  [10, 14],
   [1000, acceptWaitMsMax],
-])("behind %i ms of work a queue of dear accepts has %i ms", async (workMs, waitMs) => {
-  const counts = await acceptsByTurn({ count: 60, acceptMs: 1, workMs, options: webSocket });
-  expect(counts.slice(0, 3)).toEqual([1 + acceptWaitMsMin, 1 + waitMs, 1 + waitMs]);
+])("behind %i ms of work and two polls, slow polls have %i ms", async (workMs, waitMs) => {
+  const counts = await acceptsByTurn({ workMs, acceptMs: 2, options: webSocket });
+  // The first and the last are outside of that time.
+  expect(counts[0]).toBe(2 + Math.ceil(waitMs / 2));
 });
 
-test("a time without connections is not taken for work", async () => {
-  await acceptsByTurn({ count: 1, workMs: 1000 });
-  const [first] = await acceptsByTurn({ count: 9, acceptMs: 1, options: webSocket });
-  expect(first).toBe(1 + acceptWaitMsMin);
+test("a single connection puts tasks off by two polls, and meets no limit", async () => {
+  const [polls, cut] = [systemClock.extraPolls!(), turnCounters.acceptWaitsCut];
+  noteAccept(acceptPaceMs.plain);
+  await endOfTurn();
+  expect([systemClock.extraPolls!(), turnCounters.acceptWaitsCut]).toEqual([polls + 2, cut]);
 });
 
-test("a single connection puts tasks off by one pass of the loop", async () => {
-  const task = vi.fn();
-  systemClock.soon(task);
-  prolongTurn();
-  await nextPass();
-  expect(task).not.toHaveBeenCalled();
-  await nextPass();
-  expect(task).toHaveBeenCalledOnce();
-});
-
-test("beside accepts without end tasks run in order, each with its promises, and none starves", async () => {
-  const done: number[] = [];
-  const passes = 10 * acceptsPerTurnMax;
-  for (let pass = 0; pass < passes; pass++) {
-    // Its immediate stands before those that are put off.
+test("beside accepts without end tasks keep their order and context, and none waits twice", async () => {
+  const context = new AsyncLocalStorage<number>();
+  onTestFinished(() => context.disable());
+  const done: unknown[] = [];
+  const expected: unknown[] = [];
+  const plan = (): void => {
+    const id = expected.length;
+    expected.push([id, id], "its promise");
+    const task = (): void => {
+      done.push([id, context.getStore()]);
+      queueMicrotask(() => done.push("its promise"));
+    };
+    context.run(id, () => systemClock.soon(task));
+  };
+  const cutBefore = turnCounters.acceptWaitsCut;
+  for (let pass = 0; pass < 100; pass++) {
+    // Its immediate stands before those of the tasks.
     const next = nextPass();
-    prolongTurn();
-    systemClock.soon(() => {
-      done.push(2 * pass);
-      queueMicrotask(() => done.push(2 * pass + 1));
-    });
+    nowMs += acceptWaitMsMax / 2;
+    plan();
+    noteAccept(acceptPaceMs.plain);
+    plan();
     await next;
-    expect(pass - done.length / 2).toBeLessThanOrEqual(2 * acceptsPerTurnMax);
+    expect((expected.length - done.length) / 4, "passes behind").toBeLessThanOrEqual(5);
   }
   await endOfTurn();
-  expect(done).toEqual(Array.from({ length: 2 * passes }, (_, at) => at));
-});
-
-test("a program that fakes its timers for a while does not stop the line for good", async () => {
-  vi.stubGlobal("setImmediate", () => undefined);
-  const first = endOfTurn();
-  vi.unstubAllGlobals();
-  await expect(Promise.all([first, endOfTurn()])).resolves.toHaveLength(2);
+  expect(done).toEqual(expected);
+  expect(turnCounters.acceptWaitsCut - cutBefore).toBeGreaterThan(10);
 });

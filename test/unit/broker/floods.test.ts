@@ -178,6 +178,13 @@ test("a read out of another line comes between two of a client", () => {
   expect(floods.arrive(one)).toBe(false);
 });
 
+test("another poll of the same turn comes between two reads of a client", () => {
+  const polls = [0, 0, 0, 1, 1];
+  const clock = Object.assign(new SimClock(), { extraPolls: () => polls.shift()! });
+  const [floods, client] = [new Floods(clock, { floodWaits: 0 }), {}];
+  expect([...polls].map(() => floods.arrive(client))).toEqual([false, false, true, false, true]);
+});
+
 test("the line moves by what each took before, and by one at least", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });

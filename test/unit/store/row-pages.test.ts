@@ -1,7 +1,9 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
+import { kvErrors } from "../../../src/kv/index.ts";
 import type { BlockRow } from "../../../src/store/layout/index-row.ts";
 import { RowPageBudget, RowPages } from "../../../src/store/pools/row-pages.ts";
+import { SlabStores } from "../../../src/store/slab/slab-stores.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -115,4 +117,62 @@ test("behind a start the end of a stream is looked up once, and what is written 
   expect(await seeksOfReader()).toBe(0);
   await m.clock.complete(store.checkpoint());
   expect(await seeksOfReader()).toBe(5);
+});
+
+/** Behind a start, with "a" and then "b" on disk. */
+async function restarted() {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1, openSlabsMax: 1 } });
+  let { store } = await m.boot();
+  const send = (topic: string) => m.clock.complete(append(store, appendRequest(topic, topic)));
+  for (const topic of "ab") await send(topic);
+  await m.clock.complete(store.checkpoint());
+  m.kill();
+  ({ store } = await m.boot());
+  const read = async (afterUs = 0): Promise<Reader> => {
+    const reader = new Reader(store, ["+"], new Map([[store.logShards[0]!, afterUs]]));
+    await m.clock.advance(1000);
+    return reader;
+  };
+  return { m, store, send, read };
+}
+
+test("a reader right before the known end of a stream gets its last TTV", async () => {
+  const { read } = await restarted();
+  const [first] = (await read()).received;
+  expect((await read(first!.timeUs - 1)).values).toEqual(["a", "b"]);
+});
+
+test("a block that is written while the end of its stream is looked up is read", async () => {
+  const { m, store, send, read } = await restarted();
+  await send("a");
+  const { rowsAfter } = SlabStores.prototype;
+  using lookUp = vi.spyOn(SlabStores.prototype, "rowsAfter");
+  lookUp.mockImplementation(async function (this: SlabStores, ...range) {
+    const rows = await rowsAfter.apply(this, range);
+    if (rows.length === 0) await store.checkpoint();
+    return rows;
+  });
+  const reader = await read();
+  await m.clock.runUntil(() => reader.subscriber.atTail);
+  expect(reader.values).toEqual(["a", "b", "a"]);
+});
+
+test("a look-up that meets damage is told as a loss, and is no end", async () => {
+  const { read } = await restarted();
+  using lookUp = vi.spyOn(SlabStores.prototype, "rowsAfter");
+  lookUp.mockRejectedValueOnce(kvErrors.corrupt({ path: "index", reason: "rot" }));
+  expect((await read()).missedReports).toMatchObject([{ reason: "damaged" }]);
+  expect((await read()).values).toEqual(["a", "b"]);
+});
+
+test("a slab that has rested, and so may be mended, looks its rows up again", async () => {
+  const { m, store, send, read } = await restarted();
+  for (const topic of "cd") {
+    await m.clock.complete(store.rotate());
+    await send(topic);
+  }
+  await read();
+  const before = store.slabCounters.rowSeeks;
+  expect((await read()).values).toEqual([..."abcd"]);
+  expect(store.slabCounters.rowSeeks - before).toBeGreaterThanOrEqual(3);
 });
