@@ -8,7 +8,7 @@
 import { systemClock } from "./clock.ts";
 import { Queue } from "./queue.ts";
 
-/** Some milliseconds; and more than come in a turn, so that the line gets shorter. */
+/** Some milliseconds; and more than come in a poll, so that the line gets shorter. */
 export const departuresPerTurnMax = 32;
 /** Fewer where they are dear: a session gives up each of its filters, and may have a thousand. */
 export const departuresMsMax = 5;
