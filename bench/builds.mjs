@@ -14,6 +14,7 @@ import { join } from "node:path";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokersOf, startBroker } from "./support/brokers.mjs";
 import { logSyncs } from "./support/disk.mjs";
+import { say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, median, runLoad } from "./support/load.mjs";
 import { conditions, cpuNsOf, has, rested } from "./support/machine.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
@@ -28,8 +29,6 @@ const values = readArguments(import.meta.url, {
 const warmRounds = values.smoke ? 0 : 4;
 const rounds = Math.ceil(Number(values.rounds));
 const cores = cpus().length > 1 && has("taskset") ? { broker: 0, load: 1 } : {};
-
-const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
 
 /** With what the load has left it to do. */
 async function cpuOfRun(broker, args, name) {

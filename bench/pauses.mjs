@@ -11,12 +11,12 @@
 // stretch; how often the broker's event loop was away for more than 50 ms, the longest such time, and
 // the most that it computed in one; the flushes of its log, which an ack cannot be faster than.
 
-import { writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
 import { createAdminClient } from "flagstone/admin";
 import { readArguments, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { watchFlushes } from "./support/disk.mjs";
+import { saveLines, say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, latencyOf, runLoad } from "./support/load.mjs";
 import { conditions, settle, watchStolen } from "./support/machine.mjs";
 import { pausesIn, probeArgs } from "./support/pause-report.mjs";
@@ -44,13 +44,7 @@ const paced = [
 ];
 /** Made by one call: each is a connection for a moment. */
 const sessionsEach = 5000;
-const lines = [];
 const results = [];
-
-function say(line) {
-  lines.push(JSON.stringify(line));
-  console.log(lines.at(-1));
-}
 
 async function load(args, name = `r${results.length}`) {
   const result = await runLoad(args, { broker, name, timeoutS: 600 });
@@ -141,6 +135,4 @@ try {
 }
 const faults = faultsOf(results);
 if (Object.keys(faults).length > 0) throw new Error(`wrong: ${JSON.stringify(faults)}`);
-if (values.save !== undefined) {
-  writeFileSync(new URL(`results/${values.save}.json`, import.meta.url), `${lines.join("\n")}\n`);
-}
+saveLines(values.save);

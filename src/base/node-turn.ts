@@ -9,7 +9,7 @@ import { AsyncResource } from "node:async_hooks";
 import { performance } from "node:perf_hooks";
 import { createCounters } from "./counters.ts";
 
-/** So much other work earns an accept: some three times what such a connection costs, or more. */
+/** So much other work earns an accept: meant to exceed its cost, or a flood would earn its own. */
 export const acceptPaceMs = { plain: 0.5, webSocket: 1, tls: 4 } as const;
 /** The shortest wait brings nearly as many. */
 const earnedAcceptsMin = 4;
@@ -35,7 +35,7 @@ type Wait = {
 };
 
 let wait: Wait | undefined;
-/** The last accept outside of a wait, or the end of the last wait. */
+/** The last accept outside of a wait, or the end of the last wait. Idle time counts as work. */
 let workBeganMs = 0;
 
 /** Runs `task` behind the IO that is ready now. */
