@@ -284,7 +284,7 @@ describe("on a full volume", () => {
       await writeFile(join(dataDir, "ballast"), Buffer.alloc(32 * 2 ** 20));
       broker = await startBroker({ dataDir, port, env: await volume(folder, 2000) });
       try {
-        expect(broker.stderr()).toContain("node.ballast_spent");
+        await broker.logged("node.ballast_spent");
         const read = await runFlagstone(["sub", ...at, ...keep, "-C", "500", "-W", "15"]);
         expect(read.stdout).toBe(input);
       } finally {

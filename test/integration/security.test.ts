@@ -373,7 +373,7 @@ describe("what the broker says and keeps", () => {
     const secret = "authentication.http.bearer=a word that nobody should see";
     const args = ["--config", file("again.yaml"), "--set", secret];
     const other = await startBroker({ dataDir: file("other"), args });
-    expect(other.output()).toContain("node.secret_file_open");
+    await other.logged("node.secret_file_open");
     // Everybody on the machine may read that one.
     const commandLine = await readFile(`/proc/${other.pid}/cmdline`, "utf8");
     expect(commandLine).toContain("flagstone start");

@@ -8,6 +8,7 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { readdirSync, statSync } from "node:fs";
+import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { isLong } from "./amount.ts";
 
@@ -40,6 +41,8 @@ export type BrokerProcess = {
   /** Everything printed so far, both streams in the order of arrival. */
   output(): string;
   stderr(): string;
+  /** The first whole line of the log with this text. It may come later than what it tells of. */
+  logged(text: string): Promise<string>;
   /** SIGTERM, then the exit. Killed after `withinMs`, which is an error. */
   stop(withinMs?: number): Promise<Exit>;
   /** SIGKILL, then the exit. */
@@ -55,6 +58,7 @@ export type BrokerProcess = {
 export const shortLived: readonly string[] = isLong ? [] : ["--no-opt"];
 
 const startLinesMax = 12;
+const loggedWithinMs = 15_000;
 const readyLine = /^ready mqtt=(\S+):(\d+) admin=(off|\S+:(\d+)) ms=(\d+)$/;
 const live = new Set<ChildProcess>();
 
@@ -187,6 +191,7 @@ function createHandle(run: Run, lines: string[]): BrokerProcess {
     startLines: lines,
     output: run.output,
     stderr: run.stderr,
+    logged: (text) => awaitLine(run, text),
     exited,
     kill,
     async stop(withinMs = 15_000) {
@@ -201,6 +206,16 @@ function createHandle(run: Run, lines: string[]): BrokerProcess {
       await kill();
     },
   };
+}
+
+async function awaitLine(run: Run, text: string): Promise<string> {
+  for (const untilMs = performance.now() + loggedWithinMs; performance.now() < untilMs; ) {
+    const lines = run.stderr().split("\n").slice(0, -1);
+    const line = lines.find((each) => each.includes(text));
+    if (line !== undefined) return line;
+    await pause(10);
+  }
+  throw new Error(`the broker did not log "${text}" within ${loggedWithinMs} ms\n${run.output()}`);
 }
 
 /**

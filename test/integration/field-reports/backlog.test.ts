@@ -28,9 +28,8 @@ test.each([4, 5] as const)(
         again.send(puback(messageId as number));
       }
       await again.expectNothing();
-      const said = broker.process.output();
-      const line = said.split("\n").find((each) => each.includes("session.backlog_dropped"));
-      expect(JSON.parse(line ?? "{}")).toMatchObject({ clientId: "s", count: 124 });
+      const line = await broker.process.logged("session.backlog_dropped");
+      expect(JSON.parse(line)).toMatchObject({ clientId: "s", count: 124 });
       await broker.closeClients();
     }
   },

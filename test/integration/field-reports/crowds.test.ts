@@ -131,15 +131,7 @@ describe("windows and sizes", () => {
     const { client: large } = await broker.connect("r131 too large", { level: 4 });
     large.send(publish("bridge/devices", Buffer.alloc(3 * mib, "z")));
     await large.expectClosed();
-    await waitUntil(
-      () => broker.process.stderr().includes("r131 too large"),
-      2000,
-      () => "no line names the client",
-    );
-    const line = broker.process
-      .stderr()
-      .split("\n")
-      .find((each) => each.includes("r131 too large"));
+    const line = await broker.process.logged("r131 too large");
     expect(line).toMatch(/packet_too_large/);
     expect(line).toMatch(/3145\d\d\d bytes/);
     expect(line).toContain('"topic":"bridge/devices"');

@@ -217,7 +217,7 @@ test("Tasmota: cloned ids kick each other, LWT flaps, the log names the id; othe
   expect(heard.filter((text) => text === "Offline")).toHaveLength(rounds - 1);
   // The will of the one that was kicked never comes behind the word of the one that is there.
   expect(heard.at(-1)).toBe("Online");
-  expect(broker.process.stderr()).toMatch(/DVES_123456/);
+  await broker.process.logged("DVES_123456");
   const { client } = await broker.connect("tas p", { level: 4 });
   client.send(publish("tas/other", "x"));
   await honest.expectBytes(publish("tas/other", "x"));

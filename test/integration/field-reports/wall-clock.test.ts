@@ -77,7 +77,7 @@ test("R39: three months ahead and back, nobody is cut off, and order and replay 
     await publishNext();
     for (const client of [watch, reader, p]) await client.expectNothing();
     // It has seen the steps.
-    expect(broker.process.output()).toContain("store.wall_clock_behind");
+    await broker.process.logged("store.wall_clock_behind");
 
     const replay = async (query: { fromUs?: number; toUs?: number }) =>
       (await adminOf(broker).queryHistory({ query: { filter: "t", payload: true, ...query } }))

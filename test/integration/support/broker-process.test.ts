@@ -15,7 +15,7 @@ describe("a broker process", () => {
       expect(broker.port).toBeGreaterThan(0);
       expect(broker.adminPort).toBeUndefined();
       expect(broker.startLines).toHaveLength(2);
-      expect(broker.stderr()).toContain("toy broker");
+      await broker.logged("toy broker");
       expect(await broker.stop()).toEqual({ code: 0, signal: null });
     });
   });
