@@ -20,7 +20,10 @@ export const besideOptions = {
   save: { type: "string" },
 };
 
-/** Prints a line for each. `prepare(broker, scenario, sizes)` gives a load with `run` and `end`. */
+/**
+ * Prints a line for each. `prepare(broker, scenario, sizes)` gives a load with `end`, and with `run`,
+ * which may resolve with more figures.
+ */
 export async function measureBeside({ bench, scenarios, sizes, settings = [], prepare }, values) {
   const isWanted = wantedBy(values.only, scenarios);
   const build = brokerOf(values.broker);
@@ -63,13 +66,13 @@ async function measure(build, options, loadOf) {
     await once(bystander, "message");
     output = "";
     const beganMs = performance.now();
-    await load.run();
+    const own = await load.run();
     const allMs = Math.round(performance.now() - beganMs);
     bystander.postMessage("stop");
     const [pings] = await once(bystander, "message");
     const figures = { ...pings, ...pausesIn(output), allMs, rssMibMax: peakMib(broker.pid) };
     load.end();
-    return figures;
+    return { ...figures, ...own };
   } finally {
     await broker.stop();
   }

@@ -33,9 +33,14 @@ export function diskWork(before, after) {
 }
 
 /** Calls of fdatasync that Flagstone's log has made; undefined for other brokers. */
-export async function logSyncs(broker) {
+export function logSyncs(broker) {
+  return counterOf(broker, "flagstone_log_syncs_total");
+}
+
+/** A metric of Flagstone without labels; undefined for other brokers. */
+export async function counterOf(broker, name) {
   if (broker.metricsPort === undefined) return undefined;
-  const found = /^flagstone_log_syncs_total (\d+)/m.exec(await metricsOf(broker));
+  const found = new RegExp(`^${name} (\\d+)`, "m").exec(await metricsOf(broker));
   return found === null ? undefined : Number(found[1]);
 }
 

@@ -36,10 +36,14 @@ export class Client {
   }
 
   /** Resolves with the next packet that comes. */
-  ask(packet) {
+  next() {
     return new Promise((resolve) => {
-      this.say(packet).onPacket = resolve;
+      this.onPacket = resolve;
     });
+  }
+
+  ask(packet) {
+    return this.say(packet).next();
   }
 
   bytes(bytes) {

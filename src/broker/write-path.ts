@@ -4,7 +4,7 @@
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
 //   So is the bound of all together (outbound-total.ts).
-// - A buffer that is full before the turn ends is written then, if its network takes it.
+// - A buffer that is full, or finds no room in the total, is written at once if its network takes it.
 // - Memory of chunks goes back to the pool only when the network holds nothing of it.
 // - A broadcast needs a chunk for each receiver at once. Made anew in every turn they would cost a full
 //   collection of the heap each time, so the pool has them for some seconds beyond what it keeps.
@@ -179,6 +179,7 @@ export class ConnectionOutput implements Holder {
   readonly buffer: OutputBuffer;
   isBehind = false;
   countedBytes = 0;
+  provenBytes = 0;
   readonly #turn: WriteTurn;
   readonly #transport: ByteConnection;
   readonly #bytesMax: number;
@@ -213,6 +214,10 @@ export class ConnectionOutput implements Holder {
 
   get remote(): string {
     return this.#transport.remote;
+  }
+
+  get takenBytes(): number {
+    return this.#transport.takenBytes ?? 0;
   }
 
   get waitingBytes(): number {
@@ -251,8 +256,16 @@ export class ConnectionOutput implements Holder {
   }
 
   #takeFromTotal(sizeBytes: number): boolean {
-    if (this.#heldBytes() + sizeBytes <= ownBytesMax) return true;
-    if (!this.#turn.total.admits(this)) return false;
+    if (this.#take(sizeBytes)) return true;
+    if (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#take(sizeBytes)) return true;
+    this.#turn.total.refuse(this, this.#heldBytes() + sizeBytes);
+    return false;
+  }
+
+  #take(sizeBytes: number): boolean {
+    const wantedBytes = this.#heldBytes() + sizeBytes;
+    if (wantedBytes <= ownBytesMax) return true;
+    if (!this.#turn.total.admits(this, wantedBytes)) return false;
     this.#count(sizeBytes);
     return true;
   }

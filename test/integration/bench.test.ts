@@ -269,6 +269,17 @@ test("a bystander is answered beside every flood, and no client of MQTT is ended
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 21]);
 });
 
+test("bench stalls runs each of its crowds", async () => {
+  const { code, lines } = await bench("stalls", "--crowd 8 --seconds 0.5 --total 64MiB".split(" "));
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 5]);
+});
+
+test("slow readers that fill the outbound total are not cut for the system's large buffers", async () => {
+  const args = "--only slow --crowd 4 --seconds 7 --total 16MiB".split(" ");
+  const { code, lines } = await bench("stalls", args);
+  expect([code, lines.slice(1)]).toMatchObject([0, [{ cuts: 0 }]]);
+});
+
 test("gateways get and give up all their filters, however they ask", async () => {
   const { code, lines } = await bench("filters", ["--clients", "4", "--filters", "300"]);
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 7]);

@@ -1,7 +1,7 @@
 // What many connections have in common at QoS 0 counts once in the outbound total.
 
 import { expect, test } from "vitest";
-import { stallMs, turnTotalsMax } from "../../../src/broker/outbound-total.ts";
+import { nearLimitShare, stallMs, turnTotalsMax } from "../../../src/broker/outbound-total.ts";
 import { largeTurnBytesMax } from "../../../src/broker/write-path.ts";
 import { attach } from "../../support/attached-client.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
@@ -13,6 +13,8 @@ const onceBytes = (Math.ceil(largeTurnBytesMax / sizeBytes) + 1) * sizeBytes;
 const totalBytes = 5 * onceBytes;
 /** One message for each of them is more than the total. */
 const fleetCount = 60;
+/** Of a fleet, where the message counts for each. */
+const admittedCount = Math.ceil((nearLimitShare * totalBytes) / sizeBytes);
 
 async function start(outboundTotalBytesMax = totalBytes) {
   const world = await BrokerWorld.start({ settings: { outboundTotalBytesMax }, isWhole: true });
@@ -125,7 +127,7 @@ test("a message that can wait counts for each, so that a fleet gets it in turns"
   const { world, stalled, send } = await start();
   await stalled(fleetCount);
   await send("t", 1);
-  expect(world.broker.counters.deliveriesQos1).toBe(totalBytes / sizeBytes);
+  expect(world.broker.counters.deliveriesQos1).toBe(admittedCount);
 });
 
 test("a message counts for each whose transport copies it", async () => {
@@ -134,11 +136,11 @@ test("a message counts for each whose transport copies it", async () => {
   world.broker.accept = (transport) => accept(Object.assign(transport, { writesInPlace: false }));
   await stalled(fleetCount);
   await send();
-  expect(world.broker.counters.deliveriesQos0).toBe(totalBytes / sizeBytes);
+  expect(world.broker.counters.deliveriesQos0).toBe(admittedCount);
 });
 
 test("a turn shares a few totals at most, and the next as many again", async () => {
-  const smallBytes = 1.2 * onceBytes;
+  const smallBytes = (1.2 * onceBytes) / nearLimitShare;
   const { world, stalled, send } = await start(smallBytes);
   const sharedCount = (turnTotalsMax * smallBytes) / sizeBytes;
   const fleet = await stalled(sharedCount + 30);

@@ -76,7 +76,7 @@ test.each([
 
 test("at the limit small messages pass, and large ones once stalled connections are cut", async () => {
   const { world, p, readers, stalled } = await start();
-  await stalled(5, "stalled");
+  await stalled(4, "stalled");
   const [quick] = await readers(1, "t");
   p.publish("stalled", large, { qos: 0 }).publish("t", "small", { id: 1 });
   p.publish("t", large, { id: 2 });
@@ -84,8 +84,8 @@ test("at the limit small messages pass, and large ones once stalled connections 
   expect(quick!.take()).toEqual(["publish t small q1 #1"]);
   await world.advance(3000);
   expect(quick!.take().length).toBe(1);
-  expect(world.broker.counters.outboundCuts).toBe(5);
-  expect(world.events("broker.outbound_stalled").length).toBe(5);
+  expect(world.broker.counters.outboundCuts).toBe(4);
+  expect(world.events("broker.outbound_stalled").length).toBe(4);
 });
 
 test("near the limit those who stall are cut in seconds, before a burst fills the queue of another", async () => {
