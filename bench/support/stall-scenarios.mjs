@@ -14,6 +14,7 @@ export const stallScenarios = [
 ];
 
 const backlog = { count: 2, sizeBytes: 8_000_000 };
+const first = { sizeBytes: backlog.sizeBytes, qos: 1, everyMs: Infinity, isNew: true };
 /** Each has had one such message before the crowd comes, unless it `isNew`. */
 const healthy = [
   { name: "1k-qos0", sizeBytes: 1000, qos: 0, burst: 200, everyMs: 200 },
@@ -21,7 +22,8 @@ const healthy = [
   { name: "200k-qos1", sizeBytes: 200_000, qos: 1, everyMs: 200 },
   { name: "1m-qos0", sizeBytes: 1_000_000, qos: 0, everyMs: 200 },
   { name: "8m-qos1", sizeBytes: backlog.sizeBytes, qos: 1, everyMs: 5000 },
-  { name: "8m-first", sizeBytes: backlog.sizeBytes, qos: 1, everyMs: Infinity, isNew: true },
+  { name: "8m-first", ...first },
+  { name: "8m-first-clean", ...first, session: {} },
 ];
 /** The healthy begin when the crowd has come, and have so long for their last message. */
 const marginMs = 1000;
@@ -49,9 +51,9 @@ export async function prepareStall(broker, scenario, { crowd, seconds }) {
   return { run, end: () => [...clients].map((client) => client.end()) };
 }
 
-async function prepareReader(open, { name, sizeBytes, qos, burst = 1, everyMs, isNew }) {
-  const figures = { sent: 0, got: 0, lateMsMax: 0 };
-  const reader = await subscribed(open, name, name, qos);
+async function prepareReader(open, { name, sizeBytes, qos, burst = 1, everyMs, isNew, session }) {
+  const figures = { sent: 0, got: 0 };
+  const reader = await subscribed(open, name, name, qos, session);
   const publisher = await connected(open, `to ${name}`);
   const ack = (packetId) => {
     if (qos > 0) reader.say({ type: "puback", packetId, reasonCode: 0, properties: {} });
@@ -64,7 +66,7 @@ async function prepareReader(open, { name, sizeBytes, qos, burst = 1, everyMs, i
     if (type !== "publish") return;
     const lateMs = Math.round(performance.now() - payload.readDoubleBE());
     figures.got++;
-    figures.lateMsMax = Math.max(figures.lateMsMax, lateMs);
+    figures.lateMsMax = Math.max(figures.lateMsMax ?? 0, lateMs);
     ack(packetId);
   };
   const feed = async (untilMs) => {

@@ -2,7 +2,7 @@
 //
 // Keeps: a connection may always hold a little. More is admitted to one that is behind while half
 // of the total is free, and to others while a quarter is. That quarter is reserved by classes (175),
-// so a crowd of one kind leaves room for the others. Who finds no room is told, in the order they
+// so a crowd of one class leaves room for the others. Who finds no room is told, in the order they
 // came to their class. Once half is taken, all are cut whose networks have long taken nothing.
 // Shared bytes count once, except towards that half: the system has its buffers for each.
 
@@ -17,27 +17,38 @@ export const stallMs = 60_000;
 /** The same near the limit, where the system has taken little. It takes some 25 KB at once there. */
 export const stallNearLimitMs = 5000;
 /**
- * Linux takes more when a third of its buffer has left, which has up to 4 MiB, as behind a proxy on
- * the same host. A line of 50 KB a second needs a millisecond for so many bytes of that buffer.
+ * Linux takes more of a write when some 37 % of its buffer have left. So for each 128 bytes of that
+ * buffer a line of 50 KB a second needs nearly a millisecond.
  */
 export const bufferedBytesPerMs = 128;
 /** What lies beyond it is reserved. */
 export const nearLimitShare = 3 / 4;
-/** Upper bounds of what a connection holds. Each rank has two classes: the proven, and the others. */
-const rankBytes = [64, 256, 1024, 4096, Infinity].map((kib) => kib * 1024);
-const classCount = 2 * rankBytes.length;
-/** Of each class. Near the limit one has more than that, and the others divide the last quarter. */
+/** Who gives its room back so soon keeps others from it no longer than a stall would. */
+export const promptMs = stallNearLimitMs;
+/** Of what a connection holds. Each rank has a class for each standing. */
+const rankBytesMax = [64, 256, 1024, 4096, Infinity].map((kib) => kib * 1024);
+const standings = { proven: 0, loses: 1, waits: 2 } as const;
+const standingCount = 3;
+const classCount = standingCount * rankBytesMax.length;
+/** Of each class. One needs none: that of the crowd which has brought the total near its limit. */
 const reserveShare = (1 - nearLimitShare) / (classCount - 1);
+/** Of all classes: more than that of a small total, where two large messages would leave none. */
+export const reserveBytesMin = 32 * 1024 * 1024;
 const lookMs = 1000;
 /** Between two lines that say that readers find no room. */
 export const fullLineMs = 60_000;
 /** A turn shares so many totals at most: it still makes each packet, a quarter second for a GiB. */
 export const turnTotalsMax = 2;
 
+/** What no room means to a session: its message is on disk, or is dropped, or fills its queue. */
+export type Refusal = "waits" | "loses";
+
 export interface Holder {
   readonly remote: string;
   /** Its network was still busy with one write when the next was due. */
   readonly isBehind: boolean;
+  /** Of the message with which it came to count, or would. */
+  readonly refusal: Refusal;
   /** Kept by the total. */
   countedBytes: number;
   /** Likewise: the most that its network has taken promptly, since it last took long. */
@@ -52,10 +63,17 @@ export interface Holder {
   cut(): void;
 }
 
-type HolderClass = { heldBytes: number; readonly waiting: Set<Holder> };
+type HolderClass = { chargedBytes: number; readonly waiting: Set<Holder> };
 
-/** When a holder came to count, and what its network had taken by then. */
-type Beginning = { readonly atMs: number; readonly takenBytes: number };
+/** Lasts while a holder has more than its own. */
+type Holding = {
+  readonly sinceMs: number;
+  /** By its network, when this began. */
+  readonly takenBeforeBytes: number;
+  holderClass: HolderClass;
+  /** To that class: all that it does not share. */
+  chargedBytes: number;
+};
 
 export type OutboundTotalParts = {
   readonly clock: Clock;
@@ -66,11 +84,11 @@ export type OutboundTotalParts = {
 export class OutboundTotal {
   readonly #bytesMax: number;
   readonly #parts: OutboundTotalParts;
-  readonly #holders = new Map<Holder, Beginning>();
-  /** The small first, and of these the proven. */
+  readonly #holdings = new Map<Holder, Holding>();
+  /** The small first, and these by their standing. */
   readonly #classes: HolderClass[] = [];
   /** False: nobody waits in any class. */
-  #isAwaited = false;
+  #mayHaveWaiting = false;
   /** Bytes that holders have in common, and how often. */
   readonly #shares = new Map<Buffer, number>();
   /** Of those that hold more than their own, each by itself. */
@@ -85,7 +103,9 @@ export class OutboundTotal {
   constructor(bytesMax: number, parts: OutboundTotalParts) {
     this.#bytesMax = bytesMax;
     this.#parts = parts;
-    for (let n = 0; n < classCount; n++) this.#classes.push({ heldBytes: 0, waiting: new Set() });
+    while (this.#classes.length < classCount) {
+      this.#classes.push({ chargedBytes: 0, waiting: new Set() });
+    }
   }
 
   get sizeBytes(): number {
@@ -107,19 +127,20 @@ export class OutboundTotal {
     // One that is behind asks again when its network has taken the write.
     if (holder.isBehind) return;
     this.#classOf(holder, sizeBytes).waiting.add(holder);
-    this.#isAwaited = true;
+    this.#mayHaveWaiting = true;
   }
 
-  /** What it holds now; 0: no more than its own. */
-  count(holder: Holder, sizeBytes: number): void {
-    const { countedBytes } = holder;
-    if (sizeBytes === countedBytes) return;
-    this.#classOf(holder, countedBytes).heldBytes -= countedBytes;
-    this.#classOf(holder, sizeBytes).heldBytes += sizeBytes;
-    this.#heldBytes += sizeBytes - countedBytes;
+  /** What it holds now, and how much of that it shares; 0: no more than its own. */
+  count(holder: Holder, sizeBytes: number, sharedBytes = 0): void {
+    if (sizeBytes === 0 && holder.countedBytes === 0) return;
+    const holding = this.#holdings.get(holder) ?? this.#beginHolding(holder);
+    this.#heldBytes += sizeBytes - holder.countedBytes;
     holder.countedBytes = sizeBytes;
-    if (countedBytes === 0) this.#begin(holder);
-    else if (sizeBytes === 0) this.#end(holder);
+    holding.holderClass.chargedBytes -= holding.chargedBytes;
+    if (sizeBytes === 0) return this.#endHolding(holder, holding);
+    holding.holderClass = this.#classOf(holder, sizeBytes);
+    holding.chargedBytes = sizeBytes - sharedBytes;
+    holding.holderClass.chargedBytes += holding.chargedBytes;
     this.#lookLater();
   }
 
@@ -145,13 +166,13 @@ export class OutboundTotal {
   }
 
   forget(holder: Holder): void {
-    if (this.#isAwaited) for (const { waiting } of this.#classes) waiting.delete(holder);
+    if (this.#mayHaveWaiting) for (const { waiting } of this.#classes) waiting.delete(holder);
     this.count(holder, 0);
   }
 
   /** Sessions send meanwhile: not to be called within a delivery. */
   wakeWaiting(): void {
-    if (!this.#isAwaited) return;
+    if (!this.#mayHaveWaiting) return;
     for (const holderClass of this.#classes) {
       // One that is refused again goes to the end, and then there is no room.
       for (const holder of holderClass.waiting) {
@@ -160,7 +181,7 @@ export class OutboundTotal {
         holder.wake();
       }
     }
-    this.#isAwaited = this.#classes.some(({ waiting }) => waiting.size > 0);
+    this.#mayHaveWaiting = this.#classes.some(({ waiting }) => waiting.size > 0);
   }
 
   /** REQUIRES: the connections have ended. */
@@ -168,29 +189,35 @@ export class OutboundTotal {
     this.#cancelLook?.();
   }
 
-  #begin(holder: Holder): void {
-    const { takenBytes } = holder;
-    this.#holders.set(holder, { atMs: this.#parts.clock.elapsedMs(), takenBytes });
+  #beginHolding(holder: Holder): Holding {
+    const holding = {
+      sinceMs: this.#parts.clock.elapsedMs(),
+      takenBeforeBytes: holder.takenBytes,
+      holderClass: this.#classOf(holder, 0),
+      chargedBytes: 0,
+    };
+    this.#holdings.set(holder, holding);
+    return holding;
   }
 
-  /** Its class depends on the proof, so that changes only here, where it holds nothing. */
-  #end(holder: Holder): void {
-    const began = assertPresent(this.#holders.get(holder), "who counted has begun to");
-    this.#holders.delete(holder);
-    const isPrompt = this.#parts.clock.elapsedMs() - began.atMs < stallNearLimitMs;
-    const takenBytes = holder.takenBytes - began.takenBytes;
+  #endHolding(holder: Holder, { sinceMs, takenBeforeBytes }: Holding): void {
+    this.#holdings.delete(holder);
+    const isPrompt = this.#parts.clock.elapsedMs() - sinceMs < promptMs;
+    const takenBytes = holder.takenBytes - takenBeforeBytes;
     holder.provenBytes = isPrompt ? Math.max(holder.provenBytes, takenBytes) : 0;
   }
 
-  #classOf({ provenBytes }: Holder, sizeBytes: number): HolderClass {
+  #classOf({ provenBytes, refusal }: Holder, sizeBytes: number): HolderClass {
     const rank = rankOf(sizeBytes);
     const isProven = provenBytes > ownBytesMax && rankOf(provenBytes) >= rank;
-    return this.#classes[2 * rank + (isProven ? 0 : 1)] as HolderClass;
+    const standing = standings[isProven ? "proven" : refusal];
+    return this.#classes[standingCount * rank + standing] as HolderClass;
   }
 
-  #hasRoomIn({ heldBytes }: HolderClass): boolean {
+  #hasRoomIn({ chargedBytes }: HolderClass): boolean {
     if (!this.#isNearLimit()) return true;
-    return heldBytes < this.#bytesMax * reserveShare && this.sizeBytes < this.#bytesMax;
+    const brimBytes = Math.max(this.#bytesMax, this.#bytesMax * nearLimitShare + reserveBytesMin);
+    return chargedBytes < this.#bytesMax * reserveShare && this.sizeBytes < brimBytes;
   }
 
   #isNearLimit(): boolean {
@@ -213,14 +240,14 @@ export class OutboundTotal {
   #look(nowMs: number): void {
     this.#cutStalled(nowMs);
     this.wakeWaiting();
-    if (this.#isAwaited && nowMs - this.#saidFullMs >= fullLineMs) this.#sayFull(nowMs);
+    if (this.#mayHaveWaiting && nowMs - this.#saidFullMs >= fullLineMs) this.#sayFull(nowMs);
   }
 
   #cutStalled(nowMs: number): void {
     const { counters, log } = this.#parts;
     const isNearLimit = this.#isNearLimit();
-    for (const [holder, began] of this.#holders) {
-      const patienceMs = isNearLimit ? patienceMsOf(holder.takenBytes - began.takenBytes) : stallMs;
+    for (const [holder, { takenBeforeBytes }] of this.#holdings) {
+      const patienceMs = isNearLimit ? patienceMsOf(holder.takenBytes - takenBeforeBytes) : stallMs;
       if (holder.stalledMs(nowMs) < patienceMs) continue;
       const { remote, countedBytes } = holder;
       counters.outboundCuts++;
@@ -232,21 +259,23 @@ export class OutboundTotal {
   /** Those who read slowly, or leave before they are cut, are named nowhere else. */
   #sayFull(nowMs: number): void {
     this.#saidFullMs = nowMs;
-    const holders = [...this.#holders.keys()];
-    const largest = holders.reduce((a, b) => (b.countedBytes > a.countedBytes ? b : a));
+    let largest: Holder | undefined;
+    for (const holder of this.#holdings.keys()) {
+      if (holder.countedBytes > (largest?.countedBytes ?? 0)) largest = holder;
+    }
     this.#parts.log.warn("broker.outbound_full", {
       outboundTotalBytesMax: this.#bytesMax,
-      holders: holders.length,
-      waiting: this.#classes.reduce((sum, { waiting }) => sum + waiting.size, 0),
-      remote: largest.remote,
-      sizeBytes: largest.countedBytes,
+      holders: this.#holdings.size,
+      refused: new Set(this.#classes.flatMap(({ waiting }) => [...waiting])).size,
+      remote: largest?.remote,
+      sizeBytes: largest?.countedBytes,
     });
   }
 }
 
 function rankOf(sizeBytes: number): number {
   let rank = 0;
-  while (sizeBytes > (rankBytes[rank] as number)) rank++;
+  while (sizeBytes > (rankBytesMax[rank] as number)) rank++;
   return rank;
 }
 

@@ -5,6 +5,7 @@ import type { Clock } from "../base/index.ts";
 import {
   createFrame,
   type FrameRun,
+  type Qos,
   reason,
   remainingExpiryS,
   type ServerConnection,
@@ -26,6 +27,7 @@ import type { BrokerCounters } from "./counters.ts";
 import type { DeviceProfile } from "./limits/devices.ts";
 import { createRate, type Rate } from "./limits/rate.ts";
 import { LiveRun } from "./live-run.ts";
+import type { Refusal } from "./outbound-total.ts";
 import type { ConnectionTap } from "./tap.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
@@ -33,7 +35,7 @@ export type LinkParts = {
   readonly core: ServerConnection;
   readonly output: ConnectionOutput;
   /** Its rights may change with a new login. */
-  readonly owner: { readonly client: Client };
+  readonly owner: { readonly client: Client; readonly isDurable: boolean };
   readonly rights: Rights;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
@@ -83,7 +85,7 @@ export class ClientLink implements SessionLink {
       counters.deliveriesExpired++;
       return "expired";
     }
-    if (!output.admits(message.frame.length)) {
+    if (!output.admits(message.frame.length, this.#refusalAt(delivery.qos))) {
       counters.deliveriesFull++;
       return "full";
     }
@@ -112,7 +114,7 @@ export class ClientLink implements SessionLink {
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
-    if (!output.admits(sizeBytes)) return false;
+    if (!output.admits(sizeBytes, this.#refusalAt(delivery.qos))) return false;
     const { waitingBytes } = output;
     if (!core.sendRun(frames, count, delivery, frames.expiry && clock.wallUs())) {
       output.unused();
@@ -134,6 +136,10 @@ export class ClientLink implements SessionLink {
     }
     counters.deliveriesFull += run.count;
     return true;
+  }
+
+  #refusalAt(qos: Qos): Refusal {
+    return qos > 0 && this.#parts.owner.isDurable ? "waits" : "loses";
   }
 
   #liveFrames(run: MessageRun): FrameRun | undefined {

@@ -16,7 +16,7 @@
 import { type ByteConnection, type Cancel, type Clock, PlannedTask } from "../base/index.ts";
 import { ChunkPool, OutputBuffer, type Qos, sharedChunkBytesMax } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
-import { type Holder, type OutboundTotal, ownBytesMax } from "./outbound-total.ts";
+import { type Holder, type OutboundTotal, ownBytesMax, type Refusal } from "./outbound-total.ts";
 
 /** Of each size of chunks. */
 const keptBytesMax = 4 * 1024 * 1024;
@@ -180,6 +180,7 @@ export class ConnectionOutput implements Holder {
   isBehind = false;
   countedBytes = 0;
   provenBytes = 0;
+  refusal: Refusal = "loses";
   readonly #turn: WriteTurn;
   readonly #transport: ByteConnection;
   readonly #bytesMax: number;
@@ -228,7 +229,9 @@ export class ConnectionOutput implements Holder {
    * Room for a message of this size? While half is free one is admitted whatever its size, if the
    * total has room: small ones may never leave it empty.
    */
-  admits(sizeBytes: number): boolean {
+  admits(sizeBytes: number, refusal: Refusal = "loses"): boolean {
+    // Else what it holds would leave its class, and make room there that the total does not have.
+    if (this.countedBytes === 0) this.refusal = refusal;
     // Nothing is refused for what was put off, and of that no more piles up than one turn brings.
     if (this.#putOffBytes > 0 && (sizeBytes > sharedChunkBytesMax || !this.#fits(sizeBytes))) {
       this.#writePutOff();
@@ -256,18 +259,18 @@ export class ConnectionOutput implements Holder {
   }
 
   #takeFromTotal(sizeBytes: number): boolean {
-    if (this.#take(sizeBytes)) return true;
-    if (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#take(sizeBytes)) return true;
-    this.#turn.total.refuse(this, this.#heldBytes() + sizeBytes);
-    return false;
+    const fits =
+      this.#fitsTotal(sizeBytes) ||
+      (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#fitsTotal(sizeBytes));
+    const wantedBytes = this.#heldBytes() + sizeBytes;
+    if (!fits) this.#turn.total.refuse(this, wantedBytes);
+    else if (wantedBytes > ownBytesMax) this.#count(sizeBytes);
+    return fits;
   }
 
-  #take(sizeBytes: number): boolean {
+  #fitsTotal(sizeBytes: number): boolean {
     const wantedBytes = this.#heldBytes() + sizeBytes;
-    if (wantedBytes <= ownBytesMax) return true;
-    if (!this.#turn.total.admits(this, wantedBytes)) return false;
-    this.#count(sizeBytes);
-    return true;
+    return wantedBytes <= ownBytesMax || this.#turn.total.admits(this, wantedBytes);
   }
 
   #heldBytes(): number {
@@ -277,7 +280,9 @@ export class ConnectionOutput implements Holder {
   #count(comingBytes: number): void {
     const sizeBytes = this.#heldBytes() + comingBytes;
     const counts = sizeBytes > ownBytesMax && !this.#isClosed;
-    this.#turn.total.count(this, counts ? sizeBytes : 0);
+    let sharedBytes = 0;
+    if (this.#shares !== undefined) for (const rest of this.#shares) sharedBytes += rest.length;
+    this.#turn.total.count(this, counts ? sizeBytes : 0, sharedBytes);
   }
 
   /** What was admitted has not been put in. */

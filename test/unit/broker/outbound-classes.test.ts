@@ -1,30 +1,36 @@
 // A crowd that fills the outbound total leaves room for those who are not of its kind.
 
 import fc from "fast-check";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import type { ByteConnection } from "../../../src/base/index.ts";
 import { SimClock } from "../../../src/base/sim-clock.ts";
+import { createBrokerCounters } from "../../../src/broker/counters.ts";
 import {
   bufferedBytesPerMs,
   fullLineMs,
   type Holder,
   OutboundTotal,
   ownBytesMax,
+  promptMs,
+  reserveBytesMin,
   stallMs,
   stallNearLimitMs,
 } from "../../../src/broker/outbound-total.ts";
+import { ConnectionOutput, createChunkPool, WriteTurn } from "../../../src/broker/write-path.ts";
 import { attach } from "../../support/attached-client.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { subscribing } from "../../support/raw-mqtt.ts";
+import { type ConnectFields, subscribing } from "../../support/raw-mqtt.ts";
 
 const totalBytes = 8_000_000;
 const crowdBytes = 500_000;
+const durable = { properties: { sessionExpiryS: 3600 } };
 
 async function start(outboundTotalBytesMax = totalBytes) {
   const world = await BrokerWorld.start({ settings: { outboundTotalBytesMax }, isWhole: true });
   const p = await world.connect("p");
   let made = 0;
-  const reader = async (filter: string) => {
-    const client = await world.connect(`r${made++}`);
+  const reader = async (filter: string, fields: ConnectFields = {}) => {
+    const client = await world.connect(`r${made++}`, fields);
     client.subscribe(filter).autoAck = true;
     await world.advance();
     client.take();
@@ -35,13 +41,14 @@ async function start(outboundTotalBytesMax = totalBytes) {
     await world.advance(100);
   };
   /** More than the total has room for, so that some of them wait. */
-  const crowd = async (sizeBytes = crowdBytes) => {
+  const crowd = async (sizeBytes = crowdBytes, fields: ConnectFields = {}) => {
     const topic = `crowd/${made}`;
     const all = [];
-    while (all.length < outboundTotalBytesMax / sizeBytes + 2) all.push(await reader(topic));
+    while (all.length < outboundTotalBytesMax / sizeBytes + 2)
+      all.push(await reader(topic, fields));
     for (const { transport } of all) transport.pause();
     await send(topic, sizeBytes);
-    return all;
+    return { topic, all };
   };
   return { world, p, reader, send, crowd };
 }
@@ -62,10 +69,42 @@ test("of the crowd's size, a reader that has taken such a message before gets th
   const [proven, ofLess, unknown] = [await reader("a"), await reader("b"), await reader("c")];
   await send("a", crowdBytes);
   await send("a", 20_000);
-  await send("b", 200_000);
+  for (let n = 0; n < 3; n++) await send("b", 200_000);
   await crowd();
   for (const topic of ["a", "b", "c"]) await send(topic, crowdBytes);
-  expect([proven, ofLess, unknown].map((client) => client.take().length)).toEqual([3, 1, 0]);
+  expect([proven, ofLess, unknown].map((client) => client.take().length)).toEqual([3, 3, 0]);
+});
+
+test.each([
+  ["a session in memory gets its message at once", {}, 1, 1],
+  ["a message at QoS 0 passes", durable, 0, 1],
+  ["another that can wait does so", durable, 1, 0],
+] as const)("beside a crowd that can wait, %s", async (_, fields, qos, count) => {
+  const { reader, send, crowd } = await start();
+  const quick = await reader("t", fields);
+  await crowd(crowdBytes, durable);
+  await send("t", crowdBytes, qos);
+  expect(quick.take().length).toBe(count);
+});
+
+test("a crowd that can wait stays in its class when it is refused messages at QoS 0", async () => {
+  const { world, p, reader, send, crowd } = await start();
+  const quick = await reader("t");
+  const { topic, all } = await crowd(crowdBytes, durable);
+  p.publish(topic, "x", { qos: 0 });
+  await world.advance(100);
+  for (const client of all) client.send({ type: "pingreq" });
+  await world.advance(100);
+  await send("t", crowdBytes);
+  expect(quick.take().length).toBe(1);
+});
+
+test("messages that are larger than a small total leave the other classes their room", async () => {
+  const { reader, send, crowd } = await start(2 ** 20);
+  const quick = await reader("t");
+  await crowd(2 ** 21);
+  await send("t", 200_000);
+  expect(quick.take().length).toBe(1);
 });
 
 test("a reader that has been slow since has to prove itself again", async () => {
@@ -74,7 +113,7 @@ test("a reader that has been slow since has to prove itself again", async () => 
   await send("t", crowdBytes);
   slow.transport.pause();
   await send("t", crowdBytes);
-  await world.advance(stallNearLimitMs);
+  await world.advance(promptMs);
   slow.transport.resume();
   await world.advance(100);
   await crowd();
@@ -82,26 +121,36 @@ test("a reader that has been slow since has to prove itself again", async () => 
   expect(slow.take().length).toBe(2);
 });
 
-test("who waits in a class goes on when that has room, while a crowd still waits in another", async () => {
-  const { world, reader, send, crowd } = await start();
-  const [stalled, quick] = [await reader("a"), await reader("b")];
-  await crowd();
-  stalled.transport.pause();
-  await send("a", 250_000);
-  await send("b", 250_000);
-  expect(quick.take().length).toBe(0);
-  stalled.drop();
-  await world.advance(100);
-  expect(quick.take().length).toBe(1);
+test.each([250_000, 1_100_000])(
+  "who waits for %i bytes goes on when that class has room, while a crowd still waits in another",
+  async (sizeBytes) => {
+    const { world, reader, send, crowd } = await start();
+    const [stalled, quick] = [await reader("a"), await reader("b")];
+    await crowd();
+    stalled.transport.pause();
+    await send("a", sizeBytes);
+    await send("b", sizeBytes);
+    expect(quick.take().length).toBe(0);
+    stalled.drop();
+    await world.advance(100);
+    expect(quick.take().length).toBe(1);
+  },
+);
+
+test("near the limit a message that many share at QoS 0 counts once in their class too", async () => {
+  const { reader, send, crowd } = await start(256_000_000);
+  await crowd(8_000_000);
+  const fleet = [];
+  while (fleet.length < 30) fleet.push(await reader("t"));
+  await send("t", crowdBytes, 0);
+  expect(fleet.filter((client) => client.take().length === 1).length).toBe(fleet.length);
 });
 
-test("where no class has room, a burst of small messages leaves as its network takes it", async () => {
-  const { world, p, send, crowd } = await start(2 ** 20);
+test("a burst of small messages that is more than its class has leaves as its network takes it", async () => {
+  const { world, p, crowd } = await start(2 ** 20);
   const { say } = attach(world, "quick");
   say(subscribing(["t"]));
   await crowd(2 ** 21);
-  await send("t", 20_000, 0);
-  expect(world.broker.counters.deliveriesQos0).toBe(0);
   const refusals = world.broker.counters.outboundTotalFull;
   for (let n = 0; n < 60; n++) p.publish("t", "x".repeat(1000), { qos: 0 });
   await world.advance(100);
@@ -118,13 +167,15 @@ function plot() {
     counters: { outboundTotalFull: 0, outboundCuts: 0 },
     log: { warn: (event, fields) => void said.push({ event, fields }) },
   });
+  const woken: string[] = [];
   const holder = (remote = "10.0.0.1:1") => {
     const own = {
       ...{ remote, isBehind: false, countedBytes: 0, provenBytes: 0, takenBytes: 0 },
+      refusal: "loses" as const,
       movedMs: 0,
       cutMs: undefined as number | undefined,
       stalledMs: (nowMs: number): number => nowMs - own.movedMs,
-      wake: () => undefined,
+      wake: (): void => void woken.push(remote),
       cut: (): void => {
         own.cutMs = clock.elapsedMs();
         total.forget(own);
@@ -132,7 +183,7 @@ function plot() {
     };
     return own satisfies Holder;
   };
-  return { clock, total, holder, said };
+  return { clock, total, holder, said, woken };
 }
 
 test.each([
@@ -152,6 +203,48 @@ test.each([
   },
 );
 
+test("room goes to the small first, and within a class in the order of coming", () => {
+  const { total, holder, woken } = plot();
+  for (const [remote, sizeBytes] of Object.entries({ a: 5e6, b: 20_000, c: 5e6, d: 30_000 })) {
+    total.refuse(holder(remote), sizeBytes);
+  }
+  total.wakeWaiting();
+  expect(woken).toEqual(["b", "d", "a", "c"]);
+});
+
+/** A connection with 50 KB in its buffer, whose class is full once it would hold more than 64 KiB. */
+function filled(unsentBytes: number, before?: () => void) {
+  const { clock, total, holder } = plot();
+  const crowd = [holder(), holder()] as const;
+  const [write, onRoom] = [vi.fn(), vi.fn()];
+  const transport = { remote: "", unsentBytes, write } as unknown as ByteConnection;
+  const parts = { clock, total, pool: createChunkPool(), counters: createBrokerCounters() };
+  const output = new ConnectionOutput(new WriteTurn(parts, before), transport, 1e6, onRoom);
+  total.count(crowd[0], 0.8 * totalBytes);
+  total.count(crowd[1], 250_000);
+  output.buffer.write(Buffer.alloc(50_000));
+  return { total, crowd, output, write, onRoom };
+}
+
+test("a buffer that finds no room is written, and then has what its new class has", () => {
+  const [small, large] = [filled(0), filled(0)];
+  expect([small.output.admits(20_000), small.write.mock.calls.length]).toEqual([true, 1]);
+  expect([large.output.admits(100_000), large.write.mock.calls.length]).toEqual([false, 1]);
+});
+
+test.each([
+  ["its network is busy", 1, undefined],
+  ["other nodes must be written to first", 0, () => undefined],
+])("a buffer that finds no room stays where %s, and waits for its class", (_, unsent, before) => {
+  const { total, crowd, output, write, onRoom } = filled(unsent, before);
+  expect([output.admits(20_000), write.mock.calls.length]).toEqual([false, 0]);
+  total.wakeWaiting();
+  expect(onRoom).not.toHaveBeenCalled();
+  total.forget(crowd[1]);
+  total.wakeWaiting();
+  expect(onRoom).toHaveBeenCalledOnce();
+});
+
 test("the log names the largest holder once a minute while anybody waits", async () => {
   const { clock, total, holder, said } = plot();
   for (const [remote, sizeBytes] of Object.entries({ a: 1e6, b: 5e6, c: 1e6 })) {
@@ -159,15 +252,24 @@ test("the log names the largest holder once a minute while anybody waits", async
   }
   await clock.advance(fullLineMs);
   const waiting = holder();
-  total.refuse(waiting, 5e6);
+  for (const sizeBytes of [1e6, 5e6]) total.refuse(waiting, sizeBytes);
   await clock.advance(1.5 * fullLineMs);
   total.forget(waiting);
   await clock.advance(2 * fullLineMs);
-  const fields = { holders: 3, waiting: 1, remote: "b", sizeBytes: 5e6 };
+  const fields = { holders: 3, refused: 1, remote: "b", sizeBytes: 5e6 };
   expect(said).toMatchObject([0, 1].map(() => ({ event: "broker.outbound_full", fields })));
 });
 
-test("whatever classes fill, the total is passed by one message at most, and all room comes back", () => {
+test("those who shrink into a full class do not take a small total beyond its least reserve", () => {
+  const { total, holder } = plot();
+  for (let n = 0; n < 100 && total.admits(holder(), 5e6); n++) {
+    const one = holder();
+    for (const sizeBytes of [5e6, 1e6]) total.count(one, sizeBytes);
+  }
+  expect(total.sizeBytes).toBe(Math.ceil((0.75 * totalBytes + reserveBytesMin) / 1e6) * 1e6);
+});
+
+test("however holders change their classes, each has all its room again when they have gone", () => {
   const sizesBytes = [20_000, 60_000, 200_000, 500_000, 1_200_000];
   const step = fc.tuple(fc.nat(60), fc.constantFrom(...sizesBytes), fc.nat(4));
   fc.assert(
@@ -182,7 +284,6 @@ test("whatever classes fill, the total is passed by one message at most, and all
           one.takenBytes += Math.min(sizeBytes, one.countedBytes);
           total.count(one, leftBytes > ownBytesMax ? leftBytes : 0);
         } else if (total.admits(one, wantedBytes)) total.count(one, wantedBytes);
-        expect(total.sizeBytes).toBeLessThan(totalBytes + sizesBytes.at(-1)!);
       }
       for (const one of holders) total.forget(one);
       total.count(holder(), 0.8 * totalBytes);

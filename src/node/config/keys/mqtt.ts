@@ -128,7 +128,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   outboundTotalBytesMax: size({
-    doc: "The same of all connections together. From half on, those that stall are cut; the last quarter is reserved by the size of messages.",
+    doc: "The same of all connections together. From half on, those that stall are cut; the last quarter is reserved by how much a connection would hold.",
     reload: "restart",
     fallback: "512MiB",
     min: mib,
