@@ -25,11 +25,11 @@ export const bufferedBytesPerMs = 128;
 export const nearLimitShare = 3 / 4;
 /** Who gives its room back so soon keeps others from it no longer than a stall would. */
 export const promptMs = stallNearLimitMs;
-/** Of what a connection holds. Each rank has a class for each standing. */
+/** Of what a connection holds. */
 const rankBytesMax = [64, 256, 1024, 4096, Infinity].map((kib) => kib * 1024);
-const standings = { proven: 0, loses: 1, waits: 2 } as const;
-const standingCount = 3;
-const classCount = standingCount * rankBytesMax.length;
+/** By `Refusal`, and by whether a connection is proven at that rank. */
+const classesOfRank = 4;
+const classCount = classesOfRank * rankBytesMax.length;
 /** Of each class. One needs none: that of the crowd which has brought the total near its limit. */
 const reserveShare = (1 - nearLimitShare) / (classCount - 1);
 /** Of all classes: more than that of a small total, where two large messages would leave none. */
@@ -85,7 +85,7 @@ export class OutboundTotal {
   readonly #bytesMax: number;
   readonly #parts: OutboundTotalParts;
   readonly #holdings = new Map<Holder, Holding>();
-  /** The small first, and these by their standing. */
+  /** In the order in which they get room. */
   readonly #classes: HolderClass[] = [];
   /** False: nobody waits in any class. */
   #mayHaveWaiting = false;
@@ -210,8 +210,8 @@ export class OutboundTotal {
   #classOf({ provenBytes, refusal }: Holder, sizeBytes: number): HolderClass {
     const rank = rankOf(sizeBytes);
     const isProven = provenBytes > ownBytesMax && rankOf(provenBytes) >= rank;
-    const standing = standings[isProven ? "proven" : refusal];
-    return this.#classes[standingCount * rank + standing] as HolderClass;
+    const place = (refusal === "loses" ? 0 : 2) + (isProven ? 0 : 1);
+    return this.#classes[classesOfRank * rank + place] as HolderClass;
   }
 
   #hasRoomIn({ chargedBytes }: HolderClass): boolean {

@@ -93,7 +93,7 @@ test("a crowd that can wait stays in its class when it is refused messages at Qo
   const { topic, all } = await crowd(crowdBytes, durable);
   p.publish(topic, "x", { qos: 0 });
   await world.advance(100);
-  for (const client of all) client.send({ type: "pingreq" });
+  for (const client of all) client.say({ type: "pingreq" });
   await world.advance(100);
   await send("t", crowdBytes);
   expect(quick.take().length).toBe(1);
@@ -138,7 +138,7 @@ test.each([250_000, 1_100_000])(
 );
 
 test("near the limit a message that many share at QoS 0 counts once in their class too", async () => {
-  const { reader, send, crowd } = await start(256_000_000);
+  const { reader, send, crowd } = await start(512 * 2 ** 20);
   await crowd(8_000_000);
   const fleet = [];
   while (fleet.length < 30) fleet.push(await reader("t"));
