@@ -246,8 +246,8 @@ export class OutboundTotal {
   #cutStalled(nowMs: number): void {
     const { counters, log } = this.#parts;
     const isNearLimit = this.#isNearLimit();
-    for (const [holder, { takenBeforeBytes }] of this.#holdings) {
-      const patienceMs = isNearLimit ? patienceMsOf(holder.takenBytes - takenBeforeBytes) : stallMs;
+    for (const [holder, holding] of this.#holdings) {
+      const patienceMs = isNearLimit ? patienceMsOf(holder, holding) : stallMs;
       if (holder.stalledMs(nowMs) < patienceMs) continue;
       const { remote, countedBytes } = holder;
       counters.outboundCuts++;
@@ -279,7 +279,9 @@ function rankOf(sizeBytes: number): number {
   return rank;
 }
 
-/** Near the limit. All that a network has taken may still lie in the system's buffer. */
-function patienceMsOf(takenBytes: number): number {
-  return Math.min(stallMs, Math.max(stallNearLimitMs, takenBytes / bufferedBytesPerMs));
+/** Near the limit. All that its network has taken may still lie in the system's buffer. */
+function patienceMsOf(holder: Holder, { holderClass, takenBeforeBytes }: Holding): number {
+  const isAnyLosing = holder.refusal === "loses" && holderClass.waiting.size > 0;
+  const bufferMs = isAnyLosing ? 0 : (holder.takenBytes - takenBeforeBytes) / bufferedBytesPerMs;
+  return Math.min(stallMs, Math.max(stallNearLimitMs, bufferMs));
 }

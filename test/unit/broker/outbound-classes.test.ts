@@ -12,6 +12,7 @@ import {
   OutboundTotal,
   ownBytesMax,
   promptMs,
+  type Refusal,
   reserveBytesMin,
   stallMs,
   stallNearLimitMs,
@@ -171,7 +172,7 @@ function plot() {
   const holder = (remote = "10.0.0.1:1") => {
     const own = {
       ...{ remote, isBehind: false, countedBytes: 0, provenBytes: 0, takenBytes: 0 },
-      refusal: "loses" as const,
+      refusal: "loses" as Refusal,
       movedMs: 0,
       cutMs: undefined as number | undefined,
       stalledMs: (nowMs: number): number => nowMs - own.movedMs,
@@ -198,6 +199,22 @@ test.each([
     const stalled = Object.assign(holder(), { takenBytes: earlierBytes });
     total.count(stalled, totalBytes);
     stalled.takenBytes += takenBytes;
+    await clock.advance(2 * stallMs);
+    expect(stalled.cutMs).toBe(patienceMs);
+  },
+);
+
+test.each([
+  ["loses", stallNearLimitMs],
+  ["waits", stallMs],
+] as const)(
+  "behind large buffers one is cut for another of its class that %s, after %i ms",
+  async (refusal, patienceMs) => {
+    const { clock, total, holder } = plot();
+    const stalled = Object.assign(holder(), { refusal });
+    total.count(stalled, totalBytes);
+    stalled.takenBytes += 1e9;
+    total.refuse(Object.assign(holder(), { refusal }), totalBytes);
     await clock.advance(2 * stallMs);
     expect(stalled.cutMs).toBe(patienceMs);
   },

@@ -128,7 +128,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   outboundTotalBytesMax: size({
-    doc: "The same of all connections together. From half on, those that stall are cut; the last quarter is reserved by how much a connection would hold.",
+    doc: "The same of all connections together. From half on, those that stall are cut; the last quarter, and at least 32 MiB, is reserved for those of another kind than a crowd.",
     reload: "restart",
     fallback: "512MiB",
     min: mib,
