@@ -44,7 +44,7 @@ export async function prepareStall(broker, scenario, { crowd, seconds }) {
     const crowding = gather(untilMs);
     await pause(Math.min(marginMs, 100 * seconds));
     await Promise.all([crowding, ...readers.map(({ feed }) => feed(untilMs))]);
-    await pause(marginMs);
+    await pause(Math.max(0, untilMs - performance.now()) + marginMs);
     const cuts = await counterOf(broker, "flagstone_broker_outbound_cuts_total");
     return { cuts, ...Object.fromEntries(readers.map(({ name, figures }) => [name, figures])) };
   };
@@ -71,11 +71,12 @@ async function prepareReader(open, { name, sizeBytes, qos, burst = 1, everyMs, i
   };
   const feed = async (untilMs) => {
     const payload = Buffer.alloc(sizeBytes);
-    while (performance.now() < untilMs) {
+    for (;;) {
       payload.writeDoubleBE(performance.now());
       const packet = () => publishing(name, payload, qos, (figures.sent++ % 65_535) + 1);
       publisher.say(...Array.from({ length: burst }, packet));
-      await pause(Math.min(everyMs, untilMs - performance.now() + 1));
+      if (performance.now() + everyMs >= untilMs) return;
+      await pause(everyMs);
     }
   };
   return { name, figures, feed };
