@@ -33,7 +33,8 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
     const listenerPort = scenario.listener && (await freePort());
     const extra = listenerPort ? listenerSettings(scenario.listener, listenerPort, dir) : [];
     extra.push(...settings);
-    const loadOf = (broker) => prepare({ ...broker, listenerPort }, scenario, sizes);
+    const loadOf = (broker) =>
+      prepare({ ...broker, listenerPort, listenerPath: pathIn(dir) }, scenario, sizes);
     const figures = await measure(build, { dir: join(dir, scenario.name), extra }, loadOf);
     say({ scenario: scenario.name, ...figures });
   }
@@ -42,7 +43,7 @@ export async function measureBeside({ bench, scenarios, sizes, settings = [], pr
 
 /** A second listener. The certificate of `tls` is made by openssl. */
 function listenerSettings(type, port, dir) {
-  const settings = [`type=${type}`, `port=${port}`];
+  const settings = [`type=${type}`, type === "unix" ? `path=${pathIn(dir)}` : `port=${port}`];
   if (type === "tls") {
     const [cert, key] = [resolve(dir, "cert.pem"), resolve(dir, "key.pem")];
     const request = "req -x509 -nodes -subj /CN=bench -newkey rsa:2048".split(" ");
@@ -50,6 +51,10 @@ function listenerSettings(type, port, dir) {
     settings.push(`tls.cert=${cert}`, `tls.key=${key}`);
   }
   return settings.map((setting) => `listeners.second.${setting}`);
+}
+
+function pathIn(dir) {
+  return resolve(dir, "mqtt.sock");
 }
 
 async function measure(build, options, loadOf) {

@@ -23,6 +23,7 @@ const healthy = [
   { name: "1m-qos0", sizeBytes: 1_000_000, qos: 0, everyMs: 200 },
   { name: "8m-qos1", sizeBytes: backlog.sizeBytes, qos: 1, everyMs: 5000 },
   { name: "8m-first", ...first },
+  { name: "7m-first", ...first, sizeBytes: 7_000_000 },
   { name: "8m-first-clean", ...first, session: {} },
 ];
 /** The healthy begin when the crowd has come, and have so long for their last message. */

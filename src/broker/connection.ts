@@ -334,7 +334,6 @@ export class ClientConnection
     const { rights, clock, counters, sessions, path, settings } = parts;
     const device = deviceProfileOf(settings.devices, this.client.clientId);
     const paced = (waitMs: number) => this.#pace(waitMs);
-    const tap = this.#tap;
     const own = new ClientLink({
       core,
       output,
@@ -344,7 +343,7 @@ export class ClientConnection
       counters,
       device,
       paced,
-      tap,
+      tap: this.#tap,
     });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
@@ -375,6 +374,7 @@ export class ClientConnection
     }
     const { session, sessionPresent } = opened;
     const own = { connection: this, core: this.#core, tap: this.#tap, hooks: this.#hooks };
+    this.#output.session = session;
     this.#accepted = new AcceptedClient(this.#parts, own, opened);
     this.#parts.hearings.connected(session.clientId, this.#reading);
     this.#parts.counters.clientsConnected++;

@@ -63,6 +63,7 @@ export function createBrokerCounters() {
     deliveriesTooLargeForDevice: "messages not sent because of a device profile's size",
     deliveriesPaced: "messages not taken because of a device profile's pace",
     deliveriesFull: "messages not taken because a client's outbound buffer was full",
+    outboundCallsLapsed: "times that room was kept for a client whose message was not read in time",
     outboundTotalFull: "times that a client got no more because all outbound buffers held too much",
     intakeWaits: "times that a burst for the store waited unread for a later turn",
     intakeHoldsOver: "times that waiting bursts were read though store or readers were still busy",

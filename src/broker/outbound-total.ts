@@ -2,8 +2,9 @@
 //
 // Keeps: a connection may always hold a little. More is admitted to one that is behind while half
 // of the total is free, and to others while a quarter is. That quarter is reserved by classes (175),
-// so a crowd of one class leaves room for the others. Who finds no room is told, in the order they
-// came to their class. Once half is taken, all are cut whose networks have long taken nothing.
+// so a crowd of one class leaves room for the others. Who finds no room is called, in the order they
+// came to their class, and no more at once than there is room for (176).
+// Once half is taken, all are cut whose networks have long taken nothing.
 // Shared bytes count once, except towards that half: the system has its buffers for each.
 
 import { assertPresent, type Cancel, type Clock } from "../base/index.ts";
@@ -27,14 +28,18 @@ export const nearLimitShare = 3 / 4;
 export const promptMs = stallNearLimitMs;
 /** Of what a connection holds. */
 const rankBytesMax = [64, 256, 1024, 4096, Infinity].map((kib) => kib * 1024);
-/** By `Refusal`, and by whether a connection is proven at that rank. */
-const classesOfRank = 4;
-const classCount = classesOfRank * rankBytesMax.length;
+/** Of each rank, in the order in which they get room. Proven: at that rank. */
+const kinds = ["provenLoses", "loses", "provenWaits", "odd", "waits"] as const;
+const classCount = kinds.length * rankBytesMax.length;
 /** Of each class. One needs none: that of the crowd which has brought the total near its limit. */
 const reserveShare = (1 - nearLimitShare) / (classCount - 1);
 /** Of all classes: more than that of a small total, where two large messages would leave none. */
 export const reserveBytesMin = 32 * 1024 * 1024;
 const lookMs = 1000;
+/** Longer than a read of a busy disk: one that hangs keeps its room from others for so long. */
+export const expectedMsMax = 250;
+/** Between two looks at who is still reading. */
+const callLookMs = 5;
 /** Between two lines that say that readers find no room. */
 export const fullLineMs = 60_000;
 /** A turn shares so many totals at most: it still makes each packet, a quarter second for a GiB. */
@@ -49,6 +54,8 @@ export interface Holder {
   readonly isBehind: boolean;
   /** Of the message with which it came to count, or would. */
   readonly refusal: Refusal;
+  /** What it will send may be on its way from the store. */
+  readonly isReading: boolean;
   /** Kept by the total. */
   countedBytes: number;
   /** Likewise: the most that its network has taken promptly, since it last took long. */
@@ -63,13 +70,31 @@ export interface Holder {
   cut(): void;
 }
 
-type HolderClass = { chargedBytes: number; readonly waiting: Set<Holder> };
+type Kind = (typeof kinds)[number];
+
+type HolderClass = {
+  readonly kind: Kind;
+  chargedBytes: number;
+  expectedBytes: number;
+  /** With what each would hold. */
+  readonly waiting: Map<Holder, number>;
+};
+
+/** Of one that was woken from the line of this class. */
+type Call = {
+  readonly holderClass: HolderClass;
+  readonly sizeBytes: number;
+  readonly atMs: number;
+};
 
 /** Lasts while a holder has more than its own. */
 type Holding = {
   readonly sinceMs: number;
   /** By its network, when this began. */
   readonly takenBeforeBytes: number;
+  /** What it held when this began. */
+  readonly sizeKib: number;
+  readonly isOdd: boolean;
   holderClass: HolderClass;
   /** To that class: all that it does not share. */
   chargedBytes: number;
@@ -77,16 +102,92 @@ type Holding = {
 
 export type OutboundTotalParts = {
   readonly clock: Clock;
-  readonly counters: Pick<BrokerCounters, "outboundTotalFull" | "outboundCuts">;
+  readonly counters: Pick<
+    BrokerCounters,
+    "outboundTotalFull" | "outboundCuts" | "outboundCallsLapsed"
+  >;
   readonly log: Pick<LimitedLog, "warn">;
 };
+
+/**
+ * Those that were woken for room. One that has to read its message first is expected: else its room
+ * would seem free meanwhile, and all behind it be woken for that.
+ */
+class Calls {
+  expectedBytes = 0;
+  readonly #parts: OutboundTotalParts;
+  readonly #onRoom: () => void;
+  /** Until they are admitted. */
+  readonly #called = new Set<Holder>();
+  readonly #expected = new Map<Holder, Call>();
+  #cancelLook: Cancel | undefined;
+
+  constructor(parts: OutboundTotalParts, onRoom: () => void) {
+    this.#parts = parts;
+    this.#onRoom = onRoom;
+  }
+
+  has(holder: Holder): boolean {
+    return this.#called.has(holder);
+  }
+
+  call(holder: Holder, holderClass: HolderClass, sizeBytes: number): void {
+    this.release(holder);
+    this.#called.add(holder);
+    this.#expected.set(holder, { holderClass, sizeBytes, atMs: this.#parts.clock.elapsedMs() });
+    holderClass.expectedBytes += sizeBytes;
+    this.expectedBytes += sizeBytes;
+    holder.wake();
+    if (!holder.isReading) this.release(holder);
+    this.#lookLater();
+  }
+
+  /** No room is kept for it any more. */
+  release(holder: Holder): void {
+    const call = this.#expected.get(holder);
+    if (call === undefined) return;
+    this.#expected.delete(holder);
+    call.holderClass.expectedBytes -= call.sizeBytes;
+    this.expectedBytes -= call.sizeBytes;
+  }
+
+  end(holder: Holder): void {
+    if (this.#called.size > 0 && this.#called.delete(holder)) this.release(holder);
+  }
+
+  stop(): void {
+    this.#cancelLook?.();
+  }
+
+  #lookLater(): void {
+    if (this.#expected.size === 0) return;
+    this.#cancelLook ??= this.#parts.clock.schedule(callLookMs, () => this.#look());
+  }
+
+  #look(): void {
+    const nowMs = this.#parts.clock.elapsedMs();
+    this.#cancelLook = undefined;
+    for (const [holder, { atMs }] of this.#expected) {
+      const isLate = nowMs - atMs >= expectedMsMax;
+      if (isLate) this.#parts.counters.outboundCallsLapsed++;
+      if (isLate || !holder.isReading) this.release(holder);
+    }
+    this.#lookLater();
+    this.#onRoom();
+  }
+}
 
 export class OutboundTotal {
   readonly #bytesMax: number;
   readonly #parts: OutboundTotalParts;
   readonly #holdings = new Map<Holder, Holding>();
+  /** How many of them began with each size: those of a fleet are alike. */
+  readonly #countsByKib = new Map<number, number>();
+  readonly #calls: Calls;
   /** In the order in which they get room. */
-  readonly #classes: HolderClass[] = [];
+  readonly #classes: readonly HolderClass[] = rankBytesMax.flatMap(() =>
+    kinds.map((kind) => ({ kind, chargedBytes: 0, expectedBytes: 0, waiting: new Map() })),
+  );
   /** False: nobody waits in any class. */
   #mayHaveWaiting = false;
   /** Bytes that holders have in common, and how often. */
@@ -103,9 +204,7 @@ export class OutboundTotal {
   constructor(bytesMax: number, parts: OutboundTotalParts) {
     this.#bytesMax = bytesMax;
     this.#parts = parts;
-    while (this.#classes.length < classCount) {
-      this.#classes.push({ chargedBytes: 0, waiting: new Set() });
-    }
+    this.#calls = new Calls(parts, () => this.wakeWaiting());
   }
 
   get sizeBytes(): number {
@@ -118,22 +217,27 @@ export class OutboundTotal {
 
   /** Whether it may hold so much, which is more than its own. The last message may pass a bound. */
   admits(holder: Holder, sizeBytes: number): boolean {
-    return holder.isBehind ? !this.isCrowded : this.#hasRoomIn(this.#classOf(holder, sizeBytes));
+    if (holder.isBehind) return !this.isCrowded;
+    const holderClass = this.#classOf(holder, sizeBytes);
+    // Also where it is late: else each would find its room kept for the next, and none get any.
+    return this.#hasRoomIn(holderClass, this.#calls.has(holder));
   }
 
   /** It was not admitted to hold so much, and is woken when it would be. */
   refuse(holder: Holder, sizeBytes: number): void {
     this.#parts.counters.outboundTotalFull++;
+    this.#calls.release(holder);
     // One that is behind asks again when its network has taken the write.
     if (holder.isBehind) return;
-    this.#classOf(holder, sizeBytes).waiting.add(holder);
+    this.#classOf(holder, sizeBytes).waiting.set(holder, sizeBytes);
     this.#mayHaveWaiting = true;
   }
 
   /** What it holds now, and how much of that it shares; 0: no more than its own. */
   count(holder: Holder, sizeBytes: number, sharedBytes = 0): void {
     if (sizeBytes === 0 && holder.countedBytes === 0) return;
-    const holding = this.#holdings.get(holder) ?? this.#beginHolding(holder);
+    if (sizeBytes > holder.countedBytes) this.#calls.end(holder);
+    const holding = this.#holdings.get(holder) ?? this.#beginHolding(holder, sizeBytes);
     this.#heldBytes += sizeBytes - holder.countedBytes;
     holder.countedBytes = sizeBytes;
     holding.holderClass.chargedBytes -= holding.chargedBytes;
@@ -167,6 +271,7 @@ export class OutboundTotal {
 
   forget(holder: Holder): void {
     if (this.#mayHaveWaiting) for (const { waiting } of this.#classes) waiting.delete(holder);
+    this.#calls.end(holder);
     this.count(holder, 0);
   }
 
@@ -175,10 +280,11 @@ export class OutboundTotal {
     if (!this.#mayHaveWaiting) return;
     for (const holderClass of this.#classes) {
       // One that is refused again goes to the end, and then there is no room.
-      for (const holder of holderClass.waiting) {
+      for (const [holder, sizeBytes] of holderClass.waiting) {
         if (!this.#hasRoomIn(holderClass)) break;
         holderClass.waiting.delete(holder);
-        holder.wake();
+        if (canWait(holderClass)) this.#calls.call(holder, holderClass, sizeBytes);
+        else holder.wake();
       }
     }
     this.#mayHaveWaiting = this.#classes.some(({ waiting }) => waiting.size > 0);
@@ -187,41 +293,65 @@ export class OutboundTotal {
   /** REQUIRES: the connections have ended. */
   stop(): void {
     this.#cancelLook?.();
+    this.#calls.stop();
   }
 
-  #beginHolding(holder: Holder): Holding {
+  #beginHolding(holder: Holder, sizeBytes: number): Holding {
+    const sizeKib = kibOf(sizeBytes);
     const holding = {
       sinceMs: this.#parts.clock.elapsedMs(),
       takenBeforeBytes: holder.takenBytes,
-      holderClass: this.#classOf(holder, 0),
+      sizeKib,
+      isOdd: this.#isOdd(holder, sizeBytes),
+      holderClass: this.#classOf(holder, sizeBytes),
       chargedBytes: 0,
     };
+    this.#countsByKib.set(sizeKib, (this.#countsByKib.get(sizeKib) ?? 0) + 1);
     this.#holdings.set(holder, holding);
     return holding;
   }
 
-  #endHolding(holder: Holder, { sinceMs, takenBeforeBytes }: Holding): void {
+  #endHolding(holder: Holder, { sinceMs, takenBeforeBytes, sizeKib }: Holding): void {
     this.#holdings.delete(holder);
+    const count = assertPresent(this.#countsByKib.get(sizeKib), "a holding is counted") - 1;
+    if (count === 0) this.#countsByKib.delete(sizeKib);
+    else this.#countsByKib.set(sizeKib, count);
     const isPrompt = this.#parts.clock.elapsedMs() - sinceMs < promptMs;
     const takenBytes = holder.takenBytes - takenBeforeBytes;
     holder.provenBytes = isPrompt ? Math.max(holder.provenBytes, takenBytes) : 0;
   }
 
-  #classOf({ provenBytes, refusal }: Holder, sizeBytes: number): HolderClass {
-    const rank = rankOf(sizeBytes);
-    const isProven = provenBytes > ownBytesMax && rankOf(provenBytes) >= rank;
-    const place = (refusal === "loses" ? 0 : 2) + (isProven ? 0 : 1);
-    return this.#classes[classesOfRank * rank + place] as HolderClass;
+  #classOf(holder: Holder, sizeBytes: number): HolderClass {
+    const place = kinds.indexOf(this.#kindOf(holder, sizeBytes));
+    return this.#classes[kinds.length * rankOf(sizeBytes) + place] as HolderClass;
   }
 
-  #hasRoomIn({ chargedBytes }: HolderClass): boolean {
-    if (!this.#isNearLimit()) return true;
+  #kindOf(holder: Holder, sizeBytes: number): Kind {
+    const { provenBytes, refusal } = holder;
+    const isProven = provenBytes > ownBytesMax && rankOf(provenBytes) >= rankOf(sizeBytes);
+    if (refusal === "loses") return isProven ? "provenLoses" : "loses";
+    if (isProven) return "provenWaits";
+    return this.#isOdd(holder, sizeBytes) ? "odd" : "waits";
+  }
+
+  /** It comes near the limit, with a size that nobody holds: it is none of the fleet. */
+  #isOdd(holder: Holder, sizeBytes: number): boolean {
+    if (holder.countedBytes > 0) return this.#holdings.get(holder)?.isOdd === true;
+    return this.#isNearLimit(this.#calls.expectedBytes) && !this.#countsByKib.has(kibOf(sizeBytes));
+  }
+
+  /** What is expected keeps out only who can wait, and was not called. */
+  #hasRoomIn(holderClass: HolderClass, isCalled = false): boolean {
+    const yields = !isCalled && canWait(holderClass);
+    const allBytes = this.sizeBytes + (yields ? this.#calls.expectedBytes : 0);
+    const classBytes = holderClass.chargedBytes + (yields ? holderClass.expectedBytes : 0);
+    if (allBytes < this.#bytesMax * nearLimitShare) return true;
     const brimBytes = Math.max(this.#bytesMax, this.#bytesMax * nearLimitShare + reserveBytesMin);
-    return chargedBytes < this.#bytesMax * reserveShare && this.sizeBytes < brimBytes;
+    return classBytes < this.#bytesMax * reserveShare && allBytes < brimBytes;
   }
 
-  #isNearLimit(): boolean {
-    return this.sizeBytes >= this.#bytesMax * nearLimitShare;
+  #isNearLimit(comingBytes = 0): boolean {
+    return this.sizeBytes + comingBytes >= this.#bytesMax * nearLimitShare;
   }
 
   #isMuchHeld(): boolean {
@@ -266,11 +396,20 @@ export class OutboundTotal {
     this.#parts.log.warn("broker.outbound_full", {
       outboundTotalBytesMax: this.#bytesMax,
       holders: this.#holdings.size,
-      refused: new Set(this.#classes.flatMap(({ waiting }) => [...waiting])).size,
+      refused: new Set(this.#classes.flatMap(({ waiting }) => [...waiting.keys()])).size,
       remote: largest?.remote,
       sizeBytes: largest?.countedBytes,
     });
   }
+}
+
+function canWait({ kind }: HolderClass): boolean {
+  return kind !== "provenLoses" && kind !== "loses";
+}
+
+/** Packets with the same payload differ by less, in their topics and identifiers. */
+function kibOf(sizeBytes: number): number {
+  return Math.floor(sizeBytes / 1024);
 }
 
 function rankOf(sizeBytes: number): number {

@@ -175,6 +175,10 @@ export class ClientLink implements SessionLink {
     return true;
   }
 
+  askRoom(sizeBytes: number): boolean {
+    return this.#parts.output.askRoom(sizeBytes, "waits");
+  }
+
   isBackedUp(): boolean {
     return this.#parts.output.isBackedUp();
   }

@@ -181,6 +181,8 @@ export class ConnectionOutput implements Holder {
   countedBytes = 0;
   provenBytes = 0;
   refusal: Refusal = "loses";
+  /** From its CONNACK on. */
+  session: { readonly isReading?: boolean } | undefined;
   readonly #turn: WriteTurn;
   readonly #transport: ByteConnection;
   readonly #bytesMax: number;
@@ -217,6 +219,10 @@ export class ConnectionOutput implements Holder {
     return this.#transport.remote;
   }
 
+  get isReading(): boolean {
+    return this.session?.isReading === true;
+  }
+
   get takenBytes(): number {
     return this.#transport.takenBytes ?? 0;
   }
@@ -230,6 +236,13 @@ export class ConnectionOutput implements Holder {
    * total has room: small ones may never leave it empty.
    */
   admits(sizeBytes: number, refusal: Refusal = "loses"): boolean {
+    if (!this.askRoom(sizeBytes, refusal)) return false;
+    if (this.#heldBytes() + sizeBytes > ownBytesMax) this.#count(sizeBytes);
+    return true;
+  }
+
+  /** The same without taking it. False: `onRoom` follows. */
+  askRoom(sizeBytes: number, refusal: Refusal): boolean {
     // Else what it holds would leave its class, and make room there that the total does not have.
     if (this.countedBytes === 0) this.refusal = refusal;
     // Nothing is refused for what was put off, and of that no more piles up than one turn brings.
@@ -237,7 +250,7 @@ export class ConnectionOutput implements Holder {
       this.#writePutOff();
     }
     const fits = this.#fits(sizeBytes) || (this.#writeEarly() && this.#fits(sizeBytes));
-    if ((fits || this.#isHalfFree()) && this.#takeFromTotal(sizeBytes)) return true;
+    if ((fits || this.#isHalfFree()) && this.#askTotal(sizeBytes)) return true;
     this.#refused = true;
     return false;
   }
@@ -258,13 +271,11 @@ export class ConnectionOutput implements Holder {
     return true;
   }
 
-  #takeFromTotal(sizeBytes: number): boolean {
+  #askTotal(sizeBytes: number): boolean {
     const fits =
       this.#fitsTotal(sizeBytes) ||
       (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#fitsTotal(sizeBytes));
-    const wantedBytes = this.#heldBytes() + sizeBytes;
-    if (!fits) this.#turn.total.refuse(this, wantedBytes);
-    else if (wantedBytes > ownBytesMax) this.#count(sizeBytes);
+    if (!fits) this.#turn.total.refuse(this, this.#heldBytes() + sizeBytes);
     return fits;
   }
 

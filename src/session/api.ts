@@ -76,6 +76,8 @@ export interface SessionLink {
   publishRun?(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   /** True: `publish` would say `full` to each of them, and they are counted as if it had. */
   refusesRun?(run: MessageRun): boolean;
+  /** For a stored message that is still to be read. False: `Session.drained` follows. */
+  askRoom?(sizeBytes: number): boolean;
   /** So much waits for its network that more should not join it: `Session.drained` follows. */
   isBackedUp?(): boolean;
   /** What `publish` would say, if it is one of these. Shared groups then ask another member. */
@@ -297,6 +299,8 @@ export interface Session {
   pubcomp(packetId: number, reasonCode: number): number | undefined;
   /** The link's outbound buffer has room again. */
   drained(): void;
+  /** What it will send next may be on its way from the store. */
+  readonly isReading?: boolean;
 
   /** The connection ended. Idempotent; a session taken over is detached already. */
   detach(cause: DetachCause): Promise<void>;

@@ -5,6 +5,7 @@ import type { MapShard, Store } from "../store/index.ts";
 import type { LiveSubscriptions, WillPublisher } from "./api.ts";
 import type { Checkpointer } from "./checkpointer.ts";
 import type { InFlightTotal } from "./core/in-flight-total.ts";
+import type { RecentBodies } from "./core/kept-message.ts";
 import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
 import type { Groups } from "./groups/member.ts";
@@ -28,6 +29,7 @@ export type SessionContext = {
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
   readonly inFlightTotal: InFlightTotal;
+  readonly bodies: RecentBodies;
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;

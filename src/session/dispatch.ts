@@ -110,6 +110,12 @@ export class Dispatch implements SubscriberPort<Subscription> {
     return this.#subscriber?.atTail === true;
   }
 
+  /** As `Session.isReading`. */
+  get isReading(): boolean {
+    const { outbound, jobs } = this.#parts;
+    return outbound.blocked ? this.#resends?.isReading === true : !this.isAtTail || !jobs.isIdle;
+  }
+
   /** A stored or a retained message waits for its turn. */
   get waits(): boolean {
     return this.#liveWaits || this.#parts.jobs.ready;
@@ -473,11 +479,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
     if (this.#state === "stopped") return;
     const { outbound, jobs } = this.#parts;
     if (outbound.blocked && !outbound.awaitsBinding) outbound.pump(this.#context.clock.wallUs());
-    if (outbound.resuming) {
+    if (outbound.lacksBody) {
       this.#resends ??= this.#createResends();
       this.#resends.read();
-      return;
     }
+    if (outbound.resuming) return;
     this.#parts.host.beginTurn();
     if (this.#trim !== undefined) return;
     if (this.#subscriber === undefined) {
@@ -506,7 +512,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const { host, outbound } = this.#parts;
     const ready = (goneCount: number): void => {
       // That they were sent does not say that anybody got them.
-      if (goneCount > 0) host.lost(goneCount);
+      if (goneCount > 0) {
+        host.lost(goneCount);
+        this.#context.logger.warn("session.bodies_gone", {
+          clientId: host.clientId,
+          count: goneCount,
+        });
+      }
       this.pump();
     };
     return new Resends(this.#context, { clientId: host.clientId, outbound, ready });

@@ -142,6 +142,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return this.#outbound.blocked || !this.#dispatch.isAtTail;
   }
 
+  get isReading(): boolean {
+    return this.#dispatch.isReading;
+  }
+
   /** What a look at all sessions needs of it once it is closed. */
   get closedState(): ClosedState {
     const { positions, dropped } = this.#dispatch.cursor;

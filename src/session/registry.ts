@@ -25,8 +25,6 @@ import { Claiming } from "./claiming.ts";
 import { Closing } from "./closing.ts";
 import type { SessionContext } from "./context.ts";
 import { willAtConnect } from "./core/deadline.ts";
-import { InFlightTotal } from "./core/in-flight-total.ts";
-import { MemoryQueues } from "./core/memory-queues.ts";
 import { decodeDue, decodeLive } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { sessionErrors } from "./errors.ts";
@@ -43,6 +41,7 @@ import { SessionLookUp } from "./look-up.ts";
 import { MemorySession } from "./memory.ts";
 import type { SessionNodes } from "./nodes.ts";
 import { RetainedStore } from "./retained.ts";
+import { createTotals } from "./sending.ts";
 import { createSessionCounters, type SessionCounters, type SessionSettings } from "./settings.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
@@ -146,8 +145,7 @@ export class SessionRegistry implements Sessions {
       settings,
       counters: this.counters,
       table: this.#table,
-      memoryQueues: new MemoryQueues(settings),
-      inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, this.counters),
+      ...createTotals({ settings, clock, counters: this.counters }),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       bundles: () => nodes?.readsBundles() ?? true,
       checkpointer: (shard) => this.#checkpointer(shard),

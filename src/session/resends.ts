@@ -1,4 +1,5 @@
-// Reads the bodies of messages that an earlier connection left unfinished, as slots for them come free.
+// Reads the bodies of messages that wait without them, as they can leave: those that an earlier
+// connection left unfinished, and large ones that were let go.
 
 import { assert } from "../base/index.ts";
 import type { SessionContext } from "./context.ts";
@@ -23,6 +24,10 @@ export class Resends {
     this.#clientId = options.clientId;
     this.#outbound = options.outbound;
     this.#ready = options.ready;
+  }
+
+  get isReading(): boolean {
+    return this.#reading;
   }
 
   read(): void {

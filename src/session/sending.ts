@@ -6,6 +6,9 @@ import type { Delivery, MessageRun, RunDelivery, SendResult, SessionLink } from 
 import type { SessionContext } from "./context.ts";
 import type { Choice } from "./core/choose.ts";
 import { bundleRecordsMax } from "./core/in-flight.ts";
+import { InFlightTotal } from "./core/in-flight-total.ts";
+import { RecentBodies } from "./core/kept-message.ts";
+import { MemoryQueues } from "./core/memory-queues.ts";
 import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
@@ -32,19 +35,35 @@ export interface SendingHost {
   stop(): void;
 }
 
+type Totals = Pick<SessionContext, "memoryQueues" | "inFlightTotal" | "bodies">;
+
+/** The bounds of what all sessions of a node have under way, or waiting. */
+export function createTotals({
+  settings,
+  clock,
+  counters,
+}: Pick<SessionContext, "settings" | "clock" | "counters">): Totals {
+  return {
+    memoryQueues: new MemoryQueues(settings),
+    inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
+    bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
+  };
+}
+
 export function createOutbound(
   context: SessionContext,
   host: SendingHost,
   link: SessionLink,
   ids: IdSource,
 ): Outbound {
-  const { settings, bundles, inFlightTotal } = context;
+  const { settings, bundles, inFlightTotal, bodies } = context;
   return new Outbound({
     outlet: new LinkOutlet(host, link, context),
     ids,
     countMax: Math.min(settings.inflightMax, link.receiveMaximum),
     bytesMax: settings.inflightBytesMax,
     total: inFlightTotal,
+    bodies,
     durable: host.durable,
     rowRecordsMax: bundles() ? bundleRecordsMax : 1,
   });
@@ -73,6 +92,10 @@ class LinkOutlet implements Outlet {
     if (this.#host.isStopped || this.#link.refusesRun?.(run) !== true) return false;
     this.#context.counters.qos0Dropped += run.count;
     return true;
+  }
+
+  askRoom(sizeBytes: number): boolean {
+    return this.#link.askRoom?.(sizeBytes) !== false;
   }
 
   pubrel(packetId: number, reasonCode: number): void {

@@ -48,6 +48,8 @@ export type SessionSettings = {
   readonly sentAheadAloneMs: number;
   /** On a cluster: so long a retained put waits for room on the way to its leader. */
   readonly putWaitMs: number;
+  /** Large stored messages that wait in windows; beyond, the oldest are read again. */
+  readonly recentBodyBytesMax: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
@@ -87,6 +89,7 @@ export const sessionSettingsDefault: SessionSettings = {
   sentAheadMs: 2000,
   sentAheadAloneMs: 86_400_000,
   putWaitMs: 15_000,
+  recentBodyBytesMax: 64 * 1024 * 1024,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
   retainedHeldBytesMax: 64 * 1024 * 1024,
@@ -123,7 +126,8 @@ export function createSessionCounters() {
       "messages that a rule or a hook kept from a client, or from a whole shared group",
     qos0Dropped:
       "QoS 0 messages dropped at a full connection, or while they waited for stored ones",
-    bodyGone: "in-flight messages whose body had been removed before the resend",
+    bodiesDropped: "large bodies that waited to be sent, and were let go until their turn",
+    bodyGone: "in-flight messages whose body had been removed when it was read again",
     missed: "messages that retention or damage removed before a session got them",
     backlogDropped: "messages dropped by backlogMax when their client came back",
     groupsClaimed: "times that this node of a cluster began to deal for a shared group",

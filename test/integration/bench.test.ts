@@ -274,6 +274,13 @@ test("bench stalls runs each of its crowds", async () => {
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 5]);
 });
 
+test("a rollout reaches every device by each of its ways, through a total that it fills", async () => {
+  const args = "--devices 12 --size 400000 --line 8000 --total 2MiB".split(" ");
+  const { code, lines } = await bench("rollouts", args);
+  const whole = Array.from({ length: 8 }, () => ({ got: 12, wrong: 0, cuts: 0 }));
+  expect([code, lines.slice(1)]).toMatchObject([0, whole]);
+});
+
 test("slow readers that fill the outbound total are not cut for the system's large buffers", async () => {
   const args = "--only slow --crowd 4 --seconds 7 --total 16MiB".split(" ");
   const { code, lines } = await bench("stalls", args);

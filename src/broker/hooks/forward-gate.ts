@@ -84,6 +84,10 @@ export class ForwardGate implements SessionLink {
     return "sent";
   }
 
+  askRoom(sizeBytes: number): boolean {
+    return this.#roomAtBytes === undefined && this.#parts.link.askRoom?.(sizeBytes) !== false;
+  }
+
   isBackedUp(): boolean {
     if (this.#bytes < backedUpBytesMin) return this.#parts.link.isBackedUp?.() === true;
     this.#wasBackedUp = true;

@@ -11,6 +11,7 @@ import { SerialMap, SlimSet } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { Dealt } from "./dealt.ts";
 import type { NumberedRecord, StoredInFlight } from "./in-flight-rows.ts";
+import type { Outgoing } from "./outlet.ts";
 import type { InFlightRecord, InFlightSource } from "./records.ts";
 
 /**
@@ -37,7 +38,7 @@ export type InFlight = {
   dup: boolean;
   /** It was sent on this connection or is new on it: it holds a slot of the window. */
   inWindow: boolean;
-  /** The body, while it has to be sent. */
+  /** The body, while it has to be sent, unless it is still to be read. */
   message: Ttv | undefined;
   /** Where its record may exist. */
   row: InFlightRow | undefined;
@@ -67,6 +68,8 @@ export type InFlightRow = {
   /** From the first write on: it is written several times, and hashed once. */
   key: string | undefined;
 };
+
+type Sending = Pick<InFlight, "packetId" | "qos"> & { readonly durable: boolean };
 
 type Put = NumberedRecord & { readonly entry: InFlight };
 
@@ -103,6 +106,32 @@ export class InFlightTable {
 
   constructor(rowRecordsMax: number) {
     this.#rowRecordsMax = rowRecordsMax;
+  }
+
+  /** With the next send number; it is not added yet. */
+  newEntry(outgoing: Outgoing, { packetId, qos, durable }: Sending): InFlight {
+    return {
+      sendNumber: this.takeSendNumbers(1),
+      packetId,
+      qos,
+      retain: outgoing.choice.retain,
+      identifiers: outgoing.choice.identifiers,
+      source: outgoing.source,
+      sizeBytes: outgoing.message.frame.length,
+      stage: "waiting",
+      isCurrent: false,
+      isDirty: false,
+      dup: outgoing.dup,
+      inWindow: false,
+      message: undefined,
+      row: undefined,
+      storedSent: false,
+      bound: !durable && outgoing.dealt?.waitsForGroup !== true,
+      releaseBound: false,
+      kept: durable && outgoing.dealt === undefined,
+      dealt: outgoing.dealt,
+      isHeld: false,
+    };
   }
 
   /** No record is there, once what was collected is written. */

@@ -1,7 +1,8 @@
 // Messages that outlive the call that brought them. A small frame is copied into a slab of Node's
-// buffer pool, which is cheap and keeps the whole slab alive: what waits long has to leave it.
+// buffer pool, which is cheap and keeps the whole slab alive: what waits long has to leave it. Large
+// ones that the store has too are kept only for a while.
 
-import { unpooledCopy } from "../../base/index.ts";
+import { Queue, unpooledCopy } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
 import type { RunMessage } from "../api.ts";
 
@@ -37,6 +38,38 @@ export function leavePool(message: { frame: Buffer }): void {
 /** What a kept message takes of memory, at most: its texts may have two bytes to a character. */
 export function keptBytes({ frame, topic, publisher }: Ttv): number {
   return objectBytes + frame.length + 2 * (topic.length + publisher.length);
+}
+
+/** Smaller ones are bounded by their windows alone. */
+export const ownBodyBytesMax = 64 * 1024;
+
+type Keeper = { message: Ttv | undefined; readonly sizeBytes: number };
+
+/**
+ * Large bodies that wait in windows, and can be read again (docs/decisions/176-rollouts.md). Each is
+ * taken from its keeper when so many bytes of later ones have come: most have long been sent by then.
+ */
+export class RecentBodies {
+  readonly #counters: { bodiesDropped: number };
+  readonly #keepers = new Queue<Keeper>();
+  #freeBytes: number;
+
+  constructor(bytesMax: number, counters: { bodiesDropped: number }) {
+    this.#freeBytes = bytesMax;
+    this.#counters = counters;
+  }
+
+  /** The newest stays whatever its size. */
+  add(keeper: Keeper): void {
+    this.#freeBytes -= keeper.sizeBytes;
+    while (this.#freeBytes < 0 && this.#keepers.size > 0) {
+      const oldest = this.#keepers.shift() as Keeper;
+      this.#freeBytes += oldest.sizeBytes;
+      if (oldest.message !== undefined) this.#counters.bodiesDropped++;
+      oldest.message = undefined;
+    }
+    this.#keepers.push(keeper);
+  }
 }
 
 function copyOf(message: Ttv): Ttv {

@@ -16,7 +16,13 @@ import { type Choice, isExpired } from "./choose.ts";
 import type { Dealt } from "./dealt.ts";
 import { type CollectedChanges, type InFlight, InFlightTable } from "./in-flight.ts";
 import { type InFlightTotal, ownCountMax, type Share } from "./in-flight-total.ts";
-import { keepMessage, keptBytes, leavePool } from "./kept-message.ts";
+import {
+  keepMessage,
+  keptBytes,
+  leavePool,
+  ownBodyBytesMax,
+  type RecentBodies,
+} from "./kept-message.ts";
 import type { Outgoing, Outlet } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
 import { eventOfResult, PlainSender, runIdentifiersMax } from "./plain-sender.ts";
@@ -28,6 +34,7 @@ export type OutboundOptions = {
   readonly countMax: number;
   readonly bytesMax: number;
   readonly total: InFlightTotal;
+  readonly bodies: RecentBodies;
   /** False: nothing is kept, so nothing has to be durable before it is sent. */
   readonly durable: boolean;
   /** Records that may share a row. */
@@ -57,6 +64,7 @@ export class Outbound {
   readonly #durable: boolean;
   readonly #window: Window;
   readonly #bytesMax: number;
+  readonly #bodies: RecentBodies;
   /** Until `stop`. None where nothing is kept: what it held back would wait in memory too. */
   #total: InFlightTotal | undefined;
   /** From when it first wants more than its own. */
@@ -78,6 +86,7 @@ export class Outbound {
     this.#ids = options.ids;
     this.#durable = options.durable;
     this.#bytesMax = options.bytesMax;
+    this.#bodies = options.bodies;
     this.#total = options.durable ? options.total : undefined;
     this.#window = new Window(options.countMax, options.bytesMax);
     const { outlet, ids, durable } = options;
@@ -141,16 +150,25 @@ export class Outbound {
   stop(): void {
     if (this.#share !== undefined) this.#total?.leave(this.#share);
     this.#total = undefined;
+    for (const item of this.#queue) if (!isQos0(item)) item.message = undefined;
   }
 
-  /** Entries whose bodies are needed next, at most as many as there are free slots. */
+  /** The first that waits has to be read before it can leave. */
+  get lacksBody(): boolean {
+    return this.blocked && this.#queue[0]?.message === undefined && !this.awaitsBinding;
+  }
+
+  /** Entries with slots whose bodies are needed next. A large one asks for room, and goes alone. */
   bodiesWanted(countMax: number): InFlight[] {
     const wanted: InFlight[] = [];
-    const limit = Math.min(countMax, this.#window.free);
     let bytes = 0;
     for (const item of this.#queue) {
-      if (wanted.length >= limit || bytes > this.#bytesMax) break;
+      if (wanted.length >= countMax || bytes > this.#bytesMax) break;
       if (isQos0(item) || !item.isCurrent || item.stage !== "waiting") continue;
+      if (!item.inWindow && wanted.length >= this.#window.free) break;
+      if (item.message === undefined && item.sizeBytes > ownBodyBytesMax) {
+        return item === this.#queue[0] && this.#outlet.askRoom(item.sizeBytes) ? [item] : wanted;
+      }
       bytes += item.sizeBytes;
       if (item.message === undefined) wanted.push(item);
     }
@@ -160,10 +178,7 @@ export class Outbound {
   /** The body of an entry, or word that it is gone. */
   provide(entry: InFlight, message: Ttv | undefined): void {
     if (!entry.isCurrent || entry.stage !== "waiting") return;
-    if (message !== undefined) {
-      entry.message = message;
-      return;
-    }
+    if (message !== undefined) return this.#keepBody(entry, message);
     this.#outlet.count("bodyGone");
     this.#giveUp(entry);
   }
@@ -408,7 +423,7 @@ export class Outbound {
       this.#ids.rewind(position);
       return "wait";
     }
-    const entry = this.#newEntry(outgoing, packetId, qos);
+    const entry = this.table.newEntry(outgoing, { packetId, qos, durable: this.#durable });
     if (qos === 2 && dealt?.waitsForGroup) {
       this.#unassigned ??= new SlimMap();
       this.#unassigned.set(dealt, entry);
@@ -416,7 +431,7 @@ export class Outbound {
     this.#enterWindow(entry);
     if (this.blocked || !this.#mayLeave(entry)) {
       const { source, message } = outgoing;
-      entry.message = source.kind === "retained" ? source.message : keepMessage(message);
+      this.#keepBody(entry, source.kind === "retained" ? source.message : keepMessage(message));
       this.table.add(entry);
       this.#enqueue(entry);
       this.#outlet.changed(qos === 2 && entry.kept);
@@ -434,6 +449,12 @@ export class Outbound {
     }
     this.#outlet.changed(false);
     return "taken";
+  }
+
+  #keepBody(entry: InFlight, message: Ttv): void {
+    entry.message = message;
+    const isStored = entry.kept && entry.source.kind === "log";
+    if (isStored && entry.sizeBytes > ownBodyBytesMax) this.#bodies.add(entry);
   }
 
   #enqueue(entry: InFlight): void {
@@ -460,31 +481,6 @@ export class Outbound {
 
   #admitsIdentifiers(choice: Choice): boolean {
     return this.#identifierCount < windowIdentifiersMax || countedIdentifiers(choice) === 0;
-  }
-
-  #newEntry(outgoing: Outgoing, packetId: number, qos: 1 | 2): InFlight {
-    return {
-      sendNumber: this.table.takeSendNumbers(1),
-      packetId,
-      qos,
-      retain: outgoing.choice.retain,
-      identifiers: outgoing.choice.identifiers,
-      source: outgoing.source,
-      sizeBytes: outgoing.message.frame.length,
-      stage: "waiting",
-      isCurrent: false,
-      isDirty: false,
-      dup: outgoing.dup,
-      inWindow: false,
-      message: undefined,
-      row: undefined,
-      storedSent: false,
-      bound: !this.#durable && outgoing.dealt?.waitsForGroup !== true,
-      releaseBound: false,
-      kept: this.#durable && outgoing.dealt === undefined,
-      dealt: outgoing.dealt,
-      isHeld: false,
-    };
   }
 
   /** True: the item is dealt with. */

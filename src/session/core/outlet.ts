@@ -33,6 +33,8 @@ export interface Outlet extends ShareOwner {
   publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean;
   /** At QoS 0. True: none of them finds room, and all are counted as dropped. */
   dropRun(run: MessageRun): boolean;
+  /** See `SessionLink.askRoom`. */
+  askRoom(sizeBytes: number): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;

@@ -27,6 +27,8 @@ const ttvBytes = 512;
 const offerTtvs = 3;
 const fetchTtvs = 16;
 const readTtvs = 128;
+/** Of a fetch: no more than this is paid for by its TTVs. */
+const answerBytesMax = fetchTtvs * ttvBytes;
 /** A cursor, and a write to its client. */
 const wakeTtvs = 64;
 
@@ -36,6 +38,7 @@ export function liveReadersMax(sizeBytes: number): number {
 }
 
 type Waiter = { wake(): void };
+type Fetched = ReadonlyArray<{ readonly frame: Uint8Array } | undefined>;
 
 export class CatchUpTurns {
   /** For readers that stand in line only because they are many. */
@@ -94,14 +97,24 @@ export class CatchUpTurns {
     this.#left -= readTtvs;
   }
 
-  /** Runs `fetch`, of so many TTVs by their references, now or in its turn. */
-  fetching<T>(count: number, fetch: () => Promise<T>): Promise<T> {
-    const run = (): Promise<T> => {
-      this.#left -= count * fetchTtvs;
-      return fetch();
+  /**
+   * Runs `fetch`, of so many TTVs by their references, now or in its turn. Its answer has a turn too:
+   * all who have waited for one block have it at once.
+   */
+  async fetching<T extends Fetched>(count: number, fetch: () => Promise<T>): Promise<T> {
+    const ttvs = await this.#inTurn(this.#line, count * fetchTtvs, fetch);
+    const sizeBytes = ttvs.reduce((sum, ttv) => sum + (ttv?.frame.length ?? 0), 0);
+    if (sizeBytes <= answerBytesMax) return ttvs;
+    return this.#inTurn(this.#loaded, Math.floor(sizeBytes / ttvBytes), () => ttvs);
+  }
+
+  #inTurn<T>(line: Set<Waiter>, costTtvs: number, step: () => T | Promise<T>): T | Promise<T> {
+    const run = (): T | Promise<T> => {
+      this.#left -= costTtvs;
+      return step();
     };
     if (!this.isSpent) return run();
-    return new Promise((resolve) => this.wait({ wake: () => resolve(run()) }));
+    return new Promise((resolve) => this.#join(line, { wake: () => resolve(run()) }));
   }
 
   /** It is woken in a later turn. */

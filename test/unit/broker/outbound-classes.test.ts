@@ -7,6 +7,7 @@ import { SimClock } from "../../../src/base/sim-clock.ts";
 import { createBrokerCounters } from "../../../src/broker/counters.ts";
 import {
   bufferedBytesPerMs,
+  expectedMsMax,
   fullLineMs,
   type Holder,
   OutboundTotal,
@@ -88,6 +89,14 @@ test.each([
   expect(quick.take().length).toBe(count);
 });
 
+test("beside a fleet that waits, a first message of nearly its size passes at once", async () => {
+  const { reader, send, crowd } = await start();
+  const lone = await reader("t", durable);
+  await crowd(crowdBytes, durable);
+  await send("t", crowdBytes - 2000);
+  expect(lone.take().length).toBe(1);
+});
+
 test("a crowd that can wait stays in its class when it is refused messages at QoS 0", async () => {
   const { world, p, reader, send, crowd } = await start();
   const quick = await reader("t");
@@ -165,7 +174,7 @@ function plot() {
   const said: { event: string; fields: object }[] = [];
   const total = new OutboundTotal(totalBytes, {
     clock,
-    counters: { outboundTotalFull: 0, outboundCuts: 0 },
+    counters: { outboundTotalFull: 0, outboundCuts: 0, outboundCallsLapsed: 0 },
     log: { warn: (event, fields) => void said.push({ event, fields }) },
   });
   const woken: string[] = [];
@@ -173,6 +182,7 @@ function plot() {
     const own = {
       ...{ remote, isBehind: false, countedBytes: 0, provenBytes: 0, takenBytes: 0 },
       refusal: "loses" as Refusal,
+      isReading: true,
       movedMs: 0,
       cutMs: undefined as number | undefined,
       stalledMs: (nowMs: number): number => nowMs - own.movedMs,
@@ -227,6 +237,109 @@ test("room goes to the small first, and within a class in the order of coming", 
   }
   total.wakeWaiting();
   expect(woken).toEqual(["b", "d", "a", "c"]);
+});
+
+/** Its fleet, of 300 KB each, has brought it near the limit. */
+function plotWithFleet() {
+  const all = plot();
+  const waiter = (remote?: string) => Object.assign(all.holder(remote), { refusal: "waits" });
+  const fleet = Array.from({ length: 20 }, () => waiter());
+  for (const one of fleet) all.total.count(one, 300_000);
+  return { ...all, waiter, fleet };
+}
+
+/** Three wait, and there is room for one. */
+function plotWithCall() {
+  const all = plotWithFleet();
+  const line = [all.waiter("a"), all.waiter("b"), all.waiter("c")] as const;
+  for (const one of line) all.total.refuse(one, 300_000);
+  all.total.forget(all.fleet[0]!);
+  all.total.wakeWaiting();
+  return { ...all, line };
+}
+
+test("room for one is kept for the one who is called, while it reads its message", () => {
+  const { total, waiter, line, woken } = plotWithCall();
+  total.wakeWaiting();
+  const admitted = [line[0], line[1], waiter()].map((one) => total.admits(one, 300_000));
+  expect([woken, admitted]).toEqual([["a"], [true, false, false]]);
+});
+
+test("who does not come lets the next be called, and may still come before that one", async () => {
+  const { clock, total, line, woken } = plotWithCall();
+  await clock.advance(expectedMsMax);
+  expect([woken, total.admits(line[0], 300_000)]).toEqual([["a", "b"], true]);
+  total.count(line[0], 300_000);
+  expect(total.admits(line[1], 300_000)).toBe(false);
+});
+
+test("who has nothing to read keeps no room, whether it knows at once or later", async () => {
+  const { clock, total, line, woken } = plotWithCall();
+  for (const one of line) one.isReading = false;
+  await clock.advance(expectedMsMax / 10);
+  expect([woken, total.admits(line[0], 300_000)]).toEqual([["a", "b", "c"], true]);
+  for (const one of line) total.refuse(one, 300_000);
+  total.wakeWaiting();
+  expect(woken.length).toBe(6);
+});
+
+test("room that is kept for those who wait is not kept from those who would lose", () => {
+  const { total, holder, waiter, fleet } = plotWithFleet();
+  for (let n = 0; n < 30; n++) total.refuse(waiter(), 300_000);
+  for (const one of fleet) total.forget(one);
+  total.wakeWaiting();
+  total.count(holder(), 300_000);
+  expect(total.admits(holder(), 300_000)).toBe(true);
+});
+
+test("a call is for one message", () => {
+  const { total, line, woken } = plotWithCall();
+  for (const sizeBytes of [300_000, 0]) total.count(line[0], sizeBytes);
+  line[0].provenBytes = 0;
+  total.wakeWaiting();
+  expect([woken, total.admits(line[0], 300_000)]).toEqual([["a", "b"], false]);
+});
+
+test.each([
+  ["has gone", (total: OutboundTotal, one: Holder) => total.forget(one)],
+  ["is refused for something else", (total: OutboundTotal, one: Holder) => total.refuse(one, 5e6)],
+])("no room is kept for one that %s", (_, act) => {
+  const { total, line, woken } = plotWithCall();
+  act(total, line[0]);
+  total.wakeWaiting();
+  expect(woken.slice(0, 2)).toEqual(["a", "b"]);
+});
+
+test("within a reserve too no more are called than it has room for, and nothing stays of them", async () => {
+  const { clock, total, waiter, woken } = plotWithFleet();
+  const line = [..."abcdef"].map((remote) => Object.assign(waiter(remote), { provenBytes: 1e6 }));
+  for (const one of line) total.refuse(one, 50_000);
+  total.wakeWaiting();
+  expect(woken).toEqual(["a", "b"]);
+  await clock.advance(3 * expectedMsMax);
+  expect([
+    woken.length,
+    total.admits(Object.assign(waiter(), { provenBytes: 1e6 }), 50_000),
+  ]).toEqual([6, true]);
+});
+
+test("those who would lose are all woken, and nothing is kept for them", () => {
+  const { total, holder, waiter, fleet, woken } = plotWithFleet();
+  for (const remote of "abc") total.refuse(holder(remote), 300_000);
+  total.forget(fleet[0]!);
+  total.wakeWaiting();
+  expect([woken, total.admits(waiter(), 300_000)]).toEqual([["a", "b", "c"], true]);
+});
+
+test("of a second fleet only the first is odd, for as long as one of them holds its message", () => {
+  const { total, waiter } = plotWithFleet();
+  const first = waiter();
+  total.count(first, 500_000, 490_000);
+  expect([500_000, 600_000].map((bytes) => total.admits(waiter(), bytes))).toEqual([false, true]);
+  total.count(first, 500_000);
+  expect(total.admits(waiter(), 600_000)).toBe(false);
+  total.forget(first);
+  expect(total.admits(waiter(), 500_000)).toBe(true);
 });
 
 /** A connection with 50 KB in its buffer, whose class is full once it would hold more than 64 KiB. */

@@ -3,12 +3,13 @@
 
 import { expect, test } from "vitest";
 import { InFlightTotal } from "../../../src/session/core/in-flight-total.ts";
-import { keepMessage } from "../../../src/session/core/kept-message.ts";
+import { keepMessage, RecentBodies } from "../../../src/session/core/kept-message.ts";
 import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-queues.ts";
 import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
+import { nowhere } from "../../../src/session/sending.ts";
 import { createSessionCounters } from "../../../src/session/settings.ts";
 import type { Ttv } from "../../../src/store/index.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
@@ -76,6 +77,7 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
     durable: true,
     rowRecordsMax: 1,
     total: new InFlightTotal(1e6, { schedule: () => () => undefined }, createSessionCounters()),
+    bodies: new RecentBodies(1e6, createSessionCounters()),
     ...limits,
   });
   const dispatch = (qos: 0 | 2) => {
@@ -94,4 +96,24 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
   outbound.committed(outbound.collect());
   outbound.pump(0);
   expect(keptAlive(sent.slice(1))).toBe(takenCount);
+});
+
+test("a connection that has ended leaves no body with the recent ones", () => {
+  const counters = createSessionCounters();
+  const bodies = new RecentBodies(mib, counters);
+  const outbound = new Outbound({
+    outlet: { changed: () => undefined } as unknown as Outlet,
+    ids: new PacketIds(),
+    durable: true,
+    rowRecordsMax: 1,
+    total: new InFlightTotal(1e6, { schedule: () => () => undefined }, counters),
+    bodies,
+    countMax: 10,
+    bytesMax: mib,
+  });
+  const choice = { qos: 2, retain: false, identifiers: [], owed: true } as const;
+  outbound.dispatch({ message: messageOf("x".repeat(mib)), choice, source: nowhere, dup: false });
+  outbound.stop();
+  bodies.add({ message: undefined, sizeBytes: mib });
+  expect(counters.bodiesDropped).toBe(0);
 });

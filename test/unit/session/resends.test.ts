@@ -25,9 +25,9 @@ test("a body that is gone is asked for once, though its message waits behind ano
   s.room = 0;
   await s.connect();
   await world.advance(500);
-  expect(reads).toBe(1);
   s.drain();
-  expect(s.take()).toEqual(["pubrel 2", "publish 1 q1 dup retain a kept"]);
+  await world.advance(500);
+  expect([reads, s.take()]).toEqual([1, ["publish 1 q1 dup retain a kept", "pubrel 2"]]);
 });
 
 test("PUBREC for a retained message that is not sent again yet costs no other its body", async () => {

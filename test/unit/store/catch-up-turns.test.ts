@@ -153,3 +153,20 @@ test("each turn of the line has its time anew", () => {
     expect(nowMs).toBe(turn * turnMsMax);
   }
 });
+
+test.each([
+  [100, 100],
+  [1_000_000, 16],
+])("of 100 who wait for one TTV of %i bytes %i have it in the same turn", async (bytes, count) => {
+  const later: Array<() => void> = [];
+  const clock = { soon: (task: () => void) => void later.push(task), elapsedMs: () => 0 };
+  const turns = new CatchUpTurns(clock, { pendingBytes: 0 }, { catchUpWaits: 0 });
+  const read = Promise.resolve([{ frame: Buffer.alloc(bytes) }]);
+  let answered = 0;
+  for (let n = 0; n < 100; n++) void turns.fetching(1, () => read).then(() => answered++);
+  await new Promise(setImmediate);
+  expect(answered).toBe(count);
+  while (later.length > 0) later.shift()?.();
+  await new Promise(setImmediate);
+  expect(answered).toBe(100);
+});
