@@ -110,7 +110,7 @@ export type OutboundTotalParts = {
 };
 
 /**
- * Those that were woken for room. One that has to read its message first is expected: else its room
+ * Those that were told of room. One that has to read its message first is expected: else its room
  * would seem free meanwhile, and all behind it be woken for that.
  */
 class Calls {
@@ -132,13 +132,17 @@ class Calls {
   }
 
   call(holder: Holder, holderClass: HolderClass, sizeBytes: number): void {
+    this.expect(holder, holderClass, sizeBytes);
+    holder.wake();
+    if (!holder.isReading) this.release(holder);
+  }
+
+  expect(holder: Holder, holderClass: HolderClass, sizeBytes: number): void {
     this.release(holder);
     this.#called.add(holder);
     this.#expected.set(holder, { holderClass, sizeBytes, atMs: this.#parts.clock.elapsedMs() });
     holderClass.expectedBytes += sizeBytes;
     this.expectedBytes += sizeBytes;
-    holder.wake();
-    if (!holder.isReading) this.release(holder);
     this.#lookLater();
   }
 
@@ -216,11 +220,18 @@ export class OutboundTotal {
   }
 
   /** Whether it may hold so much, which is more than its own. The last message may pass a bound. */
-  admits(holder: Holder, sizeBytes: number): boolean {
+  admits(holder: Holder, sizeBytes: number, refusal = holder.refusal): boolean {
     if (holder.isBehind) return !this.isCrowded;
     const holderClass = this.#classOf(holder, sizeBytes);
     // Also where it is late: else each would find its room kept for the next, and none get any.
-    return this.#hasRoomIn(holderClass, this.#calls.has(holder));
+    if (this.#calls.has(holder) || refusal === "loses") return this.#hasRoom(holderClass);
+    return this.#hasUnkeptRoom(holderClass);
+  }
+
+  /** It is admitted to hold so much, and goes to read it. Once: its reads may fail for long. */
+  expect(holder: Holder, sizeBytes: number): void {
+    if (this.#calls.has(holder)) return;
+    this.#calls.expect(holder, this.#classOf(holder, sizeBytes), sizeBytes);
   }
 
   /** It was not admitted to hold so much, and is woken when it would be. */
@@ -281,7 +292,7 @@ export class OutboundTotal {
     for (const holderClass of this.#classes) {
       // One that is refused again goes to the end, and then there is no room.
       for (const [holder, sizeBytes] of holderClass.waiting) {
-        if (!this.#hasRoomIn(holderClass)) break;
+        if (!this.#hasUnkeptRoom(holderClass)) break;
         holderClass.waiting.delete(holder);
         if (canWait(holderClass)) this.#calls.call(holder, holderClass, sizeBytes);
         else holder.wake();
@@ -340,11 +351,15 @@ export class OutboundTotal {
     return this.#isNearLimit(this.#calls.expectedBytes) && !this.#countsByKib.has(kibOf(sizeBytes));
   }
 
-  /** What is expected keeps out only who can wait, and was not called. */
-  #hasRoomIn(holderClass: HolderClass, isCalled = false): boolean {
-    const yields = !isCalled && canWait(holderClass);
-    const allBytes = this.sizeBytes + (yields ? this.#calls.expectedBytes : 0);
-    const classBytes = holderClass.chargedBytes + (yields ? holderClass.expectedBytes : 0);
+  /** What is expected keeps out only who can wait. */
+  #hasUnkeptRoom(holderClass: HolderClass): boolean {
+    if (!canWait(holderClass)) return this.#hasRoom(holderClass);
+    return this.#hasRoom(holderClass, this.#calls.expectedBytes, holderClass.expectedBytes);
+  }
+
+  #hasRoom({ chargedBytes }: HolderClass, keptBytes = 0, keptInClassBytes = 0): boolean {
+    const allBytes = this.sizeBytes + keptBytes;
+    const classBytes = chargedBytes + keptInClassBytes;
     if (allBytes < this.#bytesMax * nearLimitShare) return true;
     const brimBytes = Math.max(this.#bytesMax, this.#bytesMax * nearLimitShare + reserveBytesMin);
     return classBytes < this.#bytesMax * reserveShare && allBytes < brimBytes;

@@ -176,7 +176,7 @@ export class ClientLink implements SessionLink {
   }
 
   askRoom(sizeBytes: number): boolean {
-    return this.#parts.output.askRoom(sizeBytes, "waits");
+    return this.#parts.output.expects(sizeBytes);
   }
 
   isBackedUp(): boolean {

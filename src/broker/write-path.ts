@@ -236,13 +236,19 @@ export class ConnectionOutput implements Holder {
    * total has room: small ones may never leave it empty.
    */
   admits(sizeBytes: number, refusal: Refusal = "loses"): boolean {
-    if (!this.askRoom(sizeBytes, refusal)) return false;
+    if (!this.#askRoom(sizeBytes, refusal)) return false;
     if (this.#heldBytes() + sizeBytes > ownBytesMax) this.#count(sizeBytes);
     return true;
   }
 
-  /** The same without taking it. False: `onRoom` follows. */
-  askRoom(sizeBytes: number, refusal: Refusal): boolean {
+  /** The same for one that is still to be read, whose room is kept. False: `onRoom` follows. */
+  expects(sizeBytes: number): boolean {
+    if (!this.#askRoom(sizeBytes, "waits")) return false;
+    this.#turn.total.expect(this, this.#heldBytes() + sizeBytes);
+    return true;
+  }
+
+  #askRoom(sizeBytes: number, refusal: Refusal): boolean {
     // Else what it holds would leave its class, and make room there that the total does not have.
     if (this.countedBytes === 0) this.refusal = refusal;
     // Nothing is refused for what was put off, and of that no more piles up than one turn brings.
@@ -250,7 +256,7 @@ export class ConnectionOutput implements Holder {
       this.#writePutOff();
     }
     const fits = this.#fits(sizeBytes) || (this.#writeEarly() && this.#fits(sizeBytes));
-    if ((fits || this.#isHalfFree()) && this.#askTotal(sizeBytes)) return true;
+    if ((fits || this.#isHalfFree()) && this.#askTotal(sizeBytes, refusal)) return true;
     this.#refused = true;
     return false;
   }
@@ -271,17 +277,17 @@ export class ConnectionOutput implements Holder {
     return true;
   }
 
-  #askTotal(sizeBytes: number): boolean {
+  #askTotal(sizeBytes: number, refusal: Refusal): boolean {
     const fits =
-      this.#fitsTotal(sizeBytes) ||
-      (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#fitsTotal(sizeBytes));
+      this.#fitsTotal(sizeBytes, refusal) ||
+      (this.buffer.pendingBytes > 0 && this.#writeEarly() && this.#fitsTotal(sizeBytes, refusal));
     if (!fits) this.#turn.total.refuse(this, this.#heldBytes() + sizeBytes);
     return fits;
   }
 
-  #fitsTotal(sizeBytes: number): boolean {
+  #fitsTotal(sizeBytes: number, refusal: Refusal): boolean {
     const wantedBytes = this.#heldBytes() + sizeBytes;
-    return wantedBytes <= ownBytesMax || this.#turn.total.admits(this, wantedBytes);
+    return wantedBytes <= ownBytesMax || this.#turn.total.admits(this, wantedBytes, refusal);
   }
 
   #heldBytes(): number {

@@ -113,7 +113,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** As `Session.isReading`. */
   get isReading(): boolean {
     const { outbound, jobs } = this.#parts;
-    return outbound.blocked ? this.#resends?.isReading === true : !this.isAtTail || !jobs.isIdle;
+    if (outbound.blocked) return this.#resends?.isReading === true;
+    return !this.waits && !(this.isAtTail && jobs.isIdle);
   }
 
   /** A stored or a retained message waits for its turn. */
@@ -513,7 +514,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const ready = (goneCount: number): void => {
       // That they were sent does not say that anybody got them.
       if (goneCount > 0) {
-        host.lost(goneCount);
+        this.#lost(goneCount);
         this.#context.logger.warn("session.bodies_gone", {
           clientId: host.clientId,
           count: goneCount,

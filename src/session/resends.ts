@@ -32,7 +32,7 @@ export class Resends {
 
   read(): void {
     if (this.#reading) return;
-    const wanted = this.#outbound.bodiesWanted(bodiesMax);
+    const wanted = this.#outbound.askForBodies(bodiesMax);
     if (wanted.length === 0) return;
     this.#reading = true;
     const refs = wanted.map(({ source }) => {
@@ -42,10 +42,11 @@ export class Resends {
     this.#context.store.fetch(refs).then(
       (bodies) => {
         this.#reading = false;
-        wanted.forEach((entry, index) => {
-          this.#outbound.provide(entry, bodies[index]);
-        });
-        this.#ready(bodies.filter((body) => body === undefined).length);
+        let goneCount = 0;
+        for (const [index, entry] of wanted.entries()) {
+          if (this.#outbound.provide(entry, bodies[index])) goneCount++;
+        }
+        this.#ready(goneCount);
       },
       (error: unknown) => {
         const { clock, logger, settings } = this.#context;

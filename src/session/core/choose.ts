@@ -45,6 +45,6 @@ export function chooseRetained(message: Ttv, subscription: Subscription): Choice
   return { qos, retain: true, identifiers, owed: subscription.qos > 0 };
 }
 
-export function isExpired(message: Ttv, nowUs: number): boolean {
+export function isExpired(message: Pick<Ttv, "expiryUs">, nowUs: number): boolean {
   return message.expiryUs !== 0 && message.expiryUs <= nowUs;
 }

@@ -40,6 +40,8 @@ export type InFlight = {
   inWindow: boolean;
   /** The body, while it has to be sent, unless it is still to be read. */
   message: Ttv | undefined;
+  /** Of its body, from when that has waited here; 0: none is known. */
+  expiryUs: number;
   /** Where its record may exist. */
   row: InFlightRow | undefined;
   /** What the record says of `sent`: left behind on purpose, and made exact at an orderly end. */
@@ -124,6 +126,7 @@ export class InFlightTable {
       dup: outgoing.dup,
       inWindow: false,
       message: undefined,
+      expiryUs: 0,
       row: undefined,
       storedSent: false,
       bound: !durable && outgoing.dealt?.waitsForGroup !== true,
@@ -355,6 +358,7 @@ function entryOf(
     dup: record.sent || !exact,
     inWindow: false,
     message: source.kind === "retained" ? source.message : undefined,
+    expiryUs: 0,
     row,
     storedSent: record.sent,
     bound: true,

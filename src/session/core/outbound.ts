@@ -73,6 +73,7 @@ export class Outbound {
   #queuedQos0Bytes = 0;
   #hasQueuedRetained = false;
   #resendsLeft = 0;
+  #isStopped = false;
   /** Of the messages in the window that have many. These all have entries. */
   #identifierCount = 0;
   /** Messages whose groups have not said yet that they may be bound. */
@@ -150,6 +151,7 @@ export class Outbound {
   stop(): void {
     if (this.#share !== undefined) this.#total?.leave(this.#share);
     this.#total = undefined;
+    this.#isStopped = true;
     for (const item of this.#queue) if (!isQos0(item)) item.message = undefined;
   }
 
@@ -159,7 +161,7 @@ export class Outbound {
   }
 
   /** Entries with slots whose bodies are needed next. A large one asks for room, and goes alone. */
-  bodiesWanted(countMax: number): InFlight[] {
+  askForBodies(countMax: number): InFlight[] {
     const wanted: InFlight[] = [];
     let bytes = 0;
     for (const item of this.#queue) {
@@ -175,12 +177,16 @@ export class Outbound {
     return wanted;
   }
 
-  /** The body of an entry, or word that it is gone. */
-  provide(entry: InFlight, message: Ttv | undefined): void {
-    if (!entry.isCurrent || entry.stage !== "waiting") return;
-    if (message !== undefined) return this.#keepBody(entry, message);
+  /** The body of an entry, or word that it is gone. True: the entry is given up for that. */
+  provide(entry: InFlight, message: Ttv | undefined): boolean {
+    if (this.#isStopped || !entry.isCurrent || entry.stage !== "waiting") return false;
+    if (message !== undefined) {
+      this.#keepBody(entry, message);
+      return false;
+    }
     this.#outlet.count("bodyGone");
     this.#giveUp(entry);
+    return true;
   }
 
   /** Sends or queues a new message. "wait": no room now; nothing was changed. */
@@ -453,6 +459,7 @@ export class Outbound {
 
   #keepBody(entry: InFlight, message: Ttv): void {
     entry.message = message;
+    entry.expiryUs = message.expiryUs;
     const isStored = entry.kept && entry.source.kind === "log";
     if (isStored && entry.sizeBytes > ownBodyBytesMax) this.#bodies.add(entry);
   }
@@ -487,18 +494,17 @@ export class Outbound {
   #sendQueued(item: Queued, nowUs: number): boolean {
     if (isQos0(item)) return this.#sendQueuedQos0(item, nowUs);
     if (!item.isCurrent || item.stage !== "waiting") return true;
-    const message = item.message;
-    if (message === undefined) return false;
     if (!item.inWindow && !this.#window.admits(item.sizeBytes)) return false;
     if (!this.#mayLeave(item)) return false;
     // QoS 2 that may have been sent once has to be completed, whatever its expiry.
-    if (isExpired(message, nowUs) && !(item.qos === 2 && item.dup)) {
+    if (isExpired(item, nowUs) && !(item.qos === 2 && item.dup)) {
       this.#outlet.count("expiredDropped");
       this.#finish(item);
       return true;
     }
+    if (item.message === undefined) return false;
     this.#enterWindow(item);
-    return this.#send(item, message) !== "full";
+    return this.#send(item, item.message) !== "full";
   }
 
   #sendQueuedQos0(item: QueuedQos0, nowUs: number): boolean {
@@ -548,6 +554,7 @@ export class Outbound {
   }
 
   #finish(entry: InFlight): void {
+    entry.message = undefined;
     this.table.remove(entry);
     this.#leaveWindow(entry);
     this.#recount();

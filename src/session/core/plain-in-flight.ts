@@ -271,6 +271,7 @@ export function sentEntry(owed: OwedMessage): InFlight {
     dup: false,
     inWindow: true,
     message: undefined,
+    expiryUs: 0,
     row: undefined,
     storedSent: false,
     bound: false,

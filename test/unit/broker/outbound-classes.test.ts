@@ -292,6 +292,28 @@ test("room that is kept for those who wait is not kept from those who would lose
   expect(total.admits(holder(), 300_000)).toBe(true);
 });
 
+test("nor from a message that would be lost, where its connection holds one that can wait", () => {
+  const { total, waiter, fleet } = plotWithFleet();
+  for (let n = 0; n < 30; n++) total.refuse(waiter(), 300_000);
+  for (const one of fleet) total.forget(one);
+  const mixed = waiter();
+  total.count(mixed, 290_000);
+  total.wakeWaiting();
+  const refusals = ["waits", "loses"] as const;
+  expect(refusals.map((one) => total.admits(mixed, 300_000, one))).toEqual([false, true]);
+});
+
+test("who goes to read uncalled is expected too, but not again for each read that fails", async () => {
+  const { clock, total, waiter, fleet } = plotWithFleet();
+  const reader = waiter();
+  total.forget(fleet[0]!);
+  total.expect(reader, 300_000);
+  expect(total.admits(waiter(), 300_000)).toBe(false);
+  await clock.advance(expectedMsMax);
+  total.expect(reader, 300_000);
+  expect(total.admits(waiter(), 300_000)).toBe(true);
+});
+
 test("a call is for one message", () => {
   const { total, line, woken } = plotWithCall();
   for (const sizeBytes of [300_000, 0]) total.count(line[0], sizeBytes);

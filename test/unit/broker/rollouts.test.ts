@@ -3,6 +3,8 @@
 import { afterEach, expect, test, vi } from "vitest";
 import type { Hooks } from "../../../src/broker/index.ts";
 import { expectedMsMax } from "../../../src/broker/outbound-total.ts";
+import { decodeCursor } from "../../../src/session/core/records.ts";
+import { sessionKeys } from "../../../src/session/keys.ts";
 import { SubscriberState } from "../../../src/store/pools/subscriber.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../../support/broker-world.ts";
 import { type ConnectFields, type RawMqtt, unsubscribing } from "../../support/raw-mqtt.ts";
@@ -12,23 +14,30 @@ const sizeBytes = 500_000;
 const roomCount = 3;
 const durable = { properties: { sessionExpiryS: 3600 } };
 const whole = ["large", "small"];
+const small: BrokerWorldOptions = {
+  settings: { outboundTotalBytesMax: (roomCount + 1) * sizeBytes },
+  sessions: { recentBodyBytesMax: 2.5 * sizeBytes },
+  isWhole: true,
+};
 
 afterEach(() => vi.restoreAllMocks());
 
 type Fleet = BrokerWorldOptions & {
   readonly count: number;
   readonly qos: 1 | 2;
+  /** Of the large one. */
+  readonly messageExpiryS?: number;
   readonly propertiesOf?: (n: number) => ConnectFields["properties"];
 };
 
+function sizesOf({ lines }: RawMqtt): string[] {
+  const sizeOf = (line: string): string => (line.includes("behind") ? "small" : "large");
+  return lines.filter((line) => /^publish/.test(line)).map(sizeOf);
+}
+
 /** Two messages are out for it, and it reads nothing until `resume`. Two bodies may wait. */
-async function rollOut({ count, qos, propertiesOf, ...options }: Fleet) {
-  const world = await BrokerWorld.start({
-    settings: { outboundTotalBytesMax: (roomCount + 1) * sizeBytes },
-    sessions: { recentBodyBytesMax: 2.5 * sizeBytes },
-    isWhole: true,
-    ...options,
-  });
+async function rollOut({ count, qos, messageExpiryS, propertiesOf, ...options }: Fleet) {
+  const world = await BrokerWorld.start({ ...small, ...options });
   const fleet: RawMqtt[] = [];
   for (let n = 0; n < count; n++) {
     const properties = { sessionExpiryS: 3600, ...propertiesOf?.(n) };
@@ -41,7 +50,8 @@ async function rollOut({ count, qos, propertiesOf, ...options }: Fleet) {
   }
   const fetch = vi.spyOn(world.store, "fetch");
   const p = await world.connect("p");
-  p.publish("image", "x".repeat(sizeBytes), { qos, id: 1 });
+  const properties = messageExpiryS === undefined ? {} : { messageExpiryS };
+  p.publish("image", "x".repeat(sizeBytes), { qos, id: 1, properties });
   p.publish("image", "behind", { qos, id: 2 });
   await world.advance(500);
 
@@ -49,8 +59,7 @@ async function rollOut({ count, qos, propertiesOf, ...options }: Fleet) {
   const resume = async (ms: number): Promise<string[][]> => {
     for (const { transport } of fleet) transport.resume();
     await world.advance(ms);
-    const sizeOf = (line: string): string => (line.includes("behind") ? "small" : "large");
-    return fleet.map(({ lines }) => lines.filter((line) => /^publish/.test(line)).map(sizeOf));
+    return fleet.map(sizesOf);
   };
   /** As where the block has left the cache. */
   const delayReads = (ms: number): void => {
@@ -115,6 +124,68 @@ test("those who have unsubscribed while they waited hold nobody up", async () =>
   expect((await resume(expectedMsMax / 2)).at(-1)).toEqual(whole);
 });
 
+test.each([false, true])(
+  "those who wait for an ack of something else hold nobody up; retained: %s",
+  async (retain) => {
+    const propertiesOf = () => ({ receiveMaximum: 1 });
+    const { world, fleet, resume } = await rollOut({ count: 40, qos: 1, propertiesOf });
+    const p = await world.connect("p");
+    const publishOthers = async (): Promise<void> => {
+      for (const id of [3, 4]) p.publish(`other/${id}`, "x", { qos: 1, id, retain });
+      await world.advance();
+    };
+    if (retain) await publishOthers();
+    for (const device of fleet.slice(roomCount, -1)) {
+      device.autoAck = false;
+      device.transport.resume();
+      device.say(unsubscribing(["image"]));
+      device.subscribe("other/+", { qos: 1 });
+    }
+    await world.advance();
+    if (!retain) await publishOthers();
+    expect((await resume(expectedMsMax / 2)).at(-1)).toEqual(whole);
+  },
+);
+
+test("a body that was let go and has expired is not read, and needs no room", async () => {
+  const { world, fleet, fetch } = await rollOut({ count: 12, qos: 2, messageExpiryS: 1 });
+  const last = fleet.slice(-4);
+  await world.advance(1000);
+  fetch.mockClear();
+  for (const device of last) {
+    device.transport.resume();
+    device.say({ type: "pingreq" });
+  }
+  await world.advance(100);
+  expect([last.map(sizesOf), fetch.mock.calls]).toEqual([last.map(() => ["small"]), []]);
+});
+
+test("of those who come back for a resend no more read at once than there is room for", async () => {
+  const world = await BrokerWorld.start(small);
+  const p = await world.connect("p");
+  const names = Array.from({ length: 20 }, (_, n) => `d${n}`);
+  for (const [n, name] of names.entries()) {
+    const device = await world.connect(name, durable);
+    device.subscribe(name);
+    await world.advance();
+    p.publish(name, "x".repeat(sizeBytes), { qos: 1, id: n + 1 });
+    await world.advance(100);
+    device.drop();
+  }
+  const fetch = vi.spyOn(world.store, "fetch").mockImplementation(async (refs) => {
+    await new Promise<void>((resolve) => world.clock.schedule(100, resolve));
+    return world.store.inner.fetch(refs);
+  });
+  const fleet = await world.clock.complete(Promise.all(names.map(() => world.dialLater())));
+  for (const [n, device] of fleet.entries()) device.connect(names[n]!, durable);
+  await world.advance(90);
+  // One more is the first of the odd ones.
+  expect(fetch.mock.calls.length).toBe(roomCount + 1);
+  await world.advance(2000);
+  expect(fleet.map(sizesOf)).toEqual(fleet.map(() => ["large"]));
+  expect(fetch.mock.calls.length).toBe(fleet.length);
+});
+
 test("with room for all bodies none is read again", async () => {
   const { fleet, fetch, resume } = await rollOut({ count: 20, qos: 2, sessions: {} });
   expect([await resume(expectedMsMax), fetch.mock.calls]).toEqual([fleet.map(() => whole), []]);
@@ -176,7 +247,14 @@ test("a body that was let go, and that retention has taken since, counts as gone
   await clock.complete(store.inner.dropUntil(clock.wallUs()));
   const got = await resume(10 * expectedMsMax);
   const bodyGone = got.filter((sizes) => sizes.length === 1).length;
-  expect([bodyGone, got.map((sizes) => sizes.at(-1))]).toEqual([7, got.map(() => "small")]);
+  expect([bodyGone, got.map((sizes) => sizes.at(-1))]).toEqual([8, got.map(() => "small")]);
   expect(world.broker.sessions.counters).toMatchObject({ bodyGone });
   expect(world.events("session.bodies_gone").length).toBe(bodyGone);
+  await world.advance(5000);
+  const droppedOf = async (clientId: string): Promise<number> => {
+    const row = await store.state(clientId).get(sessionKeys(clientId).cursor);
+    return decodeCursor(row!.value).dropped;
+  };
+  const dropped = await clock.complete(Promise.all(got.map((_, n) => droppedOf(`d${n}`))));
+  expect(dropped).toEqual(got.map((sizes) => whole.length - sizes.length));
 });

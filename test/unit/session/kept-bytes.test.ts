@@ -2,6 +2,7 @@
 // of Node's buffer pool meanwhile.
 
 import { expect, test } from "vitest";
+import type { InFlight } from "../../../src/session/core/in-flight.ts";
 import { InFlightTotal } from "../../../src/session/core/in-flight-total.ts";
 import { keepMessage, RecentBodies } from "../../../src/session/core/kept-message.ts";
 import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-queues.ts";
@@ -98,11 +99,25 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
   expect(keptAlive(sent.slice(1))).toBe(takenCount);
 });
 
-test("a connection that has ended leaves no body with the recent ones", () => {
+type Ending = (outbound: Outbound, entry: InFlight, message: Ttv) => void;
+
+const endings: Record<string, Ending> = {
+  "whose connection has ended": (outbound) => outbound.stop(),
+  "that is read behind the end": (outbound, entry, message) => {
+    outbound.stop();
+    outbound.provide(entry, message);
+  },
+  "that has expired": (outbound) => {
+    outbound.committed(outbound.collect());
+    outbound.pump(2);
+  },
+};
+
+test.each(Object.entries(endings))("a body %s is not left with the recent ones", (_, end) => {
   const counters = createSessionCounters();
   const bodies = new RecentBodies(mib, counters);
   const outbound = new Outbound({
-    outlet: { changed: () => undefined } as unknown as Outlet,
+    outlet: { changed: () => undefined, count: () => undefined } as unknown as Outlet,
     ids: new PacketIds(),
     durable: true,
     rowRecordsMax: 1,
@@ -112,8 +127,9 @@ test("a connection that has ended leaves no body with the recent ones", () => {
     bytesMax: mib,
   });
   const choice = { qos: 2, retain: false, identifiers: [], owed: true } as const;
-  outbound.dispatch({ message: messageOf("x".repeat(mib)), choice, source: nowhere, dup: false });
-  outbound.stop();
+  const message = { ...messageOf("x".repeat(mib)), expiryUs: 1 };
+  outbound.dispatch({ message, choice, source: nowhere, dup: false });
+  end(outbound, [...outbound.table.values()][0]!, message);
   bodies.add({ message: undefined, sizeBytes: mib });
   expect(counters.bodiesDropped).toBe(0);
 });
