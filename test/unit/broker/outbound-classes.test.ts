@@ -397,6 +397,14 @@ test.each([
   expect(onRoom).toHaveBeenCalledOnce();
 });
 
+test("a connection says of each message whether it can wait", () => {
+  const { total, crowd, output } = filled(1);
+  for (const one of crowd) total.forget(one);
+  expect(output.admits(1, "waits")).toBe(true);
+  total.expect(Object.assign(crowd[0], { refusal: "waits" }), 100 * totalBytes);
+  expect([output.admits(1, "waits"), output.admits(1, "loses")]).toEqual([false, true]);
+});
+
 test("the log names the largest holder once a minute while anybody waits", async () => {
   const { clock, total, holder, said } = plot();
   for (const [remote, sizeBytes] of Object.entries({ a: 1e6, b: 5e6, c: 1e6 })) {
