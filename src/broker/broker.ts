@@ -86,6 +86,9 @@ export type BrokerComponents = {
   readonly isStuck?: () => boolean;
   /** Memory that the process uses, for `overload`; default: not known. */
   readonly memoryBytes?: () => number;
+  /** Of that, objects and buffers; default: not known. */
+  readonly heapBytes?: (() => number) | undefined;
+  readonly collectGarbage?: (() => void) | undefined;
   /** The broker owns what this returns. */
   readonly createSessions: (ports: SessionPorts) => Sessions;
 };
@@ -97,6 +100,8 @@ const nothing: ConnectionHandlers = {
 };
 
 const drainTellMs = 1000;
+/** What one with TLS has beside its objects and buffers, rounded up. */
+const connectionBytes = 32 * 1024;
 /** Between two looks at all connections, while a stop waits for their messages. */
 const deliveryLookMs = 10;
 /** Longer than an election. */
@@ -187,10 +192,7 @@ export class Broker implements ConnectionOwner {
     const caughtUp = () =>
       (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
     const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
-    const memoryBytes = components.memoryBytes ?? (() => 0);
-    this.#overload = new Overload(settings.overload, clock, memoryBytes, (level, lagMs) => {
-      logger.warn("broker.overload", { stage: level, lagMs: Math.round(lagMs) });
-    });
+    this.#overload = this.#createOverload(settings, components);
     this.#admission = new Admission(settings, counters, this.#overload, clock.elapsedMs());
     this.#throttle = new LoginThrottle(settings.throttle, clock, random);
     const flapping = new Flapping(settings.flapping);
@@ -368,6 +370,21 @@ export class Broker implements ConnectionOwner {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  #createOverload(settings: BrokerSettings, components: BrokerComponents): Overload {
+    const { clock, logger, memoryBytes = () => 0, heapBytes = () => Infinity } = components;
+    const usedBytes = (): number => heapBytes() + this.#connections.size * connectionBytes;
+    const kept = (sizeBytes: number): void => {
+      const facts = { memoryBytes: memoryBytes(), usedBytes: usedBytes() };
+      logger.warn("broker.memory_kept", { ...facts, keptBytes: Math.round(sizeBytes) });
+    };
+    const { collectGarbage } = components;
+    const gauges = { residentBytes: memoryBytes, usedBytes, collectGarbage, kept };
+    return new Overload(settings.overload, clock, gauges, (stage, lagMs) => {
+      const facts = { stage, lagMs: Math.round(lagMs), memoryBytes: memoryBytes() };
+      logger.warn("broker.overload", facts);
+    });
   }
 
   // -------------------------------------------------------------- connections tell

@@ -60,6 +60,8 @@ export type Io = {
   outliveReader(): void;
   /** The node of this process has begun to serve. */
   serving?(): void;
+  /** Where the node owns its process. */
+  collectGarbage?: () => void;
   error(text: string): void;
   readonly signals: {
     on(signal: NodeJS.Signals, listener: () => void): unknown;

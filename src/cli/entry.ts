@@ -57,12 +57,15 @@ process.on("uncaughtException", (error) => process.exit(reportError(error, io)))
 
 // Behind the start: Node compiles its own modules anew once a flag of V8 has changed.
 const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
-if (process.argv[2] === "start" && !isHeapSet) {
+if (process.argv[2] === "start") {
   // Loaded now: by then clients that come back may have taken the last descriptor.
-  const { keepHeapRoom, stopPretenuring } = await import("./heap-room.ts");
-  systemClock.schedule(1000, () => keepHeapRoom(systemClock));
-  // What V8 decides at the first clients would stay.
-  io.serving = stopPretenuring;
+  const { collectGarbage, keepHeapRoom, stopPretenuring } = await import("./heap-room.ts");
+  io.collectGarbage = collectGarbage;
+  if (!isHeapSet) {
+    systemClock.schedule(1000, () => keepHeapRoom(systemClock));
+    // What V8 decides at the first clients would stay.
+    io.serving = stopPretenuring;
+  }
 }
 
 // Timers do not keep a process alive here (a node lives by its listeners), but a command that waits,

@@ -6,6 +6,7 @@
 // Of the launcher only: a program that embeds Flagstone owns its process.
 
 import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
 import type { Clock } from "../base/index.ts";
 
 /** Twice what V8 lets young Buffers take before it collects the young generation for them. */
@@ -40,6 +41,17 @@ const processHeap: Heap = {
  */
 export function stopPretenuring(): void {
   setFlagsFromString("--no-allocation-site-pretenuring");
+}
+
+let collect: (() => void) | undefined;
+
+/** A process that does nothing collects nothing. Stops it for two full collections. */
+export function collectGarbage(): void {
+  setFlagsFromString("--expose-gc");
+  collect ??= runInNewContext("gc") as () => void;
+  collect();
+  // Buffers that the first has found dead may count until the next.
+  collect();
 }
 
 /** For as long as the process runs. */

@@ -46,6 +46,10 @@ export type Components = {
   readonly hooks?: readonly Hooks[];
   /** Memory that this process uses, for the overload protection. */
   readonly memoryBytes?: () => number;
+  /** Of that, objects and buffers. Without it all memory counts as in use. */
+  readonly heapBytes?: () => number;
+  /** Called once where memory has stood still above its bound for five seconds. */
+  readonly collectGarbage?: () => void;
 };
 
 /** Users, keys and rules of a running node. */

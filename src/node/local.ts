@@ -26,7 +26,7 @@ import {
   rules,
 } from "./embed/arguments.ts";
 import { composeNode, type RunningNode } from "./node.ts";
-import { lockHolder, readMemory } from "./proc.ts";
+import { lockHolder, readMemory, readOwnMemoryBytes } from "./proc.ts";
 
 /** All that a node with default settings needs to be told. */
 export type NodePlace = {
@@ -61,6 +61,8 @@ const componentRules: Rules<Components> = {
   phase: call,
   lockHolder: call,
   memoryBytes: call,
+  heapBytes: call,
+  collectGarbage: call,
 };
 
 /**
@@ -121,6 +123,10 @@ export function localComponents(): Components {
     network: nodeNetwork,
     logger: silentLogger,
     lockHolder,
-    memoryBytes: () => readMemory().rss,
+    memoryBytes: readOwnMemoryBytes,
+    heapBytes: () => {
+      const { heapTotal, external } = readMemory();
+      return heapTotal + external;
+    },
   };
 }

@@ -21,6 +21,22 @@ export function readMemory(): NodeJS.MemoryUsage {
   return memory;
 }
 
+let mappedBytes = 0;
+
+/**
+ * What is resident, without mapped files: LevelDB maps the tables that it reads, and the system takes
+ * such pages back when it needs them. Never throws.
+ */
+export function readOwnMemoryBytes(): number {
+  try {
+    const found = /^RssFile:\s*(\d+) kB/m.exec(readFileSync("/proc/self/status", "latin1"));
+    mappedBytes = 1024 * Number(found?.[1] ?? 0);
+  } catch {
+    // No /proc, or no descriptor: the last answer stands.
+  }
+  return Math.max(0, readMemory().rss - mappedBytes);
+}
+
 /** Undefined where the system does not say, or says a process of another container. */
 export function lockHolder(lockFile: string): number | undefined {
   try {

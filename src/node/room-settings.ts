@@ -168,6 +168,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,
     inflightBytesMax: mqtt.inflightBytesMax,
+    retainedCopyBytesMax: mqtt.retainedCopyBytesMax,
     inflightTotalMax: mqtt.inflightTotalMax,
     subscriptionsMax: mqtt.subscriptionsMax,
     subscriptionBytesMax: mqtt.subscriptionBytesMax,

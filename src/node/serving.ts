@@ -73,6 +73,8 @@ export async function prepareServing(
     logger,
     store,
     memoryBytes,
+    heapBytes: components.heapBytes,
+    collectGarbage: components.collectGarbage,
     version,
     access: security.access,
     rightsSource: security.rightsSource,

@@ -6,6 +6,7 @@
 import { isCodedError } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
 import type { ConnectRequest, SessionLink, Will } from "./api.ts";
+import { logRefsOf, reachRefs } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import {
   type ClaimRecord,
@@ -141,18 +142,9 @@ export class Claiming {
 
   /** What another node has dispatched is applied here too before it is read on or sent again. */
   async #reachLogs({ cursor, inFlight }: StoredSession): Promise<void> {
-    const { store } = this.#parts.context;
-    const tail = store.tail();
-    const behind = new Set<number>();
-    const note = (shard: number, timeUs: number): void => {
-      // One that is not known here may be of a database that has just been made.
-      if (timeUs > (tail.get(shard) ?? 0)) behind.add(shard);
-    };
-    for (const [shard, timeUs] of cursor) note(shard, timeUs);
-    for (const { record } of inFlight) {
-      if (record.source.kind === "log") note(record.source.ref.shard, record.source.ref.timeUs);
-    }
-    await Promise.all([...behind].map((shard) => store.barrier(shard)));
+    const passed = [...cursor].map(([shard, timeUs]) => ({ shard, timeUs }));
+    const refs = logRefsOf(inFlight.map(({ record }) => record.source));
+    await reachRefs(this.#parts.context.store, [...passed, ...refs]);
   }
 
   /** From here on nothing is taken of whoever has owned the session until now. Its new epoch. */

@@ -33,6 +33,8 @@ export type SessionContext = {
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;
+  /** Whether they may refer to retained messages. */
+  readonly retainedRefs: () => boolean;
   /** One per state shard. */
   checkpointer(shard: MapShard): Checkpointer;
 };

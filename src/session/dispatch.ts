@@ -23,17 +23,22 @@ import type {
 } from "../store/index.ts";
 import type { MessageRun, Subscription } from "./api.ts";
 import { BacklogTrim } from "./backlog-trim.ts";
+import { sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import type { InFlight } from "./core/in-flight.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { runIdentifiersMax } from "./core/plain-sender.ts";
-import type { CursorRecord } from "./core/records.ts";
+import {
+  type CursorRecord,
+  type InFlightSource,
+  nowhere,
+  type RetainedRef,
+} from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
 import { Pump } from "./pump.ts";
 import { Resends } from "./resends.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
-import { nowhere } from "./sending.ts";
 import { type Unstored, UnstoredLines } from "./unstored-lines.ts";
 
 /** The session, as its dispatch sees it. */
@@ -162,9 +167,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   /** The same for a retained message. REQUIRES: the jobs are restored. */
-  restoredRetained(entry: InFlight, message: Ttv): void {
+  restoredRetained(entry: InFlight, ref: RetainedRef): void {
     const { jobs } = this.#parts;
-    jobs.restoreInFlight(message);
+    jobs.restoreInFlight(ref);
     if (entry.qos < 2 || !jobs.isInDoubt) return;
     this.#heldRetained ??= [];
     this.#heldRetained.push(entry);
@@ -316,7 +321,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const choice = chooseRetained(message, subscription);
     // In the queue it would end with the connection.
     if (choice.qos === 0 && outbound.blocked) return "wait";
-    const source = { kind: "retained", message } as const;
+    const source = sourceOfRetained(this.#context, message);
     const outcome = outbound.dispatch({ message, choice, source, dup });
     this.renewIfWanted();
     return outcome;
@@ -510,19 +515,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   #createResends(): Resends {
-    const { host, outbound } = this.#parts;
-    const ready = (goneCount: number): void => {
+    const { host, outbound, jobs } = this.#parts;
+    const bodiesGone = (sources: readonly InFlightSource[]): void => {
       // That they were sent does not say that anybody got them.
-      if (goneCount > 0) {
-        this.#lost(goneCount);
-        this.#context.logger.warn("session.bodies_gone", {
-          clientId: host.clientId,
-          count: goneCount,
-        });
-      }
-      this.pump();
+      this.#lost(sources.length);
+      for (const source of sources) if (source.kind === "retained") jobs.askAgain(source.ref);
     };
-    return new Resends(this.#context, { clientId: host.clientId, outbound, ready });
+    const pump = (): void => this.pump();
+    return new Resends(this.#context, outbound, { clientId: host.clientId, bodiesGone, pump });
   }
 
   #startLive(): Subscriber<Subscription> {

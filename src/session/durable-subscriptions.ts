@@ -14,6 +14,7 @@
 
 import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
 import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
+import { filterTextMatches, splitTopic } from "../topic/index.ts";
 import type { SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
@@ -92,6 +93,18 @@ export class DurableSubscriptions {
 
   get(filter: string): Subscription | undefined {
     return this.#current.get(filter)?.subscription;
+  }
+
+  /** Of those in effect that are not shared, one with the highest QoS. */
+  matching(topic: string): Subscription | undefined {
+    const words = splitTopic(topic);
+    let best: Subscription | undefined;
+    for (const { subscription } of this.#current.values()) {
+      const { filter, qos } = subscription;
+      if (qos <= (best?.qos ?? -1) || sharedTopicFilter(filter) !== undefined) continue;
+      if (filterTextMatches(filter, words)) best = subscription;
+    }
+    return best;
   }
 
   get size(): number {

@@ -22,6 +22,7 @@ import type {
   Subscription,
   Will,
 } from "./api.ts";
+import { spareCopies } from "./bodies.ts";
 import type { Checkpointed, Checkpointer } from "./checkpointer.ts";
 import type { SessionContext } from "./context.ts";
 import { chooseDelivery } from "./core/choose.ts";
@@ -357,9 +358,14 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const { changes, cursor } = this.#isFlowing() ? this.#collectBehind() : this.#collectAll();
     const jobs = this.#jobs.collect();
     const ids = this.#reservation.wanted ? this.#renewal(cursor.positions) : undefined;
-    const writes = changeWrites(this.keys, { changes, jobs, ids, cursor });
+    const writes = this.#writesOf({ changes, jobs, ids, cursor });
     const settle: Settle = (error) => this.#settle(error, { changes, jobs, ids });
     return { settle, ...guarded(this.#stored.keys, this.epoch, writes) };
+  }
+
+  #writesOf(changed: ChangedState): MapWrite[] {
+    spareCopies(this.#context, changed.changes);
+    return changeWrites(this.keys, changed);
   }
 
   /** Nothing has happened since the last checkpoint that would do harm if it happened again. */
@@ -385,14 +391,13 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   /** The exact state at an orderly end, and what settles it. REQUIRES: stopped. */
   collectExact(): { writes: MapWrite[]; settle: Settle } {
-    const { keys } = this.#stored;
     this.#dispatch.collected();
     const changes = this.#outbound.collectExact();
     const jobs = this.#jobs.collect();
     const { cursor } = this.#dispatch;
     const ids = this.#reservation.exact(cursor.positions);
     const all = jobs.filter(({ record }) => record === undefined).concat(this.#jobs.exact());
-    const writes = changeWrites(keys, { changes, jobs: all, ids, cursor });
+    const writes = this.#writesOf({ changes, jobs: all, ids, cursor });
     const settle: Settle = (error) => {
       if (error === undefined) {
         this.#outbound.tellGroups(changes);
@@ -414,6 +419,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   subscription(filter: string): Subscription | undefined {
     return this.#subscriptions.get(filter);
+  }
+
+  subscriptionFor(topic: string): Subscription | undefined {
+    return this.#subscriptions.matching(topic);
   }
 
   filters(): SubscriberFilter<Subscription>[] {
@@ -497,8 +506,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     for (const entry of entriesOf(inFlight, exact)) {
       this.#outbound.restore(entry);
       const { source } = entry;
-      if (source.kind === "retained") {
-        this.#dispatch.restoredRetained(entry, source.message);
+      if (source.kind !== "log") {
+        this.#dispatch.restoredRetained(
+          entry,
+          source.kind === "copy" ? source.message : source.ref,
+        );
       } else if (source.group !== undefined) {
         // Nothing of its own: the cursor of the group has passed it.
       } else {

@@ -14,13 +14,15 @@ import { keepMessage } from "./core/kept-message.ts";
 import { type MemoryQueueLimits, QueueAccount } from "./core/memory-queues.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { PacketIds } from "./core/packet-ids.ts";
+import { type InFlightSource, nowhere } from "./core/records.ts";
 import { asksRetained } from "./durable-subscriptions.ts";
 import { sessionErrors } from "./errors.ts";
 import { FilterBudget } from "./filter-budget.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
+import { Resends, type ResendsHost } from "./resends.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
-import { createOutbound, nowhere, quotaExceeded, type SendingHost } from "./sending.ts";
+import { createOutbound, quotaExceeded, type SendingHost } from "./sending.ts";
 
 /**
  * A message stands for itself where it goes as it came: the collector would have to move two objects
@@ -45,7 +47,7 @@ function choiceOf(waiting: Waiting): Choice {
   return waiting.qos === 1 ? asAtQos1 : asAtQos2;
 }
 
-export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
+export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, ResendsHost {
   readonly clientId: string;
   readonly durable = false;
   readonly takes = "all";
@@ -55,6 +57,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   readonly #jobs: RetainedJobs;
   /** From its first shared subscription on. */
   #shared: SharedMember | undefined;
+  /** For what a durable group has dealt. */
+  #resends: Resends | undefined;
   readonly #pumps: Pump;
   readonly #subscriptions = new SlimMap<string, Subscription>();
   #budget: FilterBudget | undefined;
@@ -289,6 +293,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
     return outcome;
   }
 
+  bodiesGone(sources: readonly InFlightSource[]): void {
+    this.#link.lost?.(sources.length);
+  }
+
   changed(): void {
     // It has no records.
   }
@@ -314,6 +322,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost {
   #pumpOnce(): void {
     if (this.#stopped) return;
     this.#outbound.pump(this.#context.clock.wallUs());
+    if (this.#outbound.lacksBody) {
+      this.#resends ??= new Resends(this.#context, this.#outbound, this);
+      this.#resends.read();
+    }
     this.#shared?.beginTurn();
     if (!this.#outbound.blocked) this.#sendByTurns();
   }

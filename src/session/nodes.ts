@@ -29,6 +29,8 @@ export interface SessionNodes {
   keepsWills(): boolean;
   /** Whether it has all nodes read rows of several in-flight records. */
   readsBundles(): boolean;
+  /** The same for records that refer to retained messages. */
+  readsRetainedRefs(): boolean;
   /** Whether this node leads a state shard as far as it knows: guards decide, not this. */
   leads(shard: ShardNumber): boolean;
 }

@@ -148,6 +148,7 @@ export class SessionRegistry implements Sessions {
       ...createTotals({ settings, clock, counters: this.counters }),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       bundles: () => nodes?.readsBundles() ?? true,
+      retainedRefs: () => nodes?.readsRetainedRefs() ?? true,
       checkpointer: (shard) => this.#checkpointer(shard),
       get groups(): Groups {
         return groups;

@@ -1,29 +1,32 @@
 // Reads the bodies of messages that wait without them, as they can leave: those that an earlier
 // connection left unfinished, and large ones that were let go.
 
-import { assert } from "../base/index.ts";
+import { fetchBodies } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import type { Outbound } from "./core/outbound.ts";
+import type { InFlightSource } from "./core/records.ts";
 
 /** Bodies read at a time: enough to fill a window without holding much. */
 const bodiesMax = 64;
 
+export interface ResendsHost {
+  readonly clientId: string;
+  /** Their messages were given up. */
+  bodiesGone(sources: readonly InFlightSource[]): void;
+  /** Bodies have come, or may be asked for again. */
+  pump(): void;
+}
+
 export class Resends {
   readonly #context: SessionContext;
-  readonly #clientId: string;
   readonly #outbound: Outbound;
-  readonly #ready: (goneCount: number) => void;
+  readonly #host: ResendsHost;
   #reading = false;
 
-  /** `ready`: bodies have come, but for so many that are gone, or may be asked for again. */
-  constructor(
-    context: SessionContext,
-    options: { clientId: string; outbound: Outbound; ready: (goneCount: number) => void },
-  ) {
+  constructor(context: SessionContext, outbound: Outbound, host: ResendsHost) {
     this.#context = context;
-    this.#clientId = options.clientId;
-    this.#outbound = options.outbound;
-    this.#ready = options.ready;
+    this.#outbound = outbound;
+    this.#host = host;
   }
 
   get isReading(): boolean {
@@ -35,27 +38,27 @@ export class Resends {
     const wanted = this.#outbound.askForBodies(bodiesMax);
     if (wanted.length === 0) return;
     this.#reading = true;
-    const refs = wanted.map(({ source }) => {
-      assert(source.kind === "log", "a retained message has its body in its record");
-      return source.ref;
-    });
-    this.#context.store.fetch(refs).then(
+    const { clock, logger, settings } = this.#context;
+    const { clientId } = this.#host;
+    const sources = wanted.map(({ source }) => source);
+    fetchBodies(this.#context, sources).then(
       (bodies) => {
-        this.#reading = false;
-        let goneCount = 0;
-        for (const [index, entry] of wanted.entries()) {
-          if (this.#outbound.provide(entry, bodies[index])) goneCount++;
+        const gone = wanted.filter((entry, at) => this.#outbound.provide(entry, bodies[at]));
+        if (gone.length > 0) {
+          this.#host.bodiesGone(gone.map(({ source }) => source));
+          logger.warn("session.bodies_gone", { clientId, count: gone.length });
         }
-        this.#ready(goneCount);
+        this.#goOn();
       },
       (error: unknown) => {
-        const { clock, logger, settings } = this.#context;
-        logger.warn("session.resend_read_failed", { clientId: this.#clientId, error });
-        clock.schedule(settings.retryDelayMs, () => {
-          this.#reading = false;
-          this.#ready(0);
-        });
+        logger.warn("session.resend_read_failed", { clientId, error });
+        clock.schedule(settings.retryDelayMs, () => this.#goOn());
       },
     );
+  }
+
+  #goOn(): void {
+    this.#reading = false;
+    this.#host.pump();
   }
 }

@@ -16,7 +16,7 @@ import type { Subscription } from "./api.ts";
 import { reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
-import { type JobRecord, neverUs } from "./core/records.ts";
+import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
 import { entriesBytes, type RetainedEntry, type RetainedPage } from "./retained.ts";
@@ -36,6 +36,8 @@ import {
 export interface JobHost {
   readonly durable: boolean;
   subscription(filter: string): Subscription | undefined;
+  /** For a job of `askAgain`, whose topic need not be a filter of the session. */
+  subscriptionFor?(topic: string): Subscription | undefined;
   offerRetained(message: Ttv, subscription: Subscription, inDoubt: boolean): "taken" | "wait";
   /** A page has become ready to be sent. */
   pump(): void;
@@ -172,8 +174,20 @@ export class RetainedJobs {
     this.advance();
   }
 
-  restoreInFlight(message: Ttv): void {
-    if (this.#jobs.size > 0) this.#recovered.add(`${message.timeUs}:${message.topic}`);
+  restoreInFlight({ timeUs, topic }: RetainedRef): void {
+    if (this.#jobs.size > 0) this.#recovered.add(`${timeUs}:${topic}`);
+  }
+
+  /** It was replaced before its client had it. What stands now is owed, unless that comes live. */
+  askAgain({ topic, timeUs }: RetainedRef): void {
+    if (this.#jobs.has(topic)) return;
+    const { store } = this.#context;
+    // Itself counts as newer too: should it be read after all, it must not come a second time.
+    const job = newJob(topic, new Map([[store.state(topic).number, timeUs - 1]]));
+    job.tail = store.tail();
+    this.#add(job);
+    this.#changedLazily(job);
+    this.activate(topic);
   }
 
   /** The filter was unsubscribed: what is unsent is dropped. */
@@ -249,7 +263,7 @@ export class RetainedJobs {
       if (job === undefined || !job.pageBound) return false;
       const entry = job.page[0];
       if (entry === undefined) return false;
-      const subscription = this.#host.subscription(job.filter);
+      const subscription = this.#subscriptionOf(job);
       const wanted = subscription !== undefined && !this.#isSkipped(job, entry, subscription);
       if (wanted) {
         const inDoubt = job.inheritedDoubt !== undefined;
@@ -363,6 +377,11 @@ export class RetainedJobs {
     return this.#jobs.delete(filter);
   }
 
+  #subscriptionOf({ filter }: Job): Subscription | undefined {
+    const own = this.#host.subscription(filter);
+    return own ?? (hasWildcard(filter) ? undefined : this.#host.subscriptionFor?.(filter));
+  }
+
   #needsRow(filter: string): boolean {
     return this.#host.durable && this.#context.retained.mayMatch(filter);
   }
@@ -384,7 +403,7 @@ export class RetainedJobs {
       this.#pageDone(job);
       return;
     }
-    const subscription = this.#host.subscription(job.filter);
+    const subscription = this.#subscriptionOf(job);
     const owed = job.page.filter((entry) => subscription && !comesLive(job, entry, subscription));
     const level = this.#context.retained.ahead.level(owed);
     if (level === undefined) return this.#bindPage(job);
@@ -408,7 +427,7 @@ export class RetainedJobs {
     job.state = "sending";
     job.hasRow = this.#host.durable;
     job.pageTopic = job.page.at(-1)?.message.topic;
-    const granted = this.#host.subscription(job.filter)?.qos ?? 0;
+    const granted = this.#subscriptionOf(job)?.qos ?? 0;
     const acked = granted > 0 && job.page.some((entry) => entry.message.qos > 0);
     job.pageBound = job.isBoundAhead || !(this.#host.durable && acked);
     if (job.pageBound) {

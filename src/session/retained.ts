@@ -32,7 +32,7 @@ import {
 import { hasWildcard } from "../topic/index.ts";
 import type { Retained } from "./api.ts";
 import { isExpired } from "./core/choose.ts";
-import { decodeMessage, encodeMessage } from "./core/records.ts";
+import { decodeMessage, encodeMessage, type RetainedRef } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { HeldPages } from "./held-pages.ts";
 import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
@@ -237,6 +237,21 @@ export class RetainedStore implements Retained {
     if (entry === undefined) return undefined;
     const message = messageOf(entry);
     return isExpired(message, this.#nowUs()) ? undefined : message;
+  }
+
+  /** Undefined where it has been replaced or cleared, has expired or is damaged. */
+  async fetch({ topic, timeUs }: RetainedRef): Promise<Ttv | undefined> {
+    const shard = this.#store.state(topic);
+    // It may have been sent by a node that was further.
+    if (shard.appliedUs < timeUs) await shard.barrier();
+    try {
+      const message = (await this.#readExact(topic, undefined)).entries[0]?.message;
+      return message?.timeUs === timeUs ? message : undefined;
+    } catch (error) {
+      if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+      this.#onCorrupt(retainedPrefix + topic, error);
+      return undefined;
+    }
   }
 
   async page(

@@ -13,15 +13,8 @@ import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
 import { eventOfResult } from "./core/plain-sender.ts";
-import type { InFlightSource } from "./core/records.ts";
 
 export const quotaExceeded = 0x97;
-
-/** Of a message that is not stored: nothing is read again. */
-export const nowhere: InFlightSource = {
-  kind: "log",
-  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
-};
 
 /** The session, as its window sees it. */
 export interface SendingHost {

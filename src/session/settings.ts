@@ -50,6 +50,8 @@ export type SessionSettings = {
   readonly putWaitMs: number;
   /** Large stored messages that wait in windows; beyond, the oldest are read again. */
   readonly recentBodyBytesMax: number;
+  /** Larger retained messages are not copied into the records of sessions that have them in flight. */
+  readonly retainedCopyBytesMax: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
@@ -90,6 +92,7 @@ export const sessionSettingsDefault: SessionSettings = {
   sentAheadAloneMs: 86_400_000,
   putWaitMs: 15_000,
   recentBodyBytesMax: 64 * 1024 * 1024,
+  retainedCopyBytesMax: 64 * 1024,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
   retainedHeldBytesMax: 64 * 1024 * 1024,
@@ -145,6 +148,8 @@ export function createSessionCounters() {
     liveTopicsFull:
       "topics retained anew that were not remembered as sent live during a retained job",
     retainedExpired: "retained messages deleted because their expiry had passed",
+    retainedCopiesSpared:
+      "records of retained messages in flight written without a copy: little room",
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
     retainedWaitsOver: "times that new retained messages waited 3 s for older ones, and no longer",
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",

@@ -514,8 +514,11 @@ export interface Store {
   readonly refusal: CodedError | undefined;
   /** Why nothing that lasts is to be added to the state. Who writes as `admitted` asks here. */
   readonly growthRefusal?: CodedError | undefined;
-  /** `isBusy`: it has enough to write for now, and would soon refuse much more. */
-  readonly room?: { readonly isBusy: boolean } | undefined;
+  /**
+   * `isBusy`: it has enough to write for now, and would soon refuse much more. `isStateTight`: quota
+   * or volume of the state are nearly used, so what can be done without is not to be put there.
+   */
+  readonly room?: { readonly isBusy: boolean; readonly isStateTight?: boolean } | undefined;
   /** How many TTVs readers have taken while they were behind the tail, since the start. */
   readonly catchUpTtvs?: number | undefined;
   /** `behindLine` calls back when those of them that wait for a turn have had it, or at once. */

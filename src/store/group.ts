@@ -233,6 +233,11 @@ export class Group {
     this.#changedAtMs = Math.round(this.#parts.clock.wallUs() / 1_000);
   }
 
+  /** Near its quota, or short of volume: here or at a majority. */
+  get isTight(): boolean {
+    return this.#state !== "open" || (this.#parts.refusal() ?? this.ofMajority?.puts) !== undefined;
+  }
+
   /** The reserve of the quota is used up. */
   get isOver(): boolean {
     return this.#state === "full" && this.#usedBytes() > this.quotaBytes;

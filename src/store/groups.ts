@@ -96,6 +96,10 @@ export class Groups {
     return this.#parts.fronts?.isBusy === true || this.list.some(({ gate }) => gate.isBusy);
   }
 
+  get isStateTight(): boolean {
+    return this.of("state").isTight;
+  }
+
   get keeper(): GroupKeeper | undefined {
     return this.#keeper;
   }

@@ -357,7 +357,7 @@ export class LocalStore implements Store {
   }
 
   /** For who writes much, and for the nodes of a cluster to tell each other. */
-  get room(): Pick<Groups, "isBusy" | "shortage" | "heed"> {
+  get room(): Pick<Groups, "isBusy" | "isStateTight" | "shortage" | "heed"> {
     return this.#groups;
   }
 

@@ -27,9 +27,9 @@ async function initCluster(dataDir: string, set: readonly string[]): Promise<str
 }
 
 /** What was in flight comes again. */
-async function expectHeld(port: number): Promise<void> {
-  const { client, got } = await collect(port, "mute", { owed: 40 });
-  expect(got.map(Number).sort((one, other) => one - other)).toEqual([...Array(40).keys()]);
+async function expectHeld(port: number, clientId: string, held: number[]): Promise<void> {
+  const { client, got } = await collect(port, clientId, { owed: held.length });
+  expect(got.map(Number).sort((one, other) => one - other)).toEqual(held);
   await client.endAsync();
 }
 
@@ -39,6 +39,8 @@ test.each([
   ["data-log-v2.json.gz", "as a first replica"],
   ["data-bundles.json.gz", "by itself"],
   ["data-bundles.json.gz", "as a first replica"],
+  ["data-references.json.gz", "by itself"],
+  ["data-references.json.gz", "as a first replica"],
 ] as const)("%s %s", { timeout: 120_000 }, (fixture, how) =>
   withTemporaryFolder(async (folder) => {
     const dataDir = join(folder, "data");
@@ -52,7 +54,8 @@ test.each([
     {
       await using broker = await startBroker({ dataDir, args });
       await expectGoldenContents(broker.port);
-      if (fixture.includes("bundles")) await expectHeld(broker.port);
+      if (!fixture.includes("log")) await expectHeld(broker.port, "mute", [...Array(40).keys()]);
+      if (fixture.includes("references")) await expectHeld(broker.port, "device", [7]);
       await broker.kill();
     }
     await using broker = await startBroker({ dataDir, args });

@@ -60,6 +60,7 @@ export type BrokerWorldOptions = {
   readonly auth?: AuthPort;
   readonly limits?: Partial<ListenerLimits>;
   readonly memoryBytes?: () => number;
+  readonly heapBytes?: () => number;
   /** How late the broker's timers are: an event loop that has too much to do. */
   readonly lagMs?: () => number;
   readonly seed?: number | string;
@@ -189,6 +190,7 @@ export class BrokerWorld {
         rightsSource: this.#options.rightsSource,
         ...(access !== undefined && { access }),
         ...(memoryBytes !== undefined && { memoryBytes }),
+        heapBytes: this.#options.heapBytes,
         createSessions: (ports) =>
           createSessions(
             { ...sessionSettingsDefault, ...sessions },

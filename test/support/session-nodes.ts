@@ -243,6 +243,10 @@ export class SessionNode implements SessionNodes {
     this.#handlers.set(kind, handler);
   }
 
+  readsRetainedRefs(): boolean {
+    return true;
+  }
+
   readsBundles(): boolean {
     return true;
   }
@@ -267,6 +271,7 @@ export class SessionNode implements SessionNodes {
       handle: (kind, handler) => this.handle(kind, handler),
       keepsWills: () => this.keepsWills(),
       readsBundles: () => this.readsBundles(),
+      readsRetainedRefs: () => this.readsRetainedRefs(),
       leads: () => this.leads(),
     };
   }

@@ -4,6 +4,10 @@
 // A level is reached when two looks in a row say so, and left when for a second the lag has been below
 // half of its bound, and memory that has passed its own a tenth below that: one long step is no
 // overload, and the edge does not flutter.
+//
+// What a burst has left does not go however long clients are kept out. Where memory stands still,
+// garbage is collected, and if little is in use then, the rest counts no more: the allocator keeps it
+// for the next burst (docs/decisions/178-kept-memory.md).
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
@@ -20,10 +24,65 @@ const lookMs = 250;
 const looksToEnter = 2;
 const looksToLeave = 4;
 
+/** Ten seconds: a burst that is still under way grows within them. */
+const looksOfRest = 40;
+/** Half way, so that what it frees is seen. */
+const looksToCollect = 20;
+/** Of the bound. Memory that grows by less stands still. */
+const restShare = 0.01;
+/** From here on the node itself is what fills the process. */
+const usedShareMax = 0.75;
+/** What is left when kept memory is taken off: low enough to end a level. */
+const calmShare = 0.9;
+
+export type MemoryGauges = {
+  /** As the system counts the process. */
+  residentBytes(): number;
+  /** What objects, buffers and connections take. Infinity: not known. */
+  usedBytes(): number;
+  readonly collectGarbage?: (() => void) | undefined;
+  /** From now on so much is taken for kept by the allocator. */
+  kept(sizeBytes: number): void;
+};
+
+/** The memory of the process, without what nobody could give back. */
+class CountedMemory {
+  readonly #gauges: MemoryGauges;
+  readonly #bytesMax: number;
+  #keptBytes = 0;
+  #restBytes = 0;
+  #restLooks = 0;
+
+  constructor(gauges: MemoryGauges, bytesMax: number) {
+    this.#gauges = gauges;
+    this.#bytesMax = bytesMax;
+  }
+
+  /** `level`: what memory has kept up until this look. */
+  look(level: OverloadLevel): number {
+    const residentBytes = this.#gauges.residentBytes();
+    const surplusBytes = Math.max(0, residentBytes - calmShare * this.#bytesMax);
+    const mayBeKept = surplusBytes > 0 && this.#gauges.usedBytes() < usedShareMax * this.#bytesMax;
+    this.#keptBytes = mayBeKept ? Math.min(this.#keptBytes, surplusBytes) : 0;
+    const grows = residentBytes > this.#restBytes + restShare * this.#bytesMax;
+    if (grows || level === 0) {
+      this.#restBytes = residentBytes;
+      this.#restLooks = 0;
+    } else if (++this.#restLooks === looksToCollect) {
+      this.#gauges.collectGarbage?.();
+    } else if (this.#restLooks >= looksOfRest && mayBeKept) {
+      this.#restLooks = 0;
+      this.#keptBytes = surplusBytes;
+      this.#gauges.kept(surplusBytes);
+    }
+    return residentBytes - this.#keptBytes;
+  }
+}
+
 export class Overload {
   readonly #settings: OverloadSettings;
   readonly #clock: Clock;
-  readonly #memoryBytes: () => number;
+  readonly #memory: CountedMemory;
   readonly #changed: (level: OverloadLevel, lagMs: number) => void;
   #level: OverloadLevel = 0;
   #seen: OverloadLevel = 0;
@@ -35,12 +94,12 @@ export class Overload {
   constructor(
     settings: OverloadSettings,
     clock: Clock,
-    memoryBytes: () => number,
+    gauges: MemoryGauges,
     changed: (level: OverloadLevel, lagMs: number) => void,
   ) {
     this.#settings = settings;
     this.#clock = clock;
-    this.#memoryBytes = memoryBytes;
+    this.#memory = new CountedMemory(gauges, settings.memoryBytesMax);
     this.#changed = changed;
   }
 
@@ -63,7 +122,7 @@ export class Overload {
   #look(lagMs: number): void {
     // A look at the process is a read of a file, four times a second: not where nothing depends on it.
     const isBounded = this.#settings.memoryBytesMax !== Number.POSITIVE_INFINITY;
-    const memory = isBounded ? this.#memoryBytes() : 0;
+    const memory = isBounded ? this.#memory.look(this.#byMemory) : 0;
     const above = this.#levelOf(lagMs, memory);
     const kept = Math.min(this.#byMemory, this.#level, this.#levelOf(0, memory * 1.1));
     this.#byMemory = Math.max(kept, this.#levelOf(0, memory)) as OverloadLevel;

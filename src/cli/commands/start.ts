@@ -47,7 +47,8 @@ export const start: Command = {
     // Whoever may write there may put a link where the node wants a folder.
     await warnWhenOpen(config.settings.data.dir, "public", logger);
     try {
-      const hooks = phase === undefined ? {} : { phase };
+      const { collectGarbage } = input.io;
+      const hooks = { ...(phase && { phase }), ...(collectGarbage && { collectGarbage }) };
       return await runNode(config.settings, { logger, configuration, ...hooks }, input);
     } finally {
       logger.flush();
@@ -64,6 +65,7 @@ async function runNode(
     readonly logger: LauncherLogger;
     readonly configuration: RunningConfiguration;
     readonly phase?: Phase;
+    readonly collectGarbage?: () => void;
   },
   { io }: CommandInput,
 ): Promise<number> {

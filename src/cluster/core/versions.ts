@@ -19,9 +19,11 @@ export const versionOf = {
   ownedMessages: 6,
   /** In-flight records of a session may share a row. */
   bundles: 7,
+  /** An in-flight record may refer to a retained message, in place of a copy. */
+  retainedRefs: 8,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.bundles };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.retainedRefs };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

@@ -18,6 +18,7 @@ export function sessionNodes({
     handle: (kind, handler) => channel.handle(kind, handler),
     keepsWills: () => roster.roster.version >= versionOf.keptWills,
     readsBundles: () => roster.roster.version >= versionOf.bundles,
+    readsRetainedRefs: () => roster.roster.version >= versionOf.retainedRefs,
     leads: (shard) => host.group(shard)?.leader === channel.node,
   };
 }

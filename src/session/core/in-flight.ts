@@ -73,7 +73,7 @@ export type InFlightRow = {
 
 type Sending = Pick<InFlight, "packetId" | "qos"> & { readonly durable: boolean };
 
-type Put = NumberedRecord & { readonly entry: InFlight };
+type Put = { readonly sendNumber: number; record: InFlightRecord; readonly entry: InFlight };
 
 export type RowChange = {
   readonly row: InFlightRow;
@@ -282,7 +282,7 @@ export class InFlightTable {
   }
 }
 
-/** A group may ask for a record when its message has finished; a retained message is in its record. */
+/** A group may ask for a record when its message has finished; a retained message has its own row. */
 function mayShareRow({ source, identifiers }: InFlight): boolean {
   if (identifiers.length > bundledIdentifiersMax) return false;
   return source.kind === "log" && source.group === undefined;
@@ -357,8 +357,8 @@ function entryOf(
     isDirty: false,
     dup: record.sent || !exact,
     inWindow: false,
-    message: source.kind === "retained" ? source.message : undefined,
-    expiryUs: 0,
+    message: source.kind === "copy" ? source.message : undefined,
+    expiryUs: source.kind === "retained" ? source.ref.expiryUs : 0,
     row,
     storedSent: record.sent,
     bound: true,

@@ -26,6 +26,7 @@ import {
 import type { Outgoing, Outlet } from "./outlet.ts";
 import type { IdSource } from "./packet-ids.ts";
 import { eventOfResult, PlainSender, runIdentifiersMax } from "./plain-sender.ts";
+import { isStored } from "./records.ts";
 import { Window } from "./window.ts";
 
 export type OutboundOptions = {
@@ -437,7 +438,7 @@ export class Outbound {
     this.#enterWindow(entry);
     if (this.blocked || !this.#mayLeave(entry)) {
       const { source, message } = outgoing;
-      this.#keepBody(entry, source.kind === "retained" ? source.message : keepMessage(message));
+      this.#keepBody(entry, source.kind === "log" ? keepMessage(message) : message);
       this.table.add(entry);
       this.#enqueue(entry);
       this.#outlet.changed(qos === 2 && entry.kept);
@@ -460,13 +461,12 @@ export class Outbound {
   #keepBody(entry: InFlight, message: Ttv): void {
     entry.message = message;
     entry.expiryUs = message.expiryUs;
-    const isStored = entry.kept && entry.source.kind === "log";
-    if (isStored && entry.sizeBytes > ownBodyBytesMax) this.#bodies.add(entry);
+    if (entry.sizeBytes > ownBodyBytesMax && isStored(entry.source)) this.#bodies.add(entry);
   }
 
   #enqueue(entry: InFlight): void {
     this.#queue.push(entry);
-    this.#hasQueuedRetained ||= entry.source.kind === "retained";
+    this.#hasQueuedRetained ||= entry.source.kind !== "log";
   }
 
   /** How many of so many more are admitted. */

@@ -68,10 +68,32 @@ export type CursorRecord = {
 
 export type SubscriptionRecord = { readonly subscription: Subscription; readonly start: Positions };
 
+/** One value of a retained topic. `timeUs`: the commit time of its row. */
+export type RetainedRef = Pick<Ttv, "topic" | "timeUs" | "expiryUs">;
+
+/** Where the body of a message in flight is found again. */
 export type InFlightSource =
   /** `group`: the shared group that dealt it. */
   | { readonly kind: "log"; readonly ref: TtvRef; readonly group?: string }
-  | { readonly kind: "retained"; readonly message: Ttv };
+  /** A retained message, copied into the record. */
+  | { readonly kind: "copy"; readonly message: Ttv }
+  /** One that is not: it is there until its topic is retained anew. */
+  | { readonly kind: "retained"; readonly ref: RetainedRef };
+
+/** Of a message that is not stored: nothing is read again. */
+export const nowhere: InFlightSource = {
+  kind: "log",
+  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
+};
+
+/** The store has its body, which can so be let go. */
+export function isStored(source: InFlightSource): boolean {
+  return source.kind !== "copy" && source !== nowhere;
+}
+
+export function retainedSource({ topic, timeUs, expiryUs }: RetainedRef): InFlightSource {
+  return { kind: "retained", ref: { topic, timeUs, expiryUs } };
+}
 
 export type InFlightRecord = {
   readonly packetId: number;

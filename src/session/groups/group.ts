@@ -16,7 +16,7 @@ import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
 import type { Dealt } from "../core/dealt.ts";
 import { keepMessage } from "../core/kept-message.ts";
 import type { Outgoing } from "../core/outlet.ts";
-import type { InFlightSource } from "../core/records.ts";
+import { nowhere } from "../core/records.ts";
 import type { Assignment } from "./assignments.ts";
 import { type DealOutcome, type GroupHost, GroupStore } from "./group-store.ts";
 import type { Member, MemberGroup } from "./member.ts";
@@ -41,12 +41,6 @@ class Connected implements Candidate {
     return this.member.inFlightCount;
   }
 }
-
-/** A live group keeps nothing: its messages have no place in the log. */
-const nowhere: InFlightSource = {
-  kind: "log",
-  ref: { shard: 0, generation: 0, stream: 0, timeUs: 0 },
-};
 
 export type GroupEvents = {
   readonly emptied: (group: SharedGroup) => void;

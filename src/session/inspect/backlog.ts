@@ -3,6 +3,7 @@
 
 import { countTtvs, type DeliverableTtv, type Positions } from "../../store/index.ts";
 import type { BacklogMessage, BacklogPage, PageRequest, Subscription } from "../api.ts";
+import { fetchBodies } from "../bodies.ts";
 import type { SessionContext } from "../context.ts";
 import { chooseDelivery, isExpired } from "../core/choose.ts";
 import { sessionErrors } from "../errors.ts";
@@ -12,7 +13,7 @@ import { type PeekOptions, peekBacklog } from "./peek.ts";
 
 export type Backlog = Omit<PeekOptions, "countMax"> & Pick<StoredSession, "inFlight">;
 
-type Reading = Pick<SessionContext, "store" | "clock">;
+type Reading = Pick<SessionContext, "store" | "clock" | "retained">;
 
 /** Their bodies are fetched to be counted: one may be gone, or have expired. */
 const inFlightPerStepMax = 100;
@@ -55,21 +56,17 @@ export async function* countBacklog(reading: Reading, backlog: Backlog): AsyncIt
 }
 
 async function messagesOf(
-  { store, clock }: Reading,
+  reading: Reading,
   inFlight: Backlog["inFlight"],
 ): Promise<BacklogMessage[]> {
   const records = inFlight.filter(({ record }) => !record.released);
-  const refs = records.flatMap(({ record: { source } }) =>
-    source.kind === "log" ? [source.ref] : [],
-  );
-  const bodies = await store.fetch(refs);
+  const sources = records.map(({ record }) => record.source);
+  const bodies = await fetchBodies(reading, sources);
   const messages: BacklogMessage[] = [];
-  let at = 0;
-  for (const { record } of records) {
-    const { source, qos } = record;
-    const message = source.kind === "log" ? bodies[at++] : source.message;
-    if (message === undefined || isExpired(message, clock.wallUs())) continue;
-    messages.push({ message, qos, inFlight: true });
+  for (const [at, { record }] of records.entries()) {
+    const message = bodies[at];
+    if (message === undefined || isExpired(message, reading.clock.wallUs())) continue;
+    messages.push({ message, qos: record.qos, inFlight: true });
   }
   return messages;
 }

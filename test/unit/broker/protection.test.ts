@@ -213,6 +213,26 @@ describe("overload", () => {
   });
 });
 
+test.each([
+  [0, false],
+  [24, true],
+])("memory that %i connections may hold sheds for good: %s", async (count, isShed) => {
+  let memory = 0;
+  const world = await BrokerWorld.start({
+    settings: { overload: { lagMsMax: 1000, memoryBytesMax: 1e6 } },
+    memoryBytes: () => memory,
+    heapBytes: () => 1000,
+  });
+  for (let n = 0; n < count; n++) await world.connect(`c${n}`);
+  memory = 2e6;
+  await world.advance(15_000);
+  const client = await world.dial();
+  await world.advance();
+  expect(client.isClosed).toBe(isShed);
+  const told = { memoryBytes: 2e6, usedBytes: 1000, keptBytes: 1.1e6 };
+  expect(world.events("broker.memory_kept")).toMatchObject(isShed ? [] : [told]);
+});
+
 describe("overload of the event loop", () => {
   test("late timers shed new connections; twice as late, QoS 0 goes; on time again, nothing does", async () => {
     let lagMs = 0;

@@ -1,6 +1,7 @@
 // What clients may add to, and take from, the state of a store whose quota is used up.
 
 import { expect, test, vi } from "vitest";
+import { SeededRandom } from "../../../src/base/index.ts";
 import { Group } from "../../../src/store/group.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { Shard } from "../../../src/store/shard.ts";
@@ -161,5 +162,30 @@ test.each(["the quota", "its user's limit"])(
     await world.advance();
     expect(first.take()).toEqual(["suback #1 0x01"]);
     expect((await world.connect("c")).isClosed).toBe(false);
+  },
+);
+
+test.each([
+  [1, 900_000],
+  [15, 60_000],
+])(
+  "%i retained of %i bytes that a fleet leaves unacked fill no quota",
+  async (count, sizeBytes) => {
+    const world = await BrokerWorld.start({ quotaBytes: 32 * 1024 * 1024, isWhole: true });
+    const random = new SeededRandom(1);
+    const p = await world.connect("p");
+    for (let n = 0; n < count; n++) {
+      p.publish(`fw/${n}`, random.bytes(sizeBytes / 2).toString("hex"), { retain: true });
+      await world.advance();
+    }
+    for (let n = 0; n < 40; n++) {
+      const device = (await world.connect(`d${n}`, durable)).subscribe("fw/#");
+      await world.advance(200);
+      device.drop();
+    }
+    expect(world.store.inner).toHaveProperty("counters.quotaFullTimes", 0);
+    const last = await world.connect("d39", durable);
+    await world.advance(200);
+    expect(last.take().filter((line) => line.startsWith("publish"))).toHaveLength(count);
   },
 );

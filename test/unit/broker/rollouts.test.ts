@@ -258,3 +258,30 @@ test("a body that was let go, and that retention has taken since, counts as gone
   const dropped = await clock.complete(Promise.all(got.map((_, n) => droppedOf(`d${n}`))));
   expect(dropped).toEqual(got.map((sizes) => whole.length - sizes.length));
 });
+
+test.each([
+  ["durable", durable],
+  ["in memory", {}],
+])("bodies that groups have dealt to members %s share the bound", async (_, fields) => {
+  const world = await BrokerWorld.start(small);
+  const members: RawMqtt[] = [];
+  for (let n = 0; n < 12; n++) {
+    const filter = `$share/g${n}/image`;
+    const absent = (await world.connect(`absent${n}`, durable)).subscribe(filter, { qos: 2 });
+    const member = (await world.connect(`m${n}`, fields)).subscribe(filter, { qos: 2 });
+    await world.advance();
+    absent.disconnect();
+    member.autoAck = true;
+    member.transport.pause();
+    members.push(member);
+  }
+  const p = await world.connect("p");
+  p.publish("image", "x".repeat(sizeBytes), { qos: 2, id: 1 });
+  p.publish("image", "behind", { qos: 2, id: 2 });
+  await world.advance(500);
+  const dropped: number = Reflect.get(world.broker.sessions.counters, "bodiesDropped");
+  expect(dropped).toBeGreaterThanOrEqual(members.length - roomCount - 2);
+  for (const { transport } of members) transport.resume();
+  await world.advance(5000);
+  expect(members.map(sizesOf)).toEqual(members.map(() => whole));
+});

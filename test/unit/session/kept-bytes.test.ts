@@ -9,8 +9,8 @@ import { MemoryQueues, QueueAccount } from "../../../src/session/core/memory-que
 import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
+import { nowhere } from "../../../src/session/core/records.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
-import { nowhere } from "../../../src/session/sending.ts";
 import { createSessionCounters } from "../../../src/session/settings.ts";
 import type { Ttv } from "../../../src/store/index.ts";
 import { bytesKeptAlive } from "../../support/heap-size.ts";
@@ -87,7 +87,7 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
     return outbound.dispatch({
       message,
       choice,
-      source: { kind: "retained", message },
+      source: { kind: "copy", message },
       dup: false,
     });
   };

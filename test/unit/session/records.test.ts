@@ -108,7 +108,13 @@ const examples: Record<
       released: false,
       sizeBytes: 2,
       identifiers: [],
-      source: { kind: "retained", message },
+      source: { kind: "copy", message },
+    },
+  }),
+  "in-flight reference": rowExample({
+    20: {
+      ...{ ...released, packetId: 13, qos: 1, retain: true, released: false, identifiers: [] },
+      source: { kind: "retained", ref: { topic: "t", timeUs: 1000, expiryUs: 2000 } },
     },
   }),
   message: example(records.encodeMessage, records.decodeMessage, message),

@@ -44,6 +44,14 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
     zero: "no_limit",
   }),
+  retainedCopyBytesMax: size({
+    doc: "A durable session keeps a copy of an unacknowledged retained message up to this size. A larger one is sent again only while it is still retained.",
+    reload: "restart",
+    fallback: "64KiB",
+    min: 1024,
+    max: gib,
+    zero: "no_limit",
+  }),
   inflightTotalMax: count({
     doc: "Unacknowledged messages of all durable sessions, beyond 32 each. Half is for those who ack.",
     reload: "restart",

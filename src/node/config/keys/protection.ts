@@ -71,7 +71,7 @@ export const protection = group("Rates and overload. Rates slow clients down, th
     zero: "no_limit",
   }),
   memoryMax: size({
-    doc: "Memory of the process at which new connections are shed; a tenth above it QoS 0 is.",
+    doc: "Memory of the process, without mapped files, at which new connections are shed; a tenth above it QoS 0 is.",
     reload: "restart",
     fallback: "0",
     min: 64 * mib,

@@ -70,16 +70,71 @@ describe("overload", () => {
   function world() {
     const clock = new SimClock();
     const levels: number[] = [];
-    let memory = 0;
+    let [memory, used] = [0, 0];
+    const told: Array<number | "collect"> = [];
     const overload = new Overload(
       { lagMsMax: 500, memoryBytesMax: 1000 },
       clock,
-      () => memory,
+      {
+        residentBytes: () => memory,
+        usedBytes: () => used,
+        collectGarbage: () => told.push("collect"),
+        kept: (sizeBytes) => told.push(sizeBytes),
+      },
       (level) => levels.push(level),
     );
     overload.start();
-    return { clock, levels, overload, use: (bytes: number) => (memory = bytes) };
+    const use = (bytes: number, usedBytes = bytes): void => {
+      [memory, used] = [bytes, usedBytes];
+    };
+    return { clock, levels, overload, told, use };
   }
+
+  test("what stands still and is not in use counts no more; what comes on top does", async () => {
+    const { clock, overload, told, use } = world();
+    use(2000, 200);
+    await clock.advance(10_000);
+    expect([overload.level, told]).toEqual([2, ["collect"]]);
+    await clock.advance(60_000);
+    expect([overload.level, told]).toEqual([0, ["collect", 1100]]);
+    use(2150, 200);
+    await clock.advance(500);
+    expect(overload.level).toBe(1);
+  });
+
+  test.each([
+    ["is in use again", [[2000, 750]]],
+    [
+      "was given back, and taken again",
+      [
+        [1000, 200],
+        [1400, 200],
+      ],
+    ],
+  ])("kept memory counts where it %s", async (_, steps) => {
+    const { clock, overload, use } = world();
+    use(2000, 200);
+    await clock.advance(20_000);
+    for (const [bytes, usedBytes] of steps) {
+      use(bytes!, usedBytes);
+      await clock.advance(500);
+    }
+    expect(overload.level).toBe(2);
+  });
+
+  test("memory that grows, or is in use, sheds for as long as it does", async () => {
+    const { clock, levels, told, use } = world();
+    for (let bytes = 2000; bytes < 2300; bytes += 5) {
+      use(bytes, 200);
+      await clock.advance(1000);
+    }
+    use(2300, 750);
+    await clock.advance(600_000);
+    expect([levels, told]).toEqual([[2], ["collect"]]);
+    use(2300, 700);
+    await clock.advance(1500);
+    expect(levels).toEqual([2, 0]);
+  });
 
   test("memory above the bound sheds connections, a tenth more QoS 0, and it recovers", async () => {
     const { clock, levels, overload, use } = world();

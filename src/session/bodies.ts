@@ -1,0 +1,64 @@
+// Where the body of a message in flight is kept, and how it is found again
+// (docs/decisions/177-retained-in-flight.md).
+//
+// A stored message stays in the log. A retained one may be replaced at any time, so its record has a
+// copy, where that is cheap: else a fleet would multiply one message by the number of its sessions.
+
+import type { Ttv, TtvRef } from "../store/index.ts";
+import type { SessionContext } from "./context.ts";
+import type { CollectedChanges } from "./core/in-flight.ts";
+import { type InFlightSource, retainedSource } from "./core/records.ts";
+
+/** A copy of so much weighs about as much as a reference with its key: it is never spared. */
+const slightBytesMax = 256;
+
+/** Of a retained message that a durable session is sent. */
+export function sourceOfRetained(context: SessionContext, message: Ttv): InFlightSource {
+  const isLarge = message.frame.length > context.settings.retainedCopyBytesMax;
+  return isLarge && context.retainedRefs() ? retainedSource(message) : { kind: "copy", message };
+}
+
+/** Of records that are written now: the last room of quota or volume is not for copies. */
+export function spareCopies(context: SessionContext, { rows }: CollectedChanges): void {
+  if (rows.length === 0 || !context.store.room?.isStateTight || !context.retainedRefs()) return;
+  for (const { puts } of rows) {
+    // A copy has a row to itself.
+    const put = puts[0];
+    if (put?.record.source.kind !== "copy" || put.record.sizeBytes <= slightBytesMax) continue;
+    put.record = { ...put.record, source: retainedSource(put.record.source.message) };
+    context.counters.retainedCopiesSpared++;
+  }
+}
+
+/** In the order of the input; undefined where one is gone. */
+export async function fetchBodies(
+  { store, retained }: Pick<SessionContext, "store" | "retained">,
+  sources: readonly InFlightSource[],
+): Promise<Array<Ttv | undefined>> {
+  const refs = logRefsOf(sources);
+  if (store.isShared) await reachRefs(store, refs);
+  const logged = refs.length === 0 ? [] : await store.fetch(refs);
+  if (refs.length === sources.length) return logged;
+  return Promise.all(
+    sources.map((source) => {
+      if (source.kind === "log") return logged.shift();
+      return source.kind === "copy" ? source.message : retained.fetch(source.ref);
+    }),
+  );
+}
+
+export function logRefsOf(sources: readonly InFlightSource[]): TtvRef[] {
+  return sources.flatMap((source) => (source.kind === "log" ? [source.ref] : []));
+}
+
+/** What another node has read is applied here too. */
+export async function reachRefs(
+  store: SessionContext["store"],
+  refs: readonly Pick<TtvRef, "shard" | "timeUs">[],
+): Promise<void> {
+  const tail = store.tail();
+  // A shard that is not known here may be of a database that has just been made.
+  const ahead = refs.filter(({ shard, timeUs }) => timeUs > (tail.get(shard) ?? 0));
+  const shards = new Set(ahead.map(({ shard }) => shard));
+  await Promise.all([...shards].map((shard) => store.barrier(shard)));
+}
