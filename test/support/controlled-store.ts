@@ -73,10 +73,6 @@ export class ControlledStore implements Store {
     return this.inner.catchUpTtvs;
   }
 
-  get room(): Store["room"] {
-    return this.inner.room;
-  }
-
   get growthRefusal(): CodedError | undefined {
     return this.refusesGrowth ?? this.inner.growthRefusal;
   }

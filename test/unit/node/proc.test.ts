@@ -17,7 +17,7 @@ test("nobody is named for other locks, another container's process, or two candi
   for (const inode of [7, 77, 79, 80, 8]) expect(holderIn(table, inode)).toBeUndefined();
 });
 
-test.runIf(process.platform === "linux")("mapped files are not the process's own memory", () => {
+test("mapped files are not the process's own memory", () => {
   // The program itself is one, of some dozens of megabytes.
   expect(readMemory().rss - readOwnMemoryBytes()).toBeGreaterThan(10e6);
   expect(readOwnMemoryBytes()).toBeGreaterThan(readMemory().heapUsed / 2);
