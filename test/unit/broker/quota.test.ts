@@ -172,6 +172,7 @@ test.each([
   "%i retained of %i bytes that a fleet leaves unacked fill no quota",
   async (count, sizeBytes) => {
     const world = await BrokerWorld.start({ quotaBytes: 32 * 1024 * 1024, isWhole: true });
+    Object.assign(world.store, { room: world.store.inner.room });
     const random = new SeededRandom(1);
     const p = await world.connect("p");
     for (let n = 0; n < count; n++) {
