@@ -1,12 +1,13 @@
 // Bodies of messages in flight, read again at a node of a cluster
 // (docs/decisions/177-retained-in-flight.md).
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
 import { fetchBodies } from "../../src/session/bodies.ts";
 import { sessionKeys } from "../../src/session/keys.ts";
 import type { RetainedStore } from "../../src/session/retained.ts";
 import { inFlightOf } from "../../src/session/stored-session.ts";
+import { Group } from "../../src/store/group.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -49,6 +50,18 @@ test.each([
   await clock.advance(1_000);
   expect(back.received.slice(1)).toMatchObject([{ packetId: 1, dup: true, retain: true }]);
   expect(back.payloads("t")).toEqual([payload]);
+});
+
+test.each([
+  [versionOf.retainedRefs - 1, "copy"],
+  [versionOf.retainedRefs, "retained"],
+])("at version %i a small one near the quota is a %s", async (max, kind) => {
+  const { clock, reader, writer, sources } = await start(max);
+  using _near = vi.spyOn(Group.prototype, "isTight", "get").mockReturnValue(true);
+  await writer.ask(publishPacket("t", "x".repeat(1000), 1, { retain: true }), "puback");
+  await reader.ask(subscribePacket("t", 1), "suback");
+  await clock.advance(3_000);
+  expect(await sources()).toMatchObject([{ kind }]);
 });
 
 test("a replica that is behind takes no body for gone", async () => {

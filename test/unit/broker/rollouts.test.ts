@@ -285,3 +285,22 @@ test.each([
   await world.advance(5000);
   expect(members.map(sizesOf)).toEqual(members.map(() => whole));
 });
+
+test("what is not stored is kept while it waits behind a dealt message", async () => {
+  const world = await BrokerWorld.start({ ...small, sessions: { recentBodyBytesMax: 1 } });
+  const absent = (await world.connect("absent", durable)).subscribe("$share/g/image", { qos: 2 });
+  const member = (await world.connect("m")).subscribe("$share/g/image", { qos: 2 });
+  member.subscribe("live", { qos: 1 }, 2).autoAck = true;
+  await world.advance();
+  absent.disconnect();
+  member.transport.pause();
+  const p = await world.connect("p");
+  for (let id = 1; id <= 4; id++) p.publish("live", "x".repeat(sizeBytes), { qos: 0 });
+  p.publish("image", "x".repeat(100_000), { qos: 2, id: 1 });
+  await world.advance(500);
+  for (const id of [2, 3]) p.publish("live", `behind${"x".repeat(100_000)}`, { qos: 1, id });
+  await world.advance(500);
+  member.transport.resume();
+  await world.advance(5000);
+  expect(member.lines.filter((line) => /^publish live .* q1/.test(line))).toHaveLength(2);
+});

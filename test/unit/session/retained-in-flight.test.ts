@@ -100,6 +100,20 @@ test("nothing takes its place behind an UNSUBSCRIBE, or for a shared filter", as
   expect(await resume()).toEqual([]);
 });
 
+test("a SUBSCRIBE of its topic meanwhile keeps its own answer", async () => {
+  const { world, s, retain, receive } = await start();
+  await retain("one", largeBytes);
+  await receive(1);
+  await s.unsubscribe("fw/+");
+  await s.drop();
+  await retain("two", 3);
+  await s.connect({ hold: true });
+  await s.subscribe("fw/a");
+  s.session!.open();
+  await world.advance(1000);
+  expect(heard(s).filter((line) => line.endsWith("retain fw/a two"))).toHaveLength(1);
+});
+
 test("one that has expired is no loss", async () => {
   const { world, s, retain, receive, resume } = await start();
   await retain("one", largeBytes, { expiryS: 5 });
