@@ -46,9 +46,9 @@ export type Components = {
   readonly hooks?: readonly Hooks[];
   /** Memory that this process uses, for the overload protection. */
   readonly memoryBytes?: () => number;
-  /** Of that, objects and buffers. Without it all memory counts as in use. */
+  /** Of that, objects and buffers: what is surely in use. */
   readonly heapBytes?: () => number;
-  /** Called once where memory has stood still above its bound for five seconds. */
+  /** Called where memory stands still above its bound: after 5 s, then each half minute. */
   readonly collectGarbage?: () => void;
 };
 

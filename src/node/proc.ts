@@ -24,8 +24,8 @@ export function readMemory(): NodeJS.MemoryUsage {
 let mappedBytes = 0;
 
 /**
- * What is resident, without mapped files: LevelDB maps the tables that it reads, and the system takes
- * such pages back when it needs them. Never throws.
+ * What is resident, without mapped files: LevelDB maps the tables that it reads, and the system
+ * takes such pages back when it needs them. Never throws.
  */
 export function readOwnMemoryBytes(): number {
   try {

@@ -1,8 +1,8 @@
 // Where the body of a message in flight is kept, and how it is found again
 // (docs/decisions/177-retained-in-flight.md).
 //
-// A stored message stays in the log. A retained one may be replaced at any time, so its record has a
-// copy, where that is cheap: else a fleet would multiply one message by the number of its sessions.
+// A stored message stays in the log. A retained one may be replaced at any time, so its record has
+// a copy where that is cheap: a fleet multiplies it by the number of its sessions.
 
 import type { Ttv, TtvRef } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";

@@ -95,14 +95,14 @@ export class DurableSubscriptions {
     return this.#current.get(filter)?.subscription;
   }
 
-  /** Of those in effect that are not shared, one with the highest QoS. */
+  /** Of those in effect that take retained messages: without No Local, then of the highest QoS. */
   matching(topic: string): Subscription | undefined {
     const words = splitTopic(topic);
+    const rank = ({ qos, noLocal }: Subscription): number => (noLocal ? qos - 3 : qos);
     let best: Subscription | undefined;
     for (const { subscription } of this.#current.values()) {
-      const { filter, qos } = subscription;
-      if (qos <= (best?.qos ?? -1) || sharedTopicFilter(filter) !== undefined) continue;
-      if (filterTextMatches(filter, words)) best = subscription;
+      if (!asksRetained(subscription, true) || (best && rank(best) >= rank(subscription))) continue;
+      if (filterTextMatches(subscription.filter, words)) best = subscription;
     }
     return best;
   }

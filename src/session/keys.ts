@@ -2,7 +2,7 @@
 //
 //   session/<client>/claim|closed|cursor|ids|will   one record each
 //   session/<client>/out/<send number>              in-flight records, in send order
-//   session/<client>/job/<filter>                   retained messages still owed to a SUBSCRIBE
+//   session/<client>/job/<filter>                   retained ones still owed, by filter or topic
 //   sub/<client>/<filter>                           subscriptions: a start reads only them
 //   live/<client>  or  due/<time>/<client>          exactly one of them per durable session
 //   group/<shared filter>/claim|start|cursor|ids    durable shared groups, sharded by their names

@@ -50,7 +50,7 @@ export type SessionSettings = {
   readonly putWaitMs: number;
   /** Large stored messages that wait in windows; beyond, the oldest are read again. */
   readonly recentBodyBytesMax: number;
-  /** Larger retained messages are not copied into the records of sessions that have them in flight. */
+  /** Larger retained messages are not copied into in-flight records. */
   readonly retainedCopyBytesMax: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;

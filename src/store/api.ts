@@ -515,8 +515,8 @@ export interface Store {
   /** Why nothing that lasts is to be added to the state. Who writes as `admitted` asks here. */
   readonly growthRefusal?: CodedError | undefined;
   /**
-   * `isBusy`: it has enough to write for now, and would soon refuse much more. `isStateTight`: quota
-   * or volume of the state are nearly used, so what can be done without is not to be put there.
+   * `isBusy`: it has enough to write for now, and would soon refuse much more. `isStateTight`:
+   * quota or volume of the state are nearly used; what can be done without is not to be put there.
    */
   readonly room?: { readonly isBusy: boolean; readonly isStateTight?: boolean } | undefined;
   /** How many TTVs readers have taken while they were behind the tail, since the start. */

@@ -6,8 +6,8 @@
 // overload, and the edge does not flutter.
 //
 // What a burst has left does not go however long clients are kept out. Where memory stands still,
-// garbage is collected, and if little is in use then, the rest counts no more: the allocator keeps it
-// for the next burst (docs/decisions/178-kept-memory.md).
+// garbage is collected, and if little is in use then, the rest counts no more: the allocator keeps
+// it for the next burst (docs/decisions/178-kept-memory.md).
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
@@ -28,7 +28,11 @@ const looksToLeave = 4;
 const looksOfRest = 40;
 /** Half way, so that what it frees is seen. */
 const looksToCollect = 20;
-/** Of the bound. Memory that grows by less stands still. */
+/** Each half minute from then on: what was alive may have died, and an idle process never looks. */
+const looksToCollectAgain = 120;
+/** Garbage that is in use for a moment does not make kept memory count. */
+const looksToForget = 8;
+/** Of the bound. Memory that passes its peak by less stands still. */
 const restShare = 0.01;
 /** From here on the node itself is what fills the process. */
 const usedShareMax = 0.75;
@@ -52,6 +56,7 @@ class CountedMemory {
   #keptBytes = 0;
   #restBytes = 0;
   #restLooks = 0;
+  #usedLooks = 0;
 
   constructor(gauges: MemoryGauges, bytesMax: number) {
     this.#gauges = gauges;
@@ -63,12 +68,13 @@ class CountedMemory {
     const residentBytes = this.#gauges.residentBytes();
     const surplusBytes = Math.max(0, residentBytes - calmShare * this.#bytesMax);
     const mayBeKept = surplusBytes > 0 && this.#gauges.usedBytes() < usedShareMax * this.#bytesMax;
-    this.#keptBytes = mayBeKept ? Math.min(this.#keptBytes, surplusBytes) : 0;
+    this.#usedLooks = mayBeKept ? 0 : this.#usedLooks + 1;
+    this.#keptBytes = this.#usedLooks < looksToForget ? Math.min(this.#keptBytes, surplusBytes) : 0;
     const grows = residentBytes > this.#restBytes + restShare * this.#bytesMax;
     if (grows || level === 0) {
       this.#restBytes = residentBytes;
       this.#restLooks = 0;
-    } else if (++this.#restLooks === looksToCollect) {
+    } else if (++this.#restLooks % looksToCollectAgain === looksToCollect) {
       this.#gauges.collectGarbage?.();
     } else if (this.#restLooks >= looksOfRest && mayBeKept) {
       this.#restLooks = 0;

@@ -282,7 +282,7 @@ export class InFlightTable {
   }
 }
 
-/** A group may ask for a record when its message has finished; a retained message has its own row. */
+/** A group may ask for a record when its message has finished; a retained one may be large. */
 function mayShareRow({ source, identifiers }: InFlight): boolean {
   if (identifiers.length > bundledIdentifiersMax) return false;
   return source.kind === "log" && source.group === undefined;

@@ -100,6 +100,24 @@ test("nothing takes its place behind an UNSUBSCRIBE, or for a shared filter", as
   expect(await resume()).toEqual([]);
 });
 
+test.each([{ retainHandling: 2 }, { noLocal: true }] as const)(
+  "what takes its place does not go by a filter with %j",
+  async (options) => {
+    const { world, s, resume } = await start();
+    await s.subscribe("#", { qos: 2, identifier: 9, ...options });
+    s.take();
+    await world.publish("s", "fw/a", "one".padEnd(largeBytes), { retain: true, qos: 1 });
+    await world.advance(100);
+    if (s.take().length > 0) s.puback(1);
+    await s.subscribe("fw/+", { identifier: 5 });
+    await world.advance(200);
+    await s.drop();
+    s.take();
+    await world.publish("s", "fw/a", "two", { retain: true, qos: 0 });
+    expect(await resume()).toEqual(["publish q0 retain fw/a two [5]"]);
+  },
+);
+
 test("a SUBSCRIBE of its topic meanwhile keeps its own answer", async () => {
   const { world, s, retain, receive } = await start();
   await retain("one", largeBytes);

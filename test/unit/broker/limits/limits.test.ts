@@ -97,6 +97,10 @@ describe("overload", () => {
     expect([overload.level, told]).toEqual([2, ["collect"]]);
     await clock.advance(60_000);
     expect([overload.level, told]).toEqual([0, ["collect", 1100]]);
+    // Garbage.
+    use(2000, 800);
+    await clock.advance(1500);
+    expect(overload.level).toBe(0);
     use(2150, 200);
     await clock.advance(500);
     expect(overload.level).toBe(1);
@@ -117,7 +121,7 @@ describe("overload", () => {
     await clock.advance(20_000);
     for (const [bytes, usedBytes] of steps) {
       use(bytes!, usedBytes);
-      await clock.advance(500);
+      await clock.advance(2500);
     }
     expect(overload.level).toBe(2);
   });
@@ -130,7 +134,7 @@ describe("overload", () => {
     }
     use(2300, 750);
     await clock.advance(600_000);
-    expect([levels, told]).toEqual([[2], ["collect"]]);
+    expect([levels, told]).toEqual([[2], Array(20).fill("collect")]);
     use(2300, 700);
     await clock.advance(1500);
     expect(levels).toEqual([2, 0]);
