@@ -6,11 +6,19 @@
 
 import type { Ttv, TtvRef } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
-import type { CollectedChanges } from "./core/in-flight.ts";
+import type { CollectedChanges, InFlightTable } from "./core/in-flight.ts";
 import { type InFlightSource, retainedSource } from "./core/records.ts";
 
 /** A copy of so much weighs about as much as a reference with its key: it is never spared. */
 const slightBytesMax = 256;
+
+/** Of a session's retained records while room is short: some fifteen, and one at least. */
+const tightBytesMax = 2048;
+
+/** False: the next retained message waits for an ack. Their records are never refused. */
+export function hasRoomForRetained({ store }: SessionContext, table: InFlightTable): boolean {
+  return table.retainedBytes < tightBytesMax || !store.room?.isStateTight;
+}
 
 /** Of a retained message that a durable session is sent. */
 export function sourceOfRetained(context: SessionContext, message: Ttv): InFlightSource {

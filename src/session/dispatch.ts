@@ -23,7 +23,7 @@ import type {
 } from "../store/index.ts";
 import type { MessageRun, Subscription } from "./api.ts";
 import { BacklogTrim } from "./backlog-trim.ts";
-import { sourceOfRetained } from "./bodies.ts";
+import { hasRoomForRetained, sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
 import type { InFlight } from "./core/in-flight.ts";
@@ -80,6 +80,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #held: Map<InFlight, TtvRef> | undefined;
   /** The same for retained messages at QoS 2, until the position of their job is. */
   #heldRetained: InFlight[] | undefined;
+  /** Retained messages that were given up: what has taken their place comes behind the backlog. */
+  #replaced: Map<string, RetainedRef> | undefined;
   #subscriber: Subscriber<Subscription> | undefined;
   #resends: Resends | undefined;
   /** From the first message on that had to wait. */
@@ -192,6 +194,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#subscriber?.close();
     this.#trim?.close();
     this.#unstored?.drop();
+    this.#askAgain();
   }
 
   /** The store knows best how far this session has got past what does not match. */
@@ -304,7 +307,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   reachedTail(shard: number): void {
     this.#unstored?.passed(shard, Number.POSITIVE_INFINITY);
     // The turn of stored messages may have sent nothing, and then no ack comes.
-    if (this.#parts.jobs.ready) this.#pumps.soon(() => this.pump());
+    if (this.#parts.jobs.ready || this.#replaced) this.#pumps.soon(() => this.pump());
   }
 
   missed(report: MissedReport): void {
@@ -321,6 +324,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const choice = chooseRetained(message, subscription);
     // In the queue it would end with the connection.
     if (choice.qos === 0 && outbound.blocked) return "wait";
+    if (choice.qos > 0 && !hasRoomForRetained(this.#context, outbound.table)) return "wait";
     const source = sourceOfRetained(this.#context, message);
     const outcome = outbound.dispatch({ message, choice, source, dup });
     this.renewIfWanted();
@@ -500,6 +504,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.#subscriber = this.#startLive();
       this.#liveWaits = true;
     }
+    if (this.#replaced !== undefined && this.isAtTail) this.#askAgain();
     this.#unstored?.sendFree((shard, one) => this.#waitingUntilUs(shard, one.subscriptions) === 0);
     // Retained messages at QoS 2 share the flush that binds them.
     if (outbound.blocked && !(outbound.awaitsBinding && jobs.ready)) return;
@@ -514,12 +519,21 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#subscriber.wake();
   }
 
+  #askAgain(): void {
+    for (const ref of this.#replaced?.values() ?? []) this.#parts.jobs.askAgain(ref);
+    this.#replaced = undefined;
+  }
+
   #createResends(): Resends {
-    const { host, outbound, jobs } = this.#parts;
+    const { host, outbound } = this.#parts;
     const bodiesGone = (sources: readonly InFlightSource[]): void => {
       // That they were sent does not say that anybody got them.
       this.#lost(sources.length);
-      for (const source of sources) if (source.kind === "retained") jobs.askAgain(source.ref);
+      for (const source of sources) {
+        if (source.kind !== "retained") continue;
+        this.#replaced ??= new Map();
+        this.#replaced.set(source.ref.topic, source.ref);
+      }
     };
     const pump = (): void => this.pump();
     return new Resends(this.#context, outbound, { clientId: host.clientId, bodiesGone, pump });

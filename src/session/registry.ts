@@ -50,7 +50,7 @@ import { Timeline } from "./timeline.ts";
 import { SessionTimers } from "./timers.ts";
 import { Turnstile } from "./turnstile.ts";
 import { UserLimit } from "./user-limit.ts";
-import { type MarkedWill, WillFirer } from "./wills.ts";
+import { checkRoomForWill, type MarkedWill, WillFirer } from "./wills.ts";
 
 export type SessionComponents = {
   readonly store: Store;
@@ -332,6 +332,7 @@ export class SessionRegistry implements Sessions {
 
   async #connect(request: ConnectRequest, link: SessionLink): Promise<ConnectOutcome> {
     if (this.#closed) throw sessionErrors.closed();
+    checkRoomForWill(this.#context.store, request);
     const { clientId } = request;
     const admit = (cleared: Cleared) =>
       this.#context.largeSessions.run(clientId, () => this.#admit(request, link, cleared));

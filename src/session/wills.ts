@@ -11,7 +11,7 @@
 // for good (rights) is dropped and counted, and so is a will without a mark that still waits at a stop.
 
 import { isCodedError } from "../base/index.ts";
-import type { MapEntry, MapWrite, WriterStamp } from "../store/index.ts";
+import type { MapEntry, MapWrite, Store, WriterStamp } from "../store/index.ts";
 import type { ConnectRequest, Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
@@ -317,4 +317,16 @@ export class WillFirer {
 function isFinal(error: unknown, { key, attempts }: MarkedWill): boolean {
   if (isCodedError(error) && error.kind === "invalid") return true;
   return key === undefined && attempts >= memoryAttemptsMax;
+}
+
+/** A session may add so much beyond the quota, since it may come to read. Most say "offline". */
+const smallWillBytesMax = 4096;
+
+/** Of who may have a durable session. @throws what the state refuses to grow with. */
+export function checkRoomForWill(store: Store, request: ConnectRequest): void {
+  const { will, cleanStart, expiryS } = request;
+  if (will === undefined || (cleanStart && expiryS === 0)) return;
+  if (will.frame.length + will.topic.length <= smallWillBytesMax) return;
+  const { growthRefusal } = store;
+  if (growthRefusal !== undefined) throw growthRefusal;
 }

@@ -94,6 +94,8 @@ export type CollectedChanges = {
 export const bundleRecordsMax = 32;
 /** A record with more stays by itself, so that bundles stay small. */
 const bundledIdentifiersMax = 8;
+/** Of a row with one record: its key and numbers. */
+const rowBytes = 128;
 
 export class InFlightTable {
   readonly #byId = new SerialMap<InFlight>();
@@ -105,6 +107,7 @@ export class InFlightTable {
   readonly #awaiting = new SlimSet<InFlight>();
   readonly #rowRecordsMax: number;
   #nextSendNumber = 1;
+  #retainedBytes = 0;
 
   constructor(rowRecordsMax: number) {
     this.#rowRecordsMax = rowRecordsMax;
@@ -146,6 +149,11 @@ export class InFlightTable {
     return this.#byId.size;
   }
 
+  /** About what the records of retained messages take without their bodies. */
+  get retainedBytes(): number {
+    return this.#retainedBytes;
+  }
+
   get hasChanges(): boolean {
     return this.#dirtyCount > 0 || this.#deletes.length > 0;
   }
@@ -184,6 +192,7 @@ export class InFlightTable {
   add(entry: InFlight): void {
     this.#byId.set(entry.packetId, entry);
     entry.isCurrent = true;
+    this.#retainedBytes += retainedBytesOf(entry);
     this.changed(entry);
   }
 
@@ -196,6 +205,7 @@ export class InFlightTable {
     if (older !== undefined) this.remove(older);
     this.#byId.set(entry.packetId, entry);
     entry.isCurrent = true;
+    this.#retainedBytes += retainedBytesOf(entry);
     this.#nextSendNumber = Math.max(this.#nextSendNumber, entry.sendNumber + 1);
   }
 
@@ -208,6 +218,7 @@ export class InFlightTable {
 
   remove(entry: InFlight): void {
     this.#byId.delete(entry.packetId);
+    if (entry.isCurrent) this.#retainedBytes -= retainedBytesOf(entry);
     entry.isCurrent = false;
     if (entry.isDirty) this.#clean(entry);
     if (entry.row === undefined) return;
@@ -286,6 +297,11 @@ export class InFlightTable {
 function mayShareRow({ source, identifiers }: InFlight): boolean {
   if (identifiers.length > bundledIdentifiersMax) return false;
   return source.kind === "log" && source.group === undefined;
+}
+
+function retainedBytesOf({ source }: InFlight): number {
+  if (source.kind === "log") return 0;
+  return rowBytes + (source.kind === "copy" ? source.message : source.ref).topic.length;
 }
 
 function isDirty(entry: InFlight): boolean {

@@ -6,7 +6,7 @@ import { Group } from "../../../src/store/group.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { Shard } from "../../../src/store/shard.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { subscribing } from "../../support/raw-mqtt.ts";
+import { type ConnectFields, subscribing } from "../../support/raw-mqtt.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 const usedUp = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
@@ -190,3 +190,20 @@ test.each([
     expect(last.take().filter((line) => line.startsWith("publish"))).toHaveLength(count);
   },
 );
+
+test("beyond the reserve a session comes back with a small will, not with a large one", async () => {
+  const world = await BrokerWorld.start();
+  const willOf = (sizeBytes: number) =>
+    ({
+      will: { topic: "w", payload: Buffer.alloc(sizeBytes), qos: 1, retain: false, properties: {} },
+    }) as const;
+  const first = await world.connect("s", { ...durable, ...willOf(5000) });
+  vi.spyOn(world.store, "growthRefusal", "get").mockReturnValue(usedUp);
+  const answer = async (clientId: string, fields: ConnectFields) =>
+    (await world.connect(clientId, fields)).take();
+  expect(await answer("s", { ...durable, ...willOf(5000) })).toEqual(["connack 0x97"]);
+  expect(await answer("s", { cleanStart: false, ...willOf(5000) })).toEqual(["connack 0x97"]);
+  expect(first.isClosed).toBe(false);
+  expect(await answer("s", { ...durable, ...willOf(4000) })).toEqual(["connack 0x00 present"]);
+  expect((await world.connect("c", { cleanStart: true, ...willOf(5000) })).isClosed).toBe(false);
+});

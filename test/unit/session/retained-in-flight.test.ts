@@ -74,6 +74,48 @@ describe.each([1, 2] as const)("a large one at QoS %i", (qos) => {
   });
 });
 
+test.each([false, true])("what has taken its place comes last; cut off: %s", async (isCutOff) => {
+  const { world, s, retain, receive, resume } = await start();
+  await retain("one", largeBytes);
+  await receive(1);
+  await s.drop();
+  const older = isCutOff ? ["a"] : ["a", "b", "c", "d"];
+  for (const text of older) await retain(text, 1, { qos: 1 });
+  await retain("z", 1, { qos: 0 });
+  if (isCutOff) {
+    s.room = 0;
+    await resume();
+    await s.drop();
+    s.room = 9;
+  }
+  const values = (await resume()).map((line) => line.split(" ").at(-2));
+  expect(isCutOff ? values.sort() : values).toEqual([...older, "z"]);
+  expect(world.sessions.counters.bodyGone).toBe(1);
+});
+
+test.each([
+  [false, 1, 40],
+  [true, 1, 16],
+  [true, 3000, 1],
+])(
+  "short of room: %s; of topics with %i letters %i are in flight",
+  async (isTight, letters, count) => {
+    const { world, s, resume } = await start();
+    for (let n = 10; n < 50; n++) {
+      await world.publish("p", `${n}/${"t".repeat(letters)}`, "x", { retain: true });
+    }
+    Object.assign(world.store, { room: { isStateTight: isTight } });
+    await s.subscribe("#");
+    await world.advance(1000);
+    await s.drop();
+    await s.connect();
+    await world.advance(1000);
+    expect(s.take()).toHaveLength(1 + 2 * count);
+    await s.drop();
+    expect(await resume()).toHaveLength(40);
+  },
+);
+
 test("what has taken its place is owed until it is sent", async () => {
   const { world, s, retain, receive, resume } = await start();
   await retain("one", largeBytes);
