@@ -100,7 +100,7 @@ const nothing: ConnectionHandlers = {
 };
 
 const drainTellMs = 1000;
-/** What one with TLS has beside its objects and buffers, rounded up. */
+/** An allowance for what a connection holds outside the heap, as TLS does. */
 const connectionBytes = 32 * 1024;
 /** Between two looks at all connections, while a stop waits for their messages. */
 const deliveryLookMs = 10;

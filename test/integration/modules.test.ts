@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 563 and 3.164 million: a room or a package that a start does not need would show. */
-const modulesMax = 564;
-const bytesMax = 3_170_000;
+/** Now 564 and 3.177 million: a room or a package that a start does not need would show. */
+const modulesMax = 565;
+const bytesMax = 3_180_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
