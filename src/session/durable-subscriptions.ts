@@ -98,6 +98,7 @@ export class DurableSubscriptions {
   /** Of those in effect that take retained messages: without No Local, then of the highest QoS. */
   matching(topic: string): Subscription | undefined {
     const words = splitTopic(topic);
+    // Below every QoS: No Local would swallow what the client has retained itself.
     const rank = ({ qos, noLocal }: Subscription): number => (noLocal ? qos - 3 : qos);
     let best: Subscription | undefined;
     for (const { subscription } of this.#current.values()) {

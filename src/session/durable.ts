@@ -34,6 +34,7 @@ import {
   encodeCursor,
   encodeIds,
   type IdsRecord,
+  retainedRefOf,
   type SubscriptionRecord,
 } from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
@@ -507,10 +508,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       this.#outbound.restore(entry);
       const { source } = entry;
       if (source.kind !== "log") {
-        this.#dispatch.restoredRetained(
-          entry,
-          source.kind === "copy" ? source.message : source.ref,
-        );
+        this.#dispatch.restoredRetained(entry, retainedRefOf(source));
       } else if (source.group !== undefined) {
         // Nothing of its own: the cursor of the group has passed it.
       } else {

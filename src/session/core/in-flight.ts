@@ -12,7 +12,7 @@ import type { Ttv } from "../../store/index.ts";
 import type { Dealt } from "./dealt.ts";
 import type { NumberedRecord, StoredInFlight } from "./in-flight-rows.ts";
 import type { Outgoing } from "./outlet.ts";
-import type { InFlightRecord, InFlightSource } from "./records.ts";
+import { type InFlightRecord, type InFlightSource, retainedRefOf } from "./records.ts";
 
 /**
  * - `waiting`: not sent on this connection;
@@ -301,7 +301,7 @@ function mayShareRow({ source, identifiers }: InFlight): boolean {
 
 function retainedBytesOf({ source }: InFlight): number {
   if (source.kind === "log") return 0;
-  return rowBytes + (source.kind === "copy" ? source.message : source.ref).topic.length;
+  return rowBytes + retainedRefOf(source).topic.length;
 }
 
 function isDirty(entry: InFlight): boolean {

@@ -91,6 +91,10 @@ export function isStored(source: InFlightSource): boolean {
   return source.kind !== "copy" && source !== nowhere;
 }
 
+export function retainedRefOf(source: Exclude<InFlightSource, { kind: "log" }>): RetainedRef {
+  return source.kind === "copy" ? source.message : source.ref;
+}
+
 export function retainedSource({ topic, timeUs, expiryUs }: RetainedRef): InFlightSource {
   return { kind: "retained", ref: { topic, timeUs, expiryUs } };
 }
