@@ -234,7 +234,7 @@ function save(name) {
 
 const places = (values.cores ?? (isSmoke ? "free" : "pinned,free")).split(",");
 const isPlace = (place) => place === "pinned" || place === "free";
-if (!places.every(isPlace)) refuse("--cores takes pinned, free or both");
+if (!places.every(isPlace)) refuse("--cores takes pinned, free or pinned,free");
 if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 buildLoad();
 if (!isSmoke) installPeers(values.brokers.split(","));

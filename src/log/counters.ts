@@ -7,6 +7,7 @@ const help = {
   flushes: "Flushes made durable, empty ones included",
   bytes: "Bytes of flushes made durable",
   directFlushes: "Flushes that were written past the page cache",
+  gathers: "Waits for the writers that a flush has answered, before the next",
   syncs: "fdatasync calls of flushes",
   syncMsSum: "Time spent in the writes and fdatasync calls of flushes",
   syncMsMax: "The longest write and fdatasync call of a flush",

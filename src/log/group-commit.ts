@@ -1,7 +1,7 @@
 // Writes the records queued by all shards, group by group: one write, one fdatasync.
 //
 // Invariants: at most one flush is written and not yet synced; `done` callbacks run in append order
-// after the sync; while one sync runs the next group collects, so no timer is needed; a queued
+// after the sync; while one sync runs the next group collects, and for longer where that pays; a queued
 // record stays in the queue until it is synced, so a write that found no space loses nothing and is
 // made again in a fresh segment under the same number, never twice at one place. The first EIO, and
 // any error of a sync, ends the log. What the segments are is left to segments.ts, which records
@@ -21,6 +21,7 @@ import type { LogCounterHelp } from "./counters.ts";
 import { logErrors } from "./errors.ts";
 import type { FlushLayout } from "./flush-layout.ts";
 import { recordBytes, type ShardSpan } from "./format.ts";
+import { Gathering } from "./gathering.ts";
 import { dataEnd, type OpenSegment, type Segment, type SegmentPool } from "./segments.ts";
 import type { LogComponents, LogRecord, LogSettings } from "./types.ts";
 import { emptyFlushBytes, FlushEncoder, RecordGroup } from "./writer.ts";
@@ -46,6 +47,8 @@ type Phase = "idle" | "waiting" | "rolling" | "writing" | "full" | "failed" | "c
 const earlyStartBytes = 256 * 1024;
 /** Callbacks of one turn while a write is under way. */
 const sliceMs = 1;
+/** A flush gathers for as long as the last one took, within these: writers need a turn or two. */
+const [gatherMsMin, gatherMsMax] = [2, 10];
 
 export type CommitHooks = {
   readonly onSegment: (segment: Segment) => void;
@@ -68,6 +71,7 @@ export class GroupCommit {
   readonly #pool: SegmentPool;
   readonly #group: RecordGroup;
   readonly #encoder: FlushEncoder;
+  readonly #gathering = new Gathering();
   #queue: Queued[] = [];
   /** Synced and on their way to be told; the first `#toldCount` were. */
   #synced: Queued[] = [];
@@ -78,6 +82,8 @@ export class GroupCommit {
   #pendingBytes = 0;
   #phase: Phase = "idle";
   #cancelStart: Cancel | undefined;
+  /** The planned start comes early when so much is queued. */
+  #awaitedBytes = 0;
   /** A start is planned for the end of this turn. */
   #isStartSoon = false;
   #cancelProof: Cancel | undefined;
@@ -231,7 +237,7 @@ export class GroupCommit {
   #isGroupFull(): boolean {
     return (
       this.#queue.length >= this.#settings.flushRecordsMax ||
-      this.#pendingBytes >= this.#settings.flushBytesMax
+      this.#pendingBytes >= (this.#awaitedBytes || this.#settings.flushBytesMax)
     );
   }
 
@@ -255,6 +261,7 @@ export class GroupCommit {
   #start(): void {
     if (this.#phase !== "waiting") return;
     this.#isStartSoon = false;
+    this.#awaitedBytes = 0;
     if (this.#queue.length === 0 && !this.#proofWanted) {
       this.#goIdle();
       return;
@@ -382,7 +389,7 @@ export class GroupCommit {
         sizeBytes,
         syncMs: tookMs,
       }));
-      this.#complete(current.segment, sizeBytes);
+      this.#complete(current.segment, sizeBytes, tookMs);
     });
   }
 
@@ -393,7 +400,7 @@ export class GroupCommit {
     this.#components.logger.info("log.direct_refused", { path: this.#dir, errno: direct.refusal });
   }
 
-  #complete(segment: Segment, sizeBytes: number): void {
+  #complete(segment: Segment, sizeBytes: number, tookMs: number): void {
     const count = this.#group.records.length;
     this.#counters.flushes++;
     this.#counters.bytes += sizeBytes;
@@ -409,7 +416,7 @@ export class GroupCommit {
     const synced = this.#takeSynced(count);
     this.#noteProved(formerCount);
     // The disk gets its next flush before the callbacks take their time.
-    this.#planNext();
+    if (!this.#gather(sizeBytes, tookMs)) this.#planNext();
     for (const each of synced) this.#synced.push(each);
     if (!this.#isTelling) this.#tellSynced();
   }
@@ -439,6 +446,20 @@ export class GroupCommit {
     this.#queue = count === this.#queue.length ? [] : this.#queue.slice(count);
     for (const { record } of synced) this.#pendingBytes -= recordBytes(record);
     return synced;
+  }
+
+  /** False: the next flush does not wait for those who are answered now. */
+  #gather(sizeBytes: number, tookMs: number): boolean {
+    const { gather, flushIntervalMs, flushBytesMax } = this.#settings;
+    if (!gather || flushIntervalMs > 0 || this.#closing) return false;
+    const nowMs = this.#components.clock.elapsedMs();
+    const bytes = this.#gathering.noteFlush(sizeBytes, this.#pendingBytes, nowMs);
+    const bytesMax = Math.min(earlyStartBytes, flushBytesMax);
+    if (bytes <= this.#pendingBytes || bytes > bytesMax) return false;
+    this.#counters.gathers++;
+    this.#awaitedBytes = bytes;
+    this.#planStart(Math.min(Math.max(tookMs, gatherMsMin), gatherMsMax));
+    return true;
   }
 
   #planNext(): void {

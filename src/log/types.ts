@@ -55,6 +55,8 @@ export type LogSettings = {
   readonly flushIntervalMs: number;
   /** Delay before a flush when the log was idle. 0: the end of the turn. */
   readonly idleFlushIntervalMs: number;
+  /** A flush waits for the writers that the last has answered, where that is found to be faster. */
+  readonly gather: boolean;
   /** An empty flush proves the last one synced after this long without appends. */
   readonly idleProofMs: number;
   /** What to do with damage at open: set aside and go on, or refuse to start. */
@@ -81,6 +83,7 @@ export const defaultLogSettings: LogSettings = {
   flushRecordsMax: 4096,
   flushIntervalMs: 0,
   idleFlushIntervalMs: 0,
+  gather: true,
   idleProofMs: 1000,
   onDamage: "quarantine",
   spareSegmentsMax: 4,

@@ -73,6 +73,7 @@ export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): 
     flushRecordsMax: log.maxItems,
     flushIntervalMs: log.flushIntervalMs,
     idleFlushIntervalMs: log.idleFlushIntervalMs,
+    gather: log.gather,
     direct: log.direct,
     onDamage: log.onDamage,
     spareSegmentsMax: log.spareSegmentsMax,

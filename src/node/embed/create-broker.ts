@@ -329,7 +329,8 @@ class LocalBroker implements EmbeddedBroker {
       ...settings,
       listeners: this.#onTheSamePorts(listeners),
       data: { dir: dir ?? "memory", ...ballast, ...given.data },
-      log: { ...small, ...given.log },
+      // No ack may wait for a clock that stands still.
+      log: { ...small, gather: this.#manual === undefined, ...given.log },
       ...(this.#adminPort !== undefined && { admin: { ...given.admin, port: this.#adminPort } }),
     });
   }

@@ -43,6 +43,11 @@ export const log = group("The write-ahead log that makes acked messages durable.
     zero: "as_is",
     zeroDoc: "no delay",
   }),
+  gather: flag({
+    doc: "Whether a busy log may wait up to 10 ms for the writers it has answered, where that is faster.",
+    reload: "restart",
+    fallback: "true",
+  }),
   direct: flag({
     doc: "Whether flushes up to 1 MiB go past the page cache, on ext4 and XFS. All are synced.",
     reload: "restart",

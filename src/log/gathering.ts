@@ -1,0 +1,103 @@
+// Whether a flush waits for the writers that the last one has answered
+// (docs/decisions/179-gathered-flushes.md).
+//
+// Writers with a window split into two parties that take turns at the disk. Waiting joins them, which
+// halves the flushes and leaves the disk idle meanwhile. Which is faster depends on disk, cores and
+// clients, so now and then the other way is tried for a stretch of flushes.
+//
+// Keeps: a light load does not wait, and writers that send at their own pace only in short trials.
+
+const stretchFlushes = 18;
+/** The first of a stretch: they still have the sizes of the one before. */
+const unjudgedFlushes = 2;
+/** Under way, that is in a flush and queued behind it: a dozen small messages. */
+const lightBytes = 2 * 1024;
+/** Of what is under way. The last few writers may have nothing more to say. */
+const awaitedShare = 0.85;
+/** Windows bound what is under way, wait or not. Where it grows so much, there are none. */
+const pileUpFactor = 1.3;
+/** Below it the lower latency counts. */
+const gainMin = 0.04;
+/** Of the newest in the mean: two stretches differ by a quarter for no reason. */
+const trialWeight = 1 / 6;
+/** Between two trials. Waiting costs latency where it has stopped paying, so it is doubted sooner. */
+const restStretchesMax = { on: 15, off: 127 };
+
+/** Means of its flushes. */
+type Stretch = { readonly bytesPerMs: number; readonly underWayBytes: number };
+
+export class Gathering {
+  /** Of waiting, as a share of the higher rate: a moving mean of the trials. */
+  #gain = 0;
+  /** While the other way is tried: the stretch before. */
+  #rival: Stretch | undefined;
+  #restStretches = 0;
+  #restedCount = 0;
+  // Of this stretch.
+  #judgedCount = -unjudgedFlushes;
+  #sinceMs = 0;
+  #bytesSum = 0;
+  #underWayBytesSum = 0;
+
+  get #isOn(): boolean {
+    return this.#gain > gainMin;
+  }
+
+  get #waits(): boolean {
+    return this.#rival === undefined ? this.#isOn : !this.#isOn;
+  }
+
+  /** A flush is synced. Returns how many queued bytes the next one should wait for; 0: none. */
+  noteFlush(sizeBytes: number, queuedBytes: number, nowMs: number): number {
+    const underWayBytes = sizeBytes + queuedBytes;
+    if (++this.#judgedCount <= 0) {
+      this.#sinceMs = nowMs;
+    } else {
+      this.#bytesSum += sizeBytes;
+      this.#underWayBytesSum += underWayBytes;
+      if (this.#isStretchOver()) this.#endStretch(nowMs - this.#sinceMs);
+    }
+    return this.#waits && underWayBytes >= lightBytes ? Math.ceil(awaitedShare * underWayBytes) : 0;
+  }
+
+  #isStretchOver(): boolean {
+    if (this.#judgedCount === stretchFlushes - unjudgedFlushes) return true;
+    if (this.#rival === undefined || !this.#waits) return false;
+    return pilesUp(this.#underWayBytesSum / this.#judgedCount, this.#rival);
+  }
+
+  #endStretch(tookMs: number): void {
+    const stretch = {
+      bytesPerMs: tookMs > 0 ? this.#bytesSum / tookMs : 0,
+      underWayBytes: this.#underWayBytesSum / this.#judgedCount,
+    };
+    this.#judgedCount = -unjudgedFlushes;
+    this.#bytesSum = 0;
+    this.#underWayBytesSum = 0;
+    const rival = this.#rival;
+    this.#rival = undefined;
+    if (rival !== undefined) {
+      if (this.#isOn) this.#judge(rival, stretch);
+      else this.#judge(stretch, rival);
+    } else if (stretch.underWayBytes < lightBytes) {
+      this.#gain = 0;
+    } else if (this.#restedCount++ >= this.#restStretches) {
+      this.#rival = stretch;
+    }
+  }
+
+  #judge(on: Stretch, off: Stretch): void {
+    const wasOn = this.#isOn;
+    const hasWindows = !pilesUp(on.underWayBytes, off);
+    const gain = (on.bytesPerMs - off.bytesPerMs) / (Math.max(on.bytesPerMs, off.bytesPerMs) || 1);
+    this.#gain = hasWindows ? this.#gain + (gain - this.#gain) * trialWeight : 0;
+    const hasPaid = hasWindows && gain > gainMin;
+    const restMax = wasOn ? restStretchesMax.on : restStretchesMax.off;
+    this.#restStretches = hasPaid === wasOn ? Math.min(2 * this.#restStretches + 1, restMax) : 0;
+    this.#restedCount = 0;
+  }
+}
+
+function pilesUp(underWayBytes: number, withoutWaits: Stretch): boolean {
+  return underWayBytes > pileUpFactor * withoutWaits.underWayBytes;
+}
