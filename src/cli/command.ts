@@ -62,6 +62,8 @@ export type Io = {
   serving?(): void;
   /** Where the node owns its process. */
   collectGarbage?: () => void;
+  /** Likewise, before it opens a store: its compactions are to run so many steps nicer. */
+  lowerCompaction?: (steps: number) => void;
   error(text: string): void;
   readonly signals: {
     on(signal: NodeJS.Signals, listener: () => void): unknown;

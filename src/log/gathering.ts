@@ -5,7 +5,8 @@
 // halves the flushes and leaves the disk idle meanwhile. Which is faster depends on disk, cores and
 // clients, so now and then the other way is tried for a stretch of flushes.
 //
-// Keeps: a light load does not wait, and writers that send at their own pace only in short trials.
+// Keeps: a light load and a lone writer do not wait, and writers that send at their own pace only in
+// short trials.
 
 const stretchFlushes = 18;
 /** The first of a stretch: they still have the sizes of the one before. */
@@ -14,6 +15,8 @@ const unjudgedFlushes = 2;
 const lightBytes = 2 * 1024;
 /** Of what is under way. The last few writers may have nothing more to say. */
 const awaitedShare = 0.85;
+/** Of it, queued behind a flush. With less there is no second party. */
+const partyShare = 0.2;
 /** Windows bound what is under way, wait or not. Where it grows so much, there are none. */
 const pileUpFactor = 1.3;
 /** Below it the lower latency counts. */
@@ -23,8 +26,12 @@ const trialWeight = 1 / 6;
 /** Between two trials. Waiting costs latency where it has stopped paying, so it is doubted sooner. */
 const restStretchesMax = { on: 15, off: 127 };
 
-/** Means of its flushes. */
-type Stretch = { readonly bytesPerMs: number; readonly underWayBytes: number };
+type Stretch = {
+  readonly bytesPerMs: number;
+  /** In the mean of its flushes. */
+  readonly underWayBytes: number;
+  readonly hasParties: boolean;
+};
 
 export class Gathering {
   /** Of waiting, as a share of the higher rate: a moving mean of the trials. */
@@ -70,6 +77,7 @@ export class Gathering {
     const stretch = {
       bytesPerMs: tookMs > 0 ? this.#bytesSum / tookMs : 0,
       underWayBytes: this.#underWayBytesSum / this.#judgedCount,
+      hasParties: this.#bytesSum < (1 - partyShare) * this.#underWayBytesSum,
     };
     this.#judgedCount = -unjudgedFlushes;
     this.#bytesSum = 0;
@@ -81,17 +89,17 @@ export class Gathering {
       else this.#judge(stretch, rival);
     } else if (stretch.underWayBytes < lightBytes) {
       this.#gain = 0;
-    } else if (this.#restedCount++ >= this.#restStretches) {
+    } else if ((this.#isOn || stretch.hasParties) && this.#restedCount++ >= this.#restStretches) {
       this.#rival = stretch;
     }
   }
 
   #judge(on: Stretch, off: Stretch): void {
     const wasOn = this.#isOn;
-    const hasWindows = !pilesUp(on.underWayBytes, off);
+    const joins = off.hasParties && !pilesUp(on.underWayBytes, off);
     const gain = (on.bytesPerMs - off.bytesPerMs) / (Math.max(on.bytesPerMs, off.bytesPerMs) || 1);
-    this.#gain = hasWindows ? this.#gain + (gain - this.#gain) * trialWeight : 0;
-    const hasPaid = hasWindows && gain > gainMin;
+    this.#gain = joins ? this.#gain + (gain - this.#gain) * trialWeight : 0;
+    const hasPaid = joins && gain > gainMin;
     const restMax = wasOn ? restStretchesMax.on : restStretchesMax.off;
     this.#restStretches = hasPaid === wasOn ? Math.min(2 * this.#restStretches + 1, restMax) : 0;
     this.#restedCount = 0;

@@ -241,6 +241,7 @@ export interface Sessions {
   /** As `memoryQueueTotalBytesMax` and `inflightTotalMax` count. */
   readonly totals: {
     readonly memoryQueues: { readonly sizeBytes: number };
+    readonly unackedCopies: { readonly sizeBytes: number };
     readonly inFlightTotal: { readonly count: number };
   };
   /** They grow as readers fall behind into queues in memory, and work them off. */

@@ -28,6 +28,8 @@ export type SessionContext = {
   readonly groups: Groups;
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
+  /** With a total of their own: no session is ended for them. */
+  readonly unackedCopies: MemoryQueues;
   readonly inFlightTotal: InFlightTotal;
   readonly bodies: RecentBodies;
   readonly largeSessions: LargeSessions;

@@ -28,7 +28,7 @@ export interface SendingHost {
   stop(): void;
 }
 
-type Totals = Pick<SessionContext, "memoryQueues" | "inFlightTotal" | "bodies">;
+type Totals = Pick<SessionContext, "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies">;
 
 /** The bounds of what all sessions of a node have under way, or waiting. */
 export function createTotals({
@@ -38,6 +38,7 @@ export function createTotals({
 }: Pick<SessionContext, "settings" | "clock" | "counters">): Totals {
   return {
     memoryQueues: new MemoryQueues(settings),
+    unackedCopies: new MemoryQueues(settings),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
   };

@@ -137,8 +137,9 @@ export function createSessionCounters() {
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupBodiesDropped: "bodies of messages to be dealt again that were let go before their turn",
+    groupCopiesDropped: "unacked messages of shared groups in memory of which no copy is kept",
     groupMessagesDropped:
-      "messages of shared groups that nobody was left to take, or no queue had room for",
+      "messages of shared groups that nobody was left to take, or that no memory was left for",
     groupTurnsMissed: "times that a slow member kept room for a shared group, and nothing came",
     memoryQueuesBegun: "times that messages began to wait in memory for a session or group",
     memoryQueueTaken: "messages that waited in memory for a session or group, and had their turn",

@@ -55,6 +55,33 @@ async function writerOf(path: string): Promise<number> {
 const threadsOf = async (pid: number): Promise<number> =>
   (await readdir(`/proc/${pid}/task`)).length;
 
+/** By thread, the main one first. */
+async function nicesOf(pid: number): Promise<number[]> {
+  const ids = [pid, ...(await readdir(`/proc/${pid}/task`))];
+  const stats = await Promise.all(
+    ids.map((id) => readFile(`/proc/${pid}/task/${id}/stat`, "utf8")),
+  );
+  return stats.map((stat) => Number(stat.slice(stat.lastIndexOf(")")).split(" ")[17]));
+}
+
+test("the thread that compacts, and no other, runs nicer than the node", () =>
+  withTemporaryFolder(async (dataDir) => {
+    await using broker = await startBroker({ dataDir, args: ["--set", "store.compactionNice=3"] });
+    const client = await mqtt.connectAsync({ port: broker.port, clientId: "c", clean: false });
+    await client.subscribeAsync("t", { qos: 1 });
+    const threadCount = await threadsOf(broker.pid);
+    for (let n = 0; n < 200 && (await threadsOf(broker.pid)) === threadCount; n++) {
+      await client.publishAsync("t", Buffer.alloc(1024 * 1024), { qos: 1 });
+    }
+    await client.endAsync(true);
+    const nicer = async (): Promise<number[]> => {
+      const [main = 0, ...others] = await nicesOf(broker.pid);
+      return others.map((nice) => nice - main).filter((steps) => steps !== 0);
+    };
+    await until(async () => (await nicer()).length > 0, "a thread is lowered");
+    expect(await nicer()).toEqual([3]);
+  }));
+
 describe("a start", () => {
   test("prints at most 12 lines, the ready line last, with the port it was given", () =>
     withTemporaryFolder(async (folder) => {

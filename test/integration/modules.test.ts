@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 564 and 3.177 million: a room or a package that a start does not need would show. */
-const modulesMax = 565;
-const bytesMax = 3_180_000;
+/** Now 566 and 3.186 million: a room or a package that a start does not need would show. */
+const modulesMax = 567;
+const bytesMax = 3_190_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
@@ -48,7 +48,7 @@ test("the first start in memory runs a bounded number of functions and calls", a
   const { stdout } = await execute(process.execPath, [startWork]);
   console.log(stdout);
   const { functions, calls } = JSON.parse(stdout) as { functions: number; calls: number };
-  // Now 993 and some 9,800.
+  // Now 997 and some 10,100.
   expect(functions).toBeGreaterThan(500);
   expect(functions).toBeLessThan(1000);
   expect(calls).toBeLessThan(10_500);

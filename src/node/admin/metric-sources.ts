@@ -127,6 +127,11 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
       () => broker.sessions.totals.memoryQueues.sizeBytes,
     ),
     gauge(
+      "session_unacked_copies_bytes",
+      "what shared groups in memory keep of unacked messages; the same limit holds for it by itself",
+      () => broker.sessions.totals.unackedCopies.sizeBytes,
+    ),
+    gauge(
       "session_inflight_messages",
       "what clients have not acknowledged, as mqtt.inflightTotalMax counts it",
       () => broker.sessions.totals.inFlightTotal.count,

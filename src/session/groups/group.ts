@@ -23,6 +23,7 @@ import type { Member, MemberGroup } from "./member.ts";
 import { type NextReturned, Returned } from "./returned.ts";
 import type { StoredGroup } from "./stored-group.ts";
 import { type Candidate, MemberChoice } from "./strategy.ts";
+import { Unacked } from "./unacked.ts";
 
 /** A class: a literal with a getter of its own is kept as a dictionary, and slow to read. */
 class Connected implements Candidate {
@@ -57,6 +58,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   readonly #choice: MemberChoice;
   readonly #events: GroupEvents | undefined;
   readonly #returned: Returned;
+  readonly #unacked: Unacked;
   readonly #connected = new SlimMap<Member, Connected>();
   /** The same by place; made anew for the first message behind a departure. */
   #places: Connected[] | undefined;
@@ -86,6 +88,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     this.#events = events;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, names.name, () => this.ready());
+    this.#unacked = new Unacked(context, (message, sent) => this.#liveReturned(message, sent));
   }
 
   get isDurable(): boolean {
@@ -274,12 +277,14 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   }
 
   #dealLive(message: Ttv, sent: boolean): DealOutcome {
-    const dealt = new LiveDealt(this, message);
+    const dealt = this.#unacked.keep(message);
     const outgoing = { message, source: nowhere, dup: sent, dealt };
     // Made before the group was durable: there is nothing that a stored session could bind.
     const outcome = this.#deal(outgoing, (member, { qos }) =>
       qos === 2 && member.durable ? "skip" : "ask",
     );
+    if (outcome === "acked") this.#context.unackedCopies.relieve();
+    else dealt.done();
     return outcome === "acked" ? "taken" : outcome;
   }
 
@@ -374,8 +379,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     if (member !== undefined) this.#doubt(member.clientId, assignment);
   }
 
-  liveReturned(message: Ttv, sent: boolean): void {
-    if (this.#connected.size === 0) {
+  #liveReturned(message: Ttv | undefined, sent: boolean): void {
+    if (message === undefined || this.#connected.size === 0) {
       this.#context.counters.groupMessagesDropped++;
       return;
     }
@@ -475,33 +480,5 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     store?.close();
     await this.#ending;
     await store?.writeExact();
-  }
-}
-
-class LiveDealt implements Dealt {
-  readonly waitsForGroup = false;
-  readonly #group: SharedGroup;
-  /** Fills a kept copy only when it is needed, since most are acked. */
-  readonly #message: Ttv;
-
-  constructor(group: SharedGroup, message: Ttv) {
-    this.#group = group;
-    this.#message = message.qos === 0 ? message : keepMessage(message);
-  }
-
-  done(): void {
-    // Nothing was kept.
-  }
-
-  bound(then: () => void): void {
-    then();
-  }
-
-  back(sent: boolean): void {
-    this.#group.liveReturned(this.#message, sent);
-  }
-
-  unsure(): void {
-    // A live group has no members that write records.
   }
 }

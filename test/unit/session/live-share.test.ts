@@ -18,7 +18,8 @@ function createNode() {
   const store = { state: () => ({ barrier, get: async () => undefined }) };
   const settings = { ...sessionSettingsDefault, memoryQueueTotalBytesMax: 100_000 };
   const [memoryQueues, counters] = [new MemoryQueues(settings), createSessionCounters()];
-  const context = { store, clock, settings, memoryQueues, counters, live: new FanOut() };
+  const totals = { memoryQueues, unackedCopies: new MemoryQueues(settings) };
+  const context = { store, clock, settings, ...totals, counters, live: new FanOut() };
   const dealt: string[] = [];
   const deal: Member["deal"] = ({ message }) => {
     dealt.push(message.topic);

@@ -269,3 +269,59 @@ describe("the queues of all sessions in memory", () => {
     expect(world.sessions.counters.groupMessagesDropped).toBeLessThan(30);
   });
 });
+
+describe("what members of groups in memory have not acked", () => {
+  const settings = { memoryQueueTotalBytesMax: 100_000 };
+  const large = "x".repeat(9000);
+
+  async function member(world: World, name: string, topic: string, qos: 0 | 1 | 2 = 1) {
+    const client = await world.client(name).connect({ expiryS: 0 });
+    await client.subscribe(`$share/g/${topic}`, { qos });
+    client.take();
+    return client;
+  }
+
+  test("has one limit for all groups, at which nobody is ended and all is still sent", async () => {
+    const world = await World.start({ settings });
+    const { totals, counters } = world.sessions;
+    for (let n = 0; n < 30; n++) {
+      const client = await member(world, `m${n}`, `t${n}`);
+      await world.publish("p", `t${n}`, large);
+      expect(client.take()).toHaveLength(1);
+      expect(totals.unackedCopies.sizeBytes).toBeLessThanOrEqual(100_000);
+    }
+    expect(counters).toMatchObject({ groupMessagesDropped: 0, memoryQueueFull: 0 });
+    expect(counters.groupCopiesDropped).toBeGreaterThanOrEqual(20);
+  });
+
+  test("is let go by the largest group, oldest first, and counted as dropped when its member leaves", async () => {
+    const world = await World.start({ settings });
+    const [modest, hog] = [await member(world, "modest", "m"), await member(world, "hog", "h")];
+    await world.publish("p", "m", "small");
+    for (let n = 1; n <= 12; n++) {
+      await world.publish("p", "h", `${n}:${large}`);
+      if (n === 3) hog.puback(2);
+    }
+    const [first, second] = [await member(world, "a", "m"), await member(world, "b", "h")];
+    await Promise.all([modest.drop(), hog.drop()]);
+    await world.advance(1);
+    expect(first.take().join()).toContain("small");
+    const numbers = second.take().map((line) => Number(/(\d+):x/.exec(line)?.[1]));
+    expect(numbers).toEqual([6, 7, 8, 9, 10, 11, 12]);
+    expect(world.sessions.counters.groupMessagesDropped).toBe(4);
+  });
+
+  test("counts no more once it is acked, given back, half delivered or sent at QoS 0", async () => {
+    const world = await World.start();
+    const { unackedCopies } = world.sessions.totals;
+    const acking = await member(world, "acking", "a");
+    const leaving = await member(world, "leaving", "l", 2);
+    await member(world, "lowered", "z", 0);
+    for (const topic of ["a", "a", "a", "z"]) await world.publish("p", topic, "m");
+    for (const qos of [1, 2] as const) await world.publish("p", "l", "m", { qos });
+    expect(unackedCopies.sizeBytes).toBeGreaterThan(0);
+    for (const packetId of [2, 3, 1]) acking.puback(packetId);
+    await leaving.drop();
+    expect(unackedCopies.sizeBytes).toBe(0);
+  });
+});

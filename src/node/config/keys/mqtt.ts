@@ -203,7 +203,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
   }),
   memoryQueueTotalBytesMax: size({
-    doc: "Memory of all these queues. Above it the longest count as full, until a quarter is free.",
+    doc: "Memory of all these queues; above it the longest are full. As much again for what groups in memory have dealt.",
     reload: "restart",
     fallback: "256MiB",
     min: 64 * kib,

@@ -32,6 +32,15 @@ export const store = group("Caches and checkpoints of the message store.", {
     min: 100,
     max: 10_000_000,
   }),
+  compactionNice: count({
+    doc: "Steps by which LevelDB's compactions run nicer than the node. Of `flagstone start` on Linux.",
+    reload: "restart",
+    fallback: "10",
+    min: 0,
+    max: 19,
+    zero: "as_is",
+    zeroDoc: "left as they are",
+  }),
   checkpointBytes: size({
     doc: "Log of one shard after which it checkpoints, or three times that of all; bounds the replay at start.",
     reload: "restart",

@@ -2,6 +2,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import type mqtt from "mqtt";
 import { expect, test, vi } from "vitest";
 import { SimCalls, silentLogger } from "../../../../src/base/index.ts";
+import { Gathering } from "../../../../src/log/gathering.ts";
 import { ManualClock } from "../../../../src/node/embed/manual-clock.ts";
 import { createBroker, type InsideMessage, nodeErrors } from "../../../../src/node/index.ts";
 import { LocalStore } from "../../../../src/store/store.ts";
@@ -198,6 +199,19 @@ test("a transaction that fails leaves nothing of what it did to the values that 
   await expect(failing).rejects.toThrow("given up");
   const value = await broker.transact("app", async (tx) => (await tx.get("key"))?.value.toString());
   expect(value).toBe("old");
+});
+
+test("with a manual clock the log waits for no writers, since their time would never be up", async () => {
+  const noted = vi.spyOn(Gathering.prototype, "noteFlush");
+  const countWith = async (clock: "manual" | "system"): Promise<number> => {
+    const broker = await open({ clock });
+    noted.mockClear();
+    await broker.publish("t", "m", { qos: 1, retain: true });
+    return noted.mock.calls.length;
+  };
+  const counts = [await countWith("manual"), await countWith("system")];
+  noted.mockRestore();
+  expect(counts.map(Math.sign)).toEqual([0, 1]);
 });
 
 test("with a manual clock a session expires when the test says so", async () => {
