@@ -115,14 +115,14 @@ async function countFor(scenario, broker, core) {
   const { countMin } = scenario;
   if (isSmoke) return Math.min(countMin, smokeCountMax);
   const warm = await runOnce(scenario, broker, core, countMin);
-  if (scenario.ratePinned !== undefined) return scenario.ratePinned * (seconds + 1);
   if (scenario.warmCount !== undefined && broker.metricsPort !== undefined) {
     await runOnce(scenario, broker, core, scenario.warmCount);
   }
   // A compiler that shares the one core with the broker takes seconds to finish.
-  const warmAtMs =
-    performance.now() + (broker.name === "mosquitto" || broker.name === "nats" ? 0 : warmMs);
+  const isOnNode = broker.name !== "mosquitto" && broker.name !== "nats";
+  const warmAtMs = performance.now() + (isOnNode ? (scenario.warmMs ?? warmMs) : 0);
   while (performance.now() < warmAtMs) await runOnce(scenario, broker, core, countMin);
+  if (scenario.ratePinned !== undefined) return scenario.ratePinned * (seconds + 1);
   if (scenario.countMax === countMin) return countMin;
   const field = scenario.countRate ?? scenario.rate;
   const middle = Math.max(countMin, Math.round((warm[scenario.name][field] * seconds) / 3));

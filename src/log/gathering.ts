@@ -46,12 +46,12 @@ export class Gathering {
   #bytesSum = 0;
   #underWayBytesSum = 0;
 
-  get #isOn(): boolean {
+  #isOn(): boolean {
     return this.#gain > gainMin;
   }
 
-  get #waits(): boolean {
-    return this.#rival === undefined ? this.#isOn : !this.#isOn;
+  #waits(): boolean {
+    return this.#rival === undefined ? this.#isOn() : !this.#isOn();
   }
 
   /** A flush is synced. Returns how many queued bytes the next one should wait for; 0: none. */
@@ -64,12 +64,14 @@ export class Gathering {
       this.#underWayBytesSum += underWayBytes;
       if (this.#isStretchOver()) this.#endStretch(nowMs - this.#sinceMs);
     }
-    return this.#waits && underWayBytes >= lightBytes ? Math.ceil(awaitedShare * underWayBytes) : 0;
+    return this.#waits() && underWayBytes >= lightBytes
+      ? Math.ceil(awaitedShare * underWayBytes)
+      : 0;
   }
 
   #isStretchOver(): boolean {
     if (this.#judgedCount === stretchFlushes - unjudgedFlushes) return true;
-    if (this.#rival === undefined || !this.#waits) return false;
+    if (this.#rival === undefined || !this.#waits()) return false;
     return pilesUp(this.#underWayBytesSum / this.#judgedCount, this.#rival);
   }
 
@@ -85,17 +87,17 @@ export class Gathering {
     const rival = this.#rival;
     this.#rival = undefined;
     if (rival !== undefined) {
-      if (this.#isOn) this.#judge(rival, stretch);
+      if (this.#isOn()) this.#judge(rival, stretch);
       else this.#judge(stretch, rival);
     } else if (stretch.underWayBytes < lightBytes) {
       this.#gain = 0;
-    } else if ((this.#isOn || stretch.hasParties) && this.#restedCount++ >= this.#restStretches) {
+    } else if ((this.#isOn() || stretch.hasParties) && this.#restedCount++ >= this.#restStretches) {
       this.#rival = stretch;
     }
   }
 
   #judge(on: Stretch, off: Stretch): void {
-    const wasOn = this.#isOn;
+    const wasOn = this.#isOn();
     const joins = off.hasParties && !pilesUp(on.underWayBytes, off);
     const gain = (on.bytesPerMs - off.bytesPerMs) / (Math.max(on.bytesPerMs, off.bytesPerMs) || 1);
     this.#gain = joins ? this.#gain + (gain - this.#gain) * trialWeight : 0;

@@ -26,6 +26,8 @@ function roomsOf(settings: Settings): unknown {
     sessions: sessionSettings(settings),
     broker: brokerSettings(settings),
     admin: adminSettings(settings),
+    // Of the launcher, which has no settings of its own (launcher.test.ts).
+    compactionNice: settings.store.compactionNice,
   };
 }
 
