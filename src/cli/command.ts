@@ -3,7 +3,7 @@
 
 import type { Readable } from "node:stream";
 import type { AdminFetch } from "../admin/client.ts";
-import type { Clock } from "../base/index.ts";
+import type { Clock, Logger } from "../base/index.ts";
 import { cliErrors } from "./errors.ts";
 
 export type OptionSpec = {
@@ -63,7 +63,7 @@ export type Io = {
   /** Where the node owns its process. */
   collectGarbage?: () => void;
   /** Likewise, before it opens a store: its compactions are to run so many steps nicer. */
-  lowerCompaction?: (steps: number) => void;
+  lowerCompaction?: (steps: number, components: { clock: Clock; logger: Logger }) => void;
   error(text: string): void;
   readonly signals: {
     on(signal: NodeJS.Signals, listener: () => void): unknown;

@@ -61,8 +61,7 @@ if (process.argv[2] === "start") {
   // Loaded now: by then clients that come back may have taken the last descriptor.
   const { collectGarbage, keepHeapRoom, stopPretenuring } = await import("./heap-room.ts");
   io.collectGarbage = collectGarbage;
-  const { lowerCompaction } = await import("./compaction-priority.ts");
-  io.lowerCompaction = (steps) => lowerCompaction(systemClock, steps);
+  io.lowerCompaction = (await import("./compaction-priority.ts")).lowerCompaction;
   if (!isHeapSet) {
     systemClock.schedule(1000, () => keepHeapRoom(systemClock));
     // What V8 decides at the first clients would stay.

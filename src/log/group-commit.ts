@@ -1,11 +1,11 @@
 // Writes the records queued by all shards, group by group: one write, one fdatasync.
 //
 // Invariants: at most one flush is written and not yet synced; `done` callbacks run in append order
-// after the sync; while one sync runs the next group collects, and for longer where that pays; a queued
+// after the sync; while one sync runs the next group collects, and longer where that pays; a queued
 // record stays in the queue until it is synced, so a write that found no space loses nothing and is
 // made again in a fresh segment under the same number, never twice at one place. The first EIO, and
 // any error of a sync, ends the log. What the segments are is left to segments.ts, which records
-// lie where to shard-index.ts.
+// lie where to shard-index.ts, whether waiting pays to gathering.ts.
 
 import {
   assert,
@@ -453,7 +453,7 @@ export class GroupCommit {
     const { gather, flushIntervalMs, flushBytesMax } = this.#settings;
     if (!gather || flushIntervalMs > 0 || this.#closing) return false;
     const nowMs = this.#components.clock.elapsedMs();
-    const bytes = this.#gathering.noteFlush(sizeBytes, this.#pendingBytes, nowMs);
+    const bytes = this.#gathering.noteFlush({ sizeBytes, tookMs }, this.#pendingBytes, nowMs);
     const bytesMax = Math.min(earlyStartBytes, flushBytesMax);
     if (bytes <= this.#pendingBytes || bytes > bytesMax) return false;
     this.#counters.gathers++;

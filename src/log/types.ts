@@ -55,7 +55,10 @@ export type LogSettings = {
   readonly flushIntervalMs: number;
   /** Delay before a flush when the log was idle. 0: the end of the turn. */
   readonly idleFlushIntervalMs: number;
-  /** A flush waits for the writers that the last has answered, where that is found to be faster. */
+  /**
+   * A flush waits for the writers that the last has answered, where that is found to be faster.
+   * REQUIRES: the clock runs, and something keeps the process alive, since its timers do not.
+   */
   readonly gather: boolean;
   /** An empty flush proves the last one synced after this long without appends. */
   readonly idleProofMs: number;
@@ -83,7 +86,7 @@ export const defaultLogSettings: LogSettings = {
   flushRecordsMax: 4096,
   flushIntervalMs: 0,
   idleFlushIntervalMs: 0,
-  gather: true,
+  gather: false,
   idleProofMs: 1000,
   onDamage: "quarantine",
   spareSegmentsMax: 4,

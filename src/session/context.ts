@@ -8,6 +8,7 @@ import type { InFlightTotal } from "./core/in-flight-total.ts";
 import type { RecentBodies } from "./core/kept-message.ts";
 import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
+import type { UnackedCopies } from "./core/unacked-copies.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
 import type { LargeSessions } from "./large-sessions.ts";
@@ -28,8 +29,7 @@ export type SessionContext = {
   readonly groups: Groups;
   readonly table: SessionTable;
   readonly memoryQueues: MemoryQueues;
-  /** With a total of their own: no session is ended for them. */
-  readonly unackedCopies: MemoryQueues;
+  readonly unackedCopies: UnackedCopies;
   readonly inFlightTotal: InFlightTotal;
   readonly bodies: RecentBodies;
   readonly largeSessions: LargeSessions;

@@ -13,6 +13,7 @@ import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
 import { eventOfResult } from "./core/plain-sender.ts";
+import { UnackedCopies } from "./core/unacked-copies.ts";
 
 export const quotaExceeded = 0x97;
 
@@ -38,7 +39,7 @@ export function createTotals({
 }: Pick<SessionContext, "settings" | "clock" | "counters">): Totals {
   return {
     memoryQueues: new MemoryQueues(settings),
-    unackedCopies: new MemoryQueues(settings),
+    unackedCopies: new UnackedCopies(settings, counters),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
   };

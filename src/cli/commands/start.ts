@@ -71,7 +71,7 @@ async function runNode(
 ): Promise<number> {
   const { logger, configuration } = components;
   io.outliveReader();
-  io.lowerCompaction?.(settings.store.compactionNice);
+  io.lowerCompaction?.(settings.store.compactionNice, { clock: io.clock, logger });
   const stopAsked = stopRequested(io, logger, () => configuration.onSignal());
   const started = await Promise.race([startNode(settings, components), stopAsked]);
   if (typeof started === "string") return endStart(started, logger, io);

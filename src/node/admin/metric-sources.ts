@@ -128,7 +128,7 @@ function brokerSources(broker: NonNullable<ReadyParts["broker"]>): MetricSource[
     ),
     gauge(
       "session_unacked_copies_bytes",
-      "what shared groups in memory keep of unacked messages; the same limit holds for it by itself",
+      "what shared groups in memory keep of unacked messages, up to mqtt.memoryQueueTotalBytesMax",
       () => broker.sessions.totals.unackedCopies.sizeBytes,
     ),
     gauge(

@@ -17,13 +17,13 @@ import type { Dealt } from "../core/dealt.ts";
 import { keepMessage } from "../core/kept-message.ts";
 import type { Outgoing } from "../core/outlet.ts";
 import { nowhere } from "../core/records.ts";
+import type { CopyOwner } from "../core/unacked-copies.ts";
 import type { Assignment } from "./assignments.ts";
 import { type DealOutcome, type GroupHost, GroupStore } from "./group-store.ts";
 import type { Member, MemberGroup } from "./member.ts";
 import { type NextReturned, Returned } from "./returned.ts";
 import type { StoredGroup } from "./stored-group.ts";
 import { type Candidate, MemberChoice } from "./strategy.ts";
-import { Unacked } from "./unacked.ts";
 
 /** A class: a literal with a getter of its own is kept as a dictionary, and slow to read. */
 class Connected implements Candidate {
@@ -49,7 +49,7 @@ export type GroupEvents = {
   readonly doubted: (group: SharedGroup) => void;
 };
 
-export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
+export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwner {
   /** The whole shared filter: a group publishes and subscribes as nobody. */
   readonly clientId: string;
   readonly takes = "dealt";
@@ -58,7 +58,6 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   readonly #choice: MemberChoice;
   readonly #events: GroupEvents | undefined;
   readonly #returned: Returned;
-  readonly #unacked: Unacked;
   readonly #connected = new SlimMap<Member, Connected>();
   /** The same by place; made anew for the first message behind a departure. */
   #places: Connected[] | undefined;
@@ -88,7 +87,6 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     this.#events = events;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, names.name, () => this.ready());
-    this.#unacked = new Unacked(context, (message, sent) => this.#liveReturned(message, sent));
   }
 
   get isDurable(): boolean {
@@ -277,7 +275,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
   }
 
   #dealLive(message: Ttv, sent: boolean): DealOutcome {
-    const dealt = this.#unacked.keep(message);
+    const dealt = this.#context.unackedCopies.keep(message, this);
     const outgoing = { message, source: nowhere, dup: sent, dealt };
     // Made before the group was durable: there is nothing that a stored session could bind.
     const outcome = this.#deal(outgoing, (member, { qos }) =>
@@ -379,7 +377,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost {
     if (member !== undefined) this.#doubt(member.clientId, assignment);
   }
 
-  #liveReturned(message: Ttv | undefined, sent: boolean): void {
+  copyReturned(message: Ttv | undefined, sent: boolean): void {
     if (message === undefined || this.#connected.size === 0) {
       this.#context.counters.groupMessagesDropped++;
       return;

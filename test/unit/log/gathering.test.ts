@@ -15,7 +15,7 @@ type Writers = {
 async function openBusyLog(settings: Partial<LogSettings> = {}) {
   const segmentBytes = 16 * 1024 * 1024;
   const harness = new LogHarness({
-    settings: { ...defaultLogSettings, segmentBytes, ...settings },
+    settings: { ...defaultLogSettings, gather: true, segmentBytes, ...settings },
   });
   const { clock, disk } = harness;
   const log = await harness.open();
@@ -86,7 +86,18 @@ test("writers that send at their own pace wait in fewer than one flush of a hund
   expect(gatheredShare).toBeLessThan(0.01);
 });
 
-test("waiting ends when such writers follow those with windows, and begins again", async () => {
+test("writers that send in bursts never wait", async () => {
+  const { harness, log, atOwnPace } = await openBusyLog();
+  for (let burst = 0; burst < 300; burst++) await atOwnPace(harness.random.between(5, 15));
+  expect(log.counters.flushes).toBeGreaterThan(900);
+  expect(log.counters.gathers).toBe(0);
+});
+
+test("a log by itself does not wait: its timer would let the process end with appends unanswered", () => {
+  expect(defaultLogSettings.gather).toBe(false);
+});
+
+test("waiting ends when writers at their own pace follow those with windows, and begins again", async () => {
   const { withWindows, atOwnPace } = await openBusyLog();
   expect((await withWindows(5000, quick)).gatheredShare).toBeGreaterThan(0.7);
   await atOwnPace(3000);

@@ -37,6 +37,8 @@ describe("the defaults of the key table are those of the rooms", () => {
   test("log", () => {
     expect(logSettings(settings, large)).toEqual({
       ...defaultLogSettings,
+      // A node has listeners, which keep its process alive meanwhile.
+      gather: true,
       recordBytesMax: 9 * 2 ** 20,
     });
   });

@@ -4,6 +4,7 @@ import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
 import type { SessionContext } from "../../../src/session/context.ts";
 import { MemoryQueues } from "../../../src/session/core/memory-queues.ts";
+import { UnackedCopies } from "../../../src/session/core/unacked-copies.ts";
 import { GroupRows } from "../../../src/session/dealing/group-rows.ts";
 import { LiveShare } from "../../../src/session/dealing/live-share.ts";
 import type { Member } from "../../../src/session/groups/member.ts";
@@ -18,7 +19,7 @@ function createNode() {
   const store = { state: () => ({ barrier, get: async () => undefined }) };
   const settings = { ...sessionSettingsDefault, memoryQueueTotalBytesMax: 100_000 };
   const [memoryQueues, counters] = [new MemoryQueues(settings), createSessionCounters()];
-  const totals = { memoryQueues, unackedCopies: new MemoryQueues(settings) };
+  const totals = { memoryQueues, unackedCopies: new UnackedCopies(settings, counters) };
   const context = { store, clock, settings, ...totals, counters, live: new FanOut() };
   const dealt: string[] = [];
   const deal: Member["deal"] = ({ message }) => {

@@ -294,20 +294,20 @@ describe("what members of groups in memory have not acked", () => {
     expect(counters.groupCopiesDropped).toBeGreaterThanOrEqual(20);
   });
 
-  test("is let go by the largest group, oldest first, and counted as dropped when its member leaves", async () => {
+  test("is let go oldest first, of whichever group, and counts as dropped when its member leaves", async () => {
     const world = await World.start({ settings });
-    const [modest, hog] = [await member(world, "modest", "m"), await member(world, "hog", "h")];
-    await world.publish("p", "m", "small");
+    const [stalled, busy] = [await member(world, "stalled", "s"), await member(world, "busy", "b")];
+    await world.publish("p", "s", "small");
     for (let n = 1; n <= 12; n++) {
-      await world.publish("p", "h", `${n}:${large}`);
-      if (n === 3) hog.puback(2);
+      await world.publish("p", "b", `${n}:${large}`);
+      if (n === 3) busy.puback(2);
     }
-    const [first, second] = [await member(world, "a", "m"), await member(world, "b", "h")];
-    await Promise.all([modest.drop(), hog.drop()]);
+    const [first, second] = [await member(world, "first", "s"), await member(world, "second", "b")];
+    await Promise.all([stalled.drop(), busy.drop()]);
     await world.advance(1);
-    expect(first.take().join()).toContain("small");
+    expect(first.take()).toEqual([]);
     const numbers = second.take().map((line) => Number(/(\d+):x/.exec(line)?.[1]));
-    expect(numbers).toEqual([6, 7, 8, 9, 10, 11, 12]);
+    expect(numbers).toEqual([5, 6, 7, 8, 9, 10, 11, 12]);
     expect(world.sessions.counters.groupMessagesDropped).toBe(4);
   });
 

@@ -1,35 +1,42 @@
-// Messages of a shared group that are not stored and that members have not acked yet. The group keeps
-// a copy of each, to deal it again should its member leave.
+// Messages that shared groups have dealt, that are not stored and not acked yet. A copy of each is
+// kept, to deal it again should its member leave.
 //
-// Keeps: the copies of all groups share one limit. Above it the largest group lets go of its oldest,
-// which nobody notices unless that member then leaves (docs/decisions/181-unacked-copies.md).
+// Keeps: the copies of all groups share one limit. Above it the oldest are let go, which nobody
+// notices unless their members then leave (docs/decisions/181-unacked-copies.md).
 
 import type { Ttv } from "../../store/index.ts";
-import type { SessionContext } from "../context.ts";
-import type { Dealt } from "../core/dealt.ts";
-import { keepMessage } from "../core/kept-message.ts";
-import { QueueAccount } from "../core/memory-queues.ts";
+import type { Dealt } from "./dealt.ts";
+import { keepMessage } from "./kept-message.ts";
+import { type MemoryQueueLimits, MemoryQueues, QueueAccount } from "./memory-queues.ts";
 
-/** `message`: undefined where it was let go. */
-type Back = (message: Ttv | undefined, sent: boolean) => void;
+export interface CopyOwner {
+  /** Its member has left. `message`: undefined where the copy was let go. */
+  copyReturned(message: Ttv | undefined, sent: boolean): void;
+}
 
-export class Unacked {
-  readonly back: Back;
+/** Of a node. */
+export class UnackedCopies {
+  /** Not that of the queues: no session is ended for them. */
+  readonly #total: MemoryQueues;
   readonly #account: QueueAccount;
   #oldest: Copy | undefined;
   #newest: Copy | undefined;
 
-  constructor({ unackedCopies, counters }: SessionContext, back: Back) {
-    this.back = back;
-    this.#account = new QueueAccount(unackedCopies, () => {
+  constructor(limits: MemoryQueueLimits, counters: { groupCopiesDropped: number }) {
+    this.#total = new MemoryQueues(limits);
+    this.#account = new QueueAccount(this.#total, () => {
       counters.groupCopiesDropped++;
       this.release(this.#oldest as Copy);
     });
   }
 
+  get sizeBytes(): number {
+    return this.#total.sizeBytes;
+  }
+
   /** It counts until it is done, or back. Of QoS 0 nothing is kept. */
-  keep(message: Ttv): Dealt {
-    const copy = new Copy(this);
+  keep(message: Ttv, owner: CopyOwner): Dealt {
+    const copy = new Copy(this, owner);
     if (message.qos === 0) return copy;
     copy.message = keepMessage(message);
     this.#account.add(copy.message);
@@ -38,6 +45,11 @@ export class Unacked {
     else this.#newest.newer = copy;
     this.#newest = copy;
     return copy;
+  }
+
+  /** For when a member has taken one. */
+  relieve(): void {
+    this.#total.relieve();
   }
 
   /** Returns what it still had. */
@@ -57,13 +69,15 @@ export class Unacked {
 /** A link of a list: members ack in any order. */
 class Copy implements Dealt {
   readonly waitsForGroup = false;
-  readonly #all: Unacked;
+  readonly #all: UnackedCopies;
+  readonly #owner: CopyOwner;
   message: Ttv | undefined;
   older: Copy | undefined;
   newer: Copy | undefined;
 
-  constructor(all: Unacked) {
+  constructor(all: UnackedCopies, owner: CopyOwner) {
     this.#all = all;
+    this.#owner = owner;
   }
 
   done(): void {
@@ -76,7 +90,7 @@ class Copy implements Dealt {
   }
 
   back(sent: boolean): void {
-    this.#all.back(this.#all.release(this), sent);
+    this.#owner.copyReturned(this.#all.release(this), sent);
   }
 
   unsure(): void {
