@@ -132,7 +132,9 @@ async function countFor(scenario, broker, core) {
 }
 
 function report(scenario, broker, place, found, profile) {
-  const middle = median(found, scenario.rate);
+  // At a set rate all runs have the same, and the median by it would be any of them.
+  const timed = scenario.ratePinned && found.map((one) => ({ ...one, p99: one.latency_us.p99 }));
+  const middle = timed ? median(timed, "p99") : median(found, scenario.rate);
   const wrong = wrongRuns.filter((run) => run.scenario === scenario && run.broker === broker);
   const faults = faultsOf(isFlagstone(broker) ? wrong : found);
   const handled = handledBy(middle);
@@ -144,6 +146,7 @@ function report(scenario, broker, place, found, profile) {
     place,
     rate: middle[scenario.rate],
     rates: found.map((one) => one[scenario.rate]),
+    p99sUs: timed?.map(({ p99 }) => p99),
     cpuUs: each(middle.broker_cpu_s * 1e6),
     writtenBytes: each(middle.writtenBytes, 0),
     diskFlushes: middle.flushes,
