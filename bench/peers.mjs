@@ -133,7 +133,8 @@ async function countFor(scenario, broker, core) {
 
 function report(scenario, broker, place, found, profile) {
   // At a set rate all runs have the same, and the median by it would be any of them.
-  const timed = scenario.ratePinned && found.map((one) => ({ ...one, p99: one.latency_us.p99 }));
+  // A smoke run ends before latencies are taken.
+  const timed = scenario.ratePinned && found.map((one) => ({ ...one, p99: one.latency_us?.p99 }));
   const middle = timed ? median(timed, "p99") : median(found, scenario.rate);
   const wrong = wrongRuns.filter((run) => run.scenario === scenario && run.broker === broker);
   const faults = faultsOf(isFlagstone(broker) ? wrong : found);
