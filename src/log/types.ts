@@ -51,7 +51,7 @@ export type LogSettings = {
   /** Cap of one flush; a larger record makes a flush of its own. */
   readonly flushBytesMax: number;
   readonly flushRecordsMax: number;
-  /** Delay before a flush that has something to write. 0: the sync under way is the timer. */
+  /** Delay before a flush that has something to write. 0: the sync under way, and `gather`. */
   readonly flushIntervalMs: number;
   /** Delay before a flush when the log was idle. 0: the end of the turn. */
   readonly idleFlushIntervalMs: number;

@@ -26,7 +26,7 @@ export const log = group("The write-ahead log that makes acked messages durable.
     max: 65_536,
   }),
   flushIntervalMs: duration({
-    doc: "Delay before a flush while the log is busy. The sync under way is the natural timer.",
+    doc: "Delay before a flush while the log is busy. Any delay takes the place of log.gather.",
     reload: "restart",
     fallback: "0",
     min: 0,
