@@ -108,10 +108,13 @@ test("waiting ends when writers at their own pace follow those with windows, and
 
 test("a light load never waits, and what was learned before it does not outlast it", async () => {
   const { withWindows } = await openBusyLog();
-  await withWindows(3000, quick);
-  const light = await withWindows(1000, { count: 3, workMs: 0.05, sizeBytes: 100 });
-  expect(light.gatheredShare).toBe(0);
-  expect((await withWindows(20, quick)).gatheredShare).toBe(0);
+  // More than once: a trial that meets the light load ends the waiting too.
+  for (const busyMs of [3000, 3200, 3400]) {
+    await withWindows(busyMs, quick);
+    const light = await withWindows(1000, { count: 3, workMs: 0.05, sizeBytes: 100 });
+    expect(light.gatheredShare).toBe(0);
+    expect((await withWindows(20, quick)).gatheredShare).toBe(0);
+  }
 });
 
 test("a lone writer never waits, and soon no more behind others that did", async () => {
