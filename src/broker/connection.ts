@@ -49,7 +49,7 @@ import { openDurableInbox } from "./qos2-inbox.ts";
 import { Reading } from "./reading.ts";
 import type { ReadingOwner } from "./reading-parts.ts";
 import { connectReason } from "./refusals.ts";
-import { ClientLink } from "./session-link.ts";
+import { ClientLink, type LinkOwner } from "./session-link.ts";
 import { type AckPacket, ConnectionTap } from "./tap.ts";
 import { waitFor } from "./waiting.ts";
 import { ConnectionOutput } from "./write-path.ts";
@@ -69,6 +69,7 @@ export class ClientConnection
     ServerEvents,
     AnsweredClient,
     HookedConnection,
+    LinkOwner,
     LoginOwner,
     ReadingOwner
 {
@@ -107,9 +108,8 @@ export class ClientConnection
     this.#transport = transport;
     this.remote = transport.remote;
     this.#tap = new ConnectionTap(parts.tap, this);
-    this.#output = new ConnectionOutput(turn, transport, settings.outboundBufferBytesMax, () =>
-      this.#onRoom(),
-    );
+    const onRoom = this.#onRoom.bind(this);
+    this.#output = new ConnectionOutput(turn, transport, settings.outboundBufferBytesMax, onRoom);
     const nowMs = clock.elapsedMs();
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
@@ -333,18 +333,8 @@ export class ClientConnection
     const [core, output, parts] = [this.#core, this.#output, this.#parts];
     const { rights, clock, counters, sessions, path, settings } = parts;
     const device = deviceProfileOf(settings.devices, this.client.clientId);
-    const paced = (waitMs: number) => this.#pace(waitMs);
-    const own = new ClientLink({
-      core,
-      output,
-      owner: this,
-      rights,
-      clock,
-      counters,
-      device,
-      paced,
-      tap: this.#tap,
-    });
+    const tap = this.#tap;
+    const own = new ClientLink({ core, output, owner: this, rights, clock, counters, device, tap });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
     const hearing = parts.hearings.hearOut(request);
@@ -575,7 +565,7 @@ export class ClientConnection
   // -------------------------------------------------------------- pace, room and time
 
   /** One wait at a time: a session that is told "full" asks for no more until then. */
-  #pace(waitMs: number): void {
+  paced(waitMs: number): void {
     if (this.#isPaced) return;
     this.#isPaced = true;
     this.#timers.after(waitMs, () => {

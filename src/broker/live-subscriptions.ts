@@ -21,7 +21,6 @@ export type LiveMatch = {
 };
 
 type Entry = { readonly target: LiveTarget; readonly subscription: Subscription };
-type Held = { readonly filter: TopicFilter; readonly entry: Entry };
 
 /** So many with the same filter are a crowd. */
 export const crowdMin = 16;
@@ -31,7 +30,7 @@ export class LiveTrie implements LiveSubscriptions {
   /** Their sizes, apart from the others: what is stored mostly needs no match with those. */
   readonly #crowds: CachedTrie<number, { readonly size: number }>;
   readonly #trie: CachedTrie<Entry, readonly LiveMatch[]>;
-  readonly #targets = new Map<LiveTarget, SlimMap<string, Held>>();
+  readonly #targets = new Map<LiveTarget, SlimMap<string, Entry>>();
   #storedTakers = 0;
 
   constructor(topicCacheMax: number, counters?: CachedTrieCounters) {
@@ -76,11 +75,11 @@ export class LiveTrie implements LiveSubscriptions {
     }
     const before = held.get(subscription.filter);
     if (before !== undefined) this.#takeOut(before);
-    const filter = before?.filter ?? parseTopicFilter(subscription.filter, topicLimitsWidest);
+    const filter = filterOf(subscription);
     const entry = { target, subscription };
     this.#trie.add(filter, entry);
     this.#resize(filter, 1);
-    held.set(subscription.filter, { filter, entry });
+    held.set(subscription.filter, entry);
     return before === undefined;
   }
 
@@ -109,7 +108,8 @@ export class LiveTrie implements LiveSubscriptions {
     return this.#trie.match(topic);
   }
 
-  #takeOut({ filter, entry }: Held): void {
+  #takeOut(entry: Entry): void {
+    const filter = filterOf(entry.subscription);
     this.#trie.remove(filter, entry);
     this.#resize(filter, -1);
   }
@@ -124,6 +124,11 @@ export class LiveTrie implements LiveSubscriptions {
     this.#targets.delete(target);
     if (target.takes !== "unstored") this.#storedTakers--;
   }
+}
+
+/** Not kept: its words would weigh more than all else of an entry. */
+function filterOf({ filter }: Subscription): TopicFilter {
+  return parseTopicFilter(filter, topicLimitsWidest);
 }
 
 const add = (one: number, other: number): number => one + other;

@@ -31,19 +31,24 @@ import type { Refusal } from "./outbound-total.ts";
 import type { ConnectionTap } from "./tap.ts";
 import type { ConnectionOutput } from "./write-path.ts";
 
+export interface LinkOwner {
+  /** Its rights may change with a new login. */
+  readonly client: Client;
+  readonly isDurable: boolean;
+  /** Its session is to hear when the pace has room again. */
+  paced(waitMs: number): void;
+}
+
 export type LinkParts = {
   readonly core: ServerConnection;
   readonly output: ConnectionOutput;
-  /** Its rights may change with a new login. */
-  readonly owner: { readonly client: Client; readonly isDurable: boolean };
+  readonly owner: LinkOwner;
   readonly rights: Rights;
   readonly clock: Clock;
   readonly counters: BrokerCounters;
   /** Of a client that takes less than it can say. */
   readonly device: DeviceProfile | undefined;
   readonly tap: Pick<ConnectionTap, "deliver" | "isWatched">;
-  /** Calls back when the pace has room again. */
-  readonly paced: (waitMs: number) => void;
 };
 
 /** Scratch of one call. */
@@ -219,11 +224,11 @@ export class ClientLink implements SessionLink {
 
   #keepsPace(): boolean {
     if (this.#pace === undefined) return true;
-    const { clock, counters, paced } = this.#parts;
+    const { clock, counters, owner } = this.#parts;
     const nowMs = clock.elapsedMs();
     if (this.#pace.take(nowMs)) return true;
     counters.deliveriesPaced++;
-    paced(this.#pace.waitMs(nowMs));
+    owner.paced(this.#pace.waitMs(nowMs));
     return false;
   }
 

@@ -212,7 +212,7 @@ export class ConnectionOutput implements Holder {
     this.#transport = transport;
     this.#bytesMax = bytesMax;
     this.#onRoom = onRoom;
-    this.buffer = new OutputBuffer(turn.pool, () => turn.add(this));
+    this.buffer = new OutputBuffer(turn.pool, turn.add.bind(turn, this));
   }
 
   get remote(): string {

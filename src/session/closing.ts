@@ -255,7 +255,7 @@ export class Closing {
       writes.push({ key: keys.claim, value });
     }
     // Last, as in a claim: what it is guarded by.
-    writes.push({ key: keys.closed, value: encodeClosed({ ...close, dueUs: nextUs }) });
+    writes.push({ key: keys.closed, value: encodeClosed({ dueUs: nextUs, ...close }) });
     await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored) }));
     context.table.closed(clientId, state);
     armed(clientId, nextUs);

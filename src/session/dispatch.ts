@@ -9,7 +9,7 @@
 // - What is not stored does not overtake what is, of the same publisher, topic and QoS.
 // - Nothing is taken before `open` and after `stop`.
 
-import { type Clock, SlimSet } from "../base/index.ts";
+import type { Clock } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -75,7 +75,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   readonly #pumps: Pump;
   readonly #cursor: Map<number, number>;
   /** Records above the stored cursor, as "shard:time": dispatched already. */
-  readonly #recovered = new SlimSet<string>();
+  #recovered: Set<string> | undefined;
   /** Their entries, until the cursor is written behind them: nothing else says that they were. */
   #held: Map<InFlight, TtvRef> | undefined;
   /** The same for retained messages at QoS 2, until the position of their job is. */
@@ -100,7 +100,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   constructor(context: SessionContext, parts: DispatchParts, from: CursorRecord) {
     this.#context = context;
     this.#parts = parts;
-    this.#pumps = new Pump(context.clock, () => this.#pumpOnce());
+    this.#pumps = new Pump(context.clock, this.#pumpOnce.bind(this));
     this.#cursor = new Map(from.positions);
     this.#dropped = from.dropped;
     const hasLimit = context.settings.backlogMax < Number.POSITIVE_INFINITY;
@@ -162,6 +162,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** In flight, from a record: what lies above the cursor was dispatched before an unclean end. */
   restored(entry: InFlight, ref: TtvRef): void {
     if (ref.timeUs <= (this.#cursor.get(ref.shard) ?? 0)) return;
+    this.#recovered ??= new Set();
     this.#recovered.add(`${ref.shard}:${ref.timeUs}`);
     this.#held ??= new Map();
     this.#held.set(entry, ref);
@@ -263,7 +264,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** What goes alike and below QoS 2, at once; all else, and what needs a second look, one by one. */
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, outbound, jobs, reservation } = this.#parts;
-    if (this.#state === "stopped" || this.#recovered.size > 0 || !jobs.isIdle) return 0;
+    if (this.#state === "stopped" || this.#recovered?.size || !jobs.isIdle) return 0;
     if (run.retain || hasAnyExpired(run, this.#context.clock)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
     const choice = chooseDelivery(
@@ -335,7 +336,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #take(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { host, jobs, outbound, reservation } = this.#parts;
     const { shard, generation, stream, timeUs } = ttv.ref;
-    if (this.#recovered.size > 0 && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
+    if (this.#recovered?.size && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
       this.#passedForGood = true;
       return this.#pass(matches);
     }
@@ -560,14 +561,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
       positions: new Map(this.#cursor),
       until,
       isInFlight: ({ shard, timeUs }: TtvRef) =>
-        this.#recovered.size > 0 && this.#recovered.has(`${shard}:${timeUs}`),
+        this.#recovered?.has(`${shard}:${timeUs}`) === true,
     };
     this.#trim = new BacklogTrim(this.#context, backlog, ({ positions, dropped, missed }) => {
       this.#trim = undefined;
       this.#trimUntil = undefined;
       for (const [shard, timeUs] of positions) this.#cursor.set(shard, timeUs);
       for (const { shard, timeUs } of this.#held?.values() ?? []) {
-        if (timeUs <= (positions.get(shard) ?? 0)) this.#recovered.delete(`${shard}:${timeUs}`);
+        if (timeUs <= (positions.get(shard) ?? 0)) this.#recovered?.delete(`${shard}:${timeUs}`);
       }
       for (const report of missed) this.missed(report);
       if (dropped > 0) this.#lost(dropped);

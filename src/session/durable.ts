@@ -76,6 +76,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly durable = true;
   readonly takes = "unstored";
   readonly claim: PublisherClaim;
+  readonly keys: SessionKeys;
   readonly expiryS: number;
   readonly user: string | undefined;
   readonly will: Will | undefined;
@@ -83,7 +84,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   readonly #context: SessionContext;
   readonly #checkpointer: Checkpointer;
   /** All else that was read is let go. */
-  readonly #stored: Pick<StoredSession, "keys" | "claim" | "epoch" | "incarnation">;
+  readonly #storedClaim: ClaimRecord;
   readonly #link: SessionLink;
   readonly #reservation: Reservation;
   readonly #outbound: Outbound;
@@ -106,8 +107,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   ) {
     const { stored, reservation } = claimed;
     this.#context = context;
-    const { keys, claim, epoch, incarnation } = stored;
-    this.#stored = { keys, claim, epoch, incarnation };
+    this.keys = stored.keys;
+    this.#storedClaim = stored.claim;
     this.#link = link;
     this.#detach = detach;
     this.clientId = stored.claim.clientId;
@@ -128,15 +129,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   get epoch(): number {
-    return this.#stored.epoch;
+    return this.claim.ownerEpoch;
   }
 
   get isStopped(): boolean {
     return this.#stopped;
-  }
-
-  get keys(): SessionKeys {
-    return this.#stored.keys;
   }
 
   /** Messages wait that were not sent yet. */
@@ -190,7 +187,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   /** As it stands in the store, the incarnation spelled out. */
   get claimRecord(): ClaimRecord {
-    return { ...this.#stored.claim, incarnation: this.#stored.incarnation };
+    return { ...this.#storedClaim, incarnation: this.claim.incarnation };
   }
 
   /** Its last state is not waited for any more and must not be written. */
@@ -361,7 +358,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const ids = this.#reservation.wanted ? this.#renewal(cursor.positions) : undefined;
     const writes = this.#writesOf({ changes, jobs, ids, cursor });
     const settle: Settle = (error) => this.#settle(error, { changes, jobs, ids });
-    return { settle, ...guarded(this.#stored.keys, this.epoch, writes) };
+    return { settle, ...guarded(this.keys, this.epoch, writes) };
   }
 
   #writesOf(changed: ChangedState): MapWrite[] {

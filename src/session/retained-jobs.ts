@@ -65,10 +65,10 @@ export class RetainedJobs {
   readonly #host: JobHost;
   readonly #jobs = new SlimMap<string, Job>();
   /** Those of filters with wildcards. */
-  readonly #wide = new SlimSet<Job>();
+  #wide: SlimSet<Job> | undefined;
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
-  readonly #recovered = new SlimSet<string>();
+  #recovered: Set<string> | undefined;
   /** False: no job is active, and a request of many filters does not go through all for each. */
   #mayHaveActive = false;
   /** False: no job has noted a topic as "unknown". */
@@ -175,7 +175,9 @@ export class RetainedJobs {
   }
 
   restoreInFlight({ timeUs, topic }: RetainedRef): void {
-    if (this.#jobs.size > 0) this.#recovered.add(`${timeUs}:${topic}`);
+    if (this.isIdle) return;
+    this.#recovered ??= new Set();
+    this.#recovered.add(`${timeUs}:${topic}`);
   }
 
   /** It was replaced before its client had it. What stands now is owed, unless that comes live. */
@@ -232,7 +234,7 @@ export class RetainedJobs {
     if (!retain || this.isIdle) return;
     const own = this.#jobs.get(topic);
     if (own !== undefined) this.#note(own, topic, place);
-    if (this.#wide.size === 0) return;
+    if (!this.#wide?.size) return;
     const words = splitTopic(topic);
     for (const job of this.#wide.values()) {
       if (filterTextMatches(job.filter, words)) this.#note(job, topic, place);
@@ -365,14 +367,16 @@ export class RetainedJobs {
 
   #add(job: Job): void {
     this.#jobs.set(job.filter, job);
-    if (hasWildcard(job.filter)) this.#wide.add(job);
+    if (!hasWildcard(job.filter)) return;
+    this.#wide ??= new SlimSet();
+    this.#wide.add(job);
   }
 
   #delete(filter: string): boolean {
     const job = this.#jobs.get(filter);
     if (job === undefined) return false;
     job.release?.();
-    this.#wide.delete(job);
+    this.#wide?.delete(job);
     this.#noteCount -= job.sentLive.size;
     return this.#jobs.delete(filter);
   }
@@ -481,7 +485,8 @@ export class RetainedJobs {
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
     const { message } = entry;
     if (isExpired(message, this.#context.clock.wallUs())) return true;
-    if (job.isRestored && this.#recovered.delete(`${message.timeUs}:${message.topic}`)) return true;
+    if (job.isRestored && this.#recovered?.delete(`${message.timeUs}:${message.topic}`))
+      return true;
     return comesLive(job, entry, subscription);
   }
 }

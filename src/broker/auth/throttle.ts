@@ -140,7 +140,7 @@ export class ThrottledAuth implements AuthPort {
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
     const isHeld = (): boolean => this.#throttle.isHeld(request);
     if (isHeld()) return held;
-    const verdict = this.#inner.authenticate({ ...request, isHeld });
+    const verdict = this.#inner.authenticate({ isHeld, ...request });
     if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
     // Guesses that came together have all passed the look above.
     return verdict.then((found) => (isHeld() ? held : this.#noted(request, found)));

@@ -52,8 +52,7 @@ export class PlainSender {
   #firstNumber = 0;
 
   /** By a message, plain or not. */
-  readonly inUse: InUse = (firstId, count) =>
-    this.#sent.hasAny(firstId, count) || this.#parts.table.hasAny(firstId, count);
+  readonly inUse: InUse = this.#hasAny.bind(this);
 
   constructor(parts: PlainParts) {
     this.#parts = parts;
@@ -66,6 +65,10 @@ export class PlainSender {
 
   has(packetId: number): boolean {
     return this.#sent.has(packetId);
+  }
+
+  #hasAny(firstId: number, count: number): boolean {
+    return this.#sent.hasAny(firstId, count) || this.#parts.table.hasAny(firstId, count);
   }
 
   // -------------------------------------------------------------- out

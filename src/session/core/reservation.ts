@@ -32,7 +32,7 @@ export type Horizon = { readonly tail: Times; readonly wallUs: number };
 
 export class Reservation {
   readonly ids: PacketIds;
-  readonly #settings: ReservationSettings;
+  readonly #sentAheadUs: number;
   readonly #size: number;
   /** Durable: a message at or below may be sent. */
   #sentUntil = noTimes;
@@ -45,7 +45,7 @@ export class Reservation {
   #renewing = false;
 
   constructor(settings: ReservationSettings, stored: IdsRecord | undefined) {
-    this.#settings = settings;
+    this.#sentAheadUs = settings.sentAheadUs;
     this.#size = reservedIds(settings.windowMax);
     const last = stored ?? newIds;
     const start = last.exact ? last.next : last.reservedEnd;
@@ -70,7 +70,7 @@ export class Reservation {
       this.#want(true);
       return false;
     }
-    if (until - timeUs < this.#settings.sentAheadUs / 2) this.#want(false);
+    if (until - timeUs < this.#sentAheadUs / 2) this.#want(false);
     return true;
   }
 
@@ -114,7 +114,7 @@ export class Reservation {
     const sentUntil = new Map<number, number>();
     for (const [shard, timeUs] of at.tail) {
       // The next commit time is hardly below the wall clock: an idle shard's tail is long past.
-      const ahead = Math.max(timeUs, at.wallUs) + this.#settings.sentAheadUs;
+      const ahead = Math.max(timeUs, at.wallUs) + this.#sentAheadUs;
       sentUntil.set(shard, Math.max(ahead, this.#sentUntil.get(shard) ?? 0));
     }
     const next = this.ids.next;

@@ -35,6 +35,11 @@ export class FilterUse {
     this.entry = table.addUse(filter.filter, filter.start, this);
   }
 
+  /** Another use of the same text would be no different. */
+  is({ start, context }: SubscriberFilter): boolean {
+    return start === this.#start && context === this.context;
+  }
+
   /** When something matched last. */
   lastMatchUs(ordinal: number): number {
     return this.#table.lastMatchOf(this.entry, ordinal);

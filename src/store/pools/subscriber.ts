@@ -150,9 +150,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
 
   positions(): Map<ShardNumber, number> {
     const positions = new Map<ShardNumber, number>();
-    for (const reader of this.#readers) {
-      positions.set(reader.source.number, this.#positionOf(reader));
-    }
+    for (const one of this.#readers) positions.set(one.source.number, this.#positionOf(one));
     return this.#parts.identity()?.mark(positions) ?? positions;
   }
 
@@ -232,6 +230,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     if (this.#closed) return;
     this.#parts.identity()?.check([filter.start]);
     const replaced = this.#uses.get(filter.filter);
+    if (replaced?.is(filter)) return this.wake();
     this.#addUse(filter);
     // After the new use was added, so that the shared entry keeps what it knows.
     if (replaced !== undefined) this.#removeUse(replaced);

@@ -122,8 +122,13 @@ test("a filter that begins behind a backlog comes and goes without a new cursor"
   subscriber.removeFilter("gone");
   await take(1);
   expect(closing).not.toHaveBeenCalled();
-  set("early", new Map());
-  await take(2);
+  const beginning = new Map();
+  set("early", beginning);
+  await take(1);
+  closing.mockClear();
+  set("early", beginning);
+  expect(closing, "set again as it is").not.toHaveBeenCalled();
+  await take(1);
   // The new one begins at the tail, but the old one has gone.
   set("d/#");
   await take(9);
