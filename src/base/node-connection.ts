@@ -12,7 +12,7 @@ import {
   networkErrors,
   type PeerCertificate,
 } from "./network.ts";
-import { depart } from "./node-departures.ts";
+import { closeSocketInTurn, depart } from "./node-departures.ts";
 
 export type Accept = (connection: ByteConnection) => ConnectionHandlers;
 
@@ -43,6 +43,7 @@ export class NodeConnection implements ByteConnection {
     this.#handlers = handlers;
     const socket = this.#socket;
     readBeforeReset(socket);
+    closeSocketInTurn(socket);
     socket.on("data", (bytes: Buffer) => {
       if (!socket.destroyed) handlers.onData(bytes);
     });

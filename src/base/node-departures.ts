@@ -5,6 +5,7 @@
 // Keeps: each end is served once, in the order they came. A connection waits in a line once at most.
 // Like the loop, each line is one for the process.
 
+import net from "node:net";
 import { systemClock } from "./clock.ts";
 import { Queue } from "./queue.ts";
 
@@ -15,8 +16,36 @@ export const departuresMsMax = 5;
 
 /** Calls `end`, which tells a connection's handlers, at once, unless this turn has had its share. */
 export const depart = createLine();
-/** The same for closing a bare handle, which is done only later in the turn, and departs then. */
+/** The same for closing a socket or a bare handle, which is done only later in the turn, and departs then. */
 export const closeInTurn = createLine();
+
+/** The socket hears in its turn that its reads have ended or failed: Node would close it at once. */
+export function closeSocketInTurn(socket: net.Socket): void {
+  socket.push = pushInTurn;
+  socket._destroy = destroyInTurn;
+}
+
+const { push, _destroy: destroy } = net.Socket.prototype;
+
+function pushInTurn(this: net.Socket, chunk: unknown, encoding?: BufferEncoding): boolean {
+  if (chunk !== null) return push.call(this, chunk, encoding);
+  endInTurn(this);
+  return false;
+}
+
+function endInTurn(socket: net.Socket): void {
+  closeInTurn(() => {
+    push.call(socket, null);
+    // A paused one tells of its end only when it is asked.
+    socket.read(0);
+  });
+}
+
+function destroyInTurn(this: net.Socket, ...[error, done]: Parameters<typeof destroy>): void {
+  const close = (): void => destroy.call(this, error, done);
+  if ((error as NodeJS.ErrnoException | null)?.syscall === "read") closeInTurn(close);
+  else close();
+}
 
 function createLine(): (end: () => void) => void {
   const waiting = new Queue<() => void>();

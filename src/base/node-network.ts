@@ -73,7 +73,7 @@ function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
   return new Promise((resolve, reject) => {
     const options = { noDelay: true, keepAlive: true, keepAliveInitialDelay: probeAfterMs };
     const server = net.createServer(options, (socket) => {
-      noteAccept(door.paceMs);
+      if (!door.isBehind) noteAccept(door.paceMs);
       door.open(socket);
     });
     server.once("error", reject);
@@ -120,6 +120,11 @@ class Door {
   /** Nothing stands between the socket and MQTT. */
   get isPlain(): boolean {
     return this.#proxy === undefined && this.#tls === undefined && this.#webSocket === undefined;
+  }
+
+  /** More accepts would only wait here, where their time runs, and not in the system's queue. */
+  get isBehind(): boolean {
+    return this.#tls?.isBehind === true;
   }
 
   get paceMs(): number {

@@ -8,6 +8,7 @@ import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
+import { Hellos } from "./node-tls-hellos.ts";
 import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
@@ -29,6 +30,7 @@ export class TlsDoor {
   readonly #waiting = new Map<string, Handshake>();
   readonly #bySocket = new WeakMap<object, Handshake>();
   readonly #strangers = new Strangers();
+  readonly #hellos = new Hellos();
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -64,7 +66,17 @@ export class TlsDoor {
     });
   }
 
+  /** Handshakes wait for their turn. */
+  get isBehind(): boolean {
+    return this.#hellos.isBehind;
+  }
+
+  /** One that ends before its turn has come is told nothing. */
   handle(socket: net.Socket, handshake: Handshake): void {
+    this.#hellos.add(socket, () => this.#begin(socket, handshake));
+  }
+
+  #begin(socket: net.Socket, handshake: Handshake): void {
     const key = endsOf(socket);
     this.#waiting.set(key, handshake);
     this.#bySocket.set(socket, handshake);

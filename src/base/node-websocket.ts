@@ -17,7 +17,7 @@ import {
   type WebSocketRules,
 } from "./network.ts";
 import { errnoOf, isPlain, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
-import { depart } from "./node-departures.ts";
+import { closeSocketInTurn, depart } from "./node-departures.ts";
 
 export type Upgrade = {
   done(connection: Served): void;
@@ -99,6 +99,7 @@ export class WebSocketDoor {
 
   handle(socket: net.Socket, waiting: Waiting): void {
     readBeforeReset(socket);
+    closeSocketInTurn(socket);
     this.#waiting.set(socket, waiting);
     this.#http.emit("connection", socket);
     // Node's parser gets one head: it would answer hundreds of requests in one read.

@@ -2,13 +2,17 @@
 //
 // Invariant: a deadline is judged behind the reading of what has arrived. When a turn of the event loop
 // took long, timers come first and bytes second; a peer must not pay for that. Nor for the time
-// that this reading takes: it is judged as of the moment before.
+// that this reading takes: it is judged as of the moment before. Where a network has gone silent under
+// a fleet, thousands pass at once: those are judged in turns, and who is heard before that stays.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { ServerConnection } from "../mqtt/index.ts";
+import type { DisconnectLine } from "./disconnect-line.ts";
+
+type Shared = { readonly clock: Clock; readonly disconnects: DisconnectLine };
 
 export class ConnectionTimers {
-  readonly #clock: Clock;
+  readonly #shared: Shared;
   readonly #core: ServerConnection;
   #waits: Set<Cancel> | undefined;
   #isStopped = false;
@@ -16,8 +20,8 @@ export class ConnectionTimers {
   #cancelAlarm: Cancel | undefined;
   #alarmMs = 0;
 
-  constructor(clock: Clock, core: ServerConnection) {
-    this.#clock = clock;
+  constructor(shared: Shared, core: ServerConnection) {
+    this.#shared = shared;
     this.#core = core;
   }
 
@@ -28,25 +32,36 @@ export class ConnectionTimers {
     if (this.#cancelAlarm !== undefined && this.#alarmMs <= deadlineMs) return;
     this.#cancelAlarm?.();
     this.#alarmMs = deadlineMs;
-    const delayMs = deadlineMs - this.#clock.elapsedMs();
-    this.#cancelAlarm = this.#clock.schedule(delayMs, this.#ring.bind(this));
+    const { clock } = this.#shared;
+    this.#cancelAlarm = clock.schedule(deadlineMs - clock.elapsedMs(), this.#ring.bind(this));
   }
 
   #ring(): void {
+    const { clock } = this.#shared;
     const rung = this.#cancelAlarm;
-    const rungMs = this.#clock.elapsedMs();
-    this.#clock.soon(() => {
+    const rungMs = clock.elapsedMs();
+    const hasPassed = (): boolean => rungMs >= (this.#core.deadlineMs ?? Infinity);
+    const judge = (): void => {
       if (this.#cancelAlarm !== rung) return;
       this.#cancelAlarm = undefined;
-      this.#core.tick(rungMs);
+      if (hasPassed()) this.#core.tick(rungMs);
       this.watch();
-    });
+    };
+    clock.soon(() => (hasPassed() ? this.endInTurn(judge) : judge()));
+  }
+
+  /** Runs what may end the connection: at once, unless this turn has ended many. Not once stopped. */
+  endInTurn(end: () => void): void {
+    const serve = (): void => {
+      if (!this.#isStopped) end();
+    };
+    if (!this.#shared.disconnects.join(serve, serve)) serve();
   }
 
   /** Nothing happens once they have been stopped: what is late must not act on what has ended. */
   after(waitMs: number, task: () => void): Cancel | undefined {
     if (this.#isStopped) return undefined;
-    const cancel = this.#clock.schedule(waitMs, () => {
+    const cancel = this.#shared.clock.schedule(waitMs, () => {
       this.#waits?.delete(cancel);
       task();
     });

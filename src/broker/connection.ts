@@ -113,7 +113,7 @@ export class ClientConnection
     const nowMs = clock.elapsedMs();
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
-    this.#timers = new ConnectionTimers(clock, this.#core);
+    this.#timers = new ConnectionTimers(parts, this.#core);
     const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers] = [this.#core, this.#output, this.#timers];

@@ -1,5 +1,5 @@
-// DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few
-// (docs/decisions/126-departures.md). The line is no longer than the connections are many.
+// DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few; so do deadlines
+// that pass together (docs/decisions/126-departures.md). A connection has three places at most.
 
 import type { Clock } from "../base/index.ts";
 
@@ -10,7 +10,7 @@ export const disconnectsMsMax = 5;
 
 export class DisconnectLine {
   readonly #clock: Clock;
-  readonly #waiting = new Map<string, () => void>();
+  readonly #waiting = new Map<string | object, () => void>();
   #servedCount = 0;
   #untilMs = 0;
 
@@ -18,10 +18,10 @@ export class DisconnectLine {
     this.#clock = clock;
   }
 
-  /** False: this turn has room for it. Else `read` is called in a later one. */
-  join(clientId: string, read: () => void): boolean {
+  /** False: this turn has room for it. Else `serve` is called in a later one. */
+  join(key: string | object, serve: () => void): boolean {
     if (this.#takeRoom()) return false;
-    this.#waiting.set(clientId, read);
+    this.#waiting.set(key, serve);
     return true;
   }
 
@@ -38,10 +38,10 @@ export class DisconnectLine {
 
   readonly #beginTurn = (): void => {
     this.#servedCount = 0;
-    for (const [clientId, read] of this.#waiting) {
+    for (const [key, serve] of this.#waiting) {
       if (!this.#takeRoom()) return;
-      this.#waiting.delete(clientId);
-      read();
+      this.#waiting.delete(key);
+      serve();
     }
   };
 }

@@ -292,8 +292,13 @@ export class Login {
     this.#cancelExpiry = timers.after(Math.min(restMs, timerMsMax), () => {
       if (this.#identity !== identity) return;
       if (expiresUs > clock.wallUs()) this.#keep(identity);
-      else this.#leave("it has expired");
+      // The tokens of a fleet may all end in one second.
+      else timers.endInTurn(() => this.#expire(identity));
     });
+  }
+
+  #expire(identity: Identity): void {
+    if (this.#identity === identity) this.#leave("it has expired");
   }
 
   #leave(why: string, reasonCode: ReasonCode = reason.notAuthorized): void {

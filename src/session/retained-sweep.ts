@@ -18,6 +18,11 @@ type Parts = Pick<SessionContext, "store" | "clock" | "logger" | "settings" | "c
 const restMs = 600_000;
 /** Between two pages: a thousand rows a second leave the disk to clients. */
 const pagePauseMs = 100;
+/**
+ * Both shrink with the share of rows that had expired, down to this: else clients would make such rows
+ * faster than they go, and each SUBSCRIBE to their branch reads them all.
+ */
+const pauseShareMin = 0.05;
 const never = Number.POSITIVE_INFINITY;
 
 export class RetainedSweep {
@@ -29,6 +34,8 @@ export class RetainedSweep {
   readonly #watches: Cancel[] = [];
   /** Set from when a round is planned until it has ended. */
   #timer: Cancel | undefined;
+  /** Of the round under way, or the last one. */
+  #rows = { readCount: 0, expiredCount: 0 };
   #isStopped = false;
 
   constructor(parts: Parts, leads: (shard: MapShard) => boolean) {
@@ -61,12 +68,14 @@ export class RetainedSweep {
 
   #plan(): void {
     if (this.#isStopped || this.#duesUs.size === 0) return;
-    this.#timer ??= this.#parts.clock.schedule(restMs, () => void this.#round());
+    const delayMs = restMs * pauseShare(this.#rows.expiredCount, this.#rows.readCount);
+    this.#timer ??= this.#parts.clock.schedule(delayMs, () => void this.#round());
   }
 
   /** A shard that takes longer than a rest goes on beside the others. */
   async #round(): Promise<void> {
     const { clock } = this.#parts;
+    this.#rows = { readCount: 0, expiredCount: 0 };
     for (const [shard, dueUs] of [...this.#duesUs]) {
       if (dueUs > clock.wallUs() || !this.#leads(shard) || this.#sweeping.has(shard)) continue;
       await settlesWithin(clock, restMs, this.#attempt(shard));
@@ -104,10 +113,12 @@ export class RetainedSweep {
         else this.#note(shard, expiryUs);
       }
       if (expired.length > 0 && !this.#isStopped) await this.#delete(shard, expired);
+      this.#rows.readCount += page.length;
+      this.#rows.expiredCount += expired.length;
       const last = page.at(-1);
       if (last === undefined || !isFullPage(page, bounds)) return;
       from = { afterKey: last.key };
-      await sleep(clock, pagePauseMs);
+      await sleep(clock, pagePauseMs * pauseShare(expired.length, page.length));
     }
   }
 
@@ -124,6 +135,10 @@ export class RetainedSweep {
       });
     });
   }
+}
+
+function pauseShare(expiredCount: number, readCount: number): number {
+  return Math.max(pauseShareMin, 1 - expiredCount / Math.max(1, readCount));
 }
 
 /** What cannot be read stays: its readers count it and tell of it. */

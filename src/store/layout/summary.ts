@@ -13,12 +13,12 @@ import type { Place, Word } from "../core/place.ts";
 import type { Residual } from "../core/structure.ts";
 import { type TtvBatch, varyingWords } from "./ttv-view.ts";
 
-/** Eight bits a key and four probes: one of 40 blocks without a match is read in vain. */
-const bitsPerKey = 8;
+/** With four probes one of 400 blocks without a match is read in vain. Readers go by the length. */
+const bitsPerKey = 16;
 const probes = 4;
 const granuleBytes = 8;
 /** Larger blocks of more distinct topics get a weaker filter, not a larger row. */
-export const summaryBytesMax = 512;
+export const summaryBytesMax = 1024;
 /** Seed of whole-topic keys; no topic has as many levels. */
 const topicSeed = 0x7fff_ffff;
 /** Bytes beyond whole granules, which say that there are keys of numbers. */

@@ -13,7 +13,7 @@ type Page = { readonly afterUs: number; readonly rows: readonly BlockRow[] };
 type Held = { readonly sizeBytes: number; readonly drop: () => void };
 
 /** Some 20,000 rows, which lead to five million TTVs. */
-const bytesMaxDefault = 16 * 1024 * 1024;
+const bytesMaxDefault = 24 * 1024 * 1024;
 /** Of the objects of a row, and of those of a page. */
 const overheadBytes = 400;
 

@@ -2,9 +2,10 @@
 
 import { createCipheriv, createHmac } from "node:crypto";
 import { once } from "node:events";
+import { readdirSync } from "node:fs";
 import net from "node:net";
 import { Duplex, getDefaultHighWaterMark } from "node:stream";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as pause } from "node:timers/promises";
 import tls from "node:tls";
 import { expect, onTestFinished, test, vi } from "vitest";
 import {
@@ -13,6 +14,9 @@ import {
   nodeNetwork,
   systemClock,
 } from "../../../src/base/index.ts";
+import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
+import { Hellos, hellosMsMax } from "../../../src/base/node-tls-hellos.ts";
+import { turnCounters } from "../../../src/base/node-turn.ts";
 import { authority, server } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
@@ -207,3 +211,87 @@ test("a message that comes in one read with the upgrade is not lost", async () =
   socket.resume().write(`${head.join("\r\n")}\r\n\r\n${frame}`, "latin1");
   await expect.poll(() => seen.text, { timeout: 10_000 }).toBe("a\r\n\r\nb");
 });
+
+/** The first flight of a client. */
+function recordedHello(): Promise<Buffer> {
+  return new Promise((write) => tls.connect({ socket: new Duplex({ read: nothing, write }) }));
+}
+
+test("hellos that come in one poll are answered one a turn where each is dear", async () => {
+  const { connect, accepted } = await listen(secure);
+  const hello = await recordedHello();
+  const crowd = Array.from({ length: 10 }, connect);
+  await expect.poll(() => accepted, { timeout: 10_000 }).toHaveLength(crowd.length);
+  let nowMs = 0;
+  vi.spyOn(systemClock, "elapsedMs").mockImplementation(() => (nowMs += hellosMsMax));
+  for (const socket of crowd) socket.resume().write(hello);
+  let turnCount = 0;
+  for (; crowd.some(({ bytesRead }) => bytesRead === 0); turnCount++) await nextTurn();
+  expect(turnCount).toBeGreaterThanOrEqual(crowd.length);
+});
+
+test("while hellos wait, long turns earn the listener no further accepts", async () => {
+  const { connect, accepted } = await listen(secure);
+  const pollsFor = async (isBehind: boolean): Promise<number> => {
+    using _ = vi.spyOn(Hellos.prototype, "isBehind", "get").mockReturnValue(isBehind);
+    await pause(30); // which counts as work
+    const [before, count] = [turnCounters.acceptPolls, accepted.length];
+    connect();
+    await expect.poll(() => accepted.length, { timeout: 10_000 }).toBeGreaterThan(count);
+    await nextTurn().then(nextTurn);
+    return turnCounters.acceptPolls - before;
+  };
+  expect([await pollsFor(true), (await pollsFor(false)) > 0]).toEqual([0, true]);
+});
+
+const upgrade = [
+  "GET /mqtt HTTP/1.1",
+  "Host: localhost",
+  "Connection: Upgrade",
+  "Upgrade: websocket",
+  "Sec-WebSocket-Version: 13",
+  "Sec-WebSocket-Protocol: mqtt",
+  `Sec-WebSocket-Key: ${Buffer.alloc(16).toString("base64")}`,
+  "\r\n",
+].join("\r\n");
+
+const doors = {
+  TLS: {
+    options: secure,
+    enter: async (socket: net.Socket) => {
+      const send = await updatingPeer(socket);
+      send(0);
+    },
+  },
+  WebSocket: {
+    options: { webSocket },
+    enter: async (socket: net.Socket) => {
+      socket.write(upgrade);
+      await once(socket, "data");
+      socket.write(Buffer.from([0x82, 0x81, 0, 0, 0, 0, 0x78]));
+    },
+  },
+};
+
+test.each([
+  ["TLS", "destroy"],
+  ["TLS", "resetAndDestroy"],
+  ["WebSocket", "destroy"],
+  ["WebSocket", "resetAndDestroy"],
+] as const)(
+  "the sockets of a crowd over %s are closed in turns, behind its %s",
+  async (door, cut) => {
+    const { connect, seen } = await listen(doors[door].options);
+    const crowd = Array.from({ length: 4 * departuresPerTurnMax }, connect);
+    await Promise.all(crowd.map(doors[door].enter));
+    await expect.poll(() => seen.text, { timeout: 10_000 }).toHaveLength(crowd.length);
+    const openCount = () => readdirSync("/proc/self/fd").length;
+    for (const socket of crowd) socket[cut]();
+    for (let before = openCount(); seen.closes < crowd.length; before = openCount()) {
+      await nextTurn();
+      // Those of a turn, and the first of the line behind them.
+      expect(before - openCount()).toBeLessThanOrEqual(2 * departuresPerTurnMax);
+    }
+    expect(seen.closes).toBe(crowd.length);
+  },
+);

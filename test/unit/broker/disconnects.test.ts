@@ -1,4 +1,5 @@
 // A crowd that says DISCONNECT in one turn leaves in many, and what each has said of its will holds.
+// So does one that falls silent.
 
 import { expect, test, vi } from "vitest";
 import { SimClock, SimProcessClock, settle } from "../../../src/base/sim-clock.ts";
@@ -16,18 +17,20 @@ const lastId = `c${crowdCount - 1}`;
 const will = { topic: "will", payload: Buffer.from("gone"), qos: 1, retain: false } as const;
 const subscribed = { qos: 1, noLocal: false, retainAsPublished: false, retainHandling: 0 } as const;
 const disconnect = Buffer.from([0xe0, 0]);
+const ping = Buffer.from([0xc0, 0]);
 
 /** Without the network, which would spread them over time. */
 function connect(
   { broker }: BrokerWorld,
   clientId: string,
   properties: Properties = { sessionExpiryS: 3600 },
+  keepAliveS = 0,
 ) {
   const nothing = (): void => undefined;
   const calls = { write: nothing, pause: nothing, resume: nothing, end: nothing, destroy: nothing };
   const transport = { remote: `${clientId}:1`, unsentBytes: 0, ...calls };
   const handlers = broker.accept(transport);
-  const fields = { will: { ...will, properties: {} }, properties };
+  const fields = { will: { ...will, properties: {} }, properties, keepAliveS };
   handlers.onData(encodePacket(connecting(clientId, fields), 5));
   return Object.assign(handlers, { transport });
 }
@@ -162,4 +165,35 @@ test("its first byte in the midst of another packet is no DISCONNECT, and does n
   fillTurn();
   p.onData(disconnect.subarray(0, 1));
   expect(world.broker.counters.publishesQos1).toBe(1);
+});
+
+/** The keep alive of all has passed, and two turns have ended some. */
+async function fallSilentTogether() {
+  const world = await BrokerWorld.start();
+  const crowd = Array.from({ length: crowdCount }, (_, at) => connect(world, `c${at}`, {}, 10));
+  await world.advance(500);
+  for (const one of crowd) one.onData(ping);
+  const { counters } = world.broker;
+  await world.advance(14_000);
+  using soon = vi.spyOn(SimProcessClock.prototype, "soon");
+  soon.mockImplementation((task) => void world.clock.schedule(100, task));
+  await world.clock.runUntil(() => counters.endsKeepAlive > disconnectsPerTurnMax);
+  return { world, crowd, counters };
+}
+
+test("a crowd that has fallen silent is ended a few in each turn, and all wills go out", async () => {
+  const { world, counters } = await fallSilentTogether();
+  expect(counters.endsKeepAlive).toBe(2 * disconnectsPerTurnMax);
+  await world.advance(500);
+  expect(counters.endsKeepAlive).toBe(crowdCount);
+  expect(world.broker.sessions).toHaveProperty("counters.willsPublished", crowdCount);
+});
+
+test("who is heard before its turn stays, and is timed anew", async () => {
+  const { world, crowd, counters } = await fallSilentTogether();
+  for (const one of crowd) one.onData(ping);
+  await world.advance(14_000);
+  expect(counters.endsKeepAlive).toBe(2 * disconnectsPerTurnMax);
+  await world.advance(2000);
+  expect(counters.endsKeepAlive).toBe(crowdCount);
 });

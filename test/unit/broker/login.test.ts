@@ -1,9 +1,11 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
+import { SimProcessClock } from "../../../src/base/sim-clock.ts";
 import { RuleAccess } from "../../../src/broker/acl/rule-access.ts";
 import { hashForScram } from "../../../src/broker/auth/password-hash.ts";
 import { SwappedUsers } from "../../../src/broker/auth/password-method.ts";
 import { scramMethod } from "../../../src/broker/auth/scram.ts";
+import { disconnectsPerTurnMax } from "../../../src/broker/disconnect-line.ts";
 import {
   AuthChain,
   type AuthMethod,
@@ -308,6 +310,22 @@ describe("logins", () => {
     expect(c.isClosed).toBe(false);
     await world.advance(400);
     expect([c.take(), c.isClosed]).toEqual([["disconnect 0x87"], true]);
+  });
+
+  test("tokens that end in the same moment end their logins a few in each turn", async () => {
+    const { table, world } = await tableWorld();
+    const expiresUs = world.clock.wallUs() + 60_000_000;
+    const identity = { user: "alice", method: "table", proof: "a", expiresUs };
+    table.verdict = async () => ({ kind: "allow", identity });
+    const count = 3 * disconnectsPerTurnMax;
+    for (let at = 0; at < count; at++) await world.connect(`c${at}`, as("alice", "a"));
+    const { counters } = world.broker;
+    using soon = vi.spyOn(SimProcessClock.prototype, "soon");
+    soon.mockImplementation((task) => void world.clock.schedule(10, task));
+    await world.clock.runUntil(() => counters.clientsLoginEnded > disconnectsPerTurnMax, 70_000);
+    expect(counters.clientsLoginEnded).toBe(2 * disconnectsPerTurnMax);
+    await world.advance(100);
+    expect(counters.clientsLoginEnded).toBe(count);
   });
 });
 

@@ -3,6 +3,7 @@ import { type ByteConnection, SimClock } from "../../../src/base/index.ts";
 import { allowAll, Rights } from "../../../src/broker/access.ts";
 import { ConnectionTimers } from "../../../src/broker/connection-timers.ts";
 import { createBrokerCounters } from "../../../src/broker/counters.ts";
+import { DisconnectLine } from "../../../src/broker/disconnect-line.ts";
 import { LimitedLog } from "../../../src/broker/limited-log.ts";
 import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { OutboundTotal } from "../../../src/broker/outbound-total.ts";
@@ -395,7 +396,10 @@ describe("ConnectionTimers", () => {
         core.deadlineMs = undefined;
       },
     };
-    const timers = new ConnectionTimers(clock, core as unknown as ServerConnection);
+    const timers = new ConnectionTimers(
+      { clock, disconnects: new DisconnectLine(clock) },
+      core as unknown as ServerConnection,
+    );
     timers.watch();
     return { clock, core, timers };
   }

@@ -21,7 +21,8 @@ test("rows of retained messages go when they have expired, though nobody asks fo
   await retain(world, "never");
   await world.advance(roundMs);
   expect(topicsOf(world)).toEqual(["later", "never"]);
-  await world.advance(roundMs);
+  // A short rest has come between.
+  await world.advance(1.1 * roundMs);
   expect(topicsOf(world)).toEqual(["never"]);
   expect(world.sessions.counters.retainedExpired).toBe(21);
 });
@@ -67,4 +68,30 @@ test("a shard that hangs does not end the sweeps of the others", async () => {
   await world.advance(3 * roundMs);
   expect(topicsOf(world)).toEqual([]);
   expect(list.mock.calls.filter(([prefix]) => prefix === "retained/")).toHaveLength(1);
+});
+
+/** How long each of so many waves of rows that expire at once stays, beside others that never do. */
+async function lifetimesMs(waveCount: number, expiringCount: number, lastingCount: number) {
+  const world = await World.start({ settings: { retainedPageMax: 2 } });
+  for (let number = 0; number < lastingCount; number++) await retain(world, `lasts/${number}`);
+  const lifetimes: number[] = [];
+  for (let wave = 0; wave < waveCount; wave++) {
+    for (let number = 0; number < expiringCount; number++) await retain(world, `w/${number}`, 1);
+    let tookMs = 0;
+    for (; topicsOf(world).length > lastingCount; tookMs += 1000) await world.advance(1000);
+    lifetimes.push(tookMs);
+  }
+  return lifetimes;
+}
+
+test("where most rows have expired, pages and rounds follow each other sooner", async () => {
+  const [first, second] = await lifetimesMs(2, 200, 0);
+  // With a full pause behind each, a hundred pages would take ten seconds.
+  expect(first).toBeLessThan(603_000);
+  expect(second).toBeLessThan(35_000);
+});
+
+test("where few have, they do not", async () => {
+  const [, second] = await lifetimesMs(2, 1, 100);
+  expect(second).toBeGreaterThan(500_000);
 });

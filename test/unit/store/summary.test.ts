@@ -34,6 +34,25 @@ describe("summary", () => {
     expect(batches.length / read).toBeGreaterThan(8);
   });
 
+  test.each([
+    { what: "its name", structure: ["d", "+"], oneIn: 250 },
+    { what: "its name and that of a request", structure: ["d", "+", "+"], oneIn: 80 },
+  ])("a device reads less than one of $oneIn blocks in vain where $what varies", (shape) => {
+    const { structure, oneIn } = shape;
+    const words = (name: string) => structure.slice(1).map((_, level) => `${name}-${level}`);
+    let vainCount = 0;
+    for (let block = 0; block < 20; block++) {
+      const ttvs = Array.from({ length: 256 }, (_, at) =>
+        makeTtv({ topic: `d/${words(`b${block}t${at}`).join("/")}`, timeUs: at + 1 }),
+      );
+      const summary = summarize(blockOf(ttvs, structure));
+      for (let device = 0; device < 1000; device++) {
+        if (mayMatch(summary, [`away${device}`, ...structure.slice(2)])) vainCount++;
+      }
+    }
+    expect(vainCount).toBeLessThan(20_000 / oneIn);
+  });
+
   test("a filter for one topic passes over blocks that hold its words apart", () => {
     const batches = blocks(200, 1000);
     const [wide] = readCounts(batches, ["h7", "+"]);
@@ -62,8 +81,8 @@ describe("summary", () => {
 
   test("a few topics take a few bytes, and the size is bounded", () => {
     const sizeOf = (hosts: number): number => summarize(blocks(1, hosts)[0]!).length;
-    expect(sizeOf(1)).toBeLessThanOrEqual(16);
-    expect(sizeOf(10)).toBeLessThanOrEqual(64);
+    expect(sizeOf(1)).toBeLessThanOrEqual(24);
+    expect(sizeOf(10)).toBeLessThanOrEqual(128);
     expect(sizeOf(1_000_000)).toBe(summaryBytesMax);
   });
 
@@ -74,10 +93,23 @@ describe("summary", () => {
     expect(mayMatch(summary, ["x"])).toBe(true);
   });
 
-  test("the bytes of a summary never change: stored rows hold them", () => {
+  test("keys and probes never change: stored rows hold them", () => {
     const summary = summarize(blockOf([makeTtv({ topic: "m/h1/cpu/0" })]));
     expect(summary.toString("hex")).toBe("002194008102040c");
     const marked = summarize(blockOf([makeTtv({ topic: "m/1/cpu/2" })]));
-    expect(marked.toString("hex")).toBe("140a1400c1205000000c282a");
+    expect(marked.toString("hex")).toBe("000814000100600800060020c020180214081000");
+  });
+
+  test("those that earlier builds have stored, of 8 bits a key, are read as they were", () => {
+    const stored = Buffer.from("140a1400c1205000000c282a", "hex");
+    const asked = [
+      ["1", "2"],
+      ["1", "+"],
+      ["+", "2"],
+      ["2", "+"],
+      ["+", "1"],
+    ];
+    const answers = asked.map((residual) => mayMatch(stored, residual));
+    expect(answers).toEqual([true, true, true, false, false]);
   });
 });
