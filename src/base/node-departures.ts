@@ -16,7 +16,7 @@ export const departuresMsMax = 5;
 
 /** Calls `end`, which tells a connection's handlers, at once, unless this turn has had its share. */
 export const depart = createLine();
-/** The same for closing a socket or a bare handle, which is done only later in the turn, and departs then. */
+/** The same for closing a socket or handle, which is done later in the turn, and departs then. */
 export const closeInTurn = createLine();
 
 /** The socket hears in its turn that its reads have ended or failed: Node would close it at once. */

@@ -124,7 +124,7 @@ class Door {
 
   /** More accepts would only wait here, where their time runs, and not in the system's queue. */
   get isBehind(): boolean {
-    return this.#tls?.isBehind === true;
+    return this.#tls?.isBehind === true || this.#webSocket?.isBehind === true;
   }
 
   get paceMs(): number {

@@ -8,7 +8,7 @@ import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
-import { Hellos } from "./node-tls-hellos.ts";
+import { type HelloState, Hellos } from "./node-hellos.ts";
 import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
@@ -23,6 +23,9 @@ type Secure = tls.TLSSocket & { readonly _parent?: object };
 const handshakeTimeoutMs = 120_000;
 /** Of a connection in a second; a KeyUpdate of TLS 1.3 makes one or two. */
 const newKeysMax = 64;
+/** A record: type u8 | version u16 | length u16 | so many bytes (RFC 8446, 5.1). */
+const [lengthAt, headBytes, lengthMax] = [3, 5, 2 ** 14];
+const handshakeType = 22;
 
 export class TlsDoor {
   readonly #server: tls.Server;
@@ -30,7 +33,7 @@ export class TlsDoor {
   readonly #waiting = new Map<string, Handshake>();
   readonly #bySocket = new WeakMap<object, Handshake>();
   readonly #strangers = new Strangers();
-  readonly #hellos = new Hellos();
+  readonly #hellos = new Hellos(stateOfHello);
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -106,6 +109,15 @@ export class TlsDoor {
     if (handshake === undefined) socket.destroy();
     return handshake;
   }
+}
+
+/** By its first record, which is all of it from any honest client. */
+export function stateOfHello(seen: Buffer): HelloState {
+  if (seen[0] !== handshakeType) return "wrong";
+  if (seen.length < headBytes) return "part";
+  const length = seen.readUInt16BE(lengthAt);
+  if (length > lengthMax) return "wrong";
+  return seen.length < headBytes + length ? "part" : "whole";
 }
 
 /** They bring no data, so no rate counts them. Only the log of keys tells; its lines are not read. */

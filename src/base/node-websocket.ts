@@ -18,6 +18,7 @@ import {
 } from "./network.ts";
 import { errnoOf, isPlain, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
 import { closeSocketInTurn, depart } from "./node-departures.ts";
+import { type HelloState, Hellos } from "./node-hellos.ts";
 
 export type Upgrade = {
   done(connection: Served): void;
@@ -28,6 +29,7 @@ const subprotocols = ["mqtt", "mqttv3.1"];
 const headerBytesMax = 8 * 1024;
 /** A head, and as much of a peer that does not wait for its answer. */
 const httpBytesMax = 2 * headerBytesMax;
+const method = "GET ";
 const headEnd = "\r\n\r\n";
 const closeTimeoutMs = 5000;
 /** Parts of a message: more cost more memory than they bring bytes. */
@@ -68,6 +70,7 @@ export class WebSocketDoor {
   readonly #http: http.Server;
   readonly #webSockets: WebSocketServer;
   readonly #waiting = new WeakMap<Duplex, Waiting>();
+  readonly #hellos = new Hellos(stateOfHead);
 
   constructor(rules: WebSocketRules) {
     this.#rules = rules;
@@ -97,9 +100,18 @@ export class WebSocketDoor {
     this.#webSockets = new WebSocketServer(options);
   }
 
+  /** Upgrades wait for their turn. */
+  get isBehind(): boolean {
+    return this.#hellos.isBehind;
+  }
+
   handle(socket: net.Socket, waiting: Waiting): void {
     readBeforeReset(socket);
     closeSocketInTurn(socket);
+    this.#hellos.add(socket, () => this.#begin(socket, waiting));
+  }
+
+  #begin(socket: net.Socket, waiting: Waiting): void {
     this.#waiting.set(socket, waiting);
     this.#http.emit("connection", socket);
     // Node's parser gets one head: it would answer hundreds of requests in one read.
@@ -117,6 +129,7 @@ export class WebSocketDoor {
         parse(bytes.subarray(0, end + headEnd.length));
       }
     });
+    socket.resume();
   }
 
   #onUpgrade(request: IncomingMessage, socket: Duplex, head: Buffer): void {
@@ -142,6 +155,16 @@ export class WebSocketDoor {
       upgrade.done(new WebSocketConnection(webSocket, socket, names));
     });
   }
+}
+
+function stateOfHead(seen: Buffer): HelloState {
+  if (
+    seen.length > headerBytesMax ||
+    !method.startsWith(seen.toString("latin1", 0, method.length))
+  ) {
+    return "wrong";
+  }
+  return seen.includes(headEnd) ? "whole" : "part";
 }
 
 type Refusal = { readonly status: string; readonly reason: string };

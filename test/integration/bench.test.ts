@@ -269,6 +269,11 @@ test("a bystander is answered beside every flood, and no client of MQTT is ended
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 21]);
 });
 
+test("a bystander is answered beside every crowd, which comes and goes whole", async () => {
+  const { code, lines } = await bench("crowds", ["--clients", "8"]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 12]);
+});
+
 test("bench stalls runs each of its crowds", async () => {
   const { code, lines } = await bench("stalls", "--crowd 8 --seconds 0.5 --total 64MiB".split(" "));
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 5]);

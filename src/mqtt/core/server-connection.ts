@@ -192,7 +192,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
       return this.#end("connect_timeout", reason.unspecifiedError, error);
     }
     const { keepAliveS } = this.#keepAlive;
-    const silentMs = this.#keepAlive.silentMs(nowMs);
+    const silentMs = Math.round(this.#keepAlive.silentMs(nowMs));
     const reasonCode = reason.keepAliveTimeout;
     const error = mqttErrors.keepAliveTimeout({ reasonCode, silentMs, keepAliveS });
     this.#endWithDisconnect("keep_alive", reasonCode, noProperties, error);

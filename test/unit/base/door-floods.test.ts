@@ -15,7 +15,7 @@ import {
   systemClock,
 } from "../../../src/base/index.ts";
 import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
-import { Hellos, hellosMsMax } from "../../../src/base/node-tls-hellos.ts";
+import { Hellos, hellosMsMax } from "../../../src/base/node-hellos.ts";
 import { turnCounters } from "../../../src/base/node-turn.ts";
 import { authority, server } from "../../support/certificates.ts";
 

@@ -1,17 +1,18 @@
-// When the handshakes of a TLS listener begin (docs/decisions/182-handshakes-in-turns.md).
+// When the handshakes of a listener begin (docs/decisions/182-crowds-arrive-in-turns.md).
 
 import type net from "node:net";
 import { PassThrough } from "node:stream";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { systemClock } from "../../../src/base/index.ts";
-import { Hellos, hellosMsMax } from "../../../src/base/node-tls-hellos.ts";
+import { Hellos, hellosMsMax } from "../../../src/base/node-hellos.ts";
+import { stateOfHello } from "../../../src/base/node-tls.ts";
 
 const hello = Buffer.from([22, 3, 1, 0, 3, 7, 8, 9]);
 
 /** As Node does, each handshake computes in a later tick. */
 function open(count: number, costMs: number) {
-  const hellos = new Hellos();
+  const hellos = new Hellos(stateOfHello);
   const begun: number[] = [];
   const clock = vi.spyOn(systemClock, "elapsedMs").mockImplementation(() => begun.length * costMs);
   onTestFinished(() => clock.mockRestore());

@@ -1,9 +1,9 @@
-// The sockets of a TLS listener until their handshake begins. The answer to a ClientHello computes
-// for milliseconds, and a poll may bring thousands: so they are read without TLS, and a turn
-// answers a few (docs/decisions/182-handshakes-in-turns.md).
+// The sockets of a listener of TLS or WebSocket until their handshake begins. The answer to a
+// ClientHello computes for milliseconds, and a poll may bring thousands: so the first message is read
+// here, and a turn answers a few (docs/decisions/182-crowds-arrive-in-turns.md).
 //
-// Keeps: handshakes begin in the order in which their first records were whole, one in each turn at
-// least. Nothing is computed for a peer that has gone, or was cut, by then.
+// Keeps: handshakes begin in the order in which their hellos were whole, one in each turn at least.
+// Nothing is computed for a peer that is known to have gone, or was cut, by then.
 
 import type net from "node:net";
 import { nextTick } from "node:process";
@@ -14,13 +14,18 @@ import { Queue } from "./queue.ts";
 /** Of a turn. The handshake that passes it is the last. */
 export const hellosMsMax = 10;
 
-/** A record: type u8 | version u16 | length u16 | so many bytes (RFC 8446, 5.1). */
-const [lengthAt, headBytes, lengthMax] = [3, 5, 2 ** 14];
-const handshakeType = 22;
+/** `wrong` has no wait: the handshake refuses it for next to nothing, and says why. */
+export type HelloState = "part" | "whole" | "wrong";
 
 export class Hellos {
+  readonly #stateOf: (seen: Buffer) => HelloState;
   readonly #line = new Queue<() => void>();
   #isServing = false;
+
+  /** `stateOf` bounds what is kept of a peer. */
+  constructor(stateOf: (seen: Buffer) => HelloState) {
+    this.#stateOf = stateOf;
+  }
 
   /** Some wait for a turn. */
   get isBehind(): boolean {
@@ -36,11 +41,10 @@ export class Hellos {
     };
     const onData = (bytes: Buffer): void => {
       seen = Buffer.concat([seen, bytes]);
-      const wanted = firstRecordBytes(seen);
-      if (wanted !== undefined && seen.length < wanted) return;
+      const state = this.#stateOf(seen);
+      if (state === "part") return;
       socket.off("data", onData).pause();
-      // TLS refuses it for next to nothing, and says why.
-      if (wanted === undefined) return putBack();
+      if (state === "wrong") return putBack();
       this.#line.push(() => {
         if (socket.readable) putBack();
       });
@@ -56,18 +60,10 @@ export class Hellos {
       const untilMs = systemClock.elapsedMs() + hellosMsMax;
       do {
         this.#line.shift()?.();
-        // Node gives TLS what was put back in a tick of its own.
+        // Node hands on what was put back in a tick of its own.
         await new Promise((resolve) => nextTick(resolve));
       } while (this.isBehind && systemClock.elapsedMs() < untilMs);
     }
     this.#isServing = false;
   }
-}
-
-/** As far as that is known yet. Undefined: this is no handshake. */
-function firstRecordBytes(seen: Buffer): number | undefined {
-  if (seen[0] !== handshakeType) return undefined;
-  if (seen.length < headBytes) return headBytes;
-  const length = seen.readUInt16BE(lengthAt);
-  return length > lengthMax ? undefined : headBytes + length;
 }
