@@ -18,7 +18,11 @@ const values = readArguments(import.meta.url, {
 });
 const sizes = { clients: Number(values.clients) };
 // It stands for many addresses, and may take its time to gather.
-const settings = ["mqtt.preAuthTime=120s", `mqtt.preAuthSocketsPerAddress=${sizes.clients + 1}`];
+const settings = [
+  `mqtt.preAuthSocketsPerAddress=${sizes.clients + 1}`,
+  "mqtt.preAuthTime=120s",
+  "logger.level=error",
+];
 const prepare = (broker, scenario) => scenario.prepare(broker, sizes.clients);
 await measureBeside(
   { bench: "crowds", scenarios: crowdScenarios, sizes, settings, prepare },

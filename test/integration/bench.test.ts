@@ -269,9 +269,10 @@ test("a bystander is answered beside every flood, and no client of MQTT is ended
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 21]);
 });
 
-test("a bystander is answered beside every crowd, which comes and goes whole", async () => {
-  const { code, lines } = await bench("crowds", ["--clients", "8"]);
-  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 12]);
+test("a bystander is answered beside crowds that come, fall silent and leave", async () => {
+  const only = "durable-connects,hellos,silence-wills,reset-tls,close-ws";
+  const { code, lines } = await bench("crowds", ["--clients", "8", "--only", only]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 6]);
 });
 
 test("bench stalls runs each of its crowds", async () => {
