@@ -217,19 +217,6 @@ function recordedHello(): Promise<Buffer> {
   return new Promise((write) => tls.connect({ socket: new Duplex({ read: nothing, write }) }));
 }
 
-test("hellos that come in one poll are answered one a turn where each is dear", async () => {
-  const { connect, accepted } = await listen(secure);
-  const hello = await recordedHello();
-  const crowd = Array.from({ length: 10 }, connect);
-  await expect.poll(() => accepted, { timeout: 10_000 }).toHaveLength(crowd.length);
-  let nowMs = 0;
-  vi.spyOn(systemClock, "elapsedMs").mockImplementation(() => (nowMs += hellosMsMax));
-  for (const socket of crowd) socket.resume().write(hello);
-  let turnCount = 0;
-  for (; crowd.some(({ bytesRead }) => bytesRead === 0); turnCount++) await nextTurn();
-  expect(turnCount).toBeGreaterThanOrEqual(crowd.length);
-});
-
 test("while hellos wait, long turns earn the listener no further accepts", async () => {
   const { connect, accepted } = await listen(secure);
   const pollsFor = async (isBehind: boolean): Promise<number> => {
@@ -258,6 +245,7 @@ const upgrade = [
 const doors = {
   TLS: {
     options: secure,
+    hello: recordedHello,
     enter: async (socket: net.Socket) => {
       const send = await updatingPeer(socket);
       send(0);
@@ -265,6 +253,7 @@ const doors = {
   },
   WebSocket: {
     options: { webSocket },
+    hello: async () => upgrade,
     enter: async (socket: net.Socket) => {
       socket.write(upgrade);
       await once(socket, "data");
@@ -272,6 +261,35 @@ const doors = {
     },
   },
 };
+
+const doorNames = ["TLS", "WebSocket"] as const;
+
+test.each(doorNames)(
+  "hellos of %s in one poll are answered one a turn where each is dear",
+  async (door) => {
+    const { connect, accepted } = await listen(doors[door].options);
+    const hello = await doors[door].hello();
+    const crowd = Array.from({ length: 10 }, connect);
+    await expect.poll(() => accepted, { timeout: 10_000 }).toHaveLength(crowd.length);
+    let nowMs = 0;
+    vi.spyOn(systemClock, "elapsedMs").mockImplementation(() => (nowMs += hellosMsMax));
+    for (const socket of crowd) socket.resume().write(hello);
+    let turnCount = 0;
+    for (; crowd.some(({ bytesRead }) => bytesRead === 0); turnCount++) await nextTurn();
+    expect(turnCount).toBeGreaterThanOrEqual(crowd.length);
+  },
+);
+
+test.each(doorNames)("ends over %s that have waited are told, paused or not", async (door) => {
+  const { connect, seen, accepted } = await listen(doors[door].options);
+  const crowd = Array.from({ length: departuresPerTurnMax + 2 }, connect);
+  await Promise.all(crowd.map(doors[door].enter));
+  await expect.poll(() => seen.text, { timeout: 10_000 }).toHaveLength(crowd.length);
+  for (const connection of accepted) connection.pause();
+  await nextTurn();
+  for (const socket of crowd) socket.destroy();
+  await expect.poll(() => seen.closes, { timeout: 10_000 }).toBe(crowd.length);
+});
 
 test.each([
   ["TLS", "destroy"],

@@ -537,6 +537,28 @@ describe("enhanced authentication", () => {
     expect(c.take()).toEqual(["disconnect 0x87"]);
   });
 
+  test("who shows a new token while its old one's end waits for a turn stays", async () => {
+    let expiresUs = 0;
+    const identity = () => ({ user: "u", method: "LASTING", expiresUs });
+    const step = () => ({ kind: "done", identity: identity(), data: undefined }) as const;
+    const lasting: ExchangeMethod = { name: "LASTING", begin: () => ({ step }) };
+    const world = await BrokerWorld.start({ auth: new AuthChain([], [lasting]) });
+    const properties = { authenticationMethod: lasting.name };
+    expiresUs = world.clock.wallUs() + 60_000_000;
+    const crowd: RawMqtt[] = [];
+    for (let at = 0; at < 2 * disconnectsPerTurnMax; at++) {
+      crowd.push(await world.connect(`c${at}`, { properties }));
+    }
+    const { counters } = world.broker;
+    using soon = vi.spyOn(SimProcessClock.prototype, "soon");
+    soon.mockImplementation((task) => void world.clock.schedule(1000, task));
+    await world.clock.runUntil(() => counters.clientsLoginEnded === disconnectsPerTurnMax, 70_000);
+    expiresUs += 60_000_000;
+    for (const c of crowd) c.say({ type: "auth", reasonCode: 0x19, properties });
+    await world.advance(5000);
+    expect(counters.clientsLoginEnded).toBe(disconnectsPerTurnMax);
+  });
+
   test("a client that does not answer its challenge is cut", async () => {
     const { world } = await scramWorld();
     const c = await world.dial();

@@ -3,7 +3,7 @@ import { type ByteConnection, SimClock } from "../../../src/base/index.ts";
 import { allowAll, Rights } from "../../../src/broker/access.ts";
 import { ConnectionTimers } from "../../../src/broker/connection-timers.ts";
 import { createBrokerCounters } from "../../../src/broker/counters.ts";
-import { DisconnectLine } from "../../../src/broker/disconnect-line.ts";
+import { DisconnectLine, disconnectsPerTurnMax } from "../../../src/broker/disconnect-line.ts";
 import { LimitedLog } from "../../../src/broker/limited-log.ts";
 import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { OutboundTotal } from "../../../src/broker/outbound-total.ts";
@@ -428,6 +428,15 @@ describe("ConnectionTimers", () => {
     });
     await clock.advance(1001);
     expect(core.passedMs).toEqual([]);
+  });
+
+  test("an end that waits for its turn is dropped once they have been stopped", async () => {
+    const { clock, timers } = timed(1000);
+    let endCount = 0;
+    for (let n = 0; n <= disconnectsPerTurnMax; n++) timers.endInTurn(() => endCount++);
+    timers.stop();
+    await clock.advance(1);
+    expect(endCount).toBe(disconnectsPerTurnMax);
   });
 
   test("nothing is judged once they have been stopped, not even what was due", async () => {

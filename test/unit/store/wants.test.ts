@@ -135,6 +135,21 @@ test("a filter that begins behind a backlog comes and goes without a new cursor"
   expect(reader.values).toEqual(["d/1", "d/2", "early", "d/3", "late"]);
 });
 
+test("a filter that is set again with its start tells its new context", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const start = store.tail();
+  store.interest.add("t", start);
+  const offer = vi.fn((_: unknown, _matches: readonly string[]) => true);
+  const port = { offer, moved: vi.fn(), missed: vi.fn() };
+  const filters = [{ filter: "t", start, context: "old" }];
+  const subscriber = store.subscribe({ filters, positions: start, port });
+  subscriber.setFilter({ filter: "t", start, context: "new" });
+  await m.clock.complete(append(store, appendRequest("t", "x")));
+  await m.clock.advance(100);
+  expect(offer.mock.calls.map(([, matches]) => matches)).toEqual([["new"]]);
+});
+
 test("a loss that is found when a resting slab wakes is told, behind the last match too", async () => {
   const m = new StoreMachine({
     seed: 10,
