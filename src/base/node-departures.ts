@@ -19,7 +19,7 @@ export const depart = createLine();
 /** The same for closing a socket or handle, which is done later in the turn, and departs then. */
 export const closeInTurn = createLine();
 
-/** The socket hears in its turn that its reads have ended or failed: Node would close it at once. */
+/** The socket hears in its turn that its reads have ended or failed: Node closes it then. */
 export function closeSocketInTurn(socket: net.Socket): void {
   socket.push = pushInTurn;
   socket._destroy = destroyInTurn;

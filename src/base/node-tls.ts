@@ -8,7 +8,7 @@ import { systemClock } from "./clock.ts";
 import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
-import { type HelloState, Hellos } from "./node-hellos.ts";
+import { Hellos } from "./node-hellos.ts";
 import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
@@ -25,7 +25,7 @@ const handshakeTimeoutMs = 120_000;
 const newKeysMax = 64;
 /** A record: type u8 | version u16 | length u16 | so many bytes (RFC 8446, 5.1). */
 const [lengthAt, headBytes, lengthMax] = [3, 5, 2 ** 14];
-const handshakeType = 22;
+const [handshakeType, versionMajor] = [22, 3];
 
 export class TlsDoor {
   readonly #server: tls.Server;
@@ -33,7 +33,7 @@ export class TlsDoor {
   readonly #waiting = new Map<string, Handshake>();
   readonly #bySocket = new WeakMap<object, Handshake>();
   readonly #strangers = new Strangers();
-  readonly #hellos = new Hellos(stateOfHello);
+  readonly #hellos = new Hellos(isPartOfHello);
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
@@ -111,13 +111,13 @@ export class TlsDoor {
   }
 }
 
-/** By its first record, which is all of it from any honest client. */
-export function stateOfHello(seen: Buffer): HelloState {
-  if (seen[0] !== handshakeType) return "wrong";
-  if (seen.length < headBytes) return "part";
+/** By its first record, which is all of it from honest clients. */
+export function isPartOfHello(seen: Buffer): boolean {
+  const [type, major = versionMajor] = seen;
+  if (type !== handshakeType || major !== versionMajor) return false;
+  if (seen.length < headBytes) return true;
   const length = seen.readUInt16BE(lengthAt);
-  if (length > lengthMax) return "wrong";
-  return seen.length < headBytes + length ? "part" : "whole";
+  return length <= lengthMax && seen.length < headBytes + length;
 }
 
 /** They bring no data, so no rate counts them. Only the log of keys tells; its lines are not read. */

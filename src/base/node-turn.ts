@@ -21,6 +21,7 @@ export const acceptWaitMsMax = 25;
 export const turnCounters = createCounters({
   acceptPolls: "polls for which the end of a turn waited, to accept more connections",
   acceptWaitsCut: "such waits that ended at a limit, while connections still came",
+  handshakeTurnsCut: "turns that left handshakes of TLS or WebSocket to later ones",
 });
 
 type Task = () => void;

@@ -18,7 +18,7 @@ import {
 } from "./network.ts";
 import { errnoOf, isPlain, readBeforeReset, type Served, takenBy } from "./node-connection.ts";
 import { closeSocketInTurn, depart } from "./node-departures.ts";
-import { type HelloState, Hellos } from "./node-hellos.ts";
+import { Hellos } from "./node-hellos.ts";
 
 export type Upgrade = {
   done(connection: Served): void;
@@ -70,7 +70,7 @@ export class WebSocketDoor {
   readonly #http: http.Server;
   readonly #webSockets: WebSocketServer;
   readonly #waiting = new WeakMap<Duplex, Waiting>();
-  readonly #hellos = new Hellos(stateOfHead);
+  readonly #hellos = new Hellos(isPartOfHead);
 
   constructor(rules: WebSocketRules) {
     this.#rules = rules;
@@ -118,6 +118,8 @@ export class WebSocketDoor {
     const parse = socket.listeners("data").at(-1) as (bytes: Buffer) => void;
     let readBytes = 0;
     socket.off("data", parse).on("data", (bytes: Buffer) => {
+      // What came while it waited is handed on all the same.
+      if (socket.destroyed) return;
       readBytes += bytes.length;
       if (readBytes > httpBytesMax) {
         waiting.upgrade.failed(`more than ${httpBytesMax} bytes before an upgrade`);
@@ -157,14 +159,11 @@ export class WebSocketDoor {
   }
 }
 
-function stateOfHead(seen: Buffer): HelloState {
-  if (
-    seen.length > headerBytesMax ||
-    !method.startsWith(seen.toString("latin1", 0, method.length))
-  ) {
-    return "wrong";
-  }
-  return seen.includes(headEnd) ? "whole" : "part";
+function isPartOfHead(seen: Buffer): boolean {
+  const isGet = method.startsWith(seen.toString("latin1", 0, method.length));
+  return (
+    isGet && seen.length <= headerBytesMax && !seen.includes(headEnd) && !seen.includes("\n\n")
+  );
 }
 
 type Refusal = { readonly status: string; readonly reason: string };

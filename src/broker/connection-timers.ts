@@ -2,8 +2,8 @@
 //
 // Invariant: a deadline is judged behind the reading of what has arrived. When a turn of the event loop
 // took long, timers come first and bytes second; a peer must not pay for that. Nor for the time
-// that this reading takes: it is judged as of the moment before. Where a network has gone silent under
-// a fleet, thousands pass at once: those are judged in turns, and who is heard before that stays.
+// that this reading takes: it is judged as of the moment before.
+// Deadlines that thousands pass at once are judged in turns, and who is heard before that stays.
 
 import type { Cancel, Clock } from "../base/index.ts";
 import type { ServerConnection } from "../mqtt/index.ts";
@@ -50,7 +50,7 @@ export class ConnectionTimers {
     clock.soon(() => (hasPassed() ? this.endInTurn(judge) : judge()));
   }
 
-  /** Runs what may end the connection: at once, unless this turn has ended many. Not once stopped. */
+  /** Runs what may end the connection: later if this turn has ended many, never once stopped. */
   endInTurn(end: () => void): void {
     const serve = (): void => {
       if (!this.#isStopped) end();

@@ -1,5 +1,5 @@
-// DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few; so do deadlines
-// that pass together (docs/decisions/126-departures.md). A connection has three places at most.
+// DISCONNECTs that come in a crowd wait unread, by client id, and a turn serves a few; so do
+// deadlines that pass together (docs/decisions/126-departures.md). A connection has few places.
 
 import type { Clock } from "../base/index.ts";
 

@@ -255,7 +255,8 @@ export class Closing {
       writes.push({ key: keys.claim, value });
     }
     // Last, as in a claim: what it is guarded by.
-    writes.push({ key: keys.closed, value: encodeClosed({ dueUs: nextUs, ...close }) });
+    const { closedUs, expiryS } = close;
+    writes.push({ key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) });
     await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored) }));
     context.table.closed(clientId, state);
     armed(clientId, nextUs);

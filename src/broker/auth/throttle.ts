@@ -140,6 +140,7 @@ export class ThrottledAuth implements AuthPort {
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
     const isHeld = (): boolean => this.#throttle.isHeld(request);
     if (isHeld()) return held;
+    // The spread last: docs/decisions/053-shapes.md.
     const verdict = this.#inner.authenticate({ isHeld, ...request });
     if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
     // Guesses that came together have all passed the look above.

@@ -217,20 +217,6 @@ function recordedHello(): Promise<Buffer> {
   return new Promise((write) => tls.connect({ socket: new Duplex({ read: nothing, write }) }));
 }
 
-test("while hellos wait, long turns earn the listener no further accepts", async () => {
-  const { connect, accepted } = await listen(secure);
-  const pollsFor = async (isBehind: boolean): Promise<number> => {
-    using _ = vi.spyOn(Hellos.prototype, "isBehind", "get").mockReturnValue(isBehind);
-    await pause(30); // which counts as work
-    const [before, count] = [turnCounters.acceptPolls, accepted.length];
-    connect();
-    await expect.poll(() => accepted.length, { timeout: 10_000 }).toBeGreaterThan(count);
-    await nextTurn().then(nextTurn);
-    return turnCounters.acceptPolls - before;
-  };
-  expect([await pollsFor(true), (await pollsFor(false)) > 0]).toEqual([0, true]);
-});
-
 const upgrade = [
   "GET /mqtt HTTP/1.1",
   "Host: localhost",
@@ -313,3 +299,23 @@ test.each([
     expect(seen.closes).toBe(crowd.length);
   },
 );
+
+test.each(doorNames)("while hellos of %s wait, long turns earn no accepts", async (door) => {
+  const { connect, accepted } = await listen(doors[door].options);
+  const pollsFor = async (isBehind: boolean): Promise<number> => {
+    using _ = vi.spyOn(Hellos.prototype, "isBehind", "get").mockReturnValue(isBehind);
+    await pause(30); // which counts as work
+    const [before, count] = [turnCounters.acceptPolls, accepted.length];
+    connect();
+    await expect.poll(() => accepted.length, { timeout: 10_000 }).toBeGreaterThan(count);
+    await nextTurn().then(nextTurn);
+    return turnCounters.acceptPolls - before;
+  };
+  expect([await pollsFor(true), (await pollsFor(false)) > 0]).toEqual([0, true]);
+});
+
+test("a head that ends in bare line feeds is refused without a wait for more", async () => {
+  const { socket, seen } = await dial({ webSocket });
+  socket.resume().write("GET / HTTP/1.0\n\n");
+  await expect.poll(() => seen.refused, { timeout: 10_000 }).toHaveLength(1);
+});

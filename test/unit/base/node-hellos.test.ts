@@ -6,13 +6,14 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { systemClock } from "../../../src/base/index.ts";
 import { Hellos, hellosMsMax } from "../../../src/base/node-hellos.ts";
-import { stateOfHello } from "../../../src/base/node-tls.ts";
+import { isPartOfHello } from "../../../src/base/node-tls.ts";
+import { turnCounters } from "../../../src/base/node-turn.ts";
 
 const hello = Buffer.from([22, 3, 1, 0, 3, 7, 8, 9]);
 
 /** As Node does, each handshake computes in a later tick. */
 function open(count: number, costMs: number) {
-  const hellos = new Hellos(stateOfHello);
+  const hellos = new Hellos(isPartOfHello);
   const begun: number[] = [];
   const clock = vi.spyOn(systemClock, "elapsedMs").mockImplementation(() => begun.length * costMs);
   onTestFinished(() => clock.mockRestore());
@@ -41,9 +42,11 @@ test.each([
     const { hellos, begun, sockets } = open(5, costMs);
     await nextTurn();
     for (const socket of sockets.toReversed()) socket.write(hello);
+    const cutBefore = turnCounters.handshakeTurnsCut;
     expect(hellos.isBehind).toBe(true);
     expect(await countsByTurn(begun, 8)).toEqual(counts);
     expect([begun, hellos.isBehind]).toEqual([[4, 3, 2, 1, 0], false]);
+    expect(turnCounters.handshakeTurnsCut - cutBefore).toBe(counts.length - 1);
   },
 );
 
@@ -73,12 +76,12 @@ test("who has left, or was cut, before its turn costs no handshake", async () =>
 
 test.each([
   { what: "another protocol", bytes: Buffer.from("G") },
+  { what: "another version", bytes: Buffer.from([22, 9]) },
   { what: "a record above the largest", bytes: Buffer.from([22, 3, 1, 0x40, 1]) },
-])("$what is left to TLS without a wait", async ({ bytes }) => {
-  const { hellos, begun, sockets } = open(1, 0);
+])("$what is left to TLS as it is", async ({ bytes }) => {
+  const { begun, sockets } = open(1, 0);
   await nextTurn();
   sockets[0]!.write(bytes);
-  expect(hellos.isBehind).toBe(false);
-  expect(await countsByTurn(begun, 1)).toEqual([1]);
+  expect(await countsByTurn(begun, 2)).toEqual([1]);
   expect(sockets[0]!.read()).toEqual(bytes);
 });

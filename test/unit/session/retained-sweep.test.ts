@@ -95,3 +95,13 @@ test("where few have, they do not", async () => {
   const [, second] = await lifetimesMs(2, 1, 100);
   expect(second).toBeGreaterThan(500_000);
 });
+
+test("nor does a round count what those before it have found", async () => {
+  const world = await World.start();
+  for (let number = 0; number < 50; number++) await retain(world, `w/${number}`, 1);
+  await retain(world, "lasts", 100_000);
+  await world.advance(roundMs + 60_000);
+  await retain(world, "late", 1);
+  await world.advance(120_000);
+  expect(topicsOf(world)).toEqual(["lasts", "late"]);
+});
