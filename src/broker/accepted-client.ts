@@ -50,6 +50,7 @@ export class AcceptedClient {
     this.#parts = parts;
     this.#inbox = inbox;
     this.#isDeaf = session.subscriptionCount > 0;
+    if (session.durable) shared.sys.countDurable(1);
     if (parts.hooks === undefined) return;
     const served = { session, queue: this.queue, subscribes: this.#pathOfSubscribes() };
     const gates = parts.hooks.accept(served);
@@ -131,6 +132,7 @@ export class AcceptedClient {
 
   /** Its connection has ended. */
   end(): void {
+    if (this.session.durable) this.#shared.sys.countDurable(-1);
     if (this.#queue === undefined) return this.#inbox?.close();
     this.#queue.isOpen = false;
     this.publishes.end();

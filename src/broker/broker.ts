@@ -202,7 +202,7 @@ export class Broker implements ConnectionOwner {
       live,
       clock,
       intervalMs: settings.sysIntervalMs,
-      facts: () => this.#sysFacts(),
+      facts: (durableConnected) => this.#sysFacts(durableConnected),
       ofNodes: components.sysOfNodes,
       sent: () => {
         counters.sysPublishes++;
@@ -401,7 +401,7 @@ export class Broker implements ConnectionOwner {
 
   // -------------------------------------------------------------- the parts
 
-  #sysFacts(): SysFacts {
+  #sysFacts(durableConnected: number): SysFacts {
     const { clock, version = "", memoryBytes = () => 0 } = this.#components;
     const { durable, connected } = this.sessions.counts();
     this.#connectedMax = Math.max(this.#connectedMax, connected);
@@ -412,7 +412,7 @@ export class Broker implements ConnectionOwner {
       connectedMax: this.#connectedMax,
       uptimeS: (clock.elapsedMs() - this.#startedMs) / 1000,
       durableSessions: durable,
-      durableConnected: [...this.#connections].filter((one) => one.isDurable).length,
+      durableConnected,
       liveFilters: this.#live.filterCount,
       memoryBytes: memoryBytes(),
     };

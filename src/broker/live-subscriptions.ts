@@ -83,6 +83,10 @@ export class LiveTrie implements LiveSubscriptions {
     return before === undefined;
   }
 
+  subscriptionOf(target: LiveTarget, filter: string): Subscription | undefined {
+    return this.#targets.get(target)?.get(filter)?.subscription;
+  }
+
   /** Whether there was one. */
   remove(target: LiveTarget, filter: string): boolean {
     const held = this.#targets.get(target);

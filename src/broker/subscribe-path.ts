@@ -192,14 +192,14 @@ export class SubscribePath {
   }
 
   #grant(asked: Asked, serial: number, results: readonly SubscribeResult[]): void {
-    const { session, subscribed, sys, owner } = this.#parts;
+    const { session, subscribed, sys } = this.#parts;
     const granted = results.filter(isGranted);
     this.#filters.answered(serial, results);
     this.#answer(asked, results);
     session.sendRetained(granted);
     this.#settle(asked);
     subscribed?.(granted);
-    sys.greet(owner.client.clientId, granted);
+    sys.greet(session.target, granted);
     this.#answered();
     this.#finish(asked.request);
   }

@@ -3,10 +3,12 @@
 // SUBSCRIBE, and given to them directly: nothing is stored, no durable session has a backlog of them.
 //
 // At SUBSCRIBE the values come like retained messages, with RETAIN set and as Retain Handling says.
+// That looks at no other client: a fleet may ask, each of them for itself.
 
 import type { Cancel, Clock } from "../base/index.ts";
-import type { LiveTarget, SubscribeResult } from "../session/index.ts";
+import type { LiveTarget, SubscribeResult, Subscription } from "../session/index.ts";
 import type { Ttv } from "../store/index.ts";
+import { filterTextMatches, splitTopic } from "../topic/index.ts";
 import type { LiveTrie } from "./live-subscriptions.ts";
 import { LoadAverages } from "./load-averages.ts";
 import type { SysFacts } from "./sys-values.ts";
@@ -23,7 +25,7 @@ export type SysParts = {
   readonly live: LiveTrie;
   readonly clock: Clock;
   readonly intervalMs: number;
-  readonly facts: () => SysFacts;
+  readonly facts: (durableConnected: number) => SysFacts;
   readonly ofNodes?: SysOfNodes | undefined;
   /** Counts each message that is sent. */
   readonly sent: () => void;
@@ -36,6 +38,7 @@ export class SysTopics {
   readonly #loads = new LoadAverages();
   readonly #lookAtNodes: ReturnType<SysOfNodes> | undefined;
   #cancel: Cancel | undefined;
+  #durableConnected = 0;
 
   constructor(parts: SysParts) {
     this.#parts = parts;
@@ -55,51 +58,61 @@ export class SysTopics {
     this.#cancel?.();
   }
 
+  /** A connection of a durable session was accepted, or has ended. */
+  countDurable(change: 1 | -1): void {
+    this.#durableConnected += change;
+  }
+
   /** The SUBACK of these is out: they get what holds now. */
-  greet(clientId: string, results: readonly SubscribeResult[]): void {
-    if (this.#parts.intervalMs === 0) return;
+  greet(target: LiveTarget | undefined, results: readonly SubscribeResult[]): void {
+    if (this.#parts.intervalMs === 0 || target === undefined) return;
     const filters = new Set(
       results.filter(wantsValues).map(({ subscription }) => subscription.filter),
     );
     if (filters.size === 0) return;
-    this.#withValues((values) => this.#greetWith(values, clientId, filters));
-  }
-
-  #greetWith(values: Iterable<SysValue>, clientId: string, filters: ReadonlySet<string>): void {
-    for (const [topic, value] of values) {
-      for (const { target, subscriptions } of this.#parts.live.match(topic)) {
-        if (target.clientId !== clientId) continue;
-        const fresh = subscriptions
-          .filter(({ filter }) => filters.has(filter))
-          .map((subscription) => ({ ...subscription, retainAsPublished: true }));
+    // Asked when the values are there: those of other nodes may come behind an UNSUBSCRIBE.
+    const matching = (topic: string): Subscription[] => {
+      const words = splitTopic(topic);
+      return [...filters]
+        .filter((filter) => filterTextMatches(filter, words))
+        .flatMap((filter) => this.#parts.live.subscriptionOf(target, filter) ?? []);
+    };
+    this.#withValues(
+      (topic) => matching(topic).length > 0,
+      (topic, value) => {
+        const fresh = matching(topic).map((one) => ({ ...one, retainAsPublished: true }));
         if (fresh.length > 0) this.#send(target, messageOf(topic, value, true), fresh);
-      }
-    }
+      },
+    );
   }
 
   #publish(): void {
-    const { facts, intervalMs } = this.#parts;
-    this.#loads.note(loadTopics(facts()), intervalMs / minuteMs);
-    this.#withValues((values) => this.#tellAll(values));
+    const { facts, intervalMs, live } = this.#parts;
+    this.#loads.note(loadTopics(facts(this.#durableConnected)), intervalMs / minuteMs);
+    this.#withValues(
+      (topic) => live.match(topic).length > 0,
+      (topic, value) => this.#tellAll(topic, value),
+    );
   }
 
   /** Those of this node at once; on a cluster those of all nodes follow. */
-  #withValues(use: (values: Iterable<SysValue>) => void): void {
-    use(this.#values());
-    void this.#lookAtNodes?.((topic) => this.#parts.live.match(topic).length > 0).then(use);
+  #withValues(isWanted: (topic: string) => boolean, use: (...value: SysValue) => void): void {
+    const useAll = (values: Iterable<SysValue>): void => {
+      for (const [topic, value] of values) use(topic, value);
+    };
+    useAll(this.#values());
+    void this.#lookAtNodes?.(isWanted).then(useAll);
   }
 
-  #tellAll(values: Iterable<SysValue>): void {
-    for (const [topic, value] of values) {
-      const matches = this.#parts.live.match(topic);
-      if (matches.length === 0) continue;
-      const message = messageOf(topic, value, false);
-      for (const { target, subscriptions } of matches) this.#send(target, message, subscriptions);
-    }
+  #tellAll(topic: string, value: string): void {
+    const matches = this.#parts.live.match(topic);
+    if (matches.length === 0) return;
+    const message = messageOf(topic, value, false);
+    for (const { target, subscriptions } of matches) this.#send(target, message, subscriptions);
   }
 
   *#values(): Iterable<SysValue> {
-    yield* sysValues(this.#parts.facts());
+    yield* sysValues(this.#parts.facts(this.#durableConnected));
     yield* this.#loads.values();
   }
 

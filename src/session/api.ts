@@ -277,6 +277,8 @@ export interface Session {
    * whole, as `$share/{name}/{filter}`.
    */
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]>;
+  /** Under which its subscriptions stand in the live trie; undefined before its first. */
+  readonly target: LiveTarget | undefined;
   /** Those in effect, shared ones whole. */
   subscriptions(): Iterable<Subscription>;
   readonly subscriptionCount: number;

@@ -132,6 +132,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     return this.claim.ownerEpoch;
   }
 
+  get target(): LiveTarget {
+    return this;
+  }
+
   get isStopped(): boolean {
     return this.#stopped;
   }

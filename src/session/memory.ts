@@ -3,6 +3,7 @@
 
 import type {
   DetachCause,
+  LiveTarget,
   Session,
   SessionLink,
   SubscribeResult,
@@ -45,6 +46,10 @@ export class MemorySession implements Session {
   /** Nothing is owed from before; a SUBSCRIBE may have come with CONNECT. */
   open(): void {
     this.drained();
+  }
+
+  get target(): LiveTarget | undefined {
+    return this.#receiver;
   }
 
   subscriptions(): Iterable<Subscription> {

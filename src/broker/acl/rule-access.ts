@@ -1,10 +1,12 @@
 // Rules as the broker asks them: the sets in force (a file, the store), what came with a login and
 // what a service has told.
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
+// What patterns come to for a client is kept while they stay the same: one broadcast would else make
+// that anew for all its subscribers.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
 import type { RuleSet } from "./rule-file.ts";
-import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
+import { ClientRules, type Grant, type Rule, resolveGrant } from "./rules.ts";
 
 export type RuleAccessSettings = {
   /**
@@ -14,10 +16,18 @@ export type RuleAccessSettings = {
   readonly hasLoginRights: boolean;
 };
 
+/** `rules` are of one version of the sets. */
+type Known = {
+  readonly own: readonly Rule[];
+  readonly rules: ClientRules;
+  readonly version: number;
+};
+
 export class RuleAccess implements AccessPort {
   readonly #settings: RuleAccessSettings;
   readonly #sets = new Map<string, RuleSet>();
-  #clients = new WeakMap<Client, ClientRules>();
+  #clients = new WeakMap<Client, Known>();
+  #version = 0;
 
   constructor(settings: RuleAccessSettings) {
     this.#settings = settings;
@@ -25,8 +35,10 @@ export class RuleAccess implements AccessPort {
 
   /** `source` names what is replaced, such as `rule_file`. */
   setRules(source: string, rules: RuleSet): void {
+    const before = this.#sets.get(source)?.patterns ?? [];
     this.#sets.set(source, rules);
-    this.#clients = new WeakMap();
+    this.#version++;
+    if (!areAlike(before, rules.patterns)) this.#clients = new WeakMap();
   }
 
   authorize(action: AccessAction, client: Client, topic: string): boolean {
@@ -41,24 +53,30 @@ export class RuleAccess implements AccessPort {
 
   #rulesOf(client: Client): ClientRules {
     const known = this.#clients.get(client);
-    if (known !== undefined) return known;
-    const { clientId, user, grants = [], served = [] } = client;
-    const lists: Array<readonly Rule[]> = [];
-    const own: Rule[] = [];
-    const resolve = (grant: Parameters<typeof resolveGrant>[0]): void => {
-      const rule = resolveGrant(grant, client);
-      if (rule !== undefined) own.push(rule);
-    };
-    if (this.#settings.hasLoginRights) grants.forEach(resolve);
-    served.forEach(resolve);
+    if (known?.version === this.#version) return known.rules;
+    const { clientId, user } = client;
+    const own = known?.own ?? this.#resolve(client);
+    const lists = [own];
     for (const set of this.#sets.values()) {
       lists.push(set.everyone);
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);
       lists.push(set.clients.get(clientId) ?? []);
-      set.patterns.forEach(resolve);
     }
-    const rules = new ClientRules([own, ...lists]);
-    this.#clients.set(client, rules);
+    const rules = new ClientRules(lists);
+    this.#clients.set(client, { own, rules, version: this.#version });
     return rules;
   }
+
+  #resolve(client: Client): readonly Rule[] {
+    const { grants = [], served = [] } = client;
+    const patterns = [...this.#sets.values()].map((set) => set.patterns);
+    const all = [this.#settings.hasLoginRights ? grants : [], served, ...patterns].flat();
+    return all.map((grant) => resolveGrant(grant, client)).filter((rule) => rule !== undefined);
+  }
+}
+
+function areAlike(some: readonly Grant[], others: readonly Grant[]): boolean {
+  const isAlike = ({ effect, access, filter }: Grant, at: number): boolean =>
+    others[at]?.effect === effect && others[at].access === access && others[at].filter === filter;
+  return some.length === others.length && some.every(isAlike);
 }

@@ -19,7 +19,8 @@ export type VerifierSettings = {
 export const verifierSettingsDefault: VerifierSettings = {
   hashingMax: 2,
   waitingMax: 1000,
-  rememberedMax: 10_000,
+  // Some 20 MB. Of a larger fleet that comes back in its order each would be forgotten just before.
+  rememberedMax: 100_000,
   rememberMs: 10 * 60_000,
 };
 
@@ -58,11 +59,12 @@ export class PasswordVerifier {
     const stored = parsePasswordHash(text ?? decoy);
     if (stored === undefined) return "wrong";
     const digest = this.#digest(user, text ?? "", password);
-    const untilMs = this.#remembered.get(digest)?.untilMs ?? 0;
-    if (untilMs > this.#clock.elapsedMs()) return "right";
+    if (this.#isRemembered(digest)) return "right";
     if (!(await this.#enter())) return "busy";
     try {
       if (this.#isClosed || isHeld?.()) return "busy";
+      // A fleet may share its password.
+      if (this.#isRemembered(digest)) return "right";
       const isRight = (await verifyPassword(stored, password)) && text !== undefined;
       if (!isRight) return "wrong";
       this.#remembered.set(digest, {
@@ -77,6 +79,10 @@ export class PasswordVerifier {
   /** What waits is not hashed any more. */
   close(): void {
     this.#isClosed = true;
+  }
+
+  #isRemembered(digest: string): boolean {
+    return (this.#remembered.get(digest)?.untilMs ?? 0) > this.#clock.elapsedMs();
   }
 
   #digest(user: string, text: string, password: Buffer): string {

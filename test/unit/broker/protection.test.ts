@@ -1,6 +1,7 @@
 import { describe, expect, test, vi } from "vitest";
 import { flappingSettingsDefault } from "../../../src/broker/limits/flapping.ts";
 import { openingsPerClientMax } from "../../../src/broker/limits/openings.ts";
+import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -351,6 +352,33 @@ describe("the broker's own topics", () => {
     c.subscribe(topic, { retainHandling: 0 }, 4);
     await world.advance(100);
     expect(c.take()).toEqual(["suback #4 0x01", `publish ${topic} 0 seconds q0 retain`]);
+  });
+
+  test("a SUBSCRIBE to them looks at no other client, and tells none", async () => {
+    const world = await BrokerWorld.start();
+    const topic = "$SYS/broker/uptime";
+    const [other, c] = [await world.connect("other"), await world.connect("c")];
+    other.subscribe(topic);
+    await world.advance(100);
+    other.take();
+    using matches = vi.spyOn(LiveTrie.prototype, "match");
+    c.subscribe(topic);
+    await world.advance(100);
+    expect([c.take().length, other.take()]).toEqual([2, []]);
+    expect(matches).not.toHaveBeenCalled();
+  });
+
+  test("durable sessions count as disconnected only while they are away", async () => {
+    const world = await BrokerWorld.start();
+    const topic = "$SYS/broker/clients/disconnected";
+    const [away] = [await world.connect("away", durable), await world.connect("stays", durable)];
+    await world.connect("stays", durable);
+    away.drop();
+    const c = await world.connect("c");
+    await world.advance(500);
+    c.subscribe(topic);
+    await world.advance(100);
+    expect(c.take().at(-1)).toBe(`publish ${topic} 1 q0 retain`);
   });
 
   test("$SYS/# and $flagstone/# give every figure; nothing of it is stored", async () => {

@@ -129,6 +129,30 @@ describe("rules", () => {
     expect(access.authorize("receive", alice, "t")).toBe(false);
   });
 
+  test.each([
+    ["pattern deny d/%c", false],
+    ["pattern write d/%c", false],
+    ["pattern read e/%c", false],
+    ["pattern read d/%c\npattern deny d/%c", false],
+    ["pattern read d/%c\neveryone\ntopic deny d/#", false],
+    ["", false],
+    ["pattern read d/%c\ntopic read other", true],
+  ])("so does a change of patterns to %j", (rules, may) => {
+    const access = accessOf("pattern read d/%c\n");
+    expect(access.authorize("receive", alice, "d/phone")).toBe(true);
+    access.setRules("rule_file", parseRuleFile(`${rules}\n`));
+    expect(access.authorize("receive", alice, "d/phone")).toBe(may);
+  });
+
+  test("new rules with the same patterns do not make a client's trie anew", () => {
+    const access = accessOf("pattern read d/%c\n");
+    access.authorize("receive", alice, "d/phone");
+    access.setRules("rule_file", parseRuleFile("pattern read d/%c\nuser bob\ntopic #\n"));
+    using adds = vi.spyOn(FilterTrie.prototype, "add");
+    expect(access.authorize("receive", alice, "d/phone")).toBe(true);
+    expect(adds).not.toHaveBeenCalled();
+  });
+
   test("rights of a login count beside the rules; a denial in either beats both", () => {
     const access = accessOf("everyone\ntopic read a/#\ntopic deny a/x\n", true);
     const client: Client = {

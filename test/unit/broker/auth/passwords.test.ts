@@ -125,6 +125,21 @@ describe("logins with a password", () => {
     expect(await login("__proto__", "x")).toEqual({ kind: "ignore" });
   });
 
+  test("of those who wait with one password only the first is hashed", async () => {
+    const { login } = await world({ hashingMax: 1 });
+    const first = login("alice", "correct horse");
+    let allowedCount = 0;
+    const others = Array.from({ length: 20 }, async () => {
+      if ((await login("alice", "correct horse")).kind === "allow") allowedCount++;
+    });
+    const wrong = login("alice", "wrong");
+    await first;
+    // A hash would take a turn of the event loop, each.
+    await new Promise(setImmediate);
+    expect(allowedCount).toBe(others.length);
+    expect(await wrong).toMatchObject({ kind: "deny" });
+  });
+
   test("who was right a moment ago is not hashed again; a changed hash counts at once", async () => {
     const { clock, users, login } = await world({ hashingMax: 0, waitingMax: 0 });
     expect(await login("alice", "correct horse")).toMatchObject({ kind: "unavailable" });
