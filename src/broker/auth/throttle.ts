@@ -2,10 +2,11 @@
 // minute, by address and user name together, and with a larger bound by address alone, so that names
 // are not tried one after the other either. Nothing is hashed and nobody is asked for those.
 //
-// Who must not be locked out: others at other addresses, whatever their name; and whoever was let in
-// from that address with these same credentials before, which a keyed digest tells.
+// Others at other addresses are not concerned. Nor is who was let in from that address with these
+// same credentials before, which a keyed digest tells. To compare with it answers a guess, so that
+// has a bound of its own (docs/decisions/183-guesses.md).
 //
-// Both tables are bounded; what was not seen longest is forgotten. They hold digests, no names.
+// All tables are bounded; what was not seen longest is forgotten. They hold digests, no names.
 
 import { createHmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
@@ -18,6 +19,8 @@ export type ThrottleSettings = {
   readonly failedPerNameMax: number;
   /** Of one address, whatever the names. */
   readonly failedPerAddressMax: number;
+  /** Different wrong passwords that a lockout compares with the last login of a name, in a window. */
+  readonly comparedPerNameMax: number;
   readonly windowMs: number;
   /** Remembered of each kind. */
   readonly rememberedMax: number;
@@ -28,15 +31,20 @@ export const throttleSettingsDefault: ThrottleSettings = {
   failedPerNameMax: 10,
   // A site of many devices behind one address, some of them set up wrong.
   failedPerAddressMax: 100,
+  // More than a fleet has passwords that are out of date.
+  comparedPerNameMax: 10,
   windowMs: 60_000,
   rememberedMax: 50_000,
 };
 
-type Watched = {
-  startMs: number;
-  failed: number;
-  /** Of the credentials that were right last; only of a name at an address. */
-  right: string | undefined;
+type Watched = { readonly startMs: number; failed: number };
+
+/** A name that was let in from an address. */
+type Known = {
+  /** Of the credentials that were right last. */
+  right: string;
+  /** The different ones that were compared with those in vain, since `startMs`. */
+  missed: { readonly startMs: number; readonly digests: Set<string> } | undefined;
 };
 
 const keyBytes = 32;
@@ -47,6 +55,10 @@ export class LoginThrottle {
   readonly #key: Buffer;
   readonly #names: Lru<Watched>;
   readonly #addresses: Lru<Watched>;
+  /** Apart from those that failed: strangers push nobody out. */
+  readonly #knownNames: Lru<Known>;
+  /** The credentials of a client id under a name at an address, until others come with that id. */
+  readonly #knownClients: Lru<{ readonly right: string }>;
 
   constructor(settings: ThrottleSettings, clock: Clock, random: Random) {
     this.#settings = settings;
@@ -54,30 +66,63 @@ export class LoginThrottle {
     this.#key = random.bytes(keyBytes);
     this.#names = createLru(settings.rememberedMax, () => 1);
     this.#addresses = createLru(settings.rememberedMax, () => 1);
+    this.#knownNames = createLru(settings.rememberedMax, () => 1);
+    this.#knownClients = createLru(settings.rememberedMax, () => 1);
   }
 
-  /** Whether a login is not to be looked at now. */
-  isHeld(request: LoginRequest): boolean {
+  /**
+   * Whether a login is not to be looked at now. Where it is compared with an earlier one in vain, that
+   * counts: once, however often it is asked.
+   */
+  holds(request: LoginRequest): boolean {
     if (!hasShown(request) || this.#addresses.count === 0) return false;
     const { failedPerNameMax, failedPerAddressMax } = this.#settings;
-    const ofName = this.#names.get(this.#nameKey(request));
+    const name = this.#nameKey(request);
     const isMany =
-      this.#failed(ofName) >= failedPerNameMax ||
+      this.#failed(this.#names.get(name)) >= failedPerNameMax ||
       this.#failed(this.#addresses.get(addressOf(request))) >= failedPerAddressMax;
-    return isMany && (ofName?.right === undefined || ofName.right !== this.#rightOf(request));
+    if (!isMany) return false;
+    const shown = this.#credentialsOf(request);
+    const client = this.#clientKey(name, request);
+    if (this.#knownClients.get(client)?.right === shown) return false;
+    this.#knownClients.delete(client);
+    return !this.#matchesName(name, shown);
   }
 
   failed(request: LoginRequest): void {
     if (!hasShown(request)) return;
     this.#note(this.#addresses, addressOf(request));
-    if (request.userName !== undefined) this.#note(this.#names, this.#nameKey(request));
+    if (request.userName === undefined) return;
+    const name = this.#nameKey(request);
+    this.#note(this.#names, name);
+    // Credentials that are right no more would pass every lockout, and be hashed each time.
+    const shown = this.#credentialsOf(request);
+    const client = this.#clientKey(name, request);
+    if (this.#knownNames.get(name)?.right === shown) this.#knownNames.delete(name);
+    if (this.#knownClients.get(client)?.right === shown) this.#knownClients.delete(client);
   }
 
-  /** Of a login by password. */
+  /** Of a login by password. It forgives nothing: a guesser may be at the same address. */
   succeeded(request: LoginRequest): void {
     if (request.userName === undefined || request.password === undefined) return;
-    const right = this.#rightOf(request);
-    this.#names.set(this.#nameKey(request), { startMs: 0, failed: 0, right });
+    const name = this.#nameKey(request);
+    const right = this.#credentialsOf(request);
+    const known = this.#knownNames.get(name);
+    if (known === undefined) this.#knownNames.set(name, { right, missed: undefined });
+    else known.right = right;
+    this.#knownClients.set(this.#clientKey(name, request), { right });
+  }
+
+  /** Only different misses count: a device that is set up wrong locks out nobody of its name. */
+  #matchesName(name: string, shown: string): boolean {
+    const known = this.#knownNames.get(name);
+    if (known === undefined) return false;
+    if (known.missed !== undefined && this.#isOver(known.missed)) known.missed = undefined;
+    if ((known.missed?.digests.size ?? 0) >= this.#settings.comparedPerNameMax) return false;
+    if (known.right === shown) return true;
+    known.missed ??= { startMs: this.#clock.elapsedMs(), digests: new Set() };
+    known.missed.digests.add(shown);
+    return false;
   }
 
   #failed(watched: Watched | undefined): number {
@@ -85,24 +130,25 @@ export class LoginThrottle {
     return watched.failed;
   }
 
-  #isOver({ startMs }: Watched): boolean {
+  #isOver({ startMs }: { readonly startMs: number }): boolean {
     return this.#clock.elapsedMs() - startMs >= this.#settings.windowMs;
   }
 
   #note(table: Lru<Watched>, key: string): void {
-    const known = table.get(key);
-    if (known !== undefined && known.failed > 0 && !this.#isOver(known)) {
-      known.failed++;
-      return;
-    }
-    table.set(key, { startMs: this.#clock.elapsedMs(), failed: 1, right: known?.right });
+    const watched = table.get(key);
+    if (watched !== undefined && !this.#isOver(watched)) watched.failed++;
+    else table.set(key, { startMs: this.#clock.elapsedMs(), failed: 1 });
   }
 
   #nameKey(request: LoginRequest): string {
     return this.#digest(addressOf(request), request.userName ?? "");
   }
 
-  #rightOf({ userName = "", password = Buffer.alloc(0) }: LoginRequest): string {
+  #clientKey(name: string, { clientId }: LoginRequest): string {
+    return this.#digest(name, clientId);
+  }
+
+  #credentialsOf({ userName = "", password = Buffer.alloc(0) }: LoginRequest): string {
     return this.#digest(userName, password);
   }
 
@@ -138,13 +184,28 @@ export class ThrottledAuth implements AuthPort {
   }
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
-    const isHeld = (): boolean => this.#throttle.isHeld(request);
+    let isCounted = false;
+    // A guess is not held for its own count.
+    const isHeld = (): boolean => !isCounted && this.#throttle.holds(request);
     if (isHeld()) return held;
+    const onWrong = (): void => {
+      if (isCounted || isHeld()) return;
+      isCounted = true;
+      this.#throttle.failed(request);
+    };
+    const noted = (verdict: Verdict): Verdict => {
+      if (verdict.kind === "deny" || verdict.kind === "ignore") onWrong();
+      // Where everybody may enter, any password is right.
+      if (verdict.kind === "allow" && verdict.identity.method !== everybody.name) {
+        this.#throttle.succeeded(request);
+      }
+      return verdict;
+    };
     // The spread last: docs/decisions/053-shapes.md.
-    const verdict = this.#inner.authenticate({ isHeld, ...request });
-    if (!(verdict instanceof Promise)) return this.#noted(request, verdict);
+    const verdict = this.#inner.authenticate({ isHeld, onWrong, ...request });
+    if (!(verdict instanceof Promise)) return noted(verdict);
     // Guesses that came together have all passed the look above.
-    return verdict.then((found) => (isHeld() ? held : this.#noted(request, found)));
+    return verdict.then((found) => (isHeld() ? held : noted(found)));
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {
@@ -154,7 +215,7 @@ export class ThrottledAuth implements AuthPort {
     const guess = { ...request, userName: undefined, password: Buffer.alloc(0) };
     return {
       step: (data) => {
-        if (!this.#isIn && this.#throttle.isHeld(guess)) return held;
+        if (!this.#isIn && this.#throttle.holds(guess)) return held;
         const step = exchange.step(data);
         if (!(step instanceof Promise)) return this.#stepNoted(guess, step);
         return step.then((found) => this.#stepNoted(guess, found));
@@ -164,15 +225,6 @@ export class ThrottledAuth implements AuthPort {
 
   isCurrent(identity: Identity): boolean {
     return this.#inner.isCurrent(identity);
-  }
-
-  #noted(request: LoginRequest, verdict: Verdict): Verdict {
-    if (verdict.kind === "deny" || verdict.kind === "ignore") this.#throttle.failed(request);
-    // Where everybody may enter, any password is right.
-    if (verdict.kind === "allow" && verdict.identity.method !== everybody.name) {
-      this.#throttle.succeeded(request);
-    }
-    return verdict;
   }
 
   #stepNoted(guess: LoginRequest, step: ExchangeStep): ExchangeStep {

@@ -15,6 +15,8 @@ export type LoginRequest = {
   readonly listener: string;
   /** Whether it will be refused by now, whatever a method finds: dear work may be left undone. */
   readonly isHeld?: () => boolean;
+  /** For a method that knows before it answers that the password is wrong: it counts from then on. */
+  readonly onWrong?: () => void;
 };
 
 export type Identity = {

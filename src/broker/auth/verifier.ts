@@ -1,13 +1,15 @@
 // Checks passwords in bounded number: hashing costs memory and a thread each, and the threads are
 // those that sync the log. What waits is bounded too; beyond, a login is refused for now.
 //
-// Who was right a moment ago need not be hashed again: a keyed digest of name, hash and password is
-// remembered for some minutes, under a key that only this process has. So a crowd that reconnects is
-// not held up, and a changed hash counts at once.
+// Who was right a moment ago need not be hashed again: a keyed digest of the password is remembered
+// by its hash for some minutes, under a key that only this process has. So a crowd that reconnects is
+// not held up, and a changed hash counts at once. Not to be answered at once then tells a guess that
+// it is wrong: so it is counted at once too.
 
-import { createHmac } from "node:crypto";
+import { createHmac, type Hmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
 import { parsePasswordHash, verifyPassword } from "./password-hash.ts";
+import type { LoginRequest } from "./types.ts";
 
 export type VerifierSettings = {
   readonly hashingMax: number;
@@ -19,7 +21,7 @@ export type VerifierSettings = {
 export const verifierSettingsDefault: VerifierSettings = {
   hashingMax: 2,
   waitingMax: 1000,
-  // Some 20 MB. Of a larger fleet that comes back in its order each would be forgotten just before.
+  // Some 25 MB. Of a larger fleet that comes back in its order each would be forgotten just before.
   rememberedMax: 100_000,
   rememberMs: 10 * 60_000,
 };
@@ -34,7 +36,7 @@ export class PasswordVerifier {
   readonly #settings: VerifierSettings;
   readonly #clock: Clock;
   readonly #key: Buffer;
-  readonly #remembered: Lru<{ readonly untilMs: number }>;
+  readonly #remembered: Lru<{ readonly digest: string; readonly untilMs: number }>;
   readonly #waiting: Array<() => void> = [];
   #hashing = 0;
   #isClosed = false;
@@ -51,25 +53,28 @@ export class PasswordVerifier {
    * is asked when its turn has come: guesses that nobody will answer keep nobody else waiting.
    */
   async verify(
-    user: string,
     text: string | undefined,
     password: Buffer,
-    isHeld?: () => boolean,
+    { isHeld, onWrong }: Pick<LoginRequest, "isHeld" | "onWrong"> = {},
   ): Promise<VerifyAnswer> {
     const stored = parsePasswordHash(text ?? decoy);
     if (stored === undefined) return "wrong";
-    const digest = this.#digest(user, text ?? "", password);
-    if (this.#isRemembered(digest)) return "right";
+    // Not the text itself, which may keep a whole file alive.
+    const key = this.#hmac()
+      .update(text ?? decoy)
+      .digest("base64");
+    const digest = this.#hmac().update(key).update(password).digest("base64");
+    const right = this.#rightOf(key);
+    if (right === digest) return "right";
+    if (right !== undefined) onWrong?.();
     if (!(await this.#enter())) return "busy";
     try {
       if (this.#isClosed || isHeld?.()) return "busy";
       // A fleet may share its password.
-      if (this.#isRemembered(digest)) return "right";
-      const isRight = (await verifyPassword(stored, password)) && text !== undefined;
-      if (!isRight) return "wrong";
-      this.#remembered.set(digest, {
-        untilMs: this.#clock.elapsedMs() + this.#settings.rememberMs,
-      });
+      if (this.#rightOf(key) === digest) return "right";
+      if (!(await verifyPassword(stored, password)) || text === undefined) return "wrong";
+      const untilMs = this.#clock.elapsedMs() + this.#settings.rememberMs;
+      this.#remembered.set(key, { digest, untilMs });
       return "right";
     } finally {
       this.#leave();
@@ -81,15 +86,13 @@ export class PasswordVerifier {
     this.#isClosed = true;
   }
 
-  #isRemembered(digest: string): boolean {
-    return (this.#remembered.get(digest)?.untilMs ?? 0) > this.#clock.elapsedMs();
+  #rightOf(key: string): string | undefined {
+    const { digest, untilMs = 0 } = this.#remembered.get(key) ?? {};
+    return untilMs > this.#clock.elapsedMs() ? digest : undefined;
   }
 
-  #digest(user: string, text: string, password: Buffer): string {
-    const hmac = createHmac("sha256", this.#key);
-    // Lengths first: no two different triples are the same bytes.
-    hmac.update(`${Buffer.byteLength(user)}:${Buffer.byteLength(text)}:`);
-    return hmac.update(user).update(text).update(password).digest("base64");
+  #hmac(): Hmac {
+    return createHmac("sha256", this.#key);
   }
 
   /** False: too many wait already. */

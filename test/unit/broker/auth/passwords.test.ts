@@ -176,6 +176,37 @@ describe("logins with a password", () => {
     expect(verify.mock.settledResults.slice(2).map(({ value }) => value)).toEqual(["busy", "busy"]);
   });
 
+  test.each([
+    ["wait for their hash", {}, "deny"],
+    ["find no room to wait", { hashingMax: 1, waitingMax: 0 }, "unavailable"],
+  ])("a remembered password does not overtake guesses that %s", async (_, limits, second) => {
+    const { clock, method, login } = await world(limits);
+    await login("scram", "correct horse");
+    const settings = { ...throttleSettingsDefault, failedPerNameMax: 2 };
+    const auth = new ThrottledAuth(
+      new LoginThrottle(settings, clock, random),
+      new AuthChain([method]),
+    );
+    const guess = async (password: string) =>
+      (await auth.authenticate(loginRequest({ userName: "scram", password }))).kind;
+    const kinds = await Promise.all(["a", "b", "c", "correct horse"].map(guess));
+    expect(kinds).toEqual(["deny", second, "held", "held"]);
+  });
+
+  test("a wrong password counts once, though it is known to be wrong before its hash", async () => {
+    const { clock, method, login } = await world();
+    await login("scram", "correct horse");
+    const settings = { ...throttleSettingsDefault, failedPerNameMax: 2 };
+    const auth = new ThrottledAuth(
+      new LoginThrottle(settings, clock, random),
+      new AuthChain([method]),
+    );
+    const guess = (password: string) =>
+      auth.authenticate(loginRequest({ userName: "scram", password }));
+    expect(await guess("a")).toMatchObject({ kind: "deny" });
+    expect(await guess("correct horse")).toMatchObject({ kind: "allow" });
+  });
+
   test("what waits at a stop is not hashed", async () => {
     const { login, verifier } = await world({ hashingMax: 1 });
     const verdicts = Promise.all([login("scram", "a"), login("scram", "b"), login("scram", "c")]);

@@ -14,11 +14,17 @@ import {
 } from "../../../../src/broker/index.ts";
 import { loginRequest } from "../../../support/login-request.ts";
 
-const settings = { ...throttleSettingsDefault, failedPerNameMax: 3, failedPerAddressMax: 6 };
+const settings = {
+  ...throttleSettingsDefault,
+  ...{ failedPerNameMax: 3, failedPerAddressMax: 6, comparedPerNameMax: 4 },
+};
 
-/** Alice's word is "right"; every question is counted. */
+/** Only Alice has a word; every question is counted. */
 class Door implements AuthPort {
   asked = 0;
+  word = "right";
+  /** Of the next login. */
+  clientId = "c";
   readonly clock = new SimClock();
   readonly throttle: LoginThrottle;
 
@@ -28,7 +34,7 @@ class Door implements AuthPort {
 
   authenticate({ userName, password }: LoginRequest): Verdict {
     this.asked++;
-    const isRight = userName === "alice" && password?.toString() === "right";
+    const isRight = userName === "alice" && password?.toString() === this.word;
     if (!isRight) return { kind: "deny", why: "wrong" };
     return { kind: "allow", identity: { user: userName, method: "door" } };
   }
@@ -41,10 +47,20 @@ class Door implements AuthPort {
     return true;
   }
 
+  as(clientId: string): this {
+    this.clientId = clientId;
+    return this;
+  }
+
+  /** Different words, for Alice. */
+  guess(count: number): void {
+    for (let n = 0; n < count; n++) this.try("alice", `guess ${n}`);
+  }
+
   /** One connection with one login. */
   try(userName: string | undefined, password: string | undefined, host = "10.0.0.1"): string {
     const request = {
-      ...{ clientId: "c", userName, certificate: undefined, listener: "tcp" },
+      ...{ clientId: this.clientId, userName, certificate: undefined, listener: "tcp" },
       password: password === undefined ? undefined : Buffer.from(password),
       remote: `${host}:50000`,
     };
@@ -91,13 +107,80 @@ describe("after too many wrong logins", () => {
     expect(door.try("bob", "right")).toBe("held");
   });
 
-  test("a right login ends the count of its name, not that of its address", () => {
+  test("a right login forgives no guess of another at its address", () => {
+    const door = new Door({ failedPerAddressMax: Infinity });
+    const kinds = ["a", "b", "c", "d", "e"].map((word) => {
+      expect(door.as("device").try("alice", "right")).toBe("allow");
+      return door.as("guesser").try("alice", word);
+    });
+    expect(kinds).toEqual(["deny", "deny", "deny", "held", "held"]);
+  });
+});
+
+describe("where a name was let in before", () => {
+  const { failedPerNameMax, comparedPerNameMax } = settings;
+  const guessesMax = failedPerNameMax + comparedPerNameMax;
+
+  function visited(): Door {
     const door = new Door();
-    for (let round = 0; round < 3; round++) {
-      expect([door.try("alice", "a"), door.try("alice", "b")]).toEqual(["deny", "deny"]);
-      expect(door.try("alice", "right")).toBe("allow");
+    for (const id of ["device", "other device"]) door.as(id).try("alice", "right");
+    return door.as("guesser");
+  }
+
+  test("only so many guesses are told apart from the right word, in each minute", async () => {
+    const door = visited();
+    for (let minute = 0; minute < 2; minute++) {
+      door.guess(guessesMax - 1);
+      expect(door.as(`new ${minute}`).try("alice", "right")).toBe("allow");
+      door.as("guesser").try("alice", "the last");
+      expect(door.try("alice", "right")).toBe("held");
+      await door.clock.advance(60_000);
     }
-    expect(door.try("bob", "guess")).toBe("held");
+  });
+
+  test("the same holds where the address is locked out by other names", () => {
+    const door = visited();
+    for (let n = 0; n < 20; n++) door.try(`user-${n}`, `guess ${n}`);
+    expect(door.as("new").try("alice", "right")).toBe("allow");
+    door.as("guesser").guess(comparedPerNameMax);
+    expect(door.try("alice", "right")).toBe("held");
+  });
+
+  test("a device that repeats a wrong word locks out nobody who knows the right one", () => {
+    const door = visited();
+    for (let n = 0; n < 100; n++) door.try("alice", "out of date");
+    expect(door.as("new").try("alice", "right")).toBe("allow");
+  });
+
+  test("its clients get in beside any guesser, and give it no new guesses", () => {
+    const door = visited();
+    door.guess(100);
+    expect(door.as("device").try("alice", "right")).toBe("allow");
+    expect(door.try("alice", "right", "10.0.0.2")).toBe("allow");
+    expect(door.as("guesser").try("alice", "right")).toBe("held");
+  });
+
+  test("who knows the id of a client has one guess more", () => {
+    const door = visited();
+    door.guess(100);
+    expect(door.as("device").try("alice", "one more")).toBe("held");
+    expect(door.try("alice", "right")).toBe("held");
+    expect(door.as("other device").try("alice", "right")).toBe("allow");
+  });
+
+  test("a word that is right no more passes no lockout", () => {
+    const door = visited();
+    door.word = "changed";
+    const kinds = Array.from({ length: 5 }, () => door.as("device").try("alice", "right"));
+    expect(kinds).toEqual(["deny", "deny", "deny", "held", "held"]);
+  });
+
+  test("strangers do not make it forgotten", () => {
+    const door = new Door({ rememberedMax: 10 });
+    door.as("device").try("alice", "right");
+    for (let n = 0; n < 20; n++) door.try("mallory", "guess", `10.0.1.${n}`);
+    door.as("guesser").guess(failedPerNameMax);
+    expect(door.as("new").try("alice", "right")).toBe("allow");
   });
 });
 
