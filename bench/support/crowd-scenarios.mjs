@@ -7,7 +7,7 @@ import { Duplex } from "node:stream";
 import { setTimeout as pause } from "node:timers/promises";
 import tls from "node:tls";
 import { encodePacket } from "../../dist/mqtt/index.js";
-import { connecting, lasting } from "./mqtt-client.mjs";
+import { connecting, lasting, publishing, subscribing } from "./mqtt-client.mjs";
 
 const atOnce = 20;
 const nothing = () => undefined;
@@ -37,6 +37,8 @@ export const crowdScenarios = [
   { name: "durable-connects", prepare: arriving((index) => connectOf(index, lasting(600))) },
   { name: "hellos", listener: "tls", prepare: arrivingOverTls },
   { name: "upgrades", listener: "ws", prepare: arriving(() => upgrade) },
+  { name: "news", prepare: told(enterPlain, 0) },
+  { name: "durable-news", prepare: told(enterDurable, 1) },
   { name: "silence", prepare: silent(() => ({})) },
   { name: "silence-wills", prepare: silent((index) => ({ will: willOf(index), ...lasting(600) })) },
   { name: "close", prepare: leaving(enterPlain, "destroy") },
@@ -74,6 +76,10 @@ function enterPlain(socket, index) {
   return ask(socket, connectOf(index));
 }
 
+function enterDurable(socket, index) {
+  return ask(socket, connectOf(index, lasting(600)));
+}
+
 function enterTls(socket, index) {
   const secure = tls.connect({ socket, rejectUnauthorized: false }).on("error", nothing);
   return ask(secure, connectOf(index));
@@ -101,6 +107,21 @@ async function arrivingOverTls(broker, count) {
     tls.connect({ socket: new Duplex({ read: nothing, write }) });
   });
   return arriving(() => hello)(broker, count);
+}
+
+/** All get one small message, which the first of them sends. */
+function told(enter, qos) {
+  return async (broker, count) => {
+    const { sockets, end } = await gather(broker, count, async (socket, index) => {
+      await enter(socket, index);
+      await ask(socket, encodePacket(subscribing("news", qos), 5));
+    });
+    const run = async () => {
+      sockets[0].write(encodePacket(publishing("news", "hello", qos, qos), 5));
+      await Promise.all(sockets.map((socket) => once(socket, "data")));
+    };
+    return { run, end };
+  };
 }
 
 /** All have pinged in the same moment, and say nothing more. */

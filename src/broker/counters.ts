@@ -53,6 +53,7 @@ export function createBrokerCounters() {
     floodWaits:
       "times that a client stood in line because its packets had taken its share of a turn",
     roundWaits: "times that a client was not read on until the next round of publishes for many",
+    writeTurnsCut: "turns that left small writes to a crowd of clients to later ones",
     broadcastsGathered: "messages for very many clients that left together with earlier ones",
     deliveriesQos0: "messages sent at QoS 0",
     deliveriesQos1: "messages sent at QoS 1",

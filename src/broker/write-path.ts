@@ -1,6 +1,7 @@
 // The way out: what is said to a connection in one turn leaves in one write at the end of it.
 //
 // - `WriteTurn` collects the connections that have something to send and writes them together.
+//   Of a crowd's small writes it makes only so many, and those of others pass the rest.
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
 //   So is the bound of all together (outbound-total.ts).
@@ -29,6 +30,8 @@ const surplusMs = 10_000;
 const broadcastMin = 256;
 /** Below it a write costs far more than its bytes do. */
 const burstBytesMin = 1024;
+/** Of a crowd's writes below that: 5 to 15 ms. */
+export const smallTurnWritesMax = 1024;
 /** Enough to keep a fast network busy from turn to turn. */
 export const backedUpBytesMin = 256 * 1024;
 /** Of large writes that repeat. The system takes a millisecond or two for so much. */
@@ -92,6 +95,8 @@ export class WriteTurn {
   /** What has to leave before any answer that is said here. */
   readonly #before: (() => void) | undefined;
   #dirty: ConnectionOutput[] = [];
+  /** Of a crowd, oldest first: they had little to send, and their turn has not come. */
+  #crowd: ConnectionOutput[] = [];
   /** Those that have put something off, in that order. */
   readonly #line = new Set<ConnectionOutput>();
   /** Their clients wait for the line to be empty. */
@@ -156,10 +161,28 @@ export class WriteTurn {
     this.#before?.();
     const dirty = this.#dirty;
     this.#dirty = [];
-    for (const output of dirty) output.flush();
+    if (dirty.length > smallTurnWritesMax) this.#crowd = this.#crowd.concat(dirty);
+    else for (const output of dirty) output.flush();
+    if (this.#crowd.length > 0) this.#serveCrowd();
     this.large.endTurn();
     this.total.endTurn();
     if (this.#line.size > 0) this.#serveLine();
+  }
+
+  /** All are looked at, so that nothing piles up for those who wait. */
+  #serveCrowd(): void {
+    const crowd = this.#crowd;
+    this.#crowd = [];
+    let smallCount = 0;
+    for (const output of crowd) {
+      const { pendingBytes } = output.buffer;
+      const isSmall = pendingBytes > 0 && pendingBytes < burstBytesMin;
+      if (isSmall && ++smallCount > smallTurnWritesMax) this.#crowd.push(output);
+      else output.flush();
+    }
+    if (this.#crowd.length === 0) return;
+    this.counters.writeTurnsCut++;
+    this.#nextRun.plan();
   }
 
   #serveLine(): void {

@@ -270,9 +270,9 @@ test("a bystander is answered beside every flood, and no client of MQTT is ended
 });
 
 test("a bystander is answered beside crowds that come, fall silent and leave", async () => {
-  const only = "durable-connects,hellos,silence-wills,reset-tls,close-ws";
+  const only = "durable-connects,hellos,durable-news,silence-wills,reset-tls,close-ws";
   const { code, lines } = await bench("crowds", ["--clients", "8", "--only", only]);
-  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 6]);
+  expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 7]);
 });
 
 test("bench stalls runs each of its crowds", async () => {
