@@ -92,6 +92,7 @@ export class Login {
   close(): void {
     this.#isClosed = true;
     this.#endLease?.();
+    this.#parts.auth.close?.();
   }
 
   /** May decide at once. */

@@ -1,7 +1,6 @@
 // The way out: what is said to a connection in one turn leaves in one write at the end of it.
 //
-// - `WriteTurn` collects the connections that have something to send and writes them together.
-//   Of a crowd's small writes it makes only so many, and those of others pass the rest.
+// - `WriteTurn` writes together to those who have something to send; a crowd may take more turns.
 // - A connection that is still busy with its last write is left alone until its network has taken
 //   it; what collects meanwhile is the outbound buffer, whose bound is kept by the caller of `admits`.
 //   So is the bound of all together (outbound-total.ts).

@@ -353,6 +353,8 @@ export interface Retained {
     after: string | undefined,
     countMax: number,
   ): Promise<{ messages: Ttv[]; next: string | undefined }>;
+  /** As `after` of a page that goes on behind this topic. */
+  positionAfter(topic: string): string;
 }
 
 // ---------------------------------------------------------------- the operator's view

@@ -265,6 +265,10 @@ export class RetainedStore implements Retained {
     return { messages: messages.filter((one) => !isExpired(one, nowUs)), next: page.next };
   }
 
+  positionAfter(topic: string): string {
+    return formatPosition(this.#store.stateShards.indexOf(this.#store.state(topic)), topic);
+  }
+
   /** As `page`, with the position of each entry. What has expired since it was read may be in it. */
   readPage(
     filter: string,

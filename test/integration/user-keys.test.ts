@@ -68,3 +68,21 @@ test("history, retained messages and publishing go by the rules of a key's user,
     await expect(history()).rejects.toThrow(/the rules do not let/);
     expect((await admin.queryHistory({ query: { filter: "#" } })).items).toHaveLength(7);
   }));
+
+test("a page of retained messages that ends for its bytes names no hidden topic as its end", () =>
+  withTemporaryFolder(async (folder) => {
+    const { broker, admin, url, run } = await startOperated({ folder, args });
+    await using _broker = broker;
+    await admin.putRules({ body: { text: rules } });
+    const retain = (topic: string, payload: string) =>
+      admin.publish({ body: { topic, payload, qos: 1, retain: true } });
+    // The last of them fills a page.
+    const largeCount = 84;
+    for (let n = 0; n < largeCount; n++) await retain(`home/a${n}`, "x".repeat(100_000));
+    for (let n = 0; n < 60; n++) await retain(`home/safe/${n}`, "x");
+    const made = await run(["keys", "create", "p", "--role", "operator", "--user", "panel"]);
+    const panel = createAdminClient({ url, key: made.stdout.trim() });
+    const query = { filter: "home/#", limit: largeCount + 4 };
+    const topics = await topicsOf((page) => panel.listRetained({ query: { ...page, ...query } }));
+    expect(new Set(topics).size).toBe(largeCount);
+  }));

@@ -339,6 +339,7 @@ export function paperNode() {
     retained: {
       get: async (topic) => (topic === "x/1" ? paperTtv("x/1", "secret") : undefined),
       page: async () => ({ messages: [paperTtv("x/1", "secret")], next: undefined }),
+      positionAfter: (topic) => `0:${topic}`,
       putOwned: () => undefined,
       putIf: () => undefined,
       put: note("retained.put", (_message: never, _isEmpty: never, done: (e: undefined) => void) =>

@@ -7,14 +7,16 @@ export function loginRequest(fields: {
   readonly userName?: string | undefined;
   readonly password?: string | undefined;
   readonly certificate?: PeerCertificate;
+  readonly clientId?: string;
+  readonly remote?: string;
 }): LoginRequest {
-  const { userName, password, certificate } = fields;
+  const { userName, password, certificate, clientId = "c", remote = "127.0.0.1:50000" } = fields;
   return {
-    clientId: "c",
+    clientId,
     userName,
     password: password === undefined ? undefined : Buffer.from(password),
     certificate,
-    remote: "127.0.0.1:50000",
+    remote,
     listener: "tcp",
   };
 }

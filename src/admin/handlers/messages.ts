@@ -149,7 +149,9 @@ async function retainedPage(
     }
     next = page.next;
   } while (next !== undefined && messages.length < countMax && sizeBytes < pageBytesMax);
-  return { messages, next };
+  // A position names a topic: the last that was read may not be for the caller.
+  const last = messages.at(-1);
+  return { messages, next: next && last && retained.positionAfter(last.topic) };
 }
 
 async function* countRetained(retained: Retained, filter: string, isShown: IsShown) {

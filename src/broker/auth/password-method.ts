@@ -29,24 +29,14 @@ export class SwappedUsers implements Users {
   }
 }
 
-const busy = { kind: "unavailable", why: "too many logins are being checked" } as const;
-
 /** `name`: as in the chain, `password_file` or `users`. */
 export function passwordMethod(name: string, users: Users, verifier: PasswordVerifier): AuthMethod {
   return {
     name,
-    authenticate: (request: LoginRequest): Verdict | Promise<Verdict> => {
-      const { userName, password } = request;
+    authenticate: ({ userName, password, remote }: LoginRequest): Verdict | Promise<Verdict> => {
       // A name without a password is no match, whatever the table says.
       if (userName === undefined || password === undefined) return { kind: "ignore" };
-      const proof = users.find(userName);
-      return verifier.verify(proof, password, request).then((answer): Verdict => {
-        if (answer === "busy") return busy;
-        // Nobody of that name here: a later method may know it.
-        if (proof === undefined) return { kind: "ignore" };
-        if (answer === "wrong") return { kind: "deny", why: "wrong password" };
-        return { kind: "allow", identity: { user: userName, method: name, proof } };
-      });
+      return check(name, users.find(userName), { userName, password, remote }, verifier);
     },
     isCurrent: (identity) => isCurrentIn(users, identity),
   };
@@ -54,6 +44,26 @@ export function passwordMethod(name: string, users: Users, verifier: PasswordVer
 
 export function isCurrentIn(users: Users, { user, proof }: Identity): boolean {
   return user !== undefined && users.find(user) === proof;
+}
+
+type Shown = {
+  readonly userName: string;
+  readonly password: Buffer;
+  readonly remote: string;
+};
+
+async function check(
+  method: string,
+  text: string | undefined,
+  { userName, password, remote }: Shown,
+  verifier: PasswordVerifier,
+): Promise<Verdict> {
+  const answer = await verifier.verify(userName, text, password, remote);
+  if (answer === "busy") return { kind: "unavailable", why: "too many logins are being checked" };
+  // Nobody of that name here: a later method may know it.
+  if (text === undefined) return { kind: "ignore" };
+  if (answer === "wrong") return { kind: "deny", why: "wrong password" };
+  return { kind: "allow", identity: { user: userName, method, proof: text } };
 }
 
 /** The verifier of a user who may log in by SCRAM. */

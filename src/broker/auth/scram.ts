@@ -73,7 +73,7 @@ class ScramExchange implements Exchange {
     const nonce = `${first.nonce}${this.#nonce}`;
     const reply = `r=${nonce},s=${known.salt.toString("base64")},i=${known.iterations}`;
     this.#challenge = { first: { ...first, nonce }, text: reply, verifier: known };
-    return { kind: "continue", data: Buffer.from(reply) };
+    return { kind: "continue", data: Buffer.from(reply), user: first.user };
   }
 
   #finish(text: string, { first, text: challenge, verifier }: Challenge): ExchangeStep {

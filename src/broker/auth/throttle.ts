@@ -2,11 +2,12 @@
 // minute, by address and user name together, and with a larger bound by address alone, so that names
 // are not tried one after the other either. Nothing is hashed and nobody is asked for those.
 //
-// Others at other addresses are not concerned. Nor is who was let in from that address with these
-// same credentials before, which a keyed digest tells. To compare with it answers a guess, so that
-// has a bound of its own (docs/decisions/183-guesses.md).
-//
-// All tables are bounded; what was not seen longest is forgotten. They hold digests, no names.
+// Keeps (docs/decisions/183-guesses.md):
+// - No more logins are under way than may still fail; further ones wait unseen. The time of an answer
+//   tells as much as the answer.
+// - Other addresses are not concerned. Nor is who was let in from that address with these same
+//   credentials before. To compare with those answers a guess, so that has a bound of its own.
+// - All tables are bounded; what was not seen longest is forgotten. They hold digests, no names.
 
 import { createHmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
@@ -15,11 +16,11 @@ import { everybody } from "./chain.ts";
 import type { AuthPort, Exchange, ExchangeStep, Identity, LoginRequest, Verdict } from "./types.ts";
 
 export type ThrottleSettings = {
-  /** Wrong logins of one user name from one address in a window; Infinity: any number. */
+  /** Different wrong passwords of one name from one address in a window, and tries of each. */
   readonly failedPerNameMax: number;
-  /** Of one address, whatever the names. */
+  /** Wrong logins of one address, whatever the names. Both may be Infinity. */
   readonly failedPerAddressMax: number;
-  /** Different wrong passwords that a lockout compares with the last login of a name, in a window. */
+  /** Different wrong passwords that are compared with the last login of a name, in a window. */
   readonly comparedPerNameMax: number;
   readonly windowMs: number;
   /** Remembered of each kind. */
@@ -37,119 +38,197 @@ export const throttleSettingsDefault: ThrottleSettings = {
   rememberedMax: 50_000,
 };
 
-type Watched = { readonly startMs: number; failed: number };
-
-/** A name that was let in from an address. */
-type Known = {
-  /** Of the credentials that were right last. */
-  right: string;
-  /** The different ones that were compared with those in vain, since `startMs`. */
-  missed: { readonly startMs: number; readonly digests: Set<string> } | undefined;
+/** One login, by its keys in the tables. */
+type Attempt = {
+  readonly address: string;
+  /** Of its user name at that address, and of its client id under that name. */
+  readonly name: string;
+  readonly client: string;
+  /** Tokens come without a name, and are no guesses at one. */
+  readonly isNamed: boolean;
+  /** Of its credentials, or `unseen`. */
+  readonly shown: string;
+  /** Where it counts as under way. */
+  gates?: readonly Gate[];
+  waitsAt?: Gate;
 };
+
+/** An exchange does not show its password: each that fails may have had another. */
+const unseen = "";
+
+/** Of a name or an address. Some wait only while some are under way. */
+type Gate = {
+  readonly key: string;
+  underWayCount: number;
+  readonly line: Map<Attempt, (isAdmitted: boolean) => void>;
+};
+
+/** A value for each key, for the window that has begun with it. */
+class Windows<T> {
+  readonly #table: Lru<{ readonly untilMs: number; readonly value: T }>;
+  readonly #windowMs: number;
+  readonly #clock: Clock;
+
+  constructor({ rememberedMax, windowMs }: ThrottleSettings, clock: Clock) {
+    this.#table = createLru(rememberedMax, () => 1);
+    this.#windowMs = windowMs;
+    this.#clock = clock;
+  }
+
+  get(key: string): T | undefined {
+    const window = this.#table.get(key);
+    return window && window.untilMs > this.#clock.elapsedMs() ? window.value : undefined;
+  }
+
+  begin(key: string, value: T): T {
+    this.#table.set(key, { untilMs: this.#clock.elapsedMs() + this.#windowMs, value });
+    return value;
+  }
+}
 
 const keyBytes = 32;
 
 export class LoginThrottle {
   readonly #settings: ThrottleSettings;
-  readonly #clock: Clock;
   readonly #key: Buffer;
-  readonly #names: Lru<Watched>;
-  readonly #addresses: Lru<Watched>;
-  /** Apart from those that failed: strangers push nobody out. */
-  readonly #knownNames: Lru<Known>;
-  /** The credentials of a client id under a name at an address, until others come with that id. */
-  readonly #knownClients: Lru<{ readonly right: string }>;
+  readonly #addresses: Windows<{ failedCount: number }>;
+  /** Of a name: credentials that were not found right, and how often they were found wrong. */
+  readonly #tried: Windows<Map<string | symbol, number>>;
+  /** Of a name: credentials that were compared with its last right ones in vain. */
+  readonly #compared: Windows<Set<string>>;
+  /** What was right last, by name and by client. Apart from failures: strangers push nobody out. */
+  readonly #knownNames: Lru<{ readonly shown: string }>;
+  readonly #knownClients: Lru<{ readonly shown: string }>;
+  readonly #gates = new Map<string, Gate>();
 
   constructor(settings: ThrottleSettings, clock: Clock, random: Random) {
     this.#settings = settings;
-    this.#clock = clock;
     this.#key = random.bytes(keyBytes);
-    this.#names = createLru(settings.rememberedMax, () => 1);
-    this.#addresses = createLru(settings.rememberedMax, () => 1);
+    this.#addresses = new Windows(settings, clock);
+    this.#tried = new Windows(settings, clock);
+    this.#compared = new Windows(settings, clock);
     this.#knownNames = createLru(settings.rememberedMax, () => 1);
     this.#knownClients = createLru(settings.rememberedMax, () => 1);
   }
 
-  /**
-   * Whether a login is not to be looked at now. Where it is compared with an earlier one in vain, that
-   * counts: once, however often it is asked.
-   */
-  holds(request: LoginRequest): boolean {
-    if (!hasShown(request) || this.#addresses.count === 0) return false;
+  /** `password` undefined: of an exchange. */
+  attemptOf({ remote, clientId }: LoginRequest, user = "", password?: Buffer): Attempt {
+    // Everybody on a Unix socket is at one address here.
+    const address = addressKey(remote) ?? "local";
+    const name = this.#digest(address, user);
+    const shown = password === undefined ? unseen : this.#digest(name, password);
+    return { address, name, client: this.#digest(name, clientId), isNamed: user !== "", shown };
+  }
+
+  /** Whether it is locked out. For what is decided at once, and so need not `enter`. */
+  holds(attempt: Attempt): boolean {
+    return this.#roomsOf(attempt).some(([, room]) => room <= 0) && !this.#isKnown(attempt);
+  }
+
+  /** Whether it is to be looked at; `leave` follows then. */
+  enter(attempt: Attempt): boolean | Promise<boolean> {
+    const admission = this.#admit(attempt);
+    if (typeof admission === "boolean") return admission;
+    return new Promise((resolve) => lineUp(attempt, admission, resolve));
+  }
+
+  /** Its connection has ended. One that is under way counts on: its work is not undone. */
+  withdraw(attempt: Attempt): void {
+    attempt.waitsAt?.line.get(attempt)?.(false);
+    attempt.waitsAt?.line.delete(attempt);
+  }
+
+  /** REQUIRES: its outcome is noted. */
+  leave({ gates = [] }: Attempt): void {
+    for (const gate of gates) gate.underWayCount--;
+    for (const gate of gates) {
+      this.#serve(gate);
+      if (gate.underWayCount === 0) this.#gates.delete(gate.key);
+    }
+  }
+
+  /** It forgives nothing else: a guesser may be at the same address. */
+  succeeded({ name, client, shown }: Attempt): void {
+    this.#tried.get(name)?.delete(shown);
+    this.#knownClients.set(client, { shown });
+    if (shown !== unseen) this.#knownNames.set(name, { shown });
+  }
+
+  failed(attempt: Attempt): void {
+    const { address, name, client, shown } = attempt;
+    const ofAddress = this.#addresses.get(address);
+    (ofAddress ?? this.#addresses.begin(address, { failedCount: 0 })).failedCount++;
+    this.#noteTry(attempt, 1);
+    // Credentials that are right no more would pass every lockout.
+    if (this.#knownNames.get(name)?.shown === shown) this.#knownNames.delete(name);
+    if (this.#knownClients.get(client)?.shown === shown) this.#knownClients.delete(client);
+  }
+
+  /** A method may be late or busy only for wrong ones. A client that tries again counts once. */
+  undecided(attempt: Attempt): void {
+    this.#noteTry(attempt, 0);
+  }
+
+  #noteTry({ name, isNamed, shown }: Attempt, failedCount: number): void {
+    if (!isNamed || this.#settings.failedPerNameMax === Infinity) return;
+    const tried = this.#tried.get(name) ?? this.#tried.begin(name, new Map());
+    if (tried.size >= this.#settings.failedPerNameMax) return;
+    tried.set(shown === unseen ? Symbol() : shown, (tried.get(shown) ?? 0) + failedCount);
+  }
+
+  /** How many more may fail, by the keys of its gates. */
+  #roomsOf({ address, name, isNamed, shown }: Attempt): Array<[string, number]> {
     const { failedPerNameMax, failedPerAddressMax } = this.#settings;
-    const name = this.#nameKey(request);
-    const isMany =
-      this.#failed(this.#names.get(name)) >= failedPerNameMax ||
-      this.#failed(this.#addresses.get(addressOf(request))) >= failedPerAddressMax;
-    if (!isMany) return false;
-    const shown = this.#credentialsOf(request);
-    const client = this.#clientKey(name, request);
-    if (this.#knownClients.get(client)?.right === shown) return false;
+    const ofAddress = failedPerAddressMax - (this.#addresses.get(address)?.failedCount ?? 0);
+    const rooms: Array<[string, number]> = [[address, ofAddress]];
+    if (!isNamed) return rooms;
+    const tried = this.#tried.get(name);
+    rooms.push([name, failedPerNameMax - Math.max(tried?.size ?? 0, tried?.get(shown) ?? 0)]);
+    return rooms;
+  }
+
+  /** A gate: it is to wait there. */
+  #admit(attempt: Attempt): boolean | Gate {
+    const rooms = this.#roomsOf(attempt);
+    const full = rooms.findLast(
+      ([key, room]) => (this.#gates.get(key)?.underWayCount ?? 0) >= room,
+    );
+    if (full !== undefined) {
+      if (this.#isKnown(attempt)) return true;
+      return rooms.every(([, room]) => room > 0) && this.#gateOf(full[0]);
+    }
+    attempt.gates = rooms.map(([key]) => this.#gateOf(key));
+    for (const gate of attempt.gates) gate.underWayCount++;
+    return true;
+  }
+
+  #gateOf(key: string): Gate {
+    const gate = this.#gates.get(key) ?? { key, underWayCount: 0, line: new Map() };
+    this.#gates.set(key, gate);
+    return gate;
+  }
+
+  #serve(gate: Gate): void {
+    for (const [attempt, resolve] of gate.line) {
+      const admission = this.#admit(attempt);
+      if (admission === gate) return;
+      gate.line.delete(attempt);
+      if (typeof admission === "boolean") resolve(admission);
+      else lineUp(attempt, admission, resolve);
+    }
+  }
+
+  /** A miss is spent: once, however often it is asked. */
+  #isKnown({ name, client, shown }: Attempt): boolean {
+    if (this.#knownClients.get(client)?.shown === shown) return true;
     this.#knownClients.delete(client);
-    return !this.#matchesName(name, shown);
-  }
-
-  failed(request: LoginRequest): void {
-    if (!hasShown(request)) return;
-    this.#note(this.#addresses, addressOf(request));
-    if (request.userName === undefined) return;
-    const name = this.#nameKey(request);
-    this.#note(this.#names, name);
-    // Credentials that are right no more would pass every lockout, and be hashed each time.
-    const shown = this.#credentialsOf(request);
-    const client = this.#clientKey(name, request);
-    if (this.#knownNames.get(name)?.right === shown) this.#knownNames.delete(name);
-    if (this.#knownClients.get(client)?.right === shown) this.#knownClients.delete(client);
-  }
-
-  /** Of a login by password. It forgives nothing: a guesser may be at the same address. */
-  succeeded(request: LoginRequest): void {
-    if (request.userName === undefined || request.password === undefined) return;
-    const name = this.#nameKey(request);
-    const right = this.#credentialsOf(request);
     const known = this.#knownNames.get(name);
-    if (known === undefined) this.#knownNames.set(name, { right, missed: undefined });
-    else known.right = right;
-    this.#knownClients.set(this.#clientKey(name, request), { right });
-  }
-
-  /** Only different misses count: a device that is set up wrong locks out nobody of its name. */
-  #matchesName(name: string, shown: string): boolean {
-    const known = this.#knownNames.get(name);
-    if (known === undefined) return false;
-    if (known.missed !== undefined && this.#isOver(known.missed)) known.missed = undefined;
-    if ((known.missed?.digests.size ?? 0) >= this.#settings.comparedPerNameMax) return false;
-    if (known.right === shown) return true;
-    known.missed ??= { startMs: this.#clock.elapsedMs(), digests: new Set() };
-    known.missed.digests.add(shown);
+    const compared = this.#compared.get(name);
+    if (known === undefined || shown === unseen) return false;
+    if ((compared?.size ?? 0) >= this.#settings.comparedPerNameMax) return false;
+    if (known.shown === shown) return true;
+    (compared ?? this.#compared.begin(name, new Set())).add(shown);
     return false;
-  }
-
-  #failed(watched: Watched | undefined): number {
-    if (watched === undefined || this.#isOver(watched)) return 0;
-    return watched.failed;
-  }
-
-  #isOver({ startMs }: { readonly startMs: number }): boolean {
-    return this.#clock.elapsedMs() - startMs >= this.#settings.windowMs;
-  }
-
-  #note(table: Lru<Watched>, key: string): void {
-    const watched = table.get(key);
-    if (watched !== undefined && !this.#isOver(watched)) watched.failed++;
-    else table.set(key, { startMs: this.#clock.elapsedMs(), failed: 1 });
-  }
-
-  #nameKey(request: LoginRequest): string {
-    return this.#digest(addressOf(request), request.userName ?? "");
-  }
-
-  #clientKey(name: string, { clientId }: LoginRequest): string {
-    return this.#digest(name, clientId);
-  }
-
-  #credentialsOf({ userName = "", password = Buffer.alloc(0) }: LoginRequest): string {
-    return this.#digest(userName, password);
   }
 
   /** Of two parts that cannot flow into each other. */
@@ -159,14 +238,9 @@ export class LoginThrottle {
   }
 }
 
-/** Who shows nothing guesses nothing. */
-function hasShown({ userName, password }: LoginRequest): boolean {
-  return userName !== undefined || password !== undefined;
-}
-
-/** Everybody on a Unix socket is at one address here. */
-function addressOf({ remote }: LoginRequest): string {
-  return addressKey(remote) ?? "local";
+function lineUp(attempt: Attempt, gate: Gate, resolve: (isAdmitted: boolean) => void): void {
+  attempt.waitsAt = gate;
+  gate.line.set(attempt, resolve);
 }
 
 const held = { kind: "held", why: "too many wrong logins before it" } as const;
@@ -175,6 +249,7 @@ const held = { kind: "held", why: "too many wrong logins before it" } as const;
 export class ThrottledAuth implements AuthPort {
   readonly #throttle: LoginThrottle;
   readonly #inner: AuthPort;
+  #waiting: Attempt | undefined;
   /** Who is in may show that it still is whom it was, whatever others at its address do. */
   #isIn = false;
 
@@ -184,41 +259,41 @@ export class ThrottledAuth implements AuthPort {
   }
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
-    let isCounted = false;
-    // A guess is not held for its own count.
-    const isHeld = (): boolean => !isCounted && this.#throttle.holds(request);
-    if (isHeld()) return held;
-    const onWrong = (): void => {
-      if (isCounted || isHeld()) return;
-      isCounted = true;
-      this.#throttle.failed(request);
-    };
-    const noted = (verdict: Verdict): Verdict => {
-      if (verdict.kind === "deny" || verdict.kind === "ignore") onWrong();
-      // Where everybody may enter, any password is right.
-      if (verdict.kind === "allow" && verdict.identity.method !== everybody.name) {
-        this.#throttle.succeeded(request);
-      }
-      return verdict;
-    };
-    // The spread last: docs/decisions/053-shapes.md.
-    const verdict = this.#inner.authenticate({ isHeld, onWrong, ...request });
-    if (!(verdict instanceof Promise)) return noted(verdict);
-    // Guesses that came together have all passed the look above.
-    return verdict.then((found) => (isHeld() ? held : noted(found)));
+    const { userName, password } = request;
+    // Who shows nothing guesses nothing.
+    if (userName === undefined && password === undefined) return this.#inner.authenticate(request);
+    const attempt = this.#throttle.attemptOf(request, userName, password ?? Buffer.alloc(0));
+    const admitted = this.#throttle.enter(attempt);
+    if (!(admitted instanceof Promise)) return admitted ? this.#ask(request, attempt) : held;
+    this.#waiting = attempt;
+    return admitted.then((isAdmitted) => {
+      this.#waiting = undefined;
+      return isAdmitted ? this.#ask(request, attempt) : held;
+    });
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {
     const exchange = this.#inner.begin(method, request);
     if (exchange === undefined) return undefined;
-    // Who it is stands in the exchange, not in CONNECT: only the address counts.
-    const guess = { ...request, userName: undefined, password: Buffer.alloc(0) };
+    // Who it is stands in the exchange, not in CONNECT. Until it has said so it guesses nothing.
+    let attempt: Attempt | undefined;
+    const noted = (step: ExchangeStep): ExchangeStep => {
+      if (step.kind === "continue" && step.user !== undefined) {
+        attempt = this.#throttle.attemptOf(request, step.user);
+      } else if (step.kind === "failed") {
+        this.#throttle.failed(attempt ?? this.#throttle.attemptOf(request));
+      } else if (step.kind === "done" && !this.#isIn) {
+        // Not of a later one, which passes every lockout and may have guessed at another name.
+        this.#isIn = true;
+        if (attempt !== undefined) this.#throttle.succeeded(attempt);
+      }
+      return step;
+    };
     return {
       step: (data) => {
-        if (!this.#isIn && this.#throttle.holds(guess)) return held;
+        if (!this.#isIn && attempt !== undefined && this.#throttle.holds(attempt)) return held;
         const step = exchange.step(data);
-        if (!(step instanceof Promise)) return this.#stepNoted(guess, step);
-        return step.then((found) => this.#stepNoted(guess, found));
+        return step instanceof Promise ? step.then(noted) : noted(step);
       },
     };
   }
@@ -227,9 +302,30 @@ export class ThrottledAuth implements AuthPort {
     return this.#inner.isCurrent(identity);
   }
 
-  #stepNoted(guess: LoginRequest, step: ExchangeStep): ExchangeStep {
-    if (step.kind === "failed") this.#throttle.failed(guess);
-    else if (step.kind === "done") this.#isIn = true;
-    return step;
+  close(): void {
+    if (this.#waiting !== undefined) this.#throttle.withdraw(this.#waiting);
+  }
+
+  #ask(request: LoginRequest, attempt: Attempt): Verdict | Promise<Verdict> {
+    const threw = (error: unknown): never => {
+      this.#throttle.undecided(attempt);
+      this.#throttle.leave(attempt);
+      throw error;
+    };
+    const noted = (verdict: Verdict): Verdict => {
+      if (verdict.kind === "unavailable") this.#throttle.undecided(attempt);
+      else if (verdict.kind !== "allow") this.#throttle.failed(attempt);
+      // Where everybody may enter, any password is right.
+      else if (verdict.identity.method !== everybody.name) this.#throttle.succeeded(attempt);
+      this.#throttle.leave(attempt);
+      return verdict;
+    };
+    let verdict: Verdict | Promise<Verdict>;
+    try {
+      verdict = this.#inner.authenticate(request);
+    } catch (error) {
+      return threw(error);
+    }
+    return verdict instanceof Promise ? verdict.then(noted, threw) : noted(verdict);
   }
 }

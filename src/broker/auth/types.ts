@@ -13,10 +13,6 @@ export type LoginRequest = {
   readonly remote: string;
   /** Name of the listener. */
   readonly listener: string;
-  /** Whether it will be refused by now, whatever a method finds: dear work may be left undone. */
-  readonly isHeld?: () => boolean;
-  /** For a method that knows before it answers that the password is wrong: it counts from then on. */
-  readonly onWrong?: () => void;
 };
 
 export type Identity = {
@@ -51,7 +47,8 @@ export interface AuthMethod {
 }
 
 export type ExchangeStep =
-  | { readonly kind: "continue"; readonly data: Buffer }
+  /** `user`: whom the client says that it is, once it has. What follows is a guess at that name. */
+  | { readonly kind: "continue"; readonly data: Buffer; readonly user?: string }
   | { readonly kind: "done"; readonly identity: Identity; readonly data: Buffer | undefined }
   | { readonly kind: "failed"; readonly why: string }
   | { readonly kind: "held"; readonly why: string };
@@ -76,4 +73,6 @@ export interface AuthPort {
   begin(method: string, request: LoginRequest): Exchange | undefined;
   /** Whether somebody who was let in would still be. */
   isCurrent(identity: Identity): boolean;
+  /** Of a port for one connection: that has ended. */
+  close?(): void;
 }

@@ -1,15 +1,15 @@
 // Checks passwords in bounded number: hashing costs memory and a thread each, and the threads are
 // those that sync the log. What waits is bounded too; beyond, a login is refused for now.
+// Addresses take turns, so that the guesses of one keep no other waiting.
 //
-// Who was right a moment ago need not be hashed again: a keyed digest of the password is remembered
-// by its hash for some minutes, under a key that only this process has. So a crowd that reconnects is
-// not held up, and a changed hash counts at once. Not to be answered at once then tells a guess that
-// it is wrong: so it is counted at once too.
+// Who was right a moment ago need not be hashed again: a keyed digest of name, hash and password is
+// remembered for some minutes, under a key that only this process has. So a crowd that reconnects is
+// not held up, and a changed hash counts at once.
 
-import { createHmac, type Hmac } from "node:crypto";
+import { createHmac } from "node:crypto";
 import { type Clock, createLru, type Lru, type Random } from "../../base/index.ts";
+import { addressKey } from "../limits/address.ts";
 import { parsePasswordHash, verifyPassword } from "./password-hash.ts";
-import type { LoginRequest } from "./types.ts";
 
 export type VerifierSettings = {
   readonly hashingMax: number;
@@ -21,7 +21,7 @@ export type VerifierSettings = {
 export const verifierSettingsDefault: VerifierSettings = {
   hashingMax: 2,
   waitingMax: 1000,
-  // Some 25 MB. Of a larger fleet that comes back in its order each would be forgotten just before.
+  // Some 20 MB. Of a larger fleet that comes back in its order each would be forgotten just before.
   rememberedMax: 100_000,
   rememberMs: 10 * 60_000,
 };
@@ -36,8 +36,10 @@ export class PasswordVerifier {
   readonly #settings: VerifierSettings;
   readonly #clock: Clock;
   readonly #key: Buffer;
-  readonly #remembered: Lru<{ readonly digest: string; readonly untilMs: number }>;
-  readonly #waiting: Array<() => void> = [];
+  readonly #remembered: Lru<{ readonly untilMs: number }>;
+  /** By address, in the order of their turns; none is empty. */
+  readonly #lines = new Map<string | undefined, Array<() => void>>();
+  #waitingCount = 0;
   #hashing = 0;
   #isClosed = false;
 
@@ -48,33 +50,27 @@ export class PasswordVerifier {
     this.#remembered = createLru(settings.rememberedMax, () => 1);
   }
 
-  /**
-   * `text` undefined: the user is not known; as slow as a wrong password, and never right. `isHeld`
-   * is asked when its turn has come: guesses that nobody will answer keep nobody else waiting.
-   */
+  /** `text` undefined: the user is not known; as slow as a wrong password, and never right. */
   async verify(
+    user: string,
     text: string | undefined,
     password: Buffer,
-    { isHeld, onWrong }: Pick<LoginRequest, "isHeld" | "onWrong"> = {},
+    remote: string,
   ): Promise<VerifyAnswer> {
     const stored = parsePasswordHash(text ?? decoy);
     if (stored === undefined) return "wrong";
-    // Not the text itself, which may keep a whole file alive.
-    const key = this.#hmac()
-      .update(text ?? decoy)
-      .digest("base64");
-    const digest = this.#hmac().update(key).update(password).digest("base64");
-    const right = this.#rightOf(key);
-    if (right === digest) return "right";
-    if (right !== undefined) onWrong?.();
-    if (!(await this.#enter())) return "busy";
+    const digest = this.#digest(user, text ?? "", password);
+    if (this.#isRemembered(digest)) return "right";
+    if (!(await this.#enter(addressKey(remote)))) return "busy";
     try {
-      if (this.#isClosed || isHeld?.()) return "busy";
+      if (this.#isClosed) return "busy";
       // A fleet may share its password.
-      if (this.#rightOf(key) === digest) return "right";
-      if (!(await verifyPassword(stored, password)) || text === undefined) return "wrong";
-      const untilMs = this.#clock.elapsedMs() + this.#settings.rememberMs;
-      this.#remembered.set(key, { digest, untilMs });
+      if (this.#isRemembered(digest)) return "right";
+      const isRight = (await verifyPassword(stored, password)) && text !== undefined;
+      if (!isRight) return "wrong";
+      this.#remembered.set(digest, {
+        untilMs: this.#clock.elapsedMs() + this.#settings.rememberMs,
+      });
       return "right";
     } finally {
       this.#leave();
@@ -86,30 +82,42 @@ export class PasswordVerifier {
     this.#isClosed = true;
   }
 
-  #rightOf(key: string): string | undefined {
-    const { digest, untilMs = 0 } = this.#remembered.get(key) ?? {};
-    return untilMs > this.#clock.elapsedMs() ? digest : undefined;
+  #isRemembered(digest: string): boolean {
+    return (this.#remembered.get(digest)?.untilMs ?? 0) > this.#clock.elapsedMs();
   }
 
-  #hmac(): Hmac {
-    return createHmac("sha256", this.#key);
+  #digest(user: string, text: string, password: Buffer): string {
+    const hmac = createHmac("sha256", this.#key);
+    // Lengths first: no two different triples are the same bytes.
+    hmac.update(`${Buffer.byteLength(user)}:${Buffer.byteLength(text)}:`);
+    return hmac.update(user).update(text).update(password).digest("base64");
   }
 
   /** False: too many wait already. */
-  async #enter(): Promise<boolean> {
+  async #enter(address: string | undefined): Promise<boolean> {
     if (this.#hashing < this.#settings.hashingMax) {
       this.#hashing++;
       return true;
     }
-    if (this.#waiting.length >= this.#settings.waitingMax) return false;
-    await new Promise<void>((resolve) => this.#waiting.push(resolve));
+    if (this.#waitingCount >= this.#settings.waitingMax) return false;
+    const line = this.#lines.get(address) ?? [];
+    this.#lines.set(address, line);
+    this.#waitingCount++;
+    await new Promise<void>((resolve) => line.push(resolve));
     return true;
   }
 
-  /** The place goes to the next who waits. */
+  /** The place goes to the first of the next address. */
   #leave(): void {
-    const next = this.#waiting.shift();
-    if (next === undefined) this.#hashing--;
-    else next();
+    const [next] = this.#lines;
+    if (next === undefined) {
+      this.#hashing--;
+      return;
+    }
+    const [address, line] = next;
+    this.#lines.delete(address);
+    if (line.length > 1) this.#lines.set(address, line);
+    this.#waitingCount--;
+    line.shift()?.();
   }
 }

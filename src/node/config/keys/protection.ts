@@ -79,7 +79,7 @@ export const protection = group("Rates and overload. Rates slow clients down, th
     zero: "no_limit",
   }),
   failedLogins: count({
-    doc: "Wrong logins of one user name from one address in a minute. Beyond: refused unseen, 0x9F.",
+    doc: "Different wrong passwords of one name and address a minute. Beyond: refused unseen, 0x9F.",
     reload: "restart",
     fallback: "10",
     min: 1,

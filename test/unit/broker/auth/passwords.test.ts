@@ -1,4 +1,4 @@
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, test } from "vitest";
 import { SeededRandom, SimClock } from "../../../../src/base/index.ts";
 import { parsePasswordFile } from "../../../../src/broker/auth/password-file.ts";
 import {
@@ -164,47 +164,29 @@ describe("logins with a password", () => {
     ]);
   });
 
-  test("guesses that wait are not hashed once their address is held", async () => {
-    const { clock, method, verifier } = await world({ hashingMax: 1 });
-    const settings = { ...throttleSettingsDefault, failedPerNameMax: 1 };
-    const throttle = new LoginThrottle(settings, clock, random);
-    const auth = new ThrottledAuth(throttle, new AuthChain([method]));
-    const verify = vi.spyOn(verifier, "verify");
-    const guess = () => auth.authenticate(loginRequest({ userName: "scram", password: "guess" }));
-    const verdicts = await Promise.all([guess(), guess(), guess(), guess()]);
-    expect(verdicts.map(({ kind }) => kind)).toEqual(["deny", "held", "held", "held"]);
-    expect(verify.mock.settledResults.slice(2).map(({ value }) => value)).toEqual(["busy", "busy"]);
-  });
-
-  test.each([
-    ["wait for their hash", {}, "deny"],
-    ["find no room to wait", { hashingMax: 1, waitingMax: 0 }, "unavailable"],
-  ])("a remembered password does not overtake guesses that %s", async (_, limits, second) => {
-    const { clock, method, login } = await world(limits);
-    await login("scram", "correct horse");
-    const settings = { ...throttleSettingsDefault, failedPerNameMax: 2 };
-    const auth = new ThrottledAuth(
-      new LoginThrottle(settings, clock, random),
-      new AuthChain([method]),
-    );
-    const guess = async (password: string) =>
-      (await auth.authenticate(loginRequest({ userName: "scram", password }))).kind;
-    const kinds = await Promise.all(["a", "b", "c", "correct horse"].map(guess));
-    expect(kinds).toEqual(["deny", second, "held", "held"]);
-  });
-
-  test("a wrong password counts once, though it is known to be wrong before its hash", async () => {
+  test("a remembered password does not overtake the guesses before it", async () => {
     const { clock, method, login } = await world();
     await login("scram", "correct horse");
     const settings = { ...throttleSettingsDefault, failedPerNameMax: 2 };
-    const auth = new ThrottledAuth(
-      new LoginThrottle(settings, clock, random),
-      new AuthChain([method]),
-    );
-    const guess = (password: string) =>
-      auth.authenticate(loginRequest({ userName: "scram", password }));
-    expect(await guess("a")).toMatchObject({ kind: "deny" });
-    expect(await guess("correct horse")).toMatchObject({ kind: "allow" });
+    const throttle = new LoginThrottle(settings, clock, random);
+    const guess = async (password: string) => {
+      const auth = new ThrottledAuth(throttle, new AuthChain([method]));
+      return (await auth.authenticate(loginRequest({ userName: "scram", password }))).kind;
+    };
+    const kinds = await Promise.all(["a", "b", "c", "correct horse"].map(guess));
+    expect(kinds).toEqual(["deny", "deny", "held", "held"]);
+  });
+
+  test("addresses take turns for a hash", async () => {
+    const { method } = await world({ hashingMax: 1 });
+    const answered: string[] = [];
+    const login = async (host: string, port: number) => {
+      const remote = `10.0.0.${host}:${port}`;
+      await method.authenticate(loginRequest({ userName: "scram", password: "guess", remote }));
+      answered.push(host);
+    };
+    await Promise.all([..."111122"].map(login));
+    expect(answered.join("")).toBe("112121");
   });
 
   test("what waits at a stop is not hashed", async () => {

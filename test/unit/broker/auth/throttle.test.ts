@@ -8,6 +8,7 @@ import {
 import {
   AuthChain,
   type AuthPort,
+  type ExchangeStep,
   everybody,
   type LoginRequest,
   type Verdict,
@@ -39,8 +40,25 @@ class Door implements AuthPort {
     return { kind: "allow", identity: { user: userName, method: "door" } };
   }
 
+  /** The name, then the word. */
   begin() {
-    return { step: () => ({ kind: "failed", why: "wrong" }) as const };
+    let user: string | undefined;
+    const step = (data: Buffer = Buffer.alloc(0)): ExchangeStep => {
+      if (user === undefined) {
+        user = data.toString();
+        return { kind: "continue", data, user };
+      }
+      if (data.toString() !== this.word) return { kind: "failed", why: "wrong" };
+      return { kind: "done", data, identity: { user, method: "door" } };
+    };
+    return { step };
+  }
+
+  exchange(user: string, word: string, auth = new ThrottledAuth(this.throttle, this)): string {
+    const request = loginRequest({ clientId: this.clientId, remote: "10.0.0.1:50000" });
+    const exchange = auth.begin("SCRAM-SHA-256", request)!;
+    exchange.step(Buffer.from(user));
+    return (exchange.step(Buffer.from(word)) as ExchangeStep).kind;
   }
 
   isCurrent(): boolean {
@@ -83,7 +101,7 @@ describe("after too many wrong logins", () => {
   test("the same name elsewhere and other names at that address get in", () => {
     const door = new Door();
     for (let n = 0; n < 4; n++) door.try("mallory", "guess");
-    for (let n = 0; n < 4; n++) door.try("alice", "guess", "10.0.0.2");
+    for (let n = 0; n < 4; n++) door.try("alice", `guess ${n}`, "10.0.0.2");
     expect(door.try("alice", "right")).toBe("allow");
     expect(door.try("alice", "right", "10.0.0.2")).toBe("held");
     expect(door.try("alice", "right", "[2001:db8::1]")).toBe("allow");
@@ -184,18 +202,115 @@ describe("where a name was let in before", () => {
   });
 });
 
-test("guesses that are under way together hear no more verdicts than those in turn", async () => {
+test("a wrong word that is repeated is held by itself", () => {
   const door = new Door();
-  const slow: AuthPort = {
-    authenticate: async (request) => door.authenticate(request),
-    begin: () => undefined,
-    isCurrent: () => true,
+  const kinds = Array.from({ length: 20 }, () => door.try("alice", "out of date"));
+  expect(kinds).toEqual([...Array(3).fill("deny"), ...Array(17).fill("held")]);
+  expect(door.try("alice", "right")).toBe("allow");
+});
+
+test.each([undefined, ""])("tokens under the name %j count by address only", (name) => {
+  const door = new Door();
+  const kinds = Array.from({ length: 7 }, (_, n) => door.try(name, `token ${n}`));
+  expect(kinds).toEqual([...Array(6).fill("deny"), "held"]);
+});
+
+describe("where a method takes its time", () => {
+  /** It answers when it is told to, the oldest first. */
+  function slowDoor(changed: Partial<typeof settings> = {}) {
+    const door = new Door(changed);
+    const asked: Array<Question> = [];
+    const slow: AuthPort = {
+      authenticate: (request) =>
+        new Promise((resolve, reject) => asked.push({ request, resolve, reject })),
+      begin: () => undefined,
+      isCurrent: () => true,
+    };
+    const login = (userName: string, password: string, clientId = "c") => {
+      const auth = new ThrottledAuth(door.throttle, slow);
+      const verdict = auth.authenticate(loginRequest({ userName, password, clientId }));
+      const kind = Promise.resolve(verdict).then(
+        (found) => found.kind,
+        () => "threw",
+      );
+      return { auth, kind };
+    };
+    const answer = async (say = (one: Question) => one.resolve(door.authenticate(one.request))) => {
+      for (let one = asked.shift(); one !== undefined; one = asked.shift()) {
+        say(one);
+        await door.clock.advance(0);
+      }
+    };
+    return { asked, login, answer };
+  }
+
+  type Question = {
+    readonly request: LoginRequest;
+    readonly resolve: (verdict: Verdict) => void;
+    readonly reject: (error: Error) => void;
   };
-  const verdicts = ["a", "b", "c", "d", "right"].map(async (word) => {
-    const request = loginRequest({ userName: "alice", password: word });
-    return (await new ThrottledAuth(door.throttle, slow).authenticate(request)).kind;
+
+  const kindsOf = (logins: Array<{ kind: Promise<string> }>) =>
+    Promise.all(logins.map(({ kind }) => kind));
+  const allow = ({ resolve }: Question) =>
+    resolve({ kind: "allow", identity: { user: "anybody", method: "door" } });
+
+  test("it sees no more guesses of a burst than it would in turn", async () => {
+    const { asked, login, answer } = slowDoor();
+    const logins = ["a", "b", "c", "d", "right"].map((word) => login("alice", word));
+    expect(asked).toHaveLength(3);
+    await answer();
+    expect(await kindsOf(logins)).toEqual(["deny", "deny", "deny", "held", "held"]);
   });
-  expect(await Promise.all(verdicts)).toEqual(["deny", "deny", "deny", "held", "held"]);
+
+  test("nor more names of one address, though their connections have ended", async () => {
+    const { asked, login, answer } = slowDoor();
+    const logins = Array.from({ length: 10 }, (_, n) => {
+      const one = login(`user-${n}`, "guess");
+      one.auth.close();
+      return one;
+    });
+    expect(asked).toHaveLength(6);
+    expect(await kindsOf(logins.slice(6))).toEqual(Array(4).fill("held"));
+    await answer();
+  });
+
+  test("an honest crowd waits, and all of it gets in", async () => {
+    const { asked, login, answer } = slowDoor();
+    const logins = Array.from({ length: 60 }, (_, n) =>
+      login(`user-${n % 4}`, `token ${n}`, `c${n}`),
+    );
+    expect(asked).toHaveLength(6);
+    await answer(allow);
+    expect(await kindsOf(logins)).toEqual(Array(60).fill("allow"));
+  });
+
+  test("a fleet that shares its password waits only for the first answer", async () => {
+    const { asked, login, answer } = slowDoor();
+    const logins = Array.from({ length: 20 }, (_, n) => login("alice", "right", `c${n}`));
+    allow(asked.shift()!);
+    await logins[0]!.kind;
+    await new SimClock().advance(0);
+    expect(asked).toHaveLength(19);
+    await answer();
+  });
+
+  test.each([
+    ["is too busy for", ({ resolve }: Question) => resolve({ kind: "unavailable", why: "" })],
+    ["fails at", ({ reject }: Question) => reject(new Error("broken"))],
+  ])("different words that it %s count, and the same one does once", async (_, say) => {
+    const { asked, login, answer } = slowDoor();
+    for (const word of [...Array(10).fill("right"), "a"]) {
+      login("alice", word);
+      expect(asked).toHaveLength(1);
+      await answer(say);
+    }
+    login("alice", "right");
+    await answer();
+    for (const word of ["b", "c"]) login("alice", word);
+    await answer(say);
+    expect(await login("alice", "d").kind).toBe("held");
+  });
 });
 
 test("names and addresses that run together are different ones", () => {
@@ -218,33 +333,47 @@ test("without limits nothing is held", () => {
   for (let n = 0; n < 200; n++) expect(door.try("alice", "guess")).toBe("deny");
 });
 
-test("exchanges count by address; one of a client that is in goes on", async () => {
-  const door = new Door();
-  const request = {
-    ...{ clientId: "c", userName: undefined, password: undefined, certificate: undefined },
-    ...{ remote: "10.0.0.1:50000", listener: "tcp" },
-  };
-  const guess = async (auth: AuthPort): Promise<string> =>
-    (await auth.begin("SCRAM-SHA-256", request)?.step(undefined))?.kind ?? "";
-  const done: AuthPort = {
-    authenticate: () => ({ kind: "ignore" }),
-    begin: () => ({
-      step: () => ({ kind: "done", data: undefined, identity: { user: "bob", method: "x" } }),
-    }),
-    isCurrent: () => true,
-  };
-  const isIn = new ThrottledAuth(door.throttle, done);
-  expect(await guess(isIn)).toBe("done");
-  for (let n = 0; n < 6; n++)
-    expect(await guess(new ThrottledAuth(door.throttle, door))).toBe("failed");
-  expect(await guess(new ThrottledAuth(door.throttle, door))).toBe("held");
-  expect(await guess(new ThrottledAuth(door.throttle, done))).toBe("held");
-  expect(await guess(isIn)).toBe("done");
+describe("exchanges", () => {
+  test("count by the name that they give, together with passwords", () => {
+    const door = new Door();
+    door.guess(1);
+    const kinds = ["a", "a", "right"].map((word) => door.exchange("alice", word));
+    expect(kinds).toEqual(["failed", "failed", "held"]);
+    expect(door.exchange("bob", "right")).toBe("done");
+  });
+
+  test("count by address, also behind a login with an empty name and password", () => {
+    const door = new Door();
+    door.throttle.succeeded(
+      door.throttle.attemptOf(loginRequest({ remote: "10.0.0.1:1" }), "", Buffer.alloc(0)),
+    );
+    const kinds = Array.from({ length: 7 }, (_, n) => door.exchange(`user-${n}`, "guess"));
+    expect(kinds).toEqual([...Array(6).fill("failed"), "held"]);
+  });
+
+  test("of a client that was let in pass a lockout, under that name, until one fails", () => {
+    const door = new Door();
+    expect(door.as("device").exchange("bob", "right")).toBe("done");
+    for (let n = 0; n < 6; n++) door.as("guesser").try(`user-${n}`, "guess");
+    expect(door.exchange("bob", "right")).toBe("held");
+    expect(door.as("device").exchange("alice", "right")).toBe("held");
+    const kinds = ["right", "guess", "right"].map((word) => door.exchange("bob", word));
+    expect(kinds).toEqual(["done", "failed", "held"]);
+  });
+
+  test("of a client that is in go on, and leave no trace of a right guess", () => {
+    const door = new Door();
+    const isIn = new ThrottledAuth(door.throttle, door);
+    expect(door.exchange("bob", "right", isIn)).toBe("done");
+    for (let n = 0; n < 6; n++) door.try(`user-${n}`, "guess");
+    expect(door.exchange("alice", "right", isIn)).toBe("done");
+    expect(door.exchange("alice", "guess")).toBe("held");
+  });
 });
 
 test("what is remembered is bounded, the one not seen longest goes", () => {
   const door = new Door({ rememberedMax: 10, failedPerAddressMax: Infinity });
-  for (let n = 0; n < 3; n++) door.try("alice", "guess");
+  door.guess(3);
   expect(door.try("alice", "right")).toBe("held");
   for (let n = 0; n < 10; n++) door.try(`user-${n}`, "guess");
   expect(door.try("alice", "right")).toBe("allow");
