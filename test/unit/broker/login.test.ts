@@ -112,6 +112,22 @@ describe("logins", () => {
     expect(await tryOnce("guesser", 5, "a")).toBe("connack 0x00");
   });
 
+  test("a login that waits behind others is forgotten with its connection", async () => {
+    const { table, world } = await tableWorld();
+    const answers: Array<(verdict: Verdict) => void> = [];
+    table.verdict = () => new Promise((resolve) => answers.push(resolve));
+    for (let n = 0; n < 11; n++) {
+      const c = await world.dial();
+      c.connect(`c${n}`, as("alice", `token ${n}`));
+      await world.advance(10);
+      c.drop();
+    }
+    await world.advance(10);
+    answers[0]?.({ kind: "allow", identity: { user: "alice", method: "table" } });
+    await world.advance(10);
+    expect(answers).toHaveLength(10);
+  });
+
   test("one durable session more than a user may have is 0x97, in 3.1.1 return code 3", async () => {
     const { world } = await tableWorld({ sessions: { sessionsPerUserMax: 1 } });
     await world.connect("one", { ...as("alice", "a"), ...durable });
@@ -378,6 +394,13 @@ describe("enhanced authentication", () => {
     c.publish("t", "x", { qos: 1, id: 9 });
     await world.advance();
     expect(c.lines.at(-1)).toBe("puback #9 0x10");
+  });
+
+  test("after ten wrong proofs that name is locked out, and no other", async () => {
+    const { world } = await scramWorld();
+    for (let n = 0; n < 10; n++) await login(world, "alice", "wrong");
+    expect((await login(world, "alice", "pencil")).c.lines.at(-1)).toBe("connack 0x9f");
+    expect((await login(world, "bob", "eraser")).c.lines.at(-1)).toBe("connack 0x00");
   });
 
   test("a wrong password is 0x87, an unknown method 0x8C", async () => {

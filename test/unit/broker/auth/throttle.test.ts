@@ -285,6 +285,17 @@ describe("where a method takes its time", () => {
     expect(await kindsOf(logins)).toEqual(Array(60).fill("allow"));
   });
 
+  test("one that has waited for its address may have to wait for its name", async () => {
+    const { asked, login, answer } = slowDoor();
+    const others = ["a", "b", "c", "d", "e", "f"].map((name) => login(name, "token"));
+    const logins = ["a", "b", "c", "d", "e"].map((word) => login("alice", word, word));
+    await answer(allow);
+    expect([asked.length, await kindsOf([...others, ...logins])]).toEqual([
+      0,
+      Array(11).fill("allow"),
+    ]);
+  });
+
   test("a fleet that shares its password waits only for the first answer", async () => {
     const { asked, login, answer } = slowDoor();
     const logins = Array.from({ length: 20 }, (_, n) => login("alice", "right", `c${n}`));
@@ -307,8 +318,11 @@ describe("where a method takes its time", () => {
     }
     login("alice", "right");
     await answer();
-    for (const word of ["b", "c"]) login("alice", word);
-    await answer(say);
+    for (const word of ["b", "c"]) {
+      login("alice", word);
+      expect(asked).toHaveLength(1);
+      await answer(say);
+    }
     expect(await login("alice", "d").kind).toBe("held");
   });
 });
@@ -359,6 +373,14 @@ describe("exchanges", () => {
     expect(door.as("device").exchange("alice", "right")).toBe("held");
     const kinds = ["right", "guess", "right"].map((word) => door.exchange("bob", word));
     expect(kinds).toEqual(["done", "failed", "held"]);
+  });
+
+  test("do not make the password of their name forgotten", () => {
+    const door = new Door();
+    door.try("alice", "right");
+    door.exchange("alice", "right");
+    door.guess(3);
+    expect(door.as("new").try("alice", "right")).toBe("allow");
   });
 
   test("of a client that is in go on, and leave no trace of a right guess", () => {
