@@ -55,6 +55,10 @@ export type Job = {
   tail: Positions;
   /** Topics of which a message with RETAIN was sent live, and how it stands to the retained one. */
   readonly sentLive: Map<string, "newer" | "unknown">;
+  /** Once those are too many: the ones that were sent live since this page was asked for. */
+  overtaken: Set<string> | "many" | undefined;
+  /** Stands in for `start` then, where none is given: in memory, at a node by itself. */
+  askedAt: Positions;
   /** `dropped`: its page is read again when its turn comes. */
   state: "start" | "reading" | "sending" | "dropped" | "done";
 };
@@ -67,11 +71,27 @@ export function comesLive(
 ): boolean {
   const sentLive = job.sentLive.get(message.topic);
   if (sentLive === "newer") return true;
+  if (job.overtaken instanceof Set && job.overtaken.has(message.topic)) return true;
   // Above QoS 0 cursor or fan-out bring what was put after the SUBSCRIBE, and the cursor what was put
   // and stored after a message that it brought.
   const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
   const isSure = message.qos > 0 && subscription.qos > 0;
   return isSure && (isNewer || sentLive === "unknown");
+}
+
+/**
+ * A newer message of this topic was sent live, and there is no room to remember that for the whole
+ * job. A later read finds it, or one yet newer: so only the page at hand can be out of date.
+ */
+export function overtake(job: Job, topic: string, countMax: number): void {
+  if (job.start.size === 0) job.start = job.askedAt;
+  job.overtaken ??= new Set();
+  if (job.overtaken === "many") return;
+  if (job.state === "reading" && job.read === undefined) {
+    if (job.overtaken.add(topic).size > countMax) job.overtaken = "many";
+  } else if (job.page.some(({ message }) => message.topic === topic)) {
+    job.overtaken.add(topic);
+  }
 }
 
 export function clearPage(job: Job): void {
@@ -124,6 +144,8 @@ export function newJob(filter: string, start: Positions): Job {
     isCareful: false,
     tail: noPositions,
     sentLive: new Map(),
+    overtaken: undefined,
+    askedAt: noPositions,
     state: "start",
   };
 }

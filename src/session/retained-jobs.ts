@@ -13,7 +13,7 @@ import { type CodedError, isCodedError, SlimMap, SlimSet } from "../base/index.t
 import type { Positions, Ttv, TtvRef } from "../store/index.ts";
 import { filterTextMatches, hasWildcard, splitTopic } from "../topic/index.ts";
 import type { Subscription } from "./api.ts";
-import { reachLogs, reachStates, stateTail } from "./barriers.ts";
+import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
@@ -28,6 +28,7 @@ import {
   type Job,
   newJob,
   noPositions,
+  overtake,
   pageCountAfter,
   recordOf,
 } from "./retained-job.ts";
@@ -108,6 +109,9 @@ export class RetainedJobs {
    */
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
+    const { store } = this.#context;
+    if (!store.isShared && !this.#host.durable && hasWildcard(filter))
+      job.askedAt = stateTail(store);
     job.isOwed = this.#delete(filter);
     this.#add(job);
     job.hasRow = (job.isOwed && this.#host.durable) || this.#needsRow(filter);
@@ -151,7 +155,7 @@ export class RetainedJobs {
   /** The session is served: what is stored from now on is newer than the SUBSCRIBEs before. */
   open(): void {
     if (this.isIdle) return;
-    const { store, clock, logger } = this.#context;
+    const { store, logger } = this.#context;
     const noteTail = (): void => {
       const tail = store.tail();
       for (const job of this.#jobs.values()) {
@@ -161,17 +165,22 @@ export class RetainedJobs {
         this.subscribed(job.filter, stateTail(store), tail);
       }
     };
-    const throwIfStopped = (): void => {
-      if (this.#stopped) throw sessionErrors.closed();
-    };
     if (store.isShared) {
       // What this replica lacks yet may be older. Nothing waits for it.
-      const parts = { store, clock, throwIfStopped };
+      const parts = this.#barrierParts();
       Promise.all([reachLogs(parts), reachStates(parts)]).then(noteTail, (error: unknown) => {
         if (!this.#stopped) logger.warn("session.retained_read_failed", { error });
       });
     } else noteTail();
     this.advance();
+  }
+
+  #barrierParts(): BarrierParts {
+    const { store, clock } = this.#context;
+    const throwIfStopped = (): void => {
+      if (this.#stopped) throw sessionErrors.closed();
+    };
+    return { store, clock, throwIfStopped };
   }
 
   restoreInFlight({ timeUs, topic }: RetainedRef): void {
@@ -241,7 +250,8 @@ export class RetainedJobs {
     }
   }
 
-  #note({ tail, sentLive }: Job, topic: string, place: LivePlace | undefined): void {
+  #note(job: Job, topic: string, place: LivePlace | undefined): void {
+    const { tail, sentLive } = job;
     const { settings, counters } = this.#context;
     const isKnown = sentLive.has(topic);
     const isNewer = place === undefined || place.timeUs > (tail.get(place.shard) ?? neverUs);
@@ -250,6 +260,7 @@ export class RetainedJobs {
     const countMax = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
     if (!isKnown && this.#noteCount >= countMax) {
       counters.liveTopicsFull++;
+      if (isNewer) overtake(job, topic, countMax);
       return;
     }
     if (!isKnown) this.#noteCount++;
@@ -284,15 +295,20 @@ export class RetainedJobs {
 
   #read(job: Job): void {
     job.state = "reading";
-    const { retained, settings } = this.#context;
+    const { retained, settings, store } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
-    retained.readPage(job.filter, job.after, countMax, job).then(
+    const read = () => retained.readPage(job.filter, job.after, countMax, job);
+    // This replica may lack what was sent live, and is forgotten now.
+    const mayLag = store.isShared && job.overtaken !== undefined;
+    job.overtaken = undefined;
+    (mayLag ? reachStates(this.#barrierParts()).then(read) : read()).then(
       (page) => this.#pageRead(job, page),
       (error: unknown) => this.#readFailed(job, error),
     );
   }
 
   #readFailed(job: Job, error: unknown): void {
+    if (this.#stopped) return;
     const { filter, after } = job;
     if (isCodedError(error) && error.kind === "corrupt") {
       this.#passDamage(job, error);
@@ -399,6 +415,7 @@ export class RetainedJobs {
 
   #pageRead(job: Job, page: RetainedPage): void {
     if (this.#stopped || this.#jobs.get(job.filter) !== job) return;
+    if (job.overtaken === "many") return this.#read(job);
     job.page = [...page.entries];
     job.read = page;
     job.next = page.next;
