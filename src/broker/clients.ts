@@ -38,6 +38,8 @@ export type ViewedConnection = {
   readonly client: { readonly clientId: string };
   /** Of an accepted client that keeps nothing. */
   readonly memorySession: Pick<Session, "subscriptions" | "subscriptionCount"> | undefined;
+  /** Its CONNECT is accepted, and it has not ended. Only then it has a view, which costs far more. */
+  readonly isListed: boolean;
   view(): ClientView | undefined;
   kick(): void;
 };
@@ -71,9 +73,7 @@ export class ClientDirectory {
       const pause = slices.looked(1);
       if (pause !== undefined) await pause;
       const { clientId } = connection.client;
-      // Before CONNECT is read a connection has no name.
-      if (clientId === "" || !clientId.startsWith(prefix)) continue;
-      if (connection.view() === undefined) continue;
+      if (!connection.isListed || !clientId.startsWith(prefix)) continue;
       total++;
       if (clientId > after) keepSmallest(smallest, connection, countMax + 1);
     }
@@ -115,9 +115,7 @@ export class ClientDirectory {
 
   #find(clientId: string): ViewedConnection | undefined {
     for (const connection of this.#connections()) {
-      if (connection.client.clientId === clientId && connection.view() !== undefined) {
-        return connection;
-      }
+      if (connection.client.clientId === clientId && connection.isListed) return connection;
     }
     return undefined;
   }

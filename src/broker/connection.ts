@@ -192,10 +192,13 @@ export class ClientConnection
     this.#core.disconnect(reason.administrativeAction);
   }
 
-  /** Undefined before CONNECT is accepted and after the end. */
+  get isListed(): boolean {
+    return this.#accepted !== undefined && !this.hasEnded();
+  }
+
   view(): ClientView | undefined {
     const accepted = this.#accepted;
-    if (accepted === undefined || this.hasEnded()) return undefined;
+    if (accepted === undefined || !this.isListed) return undefined;
     return {
       ...this.#names(),
       user: this.client.user,

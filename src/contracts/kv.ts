@@ -159,6 +159,9 @@ function addCursorRules(rule: AddKvRule): void {
     await kv.clear({ gte: key("b") });
     const seen = (await cursor.next(10)).map(([name, value]) => `${name}${value}`);
     deepEqual(seen, ["a1", "b1", "c1"]);
+    await kv.compact();
+    cursor.seek(key("aa"));
+    deepEqual((await cursor.next(10)).map(String), ["b,1", "c,1"]);
     await cursor.close();
     deepEqual(await names(kv, {}), ["a", "aa"]);
   });

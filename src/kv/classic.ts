@@ -446,69 +446,65 @@ const textKeys = {
   decode: (key: string): KvTextKey => key,
 } as const;
 
-// classic-level 3.0.0 ends an iterator that is sought outside its range, and aborts the whole
-// process (an assertion of LevelDB) when the store is empty at that. So no seek outside the range
-// reaches it: before the beginning it is clamped, behind the end the cursor is at its end without
-// asking. The upper bound of a reverse walk cannot be clamped to, being exclusive; LevelDB does
-// not get it: the walk begins by a seek to it and drops the entry found at the bound itself.
+// A seek is a new iterator over the rest of the range, at the same snapshot. That of classic-level
+// 3.0.0 runs on the event loop, where it reads the disk and passes any number of deleted rows; and it
+// aborts the process when it goes outside the range of an empty store.
 class ClassicCursor implements KvCursor<KvTextKey> {
+  readonly #level: Level;
   readonly #store: WriteQueue;
-  readonly #bounds: KvBounds;
-  readonly #isReverse: boolean;
-  readonly #iterator: LevelIterator<Level, KvTextKey, Buffer>;
-  #dropsUpperBound = false;
-  #isAtEnd = false;
+  readonly #range: KvRange;
+  readonly #snapshot: ReturnType<Level["snapshot"]>;
+  #iterator: LevelIterator<Level, KvTextKey, Buffer>;
+  /** What is left of the range behind a seek, until the next read. */
+  #sought: KvBounds | undefined;
   #isClosed = false;
 
   constructor(level: Level, store: WriteQueue, range: KvRange) {
+    this.#level = level;
     this.#store = store;
-    const bounds = boundsOf(range);
-    const isReverse = range.reverse === true;
-    this.#bounds = bounds;
-    this.#isReverse = isReverse;
-    const lowerBound = bounds.gte === undefined ? {} : { gte: bounds.gte };
-    this.#iterator = level.iterator<KvTextKey, Buffer>({
-      keyEncoding: "keys" in range ? textKeys : "buffer",
-      reverse: isReverse,
-      highWaterMarkBytes: cursorBytes,
-      ...(isReverse ? lowerBound : bounds),
-    });
-    if (isReverse && bounds.lt !== undefined) this.seek(bounds.lt);
+    this.#range = range;
+    this.#snapshot = level.snapshot();
+    this.#iterator = this.#open(boundsOf(range));
   }
 
   async next(countMax: number): Promise<KvEntry<KvTextKey>[]> {
     this.#refuseClosed();
-    if (this.#isAtEnd) return [];
-    const entries = await guarded(this.#store.path, this.#iterator.nextv(countMax));
-    if (!this.#dropsUpperBound) return entries;
-    this.#dropsUpperBound = false;
-    const { lt } = this.#bounds;
-    const first = entries[0]?.[0] as Buffer | undefined;
-    if (lt === undefined || first === undefined || Buffer.compare(first, lt) < 0) return entries;
-    entries.shift();
-    return entries.length > 0 ? entries : this.next(countMax);
+    if (this.#sought === undefined)
+      return guarded(this.#store.path, this.#iterator.nextv(countMax));
+    const left = this.#iterator;
+    this.#iterator = this.#open(this.#sought);
+    this.#sought = undefined;
+    const both = Promise.all([this.#iterator.nextv(countMax), left.close()]);
+    return (await guarded(this.#store.path, both))[0];
   }
 
   seek(key: Uint8Array): void {
     this.#refuseClosed();
-    const { gte, lt } = this.#bounds;
-    let target = asBuffer(key);
-    if (this.#isReverse) {
-      if (lt !== undefined && Buffer.compare(target, lt) > 0) target = lt;
-      this.#dropsUpperBound = lt !== undefined;
-      this.#isAtEnd = gte !== undefined && Buffer.compare(target, gte) < 0;
-    } else {
-      if (gte !== undefined && Buffer.compare(target, gte) < 0) target = gte;
-      this.#isAtEnd = lt !== undefined && Buffer.compare(target, lt) >= 0;
-    }
-    if (this.#isAtEnd) return;
-    this.#iterator.seek(target);
+    const bounds = boundsOf(this.#range);
+    // Copied: the caller may use its memory again.
+    const target = Buffer.from(key);
+    const isReverse = this.#range.reverse === true;
+    const { gte } = bounds;
+    this.#sought = isReverse
+      ? boundsOf({ ...bounds, lte: target })
+      : { ...bounds, gte: gte !== undefined && gte.compare(target) > 0 ? gte : target };
   }
 
   async close(): Promise<void> {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    await guarded(this.#store.path, this.#iterator.close());
+    const closed = this.#iterator.close().finally(() => this.#snapshot.close());
+    await guarded(this.#store.path, closed);
+  }
+
+  #open(bounds: KvBounds): LevelIterator<Level, KvTextKey, Buffer> {
+    return this.#level.iterator<KvTextKey, Buffer>({
+      keyEncoding: "keys" in this.#range ? textKeys : "buffer",
+      reverse: this.#range.reverse === true,
+      highWaterMarkBytes: cursorBytes,
+      snapshot: this.#snapshot,
+      ...bounds,
+    });
   }
 
   #refuseClosed(): void {

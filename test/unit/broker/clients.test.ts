@@ -19,6 +19,7 @@ function connected(count: number) {
       return {
         client: { clientId },
         memorySession: n % 3 === 0 ? undefined : memorySession,
+        isListed: true,
         view: (): ClientView | undefined => ({ clientId }) as ClientView,
         kick: () => undefined,
       };

@@ -2,7 +2,8 @@ import { randomBytes } from "node:crypto";
 import fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { expect, test } from "vitest";
+import { ClassicLevel } from "classic-level";
+import { expect, test, vi } from "vitest";
 import {
   createNodeDisk,
   type DirEntry,
@@ -29,6 +30,25 @@ testContract(
     };
   }),
 );
+
+test("a seek is not made on the event loop, and a closed cursor keeps nothing", async () => {
+  await inFolder(async (path) => {
+    const kv = await createClassicDriver({ disk: nodeDisk }).open(path, {});
+    const [a, b, c] = [Buffer.from("a"), Buffer.from("b"), Buffer.from("c")];
+    await kv.batch().put(a, a).put(b, b).put(c, c).write();
+    const attached = vi.spyOn(ClassicLevel.prototype, "attachResource");
+    const detached = vi.spyOn(ClassicLevel.prototype, "detachResource");
+    const cursor = kv.cursor({ lt: c, reverse: true });
+    const seek = vi.spyOn(Object.getPrototypeOf(attached.mock.lastCall?.[0]), "_seek");
+    cursor.seek(a);
+    expect(await cursor.next(5)).toEqual([[a, a]]);
+    await cursor.close();
+    const counts = [seek, attached, detached].map((spy) => spy.mock.calls.length);
+    vi.restoreAllMocks();
+    expect(counts).toEqual([0, 3, 3]);
+    await kv.close();
+  });
+});
 
 test("sync brings every log file and the folder to the medium", async () => {
   await inFolder(async (path) => {

@@ -19,7 +19,7 @@ export const store = group("Caches and checkpoints of the message store.", {
     max: 256 * gib,
   }),
   openSlabs: count({
-    doc: "Slabs of ended generations kept open; the one that was not read longest is closed.",
+    doc: "Slabs of ended generations kept open, of all shards; long backlogs want eight for each.",
     reload: "restart",
     fallback: "64",
     min: 1,
