@@ -14,7 +14,7 @@ const execute = promisify(execFile);
 
 /** Now 566 and 3.186 million: a room or a package that a start does not need would show. */
 const modulesMax = 567;
-const bytesMax = 3_200_000;
+const bytesMax = 3_210_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

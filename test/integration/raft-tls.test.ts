@@ -123,18 +123,24 @@ test("a connection tells what its network has taken", async () => {
   await two.transport.close();
 });
 
-test("handshakes that hang are bounded, give way to a member, and do not cut it off", async () => {
+test.each([
+  ["one address", 1, 32],
+  ["many addresses", 100, 256],
+])("handshakes of %s that hang are bounded, and give way to a member", async (_, hosts, max) => {
   const [one, two] = [await site(1, ofNode1), await site(2, ofNode2)];
   const strangers: net.Socket[] = [];
   const crowd = (): Promise<boolean> => {
     for (let count = 0; count < 300; count++) {
-      strangers.push(net.connect(two.member.address).on("error", () => undefined));
+      const localAddress = `127.0.0.${1 + (count % hosts)}`;
+      strangers.push(
+        net.connect({ ...two.member.address, localAddress }).on("error", () => undefined),
+      );
     }
     // Sooner than a handshake times out.
-    return until(() => strangers.filter(({ destroyed }) => !destroyed).length <= 256, 4_000);
+    return until(() => strangers.filter(({ destroyed }) => !destroyed).length <= max, 4_000);
   };
   expect(await crowd()).toBe(true);
-  expect(await until(() => two.transport.counters.acceptsFailed === 300 - 256, 500)).toBe(true);
+  expect(await until(() => two.transport.counters.acceptsFailed === 300 - max, 500)).toBe(true);
   await meet(one, two);
   expect(await until(() => one.send(two))).toBe(true);
   expect(await crowd()).toBe(true);

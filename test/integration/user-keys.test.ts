@@ -76,13 +76,16 @@ test("a page of retained messages that ends for its bytes names no hidden topic 
     await admin.putRules({ body: { text: rules } });
     const retain = (topic: string, payload: string) =>
       admin.publish({ body: { topic, payload, qos: 1, retain: true } });
-    // The last of them fills a page.
-    const largeCount = 84;
-    for (let n = 0; n < largeCount; n++) await retain(`home/a${n}`, "x".repeat(100_000));
+    // So many fill a page.
+    const [largeCount, moreCount] = [84, 3];
+    for (let n = 0; n < largeCount + moreCount; n++)
+      await retain(`home/a${n}`, "x".repeat(100_000));
     for (let n = 0; n < 60; n++) await retain(`home/safe/${n}`, "x");
     const made = await run(["keys", "create", "p", "--role", "operator", "--user", "panel"]);
     const panel = createAdminClient({ url, key: made.stdout.trim() });
     const query = { filter: "home/#", limit: largeCount + 4 };
     const topics = await topicsOf((page) => panel.listRetained({ query: { ...page, ...query } }));
-    expect(new Set(topics).size).toBe(largeCount);
+    expect(new Set(topics).size).toBe(largeCount + moreCount);
+    // Nor does its length tell where they lie.
+    expect((await panel.listRetained({ query })).items).toHaveLength(largeCount);
   }));

@@ -146,12 +146,13 @@ async function retainedPage(
     for (const message of page.messages.filter(({ topic }) => isShown(topic))) {
       messages.push(message);
       sizeBytes += message.frame.length;
+      // Not at the end of the read: where that lies tells of topics that are not for the caller.
+      if (sizeBytes >= pageBytesMax)
+        return { messages, next: retained.positionAfter(message.topic) };
     }
     next = page.next;
-  } while (next !== undefined && messages.length < countMax && sizeBytes < pageBytesMax);
-  // A position names a topic: the last that was read may not be for the caller.
-  const last = messages.at(-1);
-  return { messages, next: next && last && retained.positionAfter(last.topic) };
+  } while (next !== undefined && messages.length < countMax);
+  return { messages, next };
 }
 
 async function* countRetained(retained: Retained, filter: string, isShown: IsShown) {

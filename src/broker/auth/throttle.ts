@@ -41,22 +41,22 @@ export const throttleSettingsDefault: ThrottleSettings = {
 /** One login, by its keys in the tables. */
 type Attempt = {
   readonly address: string;
-  /** Of its user name at that address, and of its client id under that name. */
-  readonly name: string;
+  /** Of its user name at that address; undefined without one, as with tokens. */
+  readonly name: string | undefined;
+  /** The same at its listener, with or without a name, and of its client id there. */
+  readonly door: string;
   readonly client: string;
-  /** Tokens come without a name, and are no guesses at one. */
-  readonly isNamed: boolean;
-  /** Of its credentials, or `unseen`. */
+  /** Of its credentials there, or `unseen`. What one listener finds right says nothing of another. */
   readonly shown: string;
   /** Where it counts as under way. */
-  gates?: readonly Gate[];
+  gates?: readonly Gate[] | undefined;
   waitsAt?: Gate;
 };
 
 /** An exchange does not show its password: each that fails may have had another. */
 const unseen = "";
 
-/** Of a name or an address. Some wait only while some are under way. */
+/** Of an address, a name or credentials. Some wait only while some are under way. */
 type Gate = {
   readonly key: string;
   underWayCount: number;
@@ -80,9 +80,12 @@ class Windows<T> {
     return window && window.untilMs > this.#clock.elapsedMs() ? window.value : undefined;
   }
 
-  begin(key: string, value: T): T {
-    this.#table.set(key, { untilMs: this.#clock.elapsedMs() + this.#windowMs, value });
-    return value;
+  /** `first` where none has begun. */
+  open(key: string, first: T): T {
+    const value = this.get(key);
+    if (value !== undefined) return value;
+    this.#table.set(key, { untilMs: this.#clock.elapsedMs() + this.#windowMs, value: first });
+    return first;
   }
 }
 
@@ -91,13 +94,15 @@ const keyBytes = 32;
 export class LoginThrottle {
   readonly #settings: ThrottleSettings;
   readonly #key: Buffer;
-  readonly #addresses: Windows<{ failedCount: number }>;
-  /** Of a name: credentials that were not found right, and how often they were found wrong. */
-  readonly #tried: Windows<Map<string | symbol, number>>;
-  /** Of a name: credentials that were compared with its last right ones in vain. */
+  /** How often they were found wrong. */
+  readonly #addresses: Windows<{ count: number }>;
+  readonly #credentials: Windows<{ count: number }>;
+  /** Of a name: credentials that were looked at, and not found right. */
+  readonly #tried: Windows<Set<string | symbol>>;
+  /** Of a name: those that were compared with its last right ones in vain. */
   readonly #compared: Windows<Set<string>>;
-  /** What was right last, by name and by client. Apart from failures: strangers push nobody out. */
-  readonly #knownNames: Lru<{ readonly shown: string }>;
+  /** What was right last, by door and by client. Apart from failures: strangers push nobody out. */
+  readonly #knownDoors: Lru<{ readonly shown: string }>;
   readonly #knownClients: Lru<{ readonly shown: string }>;
   readonly #gates = new Map<string, Gate>();
 
@@ -105,24 +110,22 @@ export class LoginThrottle {
     this.#settings = settings;
     this.#key = random.bytes(keyBytes);
     this.#addresses = new Windows(settings, clock);
+    this.#credentials = new Windows(settings, clock);
     this.#tried = new Windows(settings, clock);
     this.#compared = new Windows(settings, clock);
-    this.#knownNames = createLru(settings.rememberedMax, () => 1);
+    this.#knownDoors = createLru(settings.rememberedMax, () => 1);
     this.#knownClients = createLru(settings.rememberedMax, () => 1);
   }
 
   /** `password` undefined: of an exchange. */
-  attemptOf({ remote, clientId }: LoginRequest, user = "", password?: Buffer): Attempt {
+  attemptOf({ remote, listener, clientId }: LoginRequest, user = "", password?: Buffer): Attempt {
     // Everybody on a Unix socket is at one address here.
     const address = addressKey(remote) ?? "local";
-    const name = this.#digest(address, user);
-    const shown = password === undefined ? unseen : this.#digest(name, password);
-    return { address, name, client: this.#digest(name, clientId), isNamed: user !== "", shown };
-  }
-
-  /** Whether it is locked out. For what is decided at once, and so need not `enter`. */
-  holds(attempt: Attempt): boolean {
-    return this.#roomsOf(attempt).some(([, room]) => room <= 0) && !this.#isKnown(attempt);
+    const name = this.#digest("name", address, user);
+    const door = `${name}${listener}`;
+    const client = this.#digest("client", door, clientId);
+    const shown = password === undefined ? unseen : this.#digest("shown", door, password);
+    return { address, name: user === "" ? undefined : name, door, client, shown };
   }
 
   /** Whether it is to be looked at; `leave` follows then. */
@@ -139,7 +142,9 @@ export class LoginThrottle {
   }
 
   /** REQUIRES: its outcome is noted. */
-  leave({ gates = [] }: Attempt): void {
+  leave(attempt: Attempt): void {
+    const { gates = [] } = attempt;
+    attempt.gates = undefined;
     for (const gate of gates) gate.underWayCount--;
     for (const gate of gates) {
       this.#serve(gate);
@@ -148,42 +153,39 @@ export class LoginThrottle {
   }
 
   /** It forgives nothing else: a guesser may be at the same address. */
-  succeeded({ name, client, shown }: Attempt): void {
-    this.#tried.get(name)?.delete(shown);
+  succeeded({ name, door, client, shown }: Attempt): void {
+    if (name !== undefined) this.#tried.get(name)?.delete(shown);
     this.#knownClients.set(client, { shown });
-    if (shown !== unseen) this.#knownNames.set(name, { shown });
+    if (shown !== unseen) this.#knownDoors.set(door, { shown });
   }
 
   failed(attempt: Attempt): void {
-    const { address, name, client, shown } = attempt;
-    const ofAddress = this.#addresses.get(address);
-    (ofAddress ?? this.#addresses.begin(address, { failedCount: 0 })).failedCount++;
-    this.#noteTry(attempt, 1);
+    const { address, door, client, shown } = attempt;
+    this.#addresses.open(address, { count: 0 }).count++;
+    if (shown !== unseen) this.#credentials.open(shown, { count: 0 }).count++;
+    this.tried(attempt);
     // Credentials that are right no more would pass every lockout.
-    if (this.#knownNames.get(name)?.shown === shown) this.#knownNames.delete(name);
+    if (this.#knownDoors.get(door)?.shown === shown) this.#knownDoors.delete(door);
     if (this.#knownClients.get(client)?.shown === shown) this.#knownClients.delete(client);
   }
 
-  /** A method may be late or busy only for wrong ones. A client that tries again counts once. */
-  undecided(attempt: Attempt): void {
-    this.#noteTry(attempt, 0);
-  }
-
-  #noteTry({ name, isNamed, shown }: Attempt, failedCount: number): void {
-    if (!isNamed || this.#settings.failedPerNameMax === Infinity) return;
-    const tried = this.#tried.get(name) ?? this.#tried.begin(name, new Map());
-    if (tried.size >= this.#settings.failedPerNameMax) return;
-    tried.set(shown === unseen ? Symbol() : shown, (tried.get(shown) ?? 0) + failedCount);
+  /** Also without a verdict: a method may be late or busy only for wrong ones. */
+  tried({ name, shown }: Attempt): void {
+    const { failedPerNameMax } = this.#settings;
+    if (name === undefined || failedPerNameMax === Infinity) return;
+    const tried = this.#tried.open(name, new Set());
+    // Who is known passes the bound. Of twice as many enough stay, whichever turn out right.
+    if (tried.size < 2 * failedPerNameMax) tried.add(shown === unseen ? Symbol() : shown);
   }
 
   /** How many more may fail, by the keys of its gates. */
-  #roomsOf({ address, name, isNamed, shown }: Attempt): Array<[string, number]> {
-    const { failedPerNameMax, failedPerAddressMax } = this.#settings;
-    const ofAddress = failedPerAddressMax - (this.#addresses.get(address)?.failedCount ?? 0);
-    const rooms: Array<[string, number]> = [[address, ofAddress]];
-    if (!isNamed) return rooms;
-    const tried = this.#tried.get(name);
-    rooms.push([name, failedPerNameMax - Math.max(tried?.size ?? 0, tried?.get(shown) ?? 0)]);
+  #roomsOf({ address, name, shown }: Attempt): Array<[string, number]> {
+    const { failedPerNameMax: nameMax, failedPerAddressMax } = this.#settings;
+    const rooms: Array<[string, number]> = [
+      [address, failedPerAddressMax - (this.#addresses.get(address)?.count ?? 0)],
+    ];
+    if (name !== undefined) rooms.push([name, nameMax - (this.#tried.get(name)?.size ?? 0)]);
+    if (shown !== unseen) rooms.push([shown, nameMax - (this.#credentials.get(shown)?.count ?? 0)]);
     return rooms;
   }
 
@@ -219,22 +221,23 @@ export class LoginThrottle {
   }
 
   /** A miss is spent: once, however often it is asked. */
-  #isKnown({ name, client, shown }: Attempt): boolean {
+  #isKnown({ name, door, client, shown }: Attempt): boolean {
     if (this.#knownClients.get(client)?.shown === shown) return true;
     this.#knownClients.delete(client);
-    const known = this.#knownNames.get(name);
-    const compared = this.#compared.get(name);
+    const known = this.#knownDoors.get(door);
     if (known === undefined || shown === unseen) return false;
-    if ((compared?.size ?? 0) >= this.#settings.comparedPerNameMax) return false;
-    if (known.shown === shown) return true;
-    (compared ?? this.#compared.begin(name, new Set())).add(shown);
-    return false;
+    const compared = this.#compared.open(name ?? door, new Set());
+    if (compared.size >= this.#settings.comparedPerNameMax) return false;
+    if (known.shown !== shown) compared.add(shown);
+    return known.shown === shown;
   }
 
-  /** Of two parts that cannot flow into each other. */
-  #digest(first: string, second: string | Buffer): string {
-    const hmac = createHmac("sha256", this.#key).update(`${Buffer.byteLength(first)}:`);
-    return hmac.update(first).update(second).digest("base64");
+  /** Of parts that cannot flow into each other. */
+  #digest(kind: string, first: string, second: string | Buffer): string {
+    const hmac = createHmac("sha256", this.#key).update(
+      `${kind}${Buffer.byteLength(first)}:${first}`,
+    );
+    return hmac.update(second).digest("base64");
   }
 }
 
@@ -245,13 +248,15 @@ function lineUp(attempt: Attempt, gate: Gate, resolve: (isAdmitted: boolean) => 
 
 const held = { kind: "held", why: "too many wrong logins before it" } as const;
 
+type Answer<T> = T | typeof held | Promise<T | typeof held>;
+
 /** What a listener asks, behind a throttle. One for each connection. */
 export class ThrottledAuth implements AuthPort {
   readonly #throttle: LoginThrottle;
   readonly #inner: AuthPort;
   #waiting: Attempt | undefined;
   /** Who is in may show that it still is whom it was, whatever others at its address do. */
-  #isIn = false;
+  #identity: Identity | undefined;
 
   constructor(throttle: LoginThrottle, inner: AuthPort) {
     this.#throttle = throttle;
@@ -263,13 +268,13 @@ export class ThrottledAuth implements AuthPort {
     // Who shows nothing guesses nothing.
     if (userName === undefined && password === undefined) return this.#inner.authenticate(request);
     const attempt = this.#throttle.attemptOf(request, userName, password ?? Buffer.alloc(0));
-    const admitted = this.#throttle.enter(attempt);
-    if (!(admitted instanceof Promise)) return admitted ? this.#ask(request, attempt) : held;
-    this.#waiting = attempt;
-    return admitted.then((isAdmitted) => {
-      this.#waiting = undefined;
-      return isAdmitted ? this.#ask(request, attempt) : held;
-    });
+    const note = (verdict: Verdict): void => {
+      if (verdict.kind === "unavailable") this.#throttle.tried(attempt);
+      else if (verdict.kind !== "allow") this.#throttle.failed(attempt);
+      // Where everybody may enter, any password is right.
+      else if (verdict.identity.method !== everybody.name) this.#throttle.succeeded(attempt);
+    };
+    return this.#inTurn(attempt, () => this.#inner.authenticate(request), note);
   }
 
   begin(method: string, request: LoginRequest): Exchange | undefined {
@@ -277,23 +282,18 @@ export class ThrottledAuth implements AuthPort {
     if (exchange === undefined) return undefined;
     // Who it is stands in the exchange, not in CONNECT. Until it has said so it guesses nothing.
     let attempt: Attempt | undefined;
-    const noted = (step: ExchangeStep): ExchangeStep => {
-      if (step.kind === "continue" && step.user !== undefined) {
-        attempt = this.#throttle.attemptOf(request, step.user);
-      } else if (step.kind === "failed") {
-        this.#throttle.failed(attempt ?? this.#throttle.attemptOf(request));
-      } else if (step.kind === "done" && !this.#isIn) {
-        // Not of a later one, which passes every lockout and may have guessed at another name.
-        this.#isIn = true;
-        if (attempt !== undefined) this.#throttle.succeeded(attempt);
-      }
+    const note = (step: ExchangeStep): ExchangeStep => {
+      if (step.kind !== "continue") this.#ended(attempt ?? this.#throttle.attemptOf(request), step);
+      else if (step.user !== undefined) attempt = this.#throttle.attemptOf(request, step.user);
       return step;
     };
     return {
       step: (data) => {
-        if (!this.#isIn && attempt !== undefined && this.#throttle.holds(attempt)) return held;
+        if (attempt !== undefined && this.#identity === undefined) {
+          return this.#inTurn(attempt, () => exchange.step(data), note);
+        }
         const step = exchange.step(data);
-        return step instanceof Promise ? step.then(noted) : noted(step);
+        return step instanceof Promise ? step.then(note) : note(step);
       },
     };
   }
@@ -306,26 +306,43 @@ export class ThrottledAuth implements AuthPort {
     if (this.#waiting !== undefined) this.#throttle.withdraw(this.#waiting);
   }
 
-  #ask(request: LoginRequest, attempt: Attempt): Verdict | Promise<Verdict> {
+  /** A later exchange passes every lockout: right guesses at other names must look wrong. */
+  #ended(attempt: Attempt, step: ExchangeStep): void {
+    if (step.kind === "done" && this.#identity === undefined) {
+      this.#identity = step.identity;
+      this.#throttle.succeeded(attempt);
+    } else if (step.kind !== "done" || step.identity.user !== this.#identity?.user) {
+      this.#throttle.failed(attempt);
+    }
+  }
+
+  #inTurn<T>(attempt: Attempt, ask: () => T | Promise<T>, note: (answer: T) => void): Answer<T> {
+    const admitted = this.#throttle.enter(attempt);
+    if (!(admitted instanceof Promise)) return admitted ? this.#ask(attempt, ask, note) : held;
+    this.#waiting = attempt;
+    return admitted.then((isAdmitted): Answer<T> => {
+      this.#waiting = undefined;
+      return isAdmitted ? this.#ask(attempt, ask, note) : held;
+    });
+  }
+
+  #ask<T>(attempt: Attempt, ask: () => T | Promise<T>, note: (answer: T) => void): T | Promise<T> {
     const threw = (error: unknown): never => {
-      this.#throttle.undecided(attempt);
+      this.#throttle.tried(attempt);
       this.#throttle.leave(attempt);
       throw error;
     };
-    const noted = (verdict: Verdict): Verdict => {
-      if (verdict.kind === "unavailable") this.#throttle.undecided(attempt);
-      else if (verdict.kind !== "allow") this.#throttle.failed(attempt);
-      // Where everybody may enter, any password is right.
-      else if (verdict.identity.method !== everybody.name) this.#throttle.succeeded(attempt);
+    const answered = (answer: T): T => {
+      note(answer);
       this.#throttle.leave(attempt);
-      return verdict;
+      return answer;
     };
-    let verdict: Verdict | Promise<Verdict>;
+    let answer: T | Promise<T>;
     try {
-      verdict = this.#inner.authenticate(request);
+      answer = ask();
     } catch (error) {
       return threw(error);
     }
-    return verdict instanceof Promise ? verdict.then(noted, threw) : noted(verdict);
+    return answer instanceof Promise ? answer.then(answered, threw) : answered(answer);
   }
 }

@@ -38,7 +38,7 @@ export class PasswordVerifier {
   readonly #key: Buffer;
   readonly #remembered: Lru<{ readonly untilMs: number }>;
   /** By address, in the order of their turns; none is empty. */
-  readonly #lines = new Map<string | undefined, Array<() => void>>();
+  readonly #lines = new Map<string | undefined, Array<(hasTurn: boolean) => void>>();
   #waitingCount = 0;
   #hashing = 0;
   #isClosed = false;
@@ -93,18 +93,23 @@ export class PasswordVerifier {
     return hmac.update(user).update(text).update(password).digest("base64");
   }
 
-  /** False: too many wait already. */
+  /** False: too many wait. The last of the longest line gives way. */
   async #enter(address: string | undefined): Promise<boolean> {
     if (this.#hashing < this.#settings.hashingMax) {
       this.#hashing++;
       return true;
     }
-    if (this.#waitingCount >= this.#settings.waitingMax) return false;
     const line = this.#lines.get(address) ?? [];
+    if (this.#waitingCount >= this.#settings.waitingMax) {
+      const longest = [...this.#lines.values()].reduce(
+        (a, b) => (b.length > a.length ? b : a),
+        line,
+      );
+      if (longest.length <= line.length + 1) return false;
+      longest.pop()?.(false);
+    } else this.#waitingCount++;
     this.#lines.set(address, line);
-    this.#waitingCount++;
-    await new Promise<void>((resolve) => line.push(resolve));
-    return true;
+    return new Promise((resolve) => line.push(resolve));
   }
 
   /** The place goes to the first of the next address. */
@@ -118,6 +123,6 @@ export class PasswordVerifier {
     this.#lines.delete(address);
     if (line.length > 1) this.#lines.set(address, line);
     this.#waitingCount--;
-    line.shift()?.();
+    line.shift()?.(true);
   }
 }

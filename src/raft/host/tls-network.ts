@@ -43,6 +43,8 @@ type Pair = Pick<tls.SecureContextOptions, "cert" | "key" | "ca" | "minVersion">
 const handshakeTimeoutMs = 5_000;
 /** Each takes a descriptor. At the brim the oldest fails: whoever came last may be a member. */
 const handshakesMax = 256;
+/** Of one address, which may stand for all members. Each may compute for some 3 ms, all in one turn. */
+const handshakesPerAddressMax = 32;
 
 function listen(
   pair: Pair,
@@ -87,16 +89,17 @@ function listen(
 
 function boundHandshakes(server: tls.Server): void {
   const waiting = new Map<string, net.Socket>();
+  const failOldest = ([oldest]: Iterable<[string, net.Socket]>): void => {
+    if (oldest !== undefined && waiting.delete(oldest[0])) oldest[1].destroy();
+  };
   server.on("secureConnection", (socket) => waiting.delete(endsOf(socket)));
   server.on("connection", (socket: net.Socket) => {
     const ends = endsOf(socket);
     waiting.set(ends, socket);
     socket.once("close", () => waiting.get(ends) === socket && waiting.delete(ends));
-    for (const [key, oldest] of waiting) {
-      if (waiting.size <= handshakesMax) break;
-      waiting.delete(key);
-      oldest.destroy();
-    }
+    const own = [...waiting].filter(([, other]) => other.remoteAddress === socket.remoteAddress);
+    if (own.length > handshakesPerAddressMax) failOldest(own);
+    if (waiting.size > handshakesMax) failOldest(waiting);
   });
 }
 

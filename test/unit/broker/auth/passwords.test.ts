@@ -189,6 +189,16 @@ describe("logins with a password", () => {
     expect(answered.join("")).toBe("112121");
   });
 
+  test("an address that fills the line for a hash gives way to another", async () => {
+    const { method } = await world({ hashingMax: 1, waitingMax: 3 });
+    const login = async (host: string, port: number) => {
+      const remote = `10.0.0.${host}:${port}`;
+      const request = loginRequest({ userName: "scram", password: "guess", remote });
+      return (await method.authenticate(request)).kind === "deny" ? host : "-";
+    };
+    expect((await Promise.all([..."11111223"].map(login))).join("")).toBe("11---2-3");
+  });
+
   test("what waits at a stop is not hashed", async () => {
     const { login, verifier } = await world({ hashingMax: 1 });
     const verdicts = Promise.all([login("scram", "a"), login("scram", "b"), login("scram", "c")]);

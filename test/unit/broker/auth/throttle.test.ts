@@ -7,6 +7,7 @@ import {
 } from "../../../../src/broker/auth/throttle.ts";
 import {
   AuthChain,
+  type AuthMethod,
   type AuthPort,
   type ExchangeStep,
   everybody,
@@ -209,6 +210,25 @@ test("a wrong word that is repeated is held by itself", () => {
   expect(door.try("alice", "right")).toBe("allow");
 });
 
+test("a token without a name that is repeated does not lock out its address", () => {
+  const door = new Door();
+  for (let n = 0; n < 20; n++) door.try(undefined, "expired");
+  expect([door.asked, door.try("alice", "right")]).toEqual([3, "allow"]);
+});
+
+test("what one listener finds right passes no lockout at another", () => {
+  const door = new Door();
+  const guests: AuthMethod = {
+    name: "guests",
+    authenticate: () => ({ kind: "allow", identity: { user: "guest", method: "guests" } }),
+  };
+  const open = new ThrottledAuth(door.throttle, new AuthChain([guests]));
+  const request = loginRequest({ userName: "alice", password: "right", remote: "10.0.0.1:1" });
+  open.authenticate({ ...request, listener: "open" });
+  door.as("other").guess(3);
+  expect(door.as(request.clientId).try("alice", "right")).toBe("held");
+});
+
 test.each([undefined, ""])("tokens under the name %j count by address only", (name) => {
   const door = new Door();
   const kinds = Array.from({ length: 7 }, (_, n) => door.try(name, `token ${n}`));
@@ -241,7 +261,7 @@ describe("where a method takes its time", () => {
         await door.clock.advance(0);
       }
     };
-    return { asked, login, answer };
+    return { door, asked, login, answer };
   }
 
   type Question = {
@@ -294,6 +314,16 @@ describe("where a method takes its time", () => {
       0,
       Array(11).fill("allow"),
     ]);
+  });
+
+  test("an exchange waits behind the passwords of its name", async () => {
+    const { door, login, answer } = slowDoor();
+    for (const word of "abc") login("alice", word);
+    const exchange = new ThrottledAuth(door.throttle, door).begin("", loginRequest({}))!;
+    exchange.step(Buffer.from("alice"));
+    const last = exchange.step(Buffer.from("right"));
+    await answer();
+    expect(await last).toMatchObject({ kind: "held" });
   });
 
   test("a fleet that shares its password waits only for the first answer", async () => {
@@ -381,6 +411,14 @@ describe("exchanges", () => {
     door.exchange("alice", "right");
     door.guess(3);
     expect(door.as("new").try("alice", "right")).toBe("allow");
+  });
+
+  test("of a client that is in count at another name, also when they are right", () => {
+    const door = new Door();
+    const isIn = new ThrottledAuth(door.throttle, door);
+    for (let n = 0; n < 5; n++) expect(door.exchange("bob", "right", isIn)).toBe("done");
+    for (const word of ["a", "right", "b"]) door.exchange("alice", word, isIn);
+    expect([door.try("alice", "c"), door.try("bob", "c")]).toEqual(["held", "deny"]);
   });
 
   test("of a client that is in go on, and leave no trace of a right guess", () => {
