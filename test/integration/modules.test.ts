@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 566 and 3.186 million: a room or a package that a start does not need would show. */
+/** Now 566 and 3.201 million: a room or a package that a start does not need would show. */
 const modulesMax = 567;
 const bytesMax = 3_210_000;
 
