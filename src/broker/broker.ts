@@ -181,6 +181,7 @@ export class Broker implements ConnectionOwner {
       hooks,
       peers,
       publishWaitMs: settings.publishWaitMs,
+      writeTurnsLeft: () => turn.turnsLeft,
     });
     this.sessions = components.createSessions({ live: peers?.live ?? live, wills: path });
     const runs = new RunReader(clock);

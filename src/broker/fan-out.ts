@@ -35,6 +35,8 @@ export type FanOutParts = {
    * within a program, which is told behind the fan-out, and whose clock may stand still.
    */
   readonly mayGather: boolean;
+  /** Turns until all that is said so far is written. */
+  readonly writeTurnsLeft: () => number;
 };
 
 type Gathered = {
@@ -134,10 +136,13 @@ export class FanOut {
     const gathered: Gathered = { matches, publisher, frames, cancel: undefined };
     this.#gathered = gathered;
     const waitMs = Math.min(waitMsMax, waitShare * servingMs(matches));
-    // From the end of this turn, when the acks have left.
-    clock.soon(() => {
-      if (this.#gathered === gathered) gathered.cancel = clock.schedule(waitMs, () => this.flush());
-    });
+    // From when the acks have left, and the last broadcast: its turns are too long to gather much.
+    const wait = (turnsLeft: number): void => {
+      if (this.#gathered !== gathered) return;
+      if (turnsLeft > 0) clock.soon(() => wait(turnsLeft - 1));
+      else gathered.cancel = clock.schedule(waitMs, () => this.flush());
+    };
+    wait(Math.max(1, this.#parts.writeTurnsLeft()));
   }
 
   #broadcast(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {

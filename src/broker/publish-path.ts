@@ -65,6 +65,7 @@ export type PublishPathParts = {
   readonly peers?: LivePeers | undefined;
   readonly hearings?: Hearings;
   readonly publishWaitMs: number;
+  readonly writeTurnsLeft: () => number;
 };
 
 /** Publishes of one client. */
@@ -88,7 +89,7 @@ export class PublishPath implements WillPublisher {
     this.#parts = parts;
     const { store, clock, counters, publishWaitMs: waitMs } = parts;
     const mayGather = parts.peers === undefined && parts.hooks === undefined;
-    this.fanOut = new FanOut({ clock, counters, mayGather });
+    this.fanOut = new FanOut({ clock, counters, mayGather, writeTurnsLeft: parts.writeTurnsLeft });
     this.steps = new StepTotal(counters);
     this.#unwanted = store.isShared ? new UnwantedCheck({ store, clock, waitMs }) : undefined;
   }

@@ -118,6 +118,11 @@ export class WriteTurn {
     return this.#dirty.length > broadcastMin;
   }
 
+  /** Until all who have something to send now have been written to, at most. */
+  get turnsLeft(): number {
+    return Math.ceil((this.#crowd.length + this.#dirty.length) / smallTurnWritesMax);
+  }
+
   /** Nothing has to leave before an answer. */
   get mayWriteEarly(): boolean {
     return this.#before === undefined;

@@ -1,7 +1,9 @@
 // Broadcasts that follow each other leave together, in order and to those whom they were acked for.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import { SimProcessClock } from "../../../src/base/sim-clock.ts";
 import { broadcastReceiversMin } from "../../../src/broker/fan-out.ts";
+import { WriteTurn } from "../../../src/broker/write-path.ts";
 import type { Packet } from "../../../src/mqtt/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { type PublishFields, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
@@ -60,6 +62,19 @@ test("bursts for very many are acked at once, and leave together a moment later"
     "publish all/x 4 q1 #4",
   ]);
   expect(world.broker.counters.broadcastsGathered).toBe(2);
+});
+
+test("their wait begins when the crowd has been written to that was told before", async () => {
+  const { world, first, publisher, burst } = await open();
+  using left = vi.spyOn(WriteTurn.prototype, "turnsLeft", "get");
+  left.mockReturnValue(10);
+  using soon = vi.spyOn(SimProcessClock.prototype, "soon");
+  soon.mockImplementation((task) => void world.clock.schedule(10, task));
+  await burst(publisher, "1", "2");
+  await world.advance(100);
+  expect(payloadsOf(first)).toEqual([]);
+  await world.advance(50);
+  expect(payloadsOf(first)).toEqual(["1", "2"]);
 });
 
 test("a message by itself waits only right behind another broadcast", async () => {
