@@ -59,8 +59,8 @@ function linesOf(run: PublishRun, publisher: string): string[] {
 
 function open(receivers: number, peers?: object) {
   const [clock, counters] = [new SimClock(), createBrokerCounters()];
-  const parts = { clock, counters, peers, store: {} } as unknown as PublishPathParts;
-  const { fanOut } = new PublishPath(parts);
+  const parts = { clock, counters, peers, store: {}, writeTurnsLeft: () => 0 };
+  const { fanOut } = new PublishPath(parts as unknown as PublishPathParts);
   const got: string[] = [];
   const receiver = (take: (run: LiveRun) => void): LiveMatch => {
     const deliverRun = (run: LiveRun): number => {
