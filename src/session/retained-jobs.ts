@@ -258,7 +258,9 @@ export class RetainedJobs {
     if (!isNewer && (isKnown || !place.bringsNext)) return;
     // Fewer of long ones: clients would choose how much memory.
     const countMax = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
-    if (!isKnown && this.#noteCount >= countMax) {
+    // A job leaves as much room as it takes: those that come later need some for their beginning.
+    const isFull = sentLive.size >= 2 * countMax - this.#noteCount;
+    if (!isKnown && isFull && topic !== job.filter) {
       counters.liveTopicsFull++;
       if (isNewer) overtake(job, topic, countMax);
       return;

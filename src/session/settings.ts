@@ -58,7 +58,7 @@ export type SessionSettings = {
   readonly retainedCacheBytesMax: number;
   /** Those that wait for sessions without room; beyond, the oldest are read again. */
   readonly retainedHeldBytesMax: number;
-  /** Topics remembered as retained anew and sent live while jobs run; others may come twice. */
+  /** Topics that a job remembers as retained anew and sent live; twice that for all of a session. */
   readonly liveTopicsMax: number;
   /** Messages waiting for a window slot of an expiry-0 session; at the brim it ends with 0x97. */
   readonly memoryQueueMax: number;

@@ -78,6 +78,28 @@ test.each([
   expect(storiesOf(reader)).not.toContain("");
 });
 
+test.each([
+  {
+    expiryS: 0,
+    qos: 2,
+    filter: "cmd/x",
+    others: ["r/#", "r/+", "r/+/#", "r/1/#", "r/2/#", "r/3/#"],
+  },
+  { expiryS: 60, qos: 0, filter: "cmd/+", others: ["r/#"] },
+] as const)("other jobs leave a later one room for what is sent live: %j", async (how) => {
+  const { world, retain, reader } = await retainedOld(how.expiryS);
+  for (const [at, filter] of how.others.entries()) reader.subscribe(filter, {}, at + 1);
+  await world.advance(100);
+  await retain(topics, "new", 1);
+  reader.subscribe(how.filter, { qos: 2 }, 99);
+  await world.advance(100);
+  await retain(["cmd/x"], "open", how.qos);
+  reader.autoAck = true;
+  reader.ack("puback", 1);
+  await world.advance(20_000);
+  expect(storiesOf(reader, ["cmd/x"])).toEqual(["open"]);
+});
+
 test("on a cluster the next page waits until its node has what was sent live", async () => {
   const none = vi.spyOn(sessionSettingsDefault, "liveTopicsMax", "get").mockReturnValue(0);
   onTestFinished(() => none.mockRestore());
