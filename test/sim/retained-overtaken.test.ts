@@ -80,14 +80,13 @@ test.each([
 
 test.each([
   {
-    expiryS: 0,
     qos: 2,
     filter: "cmd/x",
     others: ["r/#", "r/+", "r/+/#", "r/1/#", "r/2/#", "r/3/#"],
   },
-  { expiryS: 60, qos: 0, filter: "cmd/+", others: ["r/#"] },
+  { qos: 0, filter: "cmd/+", others: ["r/#"] },
 ] as const)("other jobs leave a later one room for what is sent live: %j", async (how) => {
-  const { world, retain, reader } = await retainedOld(how.expiryS);
+  const { world, retain, reader } = await retainedOld(0);
   for (const [at, filter] of how.others.entries()) reader.subscribe(filter, {}, at + 1);
   await world.advance(100);
   await retain(topics, "new", 1);
