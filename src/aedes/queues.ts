@@ -18,10 +18,16 @@ import type { AedesClient, AedesPacket } from "./types.ts";
 
 /** Receivers named in one record of the log; more make several, the body in the first. */
 const receiversMax = 500;
+/** Of their ids together, which the clients choose: a record has a bound. */
+const idsLengthMax = 512 * 1024;
 
 /** Where packets stand is remembered this far back; beyond, the queue is looked through. */
 const placesBytesMax = 16 * 1024 * 1024;
 const placeBytes = 100;
+/** Packets for several clients whose places are known for as long as Aedes has them. */
+const namedMax = 50_000;
+
+type Orders = ReadonlyMap<string, number>;
 
 /** Broker id of packets that had none when they were stored. */
 const earlyBrokerId = "flagstone";
@@ -40,6 +46,9 @@ export class Queues {
   readonly #lock = new KeyedLock();
   readonly #turns = new Turns();
   readonly #places = createLru<Place>(placesBytesMax, (_, name) => placeBytes + name.length);
+  /** A burst for many who are away pushes out of `#places` what still waits in the emitter. */
+  readonly #named = createLru<WeakRef<Orders>>(namedMax, () => 1);
+  readonly #keptAlive = new WeakMap<AedesPacket, Orders>();
 
   readonly #givenOut = new WeakMap<AedesPacket, number>();
   /** Orders of what each connection was sent and has not finished. */
@@ -68,13 +77,11 @@ export class Queues {
     clients: readonly string[],
     packet: AedesPacket,
     first: MapWrite[] = [],
-  ): Promise<ReadonlyMap<string, number>> {
-    const receivers = [...new Set(clients)];
+  ): Promise<Orders> {
     const orders = new Map<string, number>();
     const parts: Array<Promise<void>> = [];
     let body = 0;
-    for (let at = 0; at < receivers.length; at += receiversMax) {
-      const part = receivers.slice(at, at + receiversMax);
+    for (const [at, part] of partsOf(clients).entries()) {
       const writes = at === 0 ? first : [];
       if (at === 0) body = this.#bodies.share(packet, part.length, writes);
       else this.#bodies.addUsers(body, part.length, writes);
@@ -109,8 +116,13 @@ export class Queues {
   }
 
   /** The packets that stand there have this name now. */
-  rename(orders: ReadonlyMap<string, number>, { brokerId, brokerCounter }: AedesPacket): void {
+  rename(orders: Orders, packet: AedesPacket): void {
+    const { brokerId, brokerCounter } = packet;
     if (brokerId === undefined || brokerCounter === undefined) return;
+    if (orders.size > 1) {
+      this.#keptAlive.set(packet, orders);
+      this.#named.set(placeName("", brokerId, brokerCounter), new WeakRef(orders));
+    }
     for (const [client, order] of orders) {
       this.#places.set(placeName(client, brokerId, brokerCounter), { order });
     }
@@ -328,7 +340,12 @@ export class Queues {
   #placeOf(client: string, { brokerId, brokerCounter }: AedesPacket): number | undefined {
     if (typeof brokerId !== "string" || brokerCounter === undefined) return undefined;
     if (brokerId === placeBrokerId) return brokerCounter;
-    return this.#places.get(placeName(client, brokerId, brokerCounter))?.order;
+    const place = this.#places.get(placeName(client, brokerId, brokerCounter));
+    if (place !== undefined) return place.order;
+    return this.#named
+      .get(placeName("", brokerId, brokerCounter))
+      ?.deref()
+      ?.get(client);
   }
 
   async #orderByName(client: string, packet: AedesPacket): Promise<number | undefined> {
@@ -362,6 +379,23 @@ export class Queues {
   #entryKey(client: string, order: number): string {
     return this.#state.keys.queue(client) + formatNumber(order);
   }
+}
+
+/** Each client once. */
+function partsOf(clients: readonly string[]): string[][] {
+  const parts: string[][] = [];
+  let length = 0;
+  for (const client of new Set(clients)) {
+    const last = parts.at(-1);
+    length += client.length;
+    if (last !== undefined && last.length < receiversMax && length <= idsLengthMax)
+      last.push(client);
+    else {
+      parts.push([client]);
+      length = client.length;
+    }
+  }
+  return parts;
 }
 
 /** A packet as Aedes sends it on: what every delivery has, and how this one is called. */

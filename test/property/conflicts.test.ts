@@ -46,6 +46,9 @@ test("no transaction passes that a later write overtook, and none fails inside t
           (each) => each.timeUs > readTimeUs && reads.some((one) => overlap(each, one)),
         );
         const verdict = window.check(reads, readTimeUs);
+        // So many are judged by the index.
+        const many = Array.from({ length: 300 }, () => reads).flat();
+        expect(window.check(many, readTimeUs)?.kind).toBe(verdict?.kind);
         if (overtaken) expect(verdict).toBeDefined();
         if (readTimeUs >= window.floorUs) expect(verdict !== undefined).toBe(overtaken);
         expect(window.count).toBeLessThanOrEqual(writesMax);

@@ -47,6 +47,9 @@ export function putRecord(topic: string, timeUs: number): WriteRecord {
   return { timeUs, target: topic, fromUs: timeUs, toUs: timeUs };
 }
 
+/** So many pairs of a read and a later write are compared without an index. */
+const plainPairsMax = 256;
+
 export class RecentWrites {
   readonly #settings: ConflictSettings;
   /** Oldest first; those before #start are forgotten. */
@@ -54,6 +57,8 @@ export class RecentWrites {
   #start = 0;
   /** Reads at or above it can be judged. */
   #floorUs: number;
+  /** Of the first `count` writes: the last time of each topic, and of any filter. Made when needed. */
+  #index: { count: number; readonly topicsUs: Map<string, number>; filtersUs: number } | undefined;
 
   constructor(claimTimeUs: number, settings: ConflictSettings = conflictSettingsDefault) {
     this.#floorUs = claimTimeUs;
@@ -76,21 +81,42 @@ export class RecentWrites {
     this.#forget(write.timeUs - this.#settings.windowMs * 1000);
   }
 
-  /** The first write that overtook a read; undefined where the transaction may go on. */
+  /** A write that overtook a read; undefined where the transaction may go on. */
   check(reads: readonly ReadRecord[], readTimeUs: number): Conflict | undefined {
     if (reads.length === 0) return undefined;
     if (readTimeUs < this.#floorUs) return { kind: "too_old", floorUs: this.#floorUs };
-    for (let index = this.#firstAfter(readTimeUs); index < this.#writes.length; index++) {
-      const write = this.#writes[index] as WriteRecord;
-      if (reads.some((read) => touches(write, read))) return { kind: "overtaken", write };
+    const first = this.#firstAfter(readTimeUs);
+    const isFew = reads.length * (this.#writes.length - first) <= plainPairsMax;
+    for (const read of isFew ? reads : this.#doubted(reads, readTimeUs)) {
+      for (let index = first; index < this.#writes.length; index++) {
+        const write = this.#writes[index] as WriteRecord;
+        if (touches(write, read)) return { kind: "overtaken", write };
+      }
     }
     return undefined;
+  }
+
+  /** Without the reads of single topics that nothing was written to since. */
+  #doubted(reads: readonly ReadRecord[], readTimeUs: number): readonly ReadRecord[] {
+    this.#index ??= { count: this.#start, topicsUs: new Map(), filtersUs: 0 };
+    const index = this.#index;
+    for (; index.count < this.#writes.length; index.count++) {
+      const { target, timeUs } = this.#writes[index.count] as WriteRecord;
+      if (typeof target === "string") index.topicsUs.set(target, timeUs);
+      else index.filtersUs = timeUs;
+    }
+    if (index.filtersUs > readTimeUs) return reads;
+    return reads.filter(
+      ({ target, isPrefix }) =>
+        typeof target !== "string" || isPrefix || (index.topicsUs.get(target) ?? 0) > readTimeUs,
+    );
   }
 
   /** Lets go of all writes up to a time: what was read before it is told to start again. */
   forgetThrough(timeUs: number): void {
     this.#writes = this.#writes.slice(this.#firstAfter(timeUs));
     this.#start = 0;
+    this.#index = undefined;
     this.#floorUs = Math.max(this.#floorUs, timeUs);
   }
 
@@ -106,6 +132,7 @@ export class RecentWrites {
     if (this.#start < 1024 || this.#start * 2 < writes.length) return;
     this.#writes = writes.slice(this.#start);
     this.#start = 0;
+    this.#index = undefined;
   }
 
   #firstAfter(timeUs: number): number {

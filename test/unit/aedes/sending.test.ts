@@ -362,3 +362,18 @@ test("a look into a queue does not make another Aedes' next message one that was
   await bring("new", 1);
   expect(subscriber.heard).toEqual(["old", "pubrel", "new"]);
 });
+
+test("a message is not queued again for the many that were queued while it waited to be sent", async () => {
+  const { persistence } = host;
+  const message = { cmd: "publish", topic: "a", payload: Buffer.from("m"), qos: 2 } as const;
+  const waiting = { ...message, brokerId: "host", brokerCounter: 1 };
+  await persistence.outgoingEnqueueCombi([{ clientId: "s" }, { clientId: "away" }], waiting);
+  // Their names take more than all that is remembered, and than one record of the log holds.
+  const many = Array.from({ length: 300 }, (_, at) => ({ clientId: `${at}`.padEnd(60_000) }));
+  await persistence.outgoingEnqueueCombi(many, { ...waiting, brokerCounter: 2 });
+
+  const connection = { id: "s", broker: { id: "host" } };
+  await persistence.outgoingUpdate(connection, { ...waiting, writeCallback: () => undefined });
+  expect(await persistence.outgoingStream({ id: "s" }).toArray()).toHaveLength(1);
+  expect(waiting.topic).toBe("a"); // as the emitter does, it keeps the packet until here
+});

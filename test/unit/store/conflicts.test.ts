@@ -101,3 +101,29 @@ describe("recent writes", () => {
     expect(window.check([readTopic("t400")], 300)?.kind).toBe("overtaken");
   });
 });
+
+test("a check of many reads looks at each later write once, and so do many checks together", () => {
+  const window = new RecentWrites(0);
+  let lookCount = 0;
+  const record = (topic: string, timeUs: number): void => {
+    const get = (write: WriteRecord, field: keyof WriteRecord) => {
+      if (field === "target") lookCount++;
+      return write[field];
+    };
+    window.record(new Proxy(putRecord(topic, timeUs), { get }));
+  };
+  for (let at = 1; at <= 1000; at++) record(`written/${at}`, at);
+  const reads = Array.from({ length: 1000 }, (_, at) => readTopic(`read/${at}`));
+  for (let at = 0; at < 10; at++) expect(window.check(reads, 0)).toBeUndefined();
+  expect(lookCount).toBe(1000);
+
+  expect(window.check([...reads, { ...readTopic("written/"), isPrefix: true }], 0)).toBeDefined();
+  window.forgetThrough(500);
+  record("read/999", 1001);
+  expect(window.check(reads, 500)).toMatchObject({ write: { target: "read/999" } });
+  for (let at = 0; at < 3000; at++) record("other", 6_000_000 + at);
+  record("read/5", 7_000_000);
+  expect(window.check(reads, 6_000_000)).toMatchObject({ write: { target: "read/5" } });
+  for (let at = 0; at < 2; at++) record("read/6", 20_000_000);
+  expect(window.check(reads, 19_000_000)).toMatchObject({ write: { target: "read/6" } });
+});
