@@ -24,8 +24,6 @@ const idsLengthMax = 512 * 1024;
 /** Where packets stand is remembered this far back; beyond, the queue is looked through. */
 const placesBytesMax = 16 * 1024 * 1024;
 const placeBytes = 100;
-/** Packets for several clients whose places are known for as long as Aedes has them. */
-const namedMax = 50_000;
 
 type Orders = ReadonlyMap<string, number>;
 
@@ -46,9 +44,15 @@ export class Queues {
   readonly #lock = new KeyedLock();
   readonly #turns = new Turns();
   readonly #places = createLru<Place>(placesBytesMax, (_, name) => placeBytes + name.length);
-  /** A burst for many who are away pushes out of `#places` what still waits in the emitter. */
-  readonly #named = createLru<WeakRef<Orders>>(namedMax, () => 1);
+  /**
+   * Of each packet for as long as Aedes has it, which is their bound: a burst for many who are away
+   * pushes out of `#places` what still waits in the emitter.
+   */
+  readonly #named = new Map<string, WeakRef<Orders>>();
   readonly #keptAlive = new WeakMap<AedesPacket, Orders>();
+  readonly #gone = new FinalizationRegistry<string>((name) => {
+    if (this.#named.get(name)?.deref() === undefined) this.#named.delete(name);
+  });
 
   readonly #givenOut = new WeakMap<AedesPacket, number>();
   /** Orders of what each connection was sent and has not finished. */
@@ -119,9 +123,11 @@ export class Queues {
   rename(orders: Orders, packet: AedesPacket): void {
     const { brokerId, brokerCounter } = packet;
     if (brokerId === undefined || brokerCounter === undefined) return;
-    if (orders.size > 1) {
+    if (orders.size > 0) {
+      const name = placeName("", brokerId, brokerCounter);
       this.#keptAlive.set(packet, orders);
-      this.#named.set(placeName("", brokerId, brokerCounter), new WeakRef(orders));
+      this.#named.set(name, new WeakRef(orders));
+      this.#gone.register(orders, name);
     }
     for (const [client, order] of orders) {
       this.#places.set(placeName(client, brokerId, brokerCounter), { order });

@@ -222,8 +222,10 @@ export class LoginThrottle {
 
   /** A miss is spent: once, however often it is asked. */
   #isKnown({ name, door, client, shown }: Attempt): boolean {
-    if (this.#knownClients.get(client)?.shown === shown) return true;
-    this.#knownClients.delete(client);
+    const isClient = this.#knownClients.get(client)?.shown === shown;
+    // An exchange may be a guess all the same: the next one has to wait for its success.
+    if (!isClient || shown === unseen) this.#knownClients.delete(client);
+    if (isClient) return true;
     const known = this.#knownDoors.get(door);
     if (known === undefined || shown === unseen) return false;
     const compared = this.#compared.open(name ?? door, new Set());

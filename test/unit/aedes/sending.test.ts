@@ -367,7 +367,7 @@ test("a message is not queued again for the many that were queued while it waite
   const { persistence } = host;
   const message = { cmd: "publish", topic: "a", payload: Buffer.from("m"), qos: 2 } as const;
   const waiting = { ...message, brokerId: "host", brokerCounter: 1 };
-  await persistence.outgoingEnqueueCombi([{ clientId: "s" }, { clientId: "away" }], waiting);
+  await persistence.outgoingEnqueueCombi([{ clientId: "s" }], waiting);
   // Their names take more than all that is remembered, and than one record of the log holds.
   const many = Array.from({ length: 300 }, (_, at) => ({ clientId: `${at}`.padEnd(60_000) }));
   await persistence.outgoingEnqueueCombi(many, { ...waiting, brokerCounter: 2 });

@@ -87,7 +87,7 @@ export const protection = group("Rates and overload. Rates slow clients down, th
     zero: "no_limit",
   }),
   failedLoginsPerAddress: count({
-    doc: "The same of one address, whatever the names; who was let in from there before still is.",
+    doc: "Wrong logins of one address a minute, whatever the names. Most who were let in before still are.",
     reload: "restart",
     fallback: "100",
     min: 1,

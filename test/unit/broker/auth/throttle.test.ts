@@ -326,6 +326,22 @@ describe("where a method takes its time", () => {
     expect(await last).toMatchObject({ kind: "held" });
   });
 
+  test("exchanges that wait with the id of one that gets in have one guess more", async () => {
+    const { door, asked, login, answer } = slowDoor({ failedPerAddressMax: Infinity });
+    for (let n = 0; n < 3; n++) login("alice", "wrong", "other");
+    const lasts = ["right", ...Array(20).fill("guess")].map((word) => {
+      const exchange = new ThrottledAuth(door.throttle, door).begin("", loginRequest({}))!;
+      exchange.step(Buffer.from("alice"));
+      return exchange.step(Buffer.from(word));
+    });
+    for (const { resolve } of asked.splice(0, 2)) resolve({ kind: "unavailable", why: "" });
+    await door.clock.advance(0);
+    await answer();
+    const kinds = (await Promise.all(lasts)).map(({ kind }) => kind);
+    expect(kinds[0]).toBe("done");
+    expect(kinds.filter((kind) => kind === "failed").length).toBeLessThanOrEqual(3);
+  });
+
   test("a fleet that shares its password waits only for the first answer", async () => {
     const { asked, login, answer } = slowDoor();
     const logins = Array.from({ length: 20 }, (_, n) => login("alice", "right", `c${n}`));
