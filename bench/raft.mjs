@@ -7,10 +7,10 @@
 
 import { fork, spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { fileURLToPath } from "node:url";
 import { startRaftNode } from "../dist/raft/index.js";
 import { readArguments, workDir } from "./support/arguments.mjs";
+import { freePort } from "./support/brokers.mjs";
 import { conditions, loadNow, settle } from "./support/machine.mjs";
 
 const own = fileURLToPath(import.meta.url);
@@ -135,15 +135,6 @@ function ask(child, request) {
   return new Promise((done) => {
     child.once("message", done);
     child.send(request);
-  });
-}
-
-function freePort() {
-  return new Promise((done) => {
-    const server = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address();
-      server.close(() => done(port));
-    });
   });
 }
 

@@ -181,12 +181,17 @@ function mosquittoCommand(data, port) {
   return [peerPrograms.mosquitto, "-c", config];
 }
 
+/** Below those that the system gives out: any connection might take one of them before the broker. */
+const [portMin, portCount] = [10_000, 5000];
+let portsTried = Math.floor(Math.random() * portCount);
+
 export function freePort() {
-  return new Promise((resolve) => {
-    const server = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address();
-      server.close(() => resolve(port));
-    });
+  const port = portMin + (portsTried++ % portCount);
+  return new Promise((resolve, reject) => {
+    const probe = createServer().listen(port, "127.0.0.1", () => probe.close(() => resolve(port)));
+    probe.on("error", (error) =>
+      error.code === "EADDRINUSE" ? resolve(freePort()) : reject(error),
+    );
   });
 }
 

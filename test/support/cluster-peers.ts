@@ -1,10 +1,9 @@
 // The switch FLAGSTONE_CONFORMANCE_CLUSTER=1, 2 or 3: a launched broker is then that node of a cluster
 // of three processes with one configuration, and the others are beside it for as long as it is there.
 
-import { once } from "node:events";
 import { rm } from "node:fs/promises";
-import { type AddressInfo, createServer } from "node:net";
 import { type BrokerProcess, startBroker } from "./broker-process.ts";
+import { freePort } from "./free-port.ts";
 
 const nodes = [1, 2, 3] as const;
 
@@ -68,11 +67,6 @@ export class ClusterPeers {
   }
 }
 
-/** Not taken at the moment: held together, so that they differ, until all are known. */
-async function freePorts(count: number): Promise<number[]> {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const ports = servers.map((server) => (server.address() as AddressInfo).port);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
-  return ports;
+function freePorts(count: number): Promise<number[]> {
+  return Promise.all(Array.from({ length: count }, freePort));
 }
