@@ -348,10 +348,8 @@ export class Queues {
     if (brokerId === placeBrokerId) return brokerCounter;
     const place = this.#places.get(placeName(client, brokerId, brokerCounter));
     if (place !== undefined) return place.order;
-    return this.#named
-      .get(placeName("", brokerId, brokerCounter))
-      ?.deref()
-      ?.get(client);
+    const orders = this.#named.get(placeName("", brokerId, brokerCounter))?.deref();
+    return orders?.get(client);
   }
 
   async #orderByName(client: string, packet: AedesPacket): Promise<number | undefined> {
@@ -394,9 +392,9 @@ function partsOf(clients: readonly string[]): string[][] {
   for (const client of new Set(clients)) {
     const last = parts.at(-1);
     length += client.length;
-    if (last !== undefined && last.length < receiversMax && length <= idsLengthMax)
+    if (last !== undefined && last.length < receiversMax && length <= idsLengthMax) {
       last.push(client);
-    else {
+    } else {
       parts.push([client]);
       length = client.length;
     }

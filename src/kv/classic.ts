@@ -469,13 +469,13 @@ class ClassicCursor implements KvCursor<KvTextKey> {
 
   async next(countMax: number): Promise<KvEntry<KvTextKey>[]> {
     this.#refuseClosed();
-    if (this.#sought === undefined)
-      return guarded(this.#store.path, this.#iterator.nextv(countMax));
+    const { path } = this.#store;
+    if (this.#sought === undefined) return guarded(path, this.#iterator.nextv(countMax));
     const left = this.#iterator;
     this.#iterator = this.#open(this.#sought);
     this.#sought = undefined;
     const both = Promise.all([this.#iterator.nextv(countMax), left.close()]);
-    return (await guarded(this.#store.path, both))[0];
+    return (await guarded(path, both))[0];
   }
 
   seek(key: Uint8Array): void {

@@ -110,8 +110,9 @@ export class RetainedJobs {
   create(filter: string): JobRecord | undefined {
     const job = newJob(filter, noPositions);
     const { store } = this.#context;
-    if (!store.isShared && !this.#host.durable && hasWildcard(filter))
+    if (!store.isShared && !this.#host.durable && hasWildcard(filter)) {
       job.askedAt = stateTail(store);
+    }
     job.isOwed = this.#delete(filter);
     this.#add(job);
     job.hasRow = (job.isOwed && this.#host.durable) || this.#needsRow(filter);

@@ -147,8 +147,9 @@ async function retainedPage(
       messages.push(message);
       sizeBytes += message.frame.length;
       // Not at the end of the read: where that lies tells of topics that are not for the caller.
-      if (sizeBytes >= pageBytesMax)
+      if (sizeBytes >= pageBytesMax) {
         return { messages, next: retained.positionAfter(message.topic) };
+      }
     }
     next = page.next;
   } while (next !== undefined && messages.length < countMax);

@@ -295,6 +295,15 @@ describe("where a method takes its time", () => {
     await answer();
   });
 
+  test("one whose connection has ended while it waited keeps no place", async () => {
+    const { asked, login, answer } = slowDoor();
+    const burst = (words: string) => [...words].map((word) => login("alice", word, word));
+    for (const { auth } of burst("abcdef")) auth.close();
+    await answer(allow);
+    burst("ghijkl");
+    expect(asked).toHaveLength(settings.failedPerNameMax);
+  });
+
   test("an honest crowd waits, and all of it gets in", async () => {
     const { asked, login, answer } = slowDoor();
     const logins = Array.from({ length: 60 }, (_, n) =>
