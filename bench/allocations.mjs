@@ -3,7 +3,7 @@
 // Bytes of JavaScript heap allocated by message handled, summed up from the garbage collector's trace of
 // the launched broker. A count and not a time: it says the same on a busy machine. Each scenario has a
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
-// Where objects are made, a second bound is on what outlives minor collections
+// Where objects are made, a second bound is on what outlives minor collections, from a million on
 // (docs/decisions/053-shapes.md). Below 200,000 messages nothing is held to a bound: `isJudged` is false.
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
@@ -25,6 +25,8 @@ const messages = Number(values.messages);
 /** With fewer, the connections of a run and the compiler would break a bound. */
 const messagesMin = 200_000;
 const isJudged = messages >= messagesMin;
+/** Of the first messages in a process several times as much survives. */
+const isSurvivalJudged = messages >= 1_000_000;
 const collector = fileURLToPath(new URL("support/collect-on-signal.cjs", import.meta.url));
 
 const four = ["-P", "4", "-S", "4", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/%i"];
@@ -107,7 +109,7 @@ async function measured(broker, trace, run) {
 
 function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
   const faults = faultsOf([result]);
-  const isAbove = bytes > bytesMax || surviving > (survivingMax ?? bytesMax);
+  const isAbove = bytes > bytesMax || (isSurvivalJudged && surviving > (survivingMax ?? bytesMax));
   if ((isJudged && isAbove) || Object.keys(faults).length > 0) process.exitCode = 1;
   const line = { scenario: name, bytesPerMessage: bytes, bytesMax, handled: handledBy(result) };
   process.stdout.write(
