@@ -48,6 +48,7 @@ import { Moves, type References } from "./moves.ts";
 import { OutboundTotal } from "./outbound-total.ts";
 import type { LivePeers, LivePeersParts } from "./peers/ports.ts";
 import { clusterTurnMessagesMax, Portions } from "./portions.ts";
+import { ProgramPublisher } from "./program-publisher.ts";
 import { PublishPath } from "./publish-path.ts";
 import { Rounds } from "./rounds.ts";
 import type { BrokerSettings } from "./settings.ts";
@@ -358,9 +359,14 @@ export class Broker implements ConnectionOwner {
     return count;
   }
 
-  /** Publishes for the operator and the program around. See `PublishPath.publishOwn`. */
+  /** Publishes for the operator. See `PublishPath.publishOwn`. */
   publish(message: Will): Promise<void> {
     return this.#parts.path.publishOwn(message);
+  }
+
+  /** For the program around, which closes it before the broker. */
+  createPublisher(): ProgramPublisher {
+    return new ProgramPublisher(this.#parts);
   }
 
   /** Lets the clients go, finishes what was taken from them, and closes the sessions. Once. */

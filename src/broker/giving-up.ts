@@ -20,7 +20,7 @@ export class GivingUp {
   /** Of a client that is gone. */
   drop(steps: readonly Step[]): void {
     for (const step of steps.filter(isWaiting)) {
-      if (step.message.qos > 0 || step.state === "held") {
+      if (step.token !== 0 || step.state === "held") {
         this.#effects.abandoned(step);
         this.#line.move(step, "dropped");
       } else if (step.state !== "done") {
@@ -40,7 +40,7 @@ export class GivingUp {
       if (!isWaiting(step) || step.state === "done") continue;
       step.error = error;
       line.move(step, "refused");
-      if (step.message.qos === 0) this.#leaveUnstored(step);
+      if (step.token === 0) this.#leaveUnstored(step);
     }
   }
 

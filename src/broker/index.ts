@@ -50,6 +50,7 @@ export {
   listenerLimitsDefault,
 } from "./listener-terms.ts";
 export type { References } from "./moves.ts";
+export type { ProgramPublisher } from "./program-publisher.ts";
 export { type BrokerSettings, brokerSettingsDefault } from "./settings.ts";
 export type { Slices } from "./slices.ts";
 export type { SysOfNodes, SysValue } from "./sys-topics.ts";

@@ -127,7 +127,7 @@ export class PublishEffects {
     { isEnded, isRepeated }: { readonly isEnded: boolean; readonly isRepeated: boolean },
   ): void {
     const { counters, inbox } = this.#parts;
-    if (message.qos === 0) {
+    if (token === 0) {
       counters.qos0Unstored++;
       this.#isInDoubt ||= error?.code === "STORE_FATE_UNKNOWN";
       // All that follows would be fenced as well, and nobody would hear of it.

@@ -46,6 +46,9 @@ import { UnwantedCheck } from "./unwanted-check.ts";
 /** What a message takes over from its PUBLISH or will. */
 type Published = Pick<InboundPublish, "topic" | "qos" | "retain" | "version" | "messageExpiryS">;
 
+/** One that came in no PUBLISH. `isEmpty`: its payload is. */
+export type WholeMessage = { readonly message: Message; readonly isEmpty: boolean };
+
 export type RecordDone = (
   error: CodedError | undefined,
   outcome: AppendOutcome | undefined,
@@ -384,7 +387,7 @@ export class PublishPath implements WillPublisher {
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });
     }
     const allowed = await this.#hooked(will, Object.freeze({ clientId, user, remote: "" }));
-    await this.#publishWhole(allowed, clientId, stamp, isOwed);
+    await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, isOwed);
   }
 
   /** A will is asked for when it is published: hooks of today decide. */
@@ -410,28 +413,39 @@ export class PublishPath implements WillPublisher {
   }
 
   /**
-   * What the operator or the program around publishes: rules for clients do not bind it, closed
-   * prefixes do. Resolves when durable. @throws BROKER_PUBLISH_DENIED, why the store takes nothing.
+   * One message of the operator, in no order with others. Resolves when durable.
+   * @throws BROKER_PUBLISH_DENIED, why the store takes nothing now.
    */
   async publishOwn(message: Will): Promise<void> {
+    await this.#publishWhole(this.ownMessageOf(message), undefined);
+  }
+
+  /**
+   * Of the operator or the program around: rules for clients do not bind them, closed prefixes do.
+   * @throws BROKER_PUBLISH_DENIED.
+   */
+  ownMessageOf(message: Will): WholeMessage {
     const { topic } = message;
     if (this.#parts.rights.isClosed(topic)) {
       throw brokerErrors.publishDenied({ clientId: "the operator", topic: JSON.stringify(topic) });
     }
-    await this.#publishWhole(message, "", undefined);
+    return this.#wholeOf(message, "");
+  }
+
+  #wholeOf(will: Will, publisher: string): WholeMessage {
+    const { version, frame: bytes, expiryOffset } = will;
+    const frame = { bytes, version, expiryOffset };
+    const isEmpty = framePayload(frame).length === 0;
+    return { message: this.messageOf(will, frame, publisher), isEmpty };
   }
 
   async #publishWhole(
-    will: Will,
-    clientId: string,
+    { message, isEmpty }: WholeMessage,
     stamp: WriterStamp | undefined,
     isOwed?: () => Promise<boolean>,
   ): Promise<void> {
-    const { topic, qos, retain } = will;
-    const { version, frame, expiryOffset } = will;
-    const message = this.messageOf(will, { bytes: frame, version, expiryOffset }, clientId);
-    const isEmpty = framePayload({ ...will, bytes: will.frame }).length === 0;
-    const wanted = this.planOf({ topic, qos, retain }, isEmpty, undefined);
+    const { topic } = message;
+    const wanted = this.planOf(message, isEmpty, undefined);
     const plan = this.#willPlan(topic, wanted, stamp);
     if (plan === undefined) {
       this.fanOut.deliver(this.match(topic), message, false);

@@ -26,8 +26,8 @@ import { GivingUp } from "./giving-up.ts";
 import { PublishEffects } from "./publish-effects.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { RecordDone } from "./publish-path.ts";
-import { type PublishPlan, undecided } from "./publish-plan.ts";
-import { type Publish, Release, writes } from "./publish-step.ts";
+import { type Message, type PublishPlan, undecided } from "./publish-plan.ts";
+import { createPublish, type Publish, Release, writes } from "./publish-step.ts";
 import { isUnheard, mayPass } from "./refusals.ts";
 import {
   hasPassed,
@@ -98,21 +98,14 @@ export class PublishQueue implements StoreWaitOwner {
       return;
     }
     const message = path.messageOf(inbound, canonicalFrame(inbound), this.#owner.client.clientId);
-    this.#add({
-      kind: "publish",
-      token,
-      packetId,
-      count: 1,
-      sizeBytes: message.frame.length,
-      message,
-      plan,
-      isDecided: false,
-      state: plan === undefined ? "done" : "open",
-      isRepeat,
-      follows: undefined,
-      isOver: false,
-      error: undefined,
-    });
+    const step = createPublish(message, plan, token, packetId);
+    step.isRepeat = isRepeat;
+    this.#add(step);
+  }
+
+  /** What came in no packet. With its token it is answered at QoS 0 too, and never goes unstored. */
+  add(message: Message, plan: PublishPlan | undefined, token: AckToken): void {
+    this.#add(createPublish(message, plan, token, 0));
   }
 
   /**
@@ -513,7 +506,7 @@ export class PublishQueue implements StoreWaitOwner {
       isRepeated: this.#steps.isRepeated(step),
     });
     // Asked anew: a refusal may be the end of the connection. Nobody sends QoS 0 again.
-    if (!this.isOpen && step.message.qos > 0) this.#givingUp.drop(this.#steps.listBehind(step));
+    if (!this.isOpen && step.token !== 0) this.#givingUp.drop(this.#steps.listBehind(step));
     else if (isUnheard(step.error)) this.#givingUp.refuse(this.#steps.listBehind(step), step.error);
     return true;
   }

@@ -58,6 +58,7 @@ export type Unkept = Pick<Publish, "plan" | "isOver">;
 
 export type Publish = {
   readonly kind: "publish";
+  /** 0: nobody is told what becomes of it, as of a client's QoS 0. */
   readonly token: AckToken;
   readonly packetId: number;
   readonly count: 1;
@@ -75,12 +76,13 @@ export type Publish = {
   error: CodedError | undefined;
 };
 
-/** One message of a batch or run that falls apart: `done`, or `open` with what the store said. */
-export function partOf(
-  part: Pick<Publish, "token" | "message" | "plan" | "error">,
-  packetId = 0,
+/** `open`, or `done` where nothing has to be written. */
+export function createPublish(
+  message: Message,
+  plan: PublishPlan | undefined,
+  token: AckToken,
+  packetId: number,
 ): Publish {
-  const { token, message, plan, error } = part;
   return {
     kind: "publish",
     token,
@@ -90,12 +92,23 @@ export function partOf(
     message,
     plan,
     isDecided: false,
-    state: error === undefined ? "done" : "open",
+    state: plan === undefined ? "done" : "open",
     isRepeat: false,
     follows: undefined,
     isOver: false,
-    error,
+    error: undefined,
   };
+}
+
+/** One message of a batch or run that falls apart: `done`, or `open` with what the store said. */
+export function partOf(
+  { token, message, plan, error }: Pick<Publish, "token" | "message" | "plan" | "error">,
+  packetId = 0,
+): Publish {
+  const step = createPublish(message, plan, token, packetId);
+  step.state = error === undefined ? "done" : "open";
+  step.error = error;
+  return step;
 }
 
 /** The message goes into the log, as far as is known now. */

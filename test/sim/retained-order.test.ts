@@ -205,7 +205,7 @@ function publishOwn(world: BrokerWorld, topic: string, payload: string): Promise
   return world.broker.publish({ topic, qos: 0, retain: true, version: 4, frame, ...lasting });
 }
 
-test("retained messages of the program around go out in the order of its calls", async () => {
+test("retained messages of the operator go out in the order of its calls", async () => {
   const world = await BrokerWorld.start();
   const reader = await world.connect("reader");
   reader.subscribe("#");

@@ -4,7 +4,7 @@
 // It is trusted: rules of access do not hold for it, but topics of the broker itself stay closed.
 
 import type { Clock } from "../../base/index.ts";
-import type { Broker } from "../../broker/index.ts";
+import type { Broker, ProgramPublisher } from "../../broker/index.ts";
 import { escapeLevel, type MapEntry, type MapTransaction, type Store } from "../../store/index.ts";
 import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
@@ -31,8 +31,8 @@ import {
 export interface Inside {
   /**
    * Resolves when the message is durable, as far as anybody durable wants it, and was handed to who
-   * is connected. Calls of one turn keep their order.
-   * @throws TOPIC_NAME_INVALID, STORE_* where it cannot be stored now.
+   * is connected. Calls keep their order as the messages of a client do, and wait for room as those.
+   * @throws TOPIC_NAME_INVALID, STORE_* where it was not stored within `mqtt.publishWait`.
    */
   publish(topic: string, payload: string | Uint8Array, options?: PublishOptions): Promise<void>;
   /**
@@ -62,7 +62,7 @@ export interface Inside {
 export type InsideParts = {
   readonly store: Store;
   readonly clock: Clock;
-  readonly broker: Pick<Broker, "sessions" | "publish">;
+  readonly broker: Pick<Broker, "sessions" | "createPublisher">;
 };
 
 export class InsideFace implements Inside {
@@ -71,6 +71,7 @@ export class InsideFace implements Inside {
   readonly #calls = new Calls();
   /** Readers of the past: a store that closes leaves them alone. */
   readonly #histories = new Calls();
+  #publisher: ProgramPublisher | undefined;
   #subscriptionCount = 0;
   /** Why nothing is taken any more. */
   #gone: Error | undefined;
@@ -89,7 +90,8 @@ export class InsideFace implements Inside {
     checkArgument("the payload of publish", payload, payloadRule);
     checkPublishOptions(options);
     parseTopicName(topic);
-    await this.#calls.track(this.#parts.broker.publish(frameOf(topic, payload, options)));
+    this.#publisher ??= this.#parts.broker.createPublisher();
+    await this.#calls.track(this.#publisher.publish(frameOf(topic, payload, options)));
   }
 
   async subscribe(
@@ -163,6 +165,7 @@ export class InsideFace implements Inside {
     this.#gone ??= nodeErrors.closed();
     this.#histories.abandon(nodeErrors.closed());
     await Promise.allSettled([...this.#subscriptions].map((each) => each.close()));
+    await this.#publisher?.close(nodeErrors.closed());
   }
 
   /** The node has died: calls and loops end with its error, and nothing is written. */

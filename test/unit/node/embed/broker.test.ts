@@ -314,3 +314,12 @@ test("wrong use is told with codes", async () => {
   expect(await code(broker.subscribe("a"))).toBe("NODE_CLOSED");
   expect(await code(broker.crash())).toBe("NODE_CLOSED");
 });
+
+test("a close stores what the program has published and not waited for", async () => {
+  const broker = await open();
+  await (await broker.subscribe("a", { name: "away" })).close();
+  const calls = Array.from({ length: 20_000 }, () => code(broker.publish("unwanted", "m")));
+  calls.push(code(broker.publish("a", "m")));
+  await broker.close();
+  expect(new Set(await Promise.all(calls))).toEqual(new Set(["fine"]));
+});

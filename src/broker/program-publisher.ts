@@ -1,0 +1,129 @@
+// What the program around publishes. It goes through a publish queue as a client's messages do, so it
+// keeps their order and waits for room as they do; but it hears of each one, at QoS 0 too.
+//
+// Calls that the queue does not take yet, or that pass the portion of a turn, wait in a line: so a loop
+// of them gives the event loop its turns. The program bounds the line: it holds a promise for each.
+
+import { type CodedError, fail, Queue, settlesWithin } from "../base/index.ts";
+import type { AckToken } from "../mqtt/index.ts";
+import type { Will } from "../session/index.ts";
+import type { Client } from "./access.ts";
+import { turnMessagesMax } from "./portions.ts";
+import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
+import type { WholeMessage } from "./publish-path.ts";
+import { undecided } from "./publish-plan.ts";
+import { PublishQueue } from "./publish-queue.ts";
+import { createMemoryInbox } from "./qos2-inbox.ts";
+import { mayPass } from "./refusals.ts";
+import type { BrokerSettings } from "./settings.ts";
+
+export type ProgramPublisherParts = Pick<PublishQueueParts, "path" | "clock" | "counters"> & {
+  readonly settings: BrokerSettings;
+};
+
+type Call = {
+  readonly whole: WholeMessage;
+  readonly resolve: () => void;
+  readonly reject: (error: Error) => void;
+};
+
+export class ProgramPublisher implements PublishOwner {
+  readonly client: Client = { clientId: "", user: undefined };
+  readonly ackRun = ofPackets;
+  readonly ackRow = ofPackets;
+  readonly oweRun = ofPackets;
+  readonly leaveOpen = ofPackets;
+  readonly releaseFailed = ofPackets;
+  readonly #parts: ProgramPublisherParts;
+  readonly #queue: PublishQueue;
+  readonly #line = new Queue<Call>();
+  readonly #taken = new Map<AckToken, Call>();
+  #lastToken = 0;
+  /** Calls that this turn may still give to the queue: like a read, a portion goes in whole. */
+  #portion = turnMessagesMax;
+  #isTurnPlanned = false;
+  #whenIdle: (() => void) | undefined;
+
+  constructor({ path, clock, counters, settings }: ProgramPublisherParts) {
+    this.#parts = { path, clock, counters, settings };
+    this.#queue = new PublishQueue(this, { inbox: createMemoryInbox(), ...this.#parts });
+  }
+
+  /**
+   * Resolves when the message is durable, as far as it is wanted, and fanned out.
+   * @throws BROKER_PUBLISH_DENIED, why the store has not taken it within `publishWaitMs`.
+   */
+  publish(message: Will): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#line.push({ whole: this.#parts.path.ownMessageOf(message), resolve, reject });
+      this.#feed();
+    });
+  }
+
+  /** Waits `lingerMs` at most. What is not in the log by then ends with `error`. */
+  async close(error: Error): Promise<void> {
+    const { clock, settings } = this.#parts;
+    if (this.#line.size + this.#taken.size > 0) {
+      const idle = new Promise<void>((resolve) => {
+        this.#whenIdle = resolve;
+      });
+      await settlesWithin(clock, settings.lingerMs, idle);
+    }
+    while (this.#line.size > 0) this.#line.shift()?.reject(error);
+    this.#queue.end();
+    void this.#queue.idle().then(() => {
+      for (const token of this.#taken.keys()) this.#finish(token)?.reject(error);
+    });
+  }
+
+  ack(token: AckToken): void {
+    this.#finish(token)?.resolve();
+  }
+
+  refuse(token: AckToken, _topic: string, error: CodedError): void {
+    this.#finish(token)?.reject(error);
+  }
+
+  blockedChanged(): void {
+    this.#planTurn();
+  }
+
+  #feed(): void {
+    const { path } = this.#parts;
+    while (this.#line.size > 0 && this.#portion > 0) {
+      const call = this.#line.shift() as Call;
+      const { message, isEmpty } = call.whole;
+      const token = ++this.#lastToken;
+      this.#taken.set(token, call);
+      this.#portion--;
+      this.#planTurn();
+      const plan = path.planOf(message, isEmpty, undefined);
+      const writes = plan !== undefined && plan !== undecided;
+      const refusal = writes ? path.refusalOf(message.topic, plan) : undefined;
+      // A client would wait for a store that has failed, until its node ends.
+      if (refusal === undefined || mayPass(refusal, true)) this.#queue.add(message, plan, token);
+      else this.refuse(token, message.topic, refusal);
+    }
+  }
+
+  #planTurn(): void {
+    if (this.#isTurnPlanned) return;
+    this.#isTurnPlanned = true;
+    this.#parts.clock.soon(() => {
+      this.#isTurnPlanned = false;
+      this.#portion = this.#queue.blocked ? 0 : turnMessagesMax;
+      this.#feed();
+    });
+  }
+
+  #finish(token: AckToken): Call | undefined {
+    const call = this.#taken.get(token);
+    this.#taken.delete(token);
+    if (this.#line.size + this.#taken.size === 0) this.#whenIdle?.();
+    return call;
+  }
+}
+
+function ofPackets(): never {
+  return fail("the program has no runs, packet ids or PUBRELs");
+}

@@ -1,0 +1,139 @@
+// What the program around publishes keeps its order, and waits for room, as a client's messages do.
+
+import { expect, onTestFinished, test } from "vitest";
+import { turnMessagesMax } from "../../src/broker/portions.ts";
+import { frameOf, type PublishOptions } from "../../src/node/embed/message.ts";
+import { nodeErrors } from "../../src/node/errors.ts";
+import { storeErrors } from "../../src/store/index.ts";
+import { BrokerWorld, type BrokerWorldOptions } from "../support/broker-world.ts";
+import { codeOf } from "../support/embedded.ts";
+import { MqttCluster } from "../support/mqtt-cluster.ts";
+import { SimClient, subscribePacket } from "../support/sim-client.ts";
+
+const quota = storeErrors.quotaExceeded({ group: "default", quotaBytes: 1 });
+
+/** `kept/#` is stored for a session that is away; one in memory reads all. */
+async function start(options: BrokerWorldOptions = {}) {
+  const world = await BrokerWorld.start(options);
+  const keeper = await world.connect("keeper", { level: 4, cleanStart: false });
+  keeper.subscribe("kept/#", { qos: 1 });
+  const reader = await world.connect("reader");
+  reader.subscribe("#");
+  await world.advance();
+  const publisher = world.broker.createPublisher();
+  const outcomes: unknown[] = [];
+  let count = 0;
+  const publish = (topic: string, how: PublishOptions = {}): void => {
+    const at = count++;
+    void codeOf(publisher.publish(frameOf(topic, `m${at}`, how))).then((code) => {
+      outcomes[at] = code;
+    });
+  };
+  const heard = () => reader.take().join().match(/m\d+/g) ?? [];
+  return { world, publisher, publish, outcomes, heard };
+}
+
+test.each([0, 1, 2] as const)(
+  "at QoS %i what is not retained passes nothing that is",
+  async (qos) => {
+    const { world, publish, outcomes, heard } = await start();
+    for (const topic of ["live", "kept/a"]) {
+      for (const retain of [true, false, true, false]) publish(topic, { qos, retain });
+    }
+    await world.advance();
+    expect(heard()).toEqual(["m0", "m1", "m2", "m3", "m4", "m5", "m6", "m7"]);
+    expect(outcomes).toEqual(Array(8).fill("fine"));
+  },
+);
+
+test("it waits for room, and all that follows with it", async () => {
+  const { world, publish, outcomes, heard } = await start();
+  world.store.refusal = quota;
+  publish("kept/a");
+  publish("live", { qos: 0, retain: true });
+  publish("live");
+  await world.advance(5000);
+  expect([outcomes, heard()]).toEqual([[], []]);
+
+  world.store.refusal = undefined;
+  for (const listener of world.store.listeners) listener();
+  await world.advance();
+  expect(heard()).toEqual(["m0", "m1", "m2"]);
+  expect(outcomes).toEqual(["fine", "fine", "fine"]);
+});
+
+test("what has waited in vain is refused, at QoS 0 too, and the next waits no more", async () => {
+  const { world, publish, outcomes, heard } = await start();
+  world.store.refusal = quota;
+  publish("kept/a");
+  publish("live", { qos: 0, retain: true });
+  publish("live");
+  await world.advance(15_100);
+  publish("live", { qos: 0, retain: true });
+  await world.advance();
+  expect(outcomes).toEqual([quota.code, quota.code, "fine", quota.code]);
+  expect(heard()).toEqual(["m2"]);
+});
+
+test("a store that has failed is not waited for", async () => {
+  const { world, publish, outcomes } = await start();
+  world.store.refusal = storeErrors.failed({ reason: "the disk is gone" });
+  publish("kept/a");
+  await world.advance();
+  expect(outcomes).toEqual(["STORE_FAILED"]);
+});
+
+test("a loop of publishes that need no write gives the event loop its turns", async () => {
+  const { world, publisher } = await start();
+  let count = 0;
+  let countAtTurn: number | undefined;
+  world.clock.soon(() => {
+    countAtTurn = count;
+  });
+  const loop = async (): Promise<void> => {
+    for (; count < 1000; count++) await publisher.publish(frameOf("live", "m", { qos: 0 }));
+  };
+  const done = loop();
+  for (let step = 0; step < 10_000; step++) await undefined;
+  await world.clock.complete(done);
+  expect(countAtTurn).toBe(turnMessagesMax);
+});
+
+test("a burst is given to the store as far as a client's is, and a close waits for all of it", async () => {
+  const settings = { publishesMax: 10 };
+  const { world, publisher, publish, outcomes } = await start({ settings, syncMs: 5 });
+  for (let left = 1000; left > 0; left--) publish("kept/a");
+  await world.advance(1);
+  expect(world.store.appended).toHaveLength(turnMessagesMax);
+  await world.clock.complete(publisher.close(nodeErrors.closed()));
+  expect(outcomes).toEqual(Array(1000).fill("fine"));
+});
+
+test("a close ends what finds no room within its time", async () => {
+  const { world, publisher, publish, outcomes, heard } = await start();
+  world.store.refusal = quota;
+  publish("live", { qos: 0, retain: true });
+  for (let left = 299; left > 0; left--) publish("kept/a");
+  await world.clock.complete(publisher.close(nodeErrors.closed()));
+  await world.advance();
+  expect(outcomes).toEqual(Array(300).fill("NODE_CLOSED"));
+  expect(heard()).toEqual([]);
+  expect(world.store.listeners.size).toBe(0);
+});
+
+test("on a cluster its messages are stored in the order of its calls", async () => {
+  const cluster = new MqttCluster("program publishes");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { machines, clock } = cluster;
+  const properties = { sessionExpiryS: 60 };
+  const reader = await SimClient.connect(machines[1]!, "reader", { properties });
+  await reader.ask(subscribePacket("t", 1), "suback");
+  const { inside } = machines[0]!.node!;
+  const payloads = Array.from({ length: 12 }, (_, at) => `m${at}`);
+  const calls = payloads.map((one, at) => inside.publish("t", one, { retain: at % 2 === 0 }));
+  await clock.complete(Promise.all(calls));
+  await clock.advance(1000);
+  expect(reader.payloads("t")).toEqual(payloads);
+  expect(String((await clock.complete(inside.retained("t")))?.payload)).toBe("m10");
+});
